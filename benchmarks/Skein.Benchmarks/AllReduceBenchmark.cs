@@ -27,7 +27,7 @@ internal static class AllReduceBenchmark
     private static readonly Option<string> Python = new("--python")
     {
         DefaultValueFactory = static _ => "/usr/bin/python3",
-        Description = "A Python with torch",
+        Description = "A Python with torch; empty to leave gloo out",
     };
 
     public static Command Command()
@@ -64,6 +64,7 @@ internal static class AllReduceBenchmark
             ("gloo", () => PeerAsync(
                 parsed.GetValue(Python)!, [Path.Combine(folder, "allreduce_gloo.py"), "--procs", n], cancellationToken)),
         ];
+        if (parsed.GetValue(Python) is "") stacks = stacks[..^1];
         var seen = stacks.ToDictionary(stack => stack.Name, _ => new List<Dictionary<long, double>>());
         try
         {
@@ -99,7 +100,7 @@ internal static class AllReduceBenchmark
         }
 
         Console.WriteLine();
-        Console.WriteLine("How many times as fast, median of the rounds' ratios:");
+        Console.WriteLine("How many times as fast, median of the rounds' ratios (and the worst):");
         Console.WriteLine();
         Console.WriteLine($"| ratio | {string.Join(" | ", sizes.Select(Size))} |");
         Console.WriteLine($"| --- |{string.Concat(sizes.Select(_ => " --- |"))}");
@@ -108,11 +109,11 @@ internal static class AllReduceBenchmark
             ("skein shm", "Open MPI shm"), ("skein shm, shared buffers", "Open MPI shm"), ("skein tcp", "Open MPI tcp"),
             ("skein tcp", "gloo"), ("skein shm", "gloo"),
         ];
-        foreach ((string ours, string theirs) in pairs)
+        foreach ((string ours, string theirs) in pairs.Where(pair => seen.ContainsKey(pair.Theirs)))
         {
-            IEnumerable<string> medians = sizes.Select(size =>
-                Statistics.Median(seen[ours].Zip(seen[theirs], (own, peer) => peer[size] / own[size]))
-                    .ToString("F2", CultureInfo.InvariantCulture));
+            IEnumerable<string> medians = sizes
+                .Select(size => seen[ours].Zip(seen[theirs], (own, peer) => peer[size] / own[size]).ToArray())
+                .Select(static all => string.Create(CultureInfo.InvariantCulture, $"{Statistics.Median(all):F2} ({all.Min():F2})"));
             Console.WriteLine($"| {ours} over {theirs} | {string.Join(" | ", medians)} |");
         }
     }

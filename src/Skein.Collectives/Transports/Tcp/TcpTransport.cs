@@ -136,6 +136,7 @@ internal sealed unsafe partial class TcpTransport(int rank, bool[] isLocal, Func
             socket.Blocking = false;
             Socket = socket;
             Descriptor = (int)socket.Handle;
+            RuntimePolling.Leave(Descriptor);
         }
 
         public Socket Socket { get; }
