@@ -43,10 +43,13 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
         await SizesAsync(3, 2, 3);
 
         int worker = nodes[1].Worker(1);
-        SkeinProcess.Signal(worker, Stop);
-        await SizesAsync(3, 2, 3, 2);
-        SkeinProcess.Signal(worker, Continue);
-        await SizesAsync(3, 2, 3, 2, 3);
+        foreach (int[] before in (int[][])[[3, 2, 3], [3, 2, 3, 2, 3]])
+        {
+            SkeinProcess.Signal(worker, Stop);
+            await SizesAsync([.. before, 2]);
+            SkeinProcess.Signal(worker, Continue);
+            await SizesAsync([.. before, 2, 3]);
+        }
 
         nodes[1].Signal(SkeinProcess.Terminate);
         foreach (SkeinProcess node in nodes)

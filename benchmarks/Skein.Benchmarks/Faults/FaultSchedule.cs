@@ -1,6 +1,5 @@
 using System.CommandLine;
 using System.Globalization;
-using System.Text.Json;
 
 namespace Skein.Benchmarks.Faults;
 
@@ -20,17 +19,19 @@ internal static class FaultSchedule
         Description = "Train again without faults, and compare the parameters",
     };
 
+    private static readonly Option<double> AtLeast = new("--at-least") { Description = "Fail where the goodput is lower" };
+
     public static Command Command()
     {
         var command = new Command("schedule", "Throughput that is left with 62 faults in half an hour")
         {
-            Minutes, Workers, Replay, TrainRun.Skein,
+            Minutes, Workers, Replay, AtLeast, TrainRun.Skein,
         };
         command.SetAction(Run);
         return command;
     }
 
-    private static async Task Run(ParseResult parsed, CancellationToken cancellationToken)
+    private static async Task<int> Run(ParseResult parsed, CancellationToken cancellationToken)
     {
         string skein = parsed.GetValue(TrainRun.Skein)!;
         int workers = parsed.GetValue(Workers);
@@ -53,11 +54,14 @@ internal static class FaultSchedule
                     $"{string.Join(", ", run.Faults.Select(static fault => $"{fault.Value} {fault.Key}"))} | " +
                     $"{Statistics.Median(recoveries):f2}, {recoveries[^1]:f2} | {run.Summary.GetProperty("steps_lost")} | " +
                     $"{run.Goodput:f4} |"));
-            if (!parsed.GetValue(Replay)) return;
-            string output = await ChildProcess.OutputAsync(skein, ["replay", directory, "--json"], cancellationToken);
-            string checksum = JsonDocument.Parse(output).RootElement.GetProperty("parameter_checksum").GetString()!;
-            string verdict = checksum == run.Checksum ? "equal" : "DIFFERENT";
-            Console.WriteLine($"parameters {run.Checksum}, without faults {checksum}: {verdict}");
+            if (parsed.GetValue(Replay))
+            {
+                // It fails where the parameters differ.
+                await ChildProcess.OutputAsync(skein, ["replay", directory], cancellationToken);
+                Console.WriteLine($"without faults the parameters are the same: {run.Checksum}");
+            }
+
+            return run.Goodput >= parsed.GetValue(AtLeast) ? 0 : 1;
         }
         finally
         {

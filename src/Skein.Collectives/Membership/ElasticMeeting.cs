@@ -13,7 +13,7 @@ namespace Skein.Collectives.Rendezvous;
 internal sealed class ElasticMeeting(RankMembership member, Pulse pulse)
 {
     // The first who is there looks more often than the others, who would have to take its place.
-    private static readonly TimeSpan Often = TimeSpan.FromMilliseconds(20);
+    private static readonly TimeSpan Often = TimeSpan.FromMilliseconds(50);
     private static readonly TimeSpan Seldom = TimeSpan.FromMilliseconds(250);
 
     private readonly Store store = member.Store!;
@@ -31,7 +31,7 @@ internal sealed class ElasticMeeting(RankMembership member, Pulse pulse)
         await store.SetAsync(Generation.EnteredKey(job, process), ReadOnlyMemory<byte>.Empty, cancellationToken).ConfigureAwait(false);
         while (true)
         {
-            if (await EndedAsync(process, cancellationToken).ConfigureAwait(false) >= member.Options.Restarts)
+            if (await pulse.ListenAsync([(process, member.Options.Restarts)], cancellationToken).ConfigureAwait(false) is [Liveness.Ended])
             {
                 throw new PeerLostException($"process {process} was cut off from its job, which has another one in its place since");
             }
@@ -57,8 +57,12 @@ internal sealed class ElasticMeeting(RankMembership member, Pulse pulse)
         }
     }
 
-    /// <summary>Tells whether the process that has become a rank of this generation still lives.</summary>
-    public Task<bool> LivesAsync(int rank, CancellationToken cancellationToken) => LivesAsync(ranks[rank], cancellationToken);
+    /// <summary>Returns those of some ranks of this generation that have ended, or whose sign of life is overdue.</summary>
+    public async Task<int[]> MissingAsync(int[] some, CancellationToken cancellationToken)
+    {
+        Liveness[] states = await ListenAsync(some.Select(rank => ranks[rank]), cancellationToken).ConfigureAwait(false);
+        return [.. some.Where((_, i) => states[i] != Liveness.Heard)];
+    }
 
     /// <summary>
     /// Tells whether so many processes wait for the next generation that it would have more ranks, or another one is formed.
@@ -87,42 +91,38 @@ internal sealed class ElasticMeeting(RankMembership member, Pulse pulse)
         }
 
         long start = Stopwatch.GetTimestamp();
-        TimeSpan patience = Often;
         while (true)
         {
+            // Before any wait: the last one to come decides at once.
+            IReadOnlyList<Entrant> there = await EnteredAsync(name, cancellationToken).ConfigureAwait(false);
+            Entrant[] survivors = [.. there.Where(entrant => before.Any(entrant.IsOf))];
+            (int[] awaited, int[] silent) = await AbsentAsync(before, there, cancellationToken).ConfigureAwait(false);
+            // While the others train on, whoever wants to join them waits for the end of a step.
+            bool onlyNew = number > 0 && survivors.Length == 0;
+            if (onlyNew && awaited.Length > 0) start = Stopwatch.GetTimestamp();
+            bool isLate = Stopwatch.GetElapsedTime(start) > member.Options.Timeout;
+            // Whoever is only silent may come back with all that has been learned, and must not meet another job then.
+            bool isDecidable = awaited.Length == 0 ? !onlyNew || silent.Length == 0 : isLate;
+            int count = isDecidable ? size.RanksOf(there.Count) : 0;
+            if (count > 0)
+            {
+                // Copies of a divided model have their parts in the same order: no part may be left out with all who have it.
+                IEnumerable<Entrant> whole = survivors
+                    .GroupBy(one => Array.FindIndex(before, one.IsOf) % size.Multiple).SelectMany(static part => part.Index())
+                    .OrderBy(static holder => holder.Index).Select(static holder => holder.Item);
+                IEnumerable<Entrant> chosen = whole.Concat(there.Except(survivors)).Take(count).OrderBy(static entrant => entrant.Process);
+                await Generation.EndAsync(store, name, Entrant.WriteAll(chosen), cancellationToken).ConfigureAwait(false);
+            }
+
             try
             {
+                TimeSpan patience = there.Count > 0 && there[0].Process == process ? Often : Seldom;
                 return Encoding.UTF8.GetString(
                     await store.GetAsync(Generation.OutcomeKey(name), patience, cancellationToken).ConfigureAwait(false));
             }
             catch (CollectiveTimeoutException error)
             {
-                IReadOnlyList<Entrant> there = await EnteredAsync(name, cancellationToken).ConfigureAwait(false);
-                Entrant[] survivors = [.. there.Where(entrant => before.Any(entrant.IsOf))];
-                (int[] awaited, int[] silent) = await AbsentAsync(before, there, cancellationToken).ConfigureAwait(false);
-                // While the others train on, whoever wants to join them waits for the end of a step.
-                bool onlyNew = number > 0 && survivors.Length == 0;
-                if (onlyNew && awaited.Length > 0) start = Stopwatch.GetTimestamp();
-                bool isLate = Stopwatch.GetElapsedTime(start) > member.Options.Timeout;
-                // Whoever is only silent may come back with all that has been learned, and must not meet another job then.
-                bool isDecidable = awaited.Length == 0 ? !onlyNew || silent.Length == 0 : isLate;
-                int count = isDecidable ? size.RanksOf(there.Count) : 0;
-                if (count > 0)
-                {
-                    // Copies of a divided model have their parts in the same order: no part may be left out with all who have it.
-                    IEnumerable<Entrant> whole = survivors
-                        .GroupBy(one => Array.FindIndex(before, one.IsOf) % size.Multiple).SelectMany(static part => part.Index())
-                        .OrderBy(static holder => holder.Index).Select(static holder => holder.Item);
-                    IEnumerable<Entrant> chosen = whole.Concat(there.Except(survivors)).Take(count)
-                        .OrderBy(static entrant => entrant.Process);
-                    await Generation.EndAsync(store, name, Entrant.WriteAll(chosen), cancellationToken).ConfigureAwait(false);
-                }
-                else if (isLate)
-                {
-                    throw new CollectiveTimeoutException(TooFew(there.Count, [.. awaited, .. silent]), error);
-                }
-
-                patience = there.Count > 0 && there[0].Process == process ? Often : Seldom;
+                if (isLate) throw new CollectiveTimeoutException(TooFew(there.Count, [.. awaited, .. silent]), error);
             }
         }
     }
@@ -140,22 +140,18 @@ internal sealed class ElasticMeeting(RankMembership member, Pulse pulse)
     private async Task<(int[] Awaited, int[] Silent)> AbsentAsync(
         Entrant[] before, IReadOnlyList<Entrant> there, CancellationToken cancellationToken)
     {
+        // Those who were started together begin together; they give no sign before they come.
+        (int Process, int Restarts)[] absent = before.Length == 0
+            ? [.. Enumerable.Range(0, member.Options.WorldSize).Except(there.Select(static one => one.Process)).Select(static i => (i, 0))]
+            : [.. before.Where(other => !there.Any(other.IsOf)).Select(static other => (other.Process, other.Restarts))];
+        Liveness[] states = await pulse.ListenAsync(absent, cancellationToken).ConfigureAwait(false);
         List<int> awaited = [], silent = [];
-        if (before.Length == 0)
+        for (int i = 0; i < absent.Length; i++)
         {
-            // Those who were started together begin together; they give no sign before they come.
-            IEnumerable<int> others = Enumerable.Range(0, member.Options.WorldSize).Except(there.Select(static entrant => entrant.Process));
-            foreach (int other in others)
-            {
-                if (await EndedAsync(other, cancellationToken).ConfigureAwait(false) < 0) awaited.Add(other);
-            }
-        }
-
-        foreach (Entrant other in before.Where(other => !there.Any(other.IsOf)))
-        {
-            if (await EndedAsync(other.Process, cancellationToken).ConfigureAwait(false) >= other.Restarts) continue;
-            bool lives = await pulse.HearsAsync(other.Process, cancellationToken).ConfigureAwait(false);
-            (lives ? awaited : silent).Add(other.Process);
+            if (states[i] == Liveness.Ended) continue;
+            // To leave out one who was only late costs a meeting; together with another it may take the last copy of some state along.
+            bool isLost = before.Length > 0 && (states[i] == Liveness.Silent || (states[i] == Liveness.Overdue && absent.Length == 1));
+            (isLost ? silent : awaited).Add(absent[i].Process);
         }
 
         return ([.. awaited], [.. silent]);
@@ -164,23 +160,14 @@ internal sealed class ElasticMeeting(RankMembership member, Pulse pulse)
     /// <summary>Those who wait in a generation, in order of their numbers.</summary>
     private async Task<IReadOnlyList<Entrant>> EnteredAsync(string name, CancellationToken cancellationToken)
     {
-        var there = new List<Entrant>();
-        int numbers = Math.Max(size.Most, member.Options.WorldSize);
-        for (int other = 0; other < numbers; other++)
-        {
-            string? text = await store.TryReadAsync(Generation.RankKey(name, other), cancellationToken).ConfigureAwait(false);
-            if (text is null) continue;
-            Entrant entrant = Entrant.Read(text);
-            if (other == process || await LivesAsync(entrant, cancellationToken).ConfigureAwait(false)) there.Add(entrant);
-        }
-
-        return there;
+        IEnumerable<int> numbers = Enumerable.Range(0, Math.Max(size.Most, member.Options.WorldSize));
+        string?[] entries = await store.ReadAllAsync(
+            [.. numbers.Select(other => Generation.RankKey(name, other))], cancellationToken).ConfigureAwait(false);
+        Entrant[] entered = [.. entries.OfType<string>().Select(Entrant.Read)];
+        Liveness[] states = await ListenAsync(entered, cancellationToken).ConfigureAwait(false);
+        return [.. entered.Where((entrant, i) => entrant.Process == process || states[i] == Liveness.Heard)];
     }
 
-    private async Task<bool> LivesAsync(Entrant entrant, CancellationToken cancellationToken) =>
-        await EndedAsync(entrant.Process, cancellationToken).ConfigureAwait(false) < entrant.Restarts
-        && await pulse.HearsAsync(entrant.Process, cancellationToken).ConfigureAwait(false);
-
-    private Task<long> EndedAsync(int other, CancellationToken cancellationToken) =>
-        Roster.EndedAsync(store, job, other, cancellationToken);
+    private Task<Liveness[]> ListenAsync(IEnumerable<Entrant> entrants, CancellationToken cancellationToken) =>
+        pulse.ListenAsync([.. entrants.Select(static entrant => (entrant.Process, entrant.Restarts))], cancellationToken);
 }

@@ -5,14 +5,31 @@ using System.Text;
 
 namespace Skein.Collectives.Rendezvous;
 
+/// <summary>The state of a process of an elastic job, as far as the store tells it.</summary>
+internal enum Liveness
+{
+    /// <summary>It gives signs of life, or nobody has listened for long enough.</summary>
+    Heard,
+
+    /// <summary>Its next sign is later than the last one has promised.</summary>
+    Overdue,
+
+    /// <summary>It has given none for <see cref="Pulse.Silence"/>.</summary>
+    Silent,
+
+    /// <summary>Its launcher has seen it end.</summary>
+    Ended,
+}
+
 /// <summary>
 /// The sign of life that each process of an elastic job gives in its store, several times a second: who gives none is frozen, or cut off
-/// from the others, and counts as lost until it is heard again. Thread-safe.
+/// from the others, and counts as lost until it is heard again. Each says when the next is overdue. Thread-safe.
 /// </summary>
 internal sealed class Pulse : IAsyncDisposable
 {
     private static readonly TimeSpan ShortestSilence = TimeSpan.FromSeconds(1);
     private static readonly TimeSpan LongestSilence = TimeSpan.FromSeconds(10);
+    private static readonly TimeSpan ShortestInterval = TimeSpan.FromMilliseconds(100);
 
     // Where a program blocks all threads of the pool, that makes a new one only every half second, and meanwhile nobody would be heard.
     private const int LeastThreads = 64;
@@ -20,7 +37,7 @@ internal sealed class Pulse : IAsyncDisposable
     private readonly Store store;
     private readonly string job;
     private readonly CancellationTokenSource ending = new();
-    private readonly ConcurrentDictionary<int, (string? Count, long LookedAt, TimeSpan Silence)> heard = [];
+    private readonly ConcurrentDictionary<int, Hearing> heard = [];
     private readonly Task beating;
 
     /// <summary>Begins to beat.</summary>
@@ -43,37 +60,29 @@ internal sealed class Pulse : IAsyncDisposable
     public TimeSpan Silence { get; }
 
     /// <summary>The time between two beats.</summary>
-    public TimeSpan Interval => Silence / 8;
+    public TimeSpan Interval => Silence / 20 > ShortestInterval ? Silence / 20 : ShortestInterval;
 
-    private TimeSpan LongestBetween => 2 * Interval;
+    private TimeSpan LongestBetween => 2.5 * Interval;
 
-    /// <summary>
-    /// Tells whether a process has given a sign of life of late; true as well of one that nobody has listened to for so long.
-    /// </summary>
-    public async Task<bool> HearsAsync(int process, CancellationToken cancellationToken)
+    /// <summary>Tells of each process whether it lives, in the time of one answer of the store.</summary>
+    /// <param name="processes">Their numbers, and how many had each number before.</param>
+    /// <param name="cancellationToken">Gives up.</param>
+    public async Task<Liveness[]> ListenAsync(IReadOnlyList<(int Process, int Restarts)> processes, CancellationToken cancellationToken)
     {
-        string? count = await store.TryReadAsync(KeyOf(process), cancellationToken).ConfigureAwait(false);
-        bool isKnown = heard.TryGetValue(process, out var before);
-        // Whoever listens for the first time need not wait again for what another has waited for in vain.
-        bool isSilent = !isKnown && count is not null
-            && await store.TryReadAsync(SilentKeyOf(process), cancellationToken).ConfigureAwait(false) == count;
-        long now = Stopwatch.GetTimestamp();
-        TimeSpan silence = heard.AddOrUpdate(process, _ => (count, now, isSilent ? Silence : TimeSpan.Zero), Listen).Silence;
-        if (silence < Silence) return true;
-        if (isKnown && before.Silence < Silence && count is not null)
+        var keys = new List<string>();
+        foreach ((int process, _) in processes) keys.AddRange(Roster.EndedKey(job, process), KeyOf(process), OverdueKeyOf(process));
+        string?[] texts = await store.ReadAllAsync(keys, cancellationToken).ConfigureAwait(false);
+        var states = new Liveness[processes.Count];
+        for (int i = 0; i < states.Length; i++)
         {
-            await store.SetAsync(SilentKeyOf(process), Encoding.UTF8.GetBytes(count), cancellationToken).ConfigureAwait(false);
+            (string? ended, string? sign, string? overdue) = (texts[3 * i], texts[(3 * i) + 1], texts[(3 * i) + 2]);
+            (int process, int restarts) = processes[i];
+            states[i] = Roster.HasEnded(ended, restarts) ? Liveness.Ended : Judge(process, sign, sign is not null && sign == overdue);
+            if (states[i] is Liveness.Heard or Liveness.Ended || sign is null || sign == overdue) continue;
+            await store.SetAsync(OverdueKeyOf(process), Encoding.UTF8.GetBytes(sign), cancellationToken).ConfigureAwait(false);
         }
 
-        return false;
-
-        (string?, long, TimeSpan) Listen(int _, (string? Count, long LookedAt, TimeSpan Silence) last)
-        {
-            if (last.Count != count) return (count, now, TimeSpan.Zero);
-            // Where nobody has looked for longer, this process or the store may have stood still, and not the other one.
-            TimeSpan between = Stopwatch.GetElapsedTime(last.LookedAt, now);
-            return (count, now, last.Silence + (between < LongestBetween ? between : LongestBetween));
-        }
+        return states;
     }
 
     public async ValueTask DisposeAsync()
@@ -82,13 +91,34 @@ internal sealed class Pulse : IAsyncDisposable
         await beating.ConfigureAwait(false);
     }
 
+    private Liveness Judge(int process, string? sign, bool isKnownAsOverdue)
+    {
+        long now = Stopwatch.GetTimestamp();
+        TimeSpan promised = sign is null ? Silence : new TimeSpan(long.Parse(sign.Split(' ')[^1], CultureInfo.InvariantCulture));
+        TimeSpan silence = TimeSpan.Zero;
+        if (heard.TryGetValue(process, out Hearing? last) && last.Sign == sign)
+        {
+            // Where nobody has looked for longer, this process or the store may have stood still, and not the other one.
+            TimeSpan between = Stopwatch.GetElapsedTime(last.LookedAt, now);
+            silence = last.Silence + (between < LongestBetween ? between : LongestBetween);
+        }
+
+        // Nobody needs to wait again for what another has waited for in vain.
+        if (isKnownAsOverdue && silence < promised) silence = promised;
+        heard[process] = new Hearing(sign, now, silence);
+        return silence >= Silence ? Liveness.Silent : silence >= promised ? Liveness.Overdue : Liveness.Heard;
+    }
+
     private async Task BeatAsync(int process)
     {
-        while (!ending.IsCancellationRequested)
+        for (long last = Stopwatch.GetTimestamp(); !ending.IsCancellationRequested;)
         {
+            TimeSpan promised = Punctuality.OfThisProcess.Promise(Stopwatch.GetElapsedTime(last), Silence);
+            last = Stopwatch.GetTimestamp();
             try
             {
-                await store.AddAsync(KeyOf(process), 1, ending.Token).ConfigureAwait(false);
+                byte[] sign = Encoding.UTF8.GetBytes(string.Create(CultureInfo.InvariantCulture, $"{last} {promised.Ticks}"));
+                await store.SetAsync(KeyOf(process), sign, ending.Token).ConfigureAwait(false);
             }
             catch (Exception error) when (error is OperationCanceledException or SkeinException or ObjectDisposedException)
             {
@@ -102,5 +132,7 @@ internal sealed class Pulse : IAsyncDisposable
     private string KeyOf(int process) => string.Create(CultureInfo.InvariantCulture, $"{job}/pulse/{process}");
 
     /// <summary>Of the last sign of life that was followed by none for too long.</summary>
-    private string SilentKeyOf(int process) => string.Create(CultureInfo.InvariantCulture, $"{job}/silent/{process}");
+    private string OverdueKeyOf(int process) => string.Create(CultureInfo.InvariantCulture, $"{job}/overdue/{process}");
+
+    private sealed record Hearing(string? Sign, long LookedAt, TimeSpan Silence);
 }

@@ -102,11 +102,9 @@ public static class Roster
         return [];
     }
 
-    /// <summary>Returns how many processes with a number had been lost before the last one that has ended; -1 while none has.</summary>
-    internal static async Task<long> EndedAsync(Store store, string jobId, int process, CancellationToken cancellationToken) =>
-        await store.TryReadAsync(EndedKey(jobId, process), cancellationToken).ConfigureAwait(false) is { } restarts
-            ? long.Parse(restarts, CultureInfo.InvariantCulture)
-            : -1;
+    /// <summary>Tells by the text at <see cref="EndedKey"/> whether the process has ended that came after so many of its number.</summary>
+    internal static bool HasEnded(string? text, int restarts) =>
+        text is not null && long.Parse(text, CultureInfo.InvariantCulture) >= restarts;
 
     /// <summary>Tells whether <paramref name="rank"/> has joined the job.</summary>
     public static Task<bool> HasJoinedAsync(Store store, string jobId, int rank, CancellationToken cancellationToken = default)
@@ -115,5 +113,5 @@ public static class Roster
         return Generation.HasEnteredAsync(store, jobId, rank, cancellationToken);
     }
 
-    private static string EndedKey(string jobId, int process) => string.Create(CultureInfo.InvariantCulture, $"{jobId}/ended/{process}");
+    internal static string EndedKey(string jobId, int process) => string.Create(CultureInfo.InvariantCulture, $"{jobId}/ended/{process}");
 }

@@ -129,6 +129,16 @@ public sealed class InProcessStore : Store
         return ValueTask.CompletedTask;
     }
 
+    internal override Task<string?[]> ReadAllAsync(IReadOnlyList<string> keys, CancellationToken cancellationToken)
+    {
+        lock (values)
+        {
+            ObjectDisposedException.ThrowIf(disposed, this);
+            return Task.FromResult<string?[]>(
+                [.. keys.Select(key => values.TryGetValue(key, out byte[]? value) ? Encoding.UTF8.GetString(value) : null)]);
+        }
+    }
+
     private void Replace(string key, byte[] value)
     {
         values[key] = value;

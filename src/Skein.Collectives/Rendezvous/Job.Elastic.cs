@@ -27,7 +27,7 @@ internal sealed partial class Job
             Task<Lifeline> connecting = ConnectLifelineAsync(member, generation, limit.Token);
             while (await Task.WhenAny(connecting, Task.Delay(member.Pulse!.Interval, limit.Token)).ConfigureAwait(false) != connecting)
             {
-                if (await meeting.LivesAsync(0, limit.Token).ConfigureAwait(false)) continue;
+                if (await meeting.MissingAsync([0], limit.Token).ConfigureAwait(false) is []) continue;
                 await limit.CancelAsync().ConfigureAwait(false);
                 throw new PeerLostException($"rank 0 was lost while rank {member.Options.Rank} joined the job");
             }
@@ -47,12 +47,11 @@ internal sealed partial class Job
             try
             {
                 await Task.Delay(pulse.Interval, watchEnd.Token).ConfigureAwait(false);
-                foreach (int other in others)
+                limit.CancelAfter(pulse.Silence);
+                foreach (int other in await meeting.MissingAsync(others, limit.Token).ConfigureAwait(false))
                 {
-                    // The more there are, the longer it takes.
-                    limit.CancelAfter(pulse.Silence);
-                    if (await meeting.LivesAsync(other, limit.Token).ConfigureAwait(false) || StateOf(other) == PeerState.Left) continue;
-                    Abandon($"rank {other} was lost: it has ended, or given no sign of life for {pulse.Silence.TotalSeconds:0.#} s");
+                    if (StateOf(other) == PeerState.Left) continue;
+                    Abandon($"rank {other} was lost: it has ended, or gives no sign of life");
                     return;
                 }
 

@@ -227,7 +227,9 @@ internal sealed partial class Job : IAsyncDisposable
             }
             catch (SkeinException error)
             {
-                Options.Logger.LogWarning("rank {Rank} left the job without its peers' goodbye: {Message}", Rank, error.Message);
+                // Of a rank that is frozen or cut off, it is no news.
+                LogLevel level = lifeline.Failure is null ? LogLevel.Warning : LogLevel.Information;
+                Options.Logger.Log(level, "rank {Rank} left the job without its peers' goodbye: {Message}", Rank, error.Message);
             }
 
             await lifeline.DisposeAsync().ConfigureAwait(false);

@@ -187,6 +187,11 @@ public sealed class RedisStore : Store
     /// <inheritdoc/>
     public override ValueTask DisposeAsync() => connection.DisposeAsync();
 
+    // Not by MGET, which a cluster refuses for keys on several nodes.
+    internal override async Task<string?[]> ReadAllAsync(IReadOnlyList<string> keys, CancellationToken cancellationToken) =>
+        (await AskAsync(Task.WhenAll(keys.Select(key => database.StringGetAsync(prefix + key))), cancellationToken).ConfigureAwait(false))
+            .ToStringArray();
+
     /// <summary>Deletes what was written through this object, once a job has ended; for at most the time of one answer.</summary>
     internal async Task RemoveOwnKeysAsync()
     {

@@ -38,17 +38,11 @@ public abstract class Store : IAsyncDisposable
     public abstract ValueTask DisposeAsync();
 
     /// <summary>The text at <paramref name="key"/>; null where nobody has set it.</summary>
-    internal async Task<string?> TryReadAsync(string key, CancellationToken cancellationToken)
-    {
-        try
-        {
-            return Encoding.UTF8.GetString(await GetAsync(key, TimeSpan.Zero, cancellationToken).ConfigureAwait(false));
-        }
-        catch (CollectiveTimeoutException)
-        {
-            return null;
-        }
-    }
+    internal async Task<string?> TryReadAsync(string key, CancellationToken cancellationToken) =>
+        (await ReadAllAsync([key], cancellationToken).ConfigureAwait(false))[0];
+
+    /// <summary>The texts at some keys, in the time of one answer, though not all of one moment; null where nobody has set one.</summary>
+    internal abstract Task<string?[]> ReadAllAsync(IReadOnlyList<string> keys, CancellationToken cancellationToken);
 
     private protected static void CheckKey(string key)
     {

@@ -7,6 +7,7 @@ internal enum StoreOperation : byte
     Add = 3,
     CompareAndSet = 4,
     Delete = 5,
+    Read = 6,
 }
 
 /// <summary>A request of a <see cref="TcpStore"/>; requests of one connection may be answered in any order.</summary>
@@ -15,7 +16,7 @@ internal enum StoreOperation : byte
 /// <param name="Key">The key.</param>
 /// <param name="Number">Add: the delta. Get: the longest wait in milliseconds.</param>
 /// <param name="Expected">CompareAndSet: the expected value, or null for "absent".</param>
-/// <param name="Value">Set and CompareAndSet: the new value.</param>
+/// <param name="Value">Set and CompareAndSet: the new value. Read: all keys, as <see cref="StoreTexts"/>.</param>
 internal sealed record StoreRequest(
     StoreOperation Operation, int Id, string Key, long Number = 0, ReadOnlyMemory<byte>? Expected = null,
     ReadOnlyMemory<byte> Value = default)
@@ -31,7 +32,7 @@ internal sealed record StoreRequest(
         writer.WriteText(Key);
         switch (Operation)
         {
-            case StoreOperation.Set:
+            case StoreOperation.Set or StoreOperation.Read:
                 writer.WriteBytes(Value.Span);
                 break;
             case StoreOperation.Get or StoreOperation.Add:
@@ -57,7 +58,7 @@ internal sealed record StoreRequest(
         var request = new StoreRequest(operation, id, key);
         switch (operation)
         {
-            case StoreOperation.Set:
+            case StoreOperation.Set or StoreOperation.Read:
                 request = request with { Value = reader.ReadBytes(Store.MaximumValueLength).ToArray() };
                 break;
             case StoreOperation.Get or StoreOperation.Add:
@@ -94,7 +95,7 @@ internal enum StoreStatus : byte
 /// <param name="Id">The request's.</param>
 /// <param name="Status">Whether it was carried out.</param>
 /// <param name="Number">Add: the sum. CompareAndSet and Delete: 1 for true.</param>
-/// <param name="Value">Get: the value.</param>
+/// <param name="Value">Get: the value. Read: all values, as <see cref="StoreTexts"/>.</param>
 internal sealed record StoreReply(int Id, StoreStatus Status, long Number = 0, ReadOnlyMemory<byte> Value = default)
 {
     /// <summary>The longest reply, in bytes.</summary>
@@ -118,5 +119,37 @@ internal sealed record StoreReply(int Id, StoreStatus Status, long Number = 0, R
             reader.ReadInt32(), (StoreStatus)reader.ReadByte(), reader.ReadInt64(), reader.ReadBytes(Store.MaximumValueLength).ToArray());
         reader.End();
         return reply;
+    }
+}
+
+/// <summary>Several short texts, of which some may be absent, as one value.</summary>
+internal static class StoreTexts
+{
+    /// <summary>So many of the longest keys fit into a value.</summary>
+    public const int Most = 512;
+
+    public static ReadOnlyMemory<byte> Encode(string?[] texts)
+    {
+        var writer = new FrameWriter();
+        writer.WriteInt32(texts.Length);
+        foreach (string? text in texts)
+        {
+            writer.WriteByte(text is null ? (byte)0 : (byte)1);
+            if (text is not null) writer.WriteText(text);
+        }
+
+        return writer.ToFrame().AsMemory(FrameWriter.PrefixLength);
+    }
+
+    /// <exception cref="InvalidDataException">It is nothing that <see cref="Encode"/> has made.</exception>
+    public static string?[] Decode(ReadOnlySpan<byte> value)
+    {
+        var reader = new FrameReader(value);
+        int count = reader.ReadInt32();
+        if (count is < 0 or > Most) throw new InvalidDataException($"{count} texts were announced; at most {Most} are allowed");
+        var texts = new string?[count];
+        for (int i = 0; i < count; i++) texts[i] = reader.ReadByte() == 0 ? null : reader.ReadText(Store.MaximumValueLength);
+        reader.End();
+        return texts;
     }
 }

@@ -110,6 +110,14 @@ public sealed class TcpStore : Store
         await receiving.ConfigureAwait(false);
     }
 
+    internal override async Task<string?[]> ReadAllAsync(IReadOnlyList<string> keys, CancellationToken cancellationToken)
+    {
+        StoreReply[] replies = await Task.WhenAll(keys.Chunk(StoreTexts.Most).Select(some => AskAsync(
+            new StoreRequest(StoreOperation.Read, NextId(), some[0], Value: StoreTexts.Encode(some)), answerTimeout + AnswerGrace,
+            cancellationToken))).ConfigureAwait(false);
+        return [.. replies.SelectMany(static reply => StoreTexts.Decode(reply.Value.Span))];
+    }
+
     private int NextId() => Interlocked.Increment(ref lastId);
 
     private async Task<StoreReply> AskAsync(StoreRequest request, TimeSpan limit, CancellationToken cancellationToken)

@@ -125,6 +125,9 @@ public sealed class TcpStoreServer : IAsyncDisposable
                 case StoreOperation.Get:
                     TimeSpan timeout = TimeSpan.FromMilliseconds(request.Number);
                     return done with { Value = await store.GetAsync(request.Key, timeout, closed).ConfigureAwait(false) };
+                case StoreOperation.Read:
+                    string[] keys = Array.ConvertAll(StoreTexts.Decode(request.Value.Span), static key => key ?? "");
+                    return done with { Value = StoreTexts.Encode(await store.ReadAllAsync(keys, closed).ConfigureAwait(false)) };
                 case StoreOperation.Add:
                     return done with { Number = await store.AddAsync(request.Key, request.Number, closed).ConfigureAwait(false) };
                 case StoreOperation.CompareAndSet:

@@ -43,7 +43,7 @@ internal static class WorkerEnvironment
         };
         if (options.RunDirectory is { } directory) environment["SKEIN_RUN_DIR"] = Path.GetFullPath(directory);
 
-        foreach (var (name, value) in Defaults(options.ProcessesPerNode))
+        foreach (var (name, value) in Defaults(options))
         {
             if (Environment.GetEnvironmentVariable(name) is null) environment[name] = value;
         }
@@ -52,10 +52,10 @@ internal static class WorkerEnvironment
         return environment;
     }
 
-    private static IEnumerable<(string Name, string Value)> Defaults(int processes)
+    private static IEnumerable<(string Name, string Value)> Defaults(LaunchOptions options)
     {
         // Ranks that each start a thread per core fight over the cores.
-        yield return ("OMP_NUM_THREADS", Number(Math.Max(1, Environment.ProcessorCount / processes)));
+        yield return ("OMP_NUM_THREADS", Number(Math.Max(1, Environment.ProcessorCount / options.ProcessesPerNode)));
 
         // Memory that glibc returns to the kernel after a tensor dies is faulted in again, page by page, for the next
         // one: ten times slower than the arithmetic on it. So keep it. LibTorch's huge pages gain nothing then, but their alignment
@@ -63,6 +63,14 @@ internal static class WorkerEnvironment
         yield return ("MALLOC_MMAP_MAX_", "0");
         yield return ("MALLOC_TRIM_THRESHOLD_", "4294967296");
         yield return ("MALLOC_TOP_PAD_", "67108864");
+        if (options.Elastic is null) yield break;
+
+        // .NET compiles anew what has been called 30 times, as is most of what a start or a meeting does: that took as long as the rest
+        // of a recovery. It pays from some 10,000 calls on, which this says in hexadecimal.
+        yield return ("DOTNET_TC_CallCountThreshold", "2710");
+
+        // Else threads of the pool spin after every sign of life, on the cores that train.
+        yield return ("DOTNET_ThreadPool_UnfairSemaphoreSpinLimit", "0");
     }
 
     private static string Number(int value) => value.ToString(CultureInfo.InvariantCulture);

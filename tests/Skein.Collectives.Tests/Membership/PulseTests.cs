@@ -14,16 +14,46 @@ public sealed class PulseTests
         await using (Pulse lost = Of(3))
         {
             while (await store.TryReadAsync("job/pulse/3", CancellationToken.None) is null) await Task.Delay(Look);
-            Assert.True(await first.HearsAsync(3, CancellationToken.None));
+            Assert.True(await HearsAsync(first));
         }
 
-        Assert.True(await second.HearsAsync(3, CancellationToken.None));
-        while (await first.HearsAsync(3, CancellationToken.None)) await Task.Delay(Look);
-        Assert.False(await third.HearsAsync(3, CancellationToken.None));
+        Assert.True(await HearsAsync(second));
+        while (await HearsAsync(first)) await Task.Delay(Look);
+        Assert.False(await HearsAsync(third));
 
         await using Pulse again = Of(3);
-        while (!await third.HearsAsync(3, CancellationToken.None)) await Task.Delay(Look);
+        while (!await HearsAsync(third)) await Task.Delay(Look);
 
         Pulse Of(int process) => new(store, "job", process, TimeSpan.FromSeconds(1));
+        static async Task<bool> HearsAsync(Pulse pulse) => await pulse.ListenAsync([(3, 0)], CancellationToken.None) is [Liveness.Heard];
+    }
+
+    [Fact]
+    public async Task A_process_is_overdue_after_the_time_that_it_has_promised_long_before_it_is_silent()
+    {
+        var store = new InProcessStore();
+        await using var pulse = new Pulse(store, "job", 0, TimeSpan.FromHours(1));
+        await store.SetAsync("job/pulse/1", "17 1"u8.ToArray());
+        await Roster.ReportEndedAsync(store, "job", 2, restarts: 0);
+        (int, int)[] others = [(1, 0), (2, 0), (2, 1)];
+        Liveness[] states;
+        do states = await pulse.ListenAsync(others, CancellationToken.None);
+        while (states[0] == Liveness.Heard);
+        Assert.Equal([Liveness.Overdue, Liveness.Ended, Liveness.Heard], states);
+    }
+
+    [Fact]
+    public void Who_has_been_late_is_given_more_time_for_a_while()
+    {
+        var punctuality = new Punctuality();
+        Assert.Equal(2, After(49, 0.1));
+        Assert.Equal(0.4, After(1, 0.1), 0.01);
+        Assert.Equal(0.4, After(1, 4), 0.01);
+        Assert.Equal(2, After(1, 0.6));
+        Assert.Equal(1.2, After(346, 0.1), 0.01);
+        Assert.Equal(0.4, After(600, 0.1), 0.01);
+
+        double After(int signs, double gap) => Enumerable.Repeat(TimeSpan.FromSeconds(gap), signs)
+            .Select(one => punctuality.Promise(one, TimeSpan.FromSeconds(2))).ToArray()[^1].TotalSeconds;
     }
 }

@@ -39,6 +39,16 @@ public abstract class StoreContract : IAsyncLifetime
     }
 
     [Fact]
+    public async Task Reads_more_keys_at_once_than_one_request_has_and_tells_empty_from_absent()
+    {
+        var expected = new string?[StoreTexts.Most + 2];
+        (expected[1], expected[^1]) = ("", "größte");
+        await first.SetAsync("1", ReadOnlyMemory<byte>.Empty);
+        await first.SetAsync($"{expected.Length - 1}", "größte"u8.ToArray());
+        Assert.Equal(expected, await second.ReadAllAsync([.. expected.Select(static (_, i) => $"{i}")], CancellationToken.None));
+    }
+
+    [Fact]
     public async Task Set_replaces()
     {
         await first.SetAsync("key", "long before"u8.ToArray());

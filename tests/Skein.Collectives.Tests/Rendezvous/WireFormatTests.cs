@@ -24,7 +24,7 @@ public sealed class WireFormatTests
         from value in Bytes
         select operation switch
         {
-            StoreOperation.Set => new StoreRequest(operation, id, key, Value: value),
+            StoreOperation.Set or StoreOperation.Read => new StoreRequest(operation, id, key, Value: value),
             StoreOperation.Get or StoreOperation.Add => new StoreRequest(operation, id, key, number),
             StoreOperation.CompareAndSet =>
                 new StoreRequest(operation, id, key, 0, hasExpected ? new ReadOnlyMemory<byte>(expected) : null, value),

@@ -1,0 +1,39 @@
+namespace Skein.Collectives.Rendezvous;
+
+/// <summary>
+/// The regularity of a process's signs of life, from which follows how long others are to wait for its next one: briefly where it has
+/// always been on time, longer after collections, busy cores or a slow network have delayed some (an adaptive failure detector, as in
+/// Chen, Toueg and Aguilera 2002, "On the quality of service of failure detectors"). Thread-safe.
+/// </summary>
+internal sealed class Punctuality
+{
+    // Fewer say nothing.
+    private const int LeastSigns = 50;
+
+    // With ten signs a second, a delay counts half after half a minute.
+    private const double Fading = 0.998;
+
+    // With ten signs a second, this outlasts a packet that TCP sends again.
+    private const int Margin = 4;
+
+    private readonly Lock gate = new();
+    private TimeSpan longest;
+    private long signs;
+
+    /// <summary>That of this process, which outlasts its generations.</summary>
+    public static Punctuality OfThisProcess { get; } = new();
+
+    /// <summary>Counts a sign, and returns the time after which the next one is overdue.</summary>
+    /// <param name="gap">The time since the sign before.</param>
+    /// <param name="silence">The longest that anybody waits.</param>
+    public TimeSpan Promise(TimeSpan gap, TimeSpan silence)
+    {
+        lock (gate)
+        {
+            longest *= Fading;
+            // Beyond that it was an absence, for which nobody would have waited, and no delay.
+            if (gap > longest && gap < silence) longest = gap;
+            return ++signs >= LeastSigns && Margin * longest < silence ? Margin * longest : silence;
+        }
+    }
+}
