@@ -3,6 +3,7 @@ using System.CommandLine.Parsing;
 using System.Diagnostics;
 using System.Globalization;
 using System.Text.Json;
+using System.Text.Json.Nodes;
 using Skein.Cli.Launch;
 using Skein.Cli.Train;
 using Skein.Cli.Train.Strategies;
@@ -18,6 +19,9 @@ internal static class ReplayCommand
 {
     // One after the last step, whichever that is.
     private const long Never = 1L << 40;
+
+    // The file that makes a folder a replay's, whose results the next one may replace.
+    private const string Mark = "replay-of";
 
     private static readonly Argument<string> Run = new("RUN_DIR")
     {
@@ -43,17 +47,37 @@ internal static class ReplayCommand
     {
         string run = parsed.GetRequiredValue(Run);
         (string[] arguments, int threads) = ReadConfiguration(Path.Combine(run, "config.json"));
+        // A launcher may have named the folder, without which --resume would be refused.
+        string folder = CommonOptions.RunDirectory.Name;
+        if (!arguments.Any(word => word.StartsWith(folder, StringComparison.Ordinal))) arguments = [.. arguments, folder, run];
         ParseResult training = SkeinCommand.Create().Parse(arguments, new ParserConfiguration { ResponseFileTokenReplacer = null });
         if (training.Errors.Count > 0)
         {
             throw new UsageException($"the command of {run} is not one of this version: {training.Errors[0].Message}");
         }
 
-        List<Stretch> stretches = StretchesOf(ReadMembers(Path.Combine(run, RunDirectory.Membership)));
-        TrainStrategy strategy = TrainSyntax.Read(training, stretches[0].Workers).Strategy;
+        TrainingGeneration[] generations = ReadMembers(Path.Combine(run, RunDirectory.Membership));
+        List<Stretch> stretches = StretchesOf(generations);
+        TrainOptions options = TrainSyntax.Read(training, stretches[0].Workers);
+        TrainStrategy strategy = options.Strategy;
         if (strategy.WhyNotRepeatable is { } reason)
         {
             throw new UsageException($"the run used --strategy {strategy.Name}, {reason}, and no other run ends with the same bits");
+        }
+
+        if (options.Compression is { Rules: var rules } && rules.Specs.Any(static spec => spec.HasErrorFeedback)
+            && options.Redundancy is null && !strategy.DividesState && generations.Any(static generation => generation.Lost > 0))
+        {
+            throw new UsageException(
+                $"the run used --compression {rules} without {ElasticSyntax.Mirrored.Name}: what a lost worker had not sent yet is gone "
+                + "with it, and no other run ends with the same bits");
+        }
+
+        string directory = parsed.GetValue(CommonOptions.RunDirectory) ?? Path.Combine(run, "replay");
+        if (Directory.Exists(directory) && Directory.EnumerateFileSystemEntries(directory).Any()
+            && !File.Exists(Path.Combine(directory, Mark)))
+        {
+            throw new UsageException($"{directory} has other files than a replay's: give another {folder}");
         }
 
         bool grows = training.IsWritten(ElasticSyntax.Growth);
@@ -68,8 +92,7 @@ internal static class ReplayCommand
                 .. grows ? Sized(TrainSyntax.Read(training, workers)) : [],
             ],
             stretches, training.GetValue<long?>("--max-steps"),
-            threads, parsed.GetValue(CommonOptions.RunDirectory) ?? Path.Combine(run, "replay"), parsed.GetValue(CommonOptions.Json),
-            parsed.GetValue(CommonOptions.Verbose));
+            threads, run, directory, parsed.GetValue(CommonOptions.Json), parsed.GetValue(CommonOptions.Verbose));
     }
 
     /// <summary>Returns the options that say what batch and learning rate so many workers had.</summary>
@@ -137,7 +160,9 @@ internal static class ReplayCommand
     private static async Task<int> RunAsync(Plan plan, CancellationToken cancellationToken)
     {
         Directory.CreateDirectory(plan.Directory);
-        foreach (string old in Directory.EnumerateDirectories(plan.Directory)) Directory.Delete(old, recursive: true);
+        await File.WriteAllLinesAsync(Path.Combine(plan.Directory, Mark), [Path.GetFullPath(plan.Run)], cancellationToken);
+        string checkpoints = Path.Combine(plan.Directory, CheckpointSettings.FolderName);
+        if (Directory.Exists(checkpoints)) Directory.Delete(checkpoints, recursive: true);
         foreach ((int index, Stretch stretch) in plan.Stretches.Index())
         {
             bool isLast = index == plan.Stretches.Count - 1;
@@ -148,7 +173,17 @@ internal static class ReplayCommand
             if (code != 0) return code;
         }
 
-        return 0;
+        (string? first, string? second) = (ChecksumIn(plan.Run), ChecksumIn(plan.Directory));
+        if (first is null || first == second) return 0;
+        CommandLine.Report($"the replay has ended with the parameters {second}, but the run with {first}: compare their metrics.jsonl");
+        return CommandLine.Failed;
+    }
+
+    /// <returns>Null where the run has not ended.</returns>
+    private static string? ChecksumIn(string run)
+    {
+        string path = Path.Combine(run, "summary.json");
+        return File.Exists(path) ? (string?)JsonNode.Parse(File.ReadAllText(path))?["parameter_checksum"] : null;
     }
 
     /// <summary>Trains until that step, from where the stretch before has saved.</summary>
@@ -191,5 +226,5 @@ internal static class ReplayCommand
     /// <summary>The training that is to be done again.</summary>
     private sealed record Plan(
         string[] Training, Func<int, string[]> Sized, IReadOnlyList<Stretch> Stretches, long? MaxSteps, int Threads,
-        string Directory, bool IsJson, bool IsVerbose);
+        string Run, string Directory, bool IsJson, bool IsVerbose);
 }
