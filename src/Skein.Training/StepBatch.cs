@@ -48,7 +48,10 @@ public abstract class StepBatch
     internal StepClock? Clock { get; init; }
 
     /// <summary>True if this rank wants the training to end after this step.</summary>
-    public bool StopRequested { get; internal set; }
+    public bool StopRequested => Wishes != Wishes.None;
+
+    /// <summary>The things that the ranks are to stop for.</summary>
+    internal Wishes Wishes { get; set; }
 
     /// <summary>
     /// The part of the global batch that micro-batch <paramref name="index"/> is, from 0 to 1: the weight of its mean loss. From

@@ -1,3 +1,5 @@
+using System.Globalization;
+
 namespace Skein.EndToEnd;
 
 /// <summary>Jobs that are stopped or end, and go on from what they have saved, against those that nobody has stopped.</summary>
@@ -37,6 +39,29 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
         Assert.Equal(whole.Checksum(), resumed.Checksum());
         Assert.Equal(whole.Losses(), resumed.Losses());
         Assert.InRange(resumed.GetProperty("resumed_from_step").GetInt64(), 2, 899);
+    }
+
+    [Fact]
+    public async Task Workers_that_push_save_when_any_is_told_to_end_and_go_on_from_there()
+    {
+        string[] training = ["digits", "--strategy", "gossip", "--gossip", "push", "--workers", "2", "--run-dir", directory];
+        await using SkeinProcess job = SkeinProcess.Start(["train", .. training, "--epochs", "100000", "--checkpoint-every", "300"]);
+        using (var limit = new CancellationTokenSource(10 * Prompt))
+        {
+            while (!File.Exists(Path.Combine(Checkpoints, "latest"))) await Task.Delay(20, limit.Token);
+        }
+
+        SkeinProcess.Signal(job.Worker(1), SkeinProcess.Terminate);
+        Assert.Equal(75, await job.ExitAsync());
+        long saved = long.Parse(Directory.GetDirectories(Checkpoints).Max()![^8..], CultureInfo.InvariantCulture);
+        Assert.Contains($"after step {saved}, and is saved", Assert.Single(job.Errors, static line => line.Contains("skein: ")));
+
+        // One step teaches neither worker anything: both have it from the checkpoint.
+        var resumed = await TrainingResult.RunAsync([.. training, "--epochs", "100000", "--max-steps", $"{saved + 1}", "--resume"]);
+        Assert.Equal(saved, resumed.GetProperty("resumed_from_step").GetInt64());
+        Assert.Equal(saved + 1, resumed.GetProperty("steps").GetInt64());
+        Assert.InRange(resumed.GetProperty("test_accuracy").GetDouble(), 0.8, 1);
+        Assert.InRange(resumed.GetProperty("consensus_distance").GetDouble(), 0, 0.5);
     }
 
     [Fact]

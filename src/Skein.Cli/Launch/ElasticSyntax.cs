@@ -81,13 +81,13 @@ internal static class ElasticSyntax
 
     /// <summary>Returns the training, if its workers can come and go as they are to.</summary>
     /// <exception cref="UsageException">They cannot.</exception>
-    public static TrainOptions Checked(TrainOptions options)
+    public static TrainOptions Checked(ParseResult parsed, TrainOptions options)
     {
         if (options.Elastic is not { } size) return options;
         if (!options.Strategy.IsElastic) throw new UsageException(Refusal(size, options.Strategy.Name));
 
-        // Of fewer workers the batch may be smaller.
-        return options.BatchSize >= size.Most || options.WorldSize < size.Most
+        // A batch that grows with the workers is that of the present ones here.
+        return options.BatchSize >= (parsed.GetValue(Growth) is null ? size.Most : options.WorldSize)
             ? options
             : throw new UsageException($"a batch of {options.BatchSize} does not do for the {size.Most} workers of {Size.Name} {size}: "
                 + $"use --batch-size {size.Most} or more");

@@ -1,5 +1,6 @@
 using System.CommandLine;
 using Skein.Cli.Checkpoints;
+using Skein.Hosting;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Cli.Train;
@@ -64,11 +65,28 @@ internal static class CheckpointSyntax
     public static TrainOptions Checked(TrainOptions options)
     {
         string? run = options.RunDirectory ?? Environment.GetEnvironmentVariable("SKEIN_RUN_DIR");
-        return options is { Strategy.Saves: true, Checkpoints: { Resume: true, Storage: null } } && string.IsNullOrEmpty(run)
+        return options.Checkpoints is { Resume: true, Storage: null } && string.IsNullOrEmpty(run)
             ? throw new UsageException(
                 $"{Resume.Name} needs {CommonOptions.RunDirectory.Name} DIR, the folder of the run that is to go on, "
                 + $"or {Directory.Name} DIR, that of its checkpoints")
             : options;
+    }
+
+    /// <summary>Refuses what the workers' trainers would refuse, before they have replaced the other files of an earlier run.</summary>
+    /// <exception cref="UsageException">The run's folder has checkpoints, and the training is not to go on from them.</exception>
+    public static void CheckUnused(TrainOptions options)
+    {
+        if (options is not { Checkpoints: { Resume: false, Storage: null }, RunDirectory: { } run }) return;
+        if (Checkpoint.CompletedSteps(new FolderStorage(Path.Combine(run, CheckpointSettings.FolderName))) is not [> 0 and var last, ..])
+        {
+            return;
+        }
+
+        // Of a job that still runs, that is what there is to say.
+        RunDirectoryLock.Take(run).Dispose();
+        throw new UsageException(
+            $"{run} has the checkpoints of an earlier run, up to step {last}: go on with {Resume.Name}, "
+            + $"or give another {CommonOptions.RunDirectory.Name}");
     }
 }
 

@@ -52,6 +52,10 @@ internal sealed class RunDirectory : IDisposable
         return new RunDirectory(path, goesOn, RunDirectoryLock.IsKeptByLauncher(path) ? null : RunDirectoryLock.Take(path));
     }
 
+    /// <summary>Tells whether workers have begun to train in the folder that was asked for, or that the launcher chose.</summary>
+    public static bool HasTrained(string? requested) =>
+        (requested ?? Environment.GetEnvironmentVariable("SKEIN_RUN_DIR")) is { } path && File.Exists(Path.Combine(path, Membership));
+
     /// <summary>Makes the folder of a run for which nobody chose one: no other job's, even one that starts at the same moment.</summary>
     public static string NewPath(string workload)
     {

@@ -34,6 +34,7 @@ internal static class TrainCommand
     private static async Task<int> RunAsync(TrainOptions options, CancellationToken cancellationToken)
     {
         if (LauncherEnvironment.HasRank()) return await WorkAsync(options);
+        CheckpointSyntax.CheckUnused(options);
         // Whoever is to be killed or stopped needs somebody to do it, and what ranks have traced somebody who puts it together.
         bool isWatched = options.Faults is not null || options.Trace is not null || options.Hangs is not null;
         if (!isWatched && options.Elastic is null && !options.Strategy.IsLaunched(options.WorldSize)) return await WorkAsync(options);

@@ -152,7 +152,7 @@ internal static class TrainSyntax
             Verbose = parsed.GetValue(CommonOptions.Verbose),
         };
         StrategyTable.Check(parsed, asked, strategy);
-        return ElasticSyntax.Checked(CheckpointSyntax.Checked(strategy.Read(parsed, asked).Checked()));
+        return ElasticSyntax.Checked(parsed, CheckpointSyntax.Checked(strategy.Read(parsed, asked).Checked()));
     }
 
     /// <summary>Returns a workload and the name of one of its models; null asks for the first.</summary>

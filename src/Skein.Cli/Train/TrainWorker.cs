@@ -45,7 +45,7 @@ internal static class TrainWorker
         {
             await using WorkerTraining training =
                 await WorkerTraining.JoinAsync(options, place, group, device, data, goesOn: false, interruption.Token);
-            using PosixSignalRegistration? save = SaveOnSignal(() => training.Trainer, interruption);
+            using PosixSignalRegistration save = SaveOnSignal(training.Trainer.RequestCheckpoint, interruption);
             TrainingReport report = await training.FitAsync(interruption.Token);
             await training.ReportAsync(report, null, interruption.Token);
         }
@@ -67,8 +67,14 @@ internal static class TrainWorker
             {
                 // Whoever met first may have been lost before anything was trained.
                 bool goesOn = job!.Report.Generations.Count > 0;
-                training = await WorkerTraining.JoinAsync(
-                    options.For(group.WorldSize), place, group, device, data, goesOn, interruption.Token);
+                TrainOptions sized = options.For(group.WorldSize);
+                // Or all who had trained were lost at once, and have left their checkpoints only.
+                if (!goesOn && group.Generation > 0 && group.GatherObjects(RunDirectory.HasTrained(options.RunDirectory))[0])
+                {
+                    sized = sized with { Checkpoints = sized.Checkpoints with { Resume = true } };
+                }
+
+                training = await WorkerTraining.JoinAsync(sized, place, group, device, data, goesOn, interruption.Token);
                 return training.Trainer;
             },
             place with { Elastic = place.Elastic! with { Multiple = together } })
@@ -77,21 +83,20 @@ internal static class TrainWorker
             GenerationBegan = generation => training!.Add(generation),
             Released = _ => training!.DisposeAsync(),
         };
-        using PosixSignalRegistration? save = SaveOnSignal(() => training?.Trainer, interruption);
+        using PosixSignalRegistration save = SaveOnSignal(trainer.RequestCheckpoint, interruption);
         await trainer.FitAsync(
             data.Train, options.Epochs, report => training!.ReportAsync(report, trainer.Report, interruption.Token), interruption.Token);
     }
 
-    /// <summary>Saves on a SIGUSR1, and on a SIGTERM before it ends; where nothing can be saved, they have their usual effects.</summary>
-    private static PosixSignalRegistration? SaveOnSignal(Func<Trainer?> trainer, Interruption interruption)
+    /// <summary>Saves on a SIGUSR1, and on a SIGTERM before it ends.</summary>
+    private static PosixSignalRegistration SaveOnSignal(Action save, Interruption interruption)
     {
         const PosixSignal User1 = (PosixSignal)10;
-        if (trainer() is { Checkpoints: null }) return null;
-        interruption.Terminating = () => trainer()?.RequestCheckpoint();
+        interruption.Terminating = save;
         return PosixSignalRegistration.Create(User1, context =>
         {
             context.Cancel = true;
-            trainer()?.RequestCheckpoint();
+            save();
         });
     }
 }

@@ -54,7 +54,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         Objective objective = options.Workload.Objective;
         // A launcher tells all workers of one folder; without it they hear of rank 0's.
         string? run = directory?.FullPath;
-        if (options.Strategy.Saves && group is not null) run = group.GatherObjects(run)[0];
+        if (group is not null) run = group.GatherObjects(run)[0];
         run ??= options.RunDirectory ?? Environment.GetEnvironmentVariable("SKEIN_RUN_DIR") ?? "";
         if (directory is null && run.Length > 0)
         {
@@ -68,7 +68,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         Trainer = new Trainer(worker.Model, job.CreateOptimizer, objective)
         {
             Strategy = job.Strategy,
-            Checkpoints = options.Strategy.Saves ? options.Checkpoints.ToOptions(run, options) : null,
+            Checkpoints = options.Checkpoints.ToOptions(run, options),
             BatchSize = options.BatchSize,
             GradientAccumulation = options.GradientAccumulation,
             MaxSteps = options.MaxSteps,
@@ -168,7 +168,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         foreach (RankUsage cost in usage) directory.AddMetrics(cost);
         TrainSummary summary = TrainSummary.Of(
             options, worker.Group, parameterCount, report, evaluation, metrics, usage, checksum, directory.FullPath);
-        if (Trainer.Checkpoints is not null) summary = summary.WithCheckpoints(Trainer);
+        summary = summary.WithCheckpoints(Trainer);
         if (elastic is not null) summary = summary.WithGenerations(elastic) with { Restarts = restarts };
         summary = LanguageUsage.Add(await job.ReportAsync(summary, usage, cancellationToken), options.Workload, peak);
         directory.Write("summary.json", summary);

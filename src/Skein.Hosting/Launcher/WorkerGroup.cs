@@ -143,7 +143,8 @@ internal sealed partial class WorkerGroup : IDisposable
             running.RemoveAll(ended.Contains);
             foreach (var worker in ended)
             {
-                var lost = failed.Contains(worker);
+                // One that has ended for a checkpoint is not lost: all others are about to.
+                var lost = failed.Contains(worker) && worker.Exited.Result != Signals.TryAgain;
                 var again = lost && restarts < options.Restarts && (!hasIndispensable || running.Exists(IsIndispensable));
                 var how = Describe(worker);
                 if (lost) options.LossSurvived(again ? $"{how}, and is started again ({++restarts} of {options.Restarts})" : how);

@@ -101,7 +101,7 @@ public sealed partial record CheckpointIndex
                 $"its version is {Version}, and {PresentVersion} is read: use the version of Skein that wrote it");
         }
 
-        if (World is null || Files is null || Tensors is null)
+        if (World is null || Files is null || Tensors is null || Tensors.Contains(null!))
         {
             throw new InvalidDataException("it does not say who trained, or what there is");
         }
@@ -199,7 +199,8 @@ public sealed record SavedTensor(
                 && slice.Offset.Count == Shape.Count && slice.Shape.Count == Shape.Count
                 && slice.Copy >= 0 && slice.Copy < Copies && files.ContainsKey(slice.File)
                 && slice.Offset.Zip(slice.Shape, Shape).All(static range =>
-                    range.First >= 0 && range.Second >= 0 && range.Second <= range.Third - range.First);
+                    range.First >= 0 && range.Second >= 0 && range.Second <= range.Third - range.First)
+                && (slice.Crc32cOfBlocks is not { } sums || sums.Count == BlockSums.Count(SafeTensorsHeader.Bytes(slice.Shape, Type) ?? 0));
 
             if (!fits)
             {
@@ -217,4 +218,11 @@ public sealed record SavedTensor(
 /// <param name="Shape">How long it is in each dimension.</param>
 /// <param name="Crc32c">The checksum of its bytes (Castagnoli's polynomial, RFC 3720).</param>
 /// <param name="Copy">Whose it is, where ranks had values of their own.</param>
-public sealed record SavedSlice(string File, string Key, IReadOnlyList<long> Offset, IReadOnlyList<long> Shape, uint Crc32c, int Copy = 0);
+public sealed record SavedSlice(string File, string Key, IReadOnlyList<long> Offset, IReadOnlyList<long> Shape, uint Crc32c, int Copy = 0)
+{
+    /// <summary>The checksums by which a part of it is verified (<see cref="BlockSums"/>); null where it is one block.</summary>
+    [JsonInclude]
+    [JsonPropertyName("crc32c_of_blocks")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    internal IReadOnlyList<uint>? Crc32cOfBlocks { get; init; }
+}

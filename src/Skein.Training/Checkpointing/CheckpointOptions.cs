@@ -33,7 +33,7 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
     /// <summary>
     /// True if the first fit goes on from the latest checkpoint, if there is one: with any number of ranks, and as if it had never stopped.
     /// So the program's epochs and steps count from the beginning. One from which two jobs have gone on that crashed is passed over for the
-    /// one before.
+    /// one before. Without it a trainer refuses a place that has checkpoints already.
     /// </summary>
     public bool Resume { get; init; }
 
@@ -41,8 +41,8 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
     public CheckpointNote Note { get; init; } = new();
 
     /// <summary>
-    /// Told of what the program's user should know, in a sentence: that a checkpoint could not be written, or was passed over. The training
-    /// goes on. On the first rank only, from any thread.
+    /// Told of what the program's user should know, in a sentence: that a checkpoint could not be written, was passed over, or is taken
+    /// in part by other ranks than wrote it. The training goes on. On the first rank only, from any thread.
     /// </summary>
     public Action<string>? Warned { get; init; }
 }

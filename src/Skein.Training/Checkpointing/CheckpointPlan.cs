@@ -53,9 +53,7 @@ internal sealed class CheckpointPlan
     {
         SavedTensor[] tensors =
         [
-            .. Ranks.Index()
-                .SelectMany(rank => rank.Item.Select((slice, i) => (slice, saved: new SavedSlice(
-                    FileOf(rank.Index), slice.Key, slice.Box.Starts, slice.Box.Lengths, files[rank.Index].Checksums[i], slice.Part.Copy))))
+            .. files.SelectMany((file, rank) => Ranks[rank].Zip(SlicesIn(file, rank), static (slice, saved) => (slice, saved)))
                 .GroupBy(static entry => entry.slice.Part.Name)
                 .Select(static tensor =>
                 {
@@ -74,6 +72,20 @@ internal sealed class CheckpointPlan
             Random = tensors.FirstOrDefault(static tensor => tensor.Name == "random")?.Slices ?? [],
             Tensors = tensors,
         };
+    }
+
+    private IEnumerable<SavedSlice> SlicesIn(WrittenFile file, int rank)
+    {
+        int next = 0;
+        foreach (PlannedSlice slice in Ranks[rank])
+        {
+            uint[] sums = file.Checksums.AsSpan(next, BlockSums.Count(slice.Box.Count * slice.Part.Type.ElementSize())).ToArray();
+            next += sums.Length;
+            yield return new SavedSlice(FileOf(rank), slice.Key, slice.Box.Starts, slice.Box.Lengths, sums[^1], slice.Part.Copy)
+            {
+                Crc32cOfBlocks = sums.Length > 1 ? sums : null,
+            };
+        }
     }
 
     private static string NewTag() => $"{Guid.NewGuid():N}"[..8];
@@ -120,7 +132,7 @@ internal sealed class CheckpointPlan
 
 /// <summary>The file that a rank has written.</summary>
 /// <param name="Length">The file's, in bytes.</param>
-/// <param name="Checksums">Of each slice, in order.</param>
+/// <param name="Checksums">The <see cref="BlockSums"/> of each slice, in order.</param>
 internal sealed record WrittenFile(long Length, uint[] Checksums);
 
 /// <summary>A <see cref="StateTensor"/> without its values, as ranks tell each other what they have.</summary>

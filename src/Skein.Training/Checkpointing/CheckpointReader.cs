@@ -1,3 +1,4 @@
+using System.Buffers;
 using System.Buffers.Binary;
 using System.Text.Json;
 using TorchSharp;
@@ -5,7 +6,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>Reads of a checkpoint's files what is asked for, and no more than that. Thread-safe.</summary>
+/// <summary>Reads of a checkpoint's files the blocks that are asked for, and verifies them. Thread-safe.</summary>
 /// <param name="storage">Where the checkpoint is.</param>
 /// <param name="index">Its index.</param>
 internal sealed unsafe class CheckpointReader(CheckpointStorage storage, CheckpointIndex index)
@@ -84,71 +85,74 @@ internal sealed unsafe class CheckpointReader(CheckpointStorage storage, Checkpo
         }
     }
 
-    /// <returns>The checksum, if it is asked for: taken while a piece is in the processor's cache.</returns>
-    private uint Read(string file, long offset, byte* to, long bytes, bool isSummed)
+    /// <summary>Reads a stretch of a slice, and puts where it belongs what is wanted of it.</summary>
+    /// <param name="file">The slice's.</param>
+    /// <param name="begin">Where the slice begins in it.</param>
+    /// <param name="stretch">In bytes from there.</param>
+    /// <param name="runs">What is wanted, in bytes and in rising order.</param>
+    /// <param name="to">The memory that they go to.</param>
+    /// <param name="sum">The checksum of what is before the stretch.</param>
+    /// <returns>The checksum up to its end: taken while a piece is in the processor's cache.</returns>
+    private uint Read(string file, long begin, (long Start, long End) stretch, ReadOnlySpan<CommonRun> runs, byte* to, uint sum)
     {
-        uint sum = 0;
-        for (long at = 0, end; at < bytes; at = end)
+        using IMemoryOwner<byte> scratch = MemoryPool<byte>.Shared.Rent(LongestPiece);
+        for (long at = stretch.Start, end; at < stretch.End; at = end)
         {
-            end = Math.Min(at + LongestRequest, bytes);
-            using Stream part = storage.OpenRead(folder, file, offset + at, end - at);
+            end = Math.Min(at + LongestRequest, stretch.End);
+            using Stream part = storage.OpenRead(folder, file, begin + at, end - at);
             for (; at < end; at += LongestPiece)
             {
-                var piece = new Span<byte>(to + at, (int)Math.Min(LongestPiece, end - at));
+                int length = (int)Math.Min(LongestPiece, end - at);
+                while (runs is [var done, ..] && done.From + done.Count <= at) runs = runs[1..];
+                bool isWanted = runs is [var next, ..] && next.From <= at && at + length <= next.From + next.Count;
+                Span<byte> piece = isWanted ? new Span<byte>(to + runs[0].To + at - runs[0].From, length) : scratch.Memory.Span[..length];
                 storage.Fill(piece, part, folder, file);
-                if (isSummed) sum = Crc32C.Of(piece, sum);
+                sum = Crc32C.Of(piece, sum);
+                if (!isWanted) Pick(piece, at, runs, to);
             }
         }
 
         return sum;
     }
 
-    /// <summary>A part that is read when it is needed. What is read as a whole is held against its checksum.</summary>
+    private static void Pick(ReadOnlySpan<byte> piece, long at, ReadOnlySpan<CommonRun> runs, byte* to)
+    {
+        foreach (CommonRun run in runs)
+        {
+            long first = Math.Max(at, run.From), count = Math.Min(at + piece.Length, run.From + run.Count) - first;
+            if (count <= 0) return;
+            piece.Slice((int)(first - at), (int)count).CopyTo(new Span<byte>(to + run.To + first - run.From, (int)count));
+        }
+    }
+
+    /// <summary>A part that is read when it is needed.</summary>
     private sealed class PartInFile(CheckpointReader reader, SavedTensor tensor, SavedSlice slice)
         : SavedPart(tensor.PlacementOf(slice), tensor.Type)
     {
-        // It is quicker to read what lies between than to ask again.
-        private const long LongestGap = 64 << 10;
-        private const long LongestTogether = 16 << 20;
-
         public override void Copy(IReadOnlyList<CommonRun> runs, byte* to)
         {
-            long size = Type.ElementSize(), begin = reader.Find(tensor, slice);
-            for (int next = 0; next < runs.Count;)
+            long size = Type.ElementSize(), begin = reader.Find(tensor, slice), bytes = Placement.Slice.Count * size;
+            IReadOnlyList<uint> sums = slice.Crc32cOfBlocks ?? [slice.Crc32c];
+            long block = sums.Count > 1 ? BlockSums.BlockBytes(bytes) : bytes;
+            ReadOnlySpan<CommonRun> rest = runs.Where(static run => run.Count > 0)
+                .Select(run => new CommonRun(run.To * size, run.From * size, run.Count * size)).ToArray();
+            while (!rest.IsEmpty)
             {
-                int first = next++;
-                CommonRun run = runs[first];
-                long end = run.From + run.Count;
-                while (next < runs.Count && (runs[next].From - end) * size <= LongestGap
-                    && (runs[next].From + runs[next].Count - run.From) * size <= LongestTogether)
+                // Blocks that follow one another are asked for at once.
+                int first = (int)(rest[0].From / block), last = first, count = 0;
+                for (; count < rest.Length && rest[count].From / block <= last + 1; count++)
                 {
-                    end = runs[next].From + runs[next].Count;
-                    next++;
+                    last = (int)((rest[count].From + rest[count].Count - 1) / block);
                 }
 
-                if (next == first + 1)
+                (long, long) stretch = (first * block, Math.Min(bytes, (last + 1) * block));
+                if (reader.Read(slice.File, begin, stretch, rest[..count], to, first == 0 ? 0 : sums[first - 1]) != sums[last])
                 {
-                    Read(run, to + (run.To * size));
-                    continue;
+                    throw new InvalidDataException(
+                        $"{reader.NameOf(tensor, slice)} is damaged: its values are not what was written (another checksum)");
                 }
 
-                using Tensor together = empty((end - run.From) * size, ScalarType.Byte);
-                byte* from = (byte*)BorrowedTensor.Address(together);
-                Read(run with { Count = end - run.From }, from);
-                for (int i = first; i < next; i++)
-                {
-                    long bytes = runs[i].Count * size;
-                    Buffer.MemoryCopy(from + ((runs[i].From - run.From) * size), to + (runs[i].To * size), bytes, bytes);
-                }
-            }
-
-            void Read(CommonRun run, byte* place)
-            {
-                bool isAll = run.Count == Placement.Slice.Count;
-                uint sum = reader.Read(slice.File, begin + (run.From * size), place, run.Count * size, isAll);
-                if (!isAll || sum == slice.Crc32c) return;
-                throw new InvalidDataException(
-                    $"{reader.NameOf(tensor, slice)} is damaged: its values are not what was written (another checksum)");
+                rest = rest[count..];
             }
         }
     }

@@ -28,6 +28,9 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
     /// <summary>The step of the last checkpoint that is there.</summary>
     public long? Latest { get; private set; }
 
+    /// <summary>The number that are there.</summary>
+    public int Written { get; private set; }
+
     /// <summary>The time that training has waited.</summary>
     public TimeSpan Pause { get; private set; }
 
@@ -113,7 +116,8 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
     private async Task FollowAsync(string name, int rank, byte[] own, long step)
     {
         await PostAsync($"{name}/{rank}", own).ConfigureAwait(false);
-        if (Encoding.UTF8.GetString(await groups[0].ReadAsync($"{name}/done").ConfigureAwait(false)) == Done) Latest = step;
+        if (Encoding.UTF8.GetString(await groups[0].ReadAsync($"{name}/done").ConfigureAwait(false)) != Done) return;
+        (Latest, Written) = (step, Written + 1);
     }
 
     private async Task PostAsync(string name, byte[] value)
@@ -138,7 +142,7 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
         {
             folder.Write(plan.Describe(index, [.. ranks.Select(static rank => new WrittenFile(
                 BitConverter.ToInt64(rank, 1), MemoryMarshal.Cast<byte, uint>(rank.AsSpan(1 + sizeof(long))).ToArray()))]));
-            Latest = index.Step;
+            (Latest, Written) = (index.Step, Written + 1);
             written();
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)

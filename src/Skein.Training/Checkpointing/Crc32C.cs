@@ -21,10 +21,10 @@ internal static class Crc32C
     private static readonly Vector128<ulong> PastOne = Vector128.CreateScalar<ulong>(Past(Stretch));
     private static readonly Vector128<ulong> PastTwo = Vector128.CreateScalar<ulong>(Past(2 * Stretch));
 
-    /// <summary>Returns the checksum of some memory.</summary>
-    public static unsafe uint Of(byte* memory, long length)
+    /// <summary>Returns the checksum of some memory, after bytes that have the checksum <paramref name="before"/>.</summary>
+    public static unsafe uint Of(byte* memory, long length, uint before = 0)
     {
-        uint sum = 0;
+        uint sum = before;
         for (long at = 0; at < length; at += Piece) sum = Of(new ReadOnlySpan<byte>(memory + at, (int)Math.Min(Piece, length - at)), sum);
         return sum;
     }

@@ -35,10 +35,17 @@ internal static class LearnedState
     /// <param name="parts">This rank's; all of the model has to be there, the rest begins anew where it is not.</param>
     /// <param name="strategy">Is told, to make anew what follows from them.</param>
     /// <param name="model">The model.</param>
+    /// <param name="fits">Called once it is known to be of this model, before any value is read.</param>
+    /// <returns>The names of those that have got values.</returns>
     /// <exception cref="InvalidDataException">It is of another model; says what differs.</exception>
-    public static void Take(TrainingState saved, IReadOnlyList<StateTensor> parts, Strategy strategy, nn.Module model)
+    public static IReadOnlySet<string> Take(
+        TrainingState saved, IReadOnlyList<StateTensor> parts, Strategy strategy, nn.Module model, Action? fits = null)
     {
-        string[] differences = [.. parts.Where(static part => part.Kind == "model").Select(saved.DifferenceFrom).OfType<string>()];
+        string[] differences =
+        [
+            .. parts.Where(static part => part.Kind == "model").Select(saved.DifferenceFrom).OfType<string>(),
+            .. Foreign(saved, parts, strategy, model).Select(static name => $"this model has no '{name}'"),
+        ];
         if (differences.Length > 0)
         {
             string more = differences.Length > MostDifferences ? $", and {differences.Length - MostDifferences} more" : "";
@@ -46,10 +53,24 @@ internal static class LearnedState
                 $"what is to go on does not fit this model: {string.Join("; ", differences.Take(MostDifferences))}{more}");
         }
 
+        fits?.Invoke();
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
         IReadOnlySet<string> restored = saved.Restore(parts);
         (strategy as IServedModel)?.PushState(saved);
         strategy.Restored(model, restored);
+        return restored;
+    }
+
+    /// <summary>The names of parameters and buffers that were saved and that no rank has. Collective.</summary>
+    private static IEnumerable<string> Foreign(TrainingState saved, IReadOnlyList<StateTensor> parts, Strategy strategy, nn.Module model)
+    {
+        string prefix = StateTensor.NameOf("model");
+        string[] names = [.. saved.Names.Where(name => name.StartsWith(prefix, StringComparison.Ordinal)).Order(StringComparer.Ordinal)];
+        // Files of others have a tied parameter under each of its names.
+        HashSet<string> own = [.. parts.Select(static part => part.Name), .. model.state_dict().Keys.Select(name => prefix + name)];
+        bool[] isHeld = strategy.Others.Groups.Aggregate(
+            Array.ConvertAll(names, own.Contains), static (any, group) => Agreement.Any(group, any));
+        return names.Where((_, i) => !isHeld[i]).Select(name => name[prefix.Length..]);
     }
 }

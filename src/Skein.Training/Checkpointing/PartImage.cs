@@ -57,9 +57,9 @@ internal sealed unsafe class PartImage : IDisposable
         }
     }
 
-    /// <summary>The checksum of each slice, in order.</summary>
+    /// <summary>The <see cref="BlockSums"/> of each slice, in order.</summary>
     public uint[] Checksums() =>
-        [.. places.Select(place => Crc32C.Of(memory + values + place.Begin, place.End - place.Begin))];
+        [.. places.SelectMany(place => BlockSums.Of(memory + values + place.Begin, place.End - place.Begin))];
 
     /// <summary>The file's content.</summary>
     public Stream Open() => new UnmanagedMemoryStream(memory, Length);

@@ -17,7 +17,7 @@ public sealed class TrainingCheckpoints : IDisposable
     private readonly bool isSuccessor;
     private IDisposable? held;
     private long? saved;
-    private int written;
+    private (CheckpointIndex Index, TrainingState State)? found;
 
     /// <summary>
     /// Takes the place where they are for this training alone, until this is disposed: now if it is to save or to go on, else with the
@@ -34,7 +34,7 @@ public sealed class TrainingCheckpoints : IDisposable
     {
         ArgumentNullException.ThrowIfNull(options);
         ArgumentNullException.ThrowIfNull(strategy);
-        if (strategy.WorldSize > 1 && !strategy.Others.Groups.Any() && strategy is not IServedModel)
+        if (strategy.WorldSize > 1 && !strategy.Others.Groups.Any() && strategy.Others is RanksOfGroups)
         {
             throw new NotSupportedException(
                 $"the ranks of {strategy.GetType().Name} do not meet in each step, so that there is no step after " +
@@ -52,7 +52,7 @@ public sealed class TrainingCheckpoints : IDisposable
     internal static string? SkeinVersion => typeof(Strategy).Assembly.GetName().Version?.ToString(3);
 
     /// <summary>The number that are complete; on the first rank.</summary>
-    public int Written => Volatile.Read(ref written);
+    public int Written => writer.Written;
 
     /// <summary>
     /// The step of the last one that has been completed by this, as far as is known; the same on every rank after <see cref="Wait"/>.
@@ -73,7 +73,7 @@ public sealed class TrainingCheckpoints : IDisposable
     public TrainingPosition? Load(nn.Module model, optim.Optimizer optimizer)
     {
         if (Find() is not (var index, var state)) return null;
-        LearnedState.Take(state, [.. LearnedState.Of(strategy, model, optimizer, state), RandomState()], strategy, model);
+        Take(state, LearnedState.Of(strategy, model, optimizer, state), model);
         return index.Position;
     }
 
@@ -111,8 +111,17 @@ public sealed class TrainingCheckpoints : IDisposable
     /// <param name="strategy">How the ranks share the work.</param>
     /// <param name="isSuccessor">Whether other ranks of the same job have written there, of which one that is frozen may hold the
     /// lock.</param>
-    internal static TrainingCheckpoints Begin(CheckpointOptions options, Strategy strategy, bool isSuccessor) =>
-        new(options, strategy, isSuccessor);
+    /// <param name="isNew">Whether the training has learned nothing yet.</param>
+    /// <exception cref="IOException">Another job writes there, or has left checkpoints that would be taken for this one's.</exception>
+    internal static TrainingCheckpoints Begin(CheckpointOptions options, Strategy strategy, bool isSuccessor, bool isNew)
+    {
+        var checkpoints = new TrainingCheckpoints(options, strategy, isSuccessor);
+        long last = isNew && !options.Resume && strategy.IsMain ? checkpoints.folder.CompletedSteps().FirstOrDefault() : 0;
+        if (last == 0) return checkpoints;
+        checkpoints.Dispose();
+        throw new IOException(
+            $"{options.Storage.Name} has the checkpoints of an earlier training, up to step {last}: resume it, or give another folder");
+    }
 
     /// <summary>Finds the checkpoint to go on from. Collective.</summary>
     internal (CheckpointIndex Index, TrainingState State)? Find()
@@ -121,9 +130,18 @@ public sealed class TrainingCheckpoints : IDisposable
         long step = strategy.Others.OfFirst(strategy.IsMain && folder.Latest(Warn) is { } latest ? latest.Step : -1);
         if (step < 0) return null;
         CheckpointIndex index = folder.Read(step);
-        if (strategy.IsMain) folder.Begin(step);
         ResumedFrom = saved = step;
-        return (index, new CheckpointReader(options.Storage, index).State());
+        return found = (index, new CheckpointReader(options.Storage, index).State());
+    }
+
+    /// <summary>Gives a rank's parts the values of a state, which may be what <see cref="Find"/> has found. Collective.</summary>
+    internal void Take(TrainingState state, IReadOnlyList<StateTensor> parts, nn.Module model)
+    {
+        CheckpointIndex? index = strategy.IsMain && found?.State == state ? found.Value.Index : null;
+        // That it is another model's says nothing against a checkpoint.
+        IReadOnlySet<string> taken = LearnedState.Take(
+            state, [.. parts, RandomState()], strategy, model, fits: index is null ? null : () => folder.Begin(index.Step));
+        if (index is not null && ResumeNotice.Of(index, StrategyName, strategy, taken) is { } notice) Warn(notice);
     }
 
     /// <inheritdoc cref="Save(nn.Module, optim.Optimizer, TrainingPosition)"/>
@@ -144,7 +162,7 @@ public sealed class TrainingCheckpoints : IDisposable
                 Version = CheckpointIndex.PresentVersion,
                 Step = position.TotalSteps,
                 Position = position,
-                World = new CheckpointWorld(1, note.Strategy ?? strategy.GetType().Name, note.Mesh),
+                World = new CheckpointWorld(1, StrategyName, note.Mesh),
                 Workload = note.Workload,
                 Model = note.Model,
                 Command = note.Command,
@@ -159,7 +177,7 @@ public sealed class TrainingCheckpoints : IDisposable
     /// <summary>
     /// This rank's part of the random numbers: dropout draws from LibTorch's generator. Another number of ranks seeds its own.
     /// </summary>
-    internal StateTensor RandomState()
+    private StateTensor RandomState()
     {
         Tensor state = random.get_rng_state().DetachFromDisposeScope();
         return new StateTensor(
@@ -172,13 +190,14 @@ public sealed class TrainingCheckpoints : IDisposable
         };
     }
 
+    private string StrategyName => options.Note.Strategy ?? strategy.GetType().Name;
+
     // Ranks without a group leave it to the first one, which knows all.
     private bool IsWriting => strategy.IsMain || strategy.Others.Groups.Any();
 
     // On the first rank, from another thread.
     private void Finished()
     {
-        Interlocked.Increment(ref written);
         TrainingInstruments.RecordCheckpoint();
         folder.Prune(options.Keep, options.KeepEvery);
     }

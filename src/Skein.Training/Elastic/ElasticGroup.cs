@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.Collectives.Chaos;
 using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 
@@ -71,6 +72,7 @@ public sealed class ElasticGroup : IAsyncDisposable
     /// <exception cref="CollectiveTimeoutException">For the job's timeout there were too few ranks to go on.</exception>
     public void Step(double weight = 1)
     {
+        InjectedFaults.OfThisProcess.BeforeStep(Steps + 1, draw => BitFlip.In(Strategy.Layout.Holders(model), draw));
         bool hasNewcomers;
         try
         {
@@ -82,9 +84,10 @@ public sealed class ElasticGroup : IAsyncDisposable
             hasNewcomers = true;
         }
 
+        // Once: a meeting that is broken off may have changed the model.
+        StateTensor[] learned = hasNewcomers ? [.. Learned().Select(static part => part.Copy())] : [];
         while (hasNewcomers)
         {
-            StateTensor[] learned = [.. Learned().Select(static part => part.Copy())];
             try
             {
                 ProcessGroup next = ProcessGroup.InitializeAsync(options).Block();

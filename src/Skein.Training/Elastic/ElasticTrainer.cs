@@ -24,6 +24,7 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
     private ProcessGroup? group;
     private Task leaving = Task.CompletedTask;
     private LiveState? learned;
+    private volatile bool isCheckpointAsked;
 
     /// <summary>A trainer of models that <paramref name="create"/> makes.</summary>
     /// <param name="create">
@@ -109,6 +110,15 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
         }
     }
 
+    /// <summary>
+    /// Asks for a checkpoint as <see cref="Trainer{TBatch}.RequestCheckpoint"/> does, also between two generations; from any thread.
+    /// </summary>
+    public void RequestCheckpoint()
+    {
+        if (Trainer is { } trainer) trainer.RequestCheckpoint();
+        else isCheckpointAsked = true;
+    }
+
     /// <summary>Leaves the job.</summary>
     public async ValueTask DisposeAsync()
     {
@@ -124,9 +134,15 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
     {
         // The failed group ends when its successor is there, so that no rank takes this one for lost as well.
         ProcessGroup next;
+        using var givingUp = new CancellationTokenSource();
+        // Who is to save before it ends needs the others for that.
+        using CancellationTokenRegistration cancelled = cancellationToken.Register(() =>
+        {
+            if (group is null || !(isCheckpointAsked || Trainer is { IsCheckpointAsked: true })) givingUp.Cancel();
+        });
         try
         {
-            next = await ProcessGroup.InitializeAsync(options, cancellationToken).ConfigureAwait(false);
+            next = await ProcessGroup.InitializeAsync(options, givingUp.Token).ConfigureAwait(false);
         }
         catch (SkeinException error) when (interruption is not null)
         {
@@ -155,7 +171,9 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
         }
 
         Trainer = await create(group).ConfigureAwait(false);
-        (Trainer.Mirror, Trainer.Generation) = (mirror, log);
+        (Trainer.Mirror, Trainer.Generation, Trainer.SavedBefore) = (mirror, log, log.Saved);
+        if (isCheckpointAsked) Trainer.RequestCheckpoint();
+        isCheckpointAsked = false;
         Trainer.GoOn(memory);
     }
 
@@ -163,6 +181,8 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
     {
         if (Trainer is not { } trainer) return;
         Trainer = null;
+        log!.Saved = trainer.Saved;
+        if (trainer.IsCheckpointAsked) isCheckpointAsked = true;
         await trainer.Strategy.DisposeAsync().ConfigureAwait(false);
         if (Released is not null) await Released(trainer).ConfigureAwait(false);
     }
@@ -173,19 +193,13 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
     {
         // Of a training that had not begun again, what it was to go on from still counts.
         if (Trainer is not { HasState: true } trainer) return true;
-        if (interruption is ReplicaMismatchException mismatch)
-        {
-            // What has come of the wrong values since is in all ranks' by now.
-            if (mirror is not null || mismatch.OddRanks.Count == 0 || mismatch.OddRanks.Contains(group!.Rank)) return false;
-            Keep(trainer.Agreed);
-            return true;
-        }
-
-        bool isWhole = interruption is RanksHaveComeException;
-        if (mirror is null && !trainer.Strategy.IsConsistent) return false;
-        Keep(mirror is not null && !isWhole
-            ? null
-            : LiveState.Of(trainer.Memory(), trainer.Position.TotalSteps, isWhole ? group!.WorldSize : null));
+        if (interruption is ReplicaMismatchException { OddRanks: var odd } && (odd.Count == 0 || odd.Contains(group!.Rank))) return false;
+        if (interruption is RanksHaveComeException) Keep(LiveState.Of(trainer.Memory(), trainer.Position.TotalSteps, group!.WorldSize));
+        else if (mirror is not null) Keep(null);
+        // What has come of wrong values since the last comparison would be in all ranks' by now.
+        else if (trainer.Agreed is { } agreed) Keep(agreed);
+        else if (trainer.Strategy.IsConsistent) Keep(LiveState.Of(trainer.Memory(), trainer.Position.TotalSteps));
+        else return false;
         return true;
     }
 

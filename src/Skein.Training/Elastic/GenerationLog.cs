@@ -19,6 +19,9 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? began)
     /// <summary>The report on all generations.</summary>
     public ElasticReport Report => new([.. generations]);
 
+    /// <summary>The checkpoints of the generations before the present one.</summary>
+    public CheckpointTally Saved { get; set; } = new(0, default, null);
+
     /// <summary>True if nobody of the job has trained before.</summary>
     public bool IsFirst => generations.Count == 0;
 
@@ -30,14 +33,20 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? began)
     /// <param name="loss">What ended this rank's last generation; null if it is new, or had to make way for others.</param>
     public void Meet(ProcessGroup next, string? loss)
     {
-        Standing[] all = next.GatherObjects(new Standing([.. generations], trained, reached, loss));
+        Standing[] all = next.GatherObjects(new Standing(IsFirst ? -1 : generations[^1].Generation, trained, reached, loss, Saved));
         long latest = all.Max(static standing => standing.Last);
         // Some may know of the last generation only from a meeting that nothing came of.
         Standing[] informed = [.. all.Where(standing => standing.Last == latest)];
         int survivors = all.Count(standing => standing.Trained == latest);
         group = next;
-        generations.Clear();
-        generations.AddRange(informed[0].Generations);
+        // One tells what some do not know, so that a meeting does not take longer with each that there has been.
+        long known = all.Min(static standing => standing.Last);
+        int teller = Array.IndexOf(all, informed[0]);
+        TrainingGeneration[] news = next.GatherObjects<TrainingGeneration[]>(
+            next.Rank == teller ? [.. generations.Where(generation => generation.Generation >= known)] : [])[teller];
+        generations.RemoveAll(generation => generation.Generation >= known);
+        generations.AddRange(news);
+        Saved = informed[0].Saved;
         reached = informed.Max(static standing => standing.Reached);
         (int lost, int joined) =
             latest < 0 ? (0, 0) : (generations[^1].WorldSize - survivors, next.WorldSize - survivors);
@@ -75,13 +84,10 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? began)
         reached = position.TotalSteps;
     }
 
-    /// <param name="Generations">What the rank knows.</param>
+    /// <param name="Last">The number of the last generation that the rank knows of; -1 for none.</param>
     /// <param name="Trained">The number of the last generation that it trained in; -1 for none.</param>
     /// <param name="Reached">How many steps it has seen done.</param>
     /// <param name="Loss">What ended its last generation.</param>
-    private sealed record Standing(TrainingGeneration[] Generations, long Trained, long Reached, string? Loss)
-    {
-        /// <summary>The number of the last generation that it knows of; -1 for none.</summary>
-        public long Last => Generations is [.., var last] ? last.Generation : -1;
-    }
+    /// <param name="Saved">The checkpoints that it knows of.</param>
+    private sealed record Standing(long Last, long Trained, long Reached, string? Loss, CheckpointTally Saved);
 }

@@ -7,8 +7,8 @@ namespace Skein.Training;
 /// <summary>Adds up what the steps of a fit have found.</summary>
 internal sealed class FitTally(Strategy strategy, bool isSum)
 {
-    private const string Losses = "losses";
-    private const string Sums = "epoch-loss";
+    public const string Losses = "losses";
+    public const string Sums = "epoch-loss";
 
     private readonly LossHistory history = new(TrainingReport.LossHistoryLimit);
     private readonly TimeSpan communicationAtStart = strategy.CommunicationTime;

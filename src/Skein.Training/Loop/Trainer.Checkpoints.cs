@@ -11,6 +11,7 @@ public partial class Trainer<TBatch>
     private TrainingCheckpoints? checkpoints;
     private TrainingState? resumed;
     private volatile bool checkpointAsked;
+    private Wishes granted;
 
     // Where the next fit begins, of a training that goes on as if it had never stopped.
     private TrainingPosition begins;
@@ -20,13 +21,25 @@ public partial class Trainer<TBatch>
     public CheckpointOptions? Checkpoints { get; init; }
 
     /// <summary>The step after which the first fit has gone on from a checkpoint; null if it began anew.</summary>
-    public long? ResumedFromStep { get; private set; }
+    public long? ResumedFromStep => Saved.ResumedFrom;
 
     /// <summary>The number of checkpoints that have been completed; on the first rank.</summary>
-    public int CheckpointsWritten { get; private set; }
+    public int CheckpointsWritten => Saved.Written;
 
     /// <summary>The time that this rank has waited for checkpoints instead of training.</summary>
-    public TimeSpan CheckpointPause { get; private set; }
+    public TimeSpan CheckpointPause => Saved.Pause;
+
+    /// <summary>The checkpoints of earlier fits, and of earlier generations' trainers.</summary>
+    internal CheckpointTally SavedBefore { get; set; } = new(0, default, null);
+
+    /// <summary>All checkpoints so far.</summary>
+    internal CheckpointTally Saved => checkpoints is null
+        ? SavedBefore
+        : new(SavedBefore.Written + checkpoints.Written, SavedBefore.Pause + checkpoints.Pause,
+            checkpoints.ResumedFrom ?? SavedBefore.ResumedFrom);
+
+    /// <summary>True if <see cref="RequestCheckpoint"/> has not been heeded yet.</summary>
+    internal bool IsCheckpointAsked => checkpointAsked;
 
     /// <summary>
     /// Asks for a checkpoint after the next step on which all ranks agree, from any thread of any one rank. If a fit is cancelled by then,
@@ -43,8 +56,9 @@ public partial class Trainer<TBatch>
             Strategy, ("whether to resume", options.Resume), ("the steps between checkpoints", options.EverySteps),
             // Where the first rank writes alone, the others need not know it.
             ("the place of checkpoints", options.Resume || Strategy.Others.Groups.Any() ? options.Storage.Name : null));
-        checkpoints = TrainingCheckpoints.Begin(options, Strategy, isSuccessor: Generation is { IsFirst: false });
-        if (options.Resume && !isPrepared && restoring is null) FindCheckpoint();
+        bool isSuccessor = Generation is { IsFirst: false }, isNew = !isPrepared && restoring is null;
+        (SavedBefore, checkpoints) = (Saved, TrainingCheckpoints.Begin(options, Strategy, isSuccessor, isNew && !isSuccessor));
+        if (options.Resume && isNew) FindCheckpoint();
         return checkpoints;
     }
 
@@ -53,7 +67,6 @@ public partial class Trainer<TBatch>
     {
         if (checkpoints!.Find() is not (_, var state)) return;
         restoring = resumed = state;
-        ResumedFromStep = checkpoints.ResumedFrom;
         goesOn = true;
     }
 
@@ -63,36 +76,46 @@ public partial class Trainer<TBatch>
         resumed = null;
     }
 
-    /// <summary>Tells whether this rank wants the others to heed something.</summary>
-    private bool HasWish(CancellationToken cancellationToken) =>
-        cancellationToken.IsCancellationRequested || checkpointAsked || Generation is { HasNewcomers: true };
+    private Wishes OwnWishes(CancellationToken cancellationToken) =>
+        (cancellationToken.IsCancellationRequested ? Wishes.Stop : Wishes.None)
+        | (checkpointAsked && checkpoints is not null ? Wishes.Save : Wishes.None)
+        | (Generation is { HasNewcomers: true } ? Wishes.Meet : Wishes.None);
 
-    /// <summary>After a step in which some rank had a wish.</summary>
-    /// <param name="endsEpoch">Whether it was an epoch's last.</param>
-    /// <param name="cancellationToken">This rank's.</param>
+    /// <summary>Finds out what the ranks want, after a step in which some rank had a wish.</summary>
     /// <returns>Why the fit is to end; null if it goes on.</returns>
-    /// <exception cref="RanksHaveComeException">It goes on with more ranks.</exception>
-    private FitEnd? Heed(bool endsEpoch, CancellationToken cancellationToken)
+    private FitEnd? Heed(CancellationToken cancellationToken)
     {
         if (checkpoints is null && Generation is null) return FitEnd.Cancellation;
-        bool[] wishes = [cancellationToken.IsCancellationRequested, checkpointAsked, Generation is { HasNewcomers: true }];
-        wishes = Strategy.Others.OfAny(wishes);
-        checkpointAsked = false;
-        if (wishes[1] && checkpoints is not null) Save();
-        if (wishes[0]) return FitEnd.Cancellation;
-        // What ends an epoch is done by those who have made its steps.
-        if (wishes[2] && !endsEpoch) throw new RanksHaveComeException();
+        granted = AgreeOnWishes(cancellationToken);
+        if (granted.HasFlag(Wishes.Stop)) return FitEnd.Cancellation;
         Strategy.GoOn();
         return null;
     }
 
-    private void SaveIfDue()
+    private Wishes AgreeOnWishes(CancellationToken cancellationToken)
     {
-        if (Checkpoints?.EverySteps is { } every && Position.TotalSteps % every == 0) Save();
+        Wishes own = OwnWishes(cancellationToken);
+        // One that comes from now on is for the next step.
+        if (own.HasFlag(Wishes.Save)) checkpointAsked = false;
+        return Strategy.Others.OfAny(own);
+    }
+
+    /// <summary>Saves, or makes way for more ranks, once all is done that belongs to a step: an evaluation, an epoch's end.</summary>
+    /// <exception cref="RanksHaveComeException">It goes on with more ranks.</exception>
+    private void BetweenSteps(FitEnd? end)
+    {
+        (Wishes wishes, granted) = (granted, Wishes.None);
+        if (wishes.HasFlag(Wishes.Save) || Position.TotalSteps % Checkpoints?.EverySteps == 0) Save();
+        if (end is not null || !wishes.HasFlag(Wishes.Meet)) return;
+        // From here on one rank's copy stands for all.
+        CompareReplicas();
+        checkpoints?.Wait();
+        throw new RanksHaveComeException();
     }
 
     private void Save()
     {
+        CompareReplicas();
         using Activity? activity = TrainingInstruments.Activities.StartActivity("checkpoint");
         StepPhase before = clock!.Enter(StepPhase.Checkpoint);
         checkpoints!.Save(Memory, Position);
@@ -103,10 +126,16 @@ public partial class Trainer<TBatch>
     private long? EndCheckpoints(FitEnd? end)
     {
         if (checkpoints is null) return null;
-        if (Checkpoints!.EverySteps is not null && end != FitEnd.Cancellation) Save();
+        // A cancellation that has come during an evaluation has had no step in which its wish to save was heard.
+        bool saves = end == FitEnd.Cancellation ? AgreeOnWishes(default).HasFlag(Wishes.Save) : Checkpoints!.EverySteps is not null;
+        if (saves) Save();
         checkpoints.Complete();
-        CheckpointsWritten += checkpoints.Written;
-        CheckpointPause += checkpoints.Pause;
         return checkpoints.Latest == Position.TotalSteps ? Position.TotalSteps : null;
     }
 }
+
+/// <summary>The checkpoints of a training, added up.</summary>
+/// <param name="Written">How many have been completed.</param>
+/// <param name="Pause">How long training has waited for them.</param>
+/// <param name="ResumedFrom">The step of the last one that it has gone on from; null for none.</param>
+internal sealed record CheckpointTally(int Written, TimeSpan Pause, long? ResumedFrom);

@@ -7,6 +7,8 @@ namespace Skein.Training;
 /// <content>What goes wrong on purpose, and what notices when something goes wrong unseen.</content>
 public partial class Trainer<TBatch>
 {
+    private long comparedAfter;
+
     private void SufferFaults(StepBatch batch)
     {
         InjectedFaults faults = InjectedFaults.OfThisProcess;
@@ -14,12 +16,14 @@ public partial class Trainer<TBatch>
         batch.Slowdown = Slowdown * faults.Slowdown;
     }
 
+    /// <summary>Compares the ranks' copies where that is asked for, once after a step. Collective.</summary>
     private void CompareReplicas()
     {
+        if (VerifyReplicas is null || comparedAfter == Position.TotalSteps) return;
         IReadOnlyList<ParameterHolder> holders = Strategy.Layout.Holders(model);
         IEnumerable<StateTensor> learned =
             [.. holders.SelectMany(static holder => holder.Parts("model", holder.Parameter)), .. OptimizerState.Of(Optimizer!, holders)];
         ReplicaCheck.Run(Strategy, learned, Position.TotalSteps);
-        isAgreed = Generation is not null;
+        comparedAfter = Position.TotalSteps;
     }
 }

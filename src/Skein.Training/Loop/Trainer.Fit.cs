@@ -66,15 +66,13 @@ public partial class Trainer<TBatch>
             {
                 clock!.Enter(StepPhase.Other);
                 batch.MoveTo(step);
-                batch.StopRequested = HasWish(cancellationToken);
+                batch.Wishes = OwnWishes(cancellationToken);
                 StepOutcome outcome = Step(optimizer, batch, steps++);
                 tally.Add(outcome, batch.GlobalSize);
                 collection.Pass();
-                end = outcome.Stop
-                    ? Heed(Position.Step == sampler.BatchesPerEpoch, cancellationToken)
-                    : EndStep(steps, collection, cancellationToken);
+                end = (outcome.Stop ? Heed(cancellationToken) : null) ?? EndStep(steps, collection, cancellationToken);
                 isWhole = !Strategy.SharesOutEpochs && Position.Step == sampler.BatchesPerEpoch;
-                if (!isWhole) SaveIfDue();
+                if (!isWhole) BetweenSteps(end);
                 if (end is not null || steps == limit) break;
                 isWhole = true;
                 clock!.Enter(StepPhase.Data);
@@ -85,7 +83,7 @@ public partial class Trainer<TBatch>
             if (!isWhole) break;
             passes++;
             end = EndEpoch(tally.EpochLoss, steps, end, collection, cancellationToken);
-            SaveIfDue();
+            BetweenSteps(end);
         }
 
         begins = start.Rank.TotalSteps > whole.TotalSteps ? whole : Position;
@@ -121,7 +119,8 @@ public partial class Trainer<TBatch>
         ApplyRestored();
         failures = BackwardFailure.Of(model);
         objective.Begin(Strategy);
-        if (VerifyReplicas is not null) CompareReplicas();
+        comparedAfter = -1;
+        CompareReplicas();
         modules?.Dispose();
         modules = ModuleSpans.Of(model);
         clock = new StepClock(Strategy, modules);

@@ -9,7 +9,6 @@ public partial class Trainer<TBatch>
 {
     private TrainingState? restoring;
     private bool isPrepared;
-    private bool isAgreed;
 
     /// <summary>Told of the state before each step; null: nobody keeps it.</summary>
     internal StateMirror? Mirror { get; set; }
@@ -54,10 +53,12 @@ public partial class Trainer<TBatch>
     /// <summary>The state of this rank when the ranks last compared it, where they come and go; null: they have not.</summary>
     internal LiveState? Agreed { get; private set; }
 
-    private void KeepAgreed()
+    /// <summary>Keeps what the ranks go back to after a loss; where they compare their copies, only what they have found equal.</summary>
+    private void KeepForLosses()
     {
-        if (!isAgreed) return;
-        isAgreed = false;
+        if (Generation is null || (VerifyReplicas is not null && comparedAfter != Position.TotalSteps)) return;
+        Mirror?.Take(Position.TotalSteps, Memory);
+        if (Mirror is not null || VerifyReplicas is null) return;
         Agreed?.Dispose();
         Agreed = LiveState.Of(Memory(), Position.TotalSteps);
     }
@@ -94,15 +95,12 @@ public partial class Trainer<TBatch>
         if (Generation is not null && checkpoints is not null && IsIncomplete(restoring)) FindCheckpoint();
         TrainingState saved = restoring;
         restoring = null;
-        LearnedState.Take(
-            saved, [.. Parts(saved), .. checkpoints is null ? [] : (StateTensor[])[checkpoints.RandomState()]], Strategy, model);
+        if (checkpoints is null) LearnedState.Take(saved, Parts(saved), Strategy, model);
+        else checkpoints.Take(saved, Parts(saved), model);
         Schedules.Restore(saved);
     }
 
     /// <summary>Tells whether a part is gone with the ranks that had it. Collective.</summary>
-    private bool IsIncomplete(TrainingState memory)
-    {
-        bool[] isMissing = [Parts(memory).Any(part => !memory.Covers(part))];
-        return Strategy.Others.OfAny(isMissing)[0];
-    }
+    private bool IsIncomplete(TrainingState memory) =>
+        !Strategy.Others.Groups.Aggregate(Parts(memory).All(memory.Covers), static (all, group) => Agreement.All(group, all));
 }

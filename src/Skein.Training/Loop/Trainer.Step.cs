@@ -16,8 +16,7 @@ public partial class Trainer<TBatch>
     private StepOutcome Step(optim.Optimizer optimizer, StepBatch batch, long step)
     {
         using Activity? activity = TrainingInstruments.Activities.StartActivity("step");
-        KeepAgreed();
-        Mirror?.Take(Position.TotalSteps, Memory);
+        KeepForLosses();
         SufferFaults(batch);
         anomalies?.Begin(Position.TotalSteps + 1);
         long start = Stopwatch.GetTimestamp();

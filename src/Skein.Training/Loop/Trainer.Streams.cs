@@ -53,12 +53,12 @@ public partial class Trainer<TBatch>
                 whole = steps != MaxSteps;
                 if (!whole) break;
                 batch.MoveTo(step);
-                batch.StopRequested = HasWish(cancellationToken);
+                batch.Wishes = OwnWishes(cancellationToken);
                 StepOutcome outcome = Step(optimizer, batch, steps++);
                 tally.Add(outcome, batch.GlobalSize);
                 collection.Pass();
-                end = outcome.Stop ? Heed(endsEpoch: false, cancellationToken) : EndStep(steps, collection, cancellationToken);
-                SaveIfDue();
+                end = (outcome.Stop ? Heed(cancellationToken) : null) ?? EndStep(steps, collection, cancellationToken);
+                BetweenSteps(end);
                 whole = end is null;
                 if (!whole) break;
                 clock!.Enter(StepPhase.Data);

@@ -18,20 +18,12 @@ internal static class ReplicaCheck
     {
         Copy[] own = [.. parts.Where(static part => part.Placement.Rule == StateRule.Placed && part.FollowsParameter).Select(Copy.Of)];
         bool hasCommon = false;
-        try
-        {
-            foreach (ProcessGroup group in strategy.Others.Groups.Where(static group => group.WorldSize > 1))
-            {
-                hasCommon |= Compare(group, own, step);
-            }
-        }
-        catch (ReplicaMismatchException error)
-        {
-            // Ranks of other groups see nothing but that this one is gone.
-            strategy.Others.ExplainLeaving(error);
-            throw;
-        }
-
+        Mismatch? found = null;
+        ProcessGroup[] groups = [.. strategy.Others.Groups.Where(static group => group.WorldSize > 1)];
+        foreach (ProcessGroup group in groups) hasCommon |= Compare(group, own, ref found);
+        // In a mesh only those with the same part of the model have seen it.
+        if (groups.Length > 1) found = Agreement.Gather(groups, found).All.OfType<Mismatch>().FirstOrDefault();
+        if (found is not null) throw new ReplicaMismatchException(step, found.Name, [.. found.Ranks.Zip(found.Hashes)]);
         if (hasCommon || (strategy.WorldSize == 1 && strategy.Others.Groups.All(static group => group.WorldSize == 1))) return;
         throw new NotSupportedException(
             $"no two ranks of {strategy.GetType().Name} hold the same parameters between steps, so that there is nothing to compare: "
@@ -39,7 +31,7 @@ internal static class ReplicaCheck
     }
 
     /// <returns>Whether some ranks have something in common.</returns>
-    private static bool Compare(ProcessGroup group, Copy[] own, long step)
+    private static bool Compare(ProcessGroup group, Copy[] own, ref Mismatch? found)
     {
         ulong[] mine = [.. own.SelectMany(static copy => (ulong[])[copy.Place, copy.Hash])];
         byte[][] everyone = Replicas.Exchange(group, MemoryMarshal.AsBytes(mine.AsSpan()).ToArray(), "hashes");
@@ -60,11 +52,16 @@ internal static class ReplicaCheck
             // Ranks that do not hold it have no name for it.
             string[][] names = Replicas.Exchange(group, [own.FirstOrDefault(copy => copy.Place == place)?.Name ?? ""]);
             string name = names.First(static lines => lines.Length > 0)[0];
-            throw new ReplicaMismatchException(step, name, [.. copies.Select(copy => (group.Members[copy.Rank], copy.Hash))]);
+            found ??= new Mismatch(
+                name, [.. copies.Select(copy => group.Members[copy.Rank])], [.. copies.Select(static copy => copy.Hash)]);
+            break;
         }
 
         return places.Values.Any(static copies => copies.Count > 1);
     }
+
+    /// <summary>A tensor of which the job's ranks have these hashes.</summary>
+    private sealed record Mismatch(string Name, int[] Ranks, ulong[] Hashes);
 
     /// <param name="Name">The tensor's.</param>
     /// <param name="Place">Stands for the name and the slice.</param>

@@ -4,7 +4,7 @@ namespace Skein.Training;
 
 /// <summary>
 /// Ranks that ought to hold the same parameters and optimizer state do not (<see cref="Trainer{TBatch}.VerifyReplicas"/>): some memory or
-/// processor has erred without a word. All ranks that compared throw it after the same step; their process group lives on.
+/// processor has erred without a word. All ranks throw it after the same step; their process group lives on.
 /// </summary>
 public sealed class ReplicaMismatchException : SkeinException
 {

@@ -2,6 +2,22 @@ using Skein.Collectives;
 
 namespace Skein.Training;
 
+/// <summary>The things that a rank can ask all ranks to do between two steps.</summary>
+[Flags]
+internal enum Wishes
+{
+    None = 0,
+
+    /// <summary>To end the fit.</summary>
+    Stop = 1,
+
+    /// <summary>To write a checkpoint.</summary>
+    Save = 2,
+
+    /// <summary>To form a new generation with those who have come.</summary>
+    Meet = 4,
+}
+
 /// <summary>The others of a job, beside the steps that a strategy makes with them: whom this rank asks and tells.</summary>
 internal interface IOtherRanks
 {
@@ -21,8 +37,8 @@ internal interface IOtherRanks
     /// <summary>The first rank's value, on all ranks. Collective.</summary>
     long OfFirst(long own);
 
-    /// <summary>Tells of each question whether some rank says yes, after a step in which one wanted to stop. Collective.</summary>
-    bool[] OfAny(bool[] own);
+    /// <summary>The wishes of all ranks together, after a step in which one had any. Collective.</summary>
+    Wishes OfAny(Wishes own);
 }
 
 /// <summary>The others in process groups.</summary>
@@ -49,5 +65,5 @@ internal sealed class RanksOfGroups(IReadOnlyList<ProcessGroup> groups, Action<E
     public long OfFirst(long own) =>
         Agreement.Gather(groups, groups.All(static group => group.Rank == 0) ? own : long.MinValue).All.Max();
 
-    public bool[] OfAny(bool[] own) => groups.Aggregate(own, static (all, group) => Agreement.Any(group, all));
+    public Wishes OfAny(Wishes own) => Agreement.Gather(groups, (long)own).All.Aggregate(own, static (all, one) => all | (Wishes)one);
 }

@@ -129,7 +129,7 @@ public sealed class CheckpointTests : IDisposable
     }
 
     [Fact]
-    public async Task Each_rank_reads_no_more_than_its_part()
+    public async Task Each_rank_reads_little_more_than_its_part_and_verifies_it()
     {
         using (nn.Module<Tensor, Tensor> model = nn.Linear(512, 512))
         using (var optimizer = optim.SGD(model.parameters(), 0.1))
@@ -141,7 +141,17 @@ public sealed class CheckpointTests : IDisposable
             checkpoints.Wait();
         }
 
-        long[] read = await RankThreads.Run(4, group =>
+        // A quarter of the values in whole blocks, and what says where they are.
+        long values = 513 * 512 * sizeof(float);
+        Assert.All(await LoadAsync(), bytes => Assert.InRange(bytes, values / 4, (values / 4) + (values / 32) + 20_000));
+
+        string part = Directory.GetFiles(Folder(0), "*.safetensors").Single();
+        byte[] content = File.ReadAllBytes(part);
+        for (int rank = 0; rank < 4; rank++) content[(values / 8) + (rank * values / 4)] ^= 1;
+        File.WriteAllBytes(part, content);
+        Assert.Contains("model.weight is damaged", (await Assert.ThrowsAsync<InvalidDataException>(LoadAsync)).Message);
+
+        Task<long[]> LoadAsync() => RankThreads.Run(4, group =>
         {
             using nn.Module<Tensor, Tensor> model = nn.Linear(512, 512);
             using var strategy = new ShardedDataParallel(group);
@@ -151,9 +161,6 @@ public sealed class CheckpointTests : IDisposable
             Assert.NotNull(checkpoints.Load(model, optimizer));
             return Task.FromResult(storage.BytesRead);
         });
-        // A quarter of the values, and what says where they are.
-        long values = 513 * 512 * sizeof(float);
-        Assert.All(read, bytes => Assert.InRange(bytes, values / 4, (values / 4) + 20_000));
     }
 
     [Theory]
@@ -163,6 +170,7 @@ public sealed class CheckpointTests : IDisposable
     [InlineData("outside", "'../secret' is no name of a file beside it")]
     [InlineData("shape", "has the shape [9223372036854775807, 9223372036854775807]")]
     [InlineData("offset", "does not lie within")]
+    [InlineData("null", "or what there is")]
     [InlineData("version", "its version is 9")]
     public async Task What_is_damaged_is_passed_over_with_its_reason(string damage, string reason)
     {
@@ -178,10 +186,11 @@ public sealed class CheckpointTests : IDisposable
             case "outside": json["files"]!["../secret"] = 1; break;
             case "shape": tensor["shape"] = new JsonArray(long.MaxValue, long.MaxValue); break;
             case "offset": tensor["slices"]![0]!["offset"] = new JsonArray(1, 0); break;
+            case "null": json["tensors"]![0] = null; break;
             default: json["version"] = 9; break;
         }
 
-        if (damage is "outside" or "shape" or "offset" or "version") File.WriteAllText(index, json.ToJsonString());
+        if (damage is "outside" or "shape" or "offset" or "null" or "version") File.WriteAllText(index, json.ToJsonString());
         var warnings = new List<string>();
         CheckpointIndex? found = new CheckpointFolder(new FolderStorage(directory)).Latest(warnings.Add);
         Assert.Equal(4, found?.Step);

@@ -35,13 +35,6 @@ internal sealed class PushTraining : TrainStrategy
                 $"--algorithm is {OptionNames.Of(asked.Algorithm.Value)}, but --gossip push uses no all-reduce: leave it out");
         }
 
-        if (asked.Checkpoints is { Every: not null } or { Resume: true })
-        {
-            throw new UsageException(
-                "--checkpoint-every and --resume need a step that all workers make together, which --gossip push has not: "
-                + "use --gossip average; workers that are lost get what the others have learned (--restarts)");
-        }
-
         options.Validate(asked.WorldSize);
         this.options = options;
         this.restarts = restarts;
@@ -49,8 +42,6 @@ internal sealed class PushTraining : TrainStrategy
     }
 
     public override bool HasGroup => false;
-
-    public override bool Saves => false;
 
     public override DataPartition? Partition { get; }
 

@@ -31,9 +31,6 @@ internal abstract class TrainStrategy(string name)
     /// <summary>True when a step whose loss is no number changes nothing.</summary>
     public virtual bool LeavesOutNonFinite => false;
 
-    /// <summary>True when the workers save what they have learned, after a step that all have made.</summary>
-    public virtual bool Saves => true;
-
     /// <summary>True when workers can come and go, and the rest go on with another number.</summary>
     public virtual bool IsElastic => false;
 

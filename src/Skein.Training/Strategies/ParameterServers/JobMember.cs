@@ -64,10 +64,13 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
         return own;
     });
 
-    // Where workers do not wait for one another, none hears of another's wish.
-    public bool[] OfAny(bool[] own) => Consistency.Parse(settings.Consistency).Synchronous
-        ? [.. AddUp([.. own.Select(static wish => wish ? 1.0 : 0)]).Sums.Select(static wishes => wishes > 0)]
-        : own;
+    public Wishes OfAny(Wishes own)
+    {
+        // Where workers do not wait for one another, none hears of another's wish.
+        if (!Consistency.Parse(settings.Consistency).Synchronous) return own;
+        var counts = AddUp([(int)(own & Wishes.Stop), (int)(own & Wishes.Save)]).Sums;
+        return (counts[0] > 0 ? Wishes.Stop : Wishes.None) | (counts[1] > 0 ? Wishes.Save : Wishes.None);
+    }
 
     public void ExplainLeaving(Exception? error) => coordinator.ExplainLeavingAsync(error).Block();
 

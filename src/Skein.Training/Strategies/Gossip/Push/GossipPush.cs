@@ -4,7 +4,6 @@ using System.Runtime.InteropServices;
 using Microsoft.Extensions.Logging;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
-using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
 using Skein.Training.Data;
 using static TorchSharp.torch;
@@ -23,7 +22,8 @@ namespace Skein.Training;
 /// that is started again for a lost rank comes into the first fit at rank 0's step, with rank 0's model and half of its x and w, so that
 /// the sums over the living stay what they were; its optimizer begins anew. After a fit <see cref="Rank"/> and <see cref="WorldSize"/>
 /// count those that finished, who have the same parameters. A step's loss is that of this rank's samples, before the update. One for each
-/// process. Not deterministic. Not thread-safe.
+/// process. Nobody waits for a checkpoint either: it has rank 0's x / w, optimizer and step, from which all go on with w = 1.
+/// Not deterministic. Not thread-safe.
 /// </remarks>
 public sealed class GossipPush : Strategy
 {
@@ -62,8 +62,7 @@ public sealed class GossipPush : Strategy
         finished = [.. Enumerable.Range(0, network.WorldSize)];
         network.PeerLost += Report;
         AveragesParameters = true;
-        Others = new RanksOfGroups(
-            [], error => meeting?.ExplainLeaving(error is null ? "" : LeavingReason.Of(error, network.Options.Secret)));
+        Others = new Peers(this);
     }
 
     /// <inheritdoc/>
@@ -141,15 +140,10 @@ public sealed class GossipPush : Strategy
 
     internal override FitStart Begin(TrainingPosition at, DistributedSampler sampler)
     {
-        if (!comesBack) beganAt = steps;
-        return new FitStart(at, at.After(comesBack ? steps : 0, sampler));
+        // Who comes back is told rank 0's step from the beginning of the training, which may have gone on from a checkpoint.
+        if (!comesBack) beganAt = steps - at.TotalSteps;
+        return new FitStart(at, at.After(comesBack ? steps - at.TotalSteps : 0, sampler));
     }
-
-    /// <inheritdoc/>
-    public override IEnumerable<StateTensor> State(nn.Module model) => training
-        ? throw new InvalidOperationException(
-            "parts of the ranks' parameters are on their way while they train: take the state between two fits")
-        : base.State(model);
 
     internal override void Restored(nn.Module model, IReadOnlySet<string> names)
     {
@@ -172,9 +166,9 @@ public sealed class GossipPush : Strategy
         comesBack = false;
         isOwnLoop = step.Batch is null;
         meeting!.ThrowIfLost();
-        if (step.StopRequested) meeting.RequestStop();
+        if (step.StopRequested) meeting.Request(step.Batch?.Wishes ?? Wishes.Stop);
         if (step.HasSamples) last = step.Backward(step.ScaleOfOwn);
-        bool stop = meeting.StopRequested;
+        bool stop = meeting.Wishes != Wishes.None;
         long start = Stopwatch.GetTimestamp();
         parameters!.Read(own);
         CommunicationTime += Stopwatch.GetElapsedTime(start);
@@ -357,5 +351,26 @@ public sealed class GossipPush : Strategy
         anyLost = true;
         if (!training || network.Rank != 0) return;
         network.Options.Logger.LogWarning("rank {Peer} was lost{Reason}; the others go on without it", peer, network.ReasonOf(peer));
+    }
+
+    /// <summary>The others, with whom this rank has no step in common.</summary>
+    private sealed class Peers(GossipPush push) : IOtherRanks
+    {
+        public IReadOnlyList<ProcessGroup> Groups => [];
+
+        public string? Difference(string[] facts) => null;
+
+        public void ExplainLeaving(Exception? error) =>
+            push.meeting?.ExplainLeaving(error is null ? "" : LeavingReason.Of(error, push.network.Options.Secret));
+
+        // Who comes back into a fit has missed this round, and needs no checkpoint.
+        public long OfFirst(long own) =>
+            push.comesBack ? own : BitConverter.ToInt64(push.meeting!.Round("hearing from rank 0", [], _ => BitConverter.GetBytes(own)));
+
+        public Wishes OfAny(Wishes own)
+        {
+            push.meeting!.Request(own);
+            return push.meeting.TakeWishes();
+        }
     }
 }

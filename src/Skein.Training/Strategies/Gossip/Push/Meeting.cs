@@ -10,7 +10,7 @@ namespace Skein.Training;
 internal abstract class Meeting : IAsyncDisposable
 {
     private protected const byte Bring = 1;
-    private protected const byte Stop = 2;
+    private protected const byte Wish = 2;
     private protected const byte Lost = 3;
     private protected const byte Alive = 4;
     private protected const byte Leaving = 5;
@@ -18,7 +18,7 @@ internal abstract class Meeting : IAsyncDisposable
     // A process that ends of its error may do so at once.
     private static readonly TimeSpan ToSayWhy = TimeSpan.FromSeconds(1);
 
-    private volatile bool stopRequested;
+    private int wishes;
 
     private protected Meeting(PushNetwork network, int maximumLength)
     {
@@ -26,12 +26,8 @@ internal abstract class Meeting : IAsyncDisposable
         MaximumLength = checked(maximumLength + 64);
     }
 
-    /// <summary>True if some peer wants all to stop.</summary>
-    public bool StopRequested
-    {
-        get => stopRequested;
-        private protected set => stopRequested = value;
-    }
+    /// <summary>The wishes of all peers that have come here.</summary>
+    public Wishes Wishes => (Wishes)Volatile.Read(ref wishes);
 
     private protected PushNetwork Network { get; }
 
@@ -41,8 +37,14 @@ internal abstract class Meeting : IAsyncDisposable
     /// <summary>The rounds so far: all peers have the same ones in the same order, but for those before they came.</summary>
     private protected long Rounds { get; set; }
 
-    /// <summary>Tells all peers that one wants to stop.</summary>
-    public abstract void RequestStop();
+    /// <summary>Tells all peers what one wants, unless that is known. From any thread.</summary>
+    public void Request(Wishes wanted)
+    {
+        if (Hear(wanted)) _ = Send(Frame(Wish, (long)Wishes));
+    }
+
+    /// <summary>Returns the wishes, of which only that to stop stays.</summary>
+    public Wishes TakeWishes() => (Wishes)Interlocked.And(ref wishes, (int)Wishes.Stop);
 
     /// <summary>
     /// Tells why this peer may be lost soon; an empty reason takes it back. Returns when it is on its way, or after a second.
@@ -53,7 +55,7 @@ internal abstract class Meeting : IAsyncDisposable
     /// A wish to stop is not for the next fit. Called between the two rounds at a fit's end: all wishes have come before the
     /// first one's answer, and nobody is in the next fit before the second one's.
     /// </summary>
-    public void ForgetStop() => StopRequested = false;
+    public void ForgetStop() => Volatile.Write(ref wishes, 0);
 
     /// <summary>Ends training without rank 0, which would otherwise go on to the end in vain.</summary>
     /// <exception cref="Skein.Collectives.PeerLostException">Rank 0 is lost.</exception>
@@ -69,11 +71,14 @@ internal abstract class Meeting : IAsyncDisposable
     /// <inheritdoc/>
     public abstract ValueTask DisposeAsync();
 
+    /// <returns>True if it is news.</returns>
+    private protected bool Hear(Wishes wanted) => !((Wishes)Interlocked.Or(ref wishes, (int)wanted)).HasFlag(wanted);
+
     /// <summary>Sends a frame to those whom this peer is connected with; ends when it is out, or they are gone.</summary>
     private protected abstract Task Send(byte[] frame);
 
     /// <param name="kind">What is said.</param>
-    /// <param name="number">Of the round, or of the rank that is lost or alive.</param>
+    /// <param name="number">Of the round, or of the rank that is lost or alive; or the wishes.</param>
     /// <param name="incarnation">Which process of that rank.</param>
     /// <param name="content">What is brought, or answered.</param>
     private protected static byte[] Frame(byte kind, long number, long incarnation = 0, ReadOnlySpan<byte> content = default)

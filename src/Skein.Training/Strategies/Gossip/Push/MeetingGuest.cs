@@ -30,14 +30,6 @@ internal sealed class MeetingGuest : Meeting
     }
 
     /// <inheritdoc/>
-    public override void RequestStop()
-    {
-        if (StopRequested) return;
-        StopRequested = true;
-        _ = host.SendAsync(Frame(Stop, 0));
-    }
-
-    /// <inheritdoc/>
     public override void ThrowIfLost()
     {
         if (receiving.IsCompleted) throw Gone("training", ConnectionEnded);
@@ -99,7 +91,7 @@ internal sealed class MeetingGuest : Meeting
             while (await host.ReceiveAsync().ConfigureAwait(false) is { } frame)
             {
                 (byte kind, long number, long incarnation, byte[] content) = Read(frame);
-                if (kind == Stop) StopRequested = true;
+                if (kind == Wish) Hear((Wishes)number);
                 else if (kind == Leaving) Network.Explain(0, Encoding.UTF8.GetString(content));
                 else if (kind == Bring) answers.Writer.TryWrite((number, content));
                 else if (number <= 0 || number >= Network.WorldSize) throw new InvalidDataException($"it spoke of rank {number}");

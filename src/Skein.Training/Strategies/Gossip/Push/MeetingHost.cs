@@ -36,14 +36,6 @@ internal sealed class MeetingHost : Meeting
     public bool IsAsked => asked;
 
     /// <inheritdoc/>
-    public override void RequestStop()
-    {
-        if (StopRequested) return;
-        StopRequested = true;
-        Tell(Frame(Stop, 0));
-    }
-
-    /// <inheritdoc/>
     public override byte[] Round(string what, byte[] mine, Func<byte[]?[], byte[]> answer)
     {
         var all = new byte[]?[guests.Length];
@@ -181,7 +173,7 @@ internal sealed class MeetingHost : Meeting
     private void Seat(Guest guest)
     {
         Restarts++;
-        if (StopRequested) _ = guest.Connection.SendAsync(Frame(Stop, 0));
+        if (Wishes != Wishes.None) _ = guest.Connection.SendAsync(Frame(Wish, (long)Wishes));
         foreach (Guest other in guests.OfType<Guest>().Where(other => other != guest))
         {
             _ = guest.Connection.SendAsync(Frame(other.IsSeated ? Alive : Lost, other.Peer, other.Incarnation));
@@ -195,9 +187,9 @@ internal sealed class MeetingHost : Meeting
     private void Take(Guest guest, byte[] frame)
     {
         (byte kind, long number, _, byte[] content) = Read(frame);
-        if (kind == Stop)
+        if (kind == Wish)
         {
-            RequestStop();
+            Request((Wishes)number);
             return;
         }
 

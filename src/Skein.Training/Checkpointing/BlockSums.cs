@@ -1,0 +1,27 @@
+namespace Skein.Training.Checkpointing;
+
+/// <summary>
+/// The checksums of a slice from its first byte to the end of each of its blocks. The last is that of the whole, and any two verify the
+/// blocks between them: so a rank that needs a part of a slice reads little more than that, and believes none of it unchecked.
+/// </summary>
+internal static class BlockSums
+{
+    private const int MostBlocks = 32;
+    private const long Unit = 16 << 10;
+
+    /// <summary>The length of each block but the last, in a slice of so many bytes.</summary>
+    public static long BlockBytes(long bytes) => (((bytes - 1) / (MostBlocks * Unit)) + 1) * Unit;
+
+    /// <summary>The number of blocks, 1 or more.</summary>
+    public static int Count(long bytes) => (int)((bytes - 1) / BlockBytes(bytes)) + 1;
+
+    /// <summary>Returns those of a slice in memory.</summary>
+    public static unsafe uint[] Of(byte* memory, long bytes)
+    {
+        var sums = new uint[Count(bytes)];
+        long block = BlockBytes(bytes);
+        uint sum = 0;
+        for (int i = 0; i < sums.Length; i++) sums[i] = sum = Crc32C.Of(memory + (i * block), Math.Min(block, bytes - (i * block)), sum);
+        return sums;
+    }
+}

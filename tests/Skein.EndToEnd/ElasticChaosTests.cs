@@ -1,0 +1,65 @@
+using System.Text.Json;
+
+namespace Skein.EndToEnd;
+
+/// <summary>Elastic jobs with faults at known steps, against the losses of one process that has none.</summary>
+public sealed class ElasticChaosTests(TrainingRuns runs) : IDisposable
+{
+    private readonly string directory = Directory.CreateTempSubdirectory("skein-elastic-").FullName;
+
+    public void Dispose() => Directory.Delete(directory, recursive: true);
+
+    [Theory]
+    [InlineData("--strategy", "ddp")]
+    [InlineData("--redundancy", "1")]
+    public async Task A_flipped_bit_gets_into_no_checkpoint_and_the_others_go_back_to_what_they_had_agreed_on(params string[] options)
+    {
+        JsonElement result = await TrainAsync(
+            "corrupt:rank=0,step=22", ["--elastic", "1:3", "--verify-replicas", "20", "--checkpoint-every", "25", .. options]);
+        Assert.Equal(1, result.GetProperty("members_lost").GetInt32());
+        Assert.Equal(5, result.GetProperty("steps_lost").GetInt32());
+        Assert.Contains("rank 0 holds other values", File.ReadAllText(Path.Combine(directory, "membership.jsonl")));
+    }
+
+    [Fact]
+    public async Task A_mesh_goes_on_with_its_other_copy_and_counts_the_checkpoints_of_all_generations()
+    {
+        JsonElement result = await TrainAsync(
+            "kill:rank=0,step=24",
+            "--elastic", "2:4", "--strategy", "mesh", "--mesh", "dp=2,pp=2", "--checkpoint-every", "20", "--checkpoint-sync");
+        Assert.Single(result.Numbers<double>("recovery_seconds"));
+        // The mirror may be older than the first checkpoint, which is then written again.
+        Assert.InRange(result.GetProperty("checkpoints_written").GetInt32(), 3, 4);
+    }
+
+    // More than the mirrors are for, and all.
+    [Theory]
+    [InlineData("sharded", "1:3")]
+    [InlineData("ddp", "1:2")]
+    public async Task What_is_lost_with_two_workers_at_once_comes_from_the_last_checkpoint(string strategy, string size)
+    {
+        JsonElement result = await TrainAsync(
+            "kill:rank=0,step=24; kill:rank=1,step=24",
+            "--elastic", size, "--strategy", strategy, "--checkpoint-every", "20", "--checkpoint-sync");
+        Assert.Equal(20, result.GetProperty("resumed_from_step").GetInt32());
+    }
+
+    [Fact]
+    public async Task A_loop_of_ones_own_goes_on_without_its_first_rank()
+    {
+        await using SkeinProcess job = SkeinProcess.Start(
+            "launch", "-n", "2", "--elastic", "1:2", "--run-dir", directory, "--chaos", "kill:rank=0,step=310",
+            "--", "dotnet", SampleTests.PathOf("Elastic"), "loop");
+        Assert.True(await job.ExitAsync() == 0, string.Join('\n', job.Errors));
+        Assert.Contains(job.Errors, static line => line.Contains("rank 0 was ended by signal 9", StringComparison.Ordinal));
+        Assert.InRange(SampleTests.Numbers(job.Output[0])[^1], 0.95, 1);
+    }
+
+    private async Task<JsonElement> TrainAsync(string faults, params string[] options)
+    {
+        JsonElement result = await TrainingResult.RunAsync(
+            [.. TrainingRuns.FiftyOfDigits, .. options, "--chaos", faults, "--run-dir", directory]);
+        TrainingResult.AssertSameLosses((await runs.DigitsAsync()).Losses(), result.Losses());
+        return result;
+    }
+}
