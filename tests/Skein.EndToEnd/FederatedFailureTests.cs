@@ -1,3 +1,5 @@
+using Skein.Federated;
+
 namespace Skein.EndToEnd;
 
 /// <summary>A coordinator and a device as processes, of which one has a bad line, clock or disk.</summary>
@@ -66,6 +68,26 @@ public sealed class FederatedFailureTests(TrainingRuns runs) : IDisposable
         File.Delete(ballast);
         Assert.Equal(await SimulateAsync(Rounds), (await TrainingResult.OfAsync(server)).Checksum());
         await TrainingResult.OfAsync(device);
+    }
+
+    [Fact]
+    public async Task A_round_that_a_full_disk_has_kept_out_of_the_ledger_is_in_it_once_when_there_is_room()
+    {
+        Namespaces.SkipUnlessAllowed();
+        await using SkeinProcess disk = SkeinProcess.StartProgram(
+            "unshare", [], ["--mount", "sh", "-c", "mount -t tmpfs -o size=1 tmpfs \"$0\" && echo ready && exec sleep 600", directory]);
+        await disk.WaitForLinesAsync(1, static line => line == "ready");
+        string ballast = $"/proc/{disk.Id}/root{directory}/ballast", path = Path.ChangeExtension(ballast, "jsonl");
+        await File.WriteAllTextAsync(ballast, "takes the only page");
+        var entry = new LedgerEntry(1, ["0"], 1, [], IsApplied: true, IsSecure: false, Privacy: null, Model: "");
+        using (var ledger = new RoundLedger(path))
+        {
+            Assert.Throws<IOException>(() => ledger.Add(entry));
+            File.Delete(ballast);
+            ledger.Add(entry);
+        }
+
+        Assert.Single(RoundLedger.Verify(path, out _));
     }
 
     private string[] Server(string listen, int rounds) =>

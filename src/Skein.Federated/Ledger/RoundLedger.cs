@@ -30,7 +30,8 @@ public sealed class RoundLedger : IDisposable
     /// <exception cref="IOException">The file cannot be written to.</exception>
     public RoundLedger(string path)
     {
-        file = new FileStream(path, FileMode.OpenOrCreate, FileAccess.ReadWrite, FileShare.Read);
+        // A buffer would keep a line that could not be written, and write it along with the next.
+        file = new FileStream(path, FileMode.OpenOrCreate, FileAccess.ReadWrite, FileShare.Read, bufferSize: 0);
         try
         {
             byte[] content = new byte[file.Length];
