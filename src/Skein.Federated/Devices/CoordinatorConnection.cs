@@ -24,6 +24,9 @@ internal sealed class CoordinatorConnection : IDisposable
     private static readonly TimeSpan FirstPause = TimeSpan.FromMilliseconds(100);
     private static readonly TimeSpan LongestPause = TimeSpan.FromSeconds(30);
 
+    // Far below the time after which a round goes on without a device.
+    private static readonly TimeSpan AttendancePause = TimeSpan.FromSeconds(2);
+
     // A line may be silent for half a minute and come back.
     private static readonly TimeSpan Silence = TimeSpan.FromMinutes(1);
 
@@ -94,8 +97,22 @@ internal sealed class CoordinatorConnection : IDisposable
         }
     }
 
-    /// <summary>Lets the coordinator notice when this process ends, until the result is disposed.</summary>
-    public IDisposable Attend() => calls.Attend(new AttendRequest(), Headers);
+    /// <summary>Lets the coordinator notice when this process ends, until the work has ended in whatever way.</summary>
+    public async Task AttendAsync(Task work)
+    {
+        while (!work.IsCompleted)
+        {
+            using AsyncServerStreamingCall<Nothing> call = calls.Attend(new AttendRequest(), Headers);
+            await Task.WhenAny(work, PauseAfterAsync(call.ResponseStream.MoveNext())).ConfigureAwait(false);
+        }
+
+        // The work's own calls tell why the line has broken.
+        static async Task PauseAfterAsync(Task broken)
+        {
+            await broken.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+            await Task.Delay(AttendancePause * (0.5 + Random.Shared.NextDouble())).ConfigureAwait(false);
+        }
+    }
 
     /// <summary>Gets a vector of that length; what was interrupted goes on where it was.</summary>
     /// <param name="hash">Of what is sent.</param>

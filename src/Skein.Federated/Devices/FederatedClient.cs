@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using Grpc.Core;
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices;
 using Skein.Federated.Devices.Protocol;
@@ -92,9 +93,10 @@ public sealed class FederatedClient : IDisposable
                 return accepted;
             }
 
-            using IDisposable attendance = coordinator.Attend();
             isHidden = task.Training.Protection is not null;
-            if (await TakePartAsync(task.Training, coordinator, state, cancellationToken).ConfigureAwait(false)) accepted++;
+            Task<bool> work = TakePartAsync(task.Training, coordinator, state, cancellationToken);
+            await coordinator.AttendAsync(work).ConfigureAwait(false);
+            if (await work.ConfigureAwait(false)) accepted++;
             else left = task.Training.Round;
         }
     }
@@ -163,7 +165,7 @@ public sealed class FederatedClient : IDisposable
             state.Forget();
             return accepted;
         }
-        catch (FederatedException)
+        catch (FederatedException error) when (error.InnerException is RpcException { StatusCode: StatusCode.InvalidArgument })
         {
             // What is refused once is refused always, and must not keep the device from the next round.
             state.Forget();
