@@ -76,7 +76,8 @@ public sealed record FederatedServerOptions
     public long Seed { get; init; }
 
     /// <summary>
-    /// The time for which a round waits for updates; whenever a part of one arrives, it waits as long again. Default: 10 minutes.
+    /// The time for which a round waits for updates; whenever a new part of one or of the model is through, it waits as long again.
+    /// Default: 10 minutes.
     /// </summary>
     public TimeSpan RoundTime { get; init; } = TimeSpan.FromMinutes(10);
 

@@ -18,7 +18,6 @@ internal sealed class FederationService(
     FederatedServerOptions options)
     : Federation.FederationBase
 {
-    private const int PartBytes = 64 << 10;
     private const int LongestName = 255;
 
     // Devices ask again before anything on the way takes the connection for dead.
@@ -107,11 +106,13 @@ internal sealed class FederationService(
         if (!Reception.IsHash(request.Hash)) throw Reception.Refusal("a vector is asked for by its hash, of 64 hexadecimal digits");
         byte[] content = await store.ReadAsync(CoordinatorStore.VectorName(request.Hash)).ConfigureAwait(false)
             ?? throw new RpcException(new Status(StatusCode.NotFound, "the round with that vector is over"));
-        for (long start = Math.Max(0, request.Offset); start < content.Length; start += PartBytes)
+        var progress = new TransferProgress(Training, new Transfer(client, request.Hash, IsUpload: false));
+        for (long start = Math.Max(0, request.Offset); start < content.Length; start += RoundDeadline.PartBytes)
         {
-            int length = (int)Math.Min(PartBytes, content.Length - start);
+            int length = (int)Math.Min(RoundDeadline.PartBytes, content.Length - start);
             var part = new Part { Content = UnsafeByteOperations.UnsafeWrap(content.AsMemory((int)start, length)) };
             await responseStream.WriteAsync(part, context.CancellationToken).ConfigureAwait(false);
+            await progress.ReportAsync(start + length).ConfigureAwait(false);
         }
     }
 

@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
 using Grpc.Core;
@@ -107,15 +106,13 @@ internal sealed class Reception(
                 StatusCode.Aborted, $"the update goes on at {file.Length}, not at {parts.Current.Offset}"));
         }
 
-        var sinceProgress = Stopwatch.StartNew();
+        var progress = new TransferProgress(Training, new Transfer(client, update.Model, IsUpload: true));
         do
         {
             ReadOnlyMemory<byte> content = parts.Current.Content.Memory;
             if (content.Length > update.Bytes - file.Length) throw Refusal("more has come than was announced");
             await file.WriteAsync(content, cancellationToken).ConfigureAwait(false);
-            if (sinceProgress.Elapsed < TimeSpan.FromSeconds(1)) continue;
-            await Training.ProgressAsync(update.Round).ConfigureAwait(false);
-            sinceProgress.Restart();
+            await progress.ReportAsync(file.Length).ConfigureAwait(false);
         }
         while (await parts.MoveNext(cancellationToken).ConfigureAwait(false));
         if (file.Length < update.Bytes) return new UpdateReply { Offset = file.Length };

@@ -34,8 +34,8 @@ internal interface ITrainingGrain : IGrainWithIntegerKey
     /// <summary>Says that nothing is heard any more of a client that did.</summary>
     Task MissAsync(int client, Guid visit);
 
-    /// <summary>Says that a part of an update has arrived, so that its round waits on.</summary>
-    Task ProgressAsync(int round);
+    /// <summary>Says how far a transfer has come, so that its round waits on.</summary>
+    Task ProgressAsync(Transfer transfer, long bytes);
 
     /// <summary>Takes a client's message of the open round's secure sum, and waits for a moment until others have sent theirs.</summary>
     /// <returns>A <c>SumReply</c>.</returns>

@@ -27,9 +27,6 @@ internal sealed class TrainingGrain(
     // A client that has delivered comes back at once.
     private static readonly TimeSpan TimeToReturn = TimeSpan.FromSeconds(10);
 
-    // Whose process ends may start it again; a line that breaks for longer has its update wait for the next round.
-    private static readonly TimeSpan LongestAbsence = TimeSpan.FromSeconds(30);
-
     private readonly Stopwatch clock = Stopwatch.StartNew();
     // Whoever waits here when the process ends would keep it from ending.
     private readonly CancellationTokenSource end = CancellationTokenSource.CreateLinkedTokenSource(host.ApplicationStopping);
@@ -38,11 +35,10 @@ internal sealed class TrainingGrain(
     private readonly Dictionary<int, Guid> branches = [];
     // The rounds that the clients' last updates began with.
     private readonly Dictionary<int, int> counted = [];
-    private readonly Dictionary<int, (Guid Visit, TimeSpan? MissedSince)> attending = [];
+    private readonly RoundDeadline deadline = new(options.RoundTime, static () => Stopwatch.GetElapsedTime(0));
     private readonly Dictionary<int, EvaluationReport> evaluations = [];
     private TaskCompletionSource change = NewSignal();
     private TaskCompletionSource arrival = NewSignal();
-    private TimeSpan deadline;
     private SumExchange? sum;
     private bool isClosing;
     private int late;
@@ -108,19 +104,24 @@ internal sealed class TrainingGrain(
 
     public Task AttendAsync(int client, Guid visit)
     {
-        attending[client] = (visit, null);
+        deadline.Attend(client, visit);
         return Task.CompletedTask;
     }
 
     public Task MissAsync(int client, Guid visit)
     {
-        if (attending.TryGetValue(client, out var entry) && entry.Visit == visit) attending[client] = (visit, clock.Elapsed);
+        deadline.Miss(client, visit);
         return Task.CompletedTask;
     }
 
-    public Task ProgressAsync(int round)
+    public Task ProgressAsync(Transfer transfer, long bytes)
     {
-        if (stored.State.Open?.Number == round) deadline = clock.Elapsed + options.RoundTime;
+        if (stored.State.Open is { } round && Array.BinarySearch(round.Clients, transfer.Client) is >= 0 and var place
+            && (transfer.Vector == round.Model || transfer.Vector == round.Corrections.ElementAtOrDefault(place)))
+        {
+            deadline.Advance(transfer, bytes);
+        }
+
         return Task.CompletedTask;
     }
 
@@ -175,7 +176,7 @@ internal sealed class TrainingGrain(
                 if (update is not null) (arrived[client], counted[client]) = (update, update.Begun);
             }
 
-            deadline = clock.Elapsed + options.RoundTime;
+            deadline.Extend();
         }
 
         rounds = RunAsync();
@@ -223,8 +224,7 @@ internal sealed class TrainingGrain(
         if (options.SecureAggregation) round = round with { Sum = new SumMembers(Guid.NewGuid(), await KeysOfAsync(round.Clients)) };
         arrived.Clear();
         branches.Clear();
-        foreach (int client in attending.Keys.Except(stored.State.Working).ToArray()) attending.Remove(client);
-        deadline = clock.Elapsed + options.RoundTime;
+        deadline.Begin(stored.State.Working);
         await stored.ReplaceAsync(stored.State with { Open = round });
         foreach (int client in round.Clients) present.Remove(client);
         Signal(ref change);
@@ -259,7 +259,7 @@ internal sealed class TrainingGrain(
     private async Task CloseAsync(OpenRound round)
     {
         if (round.Sum is not null) await SumAsync(round);
-        else while (!HasEnough(round) && !IsOver(round.Clients, arrived.ContainsKey, round.Minimum)) await WaitAsync(arrival, Pause);
+        else while (!IsOver(round)) await WaitAsync(arrival, Pause);
         isClosing = true;
         try
         {
@@ -317,10 +317,10 @@ internal sealed class TrainingGrain(
                 // Who is lost in the first step may come back and begin anew; after that its keys are lost too.
                 int minimum = sum.Step == 0 ? round.Minimum : 0;
                 Func<int, bool> hasCome = sum.Step == SumExchange.Delivery ? arrived.ContainsKey : sum.HasFrom;
-                while (!IsOver(sum.Awaited, hasCome, minimum)) await WaitAsync(arrival, Pause);
+                while (!deadline.IsOver(sum.Awaited, hasCome, minimum)) await WaitAsync(arrival, Pause);
                 await sum.EndStepAsync(arrived.Where(static one => one.Value.Hash is not null)
                     .ToDictionary(static one => one.Key, static one => one.Value.NameFor(one.Key)));
-                deadline = clock.Elapsed + options.RoundTime;
+                deadline.Extend();
             }
         }
         catch (Exception error) when (error is InvalidOperationException or InvalidDataException)
@@ -332,16 +332,7 @@ internal sealed class TrainingGrain(
     private bool HasEnough(OpenRound round) =>
         arrived.Count >= round.Enough && arrived.Values.Count(static update => update.Hash is not null) >= round.Enough;
 
-    private bool IsOver(IReadOnlyCollection<int> clients, Func<int, bool> hasCome, int minimum)
-    {
-        int missing = clients.Count(client => !hasCome(client));
-        if (missing == 0 || clock.Elapsed >= deadline) return true;
-        // As long as the round could not be applied, everybody may still come back.
-        return clients.Count - missing >= minimum && clients.All(client => hasCome(client) || IsMissed(client));
-    }
-
-    private bool IsMissed(int client) =>
-        attending.TryGetValue(client, out var entry) && entry.MissedSince is { } since && clock.Elapsed - since > LongestAbsence;
+    private bool IsOver(OpenRound round) => HasEnough(round) || deadline.IsOver(round.Clients, arrived.ContainsKey, round.Minimum);
 
     private async Task WaitAsync(TaskCompletionSource signal, TimeSpan limit)
     {

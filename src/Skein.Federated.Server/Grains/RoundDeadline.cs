@@ -1,0 +1,65 @@
+namespace Skein.Federated.Server.Grains;
+
+/// <summary>Decides how long a round waits for its clients. Not thread-safe.</summary>
+/// <param name="roundTime">The time for which it waits while nothing happens.</param>
+/// <param name="now">The clock.</param>
+internal sealed class RoundDeadline(TimeSpan roundTime, Func<TimeSpan> now)
+{
+    /// <summary>The size of the parts that vectors travel in.</summary>
+    public const int PartBytes = 64 << 10;
+
+    // Whose process ends may start it again; a line that breaks for longer has its update wait for the next round.
+    private static readonly TimeSpan LongestAbsence = TimeSpan.FromSeconds(30);
+
+    private readonly Dictionary<int, (Guid Visit, TimeSpan? MissedSince)> attending = [];
+    private readonly Dictionary<Transfer, long> furthest = [];
+    private TimeSpan end;
+
+    /// <summary>Begins a round, and forgets all clients but those that still work for an earlier one.</summary>
+    public void Begin(IEnumerable<int> working)
+    {
+        foreach (int client in attending.Keys.Except(working).ToArray()) attending.Remove(client);
+        furthest.Clear();
+        Extend();
+    }
+
+    /// <summary>Gives the round all of its time again.</summary>
+    public void Extend() => end = now() + roundTime;
+
+    /// <summary>Notes that the client works.</summary>
+    public void Attend(int client, Guid visit) => attending[client] = (visit, null);
+
+    /// <summary>Notes that nothing is heard of the client from now on, unless it has come anew.</summary>
+    public void Miss(int client, Guid visit)
+    {
+        if (attending.TryGetValue(client, out var entry) && entry.Visit == visit) attending[client] = (visit, now());
+    }
+
+    /// <summary>
+    /// Notes how far a transfer has come. Only a whole part that it never had extends the round: nobody holds it open by sending nothing,
+    /// single bytes, or the same again.
+    /// </summary>
+    public void Advance(Transfer transfer, long bytes)
+    {
+        if (attending.GetValueOrDefault(transfer.Client) is (var visit, not null)) Miss(transfer.Client, visit);
+        if (bytes / PartBytes <= furthest.GetValueOrDefault(transfer)) return;
+        furthest[transfer] = bytes / PartBytes;
+        Extend();
+    }
+
+    /// <summary>Tells whether the wait for these clients is over, of whom so many are needed.</summary>
+    public bool IsOver(IReadOnlyCollection<int> clients, Func<int, bool> hasCome, int minimum)
+    {
+        int missing = clients.Count(client => !hasCome(client));
+        if (missing == 0 || now() >= end) return true;
+        // As long as the round could not be applied, everybody may still come back.
+        return clients.Count - missing >= minimum
+            && clients.All(client => hasCome(client) || now() - attending.GetValueOrDefault(client).MissedSince > LongestAbsence);
+    }
+}
+
+/// <summary>A vector on its way between the coordinator and a device.</summary>
+/// <param name="Client">The device.</param>
+/// <param name="Vector">The hash of what it gets, or of the model that it sends an update of.</param>
+/// <param name="IsUpload">True in the latter case.</param>
+internal sealed record Transfer(int Client, string Vector, bool IsUpload);
