@@ -58,7 +58,7 @@ internal sealed class Reception(
             return new UpdateReply { Offset = uploads.LengthOf(client, update) };
         }
 
-        await Training.ArriveAsync(client, ToDeviceUpdate(update), branch.Name).ConfigureAwait(false);
+        await Training.ArriveLateAsync(client).ConfigureAwait(false);
         return new UpdateReply { Outcome = UpdateReply.Types.Outcome.Late };
     }
 
@@ -141,9 +141,7 @@ internal sealed class Reception(
         catch (Exception error) when (error is ArgumentException or InvalidDataException)
         {
             // The round does not wait for this client any longer.
-            kept = kept with { Hash = null };
-            await device.KeepAsync(kept).ConfigureAwait(false);
-            await Training.ArriveAsync(client, kept, branch.Name).ConfigureAwait(false);
+            await Training.ArriveAsync(client, kept with { Hash = null }, branch.Name).ConfigureAwait(false);
             throw Refusal(error.Message);
         }
 
@@ -158,8 +156,7 @@ internal sealed class Reception(
     }
 
     /// <summary>
-    /// Sees to it that an update counts which has come before: whoever took it may have ended before the training heard of it, or before
-    /// the next round began, for which it had come too early.
+    /// Sees to it that an update counts which has come before: whoever took it may have ended before the training counted it.
     /// </summary>
     /// <returns>Null where it has to be sent again.</returns>
     private async Task<Arrival?> CountAgainAsync(int client, IDeviceGrain device, DeviceUpdate update)
@@ -186,7 +183,6 @@ internal sealed class Reception(
                 }
             }
 
-            await device.KeepAsync(update).ConfigureAwait(false);
             Arrival arrival = await Training.ArriveAsync(client, update, branch.Name).ConfigureAwait(false);
             if (arrival != Arrival.Late) return arrival;
             if (aggregation.BufferSize is null || view.IsFinished) break;
@@ -194,7 +190,7 @@ internal sealed class Reception(
             view = await WaitAsync(view).ConfigureAwait(false);
         }
 
-        // Another silo that goes on with the round would find it with its device.
+        // It is late also when it comes again.
         await device.KeepAsync(update with { Hash = null }).ConfigureAwait(false);
         await store.DeleteAsync(update.NameFor(client)).ConfigureAwait(false);
         return Arrival.Late;

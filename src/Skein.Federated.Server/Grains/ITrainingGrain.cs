@@ -47,7 +47,10 @@ internal interface ITrainingGrain : IGrainWithIntegerKey
     /// <summary>Returns what clients have said of the last model.</summary>
     Task<Dictionary<int, EvaluationReport>> EvaluationsAsync();
 
-    /// <summary>Takes a client's part in a round, which is durable already.</summary>
+    /// <summary>Says that a client has offered an update which is of no open round.</summary>
+    Task ArriveLateAsync(int client);
+
+    /// <summary>Takes a member's part in a round, whose content is durable already, and has its device keep it if it counts.</summary>
     /// <param name="client">The client.</param>
     /// <param name="update">Its part.</param>
     /// <param name="branch">The <see cref="BranchSum"/> that it will be in, if it is new.</param>

@@ -32,6 +32,7 @@ internal sealed class TrainingGrain(
     private readonly CancellationTokenSource end = CancellationTokenSource.CreateLinkedTokenSource(host.ApplicationStopping);
     private readonly Dictionary<int, (TimeSpan Until, Guid Visit)> present = [];
     private readonly Dictionary<int, DeviceUpdate> arrived = [];
+    private readonly HashSet<int> keeping = [];
     private readonly Dictionary<int, Guid> branches = [];
     // The rounds that the clients' last updates began with.
     private readonly Dictionary<int, int> counted = [];
@@ -148,19 +149,47 @@ internal sealed class TrainingGrain(
 
     public Task<Dictionary<int, EvaluationReport>> EvaluationsAsync() => Task.FromResult(evaluations);
 
-    public Task<Arrival> ArriveAsync(int client, DeviceUpdate update, Guid branch)
+    public Task ArriveLateAsync(int client)
     {
+        if (aggregation.BufferSize is null) late++;
+        return CheckInAsync(client, TimeToReturn, default);
+    }
+
+    public async Task<Arrival> ArriveAsync(int client, DeviceUpdate update, Guid branch)
+    {
+        // Those that are being kept have their places, unless that fails.
+        while (keeping.Contains(client) || (keeping.Count > 0 && HasEnough(stored.State.Open!, keeping.Count)))
+        {
+            await WaitAsync(arrival, Pause);
+        }
+
         // It may have been found with its device already, after a silo was lost, and be in the model by now. Of two the first counts.
-        if (counted.GetValueOrDefault(client) == update.Begun) return Task.FromResult(Arrival.Known);
+        if (counted.GetValueOrDefault(client) == update.Begun) return Arrival.Known;
         // Whose update is refused does not come back by itself.
-        if (update.Hash is not null) present[client] = (clock.Elapsed + TimeToReturn, default);
+        bool comesBack = update.Hash is not null;
         // Whoever comes between the last one that was needed and the round's end is as late as who comes after it.
         bool inTime = stored.State.Open is { } round && round.Number == update.Round && !isClosing
             && sum is null or { Step: SumExchange.Delivery } && (round.Sum is not null || !HasEnough(round));
-        if (inTime) (arrived[client], branches[client], counted[client]) = (update, branch, update.Begun);
-        else if (aggregation.BufferSize is null) late++;
-        Signal(ref arrival);
-        return Task.FromResult(inTime ? Arrival.New : Arrival.Late);
+        if (!inTime)
+        {
+            if (comesBack) await ArriveLateAsync(client);
+            return Arrival.Late;
+        }
+
+        keeping.Add(client);
+        try
+        {
+            // Not before it has a place: whoever goes on with the round counts all that devices have kept.
+            await GrainFactory.GetGrain<IDeviceGrain>(client).KeepAsync(update);
+            (arrived[client], branches[client], counted[client]) = (update, branch, update.Begun);
+            if (comesBack) present[client] = (clock.Elapsed + TimeToReturn, default);
+            return Arrival.New;
+        }
+        finally
+        {
+            keeping.Remove(client);
+            Signal(ref arrival);
+        }
     }
 
     public void Dispose() => end.Dispose();
@@ -263,6 +292,7 @@ internal sealed class TrainingGrain(
         isClosing = true;
         try
         {
+            while (keeping.Count > 0) await WaitAsync(arrival, Pause);
             TrainingState before = stored.State;
             TrainingState after = await aggregation.CloseAsync(
                 before, round, arrived, sum, await SumBranchesAsync(round.Number));
@@ -329,8 +359,8 @@ internal sealed class TrainingGrain(
         }
     }
 
-    private bool HasEnough(OpenRound round) =>
-        arrived.Count >= round.Enough && arrived.Values.Count(static update => update.Hash is not null) >= round.Enough;
+    private bool HasEnough(OpenRound round, int more = 0) =>
+        arrived.Count + more >= round.Enough && arrived.Values.Count(static update => update.Hash is not null) + more >= round.Enough;
 
     private bool IsOver(OpenRound round) => HasEnough(round) || deadline.IsOver(round.Clients, arrived.ContainsKey, round.Minimum);
 

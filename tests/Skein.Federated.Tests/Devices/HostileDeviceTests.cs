@@ -69,6 +69,14 @@ public sealed class HostileDeviceTests : IAsyncLifetime
         await AssertRefusedAsync(StatusCode.InvalidArgument, "was announced", () => SendAsync(hostile, update, [.. change.Reverse()]));
         await AssertRefusedAsync(StatusCode.InvalidArgument, "more has come", () => SendAsync(hostile, update, [.. change, 1]));
 
+        // Nobody has arrived by saying that it has an update of another model, member or not.
+        Update foreign = update.Clone();
+        foreign.Model = update.Hash;
+        foreach (Metadata device in (Metadata[])[hostile, await EnrolAsync(token, 2)])
+        {
+            Assert.Equal(UpdateReply.Types.Outcome.Late, (await calls.AnnounceAsync(foreign, device)).Outcome);
+        }
+
         // A line that breaks after a part, and goes on there; then everything again.
         UpdateReply part = await SendAsync(honest, update, change[..10_000]);
         Assert.Equal((UpdateReply.Types.Outcome.Incomplete, 40_000), (part.Outcome, part.Offset));
@@ -83,7 +91,7 @@ public sealed class HostileDeviceTests : IAsyncLifetime
         await using IAsyncEnumerator<RoundRecord> rounds = server.RoundsAsync().GetAsyncEnumerator();
         Assert.True(await rounds.MoveNextAsync());
         RoundRecord record = rounds.Current;
-        Assert.Equal((2, 2, 1, 1, 0), (record.Minimum, record.Round.Selected, record.Round.Arrived, record.Dropped, record.Late));
+        Assert.Equal((2, 2, 1, 1, 2), (record.Minimum, record.Round.Selected, record.Round.Arrived, record.Dropped, record.Late));
         Assert.False(record.Round.IsApplied);
 
         // Late is late, and does no harm.

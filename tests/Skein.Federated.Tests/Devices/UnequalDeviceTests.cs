@@ -47,8 +47,10 @@ public sealed class UnequalDeviceTests : IDisposable
             static round => round.Members.Contains("2") && round.Round == 3);
     }
 
-    [Fact]
-    public async Task An_update_between_two_rounds_counts_though_the_coordinator_is_lost_there()
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public async Task An_update_after_a_round_is_full_counts_in_the_next_though_the_coordinator_is_lost(bool isStillOpen)
     {
         var ages = new ConcurrentQueue<(int Client, int Staleness)>();
         using ManualResetEventSlim late = new(), close = new(), open = new();
@@ -74,12 +76,14 @@ public sealed class UnequalDeviceTests : IDisposable
             ];
             // The third update comes while the first two become a model, and waits for the next round.
             await closing.WaitAsync();
+            if (isStillOpen) CopyFolder(lost.Folder, copy);
             late.Set();
-            string device = Path.Combine(lost.Folder, "devices", "2.json");
-            while (!File.ReadAllText(device).Contains("\"Round\":1", StringComparison.Ordinal)) await Task.Delay(10);
+            string updates = Path.Combine(lost.Folder, "updates");
+            while (Directory.EnumerateFiles(updates, "1-2-*").All(Path.HasExtension)) await Task.Delay(10);
             close.Set();
             await opening.WaitAsync();
-            CopyFolder(lost.Folder, copy);
+            string changed = isStillOpen ? "devices" : "";
+            CopyFolder(Path.Combine(lost.Folder, changed), Path.Combine(copy, changed));
             await end.CancelAsync();
             open.Set();
         }
@@ -93,7 +97,7 @@ public sealed class UnequalDeviceTests : IDisposable
         await foreach (RoundRecord round in server.RoundsAsync()) rounds.Add(round);
         await again;
         Assert.Equal([[0, 1], [2]], rounds.Select(static round => round.Round.Members));
-        Assert.Equal([(2, 1)], ages);
+        Assert.Equal([(2, 1)], ages.Skip(isStillOpen ? 2 : 0));
     }
 
     [Fact]
@@ -137,7 +141,7 @@ public sealed class UnequalDeviceTests : IDisposable
             if (Path.GetFileName(file) == "lock") continue;
             string copy = Path.Combine(to, Path.GetRelativePath(from, file));
             Directory.CreateDirectory(Path.GetDirectoryName(copy)!);
-            File.Copy(file, copy);
+            File.Copy(file, copy, overwrite: true);
         }
     }
 
