@@ -38,6 +38,8 @@ internal sealed class TrainingGrain(
     private readonly Dictionary<int, int> counted = [];
     private readonly RoundDeadline deadline = new(options.RoundTime, static () => Stopwatch.GetElapsedTime(0));
     private readonly Dictionary<int, EvaluationReport> evaluations = [];
+    // Calls are answered while the stored one is being written, which may fail.
+    private TrainingState state = new();
     private TaskCompletionSource change = NewSignal();
     private TaskCompletionSource arrival = NewSignal();
     private SumExchange? sum;
@@ -46,14 +48,15 @@ internal sealed class TrainingGrain(
     private Task? rounds;
     private string? problem;
 
-    private bool IsFinished => stored.State.Rounds.Length >= options.Rounds || stored.State.IsSpent;
+    private bool IsFinished => state.Rounds.Length >= options.Rounds || state.IsSpent;
 
     private TrainingView View => new(
-        (2L * stored.State.Rounds.Length) + (stored.State.Open is null && !stored.State.IsSpent ? 0 : 1), stored.State.Model,
-        stored.State.Open, stored.State.Rounds.Length, IsFinished);
+        (2L * state.Rounds.Length) + (state.Open is null && !state.IsSpent ? 0 : 1), state.Model,
+        state.Open, state.Rounds.Length, IsFinished);
 
     public override async Task OnActivateAsync(CancellationToken cancellationToken)
     {
+        state = stored.State;
         // Another silo may have gone in the middle of a round.
         if (stored.RecordExists) await GoOnAsync();
     }
@@ -69,7 +72,7 @@ internal sealed class TrainingGrain(
         if (!stored.RecordExists)
         {
             string model = await store.WriteVectorAsync(aggregation.FirstModel);
-            await stored.ReplaceAsync(new TrainingState { Origin = origin, Model = model });
+            await ReplaceAsync(new TrainingState { Origin = origin, Model = model });
             await GoOnAsync();
         }
 
@@ -84,10 +87,10 @@ internal sealed class TrainingGrain(
         return View;
     }
 
-    public Task<RoundRecord[]> RoundsAsync(int seen) => Task.FromResult(stored.State.Rounds[Math.Min(seen, stored.State.Rounds.Length)..]);
+    public Task<RoundRecord[]> RoundsAsync(int seen) => Task.FromResult(state.Rounds[Math.Min(seen, state.Rounds.Length)..]);
 
     public Task<CoordinatorStatus> DescribeAsync() => Task.FromResult(new CoordinatorStatus(
-        stored.State.Rounds.Length, options.Rounds, stored.State.Open?.Number, stored.State.Open?.Clients.Length ?? 0, arrived.Count,
+        state.Rounds.Length, options.Rounds, state.Open?.Number, state.Open?.Clients.Length ?? 0, arrived.Count,
         present.Count(entry => entry.Value.Until > clock.Elapsed)));
 
     public Task CheckInAsync(int client, TimeSpan time, Guid visit)
@@ -117,7 +120,7 @@ internal sealed class TrainingGrain(
 
     public Task ProgressAsync(Transfer transfer, long bytes)
     {
-        if (stored.State.Open is { } round && Array.BinarySearch(round.Clients, transfer.Client) is >= 0 and var place
+        if (state.Open is { } round && Array.BinarySearch(round.Clients, transfer.Client) is >= 0 and var place
             && (transfer.Vector == round.Model || transfer.Vector == round.Corrections.ElementAtOrDefault(place)))
         {
             deadline.Advance(transfer, bytes);
@@ -128,7 +131,7 @@ internal sealed class TrainingGrain(
 
     public async Task<byte[]> ExchangeAsync(int client, int round, int step, byte[] message)
     {
-        if (stored.State.Open?.Number != round) return SumExchange.LeftOut;
+        if (state.Open?.Number != round) return SumExchange.LeftOut;
         if (sum is null)
         {
             // A moment after this silo has taken the training over.
@@ -158,7 +161,7 @@ internal sealed class TrainingGrain(
     public async Task<Arrival> ArriveAsync(int client, DeviceUpdate update, Guid branch)
     {
         // Those that are being kept have their places, unless that fails.
-        while (keeping.Contains(client) || (keeping.Count > 0 && HasEnough(stored.State.Open!, keeping.Count)))
+        while (keeping.Contains(client) || (keeping.Count > 0 && HasEnough(state.Open!, keeping.Count)))
         {
             await WaitAsync(arrival, Pause);
         }
@@ -168,7 +171,7 @@ internal sealed class TrainingGrain(
         // Whose update is refused does not come back by itself.
         bool comesBack = update.Hash is not null;
         // Whoever comes between the last one that was needed and the round's end is as late as who comes after it.
-        bool inTime = stored.State.Open is { } round && round.Number == update.Round && !isClosing
+        bool inTime = state.Open is { } round && round.Number == update.Round && !isClosing
             && sum is null or { Step: SumExchange.Delivery } && (round.Sum is not null || !HasEnough(round));
         if (!inTime)
         {
@@ -194,9 +197,15 @@ internal sealed class TrainingGrain(
 
     public void Dispose() => end.Dispose();
 
+    private async Task ReplaceAsync(TrainingState next)
+    {
+        await stored.ReplaceAsync(next);
+        state = next;
+    }
+
     private async Task GoOnAsync()
     {
-        if (stored.State.Open is { } round)
+        if (state.Open is { } round)
         {
             DeviceUpdate?[] updates = await Task.WhenAll(
                 round.Clients.Select(client => GrainFactory.GetGrain<IDeviceGrain>(client).UpdateOfAsync(round.Number)));
@@ -217,8 +226,8 @@ internal sealed class TrainingGrain(
         {
             try
             {
-                if (stored.State.Open is null) await OpenAsync();
-                if (stored.State.Open is { } round) await CloseAsync(round);
+                if (state.Open is null) await OpenAsync();
+                if (state.Open is { } round) await CloseAsync(round);
             }
             catch (OperationCanceledException) when (end.IsCancellationRequested)
             {
@@ -243,9 +252,9 @@ internal sealed class TrainingGrain(
     private async Task OpenAsync()
     {
         int[] clients = await GatherAsync();
-        if (await planning.PlanAsync(stored.State, clients) is not { } round)
+        if (await planning.PlanAsync(state, clients) is not { } round)
         {
-            await stored.ReplaceAsync(stored.State with { IsSpent = true });
+            await ReplaceAsync(state with { IsSpent = true });
             Signal(ref change);
             return;
         }
@@ -253,8 +262,8 @@ internal sealed class TrainingGrain(
         if (options.SecureAggregation) round = round with { Sum = new SumMembers(Guid.NewGuid(), await KeysOfAsync(round.Clients)) };
         arrived.Clear();
         branches.Clear();
-        deadline.Begin(stored.State.Working);
-        await stored.ReplaceAsync(stored.State with { Open = round });
+        deadline.Begin(state.Working);
+        await ReplaceAsync(state with { Open = round });
         foreach (int client in round.Clients) present.Remove(client);
         Signal(ref change);
     }
@@ -275,11 +284,11 @@ internal sealed class TrainingGrain(
             int[] clients =
             [
                 .. present.Where(entry => entry.Value.Until > clock.Elapsed).Select(static entry => entry.Key)
-                    .Union(stored.State.Working).Order(),
+                    .Union(state.Working).Order(),
             ];
             bool areEnough = clients.Length > 0
                 && FederatedSimulation.ClientsOf(clients.Length, options.Fraction) >= options.MinimumClients;
-            int expected = stored.State.Expected ?? options.Clients;
+            int expected = state.Expected ?? options.Clients;
             if (areEnough && (clients.Length >= expected || clock.Elapsed >= patience)) return clients;
             await WaitAsync(arrival, Pause);
         }
@@ -293,7 +302,7 @@ internal sealed class TrainingGrain(
         try
         {
             while (keeping.Count > 0) await WaitAsync(arrival, Pause);
-            TrainingState before = stored.State;
+            TrainingState before = state;
             TrainingState after = await aggregation.CloseAsync(
                 before, round, arrived, sum, await SumBranchesAsync(round.Number));
             after = aggregation.BufferSize is null
@@ -303,7 +312,7 @@ internal sealed class TrainingGrain(
                 }
                 : after with { Expected = 0, Working = [.. round.Clients.Where(client => !arrived.ContainsKey(client))] };
             if (late > 0 && after.Rounds is [.., var last]) after.Rounds[^1] = last with { Late = late };
-            await stored.ReplaceAsync(after);
+            await ReplaceAsync(after);
             late = 0;
             Signal(ref change);
             await aggregation.ForgetAsync(before, after, round, arrived);

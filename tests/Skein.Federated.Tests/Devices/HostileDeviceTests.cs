@@ -6,6 +6,7 @@ using System.Security.Cryptography.X509Certificates;
 using Google.Protobuf;
 using Grpc.Core;
 using Grpc.Net.Client;
+using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Server;
@@ -19,6 +20,7 @@ public sealed class HostileDeviceTests : IAsyncLifetime
     private const int Length = 30_000;
 
     private readonly string folder = Directory.CreateTempSubdirectory("skein-hostile-").FullName;
+    private readonly ErrorWatch errors = new();
     private FederatedServer server = null!;
     private GrpcChannel channel = null!;
     private Federation.FederationClient calls = null!;
@@ -30,6 +32,7 @@ public sealed class HostileDeviceTests : IAsyncLifetime
             Rounds = 2,
             MinimumClients = 2,
             State = folder,
+            Logger = errors,
             Listen = new IPEndPoint(IPAddress.Loopback, 0),
         });
         var handler = new SocketsHttpHandler { SslOptions = { RemoteCertificateValidationCallback = IsTheServers } };
@@ -107,6 +110,22 @@ public sealed class HostileDeviceTests : IAsyncLifetime
         }
     }
 
+    [Fact]
+    public async Task Nobody_hears_of_a_round_that_could_not_be_written_down()
+    {
+        string token = (await File.ReadAllTextAsync(Path.Combine(folder, "enrolment.token"))).Trim();
+        Metadata[] devices = [await EnrolAsync(token, 0), await EnrolAsync(token, 1)];
+        using var coordinator = new FederatedOperator(folder);
+        await coordinator.ReadStatusAsync();
+        string obstacle = Path.Combine(folder, "training", "0.json");
+        File.Delete(obstacle);
+        Directory.CreateDirectory(obstacle);
+        Task<TaskReply[]> asking = Task.WhenAll(devices.Select(device => calls.NextTaskAsync(new NextTaskRequest(), device).ResponseAsync));
+        while (!errors.HasSeenOne && !asking.IsCompleted) Assert.Null((await coordinator.ReadStatusAsync()).Open);
+        Directory.Delete(obstacle);
+        Assert.All(await asking, static reply => Assert.Equal(1, reply.Training.Round));
+    }
+
     private bool IsTheServers(object sender, X509Certificate? presented, X509Chain? chain, SslPolicyErrors errors) =>
         presented?.GetCertHashString(HashAlgorithmName.SHA256) == server.Fingerprint;
 
@@ -147,5 +166,18 @@ public sealed class HostileDeviceTests : IAsyncLifetime
         await call.RequestStream.WriteAsync(new UploadPart { Update = update, Offset = offset, Content = content });
         await call.RequestStream.CompleteAsync();
         return await call.ResponseAsync;
+    }
+
+    private sealed class ErrorWatch : ILogger
+    {
+        public bool HasSeenOne { get; private set; }
+
+        public IDisposable? BeginScope<TState>(TState state) where TState : notnull => null;
+
+        public bool IsEnabled(LogLevel logLevel) => logLevel == LogLevel.Error;
+
+        public void Log<TState>(
+            LogLevel logLevel, EventId eventId, TState state, Exception? exception, Func<TState, Exception?, string> formatter) =>
+            HasSeenOne |= IsEnabled(logLevel);
     }
 }
