@@ -51,6 +51,12 @@ public abstract class FederatedStrategy
         ? $"it changes the clients' gradients by code of its own, which devices do not have (override {nameof(TermOf)} instead)"
         : null;
 
+    /// <summary>
+    /// The numbers that it was made with, so that a coordinator refuses to go on with others. None by default: a strategy that has some
+    /// overrides it.
+    /// </summary>
+    public virtual IReadOnlyList<float> Settings => [];
+
     /// <summary>Returns what clients do in a round.</summary>
     /// <param name="asked">What the user has asked for.</param>
     public virtual LocalTraining Configure(LocalTraining asked) => asked;

@@ -1,8 +1,6 @@
 using System.Net;
 using System.Net.Sockets;
-using System.Security.Cryptography;
 using System.Security.Cryptography.X509Certificates;
-using System.Text;
 using Microsoft.AspNetCore.Builder;
 using Microsoft.AspNetCore.Connections;
 using Microsoft.AspNetCore.Hosting;
@@ -15,7 +13,6 @@ using Microsoft.Extensions.Logging;
 using Orleans.Configuration;
 using Orleans.Connections.Security;
 using Orleans.Serialization;
-using Skein.Federated.Privacy;
 using Skein.Federated.Server.Grains;
 using Skein.Federated.Server.Storage;
 using Skein.Hosting;
@@ -63,7 +60,8 @@ internal sealed class CoordinatorHost : IAsyncDisposable
         builder.Services.AddSingleton<IHostLifetime, EmbeddedServer.NoSignals>().AddSingleton<IMemoryPoolFactory<byte>, LargeBlocks>();
         builder.Services.AddRouting();
         builder.Services.AddGrpc(static grpc => grpc.MaxReceiveMessageSize = 1 << 20);
-        builder.Services.AddSingleton(store).AddSingleton(model).AddSingleton(options).AddSingleton<TrainingMemory>()
+        var origin = TrainingOrigin.Of(model, options);
+        builder.Services.AddSingleton(store).AddSingleton(model).AddSingleton(options).AddSingleton(origin).AddSingleton<TrainingMemory>()
             .AddSingleton<Aggregation>().AddSingleton<RoundPlanning>().AddSingleton<TrainingWatch>()
             .AddSingleton<BranchSum>().AddSingleton<Reception>().AddSingleton<FederationService>()
             .AddSingleton(new Uploads(Path.Combine(store.Folder, "uploads"))).AddSingleton(new OperatorPages(store, options));
@@ -84,7 +82,7 @@ internal sealed class CoordinatorHost : IAsyncDisposable
         {
             await application.StartAsync(cancellationToken).ConfigureAwait(false);
             ITrainingGrain training = application.Services.GetRequiredService<IGrainFactory>().GetGrain<ITrainingGrain>(0);
-            string? problem = await training.BeginAsync(OriginOf(model, options)).ConfigureAwait(false);
+            string? problem = await training.BeginAsync(origin).ConfigureAwait(false);
             if (problem is not null) throw new FederatedException(problem);
             await application.Services.GetRequiredService<TrainingWatch>().StartAsync().ConfigureAwait(false);
             // So that it is in this process.
@@ -123,13 +121,4 @@ internal sealed class CoordinatorHost : IAsyncDisposable
     }
 
     private static bool IsOurs(Type type) => type.Namespace?.StartsWith("Skein.", StringComparison.Ordinal) == true;
-
-    // What another training would differ in.
-    private static string OriginOf(GlobalModel model, FederatedServerOptions options)
-    {
-        DifferentialPrivacy? privacy = options.CreatePrivacy?.Invoke();
-        string text = $"{options.CreateStrategy().GetType().FullName} {options.Seed} {CoordinatorStore.HashOf(model.Read())} "
-            + $"{options.SecureAggregation} {(privacy as ClientPrivacy)?.IsLocal} {privacy?.NoiseMultiplier} {privacy?.Clip}";
-        return Convert.ToHexStringLower(SHA256.HashData(Encoding.UTF8.GetBytes(text)));
-    }
 }

@@ -9,7 +9,7 @@ internal interface ITrainingGrain : IGrainWithIntegerKey
 {
     /// <summary>Begins or goes on, if it has not.</summary>
     /// <returns>Why that cannot be; null when it can.</returns>
-    Task<string?> BeginAsync(string origin);
+    Task<string?> BeginAsync(TrainingOrigin asked);
 
     /// <summary>Waits for a moment until something is new.</summary>
     /// <param name="seen">The <see cref="TrainingView.Version"/> that the caller knows; -1 for none.</param>
@@ -126,7 +126,7 @@ internal sealed record SumMembers(Guid Name, byte[][] Keys);
 /// <summary>The memory of the training.</summary>
 internal sealed record TrainingState
 {
-    /// <summary>The identity of the training: another model or algorithm cannot go on with it.</summary>
+    /// <summary>The <see cref="TrainingOrigin"/> that it has begun with.</summary>
     public string Origin { get; init; } = "";
 
     /// <summary>The hash of the global model.</summary>

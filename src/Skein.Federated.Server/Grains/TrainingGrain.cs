@@ -18,7 +18,8 @@ namespace Skein.Federated.Server.Grains;
 [Reentrant]
 internal sealed class TrainingGrain(
     [PersistentState("training")] IPersistentState<TrainingState> stored, CoordinatorStore store, RoundPlanning planning,
-    Aggregation aggregation, FederatedServerOptions options, IHostApplicationLifetime host) : Grain, ITrainingGrain, IDisposable
+    Aggregation aggregation, TrainingOrigin origin, FederatedServerOptions options, IHostApplicationLifetime host)
+    : Grain, ITrainingGrain, IDisposable
 {
     // Below the time after which a call counts as lost.
     private static readonly TimeSpan LongestWait = TimeSpan.FromSeconds(10);
@@ -57,8 +58,8 @@ internal sealed class TrainingGrain(
     public override async Task OnActivateAsync(CancellationToken cancellationToken)
     {
         state = stored.State;
-        // Another silo may have gone in the middle of a round.
-        if (stored.RecordExists) await GoOnAsync();
+        // Another silo may have gone in the middle of a round. One with other settings is about to be refused, and must not end it.
+        if (stored.RecordExists && state.Origin == origin.Text) await GoOnAsync();
     }
 
     public override async Task OnDeactivateAsync(DeactivationReason reason, CancellationToken cancellationToken)
@@ -67,18 +68,16 @@ internal sealed class TrainingGrain(
         if (rounds is not null) await Task.WhenAny(rounds);
     }
 
-    public async Task<string?> BeginAsync(string origin)
+    public async Task<string?> BeginAsync(TrainingOrigin asked)
     {
         if (!stored.RecordExists)
         {
             string model = await store.WriteVectorAsync(aggregation.FirstModel);
-            await ReplaceAsync(new TrainingState { Origin = origin, Model = model });
+            await ReplaceAsync(new TrainingState { Origin = origin.Text, Model = model });
             await GoOnAsync();
         }
 
-        return stored.State.Origin == origin
-            ? null
-            : "the state is that of another training, with another model, strategy or seed: give the same options again, or an empty state";
+        return asked.ConflictWith(stored.State.Origin);
     }
 
     public async Task<TrainingView> FollowAsync(long seen)

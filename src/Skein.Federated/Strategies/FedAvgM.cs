@@ -24,6 +24,9 @@ public sealed class FedAvgM : FedAvg
     }
 
     /// <inheritdoc/>
+    public override IReadOnlyList<float> Settings => [momentum];
+
+    /// <inheritdoc/>
     public override IReadOnlyList<float[]> Memory
     {
         get => [velocity];

@@ -17,6 +17,9 @@ public sealed class FedBuff : FedAvg
     }
 
     /// <inheritdoc/>
+    public override IReadOnlyList<float> Settings => [updates];
+
+    /// <inheritdoc/>
     public override int? BufferSize => updates;
 
     /// <inheritdoc/>

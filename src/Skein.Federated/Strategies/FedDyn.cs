@@ -32,6 +32,9 @@ public sealed class FedDyn : FedAvg
     }
 
     /// <inheritdoc/>
+    public override IReadOnlyList<float> Settings => [weight, clients];
+
+    /// <inheritdoc/>
     public override string? NeedsSingleUpdates => "it keeps for each client how far it has moved";
 
     /// <summary>The global model, and how far the client has moved.</summary>

@@ -26,6 +26,9 @@ public abstract class FedOpt : FedAvg
     }
 
     /// <inheritdoc/>
+    public override IReadOnlyList<float> Settings => [learningRate];
+
+    /// <inheritdoc/>
     public sealed override IReadOnlyList<float[]> Memory
     {
         get => [mean, square];

@@ -20,5 +20,8 @@ public sealed class FedProx : FedAvg
     }
 
     /// <inheritdoc/>
+    public override IReadOnlyList<float> Settings => [weight];
+
+    /// <inheritdoc/>
     public override GradientTerm TermOf(int client) => new(weight, default);
 }

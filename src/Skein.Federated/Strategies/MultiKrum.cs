@@ -29,6 +29,9 @@ public class MultiKrum : RobustStrategy
     public override int MinimumUpdates => (2 * hostile) + 3;
 
     /// <inheritdoc/>
+    public override IReadOnlyList<float> Settings => [hostile];
+
+    /// <inheritdoc/>
     protected override void Combine(IReadOnlyList<float[]> changes, Span<float> combined)
     {
         ArgumentNullException.ThrowIfNull(changes);

@@ -30,6 +30,9 @@ public sealed class Scaffold : FedAvg
     public override int VectorsSent => 2;
 
     /// <inheritdoc/>
+    public override IReadOnlyList<float> Settings => [clients];
+
+    /// <inheritdoc/>
     public override string? NeedsSingleUpdates => "it keeps for each client how its gradients differ from those of all";
 
     /// <summary>The control variate of all clients; empty before the first round.</summary>

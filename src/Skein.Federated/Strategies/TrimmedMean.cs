@@ -23,6 +23,9 @@ public sealed class TrimmedMean : RobustStrategy
     }
 
     /// <inheritdoc/>
+    public override IReadOnlyList<float> Settings => [(float)share];
+
+    /// <inheritdoc/>
     protected override void Combine(IReadOnlyList<float[]> changes, Span<float> combined)
     {
         ArgumentNullException.ThrowIfNull(changes);

@@ -122,6 +122,18 @@ public sealed class UnequalDeviceTests : IDisposable
         Assert.InRange(rounds[1].Late, 1, 4);
     }
 
+    [Fact]
+    public async Task A_training_does_not_go_on_with_other_settings()
+    {
+        FederatedServerOptions options = Options(rounds: 1) with { CreateStrategy = static () => new FedProx(0.1) };
+        await (await StartAsync(options)).DisposeAsync();
+        await AssertRefusedAsync("FedProx(0.1) and not FedProx(0.2)", options with { CreateStrategy = static () => new FedProx(0.2) });
+        await AssertRefusedAsync("and not learning rate 0.5", options with { Local = options.Local with { LearningRate = 0.5 } });
+
+        static async Task AssertRefusedAsync(string reason, FederatedServerOptions other) => Assert.Contains(
+            reason, (await Assert.ThrowsAsync<FederatedException>(() => StartAsync(other))).Message, StringComparison.Ordinal);
+    }
+
     private static void WaitIf(bool isSlow, ManualResetEventSlim end)
     {
         if (isSlow) end.Wait();
