@@ -12,7 +12,9 @@ public class FedAvg : FederatedStrategy
     private float[] mean = [];
 
     /// <inheritdoc/>
-    public override string? NeedsSingleUpdates => null;
+    /// <remarks>Null unless <see cref="Add(ClientUpdate)"/> is overridden, which a sum that is made elsewhere would pass by.</remarks>
+    public override string? NeedsSingleUpdates =>
+        new Action<ClientUpdate>(Add).Method.DeclaringType == typeof(FedAvg) ? null : base.NeedsSingleUpdates;
 
     /// <inheritdoc/>
     public sealed override void Complete(Span<float> model, Span<float> change) => Step(model, change);

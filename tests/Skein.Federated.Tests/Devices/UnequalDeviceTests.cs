@@ -204,8 +204,6 @@ public sealed class UnequalDeviceTests : IDisposable
     {
         public override int? BufferSize => 2;
 
-        public override string? NeedsSingleUpdates => "it looks at their age";
-
         public Action Adding { get; init; } = static () => { };
 
         public Action Configuring { get; init; } = static () => { };
