@@ -4,10 +4,8 @@ namespace Skein.Federated.Server;
 
 /// <summary>The record of a round over devices.</summary>
 /// <param name="Round">What it has in common with one that is simulated.</param>
-/// <param name="Minimum">The fewest updates that it would have been applied with.</param>
-/// <param name="Late">How many updates have come since the round before whose own round was over.</param>
 /// <param name="Evaluation">The model after it, on the test data; null where there are none.</param>
-public sealed record RoundRecord(FederatedRound Round, int Minimum, int Late, EvaluationReport? Evaluation)
+public sealed record RoundRecord(FederatedRound Round, EvaluationReport? Evaluation)
 {
     /// <summary>The <see cref="ParameterChecksum"/> of the model after it.</summary>
     public string Model { get; init; } = "";

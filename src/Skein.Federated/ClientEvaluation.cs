@@ -4,11 +4,11 @@ namespace Skein.Federated;
 
 /// <summary>The quality of a model for clients that each measure it on test data of their own.</summary>
 /// <param name="Clients">How many have.</param>
-/// <param name="Loss">The mean loss, each client weighted by its samples.</param>
+/// <param name="Loss">The mean loss, each client weighted by its samples; null in simulations.</param>
 /// <param name="Accuracy">The same of the accuracy; null where labels are no classes.</param>
 /// <param name="Variance">That of the clients' accuracies, with each client counted once.</param>
 /// <param name="WorstDecile">The mean accuracy for the tenth of the clients that are served worst.</param>
-public sealed record ClientEvaluation(int Clients, double Loss, double? Accuracy, double? Variance, double? WorstDecile)
+public sealed record ClientEvaluation(int Clients, double? Loss, double? Accuracy, double? Variance, double? WorstDecile)
 {
     /// <summary>Puts clients' measurements together; null when there are none.</summary>
     public static ClientEvaluation? Of(IReadOnlyCollection<EvaluationReport> reports)

@@ -43,6 +43,11 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
         JsonElement[] rounds = [.. File.ReadLines(Path.Combine(directory, "run", "metrics.jsonl")).Select(TrainingResult.Parse)];
         Assert.Equal(2, rounds.Length);
         Assert.Equal((Clients, Clients, Clients, 0, 0), Counts(rounds[1]));
+        JsonElement last = TrainingResult.Parse(File.ReadLines(Path.Combine(directory, "simulated", "metrics.jsonl")).Last());
+        Assert.Equal((1, Clients, Clients, 0, 0), Counts(last));
+        Assert.Equal(
+            simulated.Numbers<double>("client_accuracies").Min(),
+            last.GetProperty("clients_after").GetProperty("worst_decile").GetDouble());
         if (!OperatingSystem.IsWindows())
         {
             const UnixFileMode OwnerOnly = UnixFileMode.UserRead | UnixFileMode.UserWrite;

@@ -113,7 +113,13 @@ public sealed class ClientTests : IDisposable
                 Local = new LocalTraining(2, 16, 0.1),
                 Profiles = static client => new ClientProfile { Speed = 100 * (1 + client), Work = client % 2 == 0 ? 1 : 0.5 },
             };
-            for (int i = 0; i < 30; i++) Assert.Equal(4, (await simulation.RunRoundAsync()).Arrived);
+            for (int i = 0; i < 30; i++)
+            {
+                // An audit adds them up.
+                FederatedRound round = await simulation.RunRoundAsync();
+                Assert.Equal((4, 4, 0), (round.Members.Count, round.Arrived, round.Dropped.Count));
+            }
+
             return (ParameterChecksum.Of(simulation.Model), (await simulation.EvaluateAsync(data.Test)).Accuracy!.Value);
         }
     }

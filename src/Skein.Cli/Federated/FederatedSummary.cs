@@ -60,6 +60,45 @@ internal static class FederatedSummary
         };
     }
 
+    /// <summary>Returns a round's line of <c>metrics.jsonl</c>.</summary>
+    /// <param name="round">The round.</param>
+    /// <param name="evaluation">Of the model after it.</param>
+    /// <param name="elapsed">The time since this process began its rounds.</param>
+    /// <param name="before">The quality for its clients of the model that it began with, which devices tell.</param>
+    /// <param name="after">That of the model after it, which simulations know.</param>
+    public static object MetricsOf(
+        FederatedRound round, EvaluationReport? evaluation, TimeSpan elapsed, ClientEvaluation? before, ClientEvaluation? after)
+    {
+        return new
+        {
+            round.Round,
+            round.Minimum,
+            round.Selected,
+            Target = round.Selected,
+            round.Arrived,
+            Dropped = round.Dropped.Count,
+            round.Late,
+            round.IsApplied,
+            round.Loss,
+            round.Samples,
+            round.Steps,
+            round.BytesDown,
+            round.BytesUp,
+            LargestUpdateClient = round.LargestUpdate?.Client,
+            LargestUpdateTimesMedian = round.LargestUpdate?.TimesMedian,
+            round.Privacy?.Epsilon,
+            round.Privacy?.Delta,
+            round.Privacy?.NoiseMultiplier,
+            round.Privacy?.Clip,
+            VirtualSeconds = round.Seconds > 0 ? round.Seconds : (double?)null,
+            TestLoss = evaluation?.Loss,
+            TestAccuracy = evaluation?.Accuracy,
+            ClientsBefore = before,
+            ClientsAfter = after,
+            ElapsedSeconds = elapsed.TotalSeconds,
+        };
+    }
+
     /// <summary>The end of a round's line of progress: what is known of how good the model is.</summary>
     public static string Describe(EvaluationReport? evaluation) =>
         (evaluation is null ? "" : $"  test loss {evaluation.Loss:0.0000}")

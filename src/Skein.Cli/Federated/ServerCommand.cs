@@ -59,33 +59,13 @@ internal static class ServerCommand
         await foreach (RoundRecord record in server.RoundsAsync(cancellationToken))
         {
             rounds.Add(record);
-            directory.AddMetrics(new
-            {
-                record.Round.Round,
-                record.Minimum,
-                Target = record.Round.Selected,
-                record.Round.Arrived,
-                record.Dropped,
-                record.Late,
-                record.Round.IsApplied,
-                record.Round.Loss,
-                record.Round.Samples,
-                record.Round.Steps,
-                record.Round.BytesDown,
-                record.Round.BytesUp,
-                TestLoss = record.Evaluation?.Loss,
-                TestAccuracy = record.Evaluation?.Accuracy,
-                ClientsBefore = record.ClientsBefore,
-                record.Round.Privacy?.Epsilon,
-                record.Round.Privacy?.Delta,
-                record.Round.Privacy?.NoiseMultiplier,
-                record.Round.Privacy?.Clip,
-            });
+            directory.AddMetrics(
+                FederatedSummary.MetricsOf(record.Round, record.Evaluation, clock.Elapsed, record.ClientsBefore, after: null));
             await Console.Error.WriteLineAsync(
                 $"round {record.Round.Round}/{asked.Server.Rounds}  {record.Round.Arrived} of {record.Round.Selected} clients"
                 + (record.Round.IsApplied
                     ? record.Round.Loss is { } loss ? $"  loss {loss:0.0000}" : ""
-                    : $", {record.Minimum} are needed: the model stays")
+                    : $", {record.Round.Minimum} are needed: the model stays")
                 + FederatedSummary.Describe(record.Evaluation));
         }
 

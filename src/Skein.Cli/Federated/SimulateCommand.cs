@@ -85,6 +85,7 @@ internal static class SimulateCommand
         TimeSpan training = default, due = Interval;
         var rounds = new List<FederatedRound>();
         var evaluations = new List<EvaluationReport>();
+        IReadOnlyList<IReadOnlyList<int>>? tested = asked.Data.DivideTest(data);
         using var ledger = new RoundLedger(Path.Combine(directory.FullPath, RoundLedger.FileName));
         while (rounds.Count < asked.Rounds)
         {
@@ -103,29 +104,8 @@ internal static class SimulateCommand
             ledger.Add(round.ForLedger(ParameterChecksum.Of(simulation.Model), simulation.SecureAggregation));
             rounds.Add(round);
             evaluations.Add(evaluation);
-            directory.AddMetrics(
-                new
-                {
-                    round.Round,
-                    round.Selected,
-                    round.Arrived,
-                    round.IsApplied,
-                    round.Loss,
-                    round.Samples,
-                    round.Steps,
-                    round.BytesDown,
-                    round.BytesUp,
-                    LargestUpdateClient = round.LargestUpdate?.Client,
-                    LargestUpdateTimesMedian = round.LargestUpdate?.TimesMedian,
-                    round.Privacy?.Epsilon,
-                    round.Privacy?.Delta,
-                    round.Privacy?.NoiseMultiplier,
-                    round.Privacy?.Clip,
-                    VirtualSeconds = round.Seconds,
-                    TestLoss = evaluation.Loss,
-                    TestAccuracy = evaluation.Accuracy,
-                    ElapsedSeconds = clock.Elapsed.TotalSeconds,
-                });
+            ClientEvaluation? served = await simulation.EvaluateClientsAsync(round.Members, data.Test, tested, cancellationToken);
+            directory.AddMetrics(FederatedSummary.MetricsOf(round, evaluation, clock.Elapsed, before: null, served));
             if (!round.IsApplied)
             {
                 CommandLine.Report($"round {round.Round}: {round.Arrived} of {round.Selected} updates have come, too few: the model stays");
@@ -138,7 +118,7 @@ internal static class SimulateCommand
                 + FederatedSummary.Describe(evaluation));
         }
 
-        IReadOnlyList<double>? accuracies = await simulation.MeasureClientsAsync(data.Test, asked.Data.DivideTest(data), cancellationToken);
+        IReadOnlyList<double>? accuracies = await simulation.MeasureClientsAsync(data.Test, tested, cancellationToken);
         return FederatedSummary.Of(
             asked.Data.Workload.Name, asked.Model, asked.Strategy, asked.Data.Seed, asked.Local, simulation.Model, rounds, evaluations,
             training, directory.FullPath) with

@@ -136,7 +136,11 @@ internal sealed class Reception(
                 content = MemoryMarshal.AsBytes(change.AsSpan()).ToArray();
             }
 
-            Check(client, update, content.Span);
+            // What is hidden looks like random numbers, whatever it is.
+            ReadOnlySpan<float> values = options.SecureAggregation ? [0] : MemoryMarshal.Cast<byte, float>(content.Span);
+            float norm = TensorPrimitives.Norm(values);
+            Check(client, update, values, norm);
+            kept = kept with { Norm = norm };
         }
         catch (Exception error) when (error is ArgumentException or InvalidDataException)
         {
@@ -208,12 +212,11 @@ internal sealed class Reception(
         if (Array.BinarySearch(round.Clients, client) < 0) throw Refusal($"client {client} is not in round {round.Number}");
     }
 
-    private void Check(int client, Update update, ReadOnlySpan<byte> content)
+    private void Check(int client, Update update, ReadOnlySpan<float> values, float norm)
     {
-        // What is hidden looks like random numbers, whatever it is. Others are copied only where there is something to say against them.
-        bool isSound = options.SecureAggregation
-            || Math.Abs(TensorPrimitives.MaxMagnitude(MemoryMarshal.Cast<byte, float>(content))) < FixedPointSum.Limit;
-        float[] change = isSound ? [0] : CoordinatorStore.ToVector(content);
+        // No value is larger than the norm. They are copied only where there is something to say against them.
+        bool isSound = norm < FixedPointSum.Limit || Math.Abs(TensorPrimitives.MaxMagnitude(values)) < FixedPointSum.Limit;
+        float[] change = isSound ? [0] : values.ToArray();
         FederatedStrategy.Check(new ClientUpdate(client, update.Samples, update.Steps, update.LearningRate, change));
         if (!double.IsFinite(update.Loss))
         {

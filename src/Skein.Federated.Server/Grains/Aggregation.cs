@@ -94,6 +94,7 @@ internal sealed class Aggregation(
             sum?.BytesUp ?? counted.Sum(static one => one.Update.Bytes), Seconds: 0)
         {
             Members = members,
+            Minimum = round.Minimum,
             Dropped = [.. members.Except(arrived)],
             Privacy = round.Privacy,
         };
@@ -114,6 +115,9 @@ internal sealed class Aggregation(
                     : null,
                 Samples = (long)samples * round.Local.Epochs,
                 Steps = accepted.Sum(static one => (long)one.Update.Steps),
+                LargestUpdate = privacy is null && sum is null
+                    ? FederatedRound.LargestOf(accepted.Select(static one => (one.Client, (double)(one.Update.Norm / one.Update.Steps))))
+                    : null,
             };
         }
 
@@ -124,7 +128,7 @@ internal sealed class Aggregation(
             Rounds =
             [
                 .. state.Rounds,
-                new RoundRecord(result, round.Minimum, Late: 0, options.TestData is { } test ? model.Evaluate(parameters, test) : null)
+                new RoundRecord(result, options.TestData is { } test ? model.Evaluate(parameters, test) : null)
                 {
                     Model = ParameterChecksum.Of(model.Module),
                     ClientsBefore = ClientEvaluation.Of(

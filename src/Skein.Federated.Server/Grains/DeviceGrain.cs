@@ -44,6 +44,9 @@ internal sealed record DeviceUpdate(
     /// <summary>The number of bytes that the device has sent.</summary>
     public long Bytes { get; init; }
 
+    /// <summary>The Euclidean norm of the change; 0 where that is hidden.</summary>
+    public float Norm { get; init; }
+
     /// <summary>The round whose model the device began with.</summary>
     public int Begun => Round - Staleness;
 

@@ -310,9 +310,9 @@ internal sealed class TrainingGrain(
                     Expected = round.Present - (round.Clients.Length - arrived.Values.Count(static one => one.Hash is not null)),
                 }
                 : after with { Expected = 0, Working = [.. round.Clients.Where(client => !arrived.ContainsKey(client))] };
-            if (late > 0 && after.Rounds is [.., var last]) after.Rounds[^1] = last with { Late = late };
+            after.Rounds[^1] = after.Rounds[^1] with { Round = after.Rounds[^1].Round with { Late = late } };
             await ReplaceAsync(after);
-            late = 0;
+            late -= after.Rounds[^1].Round.Late;
             Signal(ref change);
             await aggregation.ForgetAsync(before, after, round, arrived);
         }

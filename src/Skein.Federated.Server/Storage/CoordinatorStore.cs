@@ -15,7 +15,8 @@ namespace Skein.Federated.Server.Storage;
 internal abstract class CoordinatorStore : IDisposable
 {
     /// <summary>The format of grains' states and messages.</summary>
-    public static readonly JsonSerializerOptions Json = new() { NumberHandling = JsonNumberHandling.AllowNamedFloatingPointLiterals };
+    public static readonly JsonSerializerOptions Json =
+        new() { NumberHandling = JsonNumberHandling.AllowNamedFloatingPointLiterals, IncludeFields = true };
 
     /// <summary>The folder for what people and devices read: the certificate, and the enrolment token.</summary>
     public abstract string Folder { get; }

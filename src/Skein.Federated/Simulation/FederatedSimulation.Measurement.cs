@@ -8,19 +8,15 @@ namespace Skein.Federated;
 /// <summary>The measurement of the models.</summary>
 public sealed partial class FederatedSimulation
 {
+    // The last measurement of the global model, so that measuring it for clients takes no second pass.
+    private (object? Test, int Round, bool[] IsRight) judged;
+
     /// <summary>Measures the global model on data that no client has.</summary>
     public async Task<EvaluationReport> EvaluateAsync(
         Dataset<(Tensor Features, Tensor Labels)> test, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(test);
-        // In pieces of one size, so that sums do not depend on the number of threads.
-        const int Piece = 500;
-        long[][] pieces = [.. Enumerable.Range(0, test.Count).Select(static sample => (long)sample).Chunk(Piece)];
-        var found = new Measurement[pieces.Length];
-        await Threads.RunAsync(
-            pieces.Length, (model, piece) => found[piece] = model.Measure(parameters, test, pieces[piece]), cancellationToken)
-            .ConfigureAwait(false);
-        Measurement sum = found.Aggregate(static (left, right) => left + right);
+        Measurement sum = await JudgeAsync(test, cancellationToken).ConfigureAwait(false);
         return FederatedInstruments.Record(new EvaluationReport(sum.Loss / sum.Samples, sum.Accuracy, sum.Samples));
     }
 
@@ -39,22 +35,69 @@ public sealed partial class FederatedSimulation
         InMemoryDataset test, IReadOnlyList<IReadOnlyList<int>>? samples = null, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(test);
+        int[] measured = [.. Spread(clients.Count, personal is null ? 10_000 : 100)];
+        return await AccuraciesOfAsync(measured, test, samples, cancellationToken).ConfigureAwait(false);
+    }
+
+    /// <summary>
+    /// Measures some clients as <see cref="MeasureClientsAsync"/> does, 10 of them at most where each has a model of its own, and puts
+    /// their accuracies together, weighted by the samples that they train on.
+    /// </summary>
+    /// <param name="members">The clients, such as those of a round.</param>
+    /// <param name="test">The data.</param>
+    /// <param name="samples">For each of all clients which of them are like its own, or null.</param>
+    /// <param name="cancellationToken">Ends it.</param>
+    /// <returns>Null where labels are no classes, or nobody is measured.</returns>
+    public async Task<ClientEvaluation?> EvaluateClientsAsync(
+        IReadOnlyList<int> members, InMemoryDataset test, IReadOnlyList<IReadOnlyList<int>>? samples = null,
+        CancellationToken cancellationToken = default)
+    {
+        ArgumentNullException.ThrowIfNull(members);
+        ArgumentNullException.ThrowIfNull(test);
+        int[] measured = [.. Spread(members.Count, personal is null ? members.Count : 10).Select(place => members[place])];
+        double[] accuracies = await AccuraciesOfAsync(measured, test, samples, cancellationToken).ConfigureAwait(false) ?? [];
+        IEnumerable<EvaluationReport> reports = measured.Zip(accuracies).Where(static one => !double.IsNaN(one.Second))
+            .Select(one => new EvaluationReport(0, one.Second, clients[one.First].Count));
+        return ClientEvaluation.Of([.. reports]) is { } all ? all with { Loss = null } : null;
+    }
+
+    private static IEnumerable<int> Spread(int count, int most) =>
+        Enumerable.Range(0, Math.Min(count, most)).Select(index => (int)((long)index * count / Math.Min(count, most)));
+
+    private async Task<Measurement> JudgeAsync(Dataset<(Tensor Features, Tensor Labels)> test, CancellationToken cancellationToken)
+    {
+        // In pieces of one size, so that sums do not depend on the number of threads.
+        const int Piece = 500;
+        long[][] pieces = [.. Enumerable.Range(0, test.Count).Select(static sample => (long)sample).Chunk(Piece)];
+        var found = new Measurement[pieces.Length];
+        var isRight = new bool[test.Count];
+        await Threads.RunAsync(
+            pieces.Length, (model, piece) => found[piece] = model.Measure(parameters, test, pieces[piece], isRight.AsSpan(piece * Piece)),
+            cancellationToken).ConfigureAwait(false);
+        judged = (test, Rounds, isRight);
+        return found.Aggregate(static (left, right) => left + right);
+    }
+
+    private async Task<double[]?> AccuraciesOfAsync(
+        int[] measured, InMemoryDataset test, IReadOnlyList<IReadOnlyList<int>>? samples, CancellationToken cancellationToken)
+    {
         if (test.Labels.dtype != ScalarType.Int64 || test.Labels.dim() != 1) return null;
         long[] all = [.. Enumerable.Range(0, test.Count).Select(static sample => (long)sample)];
         long[] classes = test.Labels.data<long>().ToArray();
         Verdicts? common = null;
         if (personal is null)
         {
-            await Threads.RunAsync(1, (model, _) => common = Judge(model, parameters), cancellationToken).ConfigureAwait(false);
+            if (judged.Test != test || judged.Round != Rounds) await JudgeAsync(test, cancellationToken).ConfigureAwait(false);
+            common = new Verdicts(judged.IsRight, classes);
         }
 
-        var accuracies = new double[Math.Min(clients.Count, personal is null ? 10_000 : 100)];
+        var accuracies = new double[measured.Length];
         await Threads.RunAsync(accuracies.Length, Measure, cancellationToken).ConfigureAwait(false);
         return accuracies;
 
         void Measure(ClientModel model, int index)
         {
-            int client = (int)((long)index * clients.Count / accuracies.Length);
+            int client = measured[index];
             Verdicts verdicts = common ?? Judge(model, personal!.Of(client, parameters));
             accuracies[index] = samples?[client] is { Count: > 0 } own ? verdicts.AccuracyOf(own) : verdicts.AccuracyFor(ClassesOf(client));
         }

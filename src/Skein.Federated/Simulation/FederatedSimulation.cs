@@ -202,11 +202,14 @@ public sealed partial class FederatedSimulation : IDisposable
         int needed = isProtected
             ? ProtectedSum.MinimumUpdates(clientPrivacy, SecureAggregation, turn.Asked.Count)
             : Strategy.MinimumUpdates;
+        int[] members = [.. arrivals.Select(static one => one.Client).Concat(turn.Dropped).Order()];
         var result = new FederatedRound(
-            round, turn.Asked.Count, arrivals.Count, arrivals.Count >= needed, null, 0, 0,
+            round, members.Length, arrivals.Count, arrivals.Count >= needed, null, 0, 0,
             turn.Asked.Count * (sentBytes + ((Strategy.VectorsSent - 1) * vectorBytes)), arrivals.Count * vectorBytes, turn.Seconds)
         {
-            Members = turn.Asked,
+            Members = members,
+            Minimum = needed,
+            Late = turn.Late,
             Dropped = turn.Dropped,
             Privacy = Privacy?.Round,
         };
@@ -229,7 +232,7 @@ public sealed partial class FederatedSimulation : IDisposable
             BytesUp = hidden?.BytesUp ?? trained.Sum(static client => client.Bytes),
             LargestUpdate = hidden is not null
                 ? null
-                : LargestOf([.. trained.Select((client, index) => (arrivals[index].Client, client.Size))]),
+                : FederatedRound.LargestOf(trained.Select((client, index) => (arrivals[index].Client, client.Size))),
         };
 
         void Train(ClientModel model, int index)
@@ -262,15 +265,6 @@ public sealed partial class FederatedSimulation : IDisposable
                 return learnt;
             }
         }
-    }
-
-    private static (int Client, double TimesMedian)? LargestOf((int Client, double Size)[] updates)
-    {
-        const int Fewest = 4;
-        if (updates.Length < Fewest) return null;
-        Array.Sort(updates, static (one, other) => one.Size.CompareTo(other.Size));
-        double median = updates[updates.Length / 2].Size;
-        return median > 0 ? (updates[^1].Client, updates[^1].Size / median) : null;
     }
 
     /// <summary>Ends the threads, and frees the model.</summary>

@@ -32,7 +32,10 @@ internal sealed class Timeline(
         ];
         if (first.Length > 0) now += first[^1].Seconds;
         int[] asked = [.. drawn.Select(static entry => entry.Client)], arrived = [.. first.Select(static entry => entry.Client).Order()];
-        return new Turn(asked, [.. asked.Except(arrived)], [.. arrived.Select(client => new Arrival(client, model, 0))], now);
+        return new Turn(asked, [.. asked.Except(arrived)], [.. arrived.Select(client => new Arrival(client, model, 0))], now)
+        {
+            Late = drawn.Count(static entry => !entry.DropsOut) - arrived.Length,
+        };
     }
 
     /// <summary>Lets others begin as soon as a client is done, and waits for so many updates.</summary>
@@ -104,7 +107,11 @@ internal sealed class Timeline(
 /// <param name="Dropped">Those whose updates have not come, or too late.</param>
 /// <param name="Arrivals">Whose updates have come, in the order of their numbers.</param>
 /// <param name="Seconds">The virtual time at its end.</param>
-internal sealed record Turn(IReadOnlyList<int> Asked, IReadOnlyList<int> Dropped, IReadOnlyList<Arrival> Arrivals, double Seconds);
+internal sealed record Turn(IReadOnlyList<int> Asked, IReadOnlyList<int> Dropped, IReadOnlyList<Arrival> Arrivals, double Seconds)
+{
+    /// <summary>The number of the dropped whose updates come too late.</summary>
+    public int Late { get; init; }
+}
 
 /// <summary>An update that comes.</summary>
 /// <param name="Client">Whose.</param>

@@ -168,6 +168,8 @@ public sealed class HiddenUpdateTests : IDisposable
             Assert.Equal(accuracies.Average(), evaluation.Accuracy!.Value, 1e-9);
             Assert.Equal(accuracies.Min(), evaluation.WorstDecile!.Value, 1e-9);
             Assert.Equal(accuracies.Average(one => Math.Pow(one - accuracies.Average(), 2)), evaluation.Variance!.Value, 1e-9);
+            ClientEvaluation? simulated = await simulation.EvaluateClientsAsync([0, 1, 2], data.Test, tested);
+            Assert.Equal(evaluation.Variance.Value, simulated!.Variance!.Value, 1e-9);
         }
     }
 

@@ -94,7 +94,8 @@ public sealed class HostileDeviceTests : IAsyncLifetime
         await using IAsyncEnumerator<RoundRecord> rounds = server.RoundsAsync().GetAsyncEnumerator();
         Assert.True(await rounds.MoveNextAsync());
         RoundRecord record = rounds.Current;
-        Assert.Equal((2, 2, 1, 1, 2), (record.Minimum, record.Round.Selected, record.Round.Arrived, record.Dropped, record.Late));
+        Assert.Equal(
+            (2, 2, 1, 1, 2), (record.Round.Minimum, record.Round.Selected, record.Round.Arrived, record.Dropped, record.Round.Late));
         Assert.False(record.Round.IsApplied);
 
         // Late is late, and does no harm.

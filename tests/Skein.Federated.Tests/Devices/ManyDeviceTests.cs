@@ -45,17 +45,18 @@ public sealed class ManyDeviceTests
                 DisposeHttpClient = true,
             });
             var calls = new Federation.FederationClient(channel);
-            float[] change = [1, 2, 3, 4];
             UpdateReply[] replies = await Task.WhenAll(Enumerable.Range(0, Devices).Select(TakePartAsync));
             Assert.All(replies, static reply => Assert.Equal(UpdateReply.Types.Outcome.Accepted, reply.Outcome));
             await using IAsyncEnumerator<RoundRecord> rounds = server.RoundsAsync().GetAsyncEnumerator();
             Assert.True(await rounds.MoveNextAsync());
-            Assert.Equal((Devices, Devices, 0), (rounds.Current.Round.Selected, rounds.Current.Round.Arrived, rounds.Current.Late));
+            Assert.Equal((Devices, Devices, 0), (rounds.Current.Round.Selected, rounds.Current.Round.Arrived, rounds.Current.Round.Late));
+            Assert.Equal((7, 10.0), rounds.Current.Round.LargestUpdate);
 
             async Task<UpdateReply> TakePartAsync(int device)
             {
                 var secret = new string('a', 64);
                 int client = (await calls.EnrolAsync(new EnrolRequest { EnrolmentToken = token, Secret = secret, Name = "test" })).Client;
+                float[] change = client == 7 ? [0, 0, 30, 40] : [3, 4, 0, 0];
                 var headers = new Metadata { { "authorization", $"Bearer {client}.{secret}" } };
                 TaskReply task;
                 do task = await calls.NextTaskAsync(new NextTaskRequest(), headers);

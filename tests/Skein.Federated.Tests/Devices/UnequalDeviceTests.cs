@@ -40,7 +40,7 @@ public sealed class UnequalDeviceTests : IDisposable
         }
 
         await Task.WhenAll(devices);
-        Assert.All(rounds, static round => Assert.Equal((2, 0, true), (round.Round.Arrived, round.Late, round.Round.IsApplied)));
+        Assert.All(rounds, static round => Assert.Equal((2, 0, true), (round.Round.Arrived, round.Round.Late, round.Round.IsApplied)));
         Assert.Equal([(0, 0), (1, 0), (0, 0), (1, 0), (1, 0), (2, 2)], ages.Take(6));
         Assert.Single(
             RoundLedger.Verify(Path.Combine(server.Folder, RoundLedger.FileName), out _),
@@ -119,7 +119,7 @@ public sealed class UnequalDeviceTests : IDisposable
         Assert.Equal((4, 2, 2, true), (rounds[0].Round.Selected, rounds[0].Round.Arrived, rounds[0].Dropped, rounds[0].Round.IsApplied));
         Assert.Equal([2, 3], rounds[0].Round.Dropped);
         // Two of the first round, and perhaps as many of this one.
-        Assert.InRange(rounds[1].Late, 1, 4);
+        Assert.InRange(rounds[1].Round.Late, 1, 4);
     }
 
     [Fact]
