@@ -48,6 +48,14 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
         Assert.Equal(
             simulated.Numbers<double>("client_accuracies").Min(),
             last.GetProperty("clients_after").GetProperty("worst_decile").GetDouble());
+        foreach (string audited in (string[])["run", "state"])
+        {
+            string[] output = await runs.CommandAsync("federated", "audit", Path.Combine(directory, audited), "--json");
+            JsonElement audit = TrainingResult.Parse(output[^1]);
+            Assert.Equal(simulated.Checksum(), audit.GetProperty("model").GetString());
+            Assert.Equal(audited == "run", audit.GetProperty("has_result").GetBoolean());
+        }
+
         if (!OperatingSystem.IsWindows())
         {
             const UnixFileMode OwnerOnly = UnixFileMode.UserRead | UnixFileMode.UserWrite;

@@ -23,16 +23,20 @@ internal static class AuditCommand
         string path = Path.Combine(directory, RoundLedger.FileName);
         if (!File.Exists(path))
         {
-            throw new UsageException($"{directory} has no {RoundLedger.FileName}: give the directory of a federated run");
+            throw new UsageException(
+                $"{directory} has no {RoundLedger.FileName}: give the directory of a federated run, or the state of its server");
         }
 
         IReadOnlyList<LedgerEntry> entries = RoundLedger.Verify(path, out string head);
-        CheckSummary(directory, entries);
+        string summary = Path.Combine(directory, "summary.json");
+        bool hasResult = File.Exists(summary);
+        if (hasResult) CheckSummary(summary, entries);
+        else CommandLine.Report($"{summary} is not there, so the last round and model are not checked: audit the run directory at its end");
         RoundPrivacy? privacy = entries.Select(static entry => entry.Privacy).LastOrDefault(static spent => spent is not null);
         if (json)
         {
             string? model = entries is [.., var last] ? last.Model : null;
-            var result = new { Rounds = entries.Count, privacy?.Epsilon, privacy?.Delta, Model = model, Head = head };
+            var result = new { Rounds = entries.Count, privacy?.Epsilon, privacy?.Delta, Model = model, Head = head, HasResult = hasResult };
             Console.WriteLine(JsonSerializer.Serialize(result, TrainSummary.Json));
             return 0;
         }
@@ -46,10 +50,8 @@ internal static class AuditCommand
     }
 
     // The chain cannot tell that its end is missing, and the run's result can.
-    private static void CheckSummary(string directory, IReadOnlyList<LedgerEntry> entries)
+    private static void CheckSummary(string path, IReadOnlyList<LedgerEntry> entries)
     {
-        string path = Path.Combine(directory, "summary.json");
-        if (!File.Exists(path)) return;
         using JsonDocument summary = JsonDocument.Parse(File.ReadAllBytes(path));
         int rounds = summary.RootElement.GetProperty("rounds").GetInt32();
         if (entries.Count != rounds)

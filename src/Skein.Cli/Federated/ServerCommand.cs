@@ -3,6 +3,7 @@ using System.Diagnostics;
 using System.Text.Json;
 using Skein.Cli.LibTorch;
 using Skein.Cli.Train;
+using Skein.Collectives.Files;
 using Skein.Collectives.Rendezvous;
 using Skein.Federated;
 using Skein.Federated.Privacy;
@@ -94,6 +95,9 @@ internal static class ServerCommand
             WorstDecileAccuracy = clients?.WorstDecile,
         };
         using (no_grad()) summary = summary.WithMetrics(asked.Workload.Evaluate?.Invoke(server.Model, data));
+        // An audit holds the two against each other.
+        byte[] ledger = await File.ReadAllBytesAsync(Path.Combine(server.Folder, RoundLedger.FileName), cancellationToken);
+        DurableFile.Write(Path.Combine(directory.FullPath, RoundLedger.FileName), file => file.Write(ledger));
         directory.Write("summary.json", summary);
         Console.WriteLine(asked.Json ? JsonSerializer.Serialize(summary, TrainSummary.Json) : summary.ForPeople());
     }
