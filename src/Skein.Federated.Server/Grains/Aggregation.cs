@@ -62,6 +62,7 @@ internal sealed class Aggregation(
         float[] parameters = await store.ReadVectorAsync(state.Model).ConfigureAwait(false);
         var privacy = memory.PrivacyAfter([.. state.Rounds.Select(static one => one.Round.Privacy!), round.Privacy!]) as ClientPrivacy;
         ProtectedSum? hidden = privacy is null && sum is null && !NeedsSumAlone ? null : new ProtectedSum(privacy);
+        if (options.SecureAggregation && round.Sum is null) hidden!.ReceiveNoise(parameters.Length);
         var accepted = new List<(int Client, DeviceUpdate Update)>();
         bool areEnough = sum is null ? updates.Length >= round.Minimum : sum.Total is not null;
         if (areEnough && sum is not null)

@@ -25,7 +25,8 @@ internal sealed class RoundPlanning(
         int[] clients = aggregation.BufferSize is not null ? present
             : clientPrivacy is null
                 ? ClientDraw.Draw(options.Seed, number, present, Math.Min(1, options.Fraction * options.OverSelection))
-                : [.. clientPrivacy.Draw(present.Length, options.Fraction).Select(place => present[place])];
+                : [.. ProtectedSum.AskedOf(clientPrivacy.Draw(present.Length, options.Fraction), options.SecureAggregation)
+                    .Select(place => present[place])];
         int enough = aggregation.BufferSize
             ?? (clientPrivacy is null ? FederatedSimulation.ClientsOf(present.Length, options.Fraction) : clients.Length);
         float proximity = 0;

@@ -258,7 +258,11 @@ internal sealed class TrainingGrain(
             return;
         }
 
-        if (options.SecureAggregation) round = round with { Sum = new SumMembers(Guid.NewGuid(), await KeysOfAsync(round.Clients)) };
+        if (options.SecureAggregation && round.Clients.Length > 0)
+        {
+            round = round with { Sum = new SumMembers(Guid.NewGuid(), await KeysOfAsync(round.Clients)) };
+        }
+
         arrived.Clear();
         branches.Clear();
         deadline.Begin(state.Working);

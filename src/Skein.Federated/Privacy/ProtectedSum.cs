@@ -32,7 +32,8 @@ public sealed class ProtectedSum
     internal ProtectedSum(ClientPrivacy? privacy, IReadOnlyCollection<int> clients, int length) : this(privacy)
     {
         if (privacy?.AdaptiveClip is not null) throw NoCount();
-        secure = new LocalSecureSum(clients, length + 1);
+        if (clients.Count == 0) ReceiveNoise(length);
+        else secure = new LocalSecureSum(clients, length + 1);
         members = clients.Count;
     }
 
@@ -47,7 +48,25 @@ public sealed class ProtectedSum
     /// <param name="isSecure">Whether there is a secure sum.</param>
     /// <param name="clients">How many clients were asked.</param>
     public static int MinimumUpdates(ClientPrivacy? privacy, bool isSecure, int clients) =>
-        isSecure ? SecureSumPlan.Quorum(clients) : privacy is null ? 1 : 0;
+        privacy is not null && (!isSecure || clients == 0) ? 0 : isSecure ? SecureSumPlan.Quorum(clients) : 1;
+
+    /// <summary>Returns whom a round asks of those that its privacy has drawn: all, or nobody where a secure sum needs more.</summary>
+    public static IReadOnlyList<int> AskedOf(IReadOnlyList<int> drawn, bool isSecure)
+    {
+        ArgumentNullException.ThrowIfNull(drawn);
+        return isSecure && drawn.Count < SecureSumPlan.Quorum(drawn.Count) ? [] : drawn;
+    }
+
+    /// <summary>
+    /// Takes, in the place of a secure sum for which nobody was asked, the noise that its members would have added: a model that stayed as
+    /// it was would tell how few were drawn.
+    /// </summary>
+    /// <param name="length">The number of values of an update.</param>
+    public void ReceiveNoise(int length)
+    {
+        var nothing = new ClientUpdate(Client: 0, Samples: 1, Steps: 1, LearningRate: 1, new float[length]);
+        Receive(UpdateNoise.Share(nothing, privacy?.Noise, members: 1, privacy?.GeneratorOf(0), out _).ToArray());
+    }
 
     /// <summary>Protects a client's update, and takes it, once. Thread-safe.</summary>
     /// <exception cref="ArgumentException">It has a value that no sum can hold.</exception>

@@ -195,7 +195,9 @@ public sealed partial class FederatedSimulation : IDisposable
             : clientPrivacy is null
                 ? timeline.Wait(timeline.Draw(round, ClientsAsked), sent, ClientsPerRound)
                 : timeline.Wait(
-                    ClientSampler.DropOut(Seed, round, clientPrivacy.Draw(clients.Count, Fraction), Dropout), sent, int.MaxValue);
+                    ClientSampler.DropOut(
+                        Seed, round, ProtectedSum.AskedOf(clientPrivacy.Draw(clients.Count, Fraction), SecureAggregation), Dropout),
+                    sent, int.MaxValue);
         Rounds = round;
         IReadOnlyList<Arrival> arrivals = turn.Arrivals;
         long vectorBytes = sizeof(float) * (long)shared;

@@ -118,6 +118,25 @@ public sealed class HiddenUpdateTests : IDisposable
     }
 
     [Fact]
+    public async Task A_round_that_has_drawn_too_few_for_a_secure_sum_has_the_noise_of_any_other()
+    {
+        static ClientPrivacy CreatePrivacy() => new(1, 1e-5) { Population = 1 };
+        await using FederatedServer server = await StartAsync(
+            Options(rounds: 1) with { MinimumClients = 1, SecureAggregation = true, CreatePrivacy = CreatePrivacy });
+        await Task.WhenAll(TakePartAsync(server.Endpoint, 0), RoundsOfAsync(server));
+        using var simulation = new FederatedSimulation(static () => Digits.CreateModel("mlp", 1), Digits.Loss, data.Train, [parts[0]])
+        {
+            Privacy = CreatePrivacy(),
+            SecureAggregation = true,
+        };
+        Assert.Empty((await simulation.RunRoundAsync()).Members);
+        // Each has a variance of 1.5.
+        double squares = simulation.Model.parameters().Zip(server.Model.parameters())
+            .Sum(static pair => (pair.First - pair.Second).square().sum().ToDouble());
+        Assert.InRange(squares / Parameters, 2.75, 3.25);
+    }
+
+    [Fact]
     public async Task Devices_hide_their_single_samples_by_the_noise_that_was_asked_for()
     {
         // One step on all samples.
