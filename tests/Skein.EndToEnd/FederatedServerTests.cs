@@ -1,5 +1,6 @@
 using System.Text.Json;
 using Skein.Collectives.Tests.Rendezvous;
+using Skein.Federated.Server;
 using Skein.TestKit;
 
 namespace Skein.EndToEnd;
@@ -159,28 +160,45 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
 
     private async Task LoseOneOfTwoAsync((string, string?)[] environment, params string[] place)
     {
-        JsonElement undisturbed = await SimulateAsync("fedavgm:0.5", 5);
+        const int Continue = 18, Stop = 19;
+        JsonElement undisturbed = await SimulateAsync("fedavgm:0.5", 3);
         await using SkeinProcess first = StartSilo("first");
-        await AddressOfAsync(first);
+        string lost = await AddressOfAsync(first);
         await using SkeinProcess second = StartSilo("second");
-        string address = await AddressOfAsync(second);
-        SkeinProcess[] clients = [.. Enumerable.Range(0, Clients).Select(client => StartClient(client, address, "second"))];
-        try
+        string address = await AddressOfAsync(second), folder = Path.Combine(directory, "second");
+        using var coordinator = new FederatedOperator(folder);
+        using var limit = new CancellationTokenSource(TimeSpan.FromMinutes(2));
+
+        // One device holds the round open, while the other is told by the first server that its update has arrived, and forgets it.
+        await using SkeinProcess slow = StartClient(1, address, "second");
+        await WaitForAsync(static status => status.Present == 1);
+        slow.Signal(Stop);
+        await using SkeinProcess quick = StartClient(0, lost, "first");
+        await WaitForAsync(status => status.Arrived == 1 && !File.Exists(Path.Combine(directory, "client-0", "update")));
+        Assert.StartsWith(
+            "0 of 3 rounds are over; round 1 has 1 of 2 updates",
+            Assert.Single(await runs.CommandAsync("federated", "status", "--state", folder)), StringComparison.Ordinal);
+        first.Signal(SkeinProcess.Kill);
+        quick.Signal(SkeinProcess.Kill);
+        await quick.ExitAsync();
+        slow.Signal(Continue);
+        await second.WaitForLinesAsync(1, static line => line.StartsWith("round 1/3  2 of 2", StringComparison.Ordinal));
+
+        await using SkeinProcess again = StartClient(0, address, "second");
+        foreach (SkeinProcess process in (SkeinProcess[])[second, slow, again])
         {
-            await second.WaitForLinesAsync(1, static line => line.StartsWith("round 1/", StringComparison.Ordinal));
-            first.Signal(SkeinProcess.Kill);
-            Assert.Equal(undisturbed.Checksum(), (await TrainingResult.OfAsync(second)).Checksum());
-            foreach (SkeinProcess client in clients) await TrainingResult.OfAsync(client);
+            Assert.Equal(undisturbed.Checksum(), (await TrainingResult.OfAsync(process)).Checksum());
         }
-        finally
+
+        async Task WaitForAsync(Func<CoordinatorStatus, bool> condition)
         {
-            foreach (SkeinProcess client in clients) await client.DisposeAsync();
+            while (!condition(await coordinator.ReadStatusAsync(limit.Token))) await Task.Delay(200, limit.Token);
         }
 
         SkeinProcess StartSilo(string name) => SkeinProcess.Start(
             environment,
             [
-                "federated", "server", "--listen", "127.0.0.1:0", .. place, "--strategy", "fedavgm:0.5", "--rounds", "5", "--min-clients",
+                "federated", "server", "--listen", "127.0.0.1:0", .. place, "--strategy", "fedavgm:0.5", "--rounds", "3", "--min-clients",
                 $"{Clients}", .. Training, "--json", "--run-dir", Path.Combine(directory, name),
             ]);
     }

@@ -125,6 +125,27 @@ public sealed class ClientTests : IDisposable
     }
 
     [Fact]
+    public async Task Books_teach_a_language_model_together()
+    {
+        Workload language = Workload.Find("language-model")!;
+        using WorkloadData text = await language.LoadDataAsync(CancellationToken.None);
+        // The first window of each.
+        int[][] books =
+            [.. language.NaturalClients!(text.Train).Where(static book => book.Count > 0).Select(static book => new[] { book[0] })];
+        Assert.Equal(44, books.Length);
+        using var simulation = new FederatedSimulation(
+            () => language.CreateModel(language.Models[0].Name, 1), language.Loss, text.Train, books)
+        {
+            Fraction = 0.05,
+            Workers = 1,
+        };
+        // It knows nothing of 256 letters, and then something of books that it has not seen.
+        Assert.Equal(Math.Log(256), (await simulation.RunRoundAsync()).Loss!.Value, 0.2);
+        await simulation.RunRoundAsync();
+        Assert.InRange((await simulation.RunRoundAsync()).Loss!.Value, 2, 5);
+    }
+
+    [Fact]
     public async Task A_million_clients_need_no_more_than_ten()
     {
         var clients = new DrawnClients(data.Train.Count, 1_000_000, 20, seed: 3);
