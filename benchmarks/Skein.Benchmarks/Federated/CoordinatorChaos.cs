@@ -15,12 +15,16 @@ internal static class CoordinatorChaos
 
     private static readonly Option<int> Kills = new("--kills") { DefaultValueFactory = static _ => 100 };
     private static readonly Option<int> Seed = new("--seed") { DefaultValueFactory = static _ => 1 };
+    private static readonly Option<string?> Shared = new("--state")
+    {
+        Description = "redis://HOST:PORT or postgres://USER@HOST/DATABASE: each device has a silo of its own then; default: one server",
+    };
 
     public static Command Command()
     {
         var command = new Command("chaos", "Kills a coordinator's processes at random, and compares the models")
         {
-            Kills, Seed, TrainRun.Skein,
+            Kills, Seed, Shared, TrainRun.Skein,
         };
         command.SetAction(Run);
         return command;
@@ -43,8 +47,9 @@ internal static class CoordinatorChaos
                 cancellationToken));
             for (; kills < parsed.GetValue(Kills); runs++)
             {
+                string? shared = parsed.GetValue(Shared) is { } place ? $"{place}/{Guid.NewGuid():N}" : null;
                 (string checksum, int killed) = await TrainAsync(
-                    skein, Path.Combine(folder, $"{runs}"), random, parsed.GetValue(Kills) - kills, cancellationToken);
+                    skein, Path.Combine(folder, $"{runs}"), shared, random, parsed.GetValue(Kills) - kills, cancellationToken);
                 kills += killed;
                 if (checksum == expected) same++;
             }
@@ -60,10 +65,11 @@ internal static class CoordinatorChaos
     }
 
     private static async Task<(string Checksum, int Kills)> TrainAsync(
-        string skein, string folder, Random random, int most, CancellationToken cancellationToken)
+        string skein, string folder, string? shared, Random random, int most, CancellationToken cancellationToken)
     {
-        // The server, and the devices.
-        Process[] running = [.. Enumerable.Range(0, 1 + Clients).Select(Start)];
+        // The silos, and the devices.
+        int silos = shared is null ? 1 : Clients;
+        Process[] running = [.. Enumerable.Range(0, silos + Clients).Select(Start)];
         Task<string> result = running[0].StandardOutput.ReadToEndAsync(cancellationToken);
         int kills = 0;
         try
@@ -72,7 +78,7 @@ internal static class CoordinatorChaos
             {
                 await Task.WhenAny(running[0].WaitForExitAsync(cancellationToken), Task.Delay(random.Next(500, 3000), cancellationToken));
                 int killed = random.Next(running.Length);
-                if (running[0].HasExited || running[killed].HasExited) break;
+                if (running.Any(static process => process.HasExited)) break;
                 running[killed].Kill(entireProcessTree: true);
                 await running[killed].WaitForExitAsync(cancellationToken);
                 running[killed].Dispose();
@@ -94,25 +100,26 @@ internal static class CoordinatorChaos
 
         Process Start(int place)
         {
-            string state = Path.Combine(folder, "state");
-            string[] arguments = place == 0
+            int silo = place % silos;
+            string run = Path.Combine(folder, $"run-{silo}"), state = shared ?? Path.Combine(folder, "state");
+            string files = shared is null ? state : run, token = Path.Combine(files, "enrolment.token");
+            string[] arguments = place < silos
                 ?
                 [
-                    "server", "--listen", $"127.0.0.1:{Port}", "--state", state, "--rounds", $"{Rounds}", "--min-clients", $"{Clients}",
-                    .. Training, "--run-dir", Path.Combine(folder, "run"),
+                    "server", "--listen", $"127.0.0.1:{Port + silo}", "--state", state, "--rounds", $"{Rounds}", "--min-clients",
+                    $"{Clients}", .. Training, "--run-dir", run,
                 ]
                 :
                 [
-                    "client", "--server", $"https://127.0.0.1:{Port}", "--token-file", Path.Combine(state, "enrolment.token"),
-                    "--server-certificate", Path.Combine(state, "server.crt"), "--partition", $"{place - 1}/{Clients}", "--state",
+                    "client", "--server", $"https://127.0.0.1:{Port + silo}", "--token-file", token, "--server-certificate",
+                    Path.Combine(files, "server.crt"), "--partition", $"{place - silos}/{Clients}", "--state",
                     Path.Combine(folder, $"client-{place}"),
                 ];
-            if (place > 0 && !SpinWait.SpinUntil(() => File.Exists(Path.Combine(state, "enrolment.token")), TimeSpan.FromMinutes(1)))
-            {
-                throw new InvalidOperationException("the server has not started");
-            }
-
-            return ChildProcess.Start(skein, ["federated", .. arguments], redirect: true);
+            // One of several is lost at a time: it has joined the others again when it writes its token.
+            DateTime since = shared is not null && place < silos ? DateTime.UtcNow : DateTime.UnixEpoch;
+            Process process = ChildProcess.Start(skein, ["federated", .. arguments], redirect: true);
+            SpinWait.SpinUntil(() => process.HasExited || File.GetLastWriteTimeUtc(token) > since, TimeSpan.FromMinutes(2));
+            return process;
         }
     }
 

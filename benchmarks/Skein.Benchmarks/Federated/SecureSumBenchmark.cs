@@ -1,6 +1,7 @@
 using System.CommandLine;
 using System.Globalization;
 using System.Numerics.Tensors;
+using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 using Skein.Federated.Privacy.SecureAggregation;
 
@@ -19,10 +20,11 @@ internal static class SecureSumBenchmark
     };
 
     private static readonly Option<int> Values = new("--values") { DefaultValueFactory = static _ => 1_000_000 };
+    private static readonly Option<bool> Short = new("--32-bit") { Description = "Numbers of 32 bits, where trainings send 64" };
 
     public static Command Command()
     {
-        var command = new Command("secure-sum", "Seconds and bytes of a client for a secure sum of 32-bit numbers") { Clients, Values };
+        var command = new Command("secure-sum", "Seconds and bytes of a client for a secure sum") { Clients, Values, Short };
         command.SetAction(Run);
         return command;
     }
@@ -30,24 +32,28 @@ internal static class SecureSumBenchmark
     private static void Run(ParseResult parsed)
     {
         int length = parsed.GetValue(Values);
+        bool isLong = !parsed.GetValue(Short);
         Console.WriteLine("| clients | values | client, s | server, s | sent by a client, bytes | times the values | sent to it, bytes |");
         Console.WriteLine("| --- | --- | --- | --- | --- | --- | --- |");
         foreach (int clients in parsed.GetRequiredValue(Clients))
         {
-            (double client, double server, double up, double down) = Measure(clients, length);
-            double factor = up / sizeof(int) / length;
+            (double client, double server, double up, double down) = Measure(clients, isLong ? 2 * length : length, isLong);
+            double factor = up / sizeof(float) / length;
             Console.WriteLine(string.Create(
                 CultureInfo.InvariantCulture,
                 $"| {clients:N0} | {length:N0} | {client:0.000} | {server:0.000} | {up:N0} | {factor:0.00} | {down:N0} |"));
         }
     }
 
-    private static (double Client, double Server, double Up, double Down) Measure(int count, int length)
+    private static (double Client, double Server, double Up, double Down) Measure(int count, int length, bool isLong)
     {
         ClientIdentity[] identities =
             [.. Enumerable.Range(0, count).Select(static _ => new ClientIdentity(RandomNumberGenerator.GetBytes(32)))];
         var plan = new SecureSumPlan(
-            Guid.NewGuid(), length, identities.Index().ToDictionary(static entry => entry.Index, static entry => entry.Item.PublicKey));
+            Guid.NewGuid(), length, identities.Index().ToDictionary(static entry => entry.Index, static entry => entry.Item.PublicKey))
+        {
+            HasLongNumbers = isLong,
+        };
         var server = new SecureSumServer(plan);
         SecureSumClient[] clients = [.. identities.Select((identity, client) => new SecureSumClient(plan, client, identity))];
         int[] expected = new int[length];
@@ -75,7 +81,12 @@ internal static class SecureSumBenchmark
         foreach (int[] some in Enumerable.Range(0, count).Chunk(2 * Environment.ProcessorCount))
         {
             int[][] values = [.. some.Select(client => ValuesOf(client, length))];
-            foreach (int[] own in values) TensorPrimitives.Add(expected, own, expected);
+            foreach (int[] own in values)
+            {
+                if (isLong) TensorPrimitives.Add(AsLong(expected), AsLong(own), AsLong(expected));
+                else TensorPrimitives.Add(expected, own, expected);
+            }
+
             MaskedVector[] messages = Time(
                 () => some.Zip(values).AsParallel().Select(one => clients[one.First].Mask(shares[one.First], one.Second)).ToArray(),
                 ref clientTime);
@@ -105,6 +116,8 @@ internal static class SecureSumBenchmark
             ? (clientTime / count, serverTime, up / count, down / count)
             : throw new InvalidOperationException("the secure sum is not the plain one");
     }
+
+    private static Span<long> AsLong(Span<int> values) => MemoryMarshal.Cast<int, long>(values);
 
     private static int[] ValuesOf(int client, int length)
     {
