@@ -36,7 +36,7 @@ internal static class AuditCommand
         if (json)
         {
             string? model = entries is [.., var last] ? last.Model : null;
-            var result = new { Rounds = entries.Count, privacy?.Epsilon, privacy?.Delta, Model = model, Head = head, HasResult = hasResult };
+            var result = new { Rounds = entries.Count, privacy?.Epsilon, privacy?.Delta, Model = model, Head = head, hasResult };
             Console.WriteLine(JsonSerializer.Serialize(result, TrainSummary.Json));
             return 0;
         }

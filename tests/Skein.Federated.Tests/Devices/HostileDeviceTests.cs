@@ -6,7 +6,7 @@ using System.Security.Cryptography.X509Certificates;
 using Google.Protobuf;
 using Grpc.Core;
 using Grpc.Net.Client;
-using Microsoft.Extensions.Logging;
+using Skein.Collectives.Tests.Rendezvous;
 using Skein.Federated.Devices;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Server;
@@ -20,7 +20,7 @@ public sealed class HostileDeviceTests : IAsyncLifetime
     private const int Length = 30_000;
 
     private readonly string folder = Directory.CreateTempSubdirectory("skein-hostile-").FullName;
-    private readonly ErrorWatch errors = new();
+    private readonly RecordingLogger errors = new();
     private FederatedServer server = null!;
     private GrpcChannel channel = null!;
     private Federation.FederationClient calls = null!;
@@ -122,7 +122,8 @@ public sealed class HostileDeviceTests : IAsyncLifetime
         File.Delete(obstacle);
         Directory.CreateDirectory(obstacle);
         Task<TaskReply[]> asking = Task.WhenAll(devices.Select(device => calls.NextTaskAsync(new NextTaskRequest(), device).ResponseAsync));
-        while (!errors.HasSeenOne && !asking.IsCompleted) Assert.Null((await coordinator.ReadStatusAsync()).Open);
+        Task failed = errors.WarningsAsync(1);
+        while (!failed.IsCompleted) Assert.Null((await coordinator.ReadStatusAsync()).Open);
         Directory.Delete(obstacle);
         Assert.All(await asking, static reply => Assert.Equal(1, reply.Training.Round));
     }
@@ -167,18 +168,5 @@ public sealed class HostileDeviceTests : IAsyncLifetime
         await call.RequestStream.WriteAsync(new UploadPart { Update = update, Offset = offset, Content = content });
         await call.RequestStream.CompleteAsync();
         return await call.ResponseAsync;
-    }
-
-    private sealed class ErrorWatch : ILogger
-    {
-        public bool HasSeenOne { get; private set; }
-
-        public IDisposable? BeginScope<TState>(TState state) where TState : notnull => null;
-
-        public bool IsEnabled(LogLevel logLevel) => logLevel == LogLevel.Error;
-
-        public void Log<TState>(
-            LogLevel logLevel, EventId eventId, TState state, Exception? exception, Func<TState, Exception?, string> formatter) =>
-            HasSeenOne |= IsEnabled(logLevel);
     }
 }
