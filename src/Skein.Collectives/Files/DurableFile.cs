@@ -17,6 +17,9 @@ public static unsafe class DurableFile
     // Large enough for the disk, and small enough that it soon has something to do.
     private const int PieceBytes = 8 << 20;
 
+    // Made anew for each file, however small; larger pieces pass it by.
+    private const int BufferBytes = 16 << 10;
+
     /// <summary>
     /// Writes beside the file, brings it to the disk, and then into the file's place; other processes see the old content or the new one.
     /// The last of several writers wins. What had the name is replaced, and no link is followed. The folder is made where there is none.
@@ -33,7 +36,7 @@ public static unsafe class DurableFile
         Directory.CreateDirectory(folder);
         // Not by the process's number: containers that share the folder may have the same ones.
         string temporary = $"{path}.{Random.Shared.NextInt64()}.tmp";
-        var options = new FileStreamOptions { Mode = FileMode.CreateNew, Access = FileAccess.ReadWrite, BufferSize = 1 << 20 };
+        var options = new FileStreamOptions { Mode = FileMode.CreateNew, Access = FileAccess.ReadWrite, BufferSize = BufferBytes };
         if (ownerOnly && !OperatingSystem.IsWindows()) options.UnixCreateMode = UnixFileMode.UserRead | UnixFileMode.UserWrite;
         try
         {

@@ -125,7 +125,7 @@ internal sealed class Reception(
         IDeviceGrain device = grains.GetGrain<IDeviceGrain>(client);
         DeviceUpdate kept = ToDeviceUpdate(update);
         ReadOnlyMemory<byte> content = await Uploads.ContentOfAsync(file).ConfigureAwait(false);
-        uploads.Delete(client, update);
+        uploads.Delete(client);
         string hash = CoordinatorStore.HashOf(content.Span);
         if (hash != update.Hash) throw Refusal($"what has come has the hash {hash}, and {update.Hash} was announced");
         try

@@ -1,4 +1,5 @@
 using System.Buffers;
+using System.Collections.Concurrent;
 using Skein.Federated.Devices.Protocol;
 
 namespace Skein.Federated.Server.FrontEnd;
@@ -7,27 +8,37 @@ namespace Skein.Federated.Server.FrontEnd;
 /// The parts that have come of updates under way. What is broken off waits in files that nobody counts on, as does what is too large for
 /// thousands of devices at once. Thread-safe.
 /// </summary>
-internal sealed class Uploads(string folder)
+internal sealed class Uploads
 {
     private const long LargestInMemory = 2 << 20;
 
+    private readonly string folder;
+
+    // The file of each client that has one, so that an update which comes in one go never asks the disk.
+    private readonly ConcurrentDictionary<int, string> files = new();
+    private readonly Lock claiming = new();
+
+    public Uploads(string folder)
+    {
+        this.folder = folder;
+        foreach (string path in Directory.Exists(folder) ? Directory.GetFiles(folder) : [])
+        {
+            if (int.TryParse(Path.GetFileName(path).Split('-')[0], out int client)) Claim(client, path);
+        }
+    }
+
     /// <summary>Returns how much there is.</summary>
-    public long LengthOf(int client, Update update) => new FileInfo(PathOf(client, update)) is { Exists: true } file ? file.Length : 0;
+    public long LengthOf(int client, Update update) =>
+        files.ContainsKey(client) && new FileInfo(PathOf(client, update)) is { Exists: true } file ? file.Length : 0;
 
     /// <summary>Opens an update at its end.</summary>
     /// <exception cref="IOException">It is coming over another connection, or the disk is full.</exception>
     public Stream Open(int client, Update update)
     {
         string path = PathOf(client, update);
-        Directory.CreateDirectory(folder);
-        foreach (string old in Directory.EnumerateFiles(folder, $"{client}-*"))
-        {
-            if (old != path) File.Delete(old);
-        }
-
         Stream content = update.Bytes <= LargestInMemory
-            ? new InMemory(path, (int)update.Bytes)
-            : new FileStream(path, FileMode.OpenOrCreate, FileAccess.ReadWrite, FileShare.None);
+            ? new InMemory((int)update.Bytes, LengthOf(client, update) > 0 ? File.ReadAllBytes(path) : [], () => Claim(client, path))
+            : new FileStream(Claim(client, path), FileMode.OpenOrCreate, FileAccess.ReadWrite, FileShare.None);
         content.Position = content.Length;
         return content;
     }
@@ -43,25 +54,40 @@ internal sealed class Uploads(string folder)
     }
 
     /// <summary>Deletes what there is; who has it open can go on reading.</summary>
-    public void Delete(int client, Update update) => File.Delete(PathOf(client, update));
+    public void Delete(int client)
+    {
+        if (files.TryRemove(client, out string? path)) File.Delete(path);
+    }
+
+    /// <summary>Makes that file the client's only one, and returns it.</summary>
+    private string Claim(int client, string path)
+    {
+        Directory.CreateDirectory(folder);
+        lock (claiming)
+        {
+            if (files.GetValueOrDefault(client) != path) Delete(client);
+            return files[client] = path;
+        }
+    }
 
     private string PathOf(int client, Update update) => Path.Combine(folder, $"{client}-{update.Round}-{update.Hash}");
 
     private sealed class InMemory : MemoryStream
     {
-        private readonly string path;
+        private readonly Func<string> claimFile;
 
-        public InMemory(string path, int bytes) : base(ArrayPool<byte>.Shared.Rent(bytes), 0, bytes, writable: true, publiclyVisible: true)
+        public InMemory(int bytes, byte[] begun, Func<string> claimFile)
+            : base(ArrayPool<byte>.Shared.Rent(bytes), 0, bytes, writable: true, publiclyVisible: true)
         {
-            this.path = path;
+            this.claimFile = claimFile;
             SetLength(0);
-            if (File.Exists(path)) Write(File.ReadAllBytes(path));
+            Write(begun);
         }
 
         protected override void Dispose(bool disposing)
         {
             if (!CanRead) return;
-            if (Length > 0 && Length < Capacity) File.WriteAllBytes(path, ToArray());
+            if (Length > 0 && Length < Capacity) File.WriteAllBytes(claimFile(), ToArray());
             base.Dispose(disposing);
             ArrayPool<byte>.Shared.Return(GetBuffer());
         }

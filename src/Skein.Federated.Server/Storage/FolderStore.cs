@@ -39,7 +39,7 @@ internal sealed class FolderStore : CoordinatorStore
     }
 
     public override Task WriteAsync(string name, ReadOnlyMemory<byte> content) =>
-        Task.Run(() => DurableFile.Write(Path.Combine(Folder, name), file => file.Write(content.Span), ownerOnly: true));
+        DiskThreads.RunAsync(() => DurableFile.Write(Path.Combine(Folder, name), file => file.Write(content.Span), ownerOnly: true));
 
     public override async Task<byte[]> AddAsync(string name, byte[] content)
     {
