@@ -113,9 +113,36 @@ public sealed class ClientTests : IDisposable
                 Local = new LocalTraining(2, 16, 0.1),
                 Profiles = static client => new ClientProfile { Speed = 100 * (1 + client), Work = client % 2 == 0 ? 1 : 0.5 },
             };
-            for (int i = 0; i < 30; i++) Assert.Equal(4, (await simulation.RunRoundAsync()).Arrived);
+            for (int i = 0; i < 30; i++)
+            {
+                // An audit adds them up.
+                FederatedRound round = await simulation.RunRoundAsync();
+                Assert.Equal((4, 4, 0), (round.Members.Count, round.Arrived, round.Dropped.Count));
+            }
+
             return (ParameterChecksum.Of(simulation.Model), (await simulation.EvaluateAsync(data.Test)).Accuracy!.Value);
         }
+    }
+
+    [Fact]
+    public async Task Books_teach_a_language_model_together()
+    {
+        Workload language = Workload.Find("language-model")!;
+        using WorkloadData text = await language.LoadDataAsync(CancellationToken.None);
+        // The first window of each.
+        int[][] books =
+            [.. language.NaturalClients!(text.Train).Where(static book => book.Count > 0).Select(static book => new[] { book[0] })];
+        Assert.Equal(44, books.Length);
+        using var simulation = new FederatedSimulation(
+            () => language.CreateModel(language.Models[0].Name, 1), language.Loss, text.Train, books)
+        {
+            Fraction = 0.05,
+            Workers = 1,
+        };
+        // It knows nothing of 256 letters, and then something of books that it has not seen.
+        Assert.Equal(Math.Log(256), (await simulation.RunRoundAsync()).Loss!.Value, 0.2);
+        await simulation.RunRoundAsync();
+        Assert.InRange((await simulation.RunRoundAsync()).Loss!.Value, 2, 5);
     }
 
     [Fact]

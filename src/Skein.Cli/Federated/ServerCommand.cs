@@ -3,6 +3,7 @@ using System.Diagnostics;
 using System.Text.Json;
 using Skein.Cli.LibTorch;
 using Skein.Cli.Train;
+using Skein.Collectives.Files;
 using Skein.Collectives.Rendezvous;
 using Skein.Federated;
 using Skein.Federated.Privacy;
@@ -59,33 +60,13 @@ internal static class ServerCommand
         await foreach (RoundRecord record in server.RoundsAsync(cancellationToken))
         {
             rounds.Add(record);
-            directory.AddMetrics(new
-            {
-                record.Round.Round,
-                record.Minimum,
-                Target = record.Round.Selected,
-                record.Round.Arrived,
-                record.Dropped,
-                record.Late,
-                record.Round.IsApplied,
-                record.Round.Loss,
-                record.Round.Samples,
-                record.Round.Steps,
-                record.Round.BytesDown,
-                record.Round.BytesUp,
-                TestLoss = record.Evaluation?.Loss,
-                TestAccuracy = record.Evaluation?.Accuracy,
-                ClientsBefore = record.ClientsBefore,
-                record.Round.Privacy?.Epsilon,
-                record.Round.Privacy?.Delta,
-                record.Round.Privacy?.NoiseMultiplier,
-                record.Round.Privacy?.Clip,
-            });
+            directory.AddMetrics(
+                FederatedSummary.MetricsOf(record.Round, record.Evaluation, clock.Elapsed, record.ClientsBefore, after: null));
             await Console.Error.WriteLineAsync(
                 $"round {record.Round.Round}/{asked.Server.Rounds}  {record.Round.Arrived} of {record.Round.Selected} clients"
                 + (record.Round.IsApplied
                     ? record.Round.Loss is { } loss ? $"  loss {loss:0.0000}" : ""
-                    : $", {record.Minimum} are needed: the model stays")
+                    : $", {record.Round.Minimum} are needed: the model stays")
                 + FederatedSummary.Describe(record.Evaluation));
         }
 
@@ -114,6 +95,9 @@ internal static class ServerCommand
             WorstDecileAccuracy = clients?.WorstDecile,
         };
         using (no_grad()) summary = summary.WithMetrics(asked.Workload.Evaluate?.Invoke(server.Model, data));
+        // An audit holds the two against each other.
+        byte[] ledger = await File.ReadAllBytesAsync(Path.Combine(server.Folder, RoundLedger.FileName), cancellationToken);
+        DurableFile.Write(Path.Combine(directory.FullPath, RoundLedger.FileName), file => file.Write(ledger));
         directory.Write("summary.json", summary);
         Console.WriteLine(asked.Json ? JsonSerializer.Serialize(summary, TrainSummary.Json) : summary.ForPeople());
     }

@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
 using Grpc.Core;
@@ -59,7 +58,7 @@ internal sealed class Reception(
             return new UpdateReply { Offset = uploads.LengthOf(client, update) };
         }
 
-        await Training.ArriveAsync(client, ToDeviceUpdate(update), branch.Name).ConfigureAwait(false);
+        await Training.ArriveLateAsync(client).ConfigureAwait(false);
         return new UpdateReply { Outcome = UpdateReply.Types.Outcome.Late };
     }
 
@@ -107,15 +106,13 @@ internal sealed class Reception(
                 StatusCode.Aborted, $"the update goes on at {file.Length}, not at {parts.Current.Offset}"));
         }
 
-        var sinceProgress = Stopwatch.StartNew();
+        var progress = new TransferProgress(Training, new Transfer(client, update.Model, IsUpload: true));
         do
         {
             ReadOnlyMemory<byte> content = parts.Current.Content.Memory;
             if (content.Length > update.Bytes - file.Length) throw Refusal("more has come than was announced");
             await file.WriteAsync(content, cancellationToken).ConfigureAwait(false);
-            if (sinceProgress.Elapsed < TimeSpan.FromSeconds(1)) continue;
-            await Training.ProgressAsync(update.Round).ConfigureAwait(false);
-            sinceProgress.Restart();
+            await progress.ReportAsync(file.Length).ConfigureAwait(false);
         }
         while (await parts.MoveNext(cancellationToken).ConfigureAwait(false));
         if (file.Length < update.Bytes) return new UpdateReply { Offset = file.Length };
@@ -128,7 +125,7 @@ internal sealed class Reception(
         IDeviceGrain device = grains.GetGrain<IDeviceGrain>(client);
         DeviceUpdate kept = ToDeviceUpdate(update);
         ReadOnlyMemory<byte> content = await Uploads.ContentOfAsync(file).ConfigureAwait(false);
-        uploads.Delete(client, update);
+        uploads.Delete(client);
         string hash = CoordinatorStore.HashOf(content.Span);
         if (hash != update.Hash) throw Refusal($"what has come has the hash {hash}, and {update.Hash} was announced");
         try
@@ -139,14 +136,16 @@ internal sealed class Reception(
                 content = MemoryMarshal.AsBytes(change.AsSpan()).ToArray();
             }
 
-            Check(client, update, content.Span);
+            // What is hidden looks like random numbers, whatever it is.
+            ReadOnlySpan<float> values = options.SecureAggregation ? [0] : MemoryMarshal.Cast<byte, float>(content.Span);
+            float norm = TensorPrimitives.Norm(values);
+            Check(client, update, values, norm);
+            kept = kept with { Norm = norm };
         }
         catch (Exception error) when (error is ArgumentException or InvalidDataException)
         {
             // The round does not wait for this client any longer.
-            kept = kept with { Hash = null };
-            await device.KeepAsync(kept).ConfigureAwait(false);
-            await Training.ArriveAsync(client, kept, branch.Name).ConfigureAwait(false);
+            await Training.ArriveAsync(client, kept with { Hash = null }, branch.Name).ConfigureAwait(false);
             throw Refusal(error.Message);
         }
 
@@ -161,8 +160,7 @@ internal sealed class Reception(
     }
 
     /// <summary>
-    /// Sees to it that an update counts which has come before: whoever took it may have ended before the training heard of it, or before
-    /// the next round began, for which it had come too early.
+    /// Sees to it that an update counts which has come before: whoever took it may have ended before the training counted it.
     /// </summary>
     /// <returns>Null where it has to be sent again.</returns>
     private async Task<Arrival?> CountAgainAsync(int client, IDeviceGrain device, DeviceUpdate update)
@@ -189,7 +187,6 @@ internal sealed class Reception(
                 }
             }
 
-            await device.KeepAsync(update).ConfigureAwait(false);
             Arrival arrival = await Training.ArriveAsync(client, update, branch.Name).ConfigureAwait(false);
             if (arrival != Arrival.Late) return arrival;
             if (aggregation.BufferSize is null || view.IsFinished) break;
@@ -197,7 +194,7 @@ internal sealed class Reception(
             view = await WaitAsync(view).ConfigureAwait(false);
         }
 
-        // Another silo that goes on with the round would find it with its device.
+        // It is late also when it comes again.
         await device.KeepAsync(update with { Hash = null }).ConfigureAwait(false);
         await store.DeleteAsync(update.NameFor(client)).ConfigureAwait(false);
         return Arrival.Late;
@@ -215,12 +212,11 @@ internal sealed class Reception(
         if (Array.BinarySearch(round.Clients, client) < 0) throw Refusal($"client {client} is not in round {round.Number}");
     }
 
-    private void Check(int client, Update update, ReadOnlySpan<byte> content)
+    private void Check(int client, Update update, ReadOnlySpan<float> values, float norm)
     {
-        // What is hidden looks like random numbers, whatever it is. Others are copied only where there is something to say against them.
-        bool isSound = options.SecureAggregation
-            || Math.Abs(TensorPrimitives.MaxMagnitude(MemoryMarshal.Cast<byte, float>(content))) < FixedPointSum.Limit;
-        float[] change = isSound ? [0] : CoordinatorStore.ToVector(content);
+        // No value is larger than the norm. They are copied only where there is something to say against them.
+        bool isSound = norm < FixedPointSum.Limit || Math.Abs(TensorPrimitives.MaxMagnitude(values)) < FixedPointSum.Limit;
+        float[] change = isSound ? [0] : values.ToArray();
         FederatedStrategy.Check(new ClientUpdate(client, update.Samples, update.Steps, update.LearningRate, change));
         if (!double.IsFinite(update.Loss))
         {

@@ -62,6 +62,7 @@ internal sealed class Aggregation(
         float[] parameters = await store.ReadVectorAsync(state.Model).ConfigureAwait(false);
         var privacy = memory.PrivacyAfter([.. state.Rounds.Select(static one => one.Round.Privacy!), round.Privacy!]) as ClientPrivacy;
         ProtectedSum? hidden = privacy is null && sum is null && !NeedsSumAlone ? null : new ProtectedSum(privacy);
+        if (options.SecureAggregation && round.Sum is null) hidden!.ReceiveNoise(parameters.Length);
         var accepted = new List<(int Client, DeviceUpdate Update)>();
         bool areEnough = sum is null ? updates.Length >= round.Minimum : sum.Total is not null;
         if (areEnough && sum is not null)
@@ -94,6 +95,7 @@ internal sealed class Aggregation(
             sum?.BytesUp ?? counted.Sum(static one => one.Update.Bytes), Seconds: 0)
         {
             Members = members,
+            Minimum = round.Minimum,
             Dropped = [.. members.Except(arrived)],
             Privacy = round.Privacy,
         };
@@ -114,6 +116,9 @@ internal sealed class Aggregation(
                     : null,
                 Samples = (long)samples * round.Local.Epochs,
                 Steps = accepted.Sum(static one => (long)one.Update.Steps),
+                LargestUpdate = privacy is null && sum is null
+                    ? FederatedRound.LargestOf(accepted.Select(static one => (one.Client, (double)(one.Update.Norm / one.Update.Steps))))
+                    : null,
             };
         }
 
@@ -124,7 +129,7 @@ internal sealed class Aggregation(
             Rounds =
             [
                 .. state.Rounds,
-                new RoundRecord(result, round.Minimum, Late: 0, options.TestData is { } test ? model.Evaluate(parameters, test) : null)
+                new RoundRecord(result, options.TestData is { } test ? model.Evaluate(parameters, test) : null)
                 {
                     Model = ParameterChecksum.Of(model.Module),
                     ClientsBefore = ClientEvaluation.Of(

@@ -9,7 +9,7 @@ internal interface ITrainingGrain : IGrainWithIntegerKey
 {
     /// <summary>Begins or goes on, if it has not.</summary>
     /// <returns>Why that cannot be; null when it can.</returns>
-    Task<string?> BeginAsync(string origin);
+    Task<string?> BeginAsync(TrainingOrigin asked);
 
     /// <summary>Waits for a moment until something is new.</summary>
     /// <param name="seen">The <see cref="TrainingView.Version"/> that the caller knows; -1 for none.</param>
@@ -34,8 +34,8 @@ internal interface ITrainingGrain : IGrainWithIntegerKey
     /// <summary>Says that nothing is heard any more of a client that did.</summary>
     Task MissAsync(int client, Guid visit);
 
-    /// <summary>Says that a part of an update has arrived, so that its round waits on.</summary>
-    Task ProgressAsync(int round);
+    /// <summary>Says how far a transfer has come, so that its round waits on.</summary>
+    Task ProgressAsync(Transfer transfer, long bytes);
 
     /// <summary>Takes a client's message of the open round's secure sum, and waits for a moment until others have sent theirs.</summary>
     /// <returns>A <c>SumReply</c>.</returns>
@@ -47,7 +47,10 @@ internal interface ITrainingGrain : IGrainWithIntegerKey
     /// <summary>Returns what clients have said of the last model.</summary>
     Task<Dictionary<int, EvaluationReport>> EvaluationsAsync();
 
-    /// <summary>Takes a client's part in a round, which is durable already.</summary>
+    /// <summary>Says that a client has offered an update which is of no open round.</summary>
+    Task ArriveLateAsync(int client);
+
+    /// <summary>Takes a member's part in a round, whose content is durable already, and has its device keep it if it counts.</summary>
     /// <param name="client">The client.</param>
     /// <param name="update">Its part.</param>
     /// <param name="branch">The <see cref="BranchSum"/> that it will be in, if it is new.</param>
@@ -123,7 +126,7 @@ internal sealed record SumMembers(Guid Name, byte[][] Keys);
 /// <summary>The memory of the training.</summary>
 internal sealed record TrainingState
 {
-    /// <summary>The identity of the training: another model or algorithm cannot go on with it.</summary>
+    /// <summary>The <see cref="TrainingOrigin"/> that it has begun with.</summary>
     public string Origin { get; init; } = "";
 
     /// <summary>The hash of the global model.</summary>

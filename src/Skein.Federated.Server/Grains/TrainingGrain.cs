@@ -18,7 +18,8 @@ namespace Skein.Federated.Server.Grains;
 [Reentrant]
 internal sealed class TrainingGrain(
     [PersistentState("training")] IPersistentState<TrainingState> stored, CoordinatorStore store, RoundPlanning planning,
-    Aggregation aggregation, FederatedServerOptions options, IHostApplicationLifetime host) : Grain, ITrainingGrain, IDisposable
+    Aggregation aggregation, TrainingOrigin origin, FederatedServerOptions options, IHostApplicationLifetime host)
+    : Grain, ITrainingGrain, IDisposable
 {
     // Below the time after which a call counts as lost.
     private static readonly TimeSpan LongestWait = TimeSpan.FromSeconds(10);
@@ -27,38 +28,38 @@ internal sealed class TrainingGrain(
     // A client that has delivered comes back at once.
     private static readonly TimeSpan TimeToReturn = TimeSpan.FromSeconds(10);
 
-    // Whose process ends may start it again; a line that breaks for longer has its update wait for the next round.
-    private static readonly TimeSpan LongestAbsence = TimeSpan.FromSeconds(30);
-
     private readonly Stopwatch clock = Stopwatch.StartNew();
     // Whoever waits here when the process ends would keep it from ending.
     private readonly CancellationTokenSource end = CancellationTokenSource.CreateLinkedTokenSource(host.ApplicationStopping);
     private readonly Dictionary<int, (TimeSpan Until, Guid Visit)> present = [];
     private readonly Dictionary<int, DeviceUpdate> arrived = [];
+    private readonly HashSet<int> keeping = [];
     private readonly Dictionary<int, Guid> branches = [];
     // The rounds that the clients' last updates began with.
     private readonly Dictionary<int, int> counted = [];
-    private readonly Dictionary<int, (Guid Visit, TimeSpan? MissedSince)> attending = [];
+    private readonly RoundDeadline deadline = new(options.RoundTime, static () => Stopwatch.GetElapsedTime(0));
     private readonly Dictionary<int, EvaluationReport> evaluations = [];
+    // Calls are answered while the stored one is being written, which may fail.
+    private TrainingState state = new();
     private TaskCompletionSource change = NewSignal();
     private TaskCompletionSource arrival = NewSignal();
-    private TimeSpan deadline;
     private SumExchange? sum;
     private bool isClosing;
     private int late;
     private Task? rounds;
     private string? problem;
 
-    private bool IsFinished => stored.State.Rounds.Length >= options.Rounds || stored.State.IsSpent;
+    private bool IsFinished => state.Rounds.Length >= options.Rounds || state.IsSpent;
 
     private TrainingView View => new(
-        (2L * stored.State.Rounds.Length) + (stored.State.Open is null && !stored.State.IsSpent ? 0 : 1), stored.State.Model,
-        stored.State.Open, stored.State.Rounds.Length, IsFinished);
+        (2L * state.Rounds.Length) + (state.Open is null && !state.IsSpent ? 0 : 1), state.Model,
+        state.Open, state.Rounds.Length, IsFinished);
 
     public override async Task OnActivateAsync(CancellationToken cancellationToken)
     {
-        // Another silo may have gone in the middle of a round.
-        if (stored.RecordExists) await GoOnAsync();
+        state = stored.State;
+        // Another silo may have gone in the middle of a round. One with other settings is about to be refused, and must not end it.
+        if (stored.RecordExists && state.Origin == origin.Text) await GoOnAsync();
     }
 
     public override async Task OnDeactivateAsync(DeactivationReason reason, CancellationToken cancellationToken)
@@ -67,18 +68,16 @@ internal sealed class TrainingGrain(
         if (rounds is not null) await Task.WhenAny(rounds);
     }
 
-    public async Task<string?> BeginAsync(string origin)
+    public async Task<string?> BeginAsync(TrainingOrigin asked)
     {
         if (!stored.RecordExists)
         {
             string model = await store.WriteVectorAsync(aggregation.FirstModel);
-            await stored.ReplaceAsync(new TrainingState { Origin = origin, Model = model });
+            await ReplaceAsync(new TrainingState { Origin = origin.Text, Model = model });
             await GoOnAsync();
         }
 
-        return stored.State.Origin == origin
-            ? null
-            : "the state is that of another training, with another model, strategy or seed: give the same options again, or an empty state";
+        return asked.ConflictWith(stored.State.Origin);
     }
 
     public async Task<TrainingView> FollowAsync(long seen)
@@ -87,10 +86,10 @@ internal sealed class TrainingGrain(
         return View;
     }
 
-    public Task<RoundRecord[]> RoundsAsync(int seen) => Task.FromResult(stored.State.Rounds[Math.Min(seen, stored.State.Rounds.Length)..]);
+    public Task<RoundRecord[]> RoundsAsync(int seen) => Task.FromResult(state.Rounds[Math.Min(seen, state.Rounds.Length)..]);
 
     public Task<CoordinatorStatus> DescribeAsync() => Task.FromResult(new CoordinatorStatus(
-        stored.State.Rounds.Length, options.Rounds, stored.State.Open?.Number, stored.State.Open?.Clients.Length ?? 0, arrived.Count,
+        state.Rounds.Length, options.Rounds, state.Open?.Number, state.Open?.Clients.Length ?? 0, arrived.Count,
         present.Count(entry => entry.Value.Until > clock.Elapsed)));
 
     public Task CheckInAsync(int client, TimeSpan time, Guid visit)
@@ -108,25 +107,30 @@ internal sealed class TrainingGrain(
 
     public Task AttendAsync(int client, Guid visit)
     {
-        attending[client] = (visit, null);
+        deadline.Attend(client, visit);
         return Task.CompletedTask;
     }
 
     public Task MissAsync(int client, Guid visit)
     {
-        if (attending.TryGetValue(client, out var entry) && entry.Visit == visit) attending[client] = (visit, clock.Elapsed);
+        deadline.Miss(client, visit);
         return Task.CompletedTask;
     }
 
-    public Task ProgressAsync(int round)
+    public Task ProgressAsync(Transfer transfer, long bytes)
     {
-        if (stored.State.Open?.Number == round) deadline = clock.Elapsed + options.RoundTime;
+        if (state.Open is { } round && Array.BinarySearch(round.Clients, transfer.Client) is >= 0 and var place
+            && (transfer.Vector == round.Model || transfer.Vector == round.Corrections.ElementAtOrDefault(place)))
+        {
+            deadline.Advance(transfer, bytes);
+        }
+
         return Task.CompletedTask;
     }
 
     public async Task<byte[]> ExchangeAsync(int client, int round, int step, byte[] message)
     {
-        if (stored.State.Open?.Number != round) return SumExchange.LeftOut;
+        if (state.Open?.Number != round) return SumExchange.LeftOut;
         if (sum is null)
         {
             // A moment after this silo has taken the training over.
@@ -147,26 +151,60 @@ internal sealed class TrainingGrain(
 
     public Task<Dictionary<int, EvaluationReport>> EvaluationsAsync() => Task.FromResult(evaluations);
 
-    public Task<Arrival> ArriveAsync(int client, DeviceUpdate update, Guid branch)
+    public Task ArriveLateAsync(int client)
     {
+        if (aggregation.BufferSize is null) late++;
+        return CheckInAsync(client, TimeToReturn, default);
+    }
+
+    public async Task<Arrival> ArriveAsync(int client, DeviceUpdate update, Guid branch)
+    {
+        // Those that are being kept have their places, unless that fails.
+        while (keeping.Contains(client) || (keeping.Count > 0 && HasEnough(state.Open!, keeping.Count)))
+        {
+            await WaitAsync(arrival, Pause);
+        }
+
         // It may have been found with its device already, after a silo was lost, and be in the model by now. Of two the first counts.
-        if (counted.GetValueOrDefault(client) == update.Begun) return Task.FromResult(Arrival.Known);
+        if (counted.GetValueOrDefault(client) == update.Begun) return Arrival.Known;
         // Whose update is refused does not come back by itself.
-        if (update.Hash is not null) present[client] = (clock.Elapsed + TimeToReturn, default);
+        bool comesBack = update.Hash is not null;
         // Whoever comes between the last one that was needed and the round's end is as late as who comes after it.
-        bool inTime = stored.State.Open is { } round && round.Number == update.Round && !isClosing
+        bool inTime = state.Open is { } round && round.Number == update.Round && !isClosing
             && sum is null or { Step: SumExchange.Delivery } && (round.Sum is not null || !HasEnough(round));
-        if (inTime) (arrived[client], branches[client], counted[client]) = (update, branch, update.Begun);
-        else if (aggregation.BufferSize is null) late++;
-        Signal(ref arrival);
-        return Task.FromResult(inTime ? Arrival.New : Arrival.Late);
+        if (!inTime)
+        {
+            if (comesBack) await ArriveLateAsync(client);
+            return Arrival.Late;
+        }
+
+        keeping.Add(client);
+        try
+        {
+            // Not before it has a place: whoever goes on with the round counts all that devices have kept.
+            await GrainFactory.GetGrain<IDeviceGrain>(client).KeepAsync(update);
+            (arrived[client], branches[client], counted[client]) = (update, branch, update.Begun);
+            if (comesBack) present[client] = (clock.Elapsed + TimeToReturn, default);
+            return Arrival.New;
+        }
+        finally
+        {
+            keeping.Remove(client);
+            Signal(ref arrival);
+        }
     }
 
     public void Dispose() => end.Dispose();
 
+    private async Task ReplaceAsync(TrainingState next)
+    {
+        await stored.ReplaceAsync(next);
+        state = next;
+    }
+
     private async Task GoOnAsync()
     {
-        if (stored.State.Open is { } round)
+        if (state.Open is { } round)
         {
             DeviceUpdate?[] updates = await Task.WhenAll(
                 round.Clients.Select(client => GrainFactory.GetGrain<IDeviceGrain>(client).UpdateOfAsync(round.Number)));
@@ -175,7 +213,7 @@ internal sealed class TrainingGrain(
                 if (update is not null) (arrived[client], counted[client]) = (update, update.Begun);
             }
 
-            deadline = clock.Elapsed + options.RoundTime;
+            deadline.Extend();
         }
 
         rounds = RunAsync();
@@ -187,8 +225,8 @@ internal sealed class TrainingGrain(
         {
             try
             {
-                if (stored.State.Open is null) await OpenAsync();
-                if (stored.State.Open is { } round) await CloseAsync(round);
+                if (state.Open is null) await OpenAsync();
+                if (state.Open is { } round) await CloseAsync(round);
             }
             catch (OperationCanceledException) when (end.IsCancellationRequested)
             {
@@ -213,19 +251,22 @@ internal sealed class TrainingGrain(
     private async Task OpenAsync()
     {
         int[] clients = await GatherAsync();
-        if (await planning.PlanAsync(stored.State, clients) is not { } round)
+        if (await planning.PlanAsync(state, clients) is not { } round)
         {
-            await stored.ReplaceAsync(stored.State with { IsSpent = true });
+            await ReplaceAsync(state with { IsSpent = true });
             Signal(ref change);
             return;
         }
 
-        if (options.SecureAggregation) round = round with { Sum = new SumMembers(Guid.NewGuid(), await KeysOfAsync(round.Clients)) };
+        if (options.SecureAggregation && round.Clients.Length > 0)
+        {
+            round = round with { Sum = new SumMembers(Guid.NewGuid(), await KeysOfAsync(round.Clients)) };
+        }
+
         arrived.Clear();
         branches.Clear();
-        foreach (int client in attending.Keys.Except(stored.State.Working).ToArray()) attending.Remove(client);
-        deadline = clock.Elapsed + options.RoundTime;
-        await stored.ReplaceAsync(stored.State with { Open = round });
+        deadline.Begin(state.Working);
+        await ReplaceAsync(state with { Open = round });
         foreach (int client in round.Clients) present.Remove(client);
         Signal(ref change);
     }
@@ -246,11 +287,11 @@ internal sealed class TrainingGrain(
             int[] clients =
             [
                 .. present.Where(entry => entry.Value.Until > clock.Elapsed).Select(static entry => entry.Key)
-                    .Union(stored.State.Working).Order(),
+                    .Union(state.Working).Order(),
             ];
             bool areEnough = clients.Length > 0
                 && FederatedSimulation.ClientsOf(clients.Length, options.Fraction) >= options.MinimumClients;
-            int expected = stored.State.Expected ?? options.Clients;
+            int expected = state.Expected ?? options.Clients;
             if (areEnough && (clients.Length >= expected || clock.Elapsed >= patience)) return clients;
             await WaitAsync(arrival, Pause);
         }
@@ -259,11 +300,12 @@ internal sealed class TrainingGrain(
     private async Task CloseAsync(OpenRound round)
     {
         if (round.Sum is not null) await SumAsync(round);
-        else while (!HasEnough(round) && !IsOver(round.Clients, arrived.ContainsKey, round.Minimum)) await WaitAsync(arrival, Pause);
+        else while (!IsOver(round)) await WaitAsync(arrival, Pause);
         isClosing = true;
         try
         {
-            TrainingState before = stored.State;
+            while (keeping.Count > 0) await WaitAsync(arrival, Pause);
+            TrainingState before = state;
             TrainingState after = await aggregation.CloseAsync(
                 before, round, arrived, sum, await SumBranchesAsync(round.Number));
             after = aggregation.BufferSize is null
@@ -272,9 +314,9 @@ internal sealed class TrainingGrain(
                     Expected = round.Present - (round.Clients.Length - arrived.Values.Count(static one => one.Hash is not null)),
                 }
                 : after with { Expected = 0, Working = [.. round.Clients.Where(client => !arrived.ContainsKey(client))] };
-            if (late > 0 && after.Rounds is [.., var last]) after.Rounds[^1] = last with { Late = late };
-            await stored.ReplaceAsync(after);
-            late = 0;
+            after.Rounds[^1] = after.Rounds[^1] with { Round = after.Rounds[^1].Round with { Late = late } };
+            await ReplaceAsync(after);
+            late -= after.Rounds[^1].Round.Late;
             Signal(ref change);
             await aggregation.ForgetAsync(before, after, round, arrived);
         }
@@ -317,10 +359,10 @@ internal sealed class TrainingGrain(
                 // Who is lost in the first step may come back and begin anew; after that its keys are lost too.
                 int minimum = sum.Step == 0 ? round.Minimum : 0;
                 Func<int, bool> hasCome = sum.Step == SumExchange.Delivery ? arrived.ContainsKey : sum.HasFrom;
-                while (!IsOver(sum.Awaited, hasCome, minimum)) await WaitAsync(arrival, Pause);
+                while (!deadline.IsOver(sum.Awaited, hasCome, minimum)) await WaitAsync(arrival, Pause);
                 await sum.EndStepAsync(arrived.Where(static one => one.Value.Hash is not null)
                     .ToDictionary(static one => one.Key, static one => one.Value.NameFor(one.Key)));
-                deadline = clock.Elapsed + options.RoundTime;
+                deadline.Extend();
             }
         }
         catch (Exception error) when (error is InvalidOperationException or InvalidDataException)
@@ -329,19 +371,10 @@ internal sealed class TrainingGrain(
         }
     }
 
-    private bool HasEnough(OpenRound round) =>
-        arrived.Count >= round.Enough && arrived.Values.Count(static update => update.Hash is not null) >= round.Enough;
+    private bool HasEnough(OpenRound round, int more = 0) =>
+        arrived.Count + more >= round.Enough && arrived.Values.Count(static update => update.Hash is not null) + more >= round.Enough;
 
-    private bool IsOver(IReadOnlyCollection<int> clients, Func<int, bool> hasCome, int minimum)
-    {
-        int missing = clients.Count(client => !hasCome(client));
-        if (missing == 0 || clock.Elapsed >= deadline) return true;
-        // As long as the round could not be applied, everybody may still come back.
-        return clients.Count - missing >= minimum && clients.All(client => hasCome(client) || IsMissed(client));
-    }
-
-    private bool IsMissed(int client) =>
-        attending.TryGetValue(client, out var entry) && entry.MissedSince is { } since && clock.Elapsed - since > LongestAbsence;
+    private bool IsOver(OpenRound round) => HasEnough(round) || deadline.IsOver(round.Clients, arrived.ContainsKey, round.Minimum);
 
     private async Task WaitAsync(TaskCompletionSource signal, TimeSpan limit)
     {

@@ -6,6 +6,7 @@ using System.Security.Cryptography.X509Certificates;
 using Google.Protobuf;
 using Grpc.Core;
 using Grpc.Net.Client;
+using Skein.Collectives.Tests.Rendezvous;
 using Skein.Federated.Devices;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Server;
@@ -19,6 +20,7 @@ public sealed class HostileDeviceTests : IAsyncLifetime
     private const int Length = 30_000;
 
     private readonly string folder = Directory.CreateTempSubdirectory("skein-hostile-").FullName;
+    private readonly RecordingLogger errors = new();
     private FederatedServer server = null!;
     private GrpcChannel channel = null!;
     private Federation.FederationClient calls = null!;
@@ -30,6 +32,7 @@ public sealed class HostileDeviceTests : IAsyncLifetime
             Rounds = 2,
             MinimumClients = 2,
             State = folder,
+            Logger = errors,
             Listen = new IPEndPoint(IPAddress.Loopback, 0),
         });
         var handler = new SocketsHttpHandler { SslOptions = { RemoteCertificateValidationCallback = IsTheServers } };
@@ -69,6 +72,14 @@ public sealed class HostileDeviceTests : IAsyncLifetime
         await AssertRefusedAsync(StatusCode.InvalidArgument, "was announced", () => SendAsync(hostile, update, [.. change.Reverse()]));
         await AssertRefusedAsync(StatusCode.InvalidArgument, "more has come", () => SendAsync(hostile, update, [.. change, 1]));
 
+        // Nobody has arrived by saying that it has an update of another model, member or not.
+        Update foreign = update.Clone();
+        foreign.Model = update.Hash;
+        foreach (Metadata device in (Metadata[])[hostile, await EnrolAsync(token, 2)])
+        {
+            Assert.Equal(UpdateReply.Types.Outcome.Late, (await calls.AnnounceAsync(foreign, device)).Outcome);
+        }
+
         // A line that breaks after a part, and goes on there; then everything again.
         UpdateReply part = await SendAsync(honest, update, change[..10_000]);
         Assert.Equal((UpdateReply.Types.Outcome.Incomplete, 40_000), (part.Outcome, part.Offset));
@@ -83,7 +94,8 @@ public sealed class HostileDeviceTests : IAsyncLifetime
         await using IAsyncEnumerator<RoundRecord> rounds = server.RoundsAsync().GetAsyncEnumerator();
         Assert.True(await rounds.MoveNextAsync());
         RoundRecord record = rounds.Current;
-        Assert.Equal((2, 2, 1, 1, 0), (record.Minimum, record.Round.Selected, record.Round.Arrived, record.Dropped, record.Late));
+        Assert.Equal(
+            (2, 2, 1, 1, 2), (record.Round.Minimum, record.Round.Selected, record.Round.Arrived, record.Dropped, record.Round.Late));
         Assert.False(record.Round.IsApplied);
 
         // Late is late, and does no harm.
@@ -97,6 +109,23 @@ public sealed class HostileDeviceTests : IAsyncLifetime
             announced.Bytes = bytes;
             return calls.AnnounceAsync(announced, device).ResponseAsync;
         }
+    }
+
+    [Fact]
+    public async Task Nobody_hears_of_a_round_that_could_not_be_written_down()
+    {
+        string token = (await File.ReadAllTextAsync(Path.Combine(folder, "enrolment.token"))).Trim();
+        Metadata[] devices = [await EnrolAsync(token, 0), await EnrolAsync(token, 1)];
+        using var coordinator = new FederatedOperator(folder);
+        await coordinator.ReadStatusAsync();
+        string obstacle = Path.Combine(folder, "training", "0.json");
+        File.Delete(obstacle);
+        Directory.CreateDirectory(obstacle);
+        Task<TaskReply[]> asking = Task.WhenAll(devices.Select(device => calls.NextTaskAsync(new NextTaskRequest(), device).ResponseAsync));
+        Task failed = errors.WarningsAsync(1);
+        while (!failed.IsCompleted) Assert.Null((await coordinator.ReadStatusAsync()).Open);
+        Directory.Delete(obstacle);
+        Assert.All(await asking, static reply => Assert.Equal(1, reply.Training.Round));
     }
 
     private bool IsTheServers(object sender, X509Certificate? presented, X509Chain? chain, SslPolicyErrors errors) =>

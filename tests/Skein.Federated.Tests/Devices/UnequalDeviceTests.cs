@@ -40,15 +40,17 @@ public sealed class UnequalDeviceTests : IDisposable
         }
 
         await Task.WhenAll(devices);
-        Assert.All(rounds, static round => Assert.Equal((2, 0, true), (round.Round.Arrived, round.Late, round.Round.IsApplied)));
+        Assert.All(rounds, static round => Assert.Equal((2, 0, true), (round.Round.Arrived, round.Round.Late, round.Round.IsApplied)));
         Assert.Equal([(0, 0), (1, 0), (0, 0), (1, 0), (1, 0), (2, 2)], ages.Take(6));
         Assert.Single(
             RoundLedger.Verify(Path.Combine(server.Folder, RoundLedger.FileName), out _),
             static round => round.Members.Contains("2") && round.Round == 3);
     }
 
-    [Fact]
-    public async Task An_update_between_two_rounds_counts_though_the_coordinator_is_lost_there()
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public async Task An_update_after_a_round_is_full_counts_in_the_next_though_the_coordinator_is_lost(bool isStillOpen)
     {
         var ages = new ConcurrentQueue<(int Client, int Staleness)>();
         using ManualResetEventSlim late = new(), close = new(), open = new();
@@ -74,12 +76,14 @@ public sealed class UnequalDeviceTests : IDisposable
             ];
             // The third update comes while the first two become a model, and waits for the next round.
             await closing.WaitAsync();
+            if (isStillOpen) CopyFolder(lost.Folder, copy);
             late.Set();
-            string device = Path.Combine(lost.Folder, "devices", "2.json");
-            while (!File.ReadAllText(device).Contains("\"Round\":1", StringComparison.Ordinal)) await Task.Delay(10);
+            string updates = Path.Combine(lost.Folder, "updates");
+            while (Directory.EnumerateFiles(updates, "1-2-*").All(Path.HasExtension)) await Task.Delay(10);
             close.Set();
             await opening.WaitAsync();
-            CopyFolder(lost.Folder, copy);
+            string changed = isStillOpen ? "devices" : "";
+            CopyFolder(Path.Combine(lost.Folder, changed), Path.Combine(copy, changed));
             await end.CancelAsync();
             open.Set();
         }
@@ -93,7 +97,7 @@ public sealed class UnequalDeviceTests : IDisposable
         await foreach (RoundRecord round in server.RoundsAsync()) rounds.Add(round);
         await again;
         Assert.Equal([[0, 1], [2]], rounds.Select(static round => round.Round.Members));
-        Assert.Equal([(2, 1)], ages);
+        Assert.Equal([(2, 1)], ages.Skip(isStillOpen ? 2 : 0));
     }
 
     [Fact]
@@ -115,7 +119,19 @@ public sealed class UnequalDeviceTests : IDisposable
         Assert.Equal((4, 2, 2, true), (rounds[0].Round.Selected, rounds[0].Round.Arrived, rounds[0].Dropped, rounds[0].Round.IsApplied));
         Assert.Equal([2, 3], rounds[0].Round.Dropped);
         // Two of the first round, and perhaps as many of this one.
-        Assert.InRange(rounds[1].Late, 1, 4);
+        Assert.InRange(rounds[1].Round.Late, 1, 4);
+    }
+
+    [Fact]
+    public async Task A_training_does_not_go_on_with_other_settings()
+    {
+        FederatedServerOptions options = Options(rounds: 1) with { CreateStrategy = static () => new FedProx(0.1) };
+        await (await StartAsync(options)).DisposeAsync();
+        await AssertRefusedAsync("FedProx(0.1) and not FedProx(0.2)", options with { CreateStrategy = static () => new FedProx(0.2) });
+        await AssertRefusedAsync("and not learning rate 0.5", options with { Local = options.Local with { LearningRate = 0.5 } });
+
+        static async Task AssertRefusedAsync(string reason, FederatedServerOptions other) => Assert.Contains(
+            reason, (await Assert.ThrowsAsync<FederatedException>(() => StartAsync(other))).Message, StringComparison.Ordinal);
     }
 
     private static void WaitIf(bool isSlow, ManualResetEventSlim end)
@@ -137,7 +153,7 @@ public sealed class UnequalDeviceTests : IDisposable
             if (Path.GetFileName(file) == "lock") continue;
             string copy = Path.Combine(to, Path.GetRelativePath(from, file));
             Directory.CreateDirectory(Path.GetDirectoryName(copy)!);
-            File.Copy(file, copy);
+            File.Copy(file, copy, overwrite: true);
         }
     }
 
@@ -187,8 +203,6 @@ public sealed class UnequalDeviceTests : IDisposable
     private sealed class Buffered(ConcurrentQueue<(int Client, int Staleness)> ages) : FedAvg
     {
         public override int? BufferSize => 2;
-
-        public override string? NeedsSingleUpdates => "it looks at their age";
 
         public Action Adding { get; init; } = static () => { };
 
