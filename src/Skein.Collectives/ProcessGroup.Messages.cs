@@ -1,4 +1,5 @@
 using System.Buffers;
+using System.Runtime.CompilerServices;
 using Skein.Collectives.Transports;
 
 namespace Skein.Collectives;
@@ -12,22 +13,30 @@ public sealed unsafe partial class ProcessGroup
     /// <param name="buffer">What to send, 0 elements included.</param>
     /// <param name="destination">The rank that receives; may be this one.</param>
     /// <param name="tag">Tells messages of one sender apart.</param>
-    public void Send<T>(ReadOnlySpan<T> buffer, int destination, int tag = 0) where T : unmanaged
+    /// <param name="file">The source file of the call, which the compiler tells, for the flight recorder.</param>
+    /// <param name="line">The line there.</param>
+    public void Send<T>(
+        ReadOnlySpan<T> buffer, int destination, int tag = 0, [CallerFilePath] string file = "", [CallerLineNumber] int line = 0)
+        where T : unmanaged
     {
         fixed (T* pointer = buffer)
         {
             MessageQueue queue = Messages(destination);
-            queue.Wait(queue.Send(destination, tag, ElementTypes.Of<T>(), (byte*)pointer, (nint)buffer.Length * sizeof(T), default, null));
+            queue.Wait(queue.Send(
+                destination, tag, ElementTypes.Of<T>(), (byte*)pointer, (nint)buffer.Length * sizeof(T), default, null, file, line));
         }
     }
 
     /// <inheritdoc cref="Send{T}"/>
-    public CollectiveHandle SendAsync<T>(ReadOnlyMemory<T> buffer, int destination, int tag = 0) where T : unmanaged
+    public CollectiveHandle SendAsync<T>(
+        ReadOnlyMemory<T> buffer, int destination, int tag = 0, [CallerFilePath] string file = "", [CallerLineNumber] int line = 0)
+        where T : unmanaged
     {
         MessageQueue queue = Messages(destination);
         ElementType type = ElementTypes.Of<T>();
         nint length = (nint)buffer.Length * sizeof(T);
-        return WithPinned(buffer, (pin, handle) => queue.Send(destination, tag, type, (byte*)pin.Pointer, length, pin, handle));
+        return WithPinned(
+            buffer, (pin, handle) => queue.Send(destination, tag, type, (byte*)pin.Pointer, length, pin, handle, file, line));
     }
 
     /// <summary>
@@ -36,27 +45,34 @@ public sealed unsafe partial class ProcessGroup
     /// <param name="buffer">Receives the elements; at least as long as the message.</param>
     /// <param name="source">The rank that sends, or <see cref="AnySource"/>.</param>
     /// <param name="tag">The tag it was sent with.</param>
+    /// <param name="file">The source file of the call, which the compiler tells, for the flight recorder.</param>
+    /// <param name="line">The line there.</param>
     /// <returns>Which rank it came from, and how many elements.</returns>
     /// <exception cref="CollectiveMismatchException">The message has another element type, or is longer than the buffer.</exception>
-    public (int Source, int Count) Recv<T>(Span<T> buffer, int source = AnySource, int tag = 0) where T : unmanaged
+    public (int Source, int Count) Recv<T>(
+        Span<T> buffer, int source = AnySource, int tag = 0, [CallerFilePath] string file = "", [CallerLineNumber] int line = 0)
+        where T : unmanaged
     {
         fixed (T* pointer = buffer)
         {
             MessageQueue queue = Messages(source);
             MessageQueue.Operation operation = queue.Receive(
-                source, tag, ElementTypes.Of<T>(), (byte*)pointer, (nint)buffer.Length * sizeof(T), default, null);
+                source, tag, ElementTypes.Of<T>(), (byte*)pointer, (nint)buffer.Length * sizeof(T), default, null, file, line);
             queue.Wait(operation);
             return (operation.Peer, (int)(operation.Length / sizeof(T)));
         }
     }
 
     /// <inheritdoc cref="Recv{T}"/>
-    public CollectiveHandle RecvAsync<T>(Memory<T> buffer, int source = AnySource, int tag = 0) where T : unmanaged
+    public CollectiveHandle RecvAsync<T>(
+        Memory<T> buffer, int source = AnySource, int tag = 0, [CallerFilePath] string file = "", [CallerLineNumber] int line = 0)
+        where T : unmanaged
     {
         MessageQueue queue = Messages(source);
         ElementType type = ElementTypes.Of<T>();
         nint length = (nint)buffer.Length * sizeof(T);
-        return WithPinned<T>(buffer, (pin, handle) => queue.Receive(source, tag, type, (byte*)pin.Pointer, length, pin, handle));
+        return WithPinned<T>(
+            buffer, (pin, handle) => queue.Receive(source, tag, type, (byte*)pin.Pointer, length, pin, handle, file, line));
     }
 
     private static CollectiveHandle WithPinned<T>(ReadOnlyMemory<T> buffer, Action<MemoryHandle, CollectiveHandle> start)
@@ -93,6 +109,8 @@ public sealed unsafe partial class ProcessGroup
                 transport,
                 patience,
                 Timeout,
+                job.Recorder.Of(context, job.GenerationNumber, Processes),
+                Processes,
                 (lost, error) => job.Fail(
                     lost >= 0 ? job.Unreachable(members[lost], error.Message, patience.InGroup("a message")) : error));
         }

@@ -16,7 +16,7 @@ public sealed class TraceTests : IDisposable
         string run = Path.Combine(directory, "run");
         await using (var job = SkeinProcess.Start(
             "train", "digits", "--workers", "2", "--batch-size", "48", "--max-steps", "60", "--run-dir", run, "--trace", "steps=11..50",
-            "--chaos", "slow:rank=1,step=5,factor=50", "--checkpoint-every", "20"))
+            "--chaos", "slow:rank=1,step=5,factor=50", "--checkpoint-every", "20", "--algorithm", "ring"))
         {
             Assert.True(await job.ExitAsync() == 0, string.Join('\n', job.Errors));
         }
@@ -33,7 +33,7 @@ public sealed class TraceTests : IDisposable
             Assert.Superset(
                 new HashSet<string>
                 {
-                    "AllReduce", "forward", "backward", "optimizer", "checkpoint", "model", "resident memory", "bucket 1",
+                    "AllReduce", "forward", "backward", "optimizer", "checkpoint", "model", "resident memory", "bucket 1", "chunk",
                 },
                 names.ToHashSet());
             // What is on one thread lies within each other or apart.

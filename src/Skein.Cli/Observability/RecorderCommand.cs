@@ -41,21 +41,8 @@ internal static class RecorderCommand
                 recording.Calls,
                 recording.Dropped,
                 recording.Links,
-                Entries = recording.Entries.Select(static call => new
-                {
-                    call.Number,
-                    Group = call.Group.Name,
-                    call.Group.Generation,
-                    call.Sequence,
-                    call.Collective,
-                    call.Description,
-                    call.Bytes,
-                    call.File,
-                    call.Line,
-                    State = NameOf(call.State),
-                    call.Began,
-                    call.Ended,
-                }),
+                Entries = recording.Entries.Select(ToJson),
+                Messages = recording.Messages.Select(ToJson),
             }),
             Open = open.Select(collective => new
             {
@@ -72,12 +59,36 @@ internal static class RecorderCommand
         return 0;
     }
 
+    private static object ToJson(RecordedCall call) => new
+    {
+        call.Number,
+        Group = call.Group.Name,
+        call.Group.Generation,
+        call.Sequence,
+        call.Collective,
+        call.Description,
+        call.Bytes,
+        call.Peer,
+        call.File,
+        call.Line,
+        State = NameOf(call.State),
+        call.Began,
+        call.Ended,
+    };
+
     private static IEnumerable<string> Lines(IReadOnlyList<FlightRecording> recordings, IReadOnlyList<OpenCollective> open)
     {
         foreach (FlightRecording recording in recordings)
         {
             string dropped = recording.Dropped == 0 ? "" : $", {Number(recording.Dropped)} of them no longer recorded";
             yield return $"rank {recording.Rank} on {recording.Host}: {Number(recording.Calls)} collectives{dropped}; {recording.Fate}";
+            if (recording.Messages is not [.., var last]) continue;
+            foreach (RecordedCall message in recording.Messages
+                .Where(call => call == last || (call.State != CallState.Done && call.Group.Generation == last.Group.Generation))
+                .TakeLast(CallsShown))
+            {
+                yield return $"  {message.Description} at {message.Site}: {Describe(message)}";
+            }
         }
 
         // Those that something is wrong with come first.

@@ -5,7 +5,7 @@ using System.Runtime.InteropServices;
 
 namespace Skein.Collectives;
 
-/// <summary>The collectives, as they are numbered on the wire.</summary>
+/// <summary>The collectives, as they are numbered on the wire, and the messages, which only a flight recorder numbers.</summary>
 internal enum CollectiveCode : byte
 {
     AllReduce = 1,
@@ -17,6 +17,8 @@ internal enum CollectiveCode : byte
     Scatter,
     AllToAll,
     Barrier,
+    Send,
+    Recv,
 }
 
 /// <summary>
@@ -57,6 +59,12 @@ internal struct CallSignature : IEquatable<CallSignature>
         Layout = call.Layout,
     };
 
+    /// <summary>Describes a message for the flight recorder: its peer stands in the place of a root, its tag in that of counts.</summary>
+    public static CallSignature OfMessage(CollectiveCode code, ElementType type, long count, int peer, int tag) =>
+        new() { Magic = MagicValue, Code = code, Type = type, Count = count, Root = peer, Layout = tag };
+
+    public readonly bool IsMessage => Code is CollectiveCode.Send or CollectiveCode.Recv;
+
     [UnscopedRef]
     public readonly ReadOnlySpan<byte> Bytes =>
         MemoryMarshal.AsBytes(new ReadOnlySpan<CallSignature>(in this));
@@ -75,6 +83,12 @@ internal struct CallSignature : IEquatable<CallSignature>
         string call = string.Create(culture, $"{Code} #{Sequence}");
         if (Code == CollectiveCode.Barrier) return call;
         string arguments = string.Create(culture, $"{Type.ToString().ToLowerInvariant()} × {Count:N0}");
+        if (IsMessage)
+        {
+            string peer = Root < 0 ? "any rank" : string.Create(culture, $"rank {Root}");
+            return string.Create(culture, $"{Code} {(Code == CollectiveCode.Send ? "to" : "from")} {peer} ({arguments}, tag {Layout})");
+        }
+
         if (Code is CollectiveCode.AllReduce or CollectiveCode.ReduceScatter or CollectiveCode.Reduce)
         {
             arguments += ", " + Operation.ToString().ToLowerInvariant();

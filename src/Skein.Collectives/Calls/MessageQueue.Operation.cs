@@ -1,5 +1,6 @@
 using System.Buffers;
 using System.Runtime.InteropServices;
+using Skein.Collectives.Recording;
 
 namespace Skein.Collectives;
 
@@ -48,6 +49,8 @@ internal sealed unsafe partial class MessageQueue
 
         public MemoryHandle Pin { get; init; }
 
+        public RecordEntry Entry { get; set; }
+
         public int Peer { get; private set; } = peer;
 
         public int Tag => tag;
@@ -86,6 +89,7 @@ internal sealed unsafe partial class MessageQueue
 
         public void Finish(Exception? failure = null)
         {
+            Entry.End(failure is not null);
             error = failure;
             IsDone = true;
             Pin.Dispose();

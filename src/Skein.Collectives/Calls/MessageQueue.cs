@@ -1,5 +1,6 @@
 using System.Buffers;
 using System.Runtime.InteropServices;
+using Skein.Collectives.Recording;
 using Skein.Collectives.Transports;
 
 namespace Skein.Collectives;
@@ -20,6 +21,8 @@ internal sealed unsafe partial class MessageQueue : IDisposable
     private readonly Patience patience;
     private readonly Func<int, Exception, SkeinException> fail;
     private readonly TimeSpan timeout;
+    private readonly FlightRecorder recorder;
+    private readonly IReadOnlyList<int> processes;
     private readonly Queue<Operation>[] sends;
     private readonly Arrival[] arrivals;
     private readonly List<Operation> receives = [];
@@ -32,11 +35,14 @@ internal sealed unsafe partial class MessageQueue : IDisposable
     private SkeinException? failure;
 
     public MessageQueue(
-        Transport transport, Patience patience, TimeSpan timeout, Func<int, Exception, SkeinException> fail)
+        Transport transport, Patience patience, TimeSpan timeout, FlightRecorder recorder, IReadOnlyList<int> processes,
+        Func<int, Exception, SkeinException> fail)
     {
         this.transport = transport;
         this.patience = patience;
         this.timeout = timeout;
+        this.recorder = recorder;
+        this.processes = processes;
         this.fail = fail;
         sends = new Queue<Operation>[transport.WorldSize];
         arrivals = new Arrival[transport.WorldSize];
@@ -47,7 +53,8 @@ internal sealed unsafe partial class MessageQueue : IDisposable
         }
     }
 
-    public Operation Send(int to, int tag, ElementType type, byte* bytes, nint length, MemoryHandle pin, CollectiveHandle? handle)
+    public Operation Send(
+        int to, int tag, ElementType type, byte* bytes, nint length, MemoryHandle pin, CollectiveHandle? handle, string file, int line)
     {
         var operation = new Operation(to, tag, type, bytes, length) { IsSend = true, Handle = handle, Pin = pin };
         Connect(to);
@@ -55,20 +62,21 @@ internal sealed unsafe partial class MessageQueue : IDisposable
         {
             ObjectDisposedException.ThrowIf(closed, typeof(ProcessGroup));
             sends[to].Enqueue(operation);
-            Begin(operation);
+            Begin(operation, file, line);
         }
 
         return operation;
     }
 
-    public Operation Receive(int from, int tag, ElementType type, byte* bytes, nint length, MemoryHandle pin, CollectiveHandle? handle)
+    public Operation Receive(
+        int from, int tag, ElementType type, byte* bytes, nint length, MemoryHandle pin, CollectiveHandle? handle, string file, int line)
     {
         var operation = new Operation(from, tag, type, bytes, length) { Handle = handle, Pin = pin };
         lock (gate)
         {
             ObjectDisposedException.ThrowIf(closed, typeof(ProcessGroup));
             receives.Add(operation);
-            Begin(operation);
+            Begin(operation, file, line);
         }
 
         return operation;
@@ -126,8 +134,12 @@ internal sealed unsafe partial class MessageQueue : IDisposable
         }
     }
 
-    private void Begin(Operation operation)
+    private void Begin(Operation operation, string file, int line)
     {
+        var signature = CallSignature.OfMessage(
+            operation.IsSend ? CollectiveCode.Send : CollectiveCode.Recv, operation.Type, operation.Length / operation.Type.Size(),
+            operation.Peer < 0 ? operation.Peer : processes[operation.Peer], operation.Tag);
+        operation.Entry = recorder.Add(signature, file, line);
         try
         {
             if (failure is not null) throw failure;

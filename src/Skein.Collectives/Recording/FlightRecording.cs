@@ -50,6 +50,9 @@ public sealed record FlightRecording
     /// <summary>The last of them, in the order in which they began.</summary>
     public required IReadOnlyList<RecordedCall> Entries { get; init; }
 
+    /// <summary>Its last sends and receives, in the order in which they began.</summary>
+    public required IReadOnlyList<RecordedCall> Messages { get; init; }
+
     /// <summary>The bytes that it has sent to others over TCP, and their time: a row of the job's bandwidth matrix.</summary>
     public required IReadOnlyList<RecordedLink> Links { get; init; }
 
@@ -116,9 +119,13 @@ public sealed record FlightRecording
             }
         }
 
-        // An earlier run in the same folder may have had more ranks.
-        long began = all.Find(static recording => recording is { Rank: 0, Inherited: 0 })?.Started ?? 0;
-        return [.. all.Where(recording => recording.Alive >= began).OrderBy(static recording => recording.Rank)];
+        // An earlier run in the same folder may have had more ranks. Those of this run may have clocks that are behind.
+        if (all.Find(static recording => recording is { Rank: 0, Inherited: 0 }) is { } first)
+        {
+            all.RemoveAll(recording => recording.WorldSize != first.WorldSize && recording.Alive < first.Started);
+        }
+
+        return [.. all.OrderBy(static recording => recording.Rank)];
     }
 
     private static List<RecordedLink> ReadLinks(byte[] bytes)
@@ -159,25 +166,28 @@ public sealed record FlightRecording
         throw new InvalidDataException($"{path} is no flight recorder");
     }
 
-    private static FlightRecording Read(JsonElement description, byte[] bytes)
+    private static List<RecordedCall> ReadRing(byte[] bytes, Range ring, long begun, long inherited)
     {
-        RankRecord own = MemoryMarshal.Read<RankRecord>(bytes.AsSpan(RecordLayout.RankOffset));
-        ReadOnlySpan<CallRecord> records =
-            MemoryMarshal.Cast<byte, CallRecord>(bytes.AsSpan(RecordLayout.CallsOffset..RecordLayout.LinksOffset));
         var groups = new Dictionary<int, RecordedGroup>();
         var entries = new List<RecordedCall>();
-        foreach (CallRecord record in records)
+        foreach (CallRecord record in MemoryMarshal.Cast<byte, CallRecord>(bytes.AsSpan(ring)))
         {
-            if (record.Number <= 0 || record.Number > own.Calls || !Enum.IsDefined(record.Signature.Algorithm)) continue;
+            if (record.Number <= 0 || record.Number > begun || !Enum.IsDefined(record.Signature.Algorithm)) continue;
             if (!groups.TryGetValue(record.Group, out RecordedGroup? group))
             {
                 groups.Add(record.Group, group = RecordedGroup.Parse(RecordLayout.NameAt(bytes, record.Group)));
             }
 
-            entries.Add(RecordedCall.Of(record, group, RecordLayout.NameAt(bytes, record.File), own.Inherited));
+            entries.Add(RecordedCall.Of(record, group, RecordLayout.NameAt(bytes, record.File), inherited));
         }
 
         entries.Sort(static (one, other) => one.Number.CompareTo(other.Number));
+        return entries;
+    }
+
+    private static FlightRecording Read(JsonElement description, byte[] bytes)
+    {
+        RankRecord own = MemoryMarshal.Read<RankRecord>(bytes.AsSpan(RecordLayout.RankOffset));
         string ending = RecordLayout.NameAt(bytes, own.Ending);
         return new FlightRecording
         {
@@ -193,7 +203,8 @@ public sealed record FlightRecording
             Ending = ending.Length > 0 ? ending : null,
             Calls = own.Calls,
             Dropped = Math.Max(0, own.Calls - RecordLayout.Capacity),
-            Entries = entries,
+            Entries = ReadRing(bytes, RecordLayout.CallsOffset..RecordLayout.MessagesOffset, own.Calls, own.Inherited),
+            Messages = ReadRing(bytes, RecordLayout.MessagesOffset..RecordLayout.LinksOffset, own.Messages, 0),
             Links = ReadLinks(bytes),
         };
     }
@@ -229,11 +240,28 @@ public sealed record RecordedGroup(string Name, long Generation, IReadOnlyList<i
             return new RecordedGroup(text, 0, []);
         }
 
-        return new RecordedGroup(
-            parts[0], generation,
-            [
-                .. parts[2].Split(',')
-                    .Select(static number => int.TryParse(number, CultureInfo.InvariantCulture, out int process) ? process : -1),
-            ]);
+        return new RecordedGroup(parts[0], generation, [.. parts[2].Split(',').SelectMany(ParseRange)]);
+    }
+
+    /// <summary>The group as files have it, with processes that follow each other as a range: <c>0-511,513</c>.</summary>
+    internal string ToText()
+    {
+        var ranges = new List<string>();
+        for (int first = 0, last = 0; last < Processes.Count; last++)
+        {
+            if (last + 1 < Processes.Count && Processes[last + 1] == Processes[last] + 1) continue;
+            ranges.Add(first == last ? $"{Processes[first]}" : $"{Processes[first]}-{Processes[last]}");
+            first = last + 1;
+        }
+
+        return $"{Name}\t{Generation}\t{string.Join(',', ranges)}";
+    }
+
+    private static IEnumerable<int> ParseRange(string text)
+    {
+        // A damaged file is not to fill the memory.
+        const int MostProcesses = 1 << 20;
+        int[] ends = [.. text.Split('-').Select(static end => int.TryParse(end, CultureInfo.InvariantCulture, out int at) ? at : -1)];
+        return ends is [var first, var last and < MostProcesses] && first < last ? Enumerable.Range(first, last - first + 1) : ends;
     }
 }

@@ -13,7 +13,7 @@ internal enum RecordState
     Failed,
 }
 
-/// <summary>One call of a collective, as it lies in the file.</summary>
+/// <summary>One call of a collective, or one message, as it lies in the file.</summary>
 [StructLayout(LayoutKind.Sequential, Pack = 1)]
 internal struct CallRecord
 {
@@ -49,8 +49,9 @@ internal struct LinkRecord
 internal struct RankRecord
 {
     public long Calls;
+    public long Messages;
 
-    /// <summary>The number of those that another process had begun, whose place this one has taken.</summary>
+    /// <summary>The number of calls that another process had begun, whose place this one has taken.</summary>
     public long Inherited;
 
     /// <summary>The time at which it last ran.</summary>
@@ -72,12 +73,12 @@ internal struct RankRecord
 
 /// <summary>
 /// The layout of a recorder's file: a description in JSON, from which any program can read the rest, what the rank tells of itself, names
-/// (2 bytes of length and UTF-8, known by their offset), and the last calls, in a ring.
+/// (2 bytes of length and UTF-8, known by their offset), the last collectives in a ring, and the last messages in another.
 /// </summary>
 internal static class RecordLayout
 {
     public const string Format = "skein-recorder";
-    public const int Version = 1;
+    public const int Version = 2;
     public const int RankOffset = 4096;
     public const int NamesOffset = RankOffset + 256;
     public const int CallsOffset = 32 * 1024;
@@ -86,10 +87,18 @@ internal static class RecordLayout
     /// <summary>The number of calls that are kept.</summary>
     public const int Capacity = 2048;
 
+    /// <summary>The number of messages that are kept. Among the collectives, those of a pipeline would soon leave none of these.</summary>
+    public const int MessageCapacity = 512;
+
     /// <summary>The number of other ranks of which is told what was sent to them.</summary>
     public const int Links = 64;
 
-    public static readonly int LinksOffset = CallsOffset + (Capacity * Unsafe.SizeOf<CallRecord>());
+    private const string CallFields =
+        "number:i64 magic:u32 group_id:u32 sequence:i64 collective:u8 type:u8 operation:u8 algorithm:u8 root:i32 count:i64 "
+        + "layout:i64 began:i64 ended:i64 group:i32 file:i32 line:i32 state:i32";
+
+    public static readonly int MessagesOffset = CallsOffset + (Capacity * Unsafe.SizeOf<CallRecord>());
+    public static readonly int LinksOffset = MessagesOffset + (MessageCapacity * Unsafe.SizeOf<CallRecord>());
     public static readonly int Length = LinksOffset + (Links * Unsafe.SizeOf<LinkRecord>());
 
     /// <summary>Returns the description of a rank's file.</summary>
@@ -108,11 +117,11 @@ internal static class RecordLayout
             json.WriteNumber("started", started);
             json.WriteString("times", "nanoseconds since 1970");
             WriteFields(json, "rank_record", RankOffset, Unsafe.SizeOf<RankRecord>(), 1,
-                "calls:i64 inherited:i64 alive:i64 pause_began:i64 pause_ended:i64 names:i32 ending:i32 openings:i32");
+                "calls:i64 messages:i64 inherited:i64 alive:i64 pause_began:i64 pause_ended:i64 names:i32 ending:i32 openings:i32");
             WriteFields(json, "names", NamesOffset, 1, NamesBytes, "length:u16 text:utf8");
-            WriteFields(json, "calls", CallsOffset, Unsafe.SizeOf<CallRecord>(), Capacity,
-                "number:i64 magic:u32 group_id:u32 sequence:i64 collective:u8 type:u8 operation:u8 algorithm:u8 root:i32 count:i64 "
-                + "layout:i64 began:i64 ended:i64 group:i32 file:i32 line:i32 state:i32");
+            WriteFields(json, "calls", CallsOffset, Unsafe.SizeOf<CallRecord>(), Capacity, CallFields);
+            WriteFields(json, "messages", MessagesOffset, Unsafe.SizeOf<CallRecord>(), MessageCapacity,
+                CallFields.Replace("root", "peer", StringComparison.Ordinal).Replace("layout", "tag", StringComparison.Ordinal));
             WriteFields(json, "links", LinksOffset, Unsafe.SizeOf<LinkRecord>(), Links, "peer_and_1:i64 bytes:i64 busy_nanoseconds:i64");
             WriteNames<CollectiveCode>(json, "collectives");
             WriteNames<ElementType>(json, "types");

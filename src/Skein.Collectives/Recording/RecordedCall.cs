@@ -15,7 +15,7 @@ public enum CallState
     Failed,
 }
 
-/// <summary>A collective that a rank has called.</summary>
+/// <summary>A collective that a rank has called, or a message: these are counted apart, and have no sequence.</summary>
 /// <param name="Number">How many collectives the rank had begun with it.</param>
 /// <param name="Group">The ranks that it is of.</param>
 /// <param name="Sequence">How many the group had begun with it: the same number is the same call, on all its ranks.</param>
@@ -38,6 +38,9 @@ public sealed record RecordedCall(
     public string Site =>
         File.Length == 0 ? "an unknown place" : string.Create(CultureInfo.InvariantCulture, $"{ShortFile}:{Line}");
 
+    /// <summary>The process that a message goes to or comes from; null for any, and for a collective.</summary>
+    public int? Peer { get; init; }
+
     private string ShortFile => string.Join('/', File.Split('/', '\\').TakeLast(1 + FoldersShown));
 
     internal static RecordedCall Of(in CallRecord record, RecordedGroup group, string file, long inherited)
@@ -50,6 +53,9 @@ public sealed record RecordedCall(
             call.Count * (Enum.IsDefined(call.Type) ? call.Type.Size() : 0), file, record.Line,
             isLost || record.State == RecordState.Failed ? CallState.Failed
                 : record.State == RecordState.Done ? CallState.Done : CallState.Running,
-            record.Began, record.State == RecordState.Running ? null : record.Ended);
+            record.Began, record.State == RecordState.Running ? null : record.Ended)
+        {
+            Peer = call is { IsMessage: true, Root: >= 0 } ? call.Root : null,
+        };
     }
 }

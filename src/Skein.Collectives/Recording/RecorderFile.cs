@@ -15,7 +15,6 @@ namespace Skein.Collectives.Recording;
 /// </summary>
 internal sealed unsafe class RecorderFile
 {
-    private const int LongestName = 400;
     private static readonly TimeSpan Beat = TimeSpan.FromMilliseconds(250);
 
     // A rank that is alive shows it more often.
@@ -54,8 +53,6 @@ internal sealed unsafe class RecorderFile
 
     private RankRecord* Own => (RankRecord*)(start + RecordLayout.RankOffset);
 
-    private CallRecord* Records => (CallRecord*)(start + RecordLayout.CallsOffset);
-
     /// <summary>Opens the file of a rank. What cannot be written costs a warning.</summary>
     /// <param name="directory">The run's; null for none.</param>
     /// <param name="rank">The number that the process was started with.</param>
@@ -92,15 +89,17 @@ internal sealed unsafe class RecorderFile
     /// <param name="name">The group's.</param>
     /// <param name="generation">Of the job.</param>
     /// <param name="processes">The numbers of its ranks' processes.</param>
-    public FlightRecorder Of(string name, long generation, IEnumerable<int> processes) =>
-        new(this, $"{name}\t{generation}\t{string.Join(',', processes)}");
+    public FlightRecorder Of(string name, long generation, IReadOnlyList<int> processes) =>
+        new(this, new RecordedGroup(name, generation, processes).ToText());
 
-    /// <summary>Takes the place of the oldest record.</summary>
+    /// <summary>Takes the place of the oldest record of a message, or of a collective.</summary>
     /// <returns>The record, whose number the caller sets last.</returns>
-    public CallRecord* Next(out long number)
+    public CallRecord* Next(bool isMessage, out long number)
     {
-        number = Interlocked.Increment(ref Own->Calls);
-        CallRecord* record = Records + ((number - 1) % RecordLayout.Capacity);
+        number = Interlocked.Increment(ref isMessage ? ref Own->Messages : ref Own->Calls);
+        CallRecord* record = isMessage
+            ? (CallRecord*)(start + RecordLayout.MessagesOffset) + ((number - 1) % RecordLayout.MessageCapacity)
+            : (CallRecord*)(start + RecordLayout.CallsOffset) + ((number - 1) % RecordLayout.Capacity);
         Volatile.Write(ref record->Number, 0);
         return record;
     }
@@ -108,10 +107,18 @@ internal sealed unsafe class RecorderFile
     /// <summary>Returns the number of a name, which the file has from now on; 0 when it has no space left.</summary>
     public int NameOf(string name)
     {
-        byte[] text = Encoding.UTF8.GetBytes(name.Length > LongestName ? name[^LongestName..] : name);
+        byte[] text = Encoding.UTF8.GetBytes(name);
         lock (Naming)
         {
-            int offset = Math.Max(Own->Names, sizeof(ushort));
+            // Every group of every generation names the same source files.
+            int offset = sizeof(ushort);
+            while (offset < Own->Names)
+            {
+                byte* known = start + RecordLayout.NamesOffset + offset;
+                if (new ReadOnlySpan<byte>(known + sizeof(ushort), *(ushort*)known).SequenceEqual(text)) return offset;
+                offset += sizeof(ushort) + *(ushort*)known;
+            }
+
             if (offset + sizeof(ushort) + text.Length > RecordLayout.NamesBytes) return 0;
             byte* place = start + RecordLayout.NamesOffset + offset;
             *(ushort*)place = (ushort)text.Length;

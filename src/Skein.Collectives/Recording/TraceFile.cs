@@ -12,7 +12,7 @@ internal struct TraceRecord
     public long Began;
     public long Ended;
 
-    /// <summary>Of the step, or of the collective in its group; or the value of a counter.</summary>
+    /// <summary>Of the step, or of the collective in its group; the value of a counter; the rank that a chunk is from.</summary>
     public long Number;
     public long Bytes;
     public TraceKind Kind;

@@ -38,6 +38,9 @@ public enum TraceKind
 
     /// <summary>A number at a moment.</summary>
     Counter,
+
+    /// <summary>A piece of a collective, until it has arrived from another rank.</summary>
+    Chunk,
 }
 
 /// <summary>
@@ -141,6 +144,14 @@ public sealed class TraceLog
     internal void Add(in CallSignature call, string group, bool failed, long began, long nanoseconds) => Write(
         failed ? TraceKind.Other : TraceKind.Communication, failed ? $"{call.Code}, failed" : call.Code.ToString(), began,
         began + nanoseconds, call.Sequence, call.Count * call.Type.Size(), group);
+
+    /// <summary>Adds a piece of a collective that has just arrived, and returns the time, as the recorder has it.</summary>
+    internal long AddChunk(int from, long bytes, long began)
+    {
+        long now = RecorderFile.Now;
+        Write(TraceKind.Chunk, "chunk", began, now, from, bytes);
+        return now;
+    }
 
     /// <summary>Brings what there is to the file.</summary>
     internal void Flush() => file?.Flush();

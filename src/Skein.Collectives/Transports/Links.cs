@@ -1,5 +1,6 @@
 using System.Runtime.InteropServices;
 using Skein.Collectives.Memory;
+using Skein.Collectives.Recording;
 using Skein.Collectives.Reduction;
 
 namespace Skein.Collectives.Transports;
@@ -26,6 +27,9 @@ internal sealed unsafe class Links : IDisposable
     private nint workspaceBytes;
     private CallSignature signature;
     private CallSignature expected;
+
+    // 0 in a call that is not traced.
+    private long chunkBegan;
 
     public Links(Transport transport, Waiting waiting, int[] members, TimeSpan timeout)
     {
@@ -57,6 +61,7 @@ internal sealed unsafe class Links : IDisposable
         Array.Clear(headerSent);
         Array.Clear(headerReceived);
         waiting.Progressed();
+        chunkBegan = TraceLog.OfThisProcess.IsOn ? RecorderFile.Now : 0;
     }
 
     /// <summary>Memory for one piece, which <see cref="ExchangeReduce"/> uses too.</summary>
@@ -209,7 +214,7 @@ internal sealed unsafe class Links : IDisposable
         if (header == CallSignature.Size)
         {
             int got = transport.TryReceive(stream.Peer, default, payload);
-            stream.Done += got;
+            Advance(ref stream, got);
             return got > 0;
         }
 
@@ -218,9 +223,18 @@ internal sealed unsafe class Links : IDisposable
         if (moved == 0) return false;
         int ofHeader = Math.Min(moved, CallSignature.Size - header);
         headerReceived[stream.Peer] = header + ofHeader;
-        stream.Done += moved - ofHeader;
+        Advance(ref stream, moved - ofHeader);
         if (headerReceived[stream.Peer] == CallSignature.Size) CheckAgreement(stream.Peer, incoming[stream.Peer]);
         return true;
+    }
+
+    private void Advance(ref Stream arriving, int bytes)
+    {
+        arriving.Done += bytes;
+        if (chunkBegan == 0 || bytes == 0 || !arriving.AtPieceEnd(pieceBytes)) return;
+        // The wait for a chunk ends within it.
+        waiting.Progressed();
+        chunkBegan = TraceLog.OfThisProcess.AddChunk(members[arriving.Peer], ((arriving.Done - 1) % pieceBytes) + 1, chunkBegan);
     }
 
     public bool Sent(in Stream stream) =>

@@ -23,6 +23,8 @@ public sealed class FlightRecorderTests : IDisposable
         {
             rank.AllReduce(new float[1000].AsSpan());
             await rank.BarrierAsync();
+            if (rank.Rank == 0) rank.Send<float>(new float[3], 1, tag: 5);
+            else await rank.RecvAsync<float>(new float[3], 0, tag: 5);
             await rank.DisposeAsync();
         })));
         IReadOnlyList<FlightRecording> recordings = FlightRecording.ReadAll(directory);
@@ -39,6 +41,9 @@ public sealed class FlightRecorderTests : IDisposable
             Assert.Matches(@"^Recording/FlightRecorderTests\.cs:\d+$", sum.Site);
             Assert.Equal(sum.Line + 1, recording.Entries[2].Line);
             Assert.InRange(sum.Ended!.Value, sum.Began, recording.Alive);
+            RecordedCall message = Assert.Single(recording.Messages);
+            Assert.Equal($"{(recording.Rank == 0 ? "Send to rank 1" : "Recv from rank 0")} (float32 × 3, tag 5)", message.Description);
+            Assert.Equal((1 - recording.Rank, CallState.Done, sum.Line + 2 + recording.Rank), (message.Peer, message.State, message.Line));
         });
     }
 
@@ -110,6 +115,18 @@ public sealed class FlightRecorderTests : IDisposable
         successor.Explain("InvalidOperationException: out of luck");
         successor.Leave();
         Assert.Equal("InvalidOperationException: out of luck", FlightRecording.Read(First).Ending);
+    }
+
+    [Fact]
+    public void Large_groups_keep_their_names_and_ranks_over_many_generations()
+    {
+        int[] processes = [.. Enumerable.Range(0, 4000), .. Enumerable.Range(2001, 100).Select(static half => 2 * half)];
+        RecorderFile file = Open(isSuccessor: false);
+        for (int generation = 0; generation <= 20; generation++) file.Of("world", generation, processes).Begin(default, "large.cs", 1);
+        file.Leave();
+        RecordedGroup group = FlightRecording.Read(First).Entries[^1].Group;
+        Assert.Equal(("world", 20), (group.Name, group.Generation));
+        Assert.Equal(processes, group.Processes);
     }
 
     [Fact]

@@ -71,10 +71,11 @@ internal sealed class HangWatch : IAsyncDisposable
         }
     }
 
-    /// <summary>Something that differs as soon as any rank has begun a collective or ended a step.</summary>
+    /// <summary>Something that differs as soon as any rank has begun a collective or a message, or ended a step.</summary>
     private string Progress()
     {
-        long[] calls = [.. FlightRecording.ReadAll(directory).Select(static rank => rank.Calls)];
+        long[] calls =
+            [.. FlightRecording.ReadAll(directory).Select(static rank => rank.Calls + (rank.Messages is [.., var last] ? last.Number : 0))];
         string[] steps = Directory.GetFiles(directory, "*metrics.jsonl");
         if (calls.Length + steps.Length == 0) return "";
         // A program that tells of no steps may say something.

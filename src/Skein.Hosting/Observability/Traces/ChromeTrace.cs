@@ -126,7 +126,14 @@ public static class ChromeTrace
             json.WriteString("cat", part.Kind.ToString().ToLowerInvariant());
             json.WriteNumber("ts", mark.Time);
             json.WriteNumber("dur", mark.Length);
-            if (part.Kind == TraceKind.Step || part.Group is not null)
+            if (part.Kind == TraceKind.Chunk)
+            {
+                json.WriteStartObject("args");
+                json.WriteNumber("from", part.Number);
+                json.WriteNumber("bytes", part.Bytes);
+                json.WriteEndObject();
+            }
+            else if (part.Kind == TraceKind.Step || part.Group is not null)
             {
                 json.WriteStartObject("args");
                 json.WriteNumber("number", part.Number);

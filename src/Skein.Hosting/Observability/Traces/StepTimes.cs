@@ -78,7 +78,7 @@ internal sealed class StepTimes
     {
         TraceKind kind = part.Kind switch
         {
-            TraceKind.Wait => TraceKind.Communication,
+            TraceKind.Wait or TraceKind.Chunk => TraceKind.Communication,
             // The rest of a step is what nobody has named.
             TraceKind.Step => TraceKind.Other,
             _ => part.Kind,
