@@ -12,6 +12,16 @@ public sealed class TensorBoardWriterTests : IDisposable
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Fact]
+    public async Task An_event_comes_into_the_file_though_none_follows()
+    {
+        using var writer = new TensorBoardWriter(directory);
+        writer.AddScalars(3, ("loss", 0.5));
+        string path = Assert.Single(Directory.GetFiles(directory));
+        using var limit = new CancellationTokenSource(TimeSpan.FromMinutes(1));
+        while (new FileInfo(path).Length == 0) await Task.Delay(50, limit.Token);
+    }
+
+    [Fact]
     public void What_was_added_is_read_back()
     {
         using (var writer = new TensorBoardWriter(directory))

@@ -1,5 +1,4 @@
 using System.Buffers.Binary;
-using System.Diagnostics;
 using System.Globalization;
 using System.Numerics;
 using Google.Protobuf;
@@ -10,7 +9,7 @@ namespace Skein.Hosting.Observability;
 
 /// <summary>
 /// Writes an event file for TensorBoard: scalars, histograms, texts, images and hyper-parameters. Events are in the file a second later,
-/// when the next one comes, or when this is disposed: a write for each would take longer than all else about it. Not thread-safe.
+/// or when this is disposed: a write for each would take longer than all else about it. Not thread-safe.
 /// </summary>
 public sealed class TensorBoardWriter : IDisposable
 {
@@ -24,7 +23,8 @@ public sealed class TensorBoardWriter : IDisposable
     private static readonly TimeSpan FlushInterval = TimeSpan.FromSeconds(1);
 
     private readonly FileStream file;
-    private long flushed = Stopwatch.GetTimestamp();
+    private readonly Lock gate = new();
+    private readonly Timer flushing;
     private byte[] record = new byte[1024];
 
     /// <summary>Begins a file in a folder, beside those that are there.</summary>
@@ -39,6 +39,7 @@ public sealed class TensorBoardWriter : IDisposable
         file = new FileStream(Path.Combine(directory, name), FileMode.Append, FileAccess.Write, FileShare.ReadWrite | FileShare.Delete,
             BufferBytes);
         Write(new Event { WallTime = Seconds, FileVersion = "brain.Event:2" });
+        flushing = new Timer(_ => Flush(), null, FlushInterval, FlushInterval);
     }
 
     private static double Seconds => (DateTime.UtcNow - DateTime.UnixEpoch).TotalSeconds;
@@ -148,7 +149,23 @@ public sealed class TensorBoardWriter : IDisposable
     }
 
     /// <inheritdoc/>
-    public void Dispose() => file.Dispose();
+    public void Dispose()
+    {
+        flushing.Dispose();
+        lock (gate) file.Dispose();
+    }
+
+    private void Flush()
+    {
+        try
+        {
+            lock (gate) file.Flush();
+        }
+        catch (Exception error) when (error is IOException or ObjectDisposedException)
+        {
+            // The events stay in the buffer, so that whoever fills or disposes it hears of a full disk.
+        }
+    }
 
     private static Metadata Plugin(string name, ByteString content) =>
         new() { PluginData = new Metadata.Types.Plugin { PluginName = name, Content = content } };
@@ -176,10 +193,7 @@ public sealed class TensorBoardWriter : IDisposable
         BinaryPrimitives.WriteUInt32LittleEndian(bytes[8..], Checksum(bytes[..8]));
         happened.WriteTo(bytes.Slice(12, length));
         BinaryPrimitives.WriteUInt32LittleEndian(bytes[(12 + length)..], Checksum(bytes.Slice(12, length)));
-        file.Write(bytes);
-        if (Stopwatch.GetElapsedTime(flushed) < FlushInterval) return;
-        file.Flush();
-        flushed = Stopwatch.GetTimestamp();
+        lock (gate) file.Write(bytes);
     }
 
     private static uint Checksum(ReadOnlySpan<byte> bytes)
