@@ -10,7 +10,10 @@ namespace Skein.Training;
 /// </param>
 /// <param name="Samples">The size of the global batch.</param>
 /// <param name="LearningRate">The first parameter group's learning rate.</param>
-/// <param name="GradientNorm">The gradients' norm before clipping; null when they are not clipped.</param>
+/// <param name="GradientNorm">
+/// The gradients' norm before clipping. Where they are not clipped it is known in every hundredth step, if this rank updates the whole
+/// model; else null.
+/// </param>
 /// <param name="ComputeTime">This rank's time without communication.</param>
 /// <param name="CommunicationTime">How long this rank waited for others.</param>
 public readonly record struct StepInfo(
@@ -30,6 +33,15 @@ public readonly record struct StepInfo(
 
     /// <summary>The number of the step's samples that were this rank's.</summary>
     public int OwnSamples { get; init; }
+
+    /// <summary>The distance between the ranks of a <see cref="Gossip"/>, in the steps in which it is measured; else null.</summary>
+    public double? ConsensusDistance { get; init; }
+
+    /// <summary>
+    /// The number of others' updates that the first parameter server made between this worker's pulls before and after the step; null
+    /// without servers, and where workers are synchronous.
+    /// </summary>
+    public long? UpdateStaleness { get; init; }
 }
 
 /// <summary>The record of a fit. Losses are global, times are this rank's.</summary>

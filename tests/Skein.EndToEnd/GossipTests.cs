@@ -16,6 +16,7 @@ public sealed class GossipTests(TrainingRuns runs)
         double[][] history = result.Numbers<double[]>("consensus_history");
         Assert.Equal(result.GetProperty("steps").GetInt64() / 10, history.Length);
         Assert.Equal(history.Select((_, index) => (index + 1) * 10.0), history.Select(static pair => pair[0]));
+        Assert.Equal(history.Select(static pair => pair[1]), result.OfSteps("consensus_distance"));
         Assert.InRange(result.GetProperty("test_accuracy").GetDouble(), 0.85, 1);
     }
 

@@ -106,6 +106,10 @@ public sealed class ParameterServerTests(TrainingRuns runs)
             "digits", "--strategy", "parameter-server", "--workers", "2", "--consistency", "async", "--balance", "--epochs", "2");
         Assert.Equal(2 * 1437, TrainingResult.RankSamples(job.RunDirectory()).Sum());
         Assert.Equal([2 * 60], job.Numbers<long>("server_updates")); // 60 chunks of 24 samples, the last one of 21
+        // Its own updates and those that it has missed are no more than all.
+        double[] missed = job.OfSteps("update_staleness");
+        Assert.Equal(job.OfSteps("step").Length, missed.Length);
+        Assert.InRange(missed.Length + missed.Sum(), 0, 2 * 60);
         Assert.Equal(2, job.GetProperty("epochs").GetInt32());
     }
 

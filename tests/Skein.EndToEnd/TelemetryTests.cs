@@ -40,6 +40,7 @@ public sealed class TelemetryTests : IDisposable
 
                 Assert.Matches(@"skein_training_phase_time_seconds_total\{[^}]*skein_training_phase=""backward""[^}]*\} [0-9.]+", text);
                 Assert.Matches(@"skein_collective_duration_seconds_count\{[^}]*skein_collective_name=""\w+""", text);
+                Assert.Matches(@"skein_training_native_memory_bytes\S* [1-9]\d{6}", text);
                 // Most collectives take less than a millisecond, and all would be in one of the usual buckets.
                 Assert.Contains("le=\"0.001\"", text, StringComparison.Ordinal);
             }

@@ -50,6 +50,13 @@ internal static class TrainingResult
             .OrderBy(line => line.GetProperty("rank").GetInt32()).Select(line => line.GetProperty("samples").GetInt64()),
     ];
 
+    /// <summary>The values of a field in those of rank 0's steps that have it.</summary>
+    public static double[] OfSteps(this JsonElement result, string field) =>
+    [
+        .. File.ReadLines(Path.Combine(result.RunDirectory(), "metrics.jsonl")).Select(Parse)
+            .Where(line => line.TryGetProperty(field, out _)).Select(line => line.GetProperty(field).GetDouble()),
+    ];
+
     public static void AssertSameLosses(double[] expected, double[] actual)
     {
         Assert.Equal(expected.Length, actual.Length);

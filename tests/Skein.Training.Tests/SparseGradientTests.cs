@@ -83,6 +83,28 @@ public class SparseGradientTests
         static parameters => optim.AdamW(parameters, 0.01),
     ];
 
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public async Task Without_clipping_every_hundredth_step_has_the_norm_that_clipping_would_see(bool sparse)
+    {
+        List<StepInfo> clipped = await TrainAsync(false, 1e9), free = await TrainAsync(sparse, null);
+        StepInfo measured = Assert.Single(free, static step => step.GradientNorm is not null);
+        Assert.Equal(clipped[99].GradientNorm!.Value, measured.GradientNorm!.Value, 1e-5);
+        Assert.Equal(clipped[100].Loss, free[100].Loss, sparse ? 1e-5 : 0);
+
+        static async Task<List<StepInfo>> TrainAsync(bool isSparse, double? most)
+        {
+            using InMemoryDataset data = Bags(isSparse).Data();
+            using Sequential model = Models.Seeded(1, () => Bag(isSparse));
+            using var optimizer = optim.SGD(model.parameters(), 0.1);
+            var steps = new List<StepInfo>();
+            await new Trainer(model, optimizer, Models.CrossEntropy) { BatchSize = 32, MaxGradientNorm = most, StepCompleted = steps.Add }
+                .FitAsync(data, epochs: 101);
+            return steps;
+        }
+    }
+
     private static Strategies.Training Bags(bool sparse) => new()
     {
         Model = sparse ? static () => Bag(sparse: true) : static () => Bag(sparse: false),

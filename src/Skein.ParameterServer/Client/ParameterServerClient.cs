@@ -41,6 +41,9 @@ public sealed partial class ParameterServerClient : IDisposable
     /// <summary>The clock to begin with: 0, or where the others are when this worker joined later.</summary>
     public long StartClock => channels.Max(static channel => channel.Opened.Clock);
 
+    /// <summary>The number of updates in the parameters that this worker has from the first server; -1 while it has none.</summary>
+    public long Updates => channels[0].Version;
+
     /// <summary>True if all servers are on this host.</summary>
     public bool IsLocal => channels.All(static channel => channel.Stream.IsLocal);
 

@@ -9,6 +9,9 @@ namespace Skein.Training;
 /// <content>One step, and the optimizer that makes it.</content>
 public partial class Trainer<TBatch>
 {
+    // The norm takes a pass over all gradients, and on a GPU a wait for it.
+    private const int StepsBetweenNorms = 100;
+
     // Where this thread's time is booked; a new one for each fit.
     private StepClock? clock;
     private ModuleSpans? modules;
@@ -35,6 +38,8 @@ public partial class Trainer<TBatch>
             Position = Position,
             MaxNorm = MaxGradientNorm,
             MaxValue = MaxGradientValue,
+            // That of a divided model would take a collective.
+            MeasuresNorm = (Position.TotalSteps + 1) % StepsBetweenNorms == 0 && !Strategy.DividesParameters,
             Agreed = Check,
         };
         StepOutcome outcome = Strategy.Run(made);
@@ -56,6 +61,7 @@ public partial class Trainer<TBatch>
             OwnLoss = batch.OwnLoss,
             OwnSamples = batch.LocalSize,
         };
+        info = Strategy.WithMeasurements(info);
         modules?.EndStep();
         TrainingInstruments.Record(info);
         activity?.SetTag("skein.training.step", Position.TotalSteps);

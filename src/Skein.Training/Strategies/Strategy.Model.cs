@@ -40,6 +40,9 @@ public abstract partial class Strategy
     /// <summary>The time that this rank has spent in collectives, beside its computation too.</summary>
     internal TimeSpan CollectiveTime => Others.Groups.Aggregate(TimeSpan.Zero, static (sum, group) => sum + group.CollectiveTime);
 
+    /// <summary>Adds what only this strategy knows of the step that it has just made.</summary>
+    internal virtual StepInfo WithMeasurements(StepInfo step) => step;
+
     /// <summary>
     /// Set by a strategy around this one whose ranks divide the model: makes what backward passes have left in some parameters' gradients
     /// the gradients of the whole model, or says that this has to wait until all ranks have made their passes. Null where there is none.

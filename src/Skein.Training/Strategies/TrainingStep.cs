@@ -62,7 +62,10 @@ public class TrainingStep
     /// <summary>Looks at what the ranks have agreed on, before anything is updated.</summary>
     internal Action<StepOutcome>? Agreed { get; init; }
 
-    /// <summary>The norm before it was clipped; null where it is not.</summary>
+    /// <summary>True if the norm is to be known even where nothing is clipped.</summary>
+    internal bool MeasuresNorm { get; init; }
+
+    /// <summary>The norm before it was clipped; null where it is neither clipped nor measured.</summary>
     internal double? GradientNorm { get; private set; }
 
     /// <summary>True if parameters may have changed.</summary>
@@ -169,6 +172,7 @@ public class TrainingStep
         if (IsSum) Divide(agreed.Weight);
         if (MaxValue is { } value) nn.utils.clip_grad_value_(updated, value);
         if (MaxNorm is { } norm) GradientNorm = Clip(norm);
+        else if (MeasuresNorm) GradientNorm = Math.Sqrt(Owner.Layout.SquaredGradientNorm(static _ => 1));
         HasChanged = true;
         Optimizer.step();
         batch?.Clock?.Enter(before);

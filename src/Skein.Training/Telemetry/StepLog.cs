@@ -35,41 +35,43 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
         using (var json = new Utf8JsonWriter(line))
         {
             json.WriteStartObject();
-            json.WriteNumber("step", step.Step);
-            json.WriteNumber("epoch", step.Epoch);
-            Write(json, "loss", step.Loss);
-            if (!step.OwnLossIsFinite) json.WriteBoolean("own_loss_is_finite", false);
-            Write(json, "own_loss", step.OwnLoss);
-            json.WriteNumber("own_samples", step.OwnSamples);
-            Write(json, "learning_rate", step.LearningRate);
-            Write(json, "gradient_norm", step.GradientNorm);
-            json.WriteNumber("samples", step.Samples);
-            Write(json, "elapsed_seconds", now);
-            Write(json, "compute_seconds", step.ComputeTime);
-            Write(json, "communication_seconds", step.CommunicationTime);
-            Write(json, "step_seconds", step.Phases.Total);
-            Write(json, "data_seconds", step.Phases.Data);
-            Write(json, "forward_seconds", step.Phases.Forward);
-            Write(json, "backward_seconds", step.Phases.Backward);
-            Write(json, "optimizer_seconds", step.Phases.Optimizer);
-            Write(json, "checkpoint_seconds", step.Phases.Checkpoint);
-            Write(json, "overlapped_seconds", step.Phases.Overlapped);
-            Write(json, "samples_per_second", step.Samples / step.Phases.Total.TotalSeconds);
+            json.WriteNumber("step"u8, step.Step);
+            json.WriteNumber("epoch"u8, step.Epoch);
+            Write(json, "loss"u8, step.Loss);
+            if (!step.OwnLossIsFinite) json.WriteBoolean("own_loss_is_finite"u8, false);
+            Write(json, "own_loss"u8, step.OwnLoss);
+            json.WriteNumber("own_samples"u8, step.OwnSamples);
+            Write(json, "learning_rate"u8, step.LearningRate);
+            if (step.GradientNorm is { } norm) Write(json, "gradient_norm"u8, norm);
+            if (step.ConsensusDistance is { } distance) Write(json, "consensus_distance"u8, distance);
+            if (step.UpdateStaleness is { } staleness) json.WriteNumber("update_staleness"u8, staleness);
+            json.WriteNumber("samples"u8, step.Samples);
+            Write(json, "elapsed_seconds"u8, now);
+            Write(json, "compute_seconds"u8, step.ComputeTime);
+            Write(json, "communication_seconds"u8, step.CommunicationTime);
+            Write(json, "step_seconds"u8, step.Phases.Total);
+            Write(json, "data_seconds"u8, step.Phases.Data);
+            Write(json, "forward_seconds"u8, step.Phases.Forward);
+            Write(json, "backward_seconds"u8, step.Phases.Backward);
+            Write(json, "optimizer_seconds"u8, step.Phases.Optimizer);
+            Write(json, "checkpoint_seconds"u8, step.Phases.Checkpoint);
+            Write(json, "overlapped_seconds"u8, step.Phases.Overlapped);
+            Write(json, "samples_per_second"u8, step.Samples / step.Phases.Total.TotalSeconds);
             if (bytesSent is not null)
             {
                 long bytes = bytesSent();
-                json.WriteNumber("bytes_sent", bytes - bytesBefore);
+                json.WriteNumber("bytes_sent"u8, bytes - bytesBefore);
                 bytesBefore = bytes;
             }
 
-            Write(json, "cpu_seconds", usage.Processor - before.Processor);
+            Write(json, "cpu_seconds"u8, usage.Processor - before.Processor);
             // Each fit has a thread of its own, which begins at 0.
-            Write(json, "core_wait_seconds", usage.CoreWait < before.CoreWait ? usage.CoreWait : usage.CoreWait - before.CoreWait);
-            Write(json, "gc_pause_seconds", usage.GarbageCollection - before.GarbageCollection);
-            json.WriteNumber("rss_bytes", usage.ResidentBytes);
-            json.WriteNumber("tensors", torch.Tensor.TotalCount);
-            json.WriteNumber("threads", torch.get_num_threads());
-            json.WriteNumber("cores", Environment.ProcessorCount);
+            Write(json, "core_wait_seconds"u8, usage.CoreWait < before.CoreWait ? usage.CoreWait : usage.CoreWait - before.CoreWait);
+            Write(json, "gc_pause_seconds"u8, usage.GarbageCollection - before.GarbageCollection);
+            json.WriteNumber("rss_bytes"u8, usage.ResidentBytes);
+            json.WriteNumber("tensors"u8, torch.Tensor.TotalCount);
+            json.WriteNumber("threads"u8, torch.get_num_threads());
+            json.WriteNumber("cores"u8, Environment.ProcessorCount);
             json.WriteEndObject();
         }
 
@@ -86,9 +88,9 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
         using (var json = new Utf8JsonWriter(line))
         {
             json.WriteStartObject();
-            json.WriteNumber("step", step);
-            json.WriteNull("loss");
-            json.WriteBoolean("own_loss_is_finite", false);
+            json.WriteNumber("step"u8, step);
+            json.WriteNull("loss"u8);
+            json.WriteBoolean("own_loss_is_finite"u8, false);
             json.WriteEndObject();
         }
 
@@ -102,16 +104,16 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
         stream.Flush();
     }
 
-    private static void Write(Utf8JsonWriter json, string name, TimeSpan time) => json.WriteNumber(name, time.TotalSeconds);
+    private static void Write(Utf8JsonWriter json, ReadOnlySpan<byte> name, TimeSpan time) => json.WriteNumber(name, time.TotalSeconds);
 
     // As a single it has its own, fewer digits.
-    private static void Write(Utf8JsonWriter json, string name, float value)
+    private static void Write(Utf8JsonWriter json, ReadOnlySpan<byte> name, float value)
     {
         if (float.IsFinite(value)) json.WriteNumber(name, value);
         else json.WriteNull(name);
     }
 
-    private static void Write(Utf8JsonWriter json, string name, double? value)
+    private static void Write(Utf8JsonWriter json, ReadOnlySpan<byte> name, double? value)
     {
         if (value is { } number && double.IsFinite(number)) json.WriteNumber(name, number);
         else json.WriteNull(name);

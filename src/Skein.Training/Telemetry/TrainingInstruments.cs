@@ -1,6 +1,7 @@
 using System.Diagnostics;
 using System.Diagnostics.Metrics;
 using Skein.Training.Elastic;
+using Skein.Training.Planning;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Telemetry;
@@ -11,7 +12,7 @@ namespace Skein.Training.Telemetry;
 internal static class TrainingInstruments
 {
     private const string Name = "Skein.Training";
-    private static readonly Meter Meter = new(Name);
+    private static readonly Meter Meter = CreateMeter();
 
     private static readonly Histogram<double> StepDuration = Meter.CreateHistogram<double>(
         "skein.training.step.duration", "s", "Time from the end of one optimizer step to that of the next", null,
@@ -28,7 +29,9 @@ internal static class TrainingInstruments
     private static readonly Gauge<double> LearningRate = Meter.CreateGauge<double>(
         "skein.training.learning_rate", "1", "Learning rate of the last step");
     private static readonly Gauge<double> GradientNorm = Meter.CreateGauge<double>(
-        "skein.training.gradient.norm", "1", "Norm of the last step's gradients before clipping, where they are clipped");
+        "skein.training.gradient.norm", "1", "Norm of the gradients before clipping, when it was last measured");
+    private static readonly Gauge<double> Consensus = Meter.CreateGauge<double>(
+        "skein.training.consensus.distance", "1", "Distance of the models of a gossip from their mean, when it was last measured");
     private static readonly Counter<double> Overlapped = Meter.CreateCounter<double>(
         "skein.training.communication.overlapped", "s", "Time that collectives went on beside the computation");
     private static readonly Gauge<long> Tensors = Meter.CreateGauge<long>(
@@ -72,6 +75,7 @@ internal static class TrainingInstruments
         Loss.Record(step.Loss);
         LearningRate.Record(step.LearningRate);
         if (step.GradientNorm is { } norm) GradientNorm.Record(norm);
+        if (step.ConsensusDistance is { } distance) Consensus.Record(distance);
         Overlapped.Add(step.Phases.Overlapped.TotalSeconds);
         Tensors.Record(Tensor.TotalCount);
         if (!PhaseTime.Enabled) return;
@@ -100,6 +104,27 @@ internal static class TrainingInstruments
 
     /// <summary>Tells of a checkpoint that is complete.</summary>
     public static void RecordCheckpoint() => Checkpoints.Add(1);
+
+    private static Meter CreateMeter()
+    {
+        var meter = new Meter(Name);
+        // LibTorch keeps no count on the processor. The allocator goes through its lists for one, so only when somebody asks.
+        meter.CreateObservableGauge(
+            "skein.training.native.memory", NativeBytes, "By", "Memory that native code has not freed: LibTorch's tensors above all");
+        return meter;
+    }
+
+    private static IEnumerable<Measurement<long>> NativeBytes()
+    {
+        try
+        {
+            return [new Measurement<long>(ProcessMemory.InUse)];
+        }
+        catch (PlatformNotSupportedException)
+        {
+            return [];
+        }
+    }
 
     private static (KeyValuePair<string, object?> Tag, Func<StepPhases, TimeSpan> Time) Phase(
         string name, Func<StepPhases, TimeSpan> time) => (new KeyValuePair<string, object?>("skein.training.phase", name), time);

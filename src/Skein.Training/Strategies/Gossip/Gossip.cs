@@ -69,6 +69,9 @@ public sealed class Gossip : GroupStrategy
     // Ranks may begin apart, if their program has attached the model by itself before.
     private protected override bool IsTogether => steps > 0 && !apart;
 
+    internal override StepInfo WithMeasurements(StepInfo step) =>
+        history.Values is [.., var last] && last.Step == steps ? step with { ConsensusDistance = last.Distance } : step;
+
     /// <inheritdoc/>
     protected override void Prepare(nn.Module model, bool isChanged)
     {

@@ -37,6 +37,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
     private optim.Optimizer? accepted;
     private double[] rates = [1];
     private long clock;
+    private long? staleness;
     private int fits;
     private StepOutcome last;
     private bool taking;
@@ -148,6 +149,8 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
         served = held.Digest();
     });
 
+    internal override StepInfo WithMeasurements(StepInfo step) => step with { UpdateStaleness = staleness };
+
     internal override void GoOn()
     {
         member.Failed = false;
@@ -185,10 +188,12 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
         if (step.IsSum && !Synchronous) gradients.Divide(step.Weight);
         step.HasChanged = true;
         LookAhead(step.Batch);
+        long pulled = client!.Updates;
         StepOutcome outcome = Exchange(gradients.Memory, gradients.Rows, rate, own, step.IsSum ? step.Weight : null, sent);
 
         // Where every worker tells its own loss, one without samples has none in this step.
         if (Synchronous) return outcome;
+        staleness = pulled < 0 ? null : Math.Max(0, client.Updates - pulled - 1);
         if (step.HasSamples) last = own;
         return last with { Stop = outcome.Stop };
     }

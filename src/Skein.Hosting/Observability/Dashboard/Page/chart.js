@@ -72,7 +72,8 @@ export class Chart {
       // Behind a smoothed curve the steps themselves are seen.
       const steps = line.high == null && smoothing > 0 ? { stroke, alpha: 0.3, width: 1 } : { stroke: null, width: 0 };
       return [
-        { stroke, width: 1.75, points: { show: false } }, { ...steps, points: { show: false } },
+        // Some numbers are measured only now and then.
+        { stroke, width: 1.75, spanGaps: true, points: { show: false } }, { ...steps, points: { show: false } },
         { stroke: null, width: 0, points: { show: false } },
       ];
     });

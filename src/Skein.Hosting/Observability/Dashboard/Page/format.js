@@ -1,5 +1,6 @@
 const names = {
   loss: 'Loss', test_loss: 'Test loss', test_accuracy: 'Test accuracy', samples_per_second: 'Samples per second', learning_rate: 'Learning rate',
+  update_staleness: 'Staleness, in updates', consensus_distance: 'Consensus distance',
   gradient_norm: 'Gradient norm', epsilon: 'Privacy spent (ε)', arrived: 'Clients that answered', selected: 'Clients asked',
   step_seconds: 'Time per step', data_seconds: 'Waiting for data', forward_seconds: 'Forward', backward_seconds: 'Backward',
   communication_seconds: 'Waiting for others', optimizer_seconds: 'Optimizer', checkpoint_seconds: 'Checkpoint', bytes_sent: 'Sent per step',
