@@ -5,7 +5,7 @@ public sealed class RunDirectoryTests : IDisposable
 {
     private static readonly string[] OneStep = ["train", "digits", "--batch-size", "48", "--max-steps", "1"];
 
-    private static readonly string[] Results = ["config.json", "summary.json", "metrics.jsonl", "model.safetensors"];
+    private static readonly string[] Results = ["config.json", "summary.json", "metrics.jsonl"];
 
     private readonly string run = Directory.CreateTempSubdirectory("skein-run-").FullName;
 
@@ -16,12 +16,13 @@ public sealed class RunDirectoryTests : IDisposable
     [InlineData("2")]
     public async Task What_an_earlier_run_has_left_is_gone_when_the_next_begins(string workers)
     {
-        foreach (string name in Results.Append("rank-7.log")) await File.WriteAllTextAsync(Path.Combine(run, name), "old");
+        string[] gone = ["model.safetensors", "rank-2.metrics.jsonl", "rank-2.recorder", "events.out.tfevents.1"];
+        foreach (string name in Results.Concat(gone).Append("rank-7.log")) await File.WriteAllTextAsync(Path.Combine(run, name), "old");
         await File.WriteAllTextAsync(Path.Combine(run, "notes.txt"), "the user's");
         (int code, _, string[] errors) = await SkeinProcess.RunAsync([.. OneStep, "--workers", workers, "--run-dir", run]);
         Assert.True(code == 0, string.Join('\n', errors));
-        Assert.False(File.Exists(Path.Combine(run, "model.safetensors")));
-        foreach (string name in Results[..3])
+        Assert.DoesNotContain(gone, name => File.Exists(Path.Combine(run, name)));
+        foreach (string name in Results)
         {
             Assert.DoesNotContain("old", await File.ReadAllTextAsync(Path.Combine(run, name)), StringComparison.Ordinal);
         }

@@ -22,6 +22,19 @@ public sealed class LauncherTests : IDisposable
     }
 
     [Fact]
+    public async Task A_job_that_may_hang_is_looked_into_and_goes_on_without_the_ranks_of_an_earlier_one()
+    {
+        string[] earlier = [Path.Combine(directory, "rank-1.metrics.jsonl"), Path.Combine(directory, "rank-1.recorder")];
+        foreach (string path in earlier) await File.WriteAllTextAsync(path, "old");
+        string told = Path.Combine(directory, "told");
+        string script = $$"""echo '{"step":1,"loss":1}' >{{directory}}/metrics.jsonl; until [ -e {{told}} ]; do sleep 0.2; done; sleep 1""";
+        using var limit = new CancellationTokenSource(TimeSpan.FromMinutes(1));
+        var hangs = new HangOptions(TimeSpan.FromSeconds(0.5), EndsJob: false, _ => File.WriteAllText(told, ""));
+        Assert.Equal(0, (await Launcher.RunAsync(Job(1, script) with { Hangs = hangs }, limit.Token)).ExitCode);
+        Assert.DoesNotContain(earlier, File.Exists);
+    }
+
+    [Fact]
     public async Task Only_the_last_lines_are_remembered_and_all_are_logged()
     {
         var outcome = await Launcher.RunAsync(Job(1, "seq 1000; exit 9"));

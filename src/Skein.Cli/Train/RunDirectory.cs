@@ -23,11 +23,17 @@ internal sealed class RunDirectory : IDisposable
 
     private readonly RunDirectoryLock? held;
 
-    private RunDirectory(string path, bool goesOn, RunDirectoryLock? held)
+    private RunDirectory(string path, bool goesOn, IEnumerable<int> ranks, RunDirectoryLock? held)
     {
         FullPath = path;
         this.held = held;
         foreach (string name in goesOn ? Results : [.. Results, Membership]) File.Delete(Path.Combine(path, name));
+        if (!goesOn)
+        {
+            RunDirectoryLock.ForgetOthers(path, ranks);
+            foreach (string events in Directory.GetFiles(path, "events.out.tfevents.*")) File.Delete(events);
+        }
+
         Metrics = OpenMetrics(path, "metrics.jsonl", goesOn);
     }
 
@@ -44,12 +50,13 @@ internal sealed class RunDirectory : IDisposable
     /// <param name="requested">The folder, or null.</param>
     /// <param name="workload">Names a new one.</param>
     /// <param name="goesOn">True when the run before goes on: its metrics stay.</param>
+    /// <param name="ranks">The processes that write files of their own there.</param>
     /// <exception cref="LaunchException">Another job is using it.</exception>
-    public static RunDirectory Create(string? requested, string workload, bool goesOn)
+    public static RunDirectory Create(string? requested, string workload, bool goesOn, params IEnumerable<int> ranks)
     {
         string? chosen = requested ?? Environment.GetEnvironmentVariable("SKEIN_RUN_DIR");
         string path = Path.GetFullPath(string.IsNullOrEmpty(chosen) ? NewPath(workload) : chosen);
-        return new RunDirectory(path, goesOn, RunDirectoryLock.IsKeptByLauncher(path) ? null : RunDirectoryLock.Take(path));
+        return new RunDirectory(path, goesOn, ranks, RunDirectoryLock.IsKeptByLauncher(path) ? null : RunDirectoryLock.Take(path));
     }
 
     /// <summary>Makes the folder of a run for which nobody chose one: no other job's, even one that starts at the same moment.</summary>

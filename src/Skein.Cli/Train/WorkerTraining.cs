@@ -38,7 +38,9 @@ internal sealed class WorkerTraining : IAsyncDisposable
 
         parameterCount = worker.Model.parameters().Sum(static parameter => parameter.numel());
         directory = rank == 0
-            ? RunDirectory.Create(options.RunDirectory, options.Workload.Name, goesOn || options.Checkpoints.Resume)
+            ? RunDirectory.Create(
+                options.RunDirectory, options.Workload.Name, goesOn || options.Checkpoints.Resume,
+                group?.Processes ?? (options.WorldSize > 1 ? Enumerable.Range(0, options.WorldSize) : []))
             : null;
         if (!goesOn) directory?.Write("config.json", TrainConfiguration.Of(options) with { TrainSamples = data.Train.Count });
         events = directory is null ? null : new RunEvents(directory.FullPath, TrainConfiguration.Of(options));

@@ -29,7 +29,7 @@ public static partial class Launcher
         options = options with { Program = ProgramPath.Find(options.Program) };
         // Nodes may share the folder, with logs of their own.
         using RunDirectoryLock? held = options is { RunDirectory: { } directory, NodeRank: 0 } ? RunDirectoryLock.Take(directory) : null;
-        held?.Clear(logs: options.Nodes == 1);
+        held?.Clear(logs: options.Nodes == 1, options.Nodes * options.ProcessesPerNode);
 
         using var workers = new WorkerGroup();
         using var interruption = new Interruption(cancellationToken);

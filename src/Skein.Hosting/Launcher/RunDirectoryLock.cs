@@ -59,12 +59,28 @@ public sealed class RunDirectoryLock : IDisposable
         Environment.GetEnvironmentVariable(Sweeper.Mark) is not null
         && Environment.GetEnvironmentVariable("SKEIN_RUN_DIR") == Path.GetFullPath(directory);
 
+    /// <summary>Deletes the metrics and flight recorders of an earlier job's ranks, which would be taken for this one's.</summary>
+    /// <param name="directory">The folder, which this job has taken.</param>
+    /// <param name="ranks">Those of this job, which may be writing already, and whose files stay.</param>
+    public static void ForgetOthers(string directory, IEnumerable<int> ranks)
+    {
+        HashSet<int> own = [.. ranks];
+        foreach (string path in Directory.GetFiles(directory, "rank-*"))
+        {
+            if (Path.GetFileName(path).Split(['-', '.'], 3) is not [_, var number, "metrics.jsonl" or "recorder"]) continue;
+            if (int.TryParse(number, out int rank) && !own.Contains(rank)) File.Delete(path);
+        }
+    }
+
     /// <summary>Deletes what the launcher of an earlier job has left: it may have had more ranks.</summary>
     /// <param name="logs">Whether no other node's launcher may be writing logs already.</param>
-    internal void Clear(bool logs)
+    /// <param name="ranks">The number of this job's.</param>
+    internal void Clear(bool logs, int ranks)
     {
         string directory = Path.GetDirectoryName(file.Name)!;
-        string[] ofRanks = logs ? ["rank-*.log", "server-*.log", "rank-*.trace", "rank-*.stacks", ChromeTrace.FileName] : [];
+        ForgetOthers(directory, Enumerable.Range(0, ranks));
+        string[] ofRanks =
+            logs ? ["rank-*.log", "rank-*.recorder", "server-*.log", "rank-*.trace", "rank-*.stacks", ChromeTrace.FileName] : [];
         foreach (string pattern in (string[])[FaultPlan.LogName, .. ofRanks])
         {
             foreach (string log in Directory.EnumerateFiles(directory, pattern)) File.Delete(log);
