@@ -35,6 +35,16 @@ public sealed class PlotCommandTests : IDisposable
         Assert.Equal(560, BinaryPrimitives.ReadInt32BigEndian(png.AsSpan(20)));
     }
 
+    [Theory]
+    [InlineData("metrics.jsonl", "round")]
+    [InlineData("rank-0.metrics.jsonl", "step")]
+    public async Task A_federation_and_a_program_of_ones_own_are_drawn_too(string file, string axis)
+    {
+        string run = Directory.CreateDirectory(Path.Combine(directory, "other")).FullName;
+        await File.WriteAllLinesAsync(Path.Combine(run, file), [$$"""{"{{axis}}":1,"loss":2}""", $$"""{"{{axis}}":2,"loss":1}"""]);
+        Assert.Matches($@">\s*{axis}\s*<", await File.ReadAllTextAsync(await PlotAsync("loss.svg", "other")));
+    }
+
     [Fact]
     public async Task The_efficiency_of_a_simulated_cluster_becomes_a_picture()
     {

@@ -52,9 +52,11 @@ internal static class PlotCommand
     private static int Draw(PlotSettings settings)
     {
         using var plot = new Plot();
+        var axes = new SortedSet<string>(StringComparer.Ordinal);
         foreach (string directory in settings.Directories)
         {
-            (double[] steps, double[] values) = StepSeries.Read(directory, settings.Field);
+            (double[] steps, double[] values, string axis) = StepSeries.Read(directory, settings.Field);
+            axes.Add(axis);
             Smooth(values, settings.Smoothing);
             if (settings.IsLogarithmic) values = [.. values.Select(static value => value > 0 ? Math.Log10(value) : double.NaN)];
             var curve = plot.Add.ScatterLine(steps, values);
@@ -72,7 +74,7 @@ internal static class PlotCommand
             };
         }
 
-        plot.XLabel("step");
+        plot.XLabel(string.Join(" or ", axes));
         plot.YLabel(settings.Field.Replace('_', ' '));
         if (settings.Directories.Count > 1) plot.ShowLegend(Alignment.UpperRight);
         Picture.Save(plot, settings.Output);
