@@ -21,7 +21,7 @@ internal static class DiagnoseCommand
 
     private static int Diagnose(ParseResult parsed, string directory)
     {
-        IReadOnlyList<Finding> findings = Diagnosis.Of(directory);
+        IReadOnlyList<Finding> findings = Diagnosis.Of(directory, CommandLine.Report);
         CheckpointCommand.Print(parsed, new { RunDirectory = Path.GetFullPath(directory), Findings = findings }, Lines(findings));
         return findings.Count == 0 ? 0 : CommandLine.Found;
     }

@@ -10,7 +10,8 @@ internal static class ClientChecks
 
     public static IEnumerable<Finding> Find(IReadOnlyList<StepLine> rounds)
     {
-        StepLine[] odd = [.. rounds.Where(static round => round.LargestUpdateTimesMedian >= Larger)];
+        StepLine[] odd =
+            [.. rounds.Where(static round => round is { LargestUpdateTimesMedian: >= Larger, LargestUpdateClient: not null })];
         if (odd.Length < FewestRounds) yield break;
         var client = odd.GroupBy(static round => round.LargestUpdateClient!.Value).MaxBy(static rounds => rounds.Count())!;
         if (client.Count() < FewestRounds || client.Count() < MostlyOne * odd.Length) yield break;

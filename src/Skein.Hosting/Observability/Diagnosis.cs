@@ -7,12 +7,13 @@ public static class Diagnosis
 {
     /// <summary>Looks at a run, also at one that goes on.</summary>
     /// <param name="directory">The run's folder.</param>
+    /// <param name="leftOut">Told of what is not looked at: a recorder that cannot be read, the early steps of a long run.</param>
     /// <returns>What is wrong, the most likely cause first; nothing where nothing is.</returns>
     /// <exception cref="DirectoryNotFoundException">There is no such folder.</exception>
     /// <exception cref="InvalidDataException">It has neither flight recorders nor metrics.</exception>
-    public static IReadOnlyList<Finding> Of(string directory)
+    public static IReadOnlyList<Finding> Of(string directory, Action<string>? leftOut = null)
     {
-        var run = RunRecord.Read(directory);
+        var run = RunRecord.Read(directory, leftOut);
         if (run.Recordings.Count == 0 && run.Steps.Count == 0 && run.Rounds.Count == 0)
         {
             throw new InvalidDataException(
@@ -22,7 +23,7 @@ public static class Diagnosis
         Finding[] found = [.. EndChecks.Find(run), .. ClientChecks.Find(run.Rounds)];
         // What ranks did to wait for one that never came says nothing about their speed.
         IEnumerable<Finding> slow = StepReplay.Of(run) is { } replay
-            ? [.. AgreementChecks.Find(replay), .. SpeedChecks.Find(run, replay), .. TrendChecks.Find(replay)]
+            ? [.. AgreementChecks.Find(replay), .. SpeedChecks.Find(run, replay), .. TrendChecks.Find(run, replay)]
             : [];
         return [.. found, .. slow.Where(slow => !Array.Exists(found, end => end.Rank == slow.Rank && end.Cause == slow.Cause))];
     }

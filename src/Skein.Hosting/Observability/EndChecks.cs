@@ -8,7 +8,7 @@ namespace Skein.Hosting.Observability;
 internal static partial class EndChecks
 {
     // Ranks wait for each other all the time, and now and then for seconds.
-    private const double LongWait = 2;
+    public const double LongWait = 2;
 
     /// <summary>The words of recorders for a rank that has done all that it was to do.</summary>
     public const string RecorderFarewell = "left the job";
@@ -28,15 +28,24 @@ internal static partial class EndChecks
 
     public static IEnumerable<Finding> Find(RunRecord run)
     {
-        if ((Anomaly(run) ?? NonFiniteLoss(run)) is { } diverged) return [diverged];
+        if (Anomaly(run) is { } anomaly) return [anomaly];
+        Finding? diverged = NonFiniteLoss(run, out bool wentOn);
+        if (diverged is not null && !wentOn) return [diverged];
+        // What a run has outlived does not explain its end.
+        return End(run).Concat(new[] { diverged, DiskError(run.LogLines()) }.OfType<Finding>())
+            .DistinctBy(static found => (found.Cause, found.CostSeconds));
+    }
+
+    private static IEnumerable<Finding> End(RunRecord run)
+    {
         if (Drift(run) is { } drift) return [drift];
-        if (DiskError(run) is { } disk) return [disk];
+        if (DiskError(run.Recordings.Select(static rank => (rank.Rank, rank.Ending ?? ""))) is { } disk) return [disk];
         if (DeadStore(run) is { } store) return [store];
         if (OwnError(run) is { } error) return [error];
         // A rank that the launcher ended because it never came, has said nothing either.
         Finding[] waits = [.. OpenCollective.Find(run.Recordings).Select(open => Explain(open, run)).OfType<Finding>().Take(1)];
         if (waits.Length > 0) return waits;
-        return Silent(run) is { } silent ? [silent] : Pauses(run);
+        return (Silent(run) ?? MessageChecks.Find(run.Recordings)) is { } absent ? [absent] : Pauses(run);
     }
 
     /// <summary>Returns what --detect-anomaly has found.</summary>
@@ -88,8 +97,9 @@ internal static partial class EndChecks
                 + "a machine that outlives the ranks");
     }
 
-    private static Finding? NonFiniteLoss(RunRecord run)
+    private static Finding? NonFiniteLoss(RunRecord run, out bool wentOn)
     {
+        wentOn = false;
         (int Rank, StepLine Line)[] lines =
         [
             .. run.Steps.SelectMany(static rank => rank.Value.Select(step => (Rank: rank.Key, Line: step)))
@@ -97,6 +107,7 @@ internal static partial class EndChecks
         ];
         if (lines.Length == 0) return null;
         long step = lines.Min(static entry => entry.Line.Step!.Value);
+        wentOn = lines.Where(entry => entry.Line.Step == step).All(entry => run.Steps[entry.Rank][^1].Step != step);
         int[] own = [.. lines.Where(entry => entry.Line.Step == step && !entry.Line.OwnLossIsFinite).Select(static entry => entry.Rank)];
         bool isCommon = own.Length == 0 || own.Length == run.Steps.Count;
         return new Finding(
@@ -110,11 +121,8 @@ internal static partial class EndChecks
         };
     }
 
-    private static Finding? DiskError(RunRecord run)
+    private static Finding? DiskError(IEnumerable<(int Rank, string Line)> said)
     {
-        IEnumerable<(int Rank, string Line)> said = run.Recordings
-            .Where(static recording => recording.Ending is not null).Select(static recording => (recording.Rank, recording.Ending!))
-            .Concat(run.LogLines());
         foreach ((int rank, string line) in said)
         {
             (_, string? cause, string remedy) =

@@ -32,11 +32,9 @@ internal static class RankChecks
 
     public static IEnumerable<Finding> Find(StepReplay replay)
     {
-        if (replay.Ranks.Count < 2 || replay.DividesModel) return [];
+        if (replay.Ranks.Count < 2) return [];
         // The first that is found explains the rest: who has more samples is slower too.
-        Finding? found = UnevenBatch(replay) ?? BusyCore(replay)
-            ?? Enumerable.Range(0, replay.Ranks.Count).Select(place => Straggler(replay, place)).OfType<Finding>()
-                .MaxBy(static found => found.CostSeconds);
+        Finding? found = replay.DividesModel ? Straggler(replay) : UnevenBatch(replay) ?? BusyCore(replay) ?? Straggler(replay);
         return found is null ? [] : [found];
     }
 
@@ -93,10 +91,20 @@ internal static class RankChecks
         };
     }
 
+    private static Finding? Straggler(StepReplay replay)
+    {
+        Finding[] slow = [.. Enumerable.Range(0, replay.Ranks.Count).Select(place => Straggler(replay, place)).OfType<Finding>()];
+        // Where all stages have become slower, the work has grown.
+        return replay.DividesModel && slow.Length == replay.Ranks.Count ? null : slow.MaxBy(static found => found.CostSeconds);
+    }
+
     private static Finding? Straggler(StepReplay replay, int place)
     {
         StepLine[] own = replay.Lines[place];
-        StepLine[][] others = [.. replay.Lines.Where((_, other) => other != place)];
+        // A stage has other work than the others, and the same as in its own first steps.
+        StepLine[][] others = replay.DividesModel
+            ? [[.. own.Select((_, at) => own[at % FewestSteps])]]
+            : [.. replay.Lines.Where((_, other) => other != place)];
         double[] usual = [.. own.Select((_, at) => Median(others.Select(other => other[at].OwnSeconds)))];
         double limit = MostOfOneStep * Median(usual);
         (int first, int last) = LargestSum([.. own.Select((step, at) => Math.Min(step.OwnSeconds - (Slower * usual[at]), limit))]);
@@ -116,7 +124,8 @@ internal static class RankChecks
         double usually = others.Average(other => other[first..(last + 1)].Average(seconds));
         return new Finding(
             "straggler",
-            $"rank {replay.Ranks[place]} takes {Milliseconds(ownSeconds / slow.Length)} a step by itself, the others "
+            $"rank {replay.Ranks[place]} takes {Milliseconds(ownSeconds / slow.Length)} a step by itself, "
+            + (replay.DividesModel ? "at first " : "the others ")
             + $"{Milliseconds(usualSeconds / slow.Length)}, from step {slow[0].Step} to {slow[^1].Step}; its {name} takes "
             + $"{Milliseconds(slow.Average(seconds))} instead of {Milliseconds(usually)}",
             remedy)

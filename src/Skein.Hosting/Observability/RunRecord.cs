@@ -5,7 +5,7 @@ namespace Skein.Hosting.Observability;
 
 /// <summary>All that the ranks of a run have left in its folder.</summary>
 /// <param name="Directory">The folder.</param>
-/// <param name="Recordings">What ranks called, and how they ended.</param>
+/// <param name="Recordings">What ranks called, and how they ended, on one clock.</param>
 /// <param name="Steps">What steps cost each rank.</param>
 /// <param name="Rounds">What the rounds of a federated training were like.</param>
 /// <param name="Configuration">What the run was started with; an empty object where that is not known.</param>
@@ -15,9 +15,21 @@ internal sealed record RunRecord(
 {
     private const int LogEnd = 1 << 20;
 
-    public static RunRecord Read(string directory) => new(
-        directory, FlightRecording.ReadAll(directory), StepLine.ReadAll(directory), StepLine.ReadRounds(directory),
-        ReadObject(Path.Combine(directory, "config.json")));
+    /// <param name="directory">The folder.</param>
+    /// <param name="leftOut">Told of what is not read.</param>
+    public static RunRecord Read(string directory, Action<string>? leftOut)
+    {
+        IReadOnlyList<FlightRecording> recordings = RankClock.Align(FlightRecording.ReadAll(directory, leftOut));
+        var steps = new SortedDictionary<int, IReadOnlyList<StepLine>>();
+        var rounds = new List<StepLine>();
+        foreach ((int rank, IReadOnlyList<StepLine> lines) in StepLine.ReadAll(directory, leftOut))
+        {
+            if (lines.Where(static line => line.Step is not null).ToArray() is { Length: > 0 } own) steps[rank] = own;
+            rounds.AddRange(lines.Where(static line => line.Round is not null));
+        }
+
+        return new RunRecord(directory, recordings, steps, rounds, ReadObject(Path.Combine(directory, "config.json")));
+    }
 
     /// <summary>A number of the configuration.</summary>
     public int? Number(string name) =>

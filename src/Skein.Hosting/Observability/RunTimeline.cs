@@ -56,7 +56,7 @@ internal static class RunTimeline
     /// <summary>A stretch of a training with the same ranks, as <c>membership.jsonl</c> has it.</summary>
     internal sealed record Generation(
         [property: JsonPropertyName("generation")] long Number, long Step, int WorldSize, int Lost, int Joined, long StepsLost,
-        string? Reason, DateTime Time);
+        string? Reason, DateTime Time, int[]? Members);
 
     /// <summary>A fault, as <c>faults.jsonl</c> has it.</summary>
     internal sealed record Fault(

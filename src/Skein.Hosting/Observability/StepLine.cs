@@ -9,6 +9,9 @@ internal sealed record StepLine
     private const long UsualEnd = 32 << 10;
     private const long LongestEnd = 16 << 20;
 
+    // Of all ranks together: about a hundred thousand lines, and half a second.
+    private const long MostRead = 64 << 20;
+
     private static readonly JsonSerializerOptions Names = new() { PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower };
 
     /// <summary>From 1; null in lines about something else.</summary>
@@ -66,26 +69,18 @@ internal sealed record StepLine
     [JsonIgnore]
     public double OwnSeconds => StepSeconds - CommunicationSeconds;
 
-    /// <summary>Reads the lines about steps of each rank that has left any.</summary>
-    public static IReadOnlyDictionary<int, IReadOnlyList<StepLine>> ReadAll(string directory)
+    /// <summary>Reads the lines about steps or rounds of each rank; of a long run the last ones, which is told.</summary>
+    public static IEnumerable<(int Rank, IReadOnlyList<StepLine> Lines)> ReadAll(string directory, Action<string>? leftOut)
     {
-        var ranks = new SortedDictionary<int, IReadOnlyList<StepLine>>();
-        foreach ((int rank, string path) in Files(directory))
+        IReadOnlyDictionary<int, string> files = Files(directory);
+        // The same part of each file has about the same steps.
+        double part = Math.Min(1, (double)MostRead / files.Values.Sum(static path => new FileInfo(path).Length));
+        if (part < 1) leftOut?.Invoke($"only the last {part:0.#%} of this run's steps are looked at: a cause may have begun before them");
+        foreach ((int rank, string path) in files)
         {
             using FileStream file = Open(path);
-            List<StepLine> steps = [.. Read(file).Where(static line => line.Step is not null)];
-            if (steps.Count > 0) ranks[rank] = steps;
+            yield return (rank, ReadFrom(file, (long)((1 - part) * file.Length)));
         }
-
-        return ranks;
-    }
-
-    /// <summary>Reads the lines about rounds of a federation; none where the run is of another kind.</summary>
-    public static IReadOnlyList<StepLine> ReadRounds(string directory)
-    {
-        if (!Files(directory).TryGetValue(0, out string? path)) return [];
-        using FileStream file = Open(path);
-        return [.. Read(file).Where(static line => line.Round is not null)];
     }
 
     /// <summary>The files of metrics in a run's folder, by rank.</summary>
@@ -111,16 +106,21 @@ internal sealed record StepLine
         using FileStream file = Open(path);
         for (long length = UsualEnd; ; length *= 2)
         {
-            bool isWhole = length >= file.Length;
-            file.Seek(isWhole ? 0 : -length, isWhole ? SeekOrigin.Begin : SeekOrigin.End);
-            // It begins within a line.
-            List<StepLine> lines = [.. Read(file, skip: isWhole ? 0 : 1).Where(static line => (line.Step ?? line.Round) is not null)];
-            if (lines.Count > 0 || isWhole || length >= LongestEnd) return lines;
+            long start = Math.Max(0, file.Length - length);
+            List<StepLine> lines = ReadFrom(file, start);
+            if (lines.Count > 0 || start == 0 || length >= LongestEnd) return lines;
         }
     }
 
+    private static List<StepLine> ReadFrom(FileStream file, long start)
+    {
+        file.Position = start;
+        // It begins within a line.
+        return [.. Read(file, skip: start == 0 ? 0 : 1).Where(static line => (line.Step ?? line.Round) is not null)];
+    }
+
     /// <summary>Reads the lines from where the file is, without the first ones; the last may be under way.</summary>
-    private static IEnumerable<StepLine> Read(FileStream file, int skip = 0)
+    private static IEnumerable<StepLine> Read(FileStream file, int skip)
     {
         using var lines = new StreamReader(file, leaveOpen: true);
         for (; skip > 0; skip--) lines.ReadLine();

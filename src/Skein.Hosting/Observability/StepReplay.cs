@@ -2,8 +2,7 @@ namespace Skein.Hosting.Observability;
 
 /// <summary>
 /// Replays a run's steps as they would have been if something were otherwise. A step takes as long as the rank that computes longest, and
-/// what the communication takes that even this one waits for: it is the planner's model of a step, with what was measured in the place of
-/// what is predicted.
+/// what the communication takes that even this one waits for: docs/decisions says why this is not the planner's model.
 /// </summary>
 internal sealed class StepReplay
 {
@@ -36,12 +35,30 @@ internal sealed class StepReplay
     /// </summary>
     public double CommunicationSeconds => Enumerable.Range(0, Lines[0].Length).Sum(Communication);
 
-    /// <summary>Reads a run's steps; null where there are too few to say anything.</summary>
+    /// <summary>
+    /// Reads a run's steps, of an elastic one those of the last members that have made enough; null where there are too few to say
+    /// anything.
+    /// </summary>
     public static StepReplay? Of(RunRecord run)
+    {
+        IReadOnlyList<RunTimeline.Generation> generations = RunTimeline.Generations(run.Directory);
+        for (int at = generations.Count - 1; at > 0; at--)
+        {
+            if (generations[at].Members is not { } processes || processes.SequenceEqual(generations[at - 1].Members ?? [])) continue;
+            // Whichever process comes first writes the metrics of rank 0.
+            var members = processes
+                .Select((process, place) => KeyValuePair.Create(process, run.Steps.GetValueOrDefault(place == 0 ? 0 : process, [])));
+            if (Of(run, members, generations[at].Step + WarmUp) is { } replay) return replay;
+        }
+
+        return Of(run, run.Steps, WarmUp);
+    }
+
+    private static StepReplay? Of(RunRecord run, IEnumerable<KeyValuePair<int, IReadOnlyList<StepLine>>> members, long after)
     {
         (int Rank, Dictionary<long, StepLine> Steps)[] ranks =
         [
-            .. run.Steps.Select(static rank => (rank.Key, rank.Value.Where(static line => line.Step > WarmUp && line.StepSeconds > 0)
+            .. members.Select(rank => (rank.Key, rank.Value.Where(line => line.Step > after && line.StepSeconds > 0)
                 .GroupBy(static line => line.Step!.Value).ToDictionary(static step => step.Key, static step => step.Last())))
                 .Where(static rank => rank.Item2.Count >= FewestSteps),
         ];
@@ -50,7 +67,7 @@ internal sealed class StepReplay
         if (steps.Length < FewestSteps) return null;
         string mesh = run.Text("mesh") ?? "";
         bool divides = run.Text("strategy") == "pipeline"
-            || (mesh.Contains("pp=", StringComparison.Ordinal) && !mesh.Contains("pp=1", StringComparison.Ordinal));
+            || mesh.Split(',').Any(static axis => axis.Split('=', StringSplitOptions.TrimEntries) is ["pp", not "1"]);
         return new StepReplay(
             [.. ranks.Select(static rank => rank.Rank)],
             [.. ranks.Select(rank => steps.Select(step => rank.Steps[step]).ToArray())], divides);

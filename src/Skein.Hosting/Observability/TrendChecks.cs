@@ -1,6 +1,6 @@
 namespace Skein.Hosting.Observability;
 
-/// <summary>Finds what comes slowly or once, and shows only beside other steps: memory that grows, and samples that are wrong.</summary>
+/// <summary>Finds what comes slowly or once, and shows only beside other steps: memory or a loss that grows, and wrong samples.</summary>
 internal static class TrendChecks
 {
     private const int FewestSteps = 40;
@@ -13,10 +13,10 @@ internal static class TrendChecks
     private const double Spike = 5;
     private const int StepsBefore = 20;
 
-    public static IEnumerable<Finding> Find(StepReplay replay)
+    public static IEnumerable<Finding> Find(RunRecord run, StepReplay replay)
     {
         if (replay.Lines[0].Length < FewestSteps) return [];
-        return new[] { Leak(replay), BadBatch(replay) }.OfType<Finding>();
+        return new[] { Leak(replay), Divergence(run) ?? BadBatch(replay) }.OfType<Finding>();
     }
 
     private static Finding? Leak(StepReplay replay)
@@ -27,11 +27,14 @@ internal static class TrendChecks
         (int worst, double growth) = growing[0];
         StepLine[] lines = replay.Lines[worst];
         bool isOne = replay.Ranks.Count > 1 && growing.Length == 1;
+        string whose = growing.Length == replay.Ranks.Count
+            ? "every rank"
+            : $"rank {string.Join(", ", growing.Select(rank => replay.Ranks[rank.Place]).Order())}";
         double tensors = (lines[^1].Tensors - lines[lines.Length / 2].Tensors) / (lines.Length / 2.0);
         bool areTensors = tensors > 0.1;
         return new Finding(
             "leak",
-            $"the memory of {(isOne ? $"rank {replay.Ranks[worst]}" : "every rank")} grows by {growth / 1e6:0.##} MB a step, and was "
+            $"the memory of {whose} grows by {growth / 1e6:0.##} MB a step, and was "
             + $"{lines[^1].RssBytes / 1e6:0} MB after step {lines[^1].Step}; it keeps "
             + $"{(areTensors ? $"{tensors:0.#}" : "no")} more tensors a step",
             areTensors
@@ -55,6 +58,28 @@ internal static class TrendChecks
         return memory[0] > 0 && isSteady && growth >= LeastGrowth && growth >= LeastPart * memory[1]
             ? growth * (double)Parts / (2 * lines.Length)
             : 0;
+    }
+
+    /// <summary>A loss that is still a number, but stays far above one that the run had begun with or had kept below.</summary>
+    private static Finding? Divergence(RunRecord run)
+    {
+        // A step in which nothing had a weight has the loss 0.
+        StepLine[] lines = [.. run.Steps.Values.First().Where(static line => line.Loss is not (null or 0))];
+        if (lines.Length < FewestSteps) return null;
+        double reached = lines.Chunk(StepsBefore).SkipLast(1).Select(static steps => steps.Max(static line => line.Loss!.Value))
+            .Append(lines[0].Loss!.Value).Min();
+        // Near 0 a healthy loss varies by any factor.
+        double limit = reached + Math.Max(Math.Abs(reached), 1);
+        int since = Array.FindLastIndex(lines, line => line.Loss <= limit) + 1;
+        if (lines.Length - since < StepsBefore) return null;
+        return new Finding(
+            "diverging-loss",
+            $"the loss had been at {reached:g3}, is above {limit:g3} in every step since {lines[since].Step}, and was {lines[^1].Loss:g3} "
+            + $"in step {lines[^1].Step}",
+            "lower the learning rate, let it rise slowly at first, or clip gradients; go on from a checkpoint that was saved before")
+        {
+            SinceStep = lines[since].Step,
+        };
     }
 
     private static Finding? BadBatch(StepReplay replay)

@@ -1,5 +1,6 @@
 using System.Text.Json;
 using Skein.Hosting.Observability;
+using Skein.TestKit;
 
 namespace Skein.Hosting.Tests.Observability;
 
@@ -73,6 +74,8 @@ public sealed class DiagnosisTests : IDisposable
             Write("leak", 1, static line => line.Memory += line.Rank == 1 ? line.Step * 2_000_000 : 0)));
         Assert.Equal(("leak", 1), (leak.Cause, leak.Rank));
         Assert.Contains("grows by 2.0", leak.Evidence, StringComparison.Ordinal);
+        leak = Assert.Single(Diagnosis.Of(Write("leak", 1, static line => line.Memory += line.Rank * line.Step * 2_000_000L)));
+        Assert.StartsWith("the memory of rank 1, 2 grows", leak.Evidence, StringComparison.Ordinal);
         Finding same = Assert.Single(Diagnosis.Of(Write("same", 1, static line => line.Loss = 2.0 / line.Step)));
         Assert.Equal("same-samples", same.Cause);
         Finding bad = Assert.Single(Diagnosis.Of(Write("bad", 1, static line => line.Loss *= line is { Rank: 2, Step: 200 } ? 300 : 1)));
@@ -109,8 +112,9 @@ public sealed class DiagnosisTests : IDisposable
         Assert.Equal(("poisoned-client", 7), Rounds(static round => (7, 9.5)));
         Assert.Null(Rounds(static round => (round % 5, 9.5)));
         Assert.Null(Rounds(static round => (7, 2.5)));
+        Assert.Null(Rounds(static round => (null, 9.5)));
 
-        (string, int?)? Rounds(Func<int, (int Client, double Times)> largest)
+        (string, int?)? Rounds(Func<int, (int? Client, double Times)> largest)
         {
             File.WriteAllLines(Path.Combine(directory, "metrics.jsonl"), Enumerable.Range(1, 20).Select(round => JsonSerializer.Serialize(
                 new { round, largest_update_client = largest(round).Client, largest_update_times_median = largest(round).Times })));
@@ -118,11 +122,75 @@ public sealed class DiagnosisTests : IDisposable
         }
     }
 
+    [Fact]
+    public void A_loss_that_grows_and_stays_is_found_and_one_that_comes_back_is_not()
+    {
+        Finding found = Assert.Single(Diagnosis.Of(Write("grows", 1, static line => line.Loss += line.Step >= 200 ? line.Step : 0)));
+        Assert.Equal(("diverging-loss", 200), (found.Cause, found.SinceStep));
+        Assert.Empty(Diagnosis.Of(Write("back", 1, static line => line.Loss += line.Step is > 200 and < 250 ? 10 : 0)));
+        Assert.Empty(Diagnosis.Of(Write("tiny", 1, static line => line.Loss *= line.Step < 200 ? 1e-4 : 1e-2)));
+    }
+
+    [Fact]
+    public void Ranks_that_all_wait_for_the_network_are_told_what_half_the_bytes_would_gain()
+    {
+        string run = Write("slow", 1, static _ => { }, communication: 0.02);
+        for (int rank = 0; rank < 3; rank++)
+        {
+            var recorder = new MadeUpRecorder(rank, 3);
+            for (int call = 0; call < 30; call++) recorder.AllReduce(call, call + 0.02, 500_000);
+            recorder.Write(run, 30);
+        }
+
+        Finding found = Assert.Single(Diagnosis.Of(run));
+        Assert.Equal(("communication-bound", 4), (found.Cause, found.Remedies.Count));
+        Write("half", 2, static _ => { }, communication: 0.01);
+        Assert.InRange(SecondsOf("slow") * (1 - found.ExpectedGain!.Value) / SecondsOf("half"), 0.98, 1.02);
+    }
+
+    [Fact]
+    public void A_rank_that_becomes_slow_after_another_has_gone_for_good_is_found()
+    {
+        string run = Write("elastic", 1, static line => line.Backward *= line is { Rank: 2, Step: > 100 } ? 5 : 1);
+        string lost = Path.Combine(run, "rank-1.metrics.jsonl");
+        File.WriteAllLines(lost, File.ReadAllLines(lost)[..50]);
+        File.WriteAllLines(Path.Combine(run, "membership.jsonl"), ["""{"step":0,"members":[0,1,2]}""", """{"step":50,"members":[0,2]}"""]);
+        Finding found = Assert.Single(Diagnosis.Of(run));
+        Assert.Equal(("straggler", 2), (found.Cause, found.Rank));
+    }
+
+    [Theory]
+    [InlineData("dp=3,pp=1", 0, true)]
+    [InlineData("dp=1,pp=16", 0, false)]
+    [InlineData("dp=1,pp=3", 100, true)]
+    public void A_stage_of_a_pipeline_is_compared_with_its_own_first_steps(string mesh, int since, bool isSlow)
+    {
+        string run = Write("stages", 1, line => line.Backward *= line.Rank == 1 && line.Step > since ? 5 : 1);
+        File.WriteAllText(Path.Combine(run, "config.json"), JsonSerializer.Serialize(new { mesh }));
+        Assert.Equal(isSlow ? [("straggler", 1)] : [], Diagnosis.Of(run).Select(static found => (found.Cause, found.Rank)));
+    }
+
+    [Fact]
+    public void Of_a_huge_run_the_end_is_read_and_that_is_told()
+    {
+        using (FileStream file = File.Create(Path.Combine(directory, "metrics.jsonl")))
+        {
+            file.Write("{\"step\":1,\"loss\":null}\n"u8);
+            // Holes take no space.
+            for (file.Position = 300 << 20; file.Position < 365 << 20; file.Position += 1 << 20) file.WriteByte((byte)'\n');
+            file.Write("\n{\"step\":900,\"loss\":null}\n"u8);
+        }
+
+        var told = new List<string>();
+        Assert.Equal(900, Assert.Single(Diagnosis.Of(directory, told.Add)).SinceStep);
+        Assert.StartsWith("only the last 17", Assert.Single(told), StringComparison.Ordinal);
+    }
+
     private double SecondsOf(string run) => File.ReadLines(Path.Combine(directory, run, "metrics.jsonl"))
         .Sum(static line => JsonDocument.Parse(line).RootElement.GetProperty("step_seconds").GetDouble());
 
     /// <summary>Writes what three ranks would, which compute for about 10 ms a step and wait for each other.</summary>
-    private string Write(string name, int seed, Action<Line> change)
+    private string Write(string name, int seed, Action<Line> change, double communication = 0.0005)
     {
         string run = Directory.CreateDirectory(Path.Combine(directory, name)).FullName;
         var random = new Random(seed);
@@ -132,7 +200,7 @@ public sealed class DiagnosisTests : IDisposable
             Line[] ranks = [.. Enumerable.Range(0, 3).Select(rank => new Line(rank, step, random))];
             foreach (Line line in ranks) change(line);
             double longest = ranks.Max(static line => line.Own);
-            foreach (Line line in ranks) lines[line.Rank].Add(line.ToJson(longest - line.Own + 0.0005));
+            foreach (Line line in ranks) lines[line.Rank].Add(line.ToJson(longest - line.Own + communication));
         }
 
         for (int rank = 0; rank < 3; rank++)
@@ -169,7 +237,7 @@ public sealed class DiagnosisTests : IDisposable
         public string ToJson(double communication) => JsonSerializer.Serialize(new
         {
             step,
-            loss = 1.0,
+            loss = Loss,
             own_loss = Loss,
             own_samples = Samples,
             learning_rate = Rate,

@@ -22,7 +22,8 @@ internal sealed record RunCalls(
     /// <summary>Reads them from the run's folder, also while it runs.</summary>
     public static RunCalls Read(string directory)
     {
-        IReadOnlyList<FlightRecording> all = [.. FlightRecording.ReadAll(directory).Where(static rank => rank.Entries.Count > 0)];
+        IReadOnlyList<FlightRecording> all =
+            [.. RankClock.Align(FlightRecording.ReadAll(directory)).Where(static rank => rank.Entries.Count > 0)];
         if (all.Count == 0) return new RunCalls([], [], 0, [], []);
         int shown = Math.Min(MostOfRank, MostShown / all.Count);
         // A time that all ranks tell of.

@@ -28,6 +28,29 @@ internal sealed class RankClock
         return [new RankClock([(0, 0, 0)]) { IsFirst = true }, .. traces.Skip(1).Select(trace => Compare(first, Calls(trace)))];
     }
 
+    /// <summary>
+    /// Puts the times of flight recorders on one clock. Each is moved by as little as the collectives prove that it has come through with
+    /// the ranks before it, so that clocks which agree stay as they are.
+    /// </summary>
+    public static IReadOnlyList<FlightRecording> Align(IReadOnlyList<FlightRecording> recordings)
+    {
+        var known = new Dictionary<(RecordedGroup, long), RecordedCall>();
+        var aligned = new List<FlightRecording>();
+        foreach (FlightRecording recording in recordings)
+        {
+            RankClock clock = Within(
+                from mine in MeetingsOf(recording)
+                let theirs = known.GetValueOrDefault((mine.Group, mine.Sequence))
+                where theirs is not null
+                select Bound((mine.Began, mine.Ended!.Value), (theirs.Began, theirs.Ended!.Value)));
+            (_, double least, double most) = clock.bounds.LastOrDefault();
+            aligned.Add(Moved(recording, least <= most ? (long)Math.Clamp(0, least, most) : 0));
+            foreach (RecordedCall call in MeetingsOf(aligned[^1])) known.TryAdd((call.Group, call.Sequence), call);
+        }
+
+        return aligned;
+    }
+
     /// <summary>The collectives of a process; it may have joined several jobs, with equal names.</summary>
     public static Dictionary<(RecordedGroup Group, long Number, int Job), TraceEvent> Calls(RankTrace trace)
     {
@@ -81,12 +104,41 @@ internal sealed class RankClock
         var bounds = new List<(long Time, double Least, double Most)>();
         foreach ((var key, TraceEvent mine) in own)
         {
-            if (!Meetings.Contains(mine.Name) || (mine.Bytes == 0 && mine.Name != "Barrier")) continue;
-            if (!first.TryGetValue(key, out TraceEvent theirs)) continue;
-            // Each has ended after the other has begun.
-            bounds.Add((mine.Ended, theirs.Began - mine.Ended, theirs.Ended - mine.Began));
+            if (!IsMeeting(mine.Name, mine.Bytes) || !first.TryGetValue(key, out TraceEvent theirs)) continue;
+            bounds.Add(Bound((mine.Began, mine.Ended), (theirs.Began, theirs.Ended)));
         }
 
+        return Within(bounds);
+    }
+
+    private static bool IsMeeting(string collective, long bytes) => Meetings.Contains(collective) && (bytes > 0 || collective == "Barrier");
+
+    // Of several jobs that a process has joined, the last one's.
+    private static IEnumerable<RecordedCall> MeetingsOf(FlightRecording recording) => recording.Entries.Reverse()
+        .DistinctBy(static call => (call.Group, call.Sequence))
+        .Where(static call => call.State == CallState.Done && IsMeeting(call.Collective, call.Bytes));
+
+    private static FlightRecording Moved(FlightRecording recording, long by)
+    {
+        if (by == 0) return recording;
+        // Not its start, by which the process is recognised on its own machine.
+        return recording with
+        {
+            Alive = recording.Alive + by,
+            PauseBegan = recording.PauseBegan + by,
+            Entries = [.. recording.Entries.Select(Move)],
+            Messages = [.. recording.Messages.Select(Move)],
+        };
+
+        RecordedCall Move(RecordedCall call) => call with { Began = call.Began + by, Ended = call.Ended + by };
+    }
+
+    // Each has ended after the other has begun.
+    private static (long Time, double Least, double Most) Bound((long Began, long Ended) mine, (long Began, long Ended) theirs) =>
+        (mine.Ended, theirs.Began - mine.Ended, theirs.Ended - mine.Began);
+
+    private static RankClock Within(IEnumerable<(long Time, double Least, double Most)> bounds)
+    {
         (long Time, double Least, double Most)[] sorted = [.. bounds.OrderBy(static bound => bound.Time)];
         for (int i = 1; i < sorted.Length; i++) Tighten(ref sorted[i], sorted[i - 1]);
         for (int i = sorted.Length - 2; i >= 0; i--) Tighten(ref sorted[i], sorted[i + 1]);

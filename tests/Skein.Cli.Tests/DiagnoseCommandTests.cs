@@ -1,0 +1,50 @@
+using System.Text.Json;
+using Skein.TestKit;
+
+namespace Skein.Cli.Tests;
+
+/// <summary><c>skein diagnose</c> and <c>skein recorder</c>, over runs that are made up.</summary>
+public sealed class DiagnoseCommandTests : IDisposable
+{
+    private readonly string directory = Directory.CreateTempSubdirectory("skein-diagnose-").FullName;
+
+    public void Dispose() => Directory.Delete(directory, recursive: true);
+
+    [Fact]
+    public async Task A_finding_ends_with_3_and_has_all_its_fields()
+    {
+        new MadeUpRecorder(0, 2).Recv(1, 2).Write(directory, 10);
+        new MadeUpRecorder(1, 2).Write(directory, 10);
+        (int code, string[] lines, _) = await InProcess.RunAsync("diagnose", directory, "--json");
+        Assert.Equal(3, code);
+        using var result = JsonDocument.Parse(lines[^1]);
+        JsonElement found = Assert.Single(result.RootElement.GetProperty("findings").EnumerateArray());
+        Assert.Superset(
+            new HashSet<string> { "cause", "rank", "phase", "since_step", "cost_seconds", "expected_gain", "evidence", "remedy" },
+            found.EnumerateObject().Select(static field => field.Name).ToHashSet());
+        Assert.Equal(("missing-message", 8), (found.GetProperty("cause").GetString(), found.GetProperty("cost_seconds").GetDouble()));
+        (_, lines, _) = await InProcess.RunAsync("recorder", directory);
+        Assert.Contains("  Recv from rank 1 (float32 × 10, tag 7) at Program.cs:1: goes on", lines);
+    }
+
+    [Fact]
+    public async Task A_recorder_that_is_cut_is_named()
+    {
+        for (int rank = 0; rank < 2; rank++) new MadeUpRecorder(rank, 2).Write(directory, 10);
+        using (FileStream file = File.OpenWrite(Path.Combine(directory, "rank-1.recorder"))) file.SetLength(40_000);
+        (int code, _, string[] errors) = await InProcess.RunAsync("diagnose", directory);
+        Assert.Equal(0, code);
+        Assert.Contains("rank-1.recorder is cut after 40000 of", Assert.Single(errors), StringComparison.Ordinal);
+    }
+
+    [Theory]
+    [InlineData(null)]
+    [InlineData("[1]\n{\"step\":\"one\"}\n<html>")]
+    public async Task A_folder_that_is_empty_or_foreign_is_no_run(string? metrics)
+    {
+        if (metrics is not null) await File.WriteAllTextAsync(Path.Combine(directory, "metrics.jsonl"), metrics);
+        (int code, _, string[] errors) = await InProcess.RunAsync("diagnose", directory);
+        Assert.Equal(CommandLine.Failed, code);
+        Assert.StartsWith($"skein: {directory} is no folder of a run", Assert.Single(errors), StringComparison.Ordinal);
+    }
+}
