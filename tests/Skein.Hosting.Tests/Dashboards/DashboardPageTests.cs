@@ -2,6 +2,7 @@ using System.Net;
 using Deque.AxeCore.Commons;
 using Microsoft.Playwright;
 using Skein.Hosting.Observability;
+using Skein.TestKit;
 
 namespace Skein.Hosting.Tests.Dashboards;
 
@@ -15,10 +16,15 @@ public sealed class DashboardPageTests : IDisposable
         ("1", "curves", ".u-wrap canvas"),
     ];
 
+    private readonly MadeUpRun other = new("other", ranks: 1, steps: 50);
     private readonly MadeUpRun run = new();
     private readonly List<string> errors = [];
 
-    public void Dispose() => run.Dispose();
+    public void Dispose()
+    {
+        run.Dispose();
+        other.Dispose();
+    }
 
     [Fact]
     public async Task Every_view_draws_live_and_is_accessible_and_a_report_needs_no_server()
@@ -28,15 +34,26 @@ public sealed class DashboardPageTests : IDisposable
                 new[] { "chromium", "chromium-browser", "google-chrome" }.Select(name => Path.Combine(folder, name)))
             .FirstOrDefault(File.Exists);
         Assert.SkipWhen(chromium is null, "Chromium is not installed (Debian: apt-get install chromium)");
+        // The page opens with the run that has changed last.
+        File.SetLastWriteTimeUtc(Path.Combine(other.Directory, "metrics.jsonl"), DateTime.UtcNow.AddHours(-1));
         using IPlaywright playwright = await Playwright.CreateAsync();
         await using IBrowser browser = await playwright.Chromium.LaunchAsync(new BrowserTypeLaunchOptions { ExecutablePath = chromium });
         await using Dashboard dashboard =
-            await Dashboard.StartAsync([run.Root], new IPEndPoint(IPAddress.Loopback, 0), TestContext.Current.CancellationToken);
-        IPage page = await OpenAsync(browser, dashboard.Address, 1280, ColorScheme.Light);
+            await Dashboard.StartAsync([run.Root, other.Root], new IPEndPoint(IPAddress.Loopback, 0),
+                TestContext.Current.CancellationToken);
+        IPage page = await OpenAsync(browser, dashboard.Address, 1920, ColorScheme.Light);
         await CheckViewsAsync(page, "light", "{}");
+        await ZoomAndCompareAsync(page);
+        await page.CloseAsync();
         page = await OpenAsync(browser, dashboard.Address, 400, ColorScheme.Dark);
         // The rest is the same in both.
         await CheckViewsAsync(page, "dark", "{ runOnly: ['color-contrast'] }");
+
+        // Nothing but the recorders tells of a hang.
+        await Assertions.Expect(page.Locator(".banner")).ToBeEmptyAsync();
+        new MadeUpRecorder(1, 2).AllReduce(1, 1.1).Write(run.Directory, 10);
+        new MadeUpRecorder(0, 2).AllReduce(1, 1.1).AllReduce(2).Write(run.Directory, 10);
+        await page.Locator(".banner :text('missing collective on rank 1')").WaitForAsync(new LocatorWaitForOptions { Timeout = 120_000 });
 
         run.AddSteps(401, 10);
         await Assertions.Expect(page.Locator(".facts")).ToContainTextAsync("410");
@@ -66,6 +83,20 @@ public sealed class DashboardPageTests : IDisposable
         await page.Locator(".u-wrap canvas").First.WaitForAsync();
         await page.Locator(".legend .value").First.WaitForAsync();
         return page;
+    }
+
+    private static async Task ZoomAndCompareAsync(IPage page)
+    {
+        ILocator curve = page.Locator(".u-over").First;
+        await curve.DragToAsync(
+            curve, new LocatorDragToOptions { SourcePosition = new() { X = 50, Y = 50 }, TargetPosition = new() { X = 200, Y = 50 } });
+        await page.WaitForFunctionAsync(@"() => /from=\d+&to=[123]?\d\d&/.test(location.hash)");
+        await page.Keyboard.PressAsync("r");
+        await page.WaitForFunctionAsync("() => !location.hash.includes('from=')");
+        await page.GetByLabel("Compare other").ClickAsync();
+        await page.Locator(".legend .value[title=other]").First.WaitForAsync();
+        await page.Keyboard.PressAsync("5");
+        await page.Locator(".card:has-text('Settings that differ') tr:has-text('World size')").WaitForAsync();
     }
 
     private static async Task CheckViewsAsync(IPage page, string theme, string options)

@@ -15,8 +15,6 @@ internal sealed class RunFolder(string name, string directory)
     // An answer says how much has been read, and the next one goes on. With shorter ones a page would mostly draw.
     private static readonly TimeSpan ReadingTime = TimeSpan.FromMilliseconds(200);
 
-    // The diagnosis has all lines in memory.
-    private const long MostDiagnosed = 256 << 20;
     private const int LeastPause = 20;
 
     private readonly ConcurrentDictionary<int, MetricFile> files = [];
@@ -31,13 +29,14 @@ internal sealed class RunFolder(string name, string directory)
 
     public string Directory => directory;
 
+    private string Result => Path.Combine(directory, "summary.json");
+
     /// <summary>Changes whenever something is written there.</summary>
     public long Stamp
     {
         get
         {
-            string result = Path.Combine(directory, "summary.json");
-            if (File.Exists(result)) return File.GetLastWriteTimeUtc(result).Ticks;
+            if (File.Exists(Result)) return File.GetLastWriteTimeUtc(Result).Ticks;
             try
             {
                 // The recorders are written to all the time, and grow never.
@@ -93,15 +92,16 @@ internal sealed class RunFolder(string name, string directory)
         return ([.. all], open.Count == 0 ? 1 : all.Average(static file => file.Read));
     }
 
-    /// <summary>Returns what is wrong with the run, as it was a moment ago; null where it is too much to look through.</summary>
-    public IReadOnlyList<Finding>? Findings()
+    /// <summary>Returns what is wrong with the run, as it was a moment ago.</summary>
+    public IReadOnlyList<Finding> Findings()
     {
-        if (StepLine.Files(directory).Values.Sum(static path => new FileInfo(path).Length) > MostDiagnosed) return null;
         lock (diagnosing)
         {
-            // It takes a twentieth of a core at most.
             long stamp = Stamp;
-            if (stamp == diagnosedStamp || Stopwatch.GetElapsedTime(diagnosedAt) < LeastPause * diagnosisTime) return findings;
+            // Only with its result is a run known to be over: one that hangs writes nothing either.
+            if (stamp == diagnosedStamp && File.Exists(Result)) return findings;
+            // It takes a twentieth of a core at most.
+            if (Stopwatch.GetElapsedTime(diagnosedAt) < LeastPause * diagnosisTime) return findings;
             long start = Stopwatch.GetTimestamp();
             try
             {

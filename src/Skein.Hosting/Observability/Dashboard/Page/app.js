@@ -17,6 +17,9 @@ const keys = [
 ];
 const mostCompared = 8;
 
+// In milliseconds. A run that hangs writes nothing, so that no change tells of it.
+const betweenDiagnoses = 2000;
+
 const app = {
   runs: [], selected: [], view: null, scale: null,
   state: { view: 'curves', runs: [], from: null, to: null, axis: 'steps', log: false, smoothing: 0.6, find: '', measure: 'communication_seconds' },
@@ -125,12 +128,17 @@ function describe() {
   progress.value = progress.hidden ? 0 : Math.min(1, run.step / run.steps);
 }
 
+let shownFindings = '';
+
 // It may take a while, which nothing waits for.
 const diagnose = oneAtATime(async () => {
   const name = app.state.runs[0];
   const findings = await ask('findings', { run: name });
-  if (name !== app.state.runs[0]) return;
-  banner.replaceChildren(...(findings ?? []).map(finding => make('details', { open: findings.length === 1 },
+  if (name !== app.state.runs[0] || JSON.stringify(findings) === shownFindings) return;
+  shownFindings = JSON.stringify(findings);
+  const opened = [...banner.querySelectorAll('[open]')].map(shown => shown.dataset.cause);
+  banner.replaceChildren(...findings.map(finding => make('details',
+    { open: findings.length === 1 || opened.includes(finding.cause), 'data-cause': finding.cause },
     make('summary', make('strong', finding.cause.replaceAll('-', ' ')), finding.rank != null && ` on rank ${finding.rank}`,
       finding.since_step != null && ` since step ${format(finding.since_step)}`,
       finding.expected_gain != null && ` · ${format(finding.expected_gain, 'share')} of the time`),
@@ -222,6 +230,7 @@ if (!isReport) {
 await refresh();
 forgetEarly();
 let isLost = false;
+if (!isReport) setInterval(() => app.view && !isLost && !document.hidden && diagnose(), betweenDiagnoses);
 followChanges(changed => {
   connection.textContent = changed ? 'live' : 'no connection';
   connection.classList.toggle('lost', !changed);
