@@ -12,13 +12,19 @@ public partial class Trainer<TBatch>
     // The norm takes a pass over all gradients, and on a GPU a wait for it.
     private const int StepsBetweenNorms = 100;
 
+    // An activity for each would slow short steps down, and flood a collector.
+    private const int SpansPerSecond = 10;
+    private readonly SampledSteps spans = new();
+
     // Where this thread's time is booked; a new one for each fit.
     private StepClock? clock;
     private ModuleSpans? modules;
 
     private StepOutcome Step(optim.Optimizer optimizer, StepBatch batch, long step)
     {
-        using Activity? activity = TrainingInstruments.Activities.StartActivity("step");
+        using Activity? activity = spans.Next(Stopwatch.Frequency / SpansPerSecond)
+            ? TrainingInstruments.Activities.StartActivity("step")
+            : null;
         KeepAgreed();
         Mirror?.Take(Position.TotalSteps, Memory);
         SufferFaults(batch);
