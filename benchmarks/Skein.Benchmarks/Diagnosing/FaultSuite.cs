@@ -120,7 +120,8 @@ internal static class FaultSuite
             if (fault.Name == "poisoned") await PoisonAsync(directory, cancellationToken);
             // Of these each takes ten times as long.
             else if (fault.Name == "slow-link") await OverHostsAsync(fault, isOn, steps / 3, directory, cancellationToken);
-            else await LaunchAsync(fault, isOn, steps, directory, null, cancellationToken);
+            // It is stopped by the clock, and must not be over by then.
+            else await LaunchAsync(fault, isOn, fault.Name == "stopped" ? 3 * steps : steps, directory, null, cancellationToken);
             string metrics = Path.Combine(directory, "rank-0.metrics.jsonl");
             double[] seconds = !File.Exists(metrics) ? [0] :
             [

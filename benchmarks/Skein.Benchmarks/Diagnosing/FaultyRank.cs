@@ -132,8 +132,10 @@ internal static class FaultyRank
     /// <summary>Keeps each rank to a core of its own, where another process may have as much to do.</summary>
     private static Process? ShareCore(int rank, bool isShared)
     {
-        if (OperatingSystem.IsLinux()) Process.GetCurrentProcess().ProcessorAffinity = 1 << rank;
-        return isShared ? Process.Start("timeout", ["60", "sh", "-c", "while :; do :; done & while :; do :; done"]) : null;
+        // Process.ProcessorAffinity is that of the first thread alone.
+        using Process pinning = Process.Start("taskset", ["--all-tasks", "--pid", $"{1 << rank}", $"{Environment.ProcessId}"]);
+        pinning.WaitForExit();
+        return isShared ? Process.Start("timeout", ["60", "sh", "-c", "while :; do :; done"]) : null;
     }
 
     private static Tensor Wait(Tensor input)
@@ -141,7 +143,6 @@ internal static class FaultyRank
         Thread.Sleep(OnAccelerator);
         return input.alias();
     }
-
 
     /// <summary>A layer that does what it is told.</summary>
     private sealed class Step(Func<Tensor, Tensor> compute) : nn.Module<Tensor, Tensor>(nameof(Step))

@@ -47,8 +47,10 @@ internal static class RankChecks
         // Where slow ranks are given less on purpose, nothing is gained by the same for all.
         double[] own = [.. replay.Lines.Select(static rank => rank.Average(static line => line.OwnSeconds))];
         if (own[place] < (1 + (LeastGain / 2)) * own.Average()) return null;
-        // A part of the time is there for any number of samples; of the mean number a step takes the mean.
-        double gain = replay.Gain((_, at) => replay.Lines.Average(rank => rank[at].OwnSeconds));
+        // A part of the time is there for any number of samples; of the mean number a step takes the mean. Steps still vary, and
+        // each waits for the longest of the ranks'.
+        double mean = own.Average();
+        double gain = replay.Gain((rank, line) => line.OwnSeconds * mean / own[rank]);
         // That the parts are uneven is no noise, so that less of a gain is worth a word.
         return gain < LeastGain / 2
             ? null
@@ -75,8 +77,8 @@ internal static class RankChecks
         // Where all share their cores, there are too many threads, or the whole host has other things to do.
         double others = waits[1].Spent.Share;
         if (share < LeastWait || seconds < LeastSeconds || share - others < LeastWait || share < 2 * others) return null;
-        // Whoever takes its core leaves less of the others to the other ranks.
-        double gain = replay.GainOfCores();
+        // Every rank waits for its own other threads, and would go on to.
+        double gain = replay.GainOfCores(staying: waits[^1].Spent.Share);
         if (gain < LeastGain) return null;
         return new Finding(
             "busy-core",

@@ -78,18 +78,19 @@ internal sealed class StepReplay
     /// <param name="communication">How much of the time that communication takes would be left.</param>
     public double Gain(Func<StepLine, double> own, double communication = 1) => Gain((_, line, _) => own(line), communication);
 
-    /// <summary>The same, for a change that depends on the step, which is counted from 0.</summary>
-    public double Gain(Func<StepLine, int, double> own) => Gain((_, line, at) => own(line, at), 1);
+    /// <summary>The same, for a change that depends on the rank, which is given by its place.</summary>
+    public double Gain(Func<int, StepLine, double> own) => Gain((place, line, _) => own(place, line), 1);
 
     /// <summary>The same, for a change that concerns one rank, by its place.</summary>
     public double GainOf(int place, Func<StepLine, int, double> own) =>
         Gain((rank, line, at) => rank == place ? own(line, at) : line.OwnSeconds, 1);
 
-    /// <summary>The same, if no rank had to wait for a core.</summary>
-    public double GainOfCores()
+    /// <summary>The same, if ranks had to wait less for a core.</summary>
+    /// <param name="staying">The wait that each would still have, as a share of the time that the run has taken.</param>
+    public double GainOfCores(double staying = 0)
     {
         // A rank learns of its waits only now and then: they belong to all of its steps, and to its part of the communication.
-        double[] waits = [.. Lines.Select(static rank => Spent(rank, static line => line.CoreWaitSeconds).Share)];
+        double[] waits = [.. Lines.Select(rank => Spent(rank, static line => line.CoreWaitSeconds).Share - staying)];
         return Gain((place, line, _) => line.OwnSeconds * (1 - waits[place]), 1 - waits.Average());
     }
 
