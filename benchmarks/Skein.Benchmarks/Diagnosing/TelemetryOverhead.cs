@@ -1,6 +1,7 @@
 using System.CommandLine;
 using System.Diagnostics;
 using System.Globalization;
+using System.Net;
 using System.Runtime.CompilerServices;
 using System.Text.Json;
 using Skein.Collectives;
@@ -14,16 +15,21 @@ using static TorchSharp.torch;
 namespace Skein.Benchmarks.Diagnosing;
 
 /// <summary>
-/// What it costs a step to be watched. One run of two ranks has pieces with it off and on by turns, of which neighbours are compared:
-/// metrics, TensorBoard and a Prometheus endpoint, or the trace. Beside the time of a step is what the processor does for it, on all
-/// threads, which other programs change less.
+/// The cost to a step of being watched. One run of two ranks has pieces with it off and on by turns: metrics, TensorBoard, a Prometheus
+/// endpoint that is read and an OTLP collector, or the trace. All pieces together have what exporters do now and then; the median of
+/// neighbours has only what every step costs, and less noise.
 /// </summary>
 internal static class TelemetryOverhead
 {
-    private const int Piece = 150;
+    private const int Piece = 16;
 
-    // An endpoint that has just begun still compiles code, on the cores of those who train.
-    private const int Settling = 50;
+    // Pieces with everything on, in which code is compiled.
+    private const int Settling = 80;
+
+    // Of those that are on: every five seconds at 5 ms a step.
+    private const int PiecesBetweenScrapes = 64;
+    private const int MetricsPort = 29_700;
+    private const string Collector = "http://127.0.0.1:29699/";
 
     private static readonly Option<int> Rounds = new("--rounds") { DefaultValueFactory = static _ => 5 };
     private static readonly Option<string[]> Models = new("--models")
@@ -32,7 +38,7 @@ internal static class TelemetryOverhead
         DefaultValueFactory = static _ => ["mlp", "cnn"],
     };
 
-    private static readonly Option<int> Pieces = new("--pieces") { DefaultValueFactory = static _ => 30 };
+    private static readonly Option<int> Pieces = new("--pieces") { DefaultValueFactory = static _ => 400 };
     private static readonly Argument<string> Model = new("model");
     private static readonly Argument<string> What = new("what");
     private static readonly Argument<int> Count = new("pieces");
@@ -54,7 +60,10 @@ internal static class TelemetryOverhead
 
     private static async Task RunAsync(ParseResult parsed, CancellationToken cancellationToken)
     {
-        Console.WriteLine("| model | step, ms | everything on adds | to the processor's time | tracing adds | to the processor's time |");
+        using var collector = new HttpListener { Prefixes = { Collector } };
+        collector.Start();
+        _ = CollectAsync(collector);
+        Console.WriteLine("| model | step, ms | everything on adds | in the median | tracing adds | in the median |");
         Console.WriteLine("| --- | --- | --- | --- | --- | --- |");
         foreach (string model in parsed.GetValue(Models)!)
         {
@@ -62,16 +71,16 @@ internal static class TelemetryOverhead
             var added = new List<string>();
             foreach (string what in new[] { "all", "trace" })
             {
-                var (time, processor) = (new List<double>(), new List<double>());
+                var (time, median) = (new List<double>(), new List<double>());
                 for (int round = 0; round < parsed.GetValue(Rounds); round++)
                 {
                     double[] numbers = await MeasureAsync(model, what, parsed.GetValue(Pieces), cancellationToken);
                     steps.Add(numbers[0]);
                     time.Add(numbers[1]);
-                    processor.Add(numbers[2]);
+                    median.Add(numbers[2]);
                 }
 
-                added.AddRange([Describe(time), Describe(processor)]);
+                added.AddRange([Describe(time), Describe(median)]);
             }
 
             Console.WriteLine(string.Create(
@@ -79,10 +88,20 @@ internal static class TelemetryOverhead
         }
     }
 
+    private static async Task CollectAsync(HttpListener collector)
+    {
+        while (collector.IsListening)
+        {
+            HttpListenerContext context = await collector.GetContextAsync();
+            await context.Request.InputStream.CopyToAsync(Stream.Null);
+            context.Response.Close();
+        }
+    }
+
     private static string Describe(List<double> shares) => string.Create(
         CultureInfo.InvariantCulture, $"{Statistics.Median(shares):0.0%} ({shares.Min():0.0%} to {shares.Max():0.0%})");
 
-    /// <returns>The seconds of a step, and what is added to them and to the processor's.</returns>
+    /// <returns>The seconds of a step, and what is added to them: in all, and in the median.</returns>
     private static async Task<double[]> MeasureAsync(string model, string what, int pieces, CancellationToken cancellationToken)
     {
         string directory = Directory.CreateTempSubdirectory("skein-overhead-").FullName;
@@ -97,8 +116,16 @@ internal static class TelemetryOverhead
                     Output = LaunchOutput.None,
                     RunDirectory = directory,
                     Trace = what == "trace" ? TraceSteps.All : null,
-                    // Without what skein train does without too: code that is compiled again and again, whenever something is switched on.
-                    Environment = new Dictionary<string, string> { ["OMP_NUM_THREADS"] = "1", ["DOTNET_TieredPGO"] = "0" },
+                    Environment = new Dictionary<string, string>
+                    {
+                        ["OMP_NUM_THREADS"] = "1",
+                        // As skein train has it.
+                        ["DOTNET_TieredPGO"] = "0",
+                        ["OTEL_EXPORTER_OTLP_PROTOCOL"] = "http/protobuf",
+                        // Spans go when a batch is full and not by the clock, so in a piece that is on: 32 are five seconds'.
+                        ["OTEL_BSP_SCHEDULE_DELAY"] = "600000",
+                        ["OTEL_BSP_MAX_EXPORT_BATCH_SIZE"] = "32",
+                    },
                 },
                 cancellationToken);
             if (outcome.ExitCode != 0) throw new InvalidOperationException(outcome.Failure);
@@ -121,16 +148,18 @@ internal static class TelemetryOverhead
         using var file = File.Create(Path.Combine(run, $"rank-{group.Rank}.metrics.jsonl"));
         var log = new StepLog(file, () => group.BytesSent);
         using var events = new TensorBoardWriter(run);
-        TelemetryExport? export = null;
-        bool isOn = false;
-        var (time, processor) = (new List<double>(), new List<double>());
-        (long since, TimeSpan used) = (0, default);
+        using TelemetryExport? export = traces ? null : TelemetryExport.Start(group.Rank, MetricsPort + group.Rank, new Uri(Collector));
+        using var prometheus = new HttpClient(new SocketsHttpHandler { UseProxy = false });
+        var scrapes = new List<Task>();
+        InstrumentSwitch? instruments = null;
+        var time = new List<double>();
+        (bool isOn, int piecesOn, long since) = (true, 0, 0);
         var trainer = new Trainer(
             model, static parameters => optim.SGD(parameters, 0.01), static (output, labels) => nn.functional.cross_entropy(output, labels))
         {
             Strategy = new DataParallel(group),
             BatchSize = 64 * group.WorldSize,
-            MaxSteps = (long)pieces * Piece,
+            MaxSteps = (long)(Settling + pieces) * Piece,
             StepCompleted = step =>
             {
                 if (isOn && !traces)
@@ -139,24 +168,29 @@ internal static class TelemetryOverhead
                     events.AddScalars(step.Step, ("loss", step.Loss), ("learning_rate", step.LearningRate));
                 }
 
-                if (step.Step % Piece == Settling) (since, used) = (Stopwatch.GetTimestamp(), Environment.CpuUsage.TotalTime);
-                if (step.Step % Piece == 0)
-                {
-                    processor.Add((Environment.CpuUsage.TotalTime - used).TotalSeconds);
-                    time.Add(Stopwatch.GetElapsedTime(since).TotalSeconds);
-                    isOn = IsOn(time.Count);
-                    export?.Dispose();
-                    export = isOn && !traces ? TelemetryExport.Start(group.Rank, 29_700 + group.Rank, null) : null;
-                    if (traces) StepsOf(TraceLog.OfThisProcess) = isOn ? TraceSteps.All : default;
-                }
+                if (step.Step % Piece != 0) return;
+                time.Add(Stopwatch.GetElapsedTime(since).TotalSeconds);
+                isOn = time.Count < Settling || IsOn(time.Count - Settling);
+                if (traces) StepsOf(TraceLog.OfThisProcess) = isOn ? TraceSteps.All : default;
+                else (instruments ??= new InstrumentSwitch()).Set(isOn);
+                since = Stopwatch.GetTimestamp();
+                if (traces || !isOn || piecesOn++ % PiecesBetweenScrapes != 0) return;
+                scrapes.Add(prometheus.GetByteArrayAsync(new Uri($"http://localhost:{MetricsPort + group.Rank}/metrics")));
             },
         };
         await trainer.FitAsync(data, int.MaxValue);
-        export?.Dispose();
+        await Task.WhenAll(scrapes);
         if (group.Rank != 0) return;
-        await File.WriteAllTextAsync(
-            Path.Combine(run, "result"),
-            JsonSerializer.Serialize(new[] { Statistics.Median(time) / (Piece - Settling), Added(time), Added(processor) }));
+        (double On, double Off)[] pairs =
+        [
+            .. time.Skip(Settling).Chunk(2).Take(pieces / 2).Select(static (two, at) => IsOn(2 * at) ? (two[0], two[1]) : (two[1], two[0])),
+        ];
+        double[] result =
+        [
+            Statistics.Median(time) / Piece, (pairs.Sum(static pair => pair.On) / pairs.Sum(static pair => pair.Off)) - 1,
+            Statistics.Median(pairs.Select(static pair => (pair.On / pair.Off) - 1)),
+        ];
+        await File.WriteAllTextAsync(Path.Combine(run, "result"), JsonSerializer.Serialize(result));
     }
 
     // A person chooses one range of steps, whose neighbours differ by more than what is sought.
@@ -166,9 +200,4 @@ internal static class TelemetryOverhead
     // Of two neighbours one, and by turns neither the first nor every other (Thue and Morse), as what returns after some steps might be
     // too.
     private static bool IsOn(int piece) => int.PopCount(piece) % 2 == 1;
-
-    // The first pieces compile code.
-    private static double Added(List<double> pieces) => Statistics.Median(
-        Enumerable.Range(3, (pieces.Count / 2) - 3).Select(static pair => 2 * pair)
-            .Select(at => IsOn(at) ? pieces[at] / pieces[at + 1] : pieces[at + 1] / pieces[at]).Select(static ratio => ratio - 1));
 }
