@@ -32,11 +32,9 @@ internal static class RankChecks
 
     public static IEnumerable<Finding> Find(StepReplay replay)
     {
-        if (replay.Ranks.Count < 2 || replay.DividesModel) return [];
+        if (replay.Ranks.Count < 2) return [];
         // The first that is found explains the rest: who has more samples is slower too.
-        Finding? found = UnevenBatch(replay) ?? BusyCore(replay)
-            ?? Enumerable.Range(0, replay.Ranks.Count).Select(place => Straggler(replay, place)).OfType<Finding>()
-                .MaxBy(static found => found.CostSeconds);
+        Finding? found = replay.DividesModel ? Straggler(replay) : UnevenBatch(replay) ?? BusyCore(replay) ?? Straggler(replay);
         return found is null ? [] : [found];
     }
 
@@ -49,8 +47,10 @@ internal static class RankChecks
         // Where slow ranks are given less on purpose, nothing is gained by the same for all.
         double[] own = [.. replay.Lines.Select(static rank => rank.Average(static line => line.OwnSeconds))];
         if (own[place] < (1 + (LeastGain / 2)) * own.Average()) return null;
-        // A part of the time is there for any number of samples; of the mean number a step takes the mean.
-        double gain = replay.Gain((_, at) => replay.Lines.Average(rank => rank[at].OwnSeconds));
+        // A part of the time is there for any number of samples; of the mean number a step takes the mean. Steps still vary, and
+        // each waits for the longest of the ranks'.
+        double mean = own.Average();
+        double gain = replay.Gain((rank, line) => line.OwnSeconds * mean / own[rank]);
         // That the parts are uneven is no noise, so that less of a gain is worth a word.
         return gain < LeastGain / 2
             ? null
@@ -77,8 +77,8 @@ internal static class RankChecks
         // Where all share their cores, there are too many threads, or the whole host has other things to do.
         double others = waits[1].Spent.Share;
         if (share < LeastWait || seconds < LeastSeconds || share - others < LeastWait || share < 2 * others) return null;
-        // Whoever takes its core leaves less of the others to the other ranks.
-        double gain = replay.GainOfCores();
+        // Every rank waits for its own other threads, and would go on to.
+        double gain = replay.GainOfCores(staying: waits[^1].Spent.Share);
         if (gain < LeastGain) return null;
         return new Finding(
             "busy-core",
@@ -93,10 +93,20 @@ internal static class RankChecks
         };
     }
 
+    private static Finding? Straggler(StepReplay replay)
+    {
+        Finding[] slow = [.. Enumerable.Range(0, replay.Ranks.Count).Select(place => Straggler(replay, place)).OfType<Finding>()];
+        // Where all stages have become slower, the work has grown.
+        return replay.DividesModel && slow.Length == replay.Ranks.Count ? null : slow.MaxBy(static found => found.CostSeconds);
+    }
+
     private static Finding? Straggler(StepReplay replay, int place)
     {
         StepLine[] own = replay.Lines[place];
-        StepLine[][] others = [.. replay.Lines.Where((_, other) => other != place)];
+        // A stage has other work than the others, and the same as in its own first steps.
+        StepLine[][] others = replay.DividesModel
+            ? [[.. own.Select((_, at) => own[at % FewestSteps])]]
+            : [.. replay.Lines.Where((_, other) => other != place)];
         double[] usual = [.. own.Select((_, at) => Median(others.Select(other => other[at].OwnSeconds)))];
         double limit = MostOfOneStep * Median(usual);
         (int first, int last) = LargestSum([.. own.Select((step, at) => Math.Min(step.OwnSeconds - (Slower * usual[at]), limit))]);
@@ -116,7 +126,8 @@ internal static class RankChecks
         double usually = others.Average(other => other[first..(last + 1)].Average(seconds));
         return new Finding(
             "straggler",
-            $"rank {replay.Ranks[place]} takes {Milliseconds(ownSeconds / slow.Length)} a step by itself, the others "
+            $"rank {replay.Ranks[place]} takes {Milliseconds(ownSeconds / slow.Length)} a step by itself, "
+            + (replay.DividesModel ? "at first " : "the others ")
             + $"{Milliseconds(usualSeconds / slow.Length)}, from step {slow[0].Step} to {slow[^1].Step}; its {name} takes "
             + $"{Milliseconds(slow.Average(seconds))} instead of {Milliseconds(usually)}",
             remedy)

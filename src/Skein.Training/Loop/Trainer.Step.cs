@@ -9,13 +9,22 @@ namespace Skein.Training;
 /// <content>One step, and the optimizer that makes it.</content>
 public partial class Trainer<TBatch>
 {
+    // The norm takes a pass over all gradients, and on a GPU a wait for it.
+    private const int StepsBetweenNorms = 100;
+
+    // An activity for each would slow short steps down, and flood a collector.
+    private const int SpansPerSecond = 10;
+    private readonly SampledSteps spans = new();
+
     // Where this thread's time is booked; a new one for each fit.
     private StepClock? clock;
     private ModuleSpans? modules;
 
     private StepOutcome Step(optim.Optimizer optimizer, StepBatch batch, long step)
     {
-        using Activity? activity = TrainingInstruments.Activities.StartActivity("step");
+        using Activity? activity = spans.Next(Stopwatch.Frequency / SpansPerSecond)
+            ? TrainingInstruments.Activities.StartActivity("step")
+            : null;
         KeepForLosses();
         SufferFaults(batch);
         anomalies?.Begin(Position.TotalSteps + 1);
@@ -34,6 +43,8 @@ public partial class Trainer<TBatch>
             Position = Position,
             MaxNorm = MaxGradientNorm,
             MaxValue = MaxGradientValue,
+            // That of a divided model would take a collective.
+            MeasuresNorm = (Position.TotalSteps + 1) % StepsBetweenNorms == 0 && !Strategy.DividesParameters,
             Agreed = Check,
         };
         StepOutcome outcome = Strategy.Run(made);
@@ -55,6 +66,7 @@ public partial class Trainer<TBatch>
             OwnLoss = batch.OwnLoss,
             OwnSamples = batch.LocalSize,
         };
+        info = Strategy.WithMeasurements(info);
         modules?.EndStep();
         TrainingInstruments.Record(info);
         activity?.SetTag("skein.training.step", Position.TotalSteps);
