@@ -24,6 +24,9 @@ internal sealed class Patience(Job job, uint group, string groupName, int[] memb
 
     private static readonly long DesyncTicks = Stopwatch.Frequency;
 
+    // A peer that has not answered by then may wait for a thread that wants this core. Where there is none, a yield returns at once.
+    private static readonly long GreedyTicks = Stopwatch.Frequency / 20_000;
+
     // Shorter ones would be most of a trace, and nothing to see.
     private static readonly long ShortestTraced = Stopwatch.Frequency / 200_000;
 
@@ -101,7 +104,8 @@ internal sealed class Patience(Job job, uint group, string groupName, int[] memb
     {
         if (peer < 0 || !transport.HasThisCore(peer))
         {
-            Thread.SpinWait(4);
+            if (now - started < GreedyTicks) Thread.SpinWait(4);
+            else Thread.Yield();
             return true;
         }
 
