@@ -22,5 +22,6 @@ public sealed class ProtectionUsageTests
 
     [Fact]
     public Task A_directory_without_a_ledger_is_refused() =>
-        InProcess.RefusesAsync("/ has no ledger.jsonl: give the directory of a federated run", "federated", "audit", "/");
+        InProcess.RefusesAsync("/ has no ledger.jsonl: give the directory of a federated run, "
+            + "or the state of its server", "federated", "audit", "/");
 }

@@ -220,15 +220,16 @@ internal sealed partial class Job : IAsyncDisposable
         await watchEnd.CancelAsync().ConfigureAwait(false);
         if (lifeline is not null)
         {
+            // Who leaves an elastic job by an error must not wait for the others, who wait for its end to form their next generation.
+            bool endsWell = failure is null && lifeline.Failure is null && (Options.Elastic is null || ReasonOf(Rank).Length == 0);
             try
             {
-                TimeSpan limit = failure is null && lifeline.Failure is null ? Options.Timeout : TimeSpan.FromSeconds(2);
-                await lifeline.LeaveAsync(limit).ConfigureAwait(false);
+                await lifeline.LeaveAsync(endsWell ? Options.Timeout : TimeSpan.FromSeconds(2)).ConfigureAwait(false);
             }
             catch (SkeinException error)
             {
                 // Of a rank that is frozen or cut off, it is no news.
-                LogLevel level = lifeline.Failure is null ? LogLevel.Warning : LogLevel.Information;
+                LogLevel level = endsWell ? LogLevel.Warning : LogLevel.Information;
                 Options.Logger.Log(level, "rank {Rank} left the job without its peers' goodbye: {Message}", Rank, error.Message);
             }
 

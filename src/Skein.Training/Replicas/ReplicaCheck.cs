@@ -23,7 +23,13 @@ internal static class ReplicaCheck
         foreach (ProcessGroup group in groups) hasCommon |= Compare(group, own, ref found);
         // In a mesh only those with the same part of the model have seen it.
         if (groups.Length > 1) found = Agreement.Gather(groups, found).All.OfType<Mismatch>().FirstOrDefault();
-        if (found is not null) throw new ReplicaMismatchException(step, found.Name, [.. found.Ranks.Zip(found.Hashes)]);
+        if (found is not null)
+        {
+            var error = new ReplicaMismatchException(step, found.Name, [.. found.Ranks.Zip(found.Hashes)]);
+            strategy.Others.ExplainLeaving(error);
+            throw error;
+        }
+
         if (hasCommon || (strategy.WorldSize == 1 && strategy.Others.Groups.All(static group => group.WorldSize == 1))) return;
         throw new NotSupportedException(
             $"no two ranks of {strategy.GetType().Name} hold the same parameters between steps, so that there is nothing to compare: "

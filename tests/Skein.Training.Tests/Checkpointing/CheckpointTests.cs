@@ -149,7 +149,8 @@ public sealed class CheckpointTests : IDisposable
         byte[] content = File.ReadAllBytes(part);
         for (int rank = 0; rank < 4; rank++) content[(values / 8) + (rank * values / 4)] ^= 1;
         File.WriteAllBytes(part, content);
-        Assert.Contains("model.weight is damaged", (await Assert.ThrowsAsync<InvalidDataException>(LoadAsync)).Message);
+        AggregateException errors = (await Assert.ThrowsAsync<AggregateException>(LoadAsync)).Flatten();
+        Assert.Equal(4, errors.InnerExceptions.Count(static error => error.Message.Contains("model.weight is damaged")));
 
         Task<long[]> LoadAsync() => RankThreads.Run(4, group =>
         {
