@@ -42,6 +42,18 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    public async Task Workers_of_asynchronous_servers_save_when_any_is_told_to_end()
+    {
+        await using SkeinProcess job = SkeinProcess.Start(
+            "train", "--strategy", "parameter-server", "--consistency", "ssp:2", "--workers", "2", "--epochs", "100000",
+            "--run-dir", directory);
+        await TrainingResult.FirstStepAsync(directory);
+        SkeinProcess.Signal(job.Worker(1), SkeinProcess.Terminate);
+        Assert.True(await job.ExitAsync() == 75, string.Join('\n', job.Errors));
+        Assert.Single(Directory.GetFiles(Checkpoints, "index.json", SearchOption.AllDirectories));
+    }
+
+    [Fact]
     public async Task Workers_that_push_save_when_any_is_told_to_end_and_go_on_from_there()
     {
         string[] training = ["digits", "--strategy", "gossip", "--gossip", "push", "--workers", "2", "--run-dir", directory];

@@ -16,6 +16,9 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     /// <summary>The environment variable that names a job's coordinator, as HOST:PORT.</summary>
     public const string AddressVariable = "SKEIN_COORDINATOR";
 
+    /// <summary>The one name under which any worker may keep something: it is about to be taken away, and all are to save.</summary>
+    public const string Preemption = "preemption";
+
     private static readonly TimeSpan HeartbeatPeriod = TimeSpan.FromSeconds(1);
 
     // A member that leaves or fails waits this long for the coordinator to hear it.

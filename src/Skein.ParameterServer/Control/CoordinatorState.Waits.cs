@@ -102,7 +102,11 @@ internal sealed partial class CoordinatorState
         lock (gate)
         {
             ThrowUnlessAlive(worker);
-            if (worker != 0) throw new ParameterServerException($"worker {worker} cannot keep '{name}': worker 0 says what is kept");
+            if (worker != 0 && name != CoordinatorClient.Preemption)
+            {
+                throw new ParameterServerException($"worker {worker} cannot keep '{name}': worker 0 says what is kept");
+            }
+
             kept[name] = value;
             WakeWaiters();
         }

@@ -8,6 +8,10 @@ namespace Skein.Training;
 /// <summary>A worker among the others of its job: its place, what it adds up with them, and how it leaves. Not thread-safe.</summary>
 internal sealed class JobMember(CoordinatorClient coordinator, JobSettings settings) : IOtherRanks, IAsyncDisposable
 {
+    private const Wishes SaveAndStop = Wishes.Save | Wishes.Stop;
+
+    private readonly CancellationTokenSource leaving = new();
+    private Task<bool>? preemption;
     private long sums;
     private long comparisons;
     private long told;
@@ -24,6 +28,11 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
 
     /// <summary>True if this worker has not done what it is there for: then it does not leave, but counts as lost.</summary>
     public bool Failed { get; set; }
+
+    /// <summary>
+    /// True if a worker that the job cannot do without has asked all to save and end; for workers that do not meet in their steps.
+    /// </summary>
+    public bool IsPreempted => !settings.Elastic && (preemption ??= ListenAsync()) is { IsCompletedSuccessfully: true, Result: true };
 
     /// <summary>Adds values up over all workers: in an elastic job those that there are.</summary>
     /// <exception cref="ParameterServerException">A worker has left a job that is not elastic, or the job failed.</exception>
@@ -66,8 +75,13 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
 
     public Wishes OfAny(Wishes own)
     {
-        // Where workers do not wait for one another, none hears of another's wish.
-        if (!Consistency.Parse(settings.Consistency).Synchronous) return own;
+        if (!Consistency.Parse(settings.Consistency).Synchronous)
+        {
+            // Workers that do not wait for one another hear of no other wish than this.
+            if (own == SaveAndStop) coordinator.KeepAsync(CoordinatorClient.Preemption, default).Block();
+            return IsPreempted ? SaveAndStop : own;
+        }
+
         var counts = AddUp([(int)(own & Wishes.Stop), (int)(own & Wishes.Save)]).Sums;
         return (counts[0] > 0 ? Wishes.Stop : Wishes.None) | (counts[1] > 0 ? Wishes.Save : Wishes.None);
     }
@@ -106,8 +120,23 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
     {
         if (disposed) return;
         disposed = true;
+        await leaving.CancelAsync().ConfigureAwait(false);
         if (!Failed) await coordinator.LeaveAsync().ConfigureAwait(false);
         await coordinator.DisposeAsync().ConfigureAwait(false);
+    }
+
+    private async Task<bool> ListenAsync()
+    {
+        while (!leaving.IsCancellationRequested && !coordinator.JobEnded.IsCancellationRequested)
+        {
+            Task asking = coordinator.FetchAsync(CoordinatorClient.Preemption, leaving.Token);
+            await asking.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+            if (asking.IsCompletedSuccessfully) return true;
+            // The coordinator ends every wait after the job's timeout. Whatever else is wrong with it, a step tells.
+            await Task.Delay(TimeSpan.FromSeconds(1), leaving.Token).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+        }
+
+        return false;
     }
 
     private string[] Told(string name) =>

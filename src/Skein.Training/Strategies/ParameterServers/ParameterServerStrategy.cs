@@ -195,7 +195,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
         if (Synchronous) return outcome;
         staleness = pulled < 0 ? null : Math.Max(0, client.Updates - pulled - 1);
         if (step.HasSamples) last = own;
-        return last with { Stop = outcome.Stop };
+        return last with { Stop = outcome.Stop || member.IsPreempted };
     }
 
     /// <summary>Lets tables know what the next step needs; null where that is not known, so that they forget what they have.</summary>
