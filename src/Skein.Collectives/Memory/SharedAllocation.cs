@@ -35,7 +35,7 @@ internal static unsafe class SharedAllocation
             {
                 segments[rank] = SharedSegment.Open(where, rounded);
             }
-            catch (IOException error)
+            catch (Exception error) when (error is IOException or UnauthorizedAccessException)
             {
                 // All ranks are on one host, so that only the end of a process takes its memory away.
                 throw job.Fail(job.Unreachable(group.Members[rank], error.Message, "allocating a shared buffer"));

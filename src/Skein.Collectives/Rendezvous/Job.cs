@@ -147,24 +147,28 @@ internal sealed partial class Job : IAsyncDisposable
         return error is SkeinException own && own.Message == known.Message ? own : known.ToException();
     }
 
-    /// <summary>A stream broke: waits briefly for the lifeline to say why, since it knows who died.</summary>
-    public SkeinException Unreachable(int rank, string reason, string call)
+    /// <summary>Waits briefly for the lifeline to say why a rank was not reached, since it knows who died.</summary>
+    /// <returns>What has ended the job; null if nothing has.</returns>
+    public SkeinException? AwaitFailure(int rank)
     {
+        if (lifeline is null) return null;
         long patience = Stopwatch.GetTimestamp() + (Stopwatch.Frequency / 2);
         using var changed = new ManualResetEventSlim();
-        if (lifeline is not null)
+        lifeline.Changed += changed.Set;
+        while (lifeline.Failure is null && lifeline.StateOf(rank) == PeerState.Alive && Stopwatch.GetTimestamp() < patience)
         {
-            lifeline.Changed += changed.Set;
-            while (lifeline.Failure is null && lifeline.StateOf(rank) == PeerState.Alive && Stopwatch.GetTimestamp() < patience)
-            {
-                changed.Wait(20);
-                changed.Reset();
-            }
-
-            lifeline.Changed -= changed.Set;
-            if (lifeline.Failure is { } known) return known.ToException();
+            changed.Wait(20);
+            changed.Reset();
         }
 
+        lifeline.Changed -= changed.Set;
+        return lifeline.Failure?.ToException();
+    }
+
+    /// <summary>The error for a stream that broke.</summary>
+    public SkeinException Unreachable(int rank, string reason, string call)
+    {
+        if (AwaitFailure(rank) is { } known) return known;
         string what = StateOf(rank) == PeerState.Left ? "left the job" : $"was lost ({reason})";
         return new PeerLostException($"rank {rank} {what} while rank {Rank} needed it in {call}{ReasonOf(rank)}");
     }

@@ -194,7 +194,8 @@ internal sealed class Wiring : IDisposable
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
-            throw new RendezvousException(
+            // The memory ends with its process.
+            throw job.AwaitFailure(leader) ?? new RendezvousException(
                 $"rank {job.Rank} cannot map the shared memory of rank {leader} ({error.Message}); "
                 + "if they run in different containers or as different users, set SKEIN_TRANSPORT=tcp",
                 error);

@@ -1,0 +1,44 @@
+using System.Net;
+using System.Net.Sockets;
+using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Transports.Tcp;
+
+namespace Skein.Collectives.Tests.Transports;
+
+public sealed class WiringTests
+{
+    [Fact]
+    public async Task Memory_that_has_gone_with_its_rank_is_a_loss_and_no_fault_of_the_setup()
+    {
+        await using var store = new InProcessStore();
+        var options = new ProcessGroupOptions { WorldSize = 2, LocalWorldSize = 2, JobId = "job", Secret = JobSecret.Generate() };
+        Job[] jobs = await Task.WhenAll(
+            Enumerable.Range(0, 2).Select(rank => Job.JoinAsync(options with { Rank = rank }, store, CancellationToken.None)));
+        await store.SetAsync($"{jobs[0].Name}/world/segment/0", "/proc/0/fd/0"u8.ToArray());
+        jobs[1].Fail(new PeerLostException("rank 0 was lost"));
+        await Assert.ThrowsAsync<PeerLostException>(() => Wiring.ConnectAsync(jobs[1], "world", [0, 1]));
+        await Task.WhenAll(jobs.Select(static job => job.DisposeAsync().AsTask()));
+    }
+
+    [Fact]
+    public async Task The_runtime_stops_watching_a_socket_that_a_transport_has_taken()
+    {
+        Assert.SkipUnless(OperatingSystem.IsLinux(), "epoll is Linux's");
+        using var listener = new TcpListener(IPAddress.Loopback, 0);
+        listener.Start();
+        using var sender = new Socket(SocketType.Stream, ProtocolType.Tcp);
+        await sender.ConnectAsync(listener.LocalEndpoint);
+        using Socket receiver = await listener.AcceptSocketAsync();
+        Task<int> greeting = receiver.ReceiveAsync(new byte[1]);
+        sender.Send([1]);
+        await greeting;
+        Assert.True(IsWatched());
+        using var transport = new TcpTransport(0, [true, true], (_, _) => sender);
+        transport.Adopt(1, receiver);
+        Assert.False(IsWatched());
+
+        bool IsWatched() => new DirectoryInfo("/proc/self/fd").EnumerateFiles()
+            .Where(static file => file.LinkTarget == "anon_inode:[eventpoll]")
+            .Any(set => File.ReadAllText($"/proc/self/fdinfo/{set.Name}").Contains($"tfd: {receiver.Handle,8} "));
+    }
+}
