@@ -1,4 +1,5 @@
 using System.Diagnostics;
+using System.Runtime;
 using System.Text.Json;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
@@ -17,8 +18,9 @@ internal static class BenchWorker
     private const int LongestRun = 2000;
     private const double SecondsPerSize = 1.5;
 
-    // .NET replaces what is called often by faster code a tenth of a second later, twice for what has loops.
-    private const double SecondsOfWarmth = 0.3;
+    // .NET replaces what is called often by faster code once it has met nothing new for up to a fifth of a second.
+    private const double SecondsWithoutCompiling = 0.3;
+    private const double MostSecondsOfWarming = 3;
 
     public static async Task<int> RunAsync(BenchOptions options)
     {
@@ -84,11 +86,13 @@ internal static class BenchWorker
     /// <summary>Calls until the code is as fast as it gets, or as often as the <paramref name="iterations"/> that were asked for.</summary>
     private static void WarmUp<T>(ProcessGroup group, CollectiveTrial<T> trial, int? iterations) where T : unmanaged
     {
-        long start = Stopwatch.GetTimestamp();
-        for (int[] isCold = [1]; isCold[0] == 1; group.Broadcast<int>(isCold))
+        long start = Stopwatch.GetTimestamp(), lastCompiled = start, methods = 0;
+        for (bool isWarm = false; !AllAgree(group, isWarm);)
         {
             Time(group, trial, Math.Min(iterations ?? 30, 300));
-            isCold[0] = iterations is null && Stopwatch.GetElapsedTime(start).TotalSeconds < SecondsOfWarmth ? 1 : 0;
+            if (JitInfo.GetCompiledMethodCount() is var now && now != methods) (methods, lastCompiled) = (now, Stopwatch.GetTimestamp());
+            isWarm = iterations is not null || Stopwatch.GetElapsedTime(lastCompiled).TotalSeconds > SecondsWithoutCompiling
+                || Stopwatch.GetElapsedTime(start).TotalSeconds > MostSecondsOfWarming;
         }
     }
 
@@ -127,9 +131,9 @@ internal static class BenchWorker
         return sorted[below] + ((position - below) * (above - sorted[below]));
     }
 
-    private static bool AllAgree(ProcessGroup group, bool correct)
+    private static bool AllAgree(ProcessGroup group, bool own)
     {
-        int[] all = [correct ? 1 : 0];
+        int[] all = [own ? 1 : 0];
         group.AllReduce<int>(all, ReduceOperation.Min);
         return all[0] == 1;
     }

@@ -14,9 +14,13 @@ internal static class CoreRoundTrip
     private const int Ball = 64;
     private const int Back = 128;
 
-    private static readonly TimeSpan Longest = TimeSpan.FromMilliseconds(5);
+    // What takes longer is a thread that has waited for a core.
+    private const double SlowestSeconds = 10e-6;
 
-    /// <summary>Measures for about 5 ms on two threads; null where the process has one core.</summary>
+    private static readonly TimeSpan Usual = TimeSpan.FromMilliseconds(5);
+    private static readonly TimeSpan Longest = TimeSpan.FromMilliseconds(100);
+
+    /// <summary>Measures for about 5 ms on two threads; null where they do not get a core each.</summary>
     /// <returns>The seconds of one round, over the fastest fifty.</returns>
     public static double? Measure()
     {
@@ -33,7 +37,7 @@ internal static class CoreRoundTrip
         other.Start();
         double best = double.MaxValue;
         int round = 0;
-        for (long start = Stopwatch.GetTimestamp(); Stopwatch.GetElapsedTime(start) < Longest;)
+        for (long start = Stopwatch.GetTimestamp(); Stopwatch.GetElapsedTime(start) < (best < SlowestSeconds ? Usual : Longest);)
         {
             long before = Stopwatch.GetTimestamp();
             for (int end = round + Rounds; round < end;)
@@ -47,6 +51,6 @@ internal static class CoreRoundTrip
 
         Volatile.Write(ref lines[Ball], -1);
         other.Join();
-        return best;
+        return best < SlowestSeconds ? best : null;
     }
 }
