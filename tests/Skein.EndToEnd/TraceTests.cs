@@ -10,13 +10,15 @@ public sealed class TraceTests : IDisposable
 
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
-    [Fact]
-    public async Task A_trace_has_modules_collectives_and_faults_of_all_ranks_on_one_clock()
+    [Theory]
+    [InlineData("ring")]
+    [InlineData("direct")]
+    public async Task A_trace_has_modules_collectives_and_faults_of_all_ranks_on_one_clock(string algorithm)
     {
         string run = Path.Combine(directory, "run");
         await using (var job = SkeinProcess.Start(
             "train", "digits", "--workers", "2", "--batch-size", "48", "--max-steps", "60", "--run-dir", run, "--trace", "steps=11..50",
-            "--chaos", "slow:rank=1,step=5,factor=50", "--checkpoint-every", "20", "--algorithm", "ring"))
+            "--chaos", "slow:rank=1,step=5,factor=50", "--checkpoint-every", "20", "--algorithm", algorithm))
         {
             Assert.True(await job.ExitAsync() == 0, string.Join('\n', job.Errors));
         }
