@@ -1,5 +1,6 @@
 using System.CommandLine;
 using System.Globalization;
+using Skein.Collectives.Simulation;
 
 namespace Skein.Benchmarks.Network;
 
@@ -123,6 +124,9 @@ internal static class NetworkBenchmark
         {
             Row($"{name}, share of the line", Medians(all, (size, seconds) => repetitions[size].Bytes * sent / seconds, "f3"));
         }
+
+        var cluster = new SimulatedCluster(network.Hosts, network.Hosts) { BytesPerSecond = line.BytesPerSecond, Latency = line.Delay };
+        Row("simulated / Skein", Medians(seen["Skein"], (size, real) => cluster.AllReduce(repetitions[size].Bytes).Seconds / real, "f2"));
 
         IEnumerable<string> Medians(List<double[]> all, Func<int, double, double> value, string format) => repetitions.Select((_, size) =>
             Statistics.Median(all.Select(round => value(size, round[size]))).ToString(format, CultureInfo.InvariantCulture));

@@ -9,8 +9,8 @@ namespace Skein.Collectives.Simulation;
 /// virtual time. The same cluster always gives the same times. Immutable; thread-safe.
 /// </summary>
 /// <remarks>
-/// It knows the time of bytes on their way, and of what waits for them. It knows neither what a processor needs to add up what has arrived
-/// nor how lines lose anything.
+/// It knows the time of bytes on their way, and of what waits for them. It knows neither what a processor needs to add up what has arrived,
+/// nor that ranks may wait for a core.
 /// </remarks>
 public sealed class SimulatedCluster
 {
@@ -66,6 +66,23 @@ public sealed class SimulatedCluster
     /// <summary>As <see cref="Latency"/>, within a host. Default: 1 µs.</summary>
     public TimeSpan LocalLatency { get; init; } = TimeSpan.FromMicroseconds(1);
 
+    /// <summary>
+    /// The part of the packets between hosts that is lost, from 0 (the default) to 0.5. They are sent again a round trip later, and a
+    /// connection is no faster than TCP with such losses (Mathis et al. 1997, "The macroscopic behavior of the TCP congestion avoidance
+    /// algorithm", equation 3).
+    /// </summary>
+    /// <exception cref="ArgumentException">It is out of range.</exception>
+    public double Loss
+    {
+        get;
+        init => field = value is >= 0 and <= 0.5
+            ? value
+            : throw new ArgumentException($"a loss of {value} cannot be simulated: give the part of the packets, from 0 to 0.5");
+    }
+
+    /// <summary>A rank whose computation takes a factor as long, 1 or more, if the cluster has that rank. Default null: none.</summary>
+    public (int Rank, double Factor)? Straggler { get; init; }
+
     /// <summary>Returns how long an all-reduce takes.</summary>
     /// <param name="bytes">The length of each rank's buffer, 0 or more; counted in whole floats.</param>
     /// <param name="algorithm">What <see cref="AllReduceAlgorithm.Auto"/> takes depends on the cluster; <c>direct</c> cannot be
@@ -99,6 +116,8 @@ public sealed class SimulatedCluster
 
     internal int HostOf(int rank) => hostOf[rank];
 
+    private double SlownessOf(int rank) => Straggler is var (slow, factor) && slow == rank ? factor : 1;
+
     /// <summary>Lets all ranks do calls, each not before its time, and compute beside them.</summary>
     private unsafe SimulatedRun Run(IReadOnlyList<(double Ready, long Bytes)> calls, double computing, AllReduceAlgorithm algorithm)
     {
@@ -129,15 +148,16 @@ public sealed class SimulatedCluster
             NativeMemory.AlignedFree(buffer);
         }
 
-        double end = Enumerable.Range(0, Ranks).Max(rank => time[rank]);
-        return new SimulatedRun(Math.Max(end, computing), sent, network.Bytes);
+        double end = Enumerable.Range(0, Ranks).Max(rank => Math.Max(time[rank], computing * SlownessOf(rank)));
+        return new SimulatedRun(end, sent, network.Bytes);
 
         void Live(int rank)
         {
             using var transport = new SimulatedTransport(network, rank, Ranks);
             using var links = new Links(transport, new SimulatedTransport.Patiently(), all, Timeout.InfiniteTimeSpan);
-            foreach ((int number, (double ready, long bytes)) in calls.Index())
+            foreach ((int number, (double usual, long bytes)) in calls.Index())
             {
+                double ready = usual * SlownessOf(rank);
                 while (time[rank] < ready) time.Rest(rank, ready);
                 var call = new CollectiveCall();
                 call.Reset(CollectiveCode.AllReduce, ElementType.Float32);

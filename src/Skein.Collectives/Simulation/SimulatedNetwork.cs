@@ -2,15 +2,21 @@ namespace Skein.Collectives.Simulation;
 
 /// <summary>
 /// The lines between simulated ranks. What a host sends leaves one after the other, is on its way for the latency, and arrives one after
-/// the
-/// other where several send to the same host; contention is served in the order of sending.
+/// the other where several send to the same host; contention is served in the order of sending.
 /// </summary>
 internal sealed class SimulatedNetwork(SimulatedCluster cluster, VirtualTime time)
 {
+    // Of a packet on Ethernet, without the headers of IP and TCP.
+    private const double PacketBytes = 1448;
+
+    private readonly Dictionary<(int From, int To), double> connections = [];
     private readonly double[] sending = new double[cluster.Hosts], receiving = new double[cluster.Hosts];
     private readonly double[] copying = new double[cluster.Ranks];
     private readonly Dictionary<int, Queue<Message>>[] inboxes =
         [.. Enumerable.Range(0, cluster.Ranks).Select(static _ => new Dictionary<int, Queue<Message>>())];
+
+    // Packets are lost at even distances, so that the same cluster always gives the same times.
+    private double lost;
 
     /// <summary>The bytes that have left all hosts together.</summary>
     public long Bytes { get; private set; }
@@ -27,10 +33,11 @@ internal sealed class SimulatedNetwork(SimulatedCluster cluster, VirtualTime tim
         }
         else
         {
-            double start = Math.Max(time[from], sending[source]);
-            sending[source] = start + (bytes / cluster.BytesPerSecond);
+            double start = Math.Max(time[from], sending[source]), onLine = bytes / (1 - cluster.Loss) / cluster.BytesPerSecond;
+            sending[source] = start + onLine;
             double first = Math.Max(start + cluster.Latency.TotalSeconds, receiving[target]);
-            arrival = receiving[target] = first + (bytes / cluster.BytesPerSecond);
+            arrival = receiving[target] = first + onLine;
+            if (cluster.Loss > 0) arrival = WithLosses((from, to), bytes, first, arrival);
             Bytes += bytes;
         }
 
@@ -66,6 +73,17 @@ internal sealed class SimulatedNetwork(SimulatedCluster cluster, VirtualTime tim
         double first = double.PositiveInfinity;
         foreach (int peer in from) first = Math.Min(first, First(rank, peer)?.Arrival ?? first);
         time.Rest(rank, first);
+    }
+
+    /// <summary>Returns when a message is whole whose first and last byte would arrive at these times without any loss.</summary>
+    private double WithLosses((int From, int To) connection, int bytes, double first, double last)
+    {
+        double roundTrip = 2 * cluster.Latency.TotalSeconds, packets = Math.Ceiling(bytes / PacketBytes);
+        double window = Math.Sqrt(1.5 / cluster.Loss), before = Math.Floor(lost);
+        connections[connection] = Math.Max(first, connections.GetValueOrDefault(connection)) + (packets / window * roundTrip);
+        lost += packets * cluster.Loss;
+        // The first window goes out at once.
+        return Math.Max(last, connections[connection] - roundTrip) + (Math.Floor(lost) > before ? roundTrip : 0);
     }
 
     private Message? First(int rank, int from) =>

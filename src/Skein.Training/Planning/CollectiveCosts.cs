@@ -1,3 +1,6 @@
+using System.Collections.Concurrent;
+using Skein.Collectives.Simulation;
+
 namespace Skein.Training.Planning;
 
 /// <summary>
@@ -6,19 +9,25 @@ namespace Skein.Training.Planning;
 /// </summary>
 public sealed class CollectiveCosts
 {
+    // Longer all-reduces go round a ring, for which the formula is exact.
+    private const long LongestSimulated = 64 << 10;
+
     private readonly Dictionary<CollectiveKind, (double Latency, double PerByte)> costs = [];
+
+    // Null where the costs are measured ones.
+    private ConcurrentDictionary<(int Ranks, long Bytes), double>? simulated;
 
     private CollectiveCosts(bool sharedMemory) => SharedMemory = sharedMemory;
 
     /// <summary>True when the ranks share memory, which decides how many bytes they send.</summary>
     public bool SharedMemory { get; }
 
-    /// <summary>Returns the costs in a network over which a rank sends at a given rate.</summary>
+    /// <summary>Returns the costs in a network over which a rank sends at a given rate. Short all-reduces are simulated.</summary>
     /// <param name="bytesPerSecond">Of each rank, above 0.</param>
     /// <param name="latency">Seconds of each message, 0 or more.</param>
     public static CollectiveCosts OfLink(double bytesPerSecond, double latency)
     {
-        var all = new CollectiveCosts(sharedMemory: false);
+        var all = new CollectiveCosts(sharedMemory: false) { simulated = [] };
         foreach (CollectiveKind kind in Enum.GetValues<CollectiveKind>()) all.costs[kind] = (latency, 1 / bytesPerSecond);
         return all;
     }
@@ -50,6 +59,12 @@ public sealed class CollectiveCosts
     {
         if (ranks == 1) return 0;
         (double latency, double perByte) = costs[kind];
+        if (simulated is not null && kind == CollectiveKind.AllReduce && bytes <= LongestSimulated && ranks <= SimulatedCluster.MostRanks)
+        {
+            var cluster = new SimulatedCluster(ranks, ranks) { BytesPerSecond = 1 / perByte, Latency = TimeSpan.FromSeconds(latency) };
+            return simulated.GetOrAdd((ranks, (long)bytes), key => cluster.AllReduce(key.Bytes).Seconds);
+        }
+
         return (CollectiveVolume.Steps(kind, ranks) * latency) + (CollectiveVolume.BytesSent(kind, ranks, bytes, SharedMemory) * perByte);
     }
 }

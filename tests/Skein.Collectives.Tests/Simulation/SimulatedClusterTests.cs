@@ -64,6 +64,25 @@ public class SimulatedClusterTests
         Assert.Equal(0.3, new SimulatedCluster(1, 1).DataParallelStep(computing, 400_000_000, 40_000_000).Seconds);
     }
 
+    [Fact]
+    public void All_wait_for_a_straggler()
+    {
+        var cluster = new SimulatedCluster(8, 8) { BytesPerSecond = Line, Latency = TimeSpan.Zero, Straggler = (5, 2) };
+        Assert.Equal(0.6 + 0.0175, cluster.DataParallelStep(TimeSpan.FromSeconds(0.3), 40_000_000, 10_000_000).Seconds, 3e-3);
+    }
+
+    [Theory]
+    // What is lost takes the line a second time.
+    [InlineData(0, 0.2, 0.8 * Line)]
+    // Mathis et al.: 1.22 packets in a round trip, over the root of the loss.
+    [InlineData(1, 0.01, 1.22 * 1448 / 0.002 / 0.1)]
+    public void Lost_packets_slow_a_connection_down(int milliseconds, double loss, double bytesPerSecond)
+    {
+        const int Bytes = 16 << 20;
+        var cluster = new SimulatedCluster(2, 2) { BytesPerSecond = Line, Latency = TimeSpan.FromMilliseconds(milliseconds), Loss = loss };
+        Assert.Equal(bytesPerSecond, Bytes / cluster.AllReduce(Bytes).Seconds, 0.02 * bytesPerSecond);
+    }
+
     [Theory]
     [InlineData(0, 1, "0 ranks")]
     [InlineData(1025, 1, "1 to 1024")]

@@ -24,6 +24,8 @@ public class CollectiveVolumeTests
         CollectiveCosts link = CollectiveCosts.OfLink(bytesPerSecond: 1e6, latency: 0.01);
         Assert.Equal((6 * 0.01) + 1.5, link.Seconds(CollectiveKind.AllReduce, 4, 1e6), 1e-9);
         Assert.Equal(0, link.Seconds(CollectiveKind.AllReduce, 1, 1e6));
+        // Three exchanges of everything, where a ring would take fourteen steps.
+        Assert.Equal(3 * (0.01 + 0.001), link.Seconds(CollectiveKind.AllReduce, 8, 1000), 2e-4);
     }
 
     [Fact]
