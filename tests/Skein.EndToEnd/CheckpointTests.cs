@@ -42,6 +42,20 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    public async Task A_job_that_cannot_save_within_its_grace_ends_all_the_same_and_claims_nothing()
+    {
+        const int Stop = 19;
+        await using SkeinProcess job = SkeinProcess.Start(
+            "train", "--workers", "2", "--epochs", "100000", "--grace", "1", "--run-dir", directory);
+        await TrainingResult.FirstStepAsync(directory);
+        SkeinProcess.Signal(job.Worker(1), Stop);
+        job.Signal(SkeinProcess.Terminate);
+        Assert.DoesNotContain(await job.ExitAsync(2 * Prompt), (int[])[0, 75]);
+        Assert.Empty(Directory.GetFiles(directory, "index.json", SearchOption.AllDirectories));
+        await job.NothingLeftAsync(Prompt);
+    }
+
+    [Fact]
     public async Task Workers_of_asynchronous_servers_save_when_any_is_told_to_end()
     {
         await using SkeinProcess job = SkeinProcess.Start(

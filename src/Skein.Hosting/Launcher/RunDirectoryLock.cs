@@ -59,7 +59,10 @@ public sealed class RunDirectoryLock : IDisposable
         Environment.GetEnvironmentVariable(Sweeper.Mark) is not null
         && Environment.GetEnvironmentVariable("SKEIN_RUN_DIR") == Path.GetFullPath(directory);
 
-    /// <summary>Deletes the metrics and flight recorders of an earlier job's ranks, which would be taken for this one's.</summary>
+    /// <summary>
+    /// Appends <c>.earlier</c> to the names of the metrics and flight recorders of an earlier job's ranks, which would be taken for this
+    /// one's.
+    /// </summary>
     /// <param name="directory">The folder, which this job has taken.</param>
     /// <param name="ranks">Those of this job, which may be writing already, and whose files stay.</param>
     public static void ForgetOthers(string directory, IEnumerable<int> ranks)
@@ -68,7 +71,15 @@ public sealed class RunDirectoryLock : IDisposable
         foreach (string path in Directory.GetFiles(directory, "rank-*"))
         {
             if (Path.GetFileName(path).Split(['-', '.'], 3) is not [_, var number, "metrics.jsonl" or "recorder"]) continue;
-            if (int.TryParse(number, out int rank) && !own.Contains(rank)) File.Delete(path);
+            if (!int.TryParse(number, out int rank) || own.Contains(rank)) continue;
+            try
+            {
+                File.Move(path, $"{path}.earlier", overwrite: true);
+            }
+            catch (FileNotFoundException)
+            {
+                // Another node's launcher has been faster.
+            }
         }
     }
 

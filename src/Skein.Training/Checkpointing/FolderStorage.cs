@@ -7,6 +7,7 @@ namespace Skein.Training.Checkpointing;
 public sealed class FolderStorage(string path) : CheckpointStorage
 {
     private const string LockFile = "checkpoints.lock";
+    private const int ReadOnlyFileSystem = 30;
 
     private readonly string root = Path.GetFullPath(path);
 
@@ -70,16 +71,20 @@ public sealed class FolderStorage(string path) : CheckpointStorage
     /// <inheritdoc/>
     public override IDisposable? TryLock()
     {
-        Directory.CreateDirectory(root);
         string file = Path.Combine(root, LockFile);
         try
         {
+            Directory.CreateDirectory(root);
             // The system lets go of it when the process ends, however that ends.
             return new FileStream(file, FileMode.OpenOrCreate, FileAccess.ReadWrite, FileShare.None);
         }
-        catch (IOException) when (File.Exists(file))
+        catch (IOException error) when (error.HResult != ReadOnlyFileSystem && File.Exists(file))
         {
             return null;
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+        {
+            throw new IOException($"checkpoints cannot be written to {root} ({error.Message}): make it writable, or give another", error);
         }
     }
 }

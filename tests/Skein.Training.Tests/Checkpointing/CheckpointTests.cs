@@ -228,6 +228,13 @@ public sealed class CheckpointTests : IDisposable
     }
 
     [Fact]
+    public async Task A_folder_that_nobody_may_write_to_is_named_before_the_first_step()
+    {
+        var error = await Assert.ThrowsAsync<IOException>(() => Train(new CheckpointOptions("/sys/skein") { EverySteps = 4 }, maxSteps: 4));
+        Assert.StartsWith("checkpoints cannot be written to /sys/skein (", error.Message, StringComparison.Ordinal);
+    }
+
+    [Fact]
     public async Task A_checkpoint_that_cannot_be_written_is_told_and_training_goes_on()
     {
         File.WriteAllText(Folder(4), "a file where the folder is to be");
