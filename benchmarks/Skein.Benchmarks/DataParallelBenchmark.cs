@@ -8,6 +8,7 @@ namespace Skein.Benchmarks;
 ///   single: one process, the other cores idle
 ///   pair:   N processes that do not communicate: what sharing memory and cores alone costs
 ///   ddp:    N processes with DataParallel
+///   threads: one process with N threads and the batch of all N, which is what a user would do instead
 /// As many steps as are timed come first, untimed: the runtime compiles hot code again in the background meanwhile.
 /// Efficiency is ddp's steps per second (every worker steps together) over single's.
 /// </summary>
@@ -54,9 +55,10 @@ internal static class DataParallelBenchmark
             {
                 double single = 0;
                 int many = parsed.GetValue(Processes);
-                foreach ((string kind, int processes) in new[] { ("single", 1), ("pair", many), ("ddp", many) })
+                foreach ((string kind, int processes) in new[] { ("single", 1), ("pair", many), ("ddp", many), ("threads", 1) })
                 {
                     var work = new DataParallelWork(model, kind, parsed.GetValue(Batch), steps, steps, parsed.GetValue(Overlap)!);
+                    if (kind == "threads") work = work with { Batch = many * work.Batch, Threads = many };
                     Measurement result = await MeasuredRanks.RunAsync<DataParallelWork, Measurement>(
                         "ddp-worker", work, processes, cancellationToken);
                     if (single == 0) single = result.StepsPerSecond;
@@ -78,6 +80,9 @@ internal static class DataParallelBenchmark
                     + $"({list.Min(static entry => entry.Ratio):f3}..{list.Max(static entry => entry.Ratio):f3}), "
                     + $"peak rss {list.Max(static entry => entry.Peak):f0} MiB");
             }
+
+            double[] gains = [.. seen["ddp"].Zip(seen["threads"], static (ranks, threads) => ranks.Rate / threads.Rate)];
+            Console.WriteLine($"# {model} ddp over threads: median {Statistics.Median(gains):f3} ({gains.Min():f3}..{gains.Max():f3})");
         }
     }
 }

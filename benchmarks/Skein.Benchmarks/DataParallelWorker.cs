@@ -9,10 +9,10 @@ using static TorchSharp.torch;
 namespace Skein.Benchmarks;
 
 /// <summary>The work of each process of a configuration.</summary>
-internal sealed record DataParallelWork(string Model, string Kind, int Batch, int WarmUp, int Steps, string Overlap);
+internal sealed record DataParallelWork(string Model, string Kind, int Batch, int WarmUp, int Steps, string Overlap, int Threads = 1);
 
 /// <summary>The results of all processes together: the slowest one's rate, the largest one's memory.</summary>
-internal sealed record Measurement(double StepsPerSecond, double PeakMiB, long Parameters, StepAccount Account);
+internal sealed record Measurement(double StepsPerSecond, double PeakMiB, long Parameters, string Account);
 
 /// <summary>One process of the data-parallel benchmark.</summary>
 internal static class DataParallelWorker
@@ -31,7 +31,7 @@ internal static class DataParallelWorker
     private static async Task Run(ParseResult parsed, CancellationToken cancellationToken)
     {
         var work = JsonSerializer.Deserialize<DataParallelWork>(parsed.GetValue(Work)!)!;
-        set_num_threads(1);
+        set_num_threads(work.Threads);
         await using ProcessGroup group = await ProcessGroup.InitializeAsync(cancellationToken: cancellationToken);
         bool? overlap = work.Overlap switch { "on" => true, "off" => false, _ => null };
         using Strategy strategy = work.Kind == "ddp"
@@ -44,9 +44,7 @@ internal static class DataParallelWorker
         using var data = new InMemoryDataset(
             randn(samples, 1, 28, 28), randint(0, 10, [samples]), static images => images.reshape(-1, 28, 28, 1).permute(0, 3, 1, 2));
 
-        long start = 0;
-        double seconds = 0;
-        StepAccount.Sum? account = null;
+        var account = new StepAccount();
         var trainer = new Trainer(model, optimizer, nn.CrossEntropyLoss())
         {
             Strategy = strategy,
@@ -54,29 +52,33 @@ internal static class DataParallelWorker
             MaxSteps = work.WarmUp + work.Steps,
             StepCompleted = info =>
             {
-                account?.Add(info.Phases);
-                if (info.Step == work.WarmUp)
-                {
-                    group.Barrier();
-                    account = new StepAccount.Sum();
-                    start = Stopwatch.GetTimestamp();
-                }
-                else if (info.Step == work.WarmUp + work.Steps)
-                {
-                    seconds = Stopwatch.GetElapsedTime(start).TotalSeconds;
-                    account!.End();
-                }
+                if (info.Step == work.WarmUp - 1) group.Barrier();
+                if (info.Step >= work.WarmUp) account.Add(info);
             },
         };
         await trainer.FitAsync(data, int.MaxValue, cancellationToken);
 
-        double[] largest = [seconds, Process.GetCurrentProcess().PeakWorkingSet64 / 1048576.0];
+        double[] largest = [account.WallTime.TotalSeconds, Process.GetCurrentProcess().PeakWorkingSet64 / 1048576.0];
         group.AllReduce(largest.AsSpan(), ReduceOperation.Max);
-        StepAccount mean = account!.Mean(group);
+        string mean = Describe(account, group);
         if (group.Rank != 0) return;
         var measurement = new Measurement(
             work.Steps / largest[0], largest[1], model.parameters().Sum(static parameter => parameter.numel()), mean);
         await File.WriteAllTextAsync(parsed.GetValue(Result)!, JsonSerializer.Serialize(measurement), cancellationToken);
+    }
+
+    /// <summary>Says where the milliseconds of a step went, as the mean over steps and ranks. Collective.</summary>
+    private static string Describe(StepAccount account, ProcessGroup group)
+    {
+        StepPhases all = account.Phases;
+        (string Name, TimeSpan Time)[] parts =
+        [
+            ("passes", all.Forward + all.Backward), ("optimizer", all.Optimizer), ("copies", all.Copies), ("all-reduce", all.Communication),
+            ("else", all.Data + all.Other - all.Copies), ("of all without a core", account.CoreWait), ("in the kernel", account.KernelTime),
+        ];
+        double[] mean = [.. parts.Select(part => part.Time.TotalMilliseconds / account.Steps)];
+        group.AllReduce(mean.AsSpan(), ReduceOperation.Average);
+        return string.Join("; ", parts.Zip(mean, static (part, time) => $"{time:f2} {part.Name}"));
     }
 
     /// <summary>Makes one of the benchmark's models: <c>mlp</c> or <c>cnn</c>.</summary>

@@ -14,12 +14,13 @@ using Skein.Benchmarks.Redundant;
 // Whole-process benchmarks: dotnet run -c Release --project benchmarks/Skein.Benchmarks --
 // allreduce PEERS | checkpoint PEERS | ddp | loss --plot SVG -- TRAIN… | parameter-server MODE | compression MODE | model-parallel MODE |
 // redundancy MODE | chaos MODE | diagnose MODE | federated MODE | secure-sum | dashboard |
-// network PEERS
+// network PEERS | plain-loop
 return await new RootCommand("Benchmarks of whole processes")
 {
     AllReduceBenchmark.Command(),
     DataParallelBenchmark.Command(),
     DataParallelWorker.Command(),
+    PlainLoopBenchmark.Command(),
     LossCurve.Command(),
     LoopbackBaseline.PeerCommand(),
     ServersCommand.Create(),

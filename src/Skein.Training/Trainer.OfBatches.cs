@@ -170,11 +170,13 @@ public partial class Trainer<TBatch>
 
     /// <summary>
     /// Finds where a loss or gradient that is no number comes from: the fit ends with a <see cref="NonFiniteValueException"/> that names
-    /// the
-    /// layer, the rank, the step and the samples. Looking at what every module returns takes a part of the time, so this is for a run that
-    /// has gone wrong.
+    /// the layer, the rank, the step and the samples. Looking at what every module returns takes a part of the time, so this is for a run
+    /// that has gone wrong.
     /// </summary>
     public bool DetectAnomaly { get; init; }
+
+    /// <summary>The time that a plan expects of a step, above 0, for <see cref="StepInfo.TimesPlanned"/>. Default null: none.</summary>
+    public TimeSpan? PlannedStep { get; init; }
 
     /// <summary>Called on the training thread after every optimizer step, when <see cref="Position"/> counts it.</summary>
     public Action<StepInfo>? StepCompleted { get; init; }

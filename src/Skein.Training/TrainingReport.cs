@@ -42,6 +42,9 @@ public readonly record struct StepInfo(
     /// without servers, and where workers are synchronous.
     /// </summary>
     public long? UpdateStaleness { get; init; }
+
+    /// <summary>The time of all <see cref="Phases"/> over <see cref="Trainer{TBatch}.PlannedStep"/>; null without a plan.</summary>
+    public double? TimesPlanned { get; init; }
 }
 
 /// <summary>The record of a fit. Losses are global, times are this rank's.</summary>

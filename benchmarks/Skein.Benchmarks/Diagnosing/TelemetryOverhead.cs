@@ -119,8 +119,6 @@ internal static class TelemetryOverhead
                     Environment = new Dictionary<string, string>
                     {
                         ["OMP_NUM_THREADS"] = "1",
-                        // As skein train has it.
-                        ["DOTNET_TieredPGO"] = "0",
                         ["OTEL_EXPORTER_OTLP_PROTOCOL"] = "http/protobuf",
                         // Spans go when a batch is full and not by the clock, so in a piece that is on: 32 are five seconds'.
                         ["OTEL_BSP_SCHEDULE_DELAY"] = "600000",

@@ -57,11 +57,13 @@ public partial class Trainer<TBatch>
         if (Position.TotalSteps % VerifyReplicas == 0) CompareReplicas();
 
         TimeSpan communication = Strategy.CommunicationTime - communicationBefore;
+        StepPhases phases = clock!.Take();
         var info = new StepInfo(
             step + 1, Position.Epoch, outcome.Loss, batch.GlobalSize, optimizer.ParamGroups.First().LearningRate, made.GradientNorm,
             Stopwatch.GetElapsedTime(start) - communication, communication)
         {
-            Phases = clock!.Take(),
+            Phases = phases,
+            TimesPlanned = phases.Total / PlannedStep,
             OwnLossIsFinite = batch.OwnLossIsFinite,
             OwnLoss = batch.OwnLoss,
             OwnSamples = batch.LocalSize,

@@ -34,6 +34,8 @@ public abstract class ModelParallelStrategy : Strategy
     /// <inheritdoc/>
     public override int WorldSize => Inner.WorldSize;
 
+    internal override TimeSpan CopyTime => Inner.CopyTime;
+
     /// <summary>The ranks that divide a model.</summary>
     private protected ProcessGroup Group { get; }
 

@@ -40,6 +40,9 @@ public abstract partial class Strategy
     /// <summary>The time that this rank has spent in collectives, beside its computation too.</summary>
     internal TimeSpan CollectiveTime => Others.Groups.Aggregate(TimeSpan.Zero, static (sum, group) => sum + group.CollectiveTime);
 
+    /// <summary>The time that this rank has spent moving gradients to where they are sent from.</summary>
+    internal virtual TimeSpan CopyTime => TimeSpan.Zero;
+
     /// <summary>Adds what only this strategy knows of the step that it has just made.</summary>
     internal virtual StepInfo WithMeasurements(StepInfo step) => step;
 

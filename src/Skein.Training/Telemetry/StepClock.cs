@@ -14,7 +14,7 @@ internal enum StepPhase
     Checkpoint,
 }
 
-/// <summary>Books the time of a training thread: it is always in one phase, less what it waits for others there.</summary>
+/// <summary>Books the time of a training thread: it is always in one phase, less its waits for others and its copies there.</summary>
 /// <param name="strategy">Tells what it waits.</param>
 /// <param name="modules">Learns where passes begin and end; null without a trace.</param>
 internal sealed class StepClock(Strategy strategy, ModuleSpans? modules = null)
@@ -29,7 +29,9 @@ internal sealed class StepClock(Strategy strategy, ModuleSpans? modules = null)
     private readonly TimeSpan[] spent = new TimeSpan[Enum.GetValues<StepPhase>().Length];
     private TimeSpan communicated = strategy.CommunicationTime;
     private TimeSpan collective = strategy.CollectiveTime;
+    private TimeSpan copied = strategy.CopyTime;
     private TimeSpan waited;
+    private TimeSpan copies;
     private long since = Stopwatch.GetTimestamp();
     private StepPhase phase;
 
@@ -38,9 +40,9 @@ internal sealed class StepClock(Strategy strategy, ModuleSpans? modules = null)
     public StepPhase Enter(StepPhase next)
     {
         long now = Stopwatch.GetTimestamp();
-        TimeSpan communication = strategy.CommunicationTime, wait = communication - communicated;
-        spent[(int)phase] += Stopwatch.GetElapsedTime(since, now) - wait;
-        waited += wait;
+        TimeSpan communication = strategy.CommunicationTime, wait = communication - communicated, copy = strategy.CopyTime - copied;
+        spent[(int)phase] += Stopwatch.GetElapsedTime(since, now) - wait - copy;
+        (waited, copies, copied) = (waited + wait, copies + copy, copied + copy);
         if (modules is not null) Trace(now, next);
         (since, communicated) = (now, communication);
         (StepPhase before, phase) = (phase, next);
@@ -66,12 +68,13 @@ internal sealed class StepClock(Strategy strategy, ModuleSpans? modules = null)
         collective = inCollectives;
         var phases = new StepPhases(
             this[StepPhase.Data], forward * rest, backward * rest, waited, this[StepPhase.Optimizer], this[StepPhase.Checkpoint],
-            this[StepPhase.Other])
+            this[StepPhase.Other] + copies)
         {
+            Copies = copies,
             Overlapped = beside > TimeSpan.Zero ? beside : TimeSpan.Zero,
         };
         Array.Clear(spent);
-        waited = TimeSpan.Zero;
+        waited = copies = TimeSpan.Zero;
         return phases;
     }
 

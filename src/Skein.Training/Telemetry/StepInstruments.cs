@@ -17,6 +17,7 @@ internal sealed class StepInstruments
     private double? learningRate;
     private double? norm;
     private double? distance;
+    private double? timesPlanned;
 
     public StepInstruments(Meter meter)
     {
@@ -29,6 +30,7 @@ internal sealed class StepInstruments
         Gauge("skein.training.learning_rate", () => learningRate, "Learning rate of the last step");
         Gauge("skein.training.gradient.norm", () => norm, "Norm of the gradients before clipping, when it was last measured");
         Gauge("skein.training.consensus.distance", () => distance, "Distance of a gossip's models from their mean, when last measured");
+        Gauge("skein.training.step.times_planned", () => timesPlanned, "Time of the last step over that which its plan expects");
         meter.CreateObservableGauge(
             "skein.training.tensors", static () => Tensor.TotalCount, "{tensor}", "Tensors of LibTorch that the process has not disposed");
         // LibTorch keeps no count of its own on the processor.
@@ -41,19 +43,12 @@ internal sealed class StepInstruments
 
     public void Add(in StepInfo step)
     {
-        StepPhases more = step.Phases;
         lock (gate)
         {
-            (loss, learningRate) = (step.Loss, step.LearningRate);
+            (loss, learningRate, timesPlanned) = (step.Loss, step.LearningRate, step.TimesPlanned);
             (norm, distance) = (step.GradientNorm ?? norm, step.ConsensusDistance ?? distance);
             samples += step.Samples;
-            spent = new StepPhases(
-                spent.Data + more.Data, spent.Forward + more.Forward, spent.Backward + more.Backward,
-                spent.Communication + more.Communication, spent.Optimizer + more.Optimizer, spent.Checkpoint + more.Checkpoint,
-                spent.Other + more.Other)
-            {
-                Overlapped = spent.Overlapped + more.Overlapped,
-            };
+            spent = spent.Plus(step.Phases);
         }
     }
 

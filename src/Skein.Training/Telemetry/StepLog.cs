@@ -1,7 +1,4 @@
-using System.Buffers;
 using System.Diagnostics;
-using System.Globalization;
-using System.Text.Json;
 using Skein.Training.Telemetry;
 using TorchSharp;
 
@@ -19,7 +16,7 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
     // Reading it takes as long as a short step.
     private static readonly long SystemInterval = Stopwatch.Frequency / 10;
 
-    private readonly ArrayBufferWriter<byte> line = new(1024);
+    private readonly NumberLine line = new();
     private readonly SampledSteps sampled = new();
     private readonly long start = Stopwatch.GetTimestamp();
     private ProcessUsage before = ProcessUsage.Now();
@@ -30,52 +27,50 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
     public void Add(StepInfo step)
     {
         TimeSpan now = Stopwatch.GetElapsedTime(start);
-        ProcessUsage usage = ProcessUsage.Now(sampled.Next(SystemInterval) ? null : before);
-        line.ResetWrittenCount();
-        using (var json = new Utf8JsonWriter(line))
+        ProcessUsage usage = sampled.Next(SystemInterval) ? ProcessUsage.Now() : before.WithTimesOfNow();
+        line.Add("step"u8, step.Step);
+        line.Add("epoch"u8, step.Epoch);
+        line.Add("loss"u8, step.Loss);
+        if (!step.OwnLossIsFinite) line.Add("own_loss_is_finite"u8, "false"u8);
+        line.Add("own_loss"u8, step.OwnLoss ?? double.NaN);
+        line.Add("own_samples"u8, step.OwnSamples);
+        line.Add("learning_rate"u8, step.LearningRate);
+        if (step.GradientNorm is { } norm) line.Add("gradient_norm"u8, norm);
+        if (step.ConsensusDistance is { } distance) line.Add("consensus_distance"u8, distance);
+        if (step.UpdateStaleness is { } staleness) line.Add("update_staleness"u8, staleness);
+        if (step.TimesPlanned is { } times) line.Add("times_planned"u8, times);
+        line.Add("samples"u8, step.Samples);
+        line.Add("elapsed_seconds"u8, now);
+        line.Add("compute_seconds"u8, step.ComputeTime);
+        line.Add("communication_seconds"u8, step.CommunicationTime);
+        line.Add("step_seconds"u8, step.Phases.Total);
+        line.Add("data_seconds"u8, step.Phases.Data);
+        line.Add("forward_seconds"u8, step.Phases.Forward);
+        line.Add("backward_seconds"u8, step.Phases.Backward);
+        line.Add("copy_seconds"u8, step.Phases.Copies);
+        line.Add("optimizer_seconds"u8, step.Phases.Optimizer);
+        line.Add("checkpoint_seconds"u8, step.Phases.Checkpoint);
+        line.Add("overlapped_seconds"u8, step.Phases.Overlapped);
+        line.Add("samples_per_second"u8, step.Samples / step.Phases.Total.TotalSeconds);
+        if (bytesSent is not null)
         {
-            json.WriteStartObject();
-            json.WriteNumber("step"u8, step.Step);
-            json.WriteNumber("epoch"u8, step.Epoch);
-            Write(json, "loss"u8, step.Loss);
-            if (!step.OwnLossIsFinite) json.WriteBoolean("own_loss_is_finite"u8, false);
-            Write(json, "own_loss"u8, step.OwnLoss);
-            json.WriteNumber("own_samples"u8, step.OwnSamples);
-            Write(json, "learning_rate"u8, step.LearningRate);
-            if (step.GradientNorm is { } norm) Write(json, "gradient_norm"u8, norm);
-            if (step.ConsensusDistance is { } distance) Write(json, "consensus_distance"u8, distance);
-            if (step.UpdateStaleness is { } staleness) json.WriteNumber("update_staleness"u8, staleness);
-            json.WriteNumber("samples"u8, step.Samples);
-            Write(json, "elapsed_seconds"u8, now);
-            Write(json, "compute_seconds"u8, step.ComputeTime);
-            Write(json, "communication_seconds"u8, step.CommunicationTime);
-            Write(json, "step_seconds"u8, step.Phases.Total);
-            Write(json, "data_seconds"u8, step.Phases.Data);
-            Write(json, "forward_seconds"u8, step.Phases.Forward);
-            Write(json, "backward_seconds"u8, step.Phases.Backward);
-            Write(json, "optimizer_seconds"u8, step.Phases.Optimizer);
-            Write(json, "checkpoint_seconds"u8, step.Phases.Checkpoint);
-            Write(json, "overlapped_seconds"u8, step.Phases.Overlapped);
-            Write(json, "samples_per_second"u8, step.Samples / step.Phases.Total.TotalSeconds);
-            if (bytesSent is not null)
-            {
-                long bytes = bytesSent();
-                json.WriteNumber("bytes_sent"u8, bytes - bytesBefore);
-                bytesBefore = bytes;
-            }
-
-            Write(json, "cpu_seconds"u8, usage.Processor - before.Processor);
-            // Each fit has a thread of its own, which begins at 0.
-            Write(json, "core_wait_seconds"u8, usage.CoreWait < before.CoreWait ? usage.CoreWait : usage.CoreWait - before.CoreWait);
-            Write(json, "gc_pause_seconds"u8, usage.GarbageCollection - before.GarbageCollection);
-            json.WriteNumber("rss_bytes"u8, usage.ResidentBytes);
-            json.WriteNumber("tensors"u8, torch.Tensor.TotalCount);
-            json.WriteNumber("threads"u8, torch.get_num_threads());
-            json.WriteNumber("cores"u8, Environment.ProcessorCount);
-            json.WriteEndObject();
+            long bytes = bytesSent();
+            line.Add("bytes_sent"u8, bytes - bytesBefore);
+            bytesBefore = bytes;
         }
 
-        Write();
+        line.Add("cpu_seconds"u8, usage.Processor - before.Processor);
+        // Each fit has a thread of its own, which begins at 0.
+        ThreadUsage thread = usage.Reader == before.Reader ? usage.OfThread.Since(before.OfThread) : usage.OfThread;
+        line.Add("core_wait_seconds"u8, thread.CoreWait);
+        line.Add("kernel_seconds"u8, thread.Kernel);
+        line.Add("page_faults"u8, thread.PageFaults);
+        line.Add("gc_pause_seconds"u8, usage.GarbageCollection - before.GarbageCollection);
+        line.Add("rss_bytes"u8, usage.ResidentBytes);
+        line.Add("tensors"u8, torch.Tensor.TotalCount);
+        line.Add("threads"u8, usage.Threads);
+        line.Add("cores"u8, Environment.ProcessorCount);
+        line.WriteTo(stream);
         before = usage;
     }
 
@@ -84,64 +79,28 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
     /// <exception cref="IOException">The line cannot be written.</exception>
     public void AddUnfinished(long step)
     {
-        line.ResetWrittenCount();
-        using (var json = new Utf8JsonWriter(line))
-        {
-            json.WriteStartObject();
-            json.WriteNumber("step"u8, step);
-            json.WriteNull("loss"u8);
-            json.WriteBoolean("own_loss_is_finite"u8, false);
-            json.WriteEndObject();
-        }
-
-        Write();
+        line.Add("step"u8, step);
+        line.Add("loss"u8, float.NaN);
+        line.Add("own_loss_is_finite"u8, "false"u8);
+        line.WriteTo(stream);
     }
 
-    private void Write()
-    {
-        line.Write("\n"u8);
-        stream.Write(line.WrittenSpan);
-        stream.Flush();
-    }
-
-    private static void Write(Utf8JsonWriter json, ReadOnlySpan<byte> name, TimeSpan time) => json.WriteNumber(name, time.TotalSeconds);
-
-    // As a single it has its own, fewer digits.
-    private static void Write(Utf8JsonWriter json, ReadOnlySpan<byte> name, float value)
-    {
-        if (float.IsFinite(value)) json.WriteNumber(name, value);
-        else json.WriteNull(name);
-    }
-
-    private static void Write(Utf8JsonWriter json, ReadOnlySpan<byte> name, double? value)
-    {
-        if (value is { } number && double.IsFinite(number)) json.WriteNumber(name, number);
-        else json.WriteNull(name);
-    }
-
-    /// <summary>The processor time that the process has taken so far, and that of garbage collection.</summary>
+    /// <summary>The use that the process has made of the machine so far.</summary>
     /// <param name="Processor">On all cores.</param>
     /// <param name="GarbageCollection">How long all threads stood still for it.</param>
-    /// <param name="CoreWait">How long the calling thread could have run, but had no core; 0 where the system does not tell (Linux
-    /// does).</param>
+    /// <param name="OfThread">Of the one that trains.</param>
+    /// <param name="Reader">That thread.</param>
     /// <param name="ResidentBytes">Of memory, now.</param>
-    private readonly record struct ProcessUsage(TimeSpan Processor, TimeSpan GarbageCollection, TimeSpan CoreWait, long ResidentBytes)
+    /// <param name="Threads">That compute, now.</param>
+    private readonly record struct ProcessUsage(
+        TimeSpan Processor, TimeSpan GarbageCollection, ThreadUsage OfThread, Thread Reader, long ResidentBytes, int Threads)
     {
-        public static ProcessUsage Now(ProcessUsage? known = null) => new(
-            Environment.CpuUsage.TotalTime, GC.GetTotalPauseDuration(),
-            known?.CoreWait ?? ReadCoreWait(), known?.ResidentBytes ?? Environment.WorkingSet);
+        public static ProcessUsage Now() => new(
+            Environment.CpuUsage.TotalTime, GC.GetTotalPauseDuration(), ThreadUsage.Now(), Thread.CurrentThread,
+            Environment.WorkingSet, torch.get_num_threads());
 
-        private static TimeSpan ReadCoreWait()
-        {
-            try
-            {
-                string[] fields = File.ReadAllText("/proc/thread-self/schedstat").Split(' ');
-                return new TimeSpan(long.Parse(fields[1], CultureInfo.InvariantCulture) / TimeSpan.NanosecondsPerTick);
-            }
-            catch (Exception error) when (error is IOException or UnauthorizedAccessException)
-            {
-                return TimeSpan.Zero;
-            }
-        }
+        /// <summary>Returns it with what is quickly read anew.</summary>
+        public ProcessUsage WithTimesOfNow() =>
+            this with { Processor = Environment.CpuUsage.TotalTime, GarbageCollection = GC.GetTotalPauseDuration() };
     }
 }

@@ -19,4 +19,16 @@ public readonly record struct StepPhases(
 
     /// <summary>The time that collectives went on beside all this, which cost the rank nothing; in none of the phases.</summary>
     public TimeSpan Overlapped { get; init; }
+
+    /// <summary>The part of <see cref="Other"/> in which <see cref="DataParallel"/> moved gradients into their buckets.</summary>
+    public TimeSpan Copies { get; init; }
+
+    /// <summary>Returns the times of both together.</summary>
+    internal StepPhases Plus(in StepPhases more) => new(
+        Data + more.Data, Forward + more.Forward, Backward + more.Backward, Communication + more.Communication,
+        Optimizer + more.Optimizer, Checkpoint + more.Checkpoint, Other + more.Other)
+    {
+        Overlapped = Overlapped + more.Overlapped,
+        Copies = Copies + more.Copies,
+    };
 }

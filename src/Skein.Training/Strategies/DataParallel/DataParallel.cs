@@ -29,6 +29,7 @@ public sealed class DataParallel : GroupStrategy
     private int started;
     private int paused;
     private Exception? failure;
+    private TimeSpan copyTime;
 
     /// <summary>Averages over the ranks of <paramref name="group"/>, which stays the caller's to dispose, after this.</summary>
     public DataParallel(ProcessGroup group, DataParallelOptions? options = null)
@@ -56,6 +57,8 @@ public sealed class DataParallel : GroupStrategy
     /// <summary>The statistics of compression on this rank so far.</summary>
     public CompressionStatistics CompressionStatistics =>
         CompressedAverage.Sum([.. buckets.OfType<CompressedBucket>().Select(static bucket => bucket.Average)]);
+
+    internal override TimeSpan CopyTime => copyTime;
 
     /// <inheritdoc/>
     protected override void Prepare(nn.Module model, bool isChanged)
@@ -198,6 +201,7 @@ public sealed class DataParallel : GroupStrategy
         long begin = Stopwatch.GetTimestamp();
         bucket.Take();
         long start = Stopwatch.GetTimestamp();
+        copyTime += Stopwatch.GetElapsedTime(begin, start);
         if (TraceLog.OfThisProcess is { IsOn: true } trace) trace.Add(TraceKind.Backward, $"bucket {started}", begin, start);
         bucket.AllReduce(inBackground);
         CommunicationTime += Stopwatch.GetElapsedTime(start);
