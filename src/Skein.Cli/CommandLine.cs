@@ -1,5 +1,6 @@
 using System.CommandLine;
 using System.CommandLine.Invocation;
+using System.CommandLine.Parsing;
 
 namespace Skein.Cli;
 
@@ -57,7 +58,14 @@ internal static class CommandLine
 
     private static string Describe(ParseResult parsed)
     {
-        if (parsed.UnmatchedTokens is [var unknown, ..]) return $"unknown command or option '{unknown}'";
+        if (parsed.UnmatchedTokens is [var unmatched, ..])
+        {
+            // A misspelt option is taken for an argument, and only its value is left over.
+            string unknown = parsed.CommandResult.Children.OfType<ArgumentResult>().SelectMany(static argument => argument.Tokens)
+                .FirstOrDefault(static token => token.Value.StartsWith('-'))?.Value ?? unmatched;
+            return $"unknown command or option '{unknown}'";
+        }
+
         var message = parsed.Errors[0].Message.TrimEnd('.');
         var type = message.IndexOf(" as expected type", StringComparison.Ordinal);
         return type < 0 ? message : message[..type];

@@ -3,7 +3,7 @@ using System.Text.Json;
 namespace Skein.EndToEnd;
 
 /// <summary>Jobs that lose workers and win others, against the same memberships without a loss.</summary>
-public sealed class ElasticTests : IDisposable
+public sealed class ElasticTests(TrainingRuns runs) : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-elastic-").FullName;
 
@@ -62,10 +62,26 @@ public sealed class ElasticTests : IDisposable
     }
 
     [Fact]
-    public async Task Where_workers_train_by_themselves_the_rest_go_on_and_a_replay_is_refused()
+    public async Task A_lost_stage_of_a_pipeline_comes_back_from_the_memory_of_the_other()
+    {
+        string[] training = ["digits", "--strategy", "pipeline", "--workers", "2", "--micro-batches", "2", "--max-steps", "200"];
+        await using SkeinProcess job = SkeinProcess.Start(
+            ["train", .. training, "--redundancy", "1", "--redundancy-every", "5", "--straggler", "0:5", "--run-dir", directory, "--json"]);
+        await TrainingResult.FirstStepAsync(directory);
+        SkeinProcess.Signal(job.Worker(1), SkeinProcess.Kill);
+        JsonElement result = await TrainingResult.OfAsync(job);
+        Assert.Equal(1, result.GetProperty("members_lost").GetInt32());
+        Assert.InRange(result.GetProperty("steps_lost").GetInt32(), 0, 5);
+        Assert.Equal((await runs.OnceAsync(training)).Checksum(), result.Checksum());
+    }
+
+    [Theory]
+    [InlineData("local-sgd")]
+    [InlineData("gossip")]
+    public async Task Where_workers_train_by_themselves_the_rest_go_on_and_a_replay_is_refused(string strategy)
     {
         await using SkeinProcess job = SkeinProcess.Start(
-            ["train", "digits", "--strategy", "local-sgd", "--elastic", "1:2", "--straggler", "0:10", "--run-dir", directory, "--json"]);
+            ["train", "digits", "--strategy", strategy, "--elastic", "1:2", "--straggler", "0:10", "--run-dir", directory, "--json"]);
         await GenerationsAsync(job, 1);
         SkeinProcess.Signal(job.Worker(1), SkeinProcess.Kill);
         JsonElement result = await TrainingResult.OfAsync(job);
@@ -73,7 +89,7 @@ public sealed class ElasticTests : IDisposable
         Assert.InRange(result.GetProperty("test_accuracy").GetDouble(), 0.93, 1);
         var (code, _, errors) = await SkeinProcess.RunAsync("replay", directory);
         Assert.Equal(2, code);
-        Assert.StartsWith("skein: the run used --strategy local-sgd, whose workers train by themselves", Assert.Single(errors));
+        Assert.StartsWith($"skein: the run used --strategy {strategy}, whose workers train by themselves", Assert.Single(errors));
     }
 
     /// <summary>Waits until the job has had so many generations of workers.</summary>

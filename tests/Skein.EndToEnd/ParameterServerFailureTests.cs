@@ -122,7 +122,7 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
         string[] options = ["--workers", "2", "--max-steps", $"{Steps}"];
         var undisturbed = await runs.OnceAsync(["digits", "--strategy", "parameter-server", .. options]);
 
-        await using var job = await StartAsync(["--replicas", "2", .. options]);
+        await using var job = await StartAsync([primary ? "--replicas=2" : "--redundancy=1", .. options]);
         var servers = Servers(job);
         Assert.Equal(2, servers.Length);
         SkeinProcess.Signal(servers[primary ? 0 : 1], SkeinProcess.Kill);

@@ -1,3 +1,4 @@
+using System.Globalization;
 using System.Text.Json;
 
 namespace Skein.EndToEnd;
@@ -46,12 +47,24 @@ public sealed class TrainTests(TrainingRuns runs) : IDisposable
     public async Task The_run_directory_holds_what_happened()
     {
         var run = Path.Combine(directory, "run");
-        var printed = await TrainingResult.RunAsync([.. TrainingRuns.FiftyOfDigits, "--workers", "2", "--run-dir", run]);
+        await using var job = SkeinProcess.Start(
+            ["train", .. TrainingRuns.FiftyOfDigits, "--workers", "2", "--run-dir", run, "--where", "--planned-step", "0.5", "--json"]);
+        var printed = await TrainingResult.OfAsync(job);
         Assert.Equal(run, printed.GetProperty("run_directory").GetString());
         using var saved = JsonDocument.Parse(await File.ReadAllTextAsync(Path.Combine(run, "summary.json")));
         Assert.Equal(printed.Checksum(), saved.RootElement.Checksum());
         Assert.All(["config.json", "rank-0.log", "rank-1.log"], file => Assert.True(File.Exists(Path.Combine(run, file)), file));
         Assert.Equal(50 + 2, File.ReadLines(Path.Combine(run, "metrics.jsonl")).Count());
+        JsonElement[] steps = [.. File.ReadLines(Path.Combine(run, "metrics.jsonl")).Take(50).Select(TrainingResult.Parse)];
+        double[] seconds = [.. steps.Select(static step => step.GetProperty("step_seconds").GetDouble())];
+        Assert.Equal(seconds[9] / 0.5, steps[9].GetProperty("times_planned").GetDouble(), 1e-6);
+
+        // Rank 0's column: the eight parts of a step.
+        double[] parts = [.. job.Errors.SkipWhile(static line => !line.StartsWith("ms a step", StringComparison.Ordinal)).Skip(1).Take(8)
+            .Select(static line => double.Parse(line[20..31], CultureInfo.InvariantCulture))];
+        Assert.Equal(1000 * seconds.Skip(1).Average(), parts.Sum(), 0.005);
+        Assert.Equal(1000 * steps.Skip(1).Average(static step => step.GetProperty("copy_seconds").GetDouble()), parts[3], 0.001);
+        Assert.True(parts[3] > 0);
     }
 
     [Fact]

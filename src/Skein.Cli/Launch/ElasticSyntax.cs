@@ -30,10 +30,14 @@ internal static class ElasticSyntax
     /// <summary>The state of ranks in others' memory; for trainings alone.</summary>
     public static readonly Option<string?> Mirrored = NewOption.Text(
         "--redundancy", "R[:parity]",
-        "With --elastic, let R ranks be lost at once where they divide the model, by copies or parity in others' memory [default: 1]");
+        "Let R of those that divide the model be lost at once, by copies or parity in others' memory [default: 1 with --elastic]");
+
+    /// <summary>The steps between two mirrors; for trainings alone.</summary>
+    public static readonly Option<int?> MirroredEvery = NewOption.Number<int?>(
+        "--redundancy-every", "K", "Mirror after every K steps, the most that a loss costs [default: as often as takes 2 % of the time]");
 
     /// <summary>The options of trainings whose workers can come and go.</summary>
-    public static IReadOnlyList<Option> All { get; } = [Size, Growth, Mirrored];
+    public static IReadOnlyList<Option> All { get; } = [Size, Growth, Mirrored, MirroredEvery];
 
     /// <summary>Reads the numbers of ranks; null if the job has always as many.</summary>
     /// <param name="parsed">The command line.</param>
@@ -50,14 +54,20 @@ internal static class ElasticSyntax
             : throw new UsageException($"{Size.Name} is {size}, but {count} workers are started: start from {size.Least} to {size.Most}");
     }
 
+    /// <summary>Reads the numbers of a training's workers. With redundancy alone, one that is lost is replaced and waited for.</summary>
+    /// <exception cref="FormatException">It is no range.</exception>
+    public static ElasticSize? Read(ParseResult parsed, StrategySyntax strategy, int workers) => Read(parsed, null)
+        ?? (parsed.IsWritten(Mirrored) && strategy.Options.Contains(Size) && !LauncherEnvironment.HasRank() ? new(workers, workers) : null);
+
     /// <summary>Reads what is kept in others' memory; null for the strategy's usual.</summary>
     /// <exception cref="FormatException">It is no redundancy.</exception>
-    /// <exception cref="UsageException">The job's ranks do not come and go.</exception>
-    public static Redundancy? ReadRedundancy(ParseResult parsed, ElasticSize? size) => (parsed.GetValue(Mirrored), size) switch
+    /// <exception cref="UsageException">The steps are out of range, or of no redundancy.</exception>
+    public static Redundancy? ReadRedundancy(ParseResult parsed) => (parsed.GetValue(Mirrored), parsed.GetValue(MirroredEvery)) switch
     {
-        (null, _) => null,
-        (_, null) => throw new UsageException($"{Mirrored.Name} needs {Size.Name} MIN:MAX: without it the first loss ends the job"),
-        var (text, _) => Redundancy.Parse(text),
+        (null, null) => null,
+        (null, _) => throw new UsageException($"{MirroredEvery.Name} needs {Mirrored.Name} R"),
+        (var text, null) => Redundancy.Parse(text),
+        (var text, { } steps) => Redundancy.Parse(text) with { EverySteps = (int)Usage.AtLeast(MirroredEvery.Name, steps, 1) },
     };
 
     /// <summary>Returns the factors of the batch and of the learning rate for so many workers.</summary>
@@ -83,7 +93,13 @@ internal static class ElasticSyntax
     /// <exception cref="UsageException">They cannot.</exception>
     public static TrainOptions Checked(ParseResult parsed, TrainOptions options)
     {
-        if (options.Elastic is not { } size) return options;
+        if (options.Elastic is not { } size)
+        {
+            return options.Redundancy is null
+                ? options
+                : throw new UsageException($"{Mirrored.Name} needs a launcher with {Size.Name} MIN:MAX: else the first loss ends the job");
+        }
+
         if (!options.Strategy.IsElastic) throw new UsageException(Refusal(size, options.Strategy.Name));
 
         // A batch that grows with the workers is that of the present ones here.

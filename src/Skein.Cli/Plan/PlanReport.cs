@@ -36,7 +36,7 @@ internal sealed record PlanReport(
         prediction.Plan.Schedule is null ? null : prediction.Plan.MicroBatches,
         (long)prediction.MemoryBytes, prediction.MemoryBytes <= options.MemoryBytes,
         prediction.BubbleFraction, (long)prediction.BytesPerStep,
-        prediction.StepSeconds, prediction.SamplesPerSecond, TrainArguments.Command(prediction.Plan, options));
+        prediction.StepSeconds, prediction.SamplesPerSecond, TrainArguments.Command(prediction, options));
 
     public string ToJson() => JsonSerializer.Serialize(this, Format);
 

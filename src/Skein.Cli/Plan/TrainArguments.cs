@@ -1,3 +1,4 @@
+using Skein.Cli.Train;
 using Skein.Cli.Train.Strategies;
 using Skein.Training.Planning;
 
@@ -6,8 +7,11 @@ namespace Skein.Cli.Plan;
 /// <summary>Writes the command that trains by a plan.</summary>
 internal static class TrainArguments
 {
-    public static string Command(ParallelPlan plan, PlanOptions options) =>
-        string.Join(' ', Of(plan, options).Prepend("skein").Select(Quote));
+    public static string Command(PlanPrediction prediction, PlanOptions options)
+    {
+        string[] words = ["skein", .. Of(prediction.Plan, options), TrainSyntax.PlannedStep.Name, $"{prediction.StepSeconds:0.######}"];
+        return string.Join(' ', words.Select(Quote));
+    }
 
     public static IEnumerable<string> Of(ParallelPlan plan, PlanOptions options)
     {

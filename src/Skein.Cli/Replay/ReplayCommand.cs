@@ -31,8 +31,8 @@ internal static class ReplayCommand
     // What went wrong, what was to help against it, and what each stretch gets anew.
     private static readonly string[] LeftOut =
     [
-        ElasticSyntax.Size.Name, ElasticSyntax.Growth.Name, ElasticSyntax.Mirrored.Name,
-        .. ChaosSyntax.All.Concat(CheckpointSyntax.All).Select(static option => option.Name), "--verify-replicas", "--straggler",
+        .. ElasticSyntax.All.Concat(ChaosSyntax.All).Concat(CheckpointSyntax.All).Select(static option => option.Name),
+        "--verify-replicas", TrainSyntax.Straggler.Name,
         "--workers", "--max-steps", CommonOptions.Json.Name, CommonOptions.RunDirectory.Name, CommonOptions.Verbose.Name,
     ];
 

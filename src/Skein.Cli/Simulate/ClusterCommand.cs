@@ -18,6 +18,7 @@ internal static class ClusterCommand
         "--bandwidth", "B", "What a host can send in a second, and receive", "25Gbit");
     private static readonly Option<string> Latency = NewOption.WithDefault(
         "--latency", "L", "How long a message is on its way between hosts", "10us");
+    private static readonly Option<double> Loss = NewOption.WithDefault("--loss", "P", "The part of their packets that is lost", 0.0);
     private static readonly Option<string> Algorithm = NewOption.WithDefault(
         "--algorithm", "A", "auto, ring, halving-doubling, tree or hierarchical", "auto");
     private static readonly Option<string> Sizes = NewOption.WithDefault(
@@ -36,12 +37,12 @@ internal static class ClusterCommand
         foreach (Option option in (Option[])[Parameters, StepSeconds]) option.Required = true;
         var allReduce = new Command("allreduce", "Computes how long all-reduces take")
         {
-            Ranks, Hosts, Bandwidth, Latency, Algorithm, Sizes,
+            Ranks, Hosts, Bandwidth, Latency, Loss, Algorithm, Sizes,
         };
         allReduce.SetAction(static (parsed, _) => RunAsync(() => ShowAllReduce(parsed)));
         var train = new Command("train", "Computes how long a step of data-parallel training takes, on ever more ranks")
         {
-            Ranks, Hosts, Bandwidth, Latency, Algorithm, Parameters, StepSeconds, BucketMib, Plot,
+            Ranks, Hosts, Bandwidth, Latency, Loss, Algorithm, Parameters, StepSeconds, BucketMib, TrainSyntax.Straggler, Plot,
         };
         train.SetAction(static (parsed, _) => RunAsync(() => ShowTraining(parsed)));
         return new Command("simulate", "Runs collectives on a cluster that is not there, in virtual time") { allReduce, train };
@@ -127,6 +128,8 @@ internal static class ClusterCommand
         {
             BytesPerSecond = line.BytesPerSecond,
             Latency = line.Latency,
+            Loss = parsed.GetValue(Loss),
+            Straggler = parsed.GetValue(TrainSyntax.Straggler) is { } slow ? TrainSyntax.ReadStraggler(slow, all) : null,
         };
     }
 

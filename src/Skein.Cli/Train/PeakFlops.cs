@@ -10,11 +10,12 @@ internal static class PeakFlops
     private const int ProcessorSize = 1024;
     private const int AcceleratorSize = 8192;
     private const int Products = 8;
+    private const int Tries = 4;
     private static readonly TimeSpan Duration = TimeSpan.FromSeconds(0.5);
 
     /// <summary>
     /// Returns the most floating-point operations in a second that a product of two square float32 matrices reached on
-    /// <paramref name="device"/>, with this process's threads, within half a second. Whatever else runs on the machine lowers it.
+    /// <paramref name="device"/>, with this process's threads, in a few tries. Whatever else runs on the machine lowers it.
     /// </summary>
     public static double Measure(Device device)
     {
@@ -25,7 +26,7 @@ internal static class PeakFlops
         Tensor left = ones([size, size], float32, device), right = ones_like(left);
         double shortest = double.PositiveInfinity;
         long start = Stopwatch.GetTimestamp();
-        while (Stopwatch.GetElapsedTime(start) < Duration)
+        for (int tried = 0; tried < Tries && Stopwatch.GetElapsedTime(start) < Duration; tried++)
         {
             long begin = Stopwatch.GetTimestamp();
             for (int i = 0; i < products; i++)

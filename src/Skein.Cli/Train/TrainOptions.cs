@@ -100,6 +100,12 @@ internal sealed record TrainOptions
     /// <summary>True when a value that is no number is to be traced to where it came from.</summary>
     public required bool DetectAnomaly { get; init; }
 
+    /// <summary>True when rank 0 shows in the end where the workers' time has gone.</summary>
+    public required bool ShowsAccount { get; init; }
+
+    /// <summary>The time that a plan expects of a step. Null: there is none.</summary>
+    public required TimeSpan? PlannedStep { get; init; }
+
     /// <summary>The receivers of its measurements while it runs.</summary>
     public required TelemetrySettings Telemetry { get; init; }
 

@@ -29,6 +29,10 @@ internal static class TrainSyntax
 
     public static readonly Option<int?> Epochs = NewOption.Number<int?>(
         "--epochs", "E", "Passes over the training data [default: the workload's]");
+    public static readonly Option<string?> Straggler = NewOption.Text(
+        "--straggler", "RANK:FACTOR", "Make that rank's computation last FACTOR times as long, for experiments");
+    public static readonly Option<double?> PlannedStep = NewOption.Number<double?>(
+        "--planned-step", "SECONDS", "What skein plan expects of a step: the metrics tell how many times as long each one takes");
     public static readonly Argument<string> WorkloadName = new("WORKLOAD")
     {
         Description = $"What to train: {string.Join(", ", Workload.All.Select(static workload => workload.Name))}",
@@ -52,14 +56,14 @@ internal static class TrainSyntax
     private static readonly Option<int?> GradientAccumulation = NewOption.Number<int?>(
         "--gradient-accumulation", "G", "Micro-batches per worker and step [default: 1]");
     private static readonly Option<string?> Device = NewOption.Text("--device", "D", "cpu or cuda [default: cpu]");
-    private static readonly Option<string?> Straggler = NewOption.Text(
-        "--straggler", "RANK:FACTOR", "Make that rank's computation last FACTOR times as long, for experiments");
 
     private static readonly Option<long?> VerifyReplicas = NewOption.Number<long?>(
         "--verify-replicas", "K", "Every K steps, compare what workers hold in common, and end with the name of one that differs");
 
     private static readonly Option<bool> DetectAnomaly = NewOption.Flag(
         "--detect-anomaly", "Trace a loss or gradient that is no number to the layer, the rank, the step and the samples where it began");
+
+    private static readonly Option<bool> Where = NewOption.Flag("--where", "In the end, show where each worker's time has gone");
 
     /// <summary>Makes the command without its work.</summary>
     /// <param name="ofStrategies">The options of strategies that it has.</param>
@@ -73,7 +77,7 @@ internal static class TrainSyntax
         [
             .. ofStrategies, Straggler, .. ChaosSyntax.All,
             TraceSyntax.Trace, .. HangSyntax.All,
-            VerifyReplicas, DetectAnomaly, ServerSyntax.AllowNonFinite, .. TelemetrySyntax.All, .. LanguageSyntax.All,
+            VerifyReplicas, DetectAnomaly, Where, PlannedStep, ServerSyntax.AllowNonFinite, .. TelemetrySyntax.All, .. LanguageSyntax.All,
         ];
         foreach (Option option in rest) command.Add(option);
         return command;
@@ -106,10 +110,11 @@ internal static class TrainSyntax
         (Workload workload, string model) = ReadModel(workloadName, parsed.GetValue(Model));
         workload = LanguageSyntax.Apply(workload, model, parsed);
         Hyperparameters defaults = workload.DefaultsOf(model);
-        ElasticSize? elastic = ElasticSyntax.Read(parsed, null);
-        int processes = Math.Max(worldSize, elastic?.Most ?? 1);
+        bool isAlone = worldSize == 1 && ElasticSyntax.Read(parsed, null) is null;
         StrategySyntax strategy = StrategyTable.Find(
-            parsed.GetValue(Strategy) ?? (worldSize == 1 && elastic is null ? SingleTraining.Syntax : DataParallelTraining.Syntax).Name);
+            parsed.GetValue(Strategy) ?? (isAlone ? SingleTraining.Syntax : DataParallelTraining.Syntax).Name);
+        ElasticSize? elastic = ElasticSyntax.Read(parsed, strategy, worldSize);
+        int processes = Math.Max(worldSize, elastic?.Most ?? 1);
         string optimizer = Usage.OneOf("optimizer", parsed.GetValue(Optimizer) ?? defaults.Optimizer, OptimizerChoice.Names);
         (double batchPart, double ratePart) = ElasticSyntax.ReadGrowth(parsed, elastic, worldSize);
         long batch = Usage.AtLeast(BatchSize.Name, parsed.GetValue(BatchSize) ?? defaults.BatchSize, 1);
@@ -121,7 +126,7 @@ internal static class TrainSyntax
             Defaults = defaults,
             WorldSize = worldSize,
             Elastic = elastic,
-            Redundancy = ElasticSyntax.ReadRedundancy(parsed, elastic),
+            Redundancy = ElasticSyntax.ReadRedundancy(parsed),
             For = workers => Read(parsed, workloadName, workers),
             Epochs = (int)Usage.AtLeast(Epochs.Name, parsed.GetValue(Epochs) ?? defaults.Epochs, 1),
             MaxSteps = parsed.GetValue(MaxSteps) is { } steps ? Usage.AtLeast(MaxSteps.Name, steps, 1) : null,
@@ -146,6 +151,10 @@ internal static class TrainSyntax
             VerifyReplicas = parsed.GetValue(VerifyReplicas) is { } every ? Usage.AtLeast(VerifyReplicas.Name, every, 1) : null,
             AllowNonFinite = parsed.GetValue(ServerSyntax.AllowNonFinite),
             DetectAnomaly = parsed.GetValue(DetectAnomaly),
+            ShowsAccount = parsed.GetValue(Where),
+            PlannedStep = parsed.GetValue(PlannedStep) is { } planned
+                ? TimeSpan.FromSeconds(Usage.Within(PlannedStep.Name, planned, 1e-6, 1e9))
+                : null,
             Telemetry = TelemetrySyntax.Read(parsed),
             RunDirectory = parsed.GetValue(CommonOptions.RunDirectory),
             Json = parsed.GetValue(CommonOptions.Json),
@@ -164,7 +173,9 @@ internal static class TrainSyntax
         return (workload, Usage.OneOf($"model of {workloadName}", modelName ?? models.First(), models));
     }
 
-    private static (int Rank, double Factor) ReadStraggler(string text, int worldSize)
+    /// <summary>Reads the value of <see cref="Straggler"/>.</summary>
+    /// <exception cref="UsageException">It names no rank of so many, or no factor.</exception>
+    public static (int Rank, double Factor) ReadStraggler(string text, int worldSize)
     {
         string[] parts = text.Split(':');
         if (parts.Length == 2 && Numbers.TryParse(parts[0], out int rank) && Numbers.TryParse(parts[1], out double factor)

@@ -21,6 +21,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
     private readonly RunDirectory? directory;
     private readonly Stream? metrics;
     private readonly StepLog? log;
+    private readonly StepAccount? account;
     private readonly RunEvents? events;
     private readonly TrainProgress? progress;
     private readonly DivergenceGuard? guard;
@@ -64,6 +65,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         }
 
         log = (directory?.Metrics ?? metrics) is { } lines ? new StepLog(lines, job.BytesSent) : null;
+        account = options.ShowsAccount ? new StepAccount() : null;
         if (guard is not null) guard.Diverging = step => log?.AddUnfinished(step);
         // Who looks for where it began has to be the first to see it.
         if (guard is not null && !options.DetectAnomaly) objective = objective.Watched(guard.Watch);
@@ -79,9 +81,11 @@ internal sealed class WorkerTraining : IAsyncDisposable
             Slowdown = options.Straggler is { } straggler && straggler.Rank == rank ? straggler.Factor : 1,
             VerifyReplicas = options.VerifyReplicas,
             DetectAnomaly = options.DetectAnomaly,
+            PlannedStep = options.PlannedStep,
             LearningRate = step => options.Defaults.LearningRateAt(step, options.LearningRate),
             StepCompleted = step =>
             {
+                account?.Add(step);
                 if (options.Elastic is null) TellWhoTakesPart(step);
                 log?.Add(step);
                 events?.Add(step, Trainer!.Position.TotalSteps);
@@ -164,6 +168,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         string checksum = ParameterChecksum.Agree(job.Strategy, worker.Model, file);
         double peak = LanguageUsage.MeasurePeak(job.Strategy, options.Workload, worker.Device);
         RankUsage[] usage = RankUsage.Gather(job.Strategy, report, bytesSent);
+        string? table = account is null ? null : AccountTable.Gather(job.Strategy, account);
         int restarts = elastic is null ? 0 : worker.Group!.GatherObjects(worker.Place.Restarts).Sum();
         if (directory is null) return;
 
@@ -175,6 +180,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         summary = LanguageUsage.Add(await job.ReportAsync(summary, usage, cancellationToken), options.Workload, peak);
         directory.Write("summary.json", summary);
         await progress!.DisposeAsync();
+        if (table is not null) await Console.Error.WriteLineAsync(table);
         Console.WriteLine(options.Json ? JsonSerializer.Serialize(summary, TrainSummary.Json) : summary.ForPeople());
     }
 

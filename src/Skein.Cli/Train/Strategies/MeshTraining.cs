@@ -105,7 +105,7 @@ internal sealed class MeshTraining : TrainStrategy
 
     public override bool LeavesOutNonFinite { get; }
 
-    public override bool IsElastic => HasCopies(Name);
+    public override bool IsElastic => true;
 
     public override string? WhyNotRepeatable => null;
 
@@ -151,14 +151,11 @@ internal sealed class MeshTraining : TrainStrategy
         }
     }
 
-    // The others would cut the model anew when workers come and go.
-    private static bool HasCopies(string name) => name is Sharded or Mesh;
-
     private static StrategySyntax Syntax(string name, Func<ParseResult, int, MeshShape> shapeOf, Option[] options) => new(
         name,
         [
             SharedOptions.Precision, SharedOptions.Transport, SharedOptions.Algorithm, .. options, Checkpointing, .. CheckpointSyntax.All,
-            .. HasCopies(name) ? ElasticSyntax.All : [],
+            .. ElasticSyntax.All,
         ],
         (parsed, asked) => Read(new MeshTraining(name, shapeOf(parsed, asked.WorldSize), parsed, asked), parsed, asked))
     {
@@ -182,6 +179,13 @@ internal sealed class MeshTraining : TrainStrategy
             throw new UsageException(
                 $"--compression is {rules}, which is for gradients between data-parallel workers, but the mesh is {shape}: "
                 + "use one with dp above 1, or no compression");
+        }
+
+        if (Name is Pipeline or Tensor && asked.Elastic is { } size && size.Least < size.Most)
+        {
+            throw new UsageException(
+                $"{ElasticSyntax.Size.Name} is {size}, but --strategy {Name} needs all its workers: give {size.Most}:{size.Most} to have "
+                + $"lost ones replaced, or use --strategy {Mesh}, where copies of the model come and go");
         }
 
         if (DividesLayers && asked.Workload.Choice(asked.Model).TensorPlan is null)

@@ -1,3 +1,4 @@
+using Skein.Cli.Launch;
 using Skein.Cli.Servers;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
@@ -22,17 +23,27 @@ internal sealed class ServerTraining : TrainStrategy
 
     public static StrategySyntax Syntax { get; } = new(
         ParameterServer,
-        [Coordinator, .. ServerSyntax.Own, SharedOptions.Precision, SharedOptions.Transport, .. CheckpointSyntax.All],
+        [
+            Coordinator, .. ServerSyntax.Own, SharedOptions.Precision, SharedOptions.Transport, .. CheckpointSyntax.All,
+            ElasticSyntax.Mirrored,
+        ],
         static (parsed, asked) =>
         {
             ShardServerOptions server = ServerSyntax.Read(parsed);
+            if (asked.Redundancy is { } redundancy)
+            {
+                server = redundancy is { Losses: 1, UseParity: false }
+                    ? server with { Replicas = 2 }
+                    : throw new UsageException($"{ElasticSyntax.Mirrored.Name} is {redundancy}, but a server has one copy at most: give 1");
+            }
+
             // The servers' optimizer makes the step.
             if (server.Optimizer is { } optimizer && !parsed.IsWritten(TrainSyntax.LearningRate))
             {
                 asked = asked with { LearningRate = OptimizerChoice.LearningRateOf(optimizer, asked.Defaults) };
             }
 
-            return asked with { Strategy = new ServerTraining(server, parsed.GetValue(Coordinator), asked) };
+            return asked with { Redundancy = null, Strategy = new ServerTraining(server, parsed.GetValue(Coordinator), asked) };
         });
 
     private readonly ShardServerOptions server;
