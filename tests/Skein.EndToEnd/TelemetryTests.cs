@@ -24,7 +24,7 @@ public sealed class TelemetryTests : IDisposable
         await using (var job = SkeinProcess.Start(
             [("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf"), ("OTEL_METRIC_EXPORT_INTERVAL", "500")],
             "train", "digits", "--workers", "2", "--batch-size", "48", "--epochs", "1000000", "--run-dir", run,
-            "--strategy", "parameter-server", "--aggregate", "2",
+            "--strategy", "parameter-server", "--aggregate", "2", "--straggler", "0:30",
             "--metrics-port", $"{metrics}", "--otlp", $"http://127.0.0.1:{otlp}"))
         {
             await TrainingResult.FirstStepAsync(run);

@@ -73,6 +73,8 @@ internal static class Scenarios
             for (int i = 1; i < buffer.Length; i++) Expect(n * i + n * (n - 1) / 2, buffer[i], "all-reduce");
             if (first) Console.WriteLine("running");
             first = false;
+            // It goes on for as long as a test waits for something else, and other tests need the cores.
+            Thread.Sleep(20);
         }
         while (buffer[0] == 0);
         Console.WriteLine("checked");
