@@ -81,8 +81,12 @@ internal static class DataParallelBenchmark
                     + $"peak rss {list.Max(static entry => entry.Peak):f0} MiB");
             }
 
-            double[] gains = [.. seen["ddp"].Zip(seen["threads"], static (ranks, threads) => ranks.Rate / threads.Rate)];
-            Console.WriteLine($"# {model} ddp over threads: median {Statistics.Median(gains):f3} ({gains.Min():f3}..{gains.Max():f3})");
+            foreach ((string one, string other) in new[] { ("ddp", "pair"), ("ddp", "threads"), ("pair", "threads") })
+            {
+                double[] gains = [.. seen[one].Zip(seen[other], static (first, second) => first.Rate / second.Rate)];
+                Console.WriteLine(
+                    $"# {model} {one} over {other}: median {Statistics.Median(gains):f3} ({gains.Min():f3}..{gains.Max():f3})");
+            }
         }
     }
 }

@@ -19,9 +19,9 @@ internal sealed record Line(string Rate, double BytesPerSecond, TimeSpan Delay)
 /// </summary>
 internal sealed class HostNetwork : IDisposable
 {
-    // What the kernel hands over as one: it would be cut into packets else,
-    // each of which costs the cores time that real hosts do not lose.
-    private const string BurstBytes = "66000";
+    // Twice what the kernel hands over as one, with its headers. Less would be cut into packets, which costs the cores time that real hosts
+    // do not lose, and would not make up for a timer that is late. The wire spreads a burst out again.
+    private const string BurstBytes = "140000";
 
     private readonly Wire wire;
     private readonly Process[] keepers;

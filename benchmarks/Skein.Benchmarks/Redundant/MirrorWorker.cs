@@ -37,7 +37,7 @@ internal static class MirrorWorker
         set_num_threads(1);
         await using ProcessGroup group = await ProcessGroup.InitializeAsync(cancellationToken: cancellationToken);
         long count = ((long)work.Mebibytes << 20) / sizeof(float) / Tensors;
-        Tensor[] values = [.. Enumerable.Range(0, Tensors).Select(index => full([count], (group.Rank * Tensors) + index))];
+        Tensor[] values = [.. Enumerable.Range(0, Tensors).Select(index => full([count], (group.Rank * Tensors) + index, float32))];
         var mirror = new StateMirror(redundancy);
         await mirror.MeetAsync(group);
         var pauses = new List<double>();
