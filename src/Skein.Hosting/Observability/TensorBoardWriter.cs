@@ -19,12 +19,15 @@ public sealed class TensorBoardWriter : IDisposable
     private const double FirstBucket = 1e-12;
     private const double BucketGrowth = 1.1;
 
+    // Encoded together, they cost a fraction: a step of a training leaves none of that code in the processor's caches.
+    private const int ScalarsAtOnce = 64;
     private const int BufferBytes = 64 << 10;
     private static readonly TimeSpan FlushInterval = TimeSpan.FromSeconds(1);
 
     private readonly FileStream file;
     private readonly Lock gate = new();
     private readonly Timer flushing;
+    private readonly Queue<(DateTime Time, long Step, (string Tag, double Value)[] Values)> scalars = new(ScalarsAtOnce);
     private byte[] record = new byte[1024];
 
     /// <summary>Begins a file in a folder, beside those that are there.</summary>
@@ -42,16 +45,19 @@ public sealed class TensorBoardWriter : IDisposable
         flushing = new Timer(_ => Flush(), null, FlushInterval, FlushInterval);
     }
 
-    private static double Seconds => (DateTime.UtcNow - DateTime.UnixEpoch).TotalSeconds;
+    private static double Seconds => SecondsOf(DateTime.UtcNow);
 
     /// <summary>Adds a number to each of some curves.</summary>
     /// <param name="step">From 0.</param>
     /// <param name="values">The curves' names, in which <c>/</c> makes groups, with the numbers.</param>
     public void AddScalars(long step, params ReadOnlySpan<(string Tag, double Value)> values)
     {
-        var summary = new Summary();
-        foreach ((string tag, double value) in values) summary.Value.Add(new Summary.Types.Value { Tag = tag, SimpleValue = (float)value });
-        Write(step, summary);
+        foreach ((string tag, _) in values) ArgumentNullException.ThrowIfNull(tag, nameof(values));
+        lock (gate)
+        {
+            scalars.Enqueue((DateTime.UtcNow, step, values.ToArray()));
+            if (scalars.Count >= ScalarsAtOnce) WriteScalars();
+        }
     }
 
     /// <summary>Adds the distribution of some numbers; those that are not finite are left out.</summary>
@@ -152,20 +158,29 @@ public sealed class TensorBoardWriter : IDisposable
     public void Dispose()
     {
         flushing.Dispose();
-        lock (gate) file.Dispose();
+        lock (gate)
+        {
+            using (file) WriteScalars();
+        }
     }
 
     private void Flush()
     {
         try
         {
-            lock (gate) file.Flush();
+            lock (gate)
+            {
+                WriteScalars();
+                file.Flush();
+            }
         }
         catch (Exception error) when (error is IOException or ObjectDisposedException)
         {
             // The events stay in the buffer, so that whoever fills or disposes it hears of a full disk.
         }
     }
+
+    private static double SecondsOf(DateTime time) => (time - DateTime.UnixEpoch).TotalSeconds;
 
     private static Metadata Plugin(string name, ByteString content) =>
         new() { PluginData = new Metadata.Types.Plugin { PluginName = name, Content = content } };
@@ -181,7 +196,23 @@ public sealed class TensorBoardWriter : IDisposable
             : -FirstBucket * Math.Pow(BucketGrowth, Math.Ceiling(exponent) - 1);
     }
 
-    private void Write(long step, Summary summary) => Write(new Event { WallTime = Seconds, Step = step, Summary = summary });
+    private void Write(long step, Summary summary)
+    {
+        lock (gate)
+        {
+            WriteScalars();
+            Write(new Event { WallTime = Seconds, Step = step, Summary = summary });
+        }
+    }
+
+    private void WriteScalars()
+    {
+        for (; scalars.TryPeek(out var next); scalars.Dequeue())
+        {
+            var values = next.Values.Select(static one => new Summary.Types.Value { Tag = one.Tag, SimpleValue = (float)one.Value });
+            Write(new Event { WallTime = SecondsOf(next.Time), Step = next.Step, Summary = new Summary { Value = { values } } });
+        }
+    }
 
     // A record is its length, that one's checksum, the event, and its checksum.
     private void Write(Event happened)
@@ -193,7 +224,7 @@ public sealed class TensorBoardWriter : IDisposable
         BinaryPrimitives.WriteUInt32LittleEndian(bytes[8..], Checksum(bytes[..8]));
         happened.WriteTo(bytes.Slice(12, length));
         BinaryPrimitives.WriteUInt32LittleEndian(bytes[(12 + length)..], Checksum(bytes.Slice(12, length)));
-        lock (gate) file.Write(bytes);
+        file.Write(bytes);
     }
 
     private static uint Checksum(ReadOnlySpan<byte> bytes)

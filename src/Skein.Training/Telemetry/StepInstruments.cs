@@ -10,7 +10,12 @@ namespace Skein.Training.Telemetry;
 /// </summary>
 internal sealed class StepInstruments
 {
+    // A histogram cannot be asked: it gets so many steps at once, and the rest when the phases are asked for.
+    private const int Batch = 64;
+
     private readonly Lock gate = new();
+    private readonly Histogram<double> duration;
+    private readonly List<double> durations = new(Batch);
     private StepPhases spent;
     private long samples;
     private double? loss;
@@ -21,6 +26,12 @@ internal sealed class StepInstruments
 
     public StepInstruments(Meter meter)
     {
+        duration = meter.CreateHistogram<double>(
+            "skein.training.step.duration", "s", "Time from the end of one optimizer step to that of the next", null,
+            new InstrumentAdvice<double>
+            {
+                HistogramBucketBoundaries = [1e-3, 2e-3, 5e-3, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5, 10, 30, 100],
+            });
         meter.CreateObservableCounter("skein.training.phase.time", PhaseTimes, "s", "Time spent in each phase of the steps");
         meter.CreateObservableCounter("skein.training.samples", () => samples, "{sample}", "Samples of the global batches");
         meter.CreateObservableCounter(
@@ -49,7 +60,15 @@ internal sealed class StepInstruments
             (norm, distance) = (step.GradientNorm ?? norm, step.ConsensusDistance ?? distance);
             samples += step.Samples;
             spent = spent.Plus(step.Phases);
+            if (duration.Enabled) durations.Add(step.Phases.Total.TotalSeconds);
+            if (durations.Count == Batch) HandOnDurations();
         }
+    }
+
+    private void HandOnDurations()
+    {
+        foreach (double seconds in durations) duration.Record(seconds);
+        durations.Clear();
     }
 
     private IEnumerable<Measurement<double>> IfKnown(Func<double?> read)
@@ -61,6 +80,7 @@ internal sealed class StepInstruments
     {
         lock (gate)
         {
+            HandOnDurations();
             return
             [
                 Of("data", spent.Data), Of("forward", spent.Forward), Of("backward", spent.Backward),

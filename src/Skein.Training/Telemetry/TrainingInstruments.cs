@@ -13,12 +13,6 @@ internal static class TrainingInstruments
     private static readonly Meter Meter = new(Name);
     private static readonly StepInstruments Steps = new(Meter);
 
-    private static readonly Histogram<double> StepDuration = Meter.CreateHistogram<double>(
-        "skein.training.step.duration", "s", "Time from the end of one optimizer step to that of the next", null,
-        new InstrumentAdvice<double>
-        {
-            HistogramBucketBoundaries = [1e-3, 2e-3, 5e-3, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5, 10, 30, 100],
-        });
     private static readonly Gauge<double> EvaluationLoss = Meter.CreateGauge<double>(
         "skein.training.evaluation.loss", "1", "Mean loss of the last evaluation");
     private static readonly Gauge<double> Accuracy = Meter.CreateGauge<double>(
@@ -40,11 +34,7 @@ internal static class TrainingInstruments
     public static ActivitySource Activities { get; } = new(Name);
 
     /// <summary>Tells of a step.</summary>
-    public static void Record(in StepInfo step)
-    {
-        StepDuration.Record(step.Phases.Total.TotalSeconds);
-        Steps.Add(step);
-    }
+    public static void Record(in StepInfo step) => Steps.Add(step);
 
     /// <summary>Tells of an evaluation.</summary>
     public static void Record(EvaluationReport evaluation)
