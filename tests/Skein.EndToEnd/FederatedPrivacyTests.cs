@@ -1,4 +1,6 @@
 using System.Text.Json;
+using Skein.Cli.Federated;
+using Skein.Federated.Privacy;
 
 namespace Skein.EndToEnd;
 
@@ -51,6 +53,17 @@ public sealed class FederatedPrivacyTests : IDisposable
         (_, string[] secure, _) = await SimulateAsync("secure", [.. options, "--secure-aggregation"]);
         Assert.Equal(TrainingResult.Parse(plain[^1]).Checksum(), TrainingResult.Parse(secure[^1]).Checksum());
         Assert.InRange(Number(secure[^1], "bytes_up"), 2 * Number(plain[^1], "bytes_up"), 2.5 * Number(plain[^1], "bytes_up"));
+    }
+
+    [Fact]
+    public void Rounds_that_are_too_small_for_their_delta_are_warned_of()
+    {
+        var protection = new Protection(PrivacyScope.Clients, 1, null, Delta: 1e-5, Clip: 1, SecureAggregation: true, null);
+        // Of 1,024 draws 10 have one client and 45 have two: 1 - (969/1024)^3.
+        Assert.Contains("probability of 0.15,", protection.WarningFor(rounds: 3, fraction: 0.5, clients: 10), StringComparison.Ordinal);
+        Assert.Null(protection.WarningFor(rounds: 3, fraction: 1, clients: 3));
+        Assert.Null(protection.WarningFor(rounds: 100, fraction: 3e-5, clients: 1_000_000));
+        Assert.Null((protection with { SecureAggregation = false }).WarningFor(rounds: 3, fraction: 0.5, clients: 10));
     }
 
     private Task<(int ExitCode, string[] Output, string[] Errors)> SimulateAsync(string name, params string[] options) =>

@@ -1,4 +1,5 @@
 using System.CommandLine;
+using MathNet.Numerics.Distributions;
 using Skein.Federated;
 using Skein.Federated.Privacy;
 using Skein.Federated.Privacy.Accounting;
@@ -147,6 +148,17 @@ internal sealed record Protection(
             throw new UsageException(
                 $"--strategy {name} goes neither with {Secure.Name} nor with noise on updates, since {reason}: choose fedavg, for example");
         }
+    }
+
+    /// <summary>Returns a warning where rounds that epsilon does not cover are more likely than delta; else null.</summary>
+    public string? WarningFor(int rounds, double fraction, int clients)
+    {
+        if (Scope != PrivacyScope.Clients || !SecureAggregation) return null;
+        double tooFew = Binomial.PMF(fraction, clients, 1) + Binomial.PMF(fraction, clients, 2), ever = 1 - Math.Pow(1 - tooFew, rounds);
+        return ever <= Delta
+            ? null
+            : "epsilon does not cover rounds that draw one or two clients, too few for a secure sum, and there will be one with a "
+            + $"probability of {ever:g2}, above the delta of {Delta:g2}: let rounds have more than {fraction * clients:0.#} clients";
     }
 
     private double Budget => TargetEpsilon ?? double.PositiveInfinity;

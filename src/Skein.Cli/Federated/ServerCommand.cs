@@ -43,6 +43,7 @@ internal static class ServerCommand
             await Console.Error.WriteLineAsync(
                 $"coordinator at https://{server.Endpoint}, certificate {server.Fingerprint} (SHA-256); devices need server.crt and "
                 + $"enrolment.token of {server.Folder}");
+            if (asked.Warning is { } warning) CommandLine.Report(warning);
             await CoordinateAsync(asked, server, data, directory, interruption.Token);
             return 0;
         }

@@ -42,6 +42,7 @@ internal sealed record ServerOptions
 
     /// <summary>The rest; test data come later.</summary>
     public required FederatedServerOptions Server { get; init; }
+    public required string? Warning { get; init; }
     public required TelemetrySettings Telemetry { get; init; }
     public required string? RunDirectory { get; init; }
     public required bool Json { get; init; }
@@ -101,6 +102,7 @@ internal sealed record ServerOptions
                 RedisPassword = Environment.GetEnvironmentVariable("SKEIN_REDIS_PASSWORD"),
                 Listen = ParseListen(parsed.GetRequiredValue(Listen)),
             },
+            Warning = protection.WarningFor(rounds, fraction, clients),
             Telemetry = TelemetrySyntax.Read(parsed),
             RunDirectory = parsed.GetValue(CommonOptions.RunDirectory),
             Json = parsed.GetValue(CommonOptions.Json),

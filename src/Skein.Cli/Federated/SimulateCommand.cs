@@ -66,6 +66,7 @@ internal static class SimulateCommand
                 $"the noise follows from --seed {seed}, so that the run can be repeated: who knows it can take the noise away");
         }
 
+        if (asked.Protection.WarningFor(asked.Rounds, asked.Fraction, clients.Count) is { } warning) CommandLine.Report(warning);
         TrainSummary summary = await TrainAsync(asked, simulation, data, directory, interruption.Token);
         simulation.Model.eval();
         using (no_grad()) summary = summary.WithMetrics(workload.Evaluate?.Invoke(simulation.Model, data));
