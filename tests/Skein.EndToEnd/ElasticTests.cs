@@ -62,9 +62,27 @@ public sealed class ElasticTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
-    public async Task A_lost_stage_of_a_pipeline_comes_back_from_the_memory_of_the_other()
+    public async Task A_job_that_is_terminated_between_two_generations_saves_and_goes_on_to_the_same_bits()
     {
-        string[] training = ["digits", "--strategy", "pipeline", "--workers", "2", "--micro-batches", "2", "--max-steps", "200"];
+        string[] training = ["digits", "--workers", "2", "--max-steps", "200"];
+        string[] elastic = [.. training, "--elastic", "2:2", "--run-dir", directory];
+        await using SkeinProcess job = SkeinProcess.Start(["train", .. elastic, "--straggler", "0:50"]);
+        await TrainingResult.FirstStepAsync(directory);
+        SkeinProcess.Signal(job.Worker(1), SkeinProcess.Kill);
+        await job.WaitForLinesAsync(1, static line => line.Contains("is started again", StringComparison.Ordinal));
+        SkeinProcess.Signal(job.Worker(0), SkeinProcess.Terminate);
+        Assert.Equal(75, await job.ExitAsync());
+        JsonElement resumed = await TrainingResult.RunAsync([.. elastic, "--resume"]);
+        Assert.InRange(resumed.GetProperty("resumed_from_step").GetInt32(), 1, 199);
+        Assert.Equal((await runs.OnceAsync(training)).Checksum(), resumed.Checksum());
+    }
+
+    [Theory]
+    [InlineData("pipeline", "--micro-batches", "2")]
+    [InlineData("tensor")]
+    public async Task A_lost_part_of_a_model_comes_back_from_the_memory_of_the_other_worker(params string[] strategy)
+    {
+        string[] training = ["digits", "--strategy", .. strategy, "--workers", "2", "--max-steps", "200"];
         await using SkeinProcess job = SkeinProcess.Start(
             ["train", .. training, "--redundancy", "1", "--redundancy-every", "5", "--straggler", "0:5", "--run-dir", directory, "--json"]);
         await TrainingResult.FirstStepAsync(directory);
