@@ -25,7 +25,7 @@ public sealed class FederatedFailureTests(TrainingRuns runs) : IDisposable
         await using SkeinProcess server = SkeinProcess.StartProgram(
             "ip", [],
             ["netns", "exec", network.NameOf(0), "dotnet", SkeinProcess.Program, .. Server($"{NetworkOfHosts.AddressOf(0)}:7443", 3)]);
-        await WaitForStartAsync(server);
+        await server.AddressAsync();
         await using SkeinProcess device = SkeinProcess.StartProgram(
             "ip", [("FAKETIME_DONT_FAKE_MONOTONIC", "1")],
             [
@@ -34,7 +34,8 @@ public sealed class FederatedFailureTests(TrainingRuns runs) : IDisposable
             ]);
         await device.WaitForLinesAsync(1, static line => line.Contains("has trained", StringComparison.Ordinal));
         network.CutOff(1);
-        await Task.Delay(TimeSpan.FromSeconds(5));
+        // benchmarks/RESULTS.md has a longer one.
+        await Task.Delay(TimeSpan.FromSeconds(int.Parse(Environment.GetEnvironmentVariable("SKEIN_TEST_GAP_SECONDS") ?? "5")));
         network.Heal(1);
         Assert.Equal(await SimulateAsync(3), (await TrainingResult.OfAsync(server)).Checksum());
         await TrainingResult.OfAsync(device);
@@ -51,7 +52,7 @@ public sealed class FederatedFailureTests(TrainingRuns runs) : IDisposable
                 "--mount", "sh", "-c", "mount -t tmpfs -o size=2m tmpfs \"$0\" && exec \"$@\"", State, "dotnet", SkeinProcess.Program,
                 .. Server("127.0.0.1:0", Rounds),
             ]);
-        string address = await WaitForStartAsync(server), seen = $"/proc/{server.Id}/root{State}", ballast = Path.Combine(seen, "ballast");
+        string address = await server.AddressAsync(), seen = $"/proc/{server.Id}/root{State}", ballast = Path.Combine(seen, "ballast");
         await using SkeinProcess device = SkeinProcess.Start(Device(address, seen));
         await server.WaitForLinesAsync(1, static line => line.StartsWith("round 1/", StringComparison.Ordinal));
         await using (var file = new FileStream(ballast, FileMode.Create, FileAccess.Write, FileShare.None, bufferSize: 0))
@@ -110,12 +111,5 @@ public sealed class FederatedFailureTests(TrainingRuns runs) : IDisposable
             Path.Combine(directory, "simulated"),
         ]);
         return TrainingResult.Parse(output[^1]).Checksum()!;
-    }
-
-    private static async Task<string> WaitForStartAsync(SkeinProcess server)
-    {
-        const string Begin = "coordinator at https://";
-        await server.WaitForLinesAsync(1, static line => line.StartsWith(Begin, StringComparison.Ordinal));
-        return server.Errors.First(static line => line.StartsWith(Begin, StringComparison.Ordinal))[Begin.Length..].Split(',')[0];
     }
 }

@@ -22,7 +22,7 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
         string[] fewer = ["--compression", "topk:0.1", "--model-compression", "fp16"];
         JsonElement simulated = await SimulateAsync("scaffold", 2, fewer);
         await using SkeinProcess server = StartServer("127.0.0.1:0", "scaffold", 2, options: fewer);
-        string address = await AddressOfAsync(server);
+        string address = await server.AddressAsync();
         SkeinProcess[] clients = [.. Enumerable.Range(0, Clients).Select(client => StartClient(client, address))];
         try
         {
@@ -80,7 +80,7 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
         {
             SkeinProcess[] running = [Start(0), .. new SkeinProcess[Clients]];
             // Devices need its token.
-            await AddressOfAsync(running[0]);
+            await running[0].AddressAsync();
             for (int client = 1; client <= Clients; client++) running[client] = Start(client);
             await running[0].WaitForLinesAsync(1, static line => line.StartsWith("round 1/", StringComparison.Ordinal));
             for (int kill = 0; kill < Kills; kill++)
@@ -118,7 +118,7 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
     {
         await using SkeinProcess server = StartServer(
             "127.0.0.1:0", "fedavg", 3, minimum: 1, "--clients", "2", "--round-time", "12");
-        string address = await AddressOfAsync(server);
+        string address = await server.AddressAsync();
         await using SkeinProcess lost = StartClient(0, address);
         await using SkeinProcess other = StartClient(1, address);
         await server.WaitForLinesAsync(1, static line => line.StartsWith("round 1/3  2 of 2", StringComparison.Ordinal));
@@ -163,9 +163,9 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
         const int Continue = 18, Stop = 19;
         JsonElement undisturbed = await SimulateAsync("fedavgm:0.5", 3);
         await using SkeinProcess first = StartSilo("first");
-        string lost = await AddressOfAsync(first);
+        string lost = await first.AddressAsync();
         await using SkeinProcess second = StartSilo("second");
-        string address = await AddressOfAsync(second), folder = Path.Combine(directory, "second");
+        string address = await second.AddressAsync(), folder = Path.Combine(directory, "second");
         using var coordinator = new FederatedOperator(folder);
         using var limit = new CancellationTokenSource(TimeSpan.FromMinutes(2));
 
@@ -231,11 +231,4 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
         "--seed", "4", "--state", Path.Combine(directory, $"client-{client}"), "--json");
 
     private string StatePathOf(string name) => Path.Combine(directory, "state", name);
-
-    private static async Task<string> AddressOfAsync(SkeinProcess server)
-    {
-        const string Begin = "coordinator at https://";
-        await server.WaitForLinesAsync(1, static line => line.StartsWith(Begin, StringComparison.Ordinal));
-        return server.Errors.First(static line => line.StartsWith(Begin, StringComparison.Ordinal))[Begin.Length..].Split(',')[0];
-    }
 }

@@ -133,6 +133,14 @@ internal sealed class SkeinProcess : IAsyncDisposable
         }
     }
 
+    /// <summary>Waits until <c>skein federated server</c> listens, and returns its host and port.</summary>
+    public async Task<string> AddressAsync()
+    {
+        const string Begin = "coordinator at https://";
+        await WaitForLinesAsync(1, static line => line.StartsWith(Begin, StringComparison.Ordinal));
+        return Errors.First(static line => line.StartsWith(Begin, StringComparison.Ordinal))[Begin.Length..].Split(',')[0];
+    }
+
     public Task<int> ExitAsync() => ExitAsync(Patience);
 
     /// <summary>The exit code, with all output read; the test fails when it takes longer than <paramref name="limit"/>.</summary>

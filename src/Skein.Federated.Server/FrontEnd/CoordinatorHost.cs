@@ -53,7 +53,8 @@ internal sealed class CoordinatorHost : IAsyncDisposable
             kestrel.Listen(options.Listen, endpoint =>
             {
                 endpoint.Protocols = HttpProtocols.Http2;
-                endpoint.UseHttps(certificate);
+                // So may one that has only just been opened, and thousands of them wait for each other.
+                endpoint.UseHttps(certificate, static tls => tls.HandshakeTimeout = TimeSpan.FromMinutes(1));
             });
         });
         builder.Services.Configure<HostOptions>(host => host.ShutdownTimeout = StopTimeout);
@@ -68,9 +69,9 @@ internal sealed class CoordinatorHost : IAsyncDisposable
         builder.UseOrleans(silo =>
         {
             store.Configure(silo);
-            // Of a million devices few are there at once.
+            // Of a million devices few are there at once, and these ask every 20 seconds.
             silo.Configure<GrainCollectionOptions>(static idle =>
-                (idle.CollectionQuantum, idle.CollectionAge) = (TimeSpan.FromSeconds(20), TimeSpan.FromMinutes(1)));
+                (idle.CollectionQuantum, idle.CollectionAge) = (TimeSpan.FromSeconds(5), TimeSpan.FromSeconds(30)));
             silo.UseTls(certificate, tls => RequireSame(tls, certificate));
             silo.Services.AddSerializer(static serializer => serializer.AddJsonSerializer(IsOurs, CoordinatorStore.Json));
         });
