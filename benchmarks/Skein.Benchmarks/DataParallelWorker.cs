@@ -39,10 +39,7 @@ internal static class DataParallelWorker
             : new SingleProcess();
         using nn.Module<Tensor, Tensor> model = Make(work.Model);
         using var optimizer = optim.SGD(model.parameters(), 0.01);
-        int samples = 16 * work.Batch * strategy.WorldSize;
-        // With the channel last, as convolutions like it: only the strides have to say so.
-        using var data = new InMemoryDataset(
-            randn(samples, 1, 28, 28), randint(0, 10, [samples]), static images => images.reshape(-1, 28, 28, 1).permute(0, 3, 1, 2));
+        using InMemoryDataset data = Images(16 * work.Batch * strategy.WorldSize);
 
         var account = new StepAccount();
         var trainer = new Trainer(model, optimizer, nn.CrossEntropyLoss())
@@ -80,6 +77,10 @@ internal static class DataParallelWorker
         group.AllReduce(mean.AsSpan(), ReduceOperation.Average);
         return string.Join("; ", parts.Zip(mean, static (part, time) => $"{time:f2} {part.Name}"));
     }
+
+    /// <summary>Makes random images with the channel last, as convolutions like it: only the strides have to say so.</summary>
+    public static InMemoryDataset Images(int samples) =>
+        new(randn(samples, 1, 28, 28), randint(0, 10, [samples]), static images => images.reshape(-1, 28, 28, 1).permute(0, 3, 1, 2));
 
     /// <summary>Makes one of the benchmark's models: <c>mlp</c> or <c>cnn</c>.</summary>
     public static nn.Module<Tensor, Tensor> Make(string name)

@@ -57,8 +57,11 @@ internal static class CheckpointBenchmark
                     parsed.GetValue(Python)!, [script, "--dir", folder, "--rounds", "1"], cancellationToken);
                 var save = new CheckpointWork(Path.Combine(folder, "saved"), Layers, parsed.GetValue(Saves));
                 CheckpointTimes saved = await RunAsync(save, 2);
-                CheckpointTimes onTwo = await RunAsync(save with { Saves = 0 }, 2), onThree = await RunAsync(save with { Saves = 0 }, 3);
-                rounds.Add(new Round(PeerRates(csv), saved, onTwo, onThree));
+                // By turns first: the second job gets memory that has just been in use, which a virtual machine gives sooner.
+                int[] order = round % 2 == 0 ? [2, 3] : [3, 2];
+                var loads = new Dictionary<int, CheckpointTimes>();
+                foreach (int ranks in order) loads[ranks] = await RunAsync(save with { Saves = 0 }, ranks);
+                rounds.Add(new Round(PeerRates(csv), saved, loads[2], loads[3]));
                 Directory.Delete(save.Directory, recursive: true);
             }
         }
@@ -93,6 +96,7 @@ internal static class CheckpointBenchmark
         Row("cold load, of dd's", static round => round.LoadRate / round.Peers["dd_read_cold"]);
         Row("torch.load, of dd's", static round => round.Peers["load_cold"] / round.Peers["dd_read_cold"]);
         Row("cold load on 3 ranks, of the time on 2", static round => round.OnThree.Load / round.OnTwo.Load);
+        Row("the same for the first load of a process, as in a resume", static round => round.OnThree.FirstLoad / round.OnTwo.FirstLoad);
 
         void Row(string what, Func<Round, double> value)
         {

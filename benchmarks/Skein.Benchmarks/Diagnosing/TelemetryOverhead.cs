@@ -142,7 +142,7 @@ internal static class TelemetryOverhead
         string run = Environment.GetEnvironmentVariable("SKEIN_RUN_DIR")!;
         await using ProcessGroup group = await ProcessGroup.InitializeAsync();
         using nn.Module<Tensor, Tensor> model = DataParallelWorker.Make(name);
-        using var data = new InMemoryDataset(randn(2048, 1, 28, 28), randint(0, 10, [2048]));
+        using InMemoryDataset data = DataParallelWorker.Images(2048);
         using var file = File.Create(Path.Combine(run, $"rank-{group.Rank}.metrics.jsonl"));
         var log = new StepLog(file, () => group.BytesSent);
         using var events = new TensorBoardWriter(run);
