@@ -106,7 +106,7 @@ internal static class FaultSuite
         return string.Create(
             CultureInfo.InvariantCulture,
             $"{Statistics.Median(predicted) * 1e3:0.00}, {Statistics.Median(measured) * 1e3:0.00} | "
-            + $"{Statistics.Median(off):+0%;-0%}, {off.MaxBy(Math.Abs):+0%;-0%}");
+            + $"{Statistics.Median(off):+0%;-0%;0%}, {off.MaxBy(Math.Abs):+0%;-0%;0%}");
     }
 
     private static async Task<(IReadOnlyList<Finding> Findings, double StepSeconds)> MeasureAsync(

@@ -26,7 +26,8 @@ internal static class SpeedChecks
             .. RankChecks.Find(replay),
             .. new[]
             {
-                SlowLink(run, replay), SlowInput(replay), SlowCheckpoints(replay), TooManyThreads(run, replay), IdleCores(run, replay),
+                SlowLink(run, replay), SlowInput(replay), SlowCheckpoints(run, replay), TooManyThreads(run, replay),
+                IdleCores(run, replay),
             }.OfType<Finding>(),
         ];
         // What ranks wait for each other has its reason in any of these.
@@ -111,7 +112,7 @@ internal static class SpeedChecks
         };
     }
 
-    private static Finding? SlowCheckpoints(StepReplay replay)
+    private static Finding? SlowCheckpoints(RunRecord run, StepReplay replay)
     {
         var spent = replay.Lines
             .Select((rank, place) => (Place: place, Spent: StepReplay.Spent(rank, static step => step.CheckpointSeconds)))
@@ -119,6 +120,10 @@ internal static class SpeedChecks
         (int place, (double seconds, double share)) = spent[0];
         if (share < CheckpointShare || seconds < LeastSeconds) return null;
         bool isOne = spent.Length > 1 && seconds > 2 * spent[1].Spent.Seconds;
+        // What other threads do while ranks wait for the disk has to be done on a fast one too, on the cores that train.
+        StepLine last = replay.Lines[0][^1];
+        double cores = Math.Max(Math.Max(1, last.Threads), (double)last.Cores / RanksOfHost(run));
+        double busy = replay.Lines.Average(static rank => StepReplay.Spent(rank, static step => step.CpuSeconds).Share) / cores;
         return new Finding(
             "slow-checkpoint", $"rank {replay.Ranks[place]} has waited {seconds:0.0} s for checkpoints, {share:0%} of the time",
             "save less often (--checkpoint-every), to a faster disk (--checkpoint-dir), or without waiting (not --checkpoint-sync)")
@@ -127,7 +132,7 @@ internal static class SpeedChecks
             Phase = "checkpoint",
             SinceStep = replay.Lines[place].First(static step => step.CheckpointSeconds > 0).Step,
             CostSeconds = seconds,
-            ExpectedGain = replay.Gain(static line => line.OwnSeconds - line.CheckpointSeconds),
+            ExpectedGain = Math.Clamp(1 - busy, 0, replay.Gain(static line => line.OwnSeconds - line.CheckpointSeconds)),
         };
     }
 

@@ -91,7 +91,8 @@ internal sealed class StepReplay
     {
         // A rank learns of its waits only now and then: they belong to all of its steps, and to its part of the communication.
         double[] waits = [.. Lines.Select(rank => Spent(rank, static line => line.CoreWaitSeconds).Share - staying)];
-        return Gain((place, line, _) => line.OwnSeconds * (1 - waits[place]), 1 - waits.Average());
+        // Communication is timed on the rank that comes last, which is the one that waits most for its core.
+        return Gain((place, line, _) => line.OwnSeconds * (1 - waits[place]), 1 - waits.Max());
     }
 
     /// <summary>A rank's share of the time that goes to something, and how long that is.</summary>

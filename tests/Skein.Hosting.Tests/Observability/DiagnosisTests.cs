@@ -59,6 +59,14 @@ public sealed class DiagnosisTests : IDisposable
     }
 
     [Fact]
+    public void No_disk_makes_a_step_shorter_than_the_work_of_its_cores()
+    {
+        Finding found = Assert.Single(Diagnosis.Of(
+            Write("busy", 1, static line => (line.Checkpoint, line.Processor, line.Cores) = (0.09, 0.05, 3))));
+        Assert.Equal(0.5, found.ExpectedGain!.Value, 0.01);
+    }
+
+    [Fact]
     public void A_rank_that_becomes_slow_is_found_with_its_step()
     {
         Finding found = Assert.Single(Diagnosis.Of(
@@ -220,6 +228,7 @@ public sealed class DiagnosisTests : IDisposable
         public double Forward { get; set; } = 0.003 * (1 + (0.1 * random.NextDouble()));
         public double Backward { get; set; } = 0.006 * (1 + (0.1 * random.NextDouble()));
         public double Checkpoint { get; set; }
+        public double Processor { get; set; }
         public double CoreWait { get; set; }
         public long Memory { get; set; } = 400_000_000 + random.Next(20_000_000);
         public int Threads { get; set; } = 1;
@@ -251,6 +260,7 @@ public sealed class DiagnosisTests : IDisposable
             communication_seconds = communication,
             optimizer_seconds = 0.0005,
             checkpoint_seconds = Checkpoint,
+            cpu_seconds = Processor,
             core_wait_seconds = CoreWait,
             rss_bytes = Memory,
         });
