@@ -7,7 +7,9 @@ public static class Diagnosis
 {
     /// <summary>Looks at a run, also at one that goes on.</summary>
     /// <param name="directory">The run's folder.</param>
-    /// <param name="leftOut">Told of what is not looked at: a recorder that cannot be read, the early steps of a long run.</param>
+    /// <param name="leftOut">
+    /// Told of what the findings leave out: a recorder that cannot be read, the early steps of a long run, hosts that are busy as a whole.
+    /// </param>
     /// <returns>What is wrong, the most likely cause first; nothing where nothing is.</returns>
     /// <exception cref="DirectoryNotFoundException">There is no such folder.</exception>
     /// <exception cref="InvalidDataException">It has neither flight recorders nor metrics.</exception>
@@ -21,10 +23,10 @@ public static class Diagnosis
         }
 
         Finding[] found = [.. EndChecks.Find(run), .. ClientChecks.Find(run.Rounds)];
+        if (StepReplay.Of(run) is not { } replay) return found;
+        Finding[] slow = [.. AgreementChecks.Find(replay), .. SpeedChecks.Find(run, replay), .. TrendChecks.Find(run, replay)];
+        if (found.Length + slow.Length == 0 && SpeedChecks.SharedCores(replay) is { } remark) leftOut?.Invoke(remark);
         // What ranks did to wait for one that never came says nothing about their speed.
-        IEnumerable<Finding> slow = StepReplay.Of(run) is { } replay
-            ? [.. AgreementChecks.Find(replay), .. SpeedChecks.Find(run, replay), .. TrendChecks.Find(run, replay)]
-            : [];
         return [.. found, .. slow.Where(slow => !Array.Exists(found, end => end.Rank == slow.Rank && end.Cause == slow.Cause))];
     }
 }

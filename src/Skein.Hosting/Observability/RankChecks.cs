@@ -30,11 +30,13 @@ internal static class RankChecks
         ("checkpoint", static step => step.CheckpointSeconds, "see the disk that this rank writes checkpoints to"),
     ];
 
-    public static IEnumerable<Finding> Find(StepReplay replay)
+    /// <param name="replay">The run's steps.</param>
+    /// <param name="haveOwnCores">False where ranks have to share their cores with each other.</param>
+    public static IEnumerable<Finding> Find(StepReplay replay, bool haveOwnCores)
     {
         if (replay.Ranks.Count < 2) return [];
         // The first that is found explains the rest: who has more samples is slower too.
-        Finding? found = replay.DividesModel ? Straggler(replay) : UnevenBatch(replay) ?? BusyCore(replay) ?? Straggler(replay);
+        Finding? found = (replay.DividesModel ? null : UnevenBatch(replay) ?? BusyCore(replay, haveOwnCores)) ?? Straggler(replay);
         return found is null ? [] : [found];
     }
 
@@ -68,22 +70,23 @@ internal static class RankChecks
     }
 
     /// <summary>A rank whose training thread could run, but has to share its core.</summary>
-    private static Finding? BusyCore(StepReplay replay)
+    private static Finding? BusyCore(StepReplay replay, bool haveOwnCores)
     {
-        var waits = replay.Lines
-            .Select(static (rank, place) => (Place: place, Spent: StepReplay.Spent(rank, static line => line.CoreWaitSeconds)))
-            .OrderByDescending(static rank => rank.Spent.Share).ToArray();
+        var waits = replay.CoreWaits.Index().OrderByDescending(static rank => rank.Item.Share).ToArray();
         (int place, (double seconds, double share)) = waits[0];
-        // Where all share their cores, there are too many threads, or the whole host has other things to do.
-        double others = waits[1].Spent.Share;
-        if (share < LeastWait || seconds < LeastSeconds || share - others < LeastWait || share < 2 * others) return null;
+        // Ranks that share cores with each other get unlike parts of them by chance: one has to stand out from all. Else several may
+        // be disturbed, as all those of one host.
+        (double others, double times) = haveOwnCores ? (waits[^1].Item.Share, 1.5) : (waits[1].Item.Share, 2);
+        double limit = Math.Max(others + LeastWait, times * others);
+        if (share < limit || seconds < LeastSeconds) return null;
+        int[] more = [.. waits.Skip(1).Where(rank => rank.Item.Share >= limit).Select(rank => replay.Ranks[rank.Index]).Order()];
         // Every rank waits for its own other threads, and would go on to.
-        double gain = replay.GainOfCores(staying: waits[^1].Spent.Share);
+        double gain = replay.GainOfCores(staying: waits[^1].Item.Share);
         if (gain < LeastGain) return null;
         return new Finding(
             "busy-core",
-            $"rank {replay.Ranks[place]} could have computed for {seconds:0.0} s more ({share:0%} of the time), but had no core; the "
-            + $"others waited {others:0%} for theirs",
+            $"rank {replay.Ranks[place]} could have computed for {seconds:0.0} s more ({share:0%} of the time), but had no core"
+            + (more.Length > 0 ? $", nor had rank {string.Join(", ", more)}" : "") + $"; others waited {others:0%} for theirs",
             "find out what else runs on that rank's cores, or whether its container may use less than a whole one")
         {
             Rank = replay.Ranks[place],

@@ -23,7 +23,7 @@ internal static class SpeedChecks
     {
         Finding[] found =
         [
-            .. RankChecks.Find(replay),
+            .. RankChecks.Find(replay, HaveOwnCores(run, replay)),
             .. new[]
             {
                 SlowLink(run, replay), SlowInput(replay), SlowCheckpoints(run, replay), TooManyThreads(run, replay),
@@ -33,6 +33,12 @@ internal static class SpeedChecks
         // What ranks wait for each other has its reason in any of these.
         return found.Length > 0 || SlowCommunication(run, replay) is not { } communication ? found : [communication];
     }
+
+    /// <summary>Says so if all ranks have waited for their cores, which is no fault of the run; else null.</summary>
+    public static string? SharedCores(StepReplay replay) =>
+        replay.CoreWaits.MinBy(static rank => rank.Share) is ( >= LeastSeconds, >= 2 * CoreWaitShare and var share)
+            ? $"every rank has waited for a core for {share:0%} of the time or more: more processes run there than there are cores"
+            : null;
 
     private static Finding? SlowInput(StepReplay replay)
     {
@@ -89,7 +95,7 @@ internal static class SpeedChecks
         double seconds = replay.CommunicationSeconds, share = seconds / replay.Seconds;
         if (share < CommunicationShare || seconds < LeastSeconds) return null;
         // Ranks that share cores wait for these, and no network would help.
-        if (CoreWaits(replay).Min(static rank => rank.Share) > CoreWaitShare) return null;
+        if (replay.CoreWaits.Min(static rank => rank.Share) > CoreWaitShare) return null;
         (string Remedy, double Left)[] ways =
         [
             ("send gradients with 16 bits (--compression bf16)", cost.Left(1, 0.5)),
@@ -140,9 +146,9 @@ internal static class SpeedChecks
     {
         int ranks = RanksOfHost(run);
         StepLine line = replay.Lines[0][^1];
-        (double seconds, double share) = CoreWaits(replay).MaxBy(static rank => rank.Share);
+        (double seconds, double share) = replay.CoreWaits.MaxBy(static rank => rank.Share);
         // With one thread each there is nothing to take back.
-        if (line.Threads <= 1 || ranks * line.Threads <= line.Cores || share < CoreWaitShare || seconds < LeastSeconds) return null;
+        if (line.Threads <= 1 || HaveOwnCores(run, replay) || share < CoreWaitShare || seconds < LeastSeconds) return null;
         return new Finding(
             "too-many-threads",
             $"{ranks} ranks with {line.Threads} threads each share {line.Cores} cores; their training threads have waited "
@@ -174,8 +180,8 @@ internal static class SpeedChecks
     private static int RanksOfHost(RunRecord run) => run.Recordings.CountBy(static recording => recording.Host)
         .Select(static host => host.Value).DefaultIfEmpty(run.Steps.Count).Max();
 
-    private static IEnumerable<(double Seconds, double Share)> CoreWaits(StepReplay replay) =>
-        replay.Lines.Select(static steps => StepReplay.Spent(steps, static step => step.CoreWaitSeconds));
+    private static bool HaveOwnCores(RunRecord run, StepReplay replay) =>
+        RanksOfHost(run) * replay.Lines[0][^1].Threads <= replay.Lines[0][^1].Cores;
 
     private static string Rate(double bytesPerSecond) => $"{bytesPerSecond / 1e6:0.#} MB/s";
 }

@@ -10,6 +10,9 @@ internal sealed class StepReplay
     private const int WarmUp = 5;
     private const int FewestSteps = 20;
 
+    // The share of all steps that nothing is taken to have disturbed.
+    private const double Quickest = 0.05;
+
     private readonly double measured;
 
     private StepReplay(int[] ranks, StepLine[][] lines, bool divides)
@@ -34,6 +37,10 @@ internal sealed class StepReplay
     /// The seconds that communication itself takes in all steps: those that the rank which waits least for others still waits.
     /// </summary>
     public double CommunicationSeconds => Enumerable.Range(0, Lines[0].Length).Sum(Communication);
+
+    /// <summary>The time that each rank's training thread could have run, but had no core.</summary>
+    public IEnumerable<(double Seconds, double Share)> CoreWaits =>
+        Lines.Select(static rank => Spent(rank, static line => line.CoreWaitSeconds));
 
     /// <summary>
     /// Reads a run's steps, of an elastic one those of the last members that have made enough; null where there are too few to say
@@ -89,10 +96,16 @@ internal sealed class StepReplay
     /// <param name="staying">The wait that each would still have, as a share of the time that the run has taken.</param>
     public double GainOfCores(double staying = 0)
     {
-        // A rank learns of its waits only now and then: they belong to all of its steps, and to its part of the communication.
-        double[] waits = [.. Lines.Select(rank => Spent(rank, static line => line.CoreWaitSeconds).Share - staying)];
-        // Communication is timed on the rank that comes last, which is the one that waits most for its core.
-        return Gain((place, line, _) => line.OwnSeconds * (1 - waits[place]), 1 - waits.Max());
+        // A rank learns of its waits only now and then: they belong to all of its steps.
+        double[] waits = [.. CoreWaits.Select(rank => rank.Share - staying)];
+        // Communication is timed on the rank that comes last, the one that waits most. That loses its core there more often than
+        // elsewhere, as it gives it up to wait, and for a whole time slice: the quickest steps tell how long it takes without.
+        int last = Array.IndexOf(waits, waits.Max());
+        double[] communication = [.. Enumerable.Range(0, Lines[0].Length).Select(Communication).Order()];
+        double all = communication.Sum(), quick = communication[(int)(Quickest * communication.Length)] * communication.Length;
+        double spared = Math.Clamp(all - quick, 0, waits[last] * Seconds);
+        waits[last] = Math.Min(1, ((waits[last] * Seconds) - spared) / (Seconds - all));
+        return Gain((place, line, _) => line.OwnSeconds * (1 - waits[place]), all > 0 ? 1 - (spared / all) : 1);
     }
 
     /// <summary>A rank's share of the time that goes to something, and how long that is.</summary>

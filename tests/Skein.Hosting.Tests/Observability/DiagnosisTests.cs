@@ -47,15 +47,50 @@ public sealed class DiagnosisTests : IDisposable
                 case "straggler" when isRank && phase == "data": line.Data += 0.02; break;
                 case "straggler" when isRank: line.Backward *= 3; break;
                 case "uneven-batch": line.Take(isRank ? 48 : 8); break;
-                case "busy-core" when isRank: line.CoreWait = line.Forward + line.Backward; line.Backward += line.CoreWait; break;
-                case "too-many-threads":
-                    line.CoreWait = line.Forward + line.Backward;
-                    (line.Threads, line.Backward) = (8, line.Backward + line.CoreWait);
-                    break;
+                case "busy-core" when isRank: line.WaitForCore(1); break;
+                case "too-many-threads": line.Threads = 8; line.WaitForCore(1); break;
                 case "input-bound": line.Data += 0.008; break;
                 case "slow-checkpoint" when line.Step % 10 == 0: line.Checkpoint = 0.1; break;
             }
         }
+    }
+
+    [Theory]
+    [InlineData(0.55, 0.55, "had no core; others waited 2")]
+    [InlineData(0, 0.9, "had no core, nor had rank 2; others waited 0%")]
+    public void A_busy_core_is_found_while_other_ranks_are_disturbed_too(double first, double last, string evidence)
+    {
+        double[] waits = [first, 1, last];
+        Finding found = Assert.Single(Diagnosis.Of(Write("busy", 1, line => line.WaitForCore(waits[line.Rank]))));
+        Assert.Equal(("busy-core", 1), (found.Cause, found.Rank));
+        Assert.Contains(evidence, found.Evidence, StringComparison.Ordinal);
+        // So it is when three ranks share two cores.
+        Assert.Empty(Diagnosis.Of(Write("few", 1, line =>
+        {
+            line.Cores = 2;
+            line.WaitForCore(waits[line.Rank]);
+        })));
+    }
+
+    [Fact]
+    public void Time_slices_that_a_rank_loses_in_collectives_are_not_taken_for_communication()
+    {
+        Finding found = Assert.Single(Diagnosis.Of(Write("busy", 1, static line =>
+        {
+            if (line.Rank != 1) return;
+            line.WaitForCore(0.7);
+            line.LostSlice = line.Step % 4 == 0 ? 0 : 0.004;
+        })));
+        Write("healthy", 2, static _ => { });
+        Assert.InRange(SecondsOf("busy") * (1 - found.ExpectedGain!.Value) / SecondsOf("healthy"), 0.98, 1.02);
+    }
+
+    [Fact]
+    public void A_host_that_is_busy_as_a_whole_is_told_of_and_is_no_finding()
+    {
+        var told = new List<string>();
+        Assert.Empty(Diagnosis.Of(Write("busy", 1, static line => line.WaitForCore(1)), told.Add));
+        Assert.StartsWith("every rank has waited for a core for 46%", Assert.Single(told), StringComparison.Ordinal);
     }
 
     [Fact]
@@ -207,7 +242,7 @@ public sealed class DiagnosisTests : IDisposable
         {
             Line[] ranks = [.. Enumerable.Range(0, 3).Select(rank => new Line(rank, step, random))];
             foreach (Line line in ranks) change(line);
-            double longest = ranks.Max(static line => line.Own);
+            double longest = ranks.Max(static line => line.Own + line.LostSlice);
             foreach (Line line in ranks) lines[line.Rank].Add(line.ToJson(longest - line.Own + communication));
         }
 
@@ -230,6 +265,7 @@ public sealed class DiagnosisTests : IDisposable
         public double Checkpoint { get; set; }
         public double Processor { get; set; }
         public double CoreWait { get; set; }
+        public double LostSlice { get; set; }
         public long Memory { get; set; } = 400_000_000 + random.Next(20_000_000);
         public int Threads { get; set; } = 1;
         public int Cores { get; set; } = 4;
@@ -241,6 +277,12 @@ public sealed class DiagnosisTests : IDisposable
         {
             (Forward, Backward) = (Forward * samples / Samples, Backward * samples / Samples);
             Samples = samples;
+        }
+
+        public void WaitForCore(double timesWork)
+        {
+            CoreWait = timesWork * (Forward + Backward);
+            Backward += CoreWait;
         }
 
         public string ToJson(double communication) => JsonSerializer.Serialize(new
@@ -261,7 +303,7 @@ public sealed class DiagnosisTests : IDisposable
             optimizer_seconds = 0.0005,
             checkpoint_seconds = Checkpoint,
             cpu_seconds = Processor,
-            core_wait_seconds = CoreWait,
+            core_wait_seconds = CoreWait + LostSlice,
             rss_bytes = Memory,
         });
     }
