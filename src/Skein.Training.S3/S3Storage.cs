@@ -135,7 +135,7 @@ public sealed class S3Storage(IAmazonS3 client, string bucket, string prefix = "
     }
 
     /// <inheritdoc/>
-    public override IDisposable? TryLock() => held = S3Lock.TryTake(this, LockBeat);
+    public override IDisposable? TryLock() => S3Lock.TryTake(this, LockBeat) is { } taken ? held = taken : null;
 
     /// <summary>Writes a small text, whoever has the lock.</summary>
     internal void Put(string file, string text) => Put(PathOf("", file), new MemoryStream(Encoding.UTF8.GetBytes(text)));

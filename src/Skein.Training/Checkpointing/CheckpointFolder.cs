@@ -99,7 +99,8 @@ internal sealed partial class CheckpointFolder(CheckpointStorage storage)
     public void Prune(int? keep, long? keepEvery)
     {
         if (keep is not { } count) return;
-        long[] whole = [.. CompletedSteps()];
+        // Each is a request to a bucket, and those that are kept for good may be thousands.
+        long[] whole = [.. CompletedSteps().Take(count + 1)];
         if (whole.Length <= count) return;
         foreach (long step in Steps().Where(step => step < whole[count - 1] && (keepEvery is not { } every || step % every != 0)))
         {

@@ -10,12 +10,15 @@ namespace Skein.Training.Checkpointing;
 /// </summary>
 public sealed class TrainingCheckpoints : IDisposable
 {
+    // Shorter than any job's timeout.
+    private static readonly TimeSpan BetweenSigns = TimeSpan.FromSeconds(0.5);
+
     private readonly CheckpointOptions options;
     private readonly CheckpointFolder folder;
     private readonly Strategy strategy;
     private readonly CheckpointWriter writer;
     private readonly bool isSuccessor;
-    private IDisposable? held;
+    private readonly CheckpointLock held;
     private long? saved;
     private (CheckpointIndex Index, TrainingState State)? found;
 
@@ -42,9 +45,9 @@ public sealed class TrainingCheckpoints : IDisposable
         }
 
         (this.options, this.strategy, folder) = (options, strategy, new CheckpointFolder(options.Storage));
-        this.isSuccessor = isSuccessor;
+        (this.isSuccessor, held) = (isSuccessor, new CheckpointLock(options.Storage));
         // Else nothing may ever be written.
-        if (options.Resume || options.EverySteps is not null) Hold();
+        if (options.Resume || options.EverySteps is not null) Hold(othersWait: options.Resume || strategy.Others.Groups.Any());
         writer = new CheckpointWriter(folder, strategy.Others.Groups, Warn);
     }
 
@@ -103,7 +106,7 @@ public sealed class TrainingCheckpoints : IDisposable
     public void Dispose()
     {
         writer.Dispose();
-        held?.Dispose();
+        held.Dispose();
     }
 
     /// <summary>Those of a trainer's fit, which disposes of them when it ends.</summary>
@@ -127,9 +130,10 @@ public sealed class TrainingCheckpoints : IDisposable
     internal (CheckpointIndex Index, TrainingState State)? Find()
     {
         // The first rank's choice: another may see a folder a little later.
-        long step = strategy.Others.OfFirst(strategy.IsMain && folder.Latest(Warn) is { } latest ? latest.Step : -1);
+        CheckpointIndex? latest = strategy.IsMain ? folder.Latest(Warn) : null;
+        long step = strategy.Others.OfFirst(latest?.Step ?? -1);
         if (step < 0) return null;
-        CheckpointIndex index = folder.Read(step);
+        CheckpointIndex index = latest ?? folder.Read(step);
         ResumedFrom = saved = step;
         return found = (index, new CheckpointReader(options.Storage, index).State());
     }
@@ -152,7 +156,7 @@ public sealed class TrainingCheckpoints : IDisposable
         if (saved == position.TotalSteps) return;
         saved = position.TotalSteps;
         if (!IsWriting) return;
-        Hold();
+        Hold(othersWait: false);
         CheckpointNote note = options.Note;
         writer.Begin(
             [.. parts(), RandomState()],
@@ -202,13 +206,24 @@ public sealed class TrainingCheckpoints : IDisposable
         folder.Prune(options.Keep, options.KeepEvery);
     }
 
-    private void Hold()
+    /// <summary>Takes the place for this job. Ranks that wait for that hear from the first one meanwhile, and so do not give up.</summary>
+    private void Hold(bool othersWait)
     {
-        if (!strategy.IsMain) return;
-        held ??= options.Storage.TryLock();
-        if (held is not null || isSuccessor) return;
-        throw new IOException(
-            $"another job writes its checkpoints to {options.Storage.Name}: give another folder, or wait for its end");
+        if (strategy.IsMain) held.Ask();
+        try
+        {
+            // The place of a successor is its job's already.
+            for (bool isHeld = isSuccessor; !isHeld;)
+            {
+                isHeld = !strategy.IsMain || held.Wait(BetweenSigns);
+                if (othersWait) isHeld = strategy.Others.OfFirst(isHeld ? 1 : 0) == 1;
+            }
+        }
+        catch
+        {
+            held.Dispose();
+            throw;
+        }
     }
 
     private void Warn(string message) => options.Warned?.Invoke(message);

@@ -1,5 +1,7 @@
 using System.Text;
 using System.Text.Json.Nodes;
+using Skein.Collectives;
+using Skein.TestKit;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using static TorchSharp.torch;
@@ -228,6 +230,42 @@ public sealed class CheckpointTests : IDisposable
     }
 
     [Fact]
+    public void Ranks_wait_longer_than_their_timeout_while_the_first_sees_whether_the_last_job_has_ended()
+    {
+        TimeSpan timeout = TimeSpan.FromSeconds(4);
+        Ranks.Run(
+            2, TransportKind.Tcp,
+            group =>
+            {
+                var storage = new CutStorage(new FolderStorage(directory), int.MaxValue) { LockAnswer = Task.Delay(1.25 * timeout) };
+                using var strategy = new DataParallel(group);
+                using var checkpoints = new TrainingCheckpoints(new CheckpointOptions(storage) { Resume = true }, strategy);
+                Assert.Null(new FolderStorage(directory).TryLock());
+                group.Barrier();
+            },
+            options => options with { Timeout = timeout });
+    }
+
+    [Fact]
+    public async Task The_successor_of_a_lost_first_rank_saves_without_waiting_for_its_lock()
+    {
+        var answer = new TaskCompletionSource();
+        var storage = new CutStorage(new FolderStorage(directory), int.MaxValue) { LockAnswer = answer.Task };
+        var options = new CheckpointOptions(storage) { EverySteps = 4, IsSynchronous = true };
+        long?[] latest = await RankThreads.Run(1, group =>
+        {
+            using nn.Module<Tensor, Tensor> model = Small();
+            using var strategy = new DataParallel(group);
+            using var optimizer = optim.SGD(strategy.OptimizedParameters(model), 0.1);
+            using var checkpoints = TrainingCheckpoints.Begin(options, strategy, isSuccessor: true, isNew: false);
+            checkpoints.Save(model, optimizer, new TrainingPosition { TotalSteps = 4 });
+            return checkpoints.Latest;
+        });
+        answer.SetException(new IOException("the test is over"));
+        Assert.Equal([4], latest);
+    }
+
+    [Fact]
     public async Task A_folder_that_nobody_may_write_to_is_named_before_the_first_step()
     {
         var error = await Assert.ThrowsAsync<IOException>(() => Train(new CheckpointOptions("/sys/skein") { EverySteps = 4 }, maxSteps: 4));
@@ -276,6 +314,8 @@ public sealed class CheckpointTests : IDisposable
 
         public long BytesRead => bytesRead;
 
+        public Task LockAnswer { get; init; } = Task.CompletedTask;
+
         public override string Name => inner.Name;
 
         public override IReadOnlyList<string> Folders() => inner.Folders();
@@ -303,7 +343,7 @@ public sealed class CheckpointTests : IDisposable
             }
         }
 
-        public override IDisposable? TryLock() => inner.TryLock();
+        public override IDisposable? TryLock() => LockAnswer.Wait(Ranks.Limit) ? inner.TryLock() : throw new TimeoutException();
 
         private void Count()
         {
