@@ -31,16 +31,17 @@ internal static partial class EndChecks
         if (Anomaly(run) is { } anomaly) return [anomaly];
         Finding? diverged = NonFiniteLoss(run, out bool wentOn);
         if (diverged is not null && !wentOn) return [diverged];
+        Finding? store = StoreChecks.Find(run), cutOff = store?.Rank is null ? null : store;
         // What a run has outlived does not explain its end.
-        return End(run).Concat(new[] { diverged, DiskError(run.LogLines()) }.OfType<Finding>())
+        return End(run, store).Concat(new[] { diverged, DiskError(run.LogLines()), cutOff }.OfType<Finding>())
             .DistinctBy(static found => (found.Cause, found.CostSeconds));
     }
 
-    private static IEnumerable<Finding> End(RunRecord run)
+    private static IEnumerable<Finding> End(RunRecord run, Finding? store)
     {
         if (Drift(run) is { } drift) return [drift];
         if (DiskError(run.Recordings.Select(static rank => (rank.Rank, rank.Ending ?? ""))) is { } disk) return [disk];
-        if (DeadStore(run) is { } store) return [store];
+        if (store is { Rank: null }) return [store];
         if (OwnError(run) is { } error) return [error];
         // A rank that the launcher ended because it never came, has said nothing either.
         Finding[] waits = [.. OpenCollective.Find(run.Recordings).Select(open => Explain(open, run)).OfType<Finding>().Take(1)];
@@ -80,21 +81,6 @@ internal static partial class EndChecks
                 Rank = int.TryParse(match.Groups["rank"].ValueSpan, CultureInfo.InvariantCulture, out int rank) ? rank : null,
                 SinceStep = long.Parse(match.Groups["step"].ValueSpan, CultureInfo.InvariantCulture),
             };
-    }
-
-    /// <summary>Ranks that have lost the store through which the job meets.</summary>
-    private static Finding? DeadStore(RunRecord run)
-    {
-        // Who hosts it may be a rank, whose end then is the cause.
-        if (run.Recordings.Any(static rank => rank.Ending is null)) return null;
-        string? said = run.Recordings.Select(static rank => rank.Ending).OfType<string>()
-            .Concat(run.LogLines().Select(static entry => entry.Line)).FirstOrDefault(static line => LostStore().IsMatch(line));
-        return said is null
-            ? null
-            : new Finding(
-                "dead-store", $"ranks do not reach the store through which the job meets: {said.Trim()}",
-                "see whether its process runs, and whether a firewall is between; start the job again, with Redis (SKEIN_REDIS_STORE) on "
-                + "a machine that outlives the ranks");
     }
 
     private static Finding? NonFiniteLoss(RunRecord run, out bool wentOn)
@@ -246,9 +232,6 @@ internal static partial class EndChecks
 
     [GeneratedRegex(@"^ReplicaMismatchException: (?<what>(rank (?<rank>\d+) )?.*? after step (?<step>\d+).*)$")]
     private static partial Regex DifferentReplica();
-
-    [GeneratedRegex(@"\bstore at .+? (was lost|did not answer)|has not reached the job's store")]
-    private static partial Regex LostStore();
 
     [GeneratedRegex(@"^\w+(Exception|Error): ")]
     private static partial Regex Error();

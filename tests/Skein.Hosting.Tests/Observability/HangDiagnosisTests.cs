@@ -40,6 +40,17 @@ public sealed class HangDiagnosisTests : IDisposable
         Assert.Equal([("missing-collective", 1), ("non-finite-loss", null), ("full-disk", 0)], Found);
     }
 
+    [Fact]
+    public void A_store_through_which_the_others_went_on_was_not_dead()
+    {
+        File.WriteAllText(Path.Combine(directory, "rank-1.log"), "rank 1 has not reached the job's store for 1 s\n");
+        File.WriteAllText(Path.Combine(directory, "metrics.jsonl"), """{"step":1,"loss":1}""" + "\n");
+        Assert.Equal([("dead-store", null)], Found);
+        File.WriteAllLines(Path.Combine(directory, "membership.jsonl"), ["""{"generation":0}""", """{"generation":1}"""]);
+        File.WriteAllText(Path.Combine(directory, "summary.json"), "{}");
+        Assert.Equal([("cut-off", 1)], Found);
+    }
+
     [Theory]
     [InlineData(0.1, true)]
     [InlineData(5, false)]
