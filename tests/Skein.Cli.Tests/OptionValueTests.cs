@@ -40,6 +40,9 @@ public sealed class OptionValueTests
     [InlineData("--hang-after is 0.5: give a number from 1 to 1000000", "train digits --hang-after 0.5")]
     [InlineData("--on-hang needs --hang-after SECONDS", "train digits --on-hang go-on")]
     [InlineData("--verify-replicas is 0: give a whole number from 1", "train digits --workers 2 --verify-replicas 0")]
+    [InlineData(
+        "--compression is int8, which is for gradients in fp32, but --precision is bf16: use one of the two",
+        "train digits --workers 2 --compression int8 --precision bf16")]
     [InlineData("--backup-workers is 2, of 2 workers: give a whole number from 0 to 1", "train digits --workers 2 --backup-workers 2")]
     [InlineData(
         "--resume needs --run-dir DIR, the folder of the run that is to go on, or --checkpoint-dir DIR, that of its checkpoints",

@@ -31,7 +31,14 @@ internal sealed class DataParallelTraining(TrainOptions asked, int backups) : Tr
     public override string? WhyNotRepeatable => backups == 0 ? null : "whose steps take the gradients of those workers that come first";
 
     // With compression all workers go on without such a step.
-    public override bool LeavesOutNonFinite { get; } = asked.Compression is not null;
+    public override bool LeavesOutNonFinite { get; } = Compresses(asked);
+
+    /// <summary>Tells whether gradients are compressed.</summary>
+    /// <exception cref="UsageException">They are to be, and cannot.</exception>
+    public static bool Compresses(TrainOptions asked) => asked is { Compression.Rules: var rules, Precision: not "fp32" }
+        ? throw new UsageException(
+            $"--compression is {rules}, which is for gradients in fp32, but --precision is {asked.Precision}: use one of the two")
+        : asked.Compression is not null;
 
     /// <summary>Returns the library's options.</summary>
     public static DataParallelOptions Options(TrainOptions asked) =>

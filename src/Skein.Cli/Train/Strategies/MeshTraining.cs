@@ -92,7 +92,7 @@ internal sealed class MeshTraining : TrainStrategy
         sequenceParallel = parsed.GetValue(SequenceParallel);
         checkpointing = parsed.GetValue(Checkpointing);
         offloadOptimizer = parsed.GetValue(OffloadOptimizer);
-        LeavesOutNonFinite = asked.Compression is not null;
+        LeavesOutNonFinite = DataParallelTraining.Compresses(asked);
         if (LeavesOutNonFinite && zero is not null)
         {
             throw new UsageException(
