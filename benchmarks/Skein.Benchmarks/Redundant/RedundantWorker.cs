@@ -9,14 +9,14 @@ using static TorchSharp.torch;
 
 namespace Skein.Benchmarks.Redundant;
 
-/// <param name="Redundancy">none, or what <see cref="Redundancy.Parse"/> reads, with or without " every step".</param>
+/// <param name="Redundancy">none, or what <see cref="Redundancy.Parse"/> reads.</param>
 /// <param name="Batch">Samples of each rank in a step.</param>
 /// <param name="Steps">How many are measured.</param>
 internal sealed record RedundantWork(string Redundancy, int Batch, int Steps);
 
 /// <param name="Seconds">Of a step.</param>
-/// <param name="ProcessorSeconds">What a step takes of rank 0's processors.</param>
-internal sealed record RedundantStep(double Seconds, double ProcessorSeconds);
+/// <param name="SinceMirror">The steps between the last mirror and this one: 0 if that is made meanwhile; null without any.</param>
+internal sealed record RedundantStep(double Seconds, long? SinceMirror);
 
 /// <summary>One rank of a training with ZeRO 3 and Adam, of 17 million parameters.</summary>
 internal static class RedundantWorker
@@ -40,13 +40,12 @@ internal static class RedundantWorker
     private static async Task Run(ParseResult parsed, CancellationToken cancellationToken)
     {
         var work = JsonSerializer.Deserialize<RedundantWork>(parsed.GetValue(Work)!)!;
-        string[] words = work.Redundancy.Split(' ');
         set_num_threads(1);
         random.manual_seed(1);
         using var data = new InMemoryDataset(randn(8 * work.Batch, Width), randint(0, 10, [8 * work.Batch]));
         long start = 0;
-        TimeSpan before = default;
-        var result = new RedundantStep(0, 0);
+        var result = new List<RedundantStep>();
+        Trainer? trainer = null;
         bool isFirst = false;
         await using var training = new ElasticTrainer<(Tensor Features, Tensor Labels)>(group =>
         {
@@ -55,7 +54,7 @@ internal static class RedundantWorker
             nn.Module<Tensor, Tensor> model = nn.Sequential(
                 nn.Linear(Width, Width), nn.ReLU(), nn.Linear(Width, Width), nn.ReLU(), nn.Linear(Width, Width), nn.ReLU(),
                 nn.Linear(Width, Width), nn.ReLU(), nn.Linear(Width, 10));
-            return new Trainer(model, static parameters => new DistributedAdam(parameters, 1e-4), static (output, labels) =>
+            return trainer = new Trainer(model, static parameters => new DistributedAdam(parameters, 1e-4), static (output, labels) =>
                 nn.functional.cross_entropy(output, labels))
             {
                 Strategy = new ShardedDataParallel(group),
@@ -63,15 +62,14 @@ internal static class RedundantWorker
                 MaxSteps = WarmUp + work.Steps,
                 StepCompleted = info =>
                 {
-                    if (info.Step == WarmUp) (start, before) = (Stopwatch.GetTimestamp(), Environment.CpuUsage.TotalTime);
-                    result = new RedundantStep(
-                        Stopwatch.GetElapsedTime(start).TotalSeconds / work.Steps,
-                        (Environment.CpuUsage.TotalTime - before).TotalSeconds / work.Steps);
+                    var step = new RedundantStep(Stopwatch.GetElapsedTime(start).TotalSeconds, info.Step - 1 - trainer!.Mirror?.LastStep);
+                    if (info.Step > WarmUp) result.Add(step);
+                    start = Stopwatch.GetTimestamp();
                 },
             };
         })
         {
-            Redundancy = words[0] == "none" ? null : Redundancy.Parse(words[0]) with { EverySteps = words.Length > 1 ? 1 : null },
+            Redundancy = work.Redundancy == "none" ? null : Redundancy.Parse(work.Redundancy),
         };
         await training.FitAsync(data, int.MaxValue, cancellationToken: cancellationToken);
         if (isFirst) await File.WriteAllTextAsync(parsed.GetValue(Result)!, JsonSerializer.Serialize(result), cancellationToken);

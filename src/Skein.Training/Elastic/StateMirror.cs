@@ -26,13 +26,15 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
     private Task? spreading;
     private int made;
     private long due;
-    private long last;
     private long lastStart;
     private TimeSpan cost;
 
     // The state of all ranks that this generation has begun from, until a mirror of its own is whole.
     private IReadOnlyList<StateTensor> beginning = [];
     private long beginningStep;
+
+    /// <summary>The step after which the latest mirror was begun.</summary>
+    public long LastStep { get; private set; }
 
     /// <summary>Begins to mirror the state of a generation's ranks. Collective.</summary>
     public async Task MeetAsync(ProcessGroup next)
@@ -51,8 +53,8 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
         Wait();
         long start = Stopwatch.GetTimestamp();
         IReadOnlyList<StateTensor> own = state();
-        Agree(step, own, Stopwatch.GetElapsedTime(lastStart, start) / Math.Max(1, step - last));
-        (last, lastStart) = (step, start);
+        Agree(step, own, Stopwatch.GetElapsedTime(lastStart, start) / Math.Max(1, step - LastStep));
+        (LastStep, lastStart) = (step, start);
         MirroredStep mirror = mirrors[made++ % 2];
         mirror.Take(layout!, group!.Rank, stripes!, own);
         foreach (StateTensor part in own) part.Value.Dispose();
