@@ -45,6 +45,26 @@ public sealed class ElasticChaosTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    public async Task A_job_whose_network_was_cut_is_replayed_over_the_same_transport()
+    {
+        JsonElement result = await TrainAsync("partition:rank=1,step=24,for=100ms", "--elastic", "3:3", "--strategy", "sharded");
+        await using SkeinProcess replay = SkeinProcess.Start("replay", directory, "--json");
+        Assert.Equal(result.Checksum(), (await TrainingResult.OfAsync(replay)).Checksum());
+    }
+
+    [Fact]
+    public async Task Peers_that_compress_begin_their_copies_anew_when_one_of_them_is_replaced()
+    {
+        JsonElement result = await TrainingResult.RunAsync(
+        [
+            "digits", "--strategy", "gossip", "--compression", "topk:0.3", "--elastic", "2:2", "--chaos", "kill:rank=0,step=24",
+            "--run-dir", directory,
+        ]);
+        Assert.Equal(1, result.GetProperty("members_lost").GetInt32());
+        Assert.InRange(result.GetProperty("test_accuracy").GetDouble(), 0.93, 1);
+    }
+
+    [Fact]
     public async Task A_loop_of_ones_own_goes_on_without_its_first_rank()
     {
         await using SkeinProcess job = SkeinProcess.Start(

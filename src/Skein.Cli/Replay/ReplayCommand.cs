@@ -147,8 +147,8 @@ internal static class ReplayCommand
         foreach (TrainingGeneration generation in generations)
         {
             stretches.RemoveAll(before => before.From >= generation.Step);
-            if (stretches is [.., var last] && last.Workers == generation.WorldSize) continue;
-            stretches.Add(new Stretch(generation.Step, generation.WorldSize));
+            var stretch = new Stretch(generation.Step, generation.WorldSize, generation.Transport);
+            if (stretches is not [.., var last] || last with { From = stretch.From } != stretch) stretches.Add(stretch);
         }
 
         return stretches is [{ From: 0 }, ..]
@@ -175,7 +175,10 @@ internal static class ReplayCommand
 
         (string? first, string? second) = (ChecksumIn(plan.Run), ChecksumIn(plan.Directory));
         if (first is null || first == second) return 0;
-        CommandLine.Report($"the replay has ended with the parameters {second}, but the run with {first}: compare their metrics.jsonl");
+        string advice = plan.Stretches.Any(static stretch => stretch.Transport == "shm+tcp")
+            ? "hosts with several workers each add up in another order than one host, unless --transport tcp --algorithm ring is given"
+            : "compare their metrics.jsonl";
+        CommandLine.Report($"the replay has ended with the parameters {second}, but the run with {first}: {advice}");
         return CommandLine.Failed;
     }
 
@@ -203,6 +206,8 @@ internal static class ReplayCommand
         // had, which add up in another order.
         var start = new ProcessStartInfo(program, arguments) { RedirectStandardOutput = !isLast };
         start.Environment["OMP_NUM_THREADS"] = Text(plan.Threads);
+        // So do the algorithms of another transport.
+        if (stretch.Transport is "tcp" or "shm") start.Environment["SKEIN_TRANSPORT"] = stretch.Transport;
         using Process training = Process.Start(start)!;
         try
         {
@@ -221,7 +226,8 @@ internal static class ReplayCommand
     /// <summary>Steps that so many workers made together.</summary>
     /// <param name="From">How many had been done before.</param>
     /// <param name="Workers">How many.</param>
-    private sealed record Stretch(long From, int Workers);
+    /// <param name="Transport">What connected them.</param>
+    private sealed record Stretch(long From, int Workers, string? Transport);
 
     /// <summary>The training that is to be done again.</summary>
     private sealed record Plan(

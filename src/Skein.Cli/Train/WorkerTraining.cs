@@ -209,6 +209,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
             Samples = Trainer.Position.TotalSamples - step.Samples,
             WorldSize = workers,
             Members = [.. Enumerable.Range(0, workers)],
+            Transport = worker.Group?.TransportName,
             Lost = 0,
             Joined = 0,
             StepsLost = 0,

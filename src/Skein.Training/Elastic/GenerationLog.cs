@@ -64,6 +64,7 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? began)
             Samples = position.TotalSamples,
             WorldSize = group.WorldSize,
             Members = group.Processes,
+            Transport = group.TransportName,
             Lost = change.Lost,
             Joined = change.Joined,
             StepsLost = Math.Max(0, reached - position.TotalSteps),

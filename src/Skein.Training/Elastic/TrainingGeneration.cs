@@ -18,6 +18,12 @@ public sealed record TrainingGeneration
     /// <summary>The numbers that their processes were started with, by rank.</summary>
     public required IReadOnlyList<int> Members { get; init; }
 
+    /// <summary>
+    /// The name of what connected them (<see cref="Collectives.ProcessGroup.TransportName"/>), by which the order of sums is chosen; null
+    /// where they have no group.
+    /// </summary>
+    public string? Transport { get; init; }
+
     /// <summary>The number of ranks of the generation before that were lost.</summary>
     public required int Lost { get; init; }
 

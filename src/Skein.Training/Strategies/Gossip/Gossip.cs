@@ -101,10 +101,9 @@ public sealed class Gossip : GroupStrategy
     {
         base.Restored(model, names);
         apart = true;
-        if (copies is null || names.Any(static name => name.StartsWith(StateTensor.NameOf(PublicCopies.Kind), StringComparison.Ordinal)))
-        {
-            return;
-        }
+        // Those of a rank that was lost are gone, and were part of its neighbours' sums.
+        bool hasCopies = names.Any(static name => name.StartsWith(StateTensor.NameOf(PublicCopies.Kind), StringComparison.Ordinal));
+        if (copies is null || Agreement.All(Group, hasCopies)) return;
 
         // Copies have to begin equal on all ranks; the parameters are, but for a job of as many ranks without copies.
         parameters!.Read(own);
