@@ -64,6 +64,28 @@ public sealed class ElasticChaosTests(TrainingRuns runs) : IDisposable
         Assert.InRange(result.GetProperty("test_accuracy").GetDouble(), 0.93, 1);
     }
 
+    [Theory]
+    [InlineData("sharded")]
+    [InlineData("pipeline")]
+    public async Task Dropout_patience_and_the_best_model_come_back_from_a_mirror_and_from_a_checkpoint(string strategy)
+    {
+        string[] undisturbed = await RunAsync("undisturbed");
+        Assert.StartsWith("Patience after", undisturbed[^1], StringComparison.Ordinal);
+        Assert.Equal(undisturbed, await RunAsync("lost", "--chaos", "kill:rank=1,step=23; kill:rank=0,step=38; kill:rank=1,step=38"));
+
+        async Task<string[]> RunAsync(string name, params string[] faults)
+        {
+            string run = Path.Combine(directory, name);
+            var (code, output, errors) = await SkeinProcess.RunAsync(
+            [
+                "launch", "-n", "2", "--elastic", "2:2", "--run-dir", run, .. faults, "--",
+                "dotnet", SampleTests.PathOf("Skein.TrainingWorker"), "remember", strategy, Path.Combine(run, "checkpoints"),
+            ]);
+            Assert.True(code == 0, string.Join('\n', errors));
+            return [.. output.Select(static line => line.Split("] ")[^1])];
+        }
+    }
+
     [Fact]
     public async Task A_loop_of_ones_own_goes_on_without_its_first_rank()
     {

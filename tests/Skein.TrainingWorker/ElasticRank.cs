@@ -46,6 +46,14 @@ internal static class ElasticRank
             $"{trainer.Report.MembersLost} losses");
     }
 
+    public static Strategy StrategyOf(string kind, Collectives.ProcessGroup group) => kind switch
+    {
+        "ddp" => new DataParallel(group),
+        "sharded" => new ShardedDataParallel(group),
+        "pipeline" => new PipelineParallel(group),
+        _ => throw new ArgumentException($"no strategy '{kind}'"),
+    };
+
     private static InMemoryDataset Data()
     {
         random.manual_seed(3);
@@ -59,12 +67,7 @@ internal static class ElasticRank
         return new Trainer(model, static parameters => optim.Adam(parameters, 0.01), static (output, labels) =>
             nn.functional.cross_entropy(output, labels))
         {
-            Strategy = kind switch
-            {
-                "ddp" => new DataParallel(group),
-                "sharded" => new ShardedDataParallel(group),
-                _ => throw new ArgumentException($"no strategy '{kind}'"),
-            },
+            Strategy = StrategyOf(kind, group),
             BatchSize = 12,
             StepCompleted = completed,
         };

@@ -5,9 +5,9 @@ using Skein.TrainingWorker;
 
 try
 {
-    if (args is ["elastic", string kind, string directory])
+    if (args is ["elastic" or "remember", string kind, string directory])
     {
-        await ElasticRank.RunAsync(kind, directory);
+        await (args[0] == "elastic" ? ElasticRank.RunAsync(kind, directory) : RememberingRank.RunAsync(kind, directory));
         return 0;
     }
 

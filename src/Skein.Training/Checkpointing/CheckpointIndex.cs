@@ -57,7 +57,9 @@ public sealed partial record CheckpointIndex
     /// <summary>The files, and their lengths in bytes.</summary>
     public required IReadOnlyDictionary<string, long> Files { get; init; }
 
-    /// <summary>The state of each rank's random generator, by rank: also in <see cref="Tensors"/>, as <c>random</c>.</summary>
+    /// <summary>
+    /// The state of each rank's random generator: also in <see cref="Tensors"/>, as <c>random</c> or <c>random.stage-S-of-N</c>.
+    /// </summary>
     public IReadOnlyList<SavedSlice> Random { get; init; } = [];
 
     /// <summary>The tensors that were saved.</summary>

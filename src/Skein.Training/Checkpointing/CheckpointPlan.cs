@@ -69,7 +69,7 @@ internal sealed class CheckpointPlan
         {
             World = about.World with { Size = Ranks.Length },
             Files = files.Index().ToDictionary(file => FileOf(file.Index), static file => file.Item.Length),
-            Random = tensors.FirstOrDefault(static tensor => tensor.Name == "random")?.Slices ?? [],
+            Random = [.. tensors.Where(static tensor => tensor.Name.Split('.')[0] == "random").SelectMany(static tensor => tensor.Slices)],
             Tensors = tensors,
         };
     }

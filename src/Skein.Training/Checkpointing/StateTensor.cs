@@ -56,7 +56,7 @@ public sealed record StateTensor(string Kind, string Parameter, Tensor Value, Pl
     internal static string NameOf(string kind, string parameter = "") => kind switch
     {
         "model" or "buffer" => $"model.{parameter}",
-        "position" or "random" => kind,
+        "position" or "random" => parameter.Length == 0 ? kind : $"{kind}.{parameter}",
         _ when kind.StartsWith(Optimizer, StringComparison.Ordinal) => $"{Optimizer}{parameter}.{kind[Optimizer.Length..]}",
         _ => parameter.Length == 0 ? $"strategy.{kind}" : $"strategy.{kind}.{parameter}",
     };

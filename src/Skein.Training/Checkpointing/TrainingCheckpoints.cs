@@ -76,7 +76,7 @@ public sealed class TrainingCheckpoints : IDisposable
     public TrainingPosition? Load(nn.Module model, optim.Optimizer optimizer)
     {
         if (Find() is not (var index, var state)) return null;
-        Take(state, LearnedState.Of(strategy, model, optimizer, state), model);
+        Take(state, [.. LearnedState.Of(strategy, model, optimizer, state), RankGenerator.State(strategy)], model);
         return index.Position;
     }
 
@@ -88,7 +88,7 @@ public sealed class TrainingCheckpoints : IDisposable
     /// <param name="optimizer">Over <see cref="Strategy.OptimizedParameters"/>.</param>
     /// <param name="position">Where the training is.</param>
     public void Save(nn.Module model, optim.Optimizer optimizer, TrainingPosition position) =>
-        Save(() => LearnedState.Of(strategy, model, optimizer), position);
+        Save(() => [.. LearnedState.Of(strategy, model, optimizer), RankGenerator.State(strategy)], position);
 
     /// <summary>
     /// Waits until the checkpoint that is under way is there, or <see cref="CheckpointOptions.Warned"/> has been told why it is not.
@@ -144,7 +144,7 @@ public sealed class TrainingCheckpoints : IDisposable
         CheckpointIndex? index = strategy.IsMain && found?.State == state ? found.Value.Index : null;
         // That it is another model's says nothing against a checkpoint.
         IReadOnlySet<string> taken = LearnedState.Take(
-            state, [.. parts, RandomState()], strategy, model, fits: index is null ? null : () => folder.Begin(index.Step));
+            state, parts, strategy, model, fits: index is null ? null : () => folder.Begin(index.Step));
         if (index is not null && ResumeNotice.Of(index, StrategyName, strategy, taken) is { } notice) Warn(notice);
     }
 
@@ -159,7 +159,7 @@ public sealed class TrainingCheckpoints : IDisposable
         Hold(othersWait: false);
         CheckpointNote note = options.Note;
         writer.Begin(
-            [.. parts(), RandomState()],
+            parts(),
             new CheckpointIndex
             {
                 Format = CheckpointIndex.FormatName,
@@ -176,22 +176,6 @@ public sealed class TrainingCheckpoints : IDisposable
             },
             Finished);
         if (options.IsSynchronous) Wait();
-    }
-
-    /// <summary>
-    /// This rank's part of the random numbers: dropout draws from LibTorch's generator. Another number of ranks seeds its own.
-    /// </summary>
-    private StateTensor RandomState()
-    {
-        Tensor state = random.get_rng_state().DetachFromDisposeScope();
-        return new StateTensor(
-            "random", "", state,
-            new Placement(
-                TensorSlice.Whole(state.shape), StateRule.Dropped, strategy.Rank,
-                strategy.Others.Groups.Count > 0 ? strategy.WorldSize : 1))
-        {
-            Restored = () => random.set_rng_state(state),
-        };
     }
 
     private string StrategyName => options.Note.Strategy ?? strategy.GetType().Name;

@@ -182,6 +182,7 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
         if (Trainer is not { } trainer) return;
         Trainer = null;
         log!.Saved = trainer.Saved;
+        trainer.ForgetBest();
         if (trainer.IsCheckpointAsked) isCheckpointAsked = true;
         await trainer.Strategy.DisposeAsync().ConfigureAwait(false);
         if (Released is not null) await Released(trainer).ConfigureAwait(false);

@@ -12,12 +12,15 @@ namespace Skein.Training;
 /// </summary>
 internal sealed class CommonModel : IDisposable
 {
+    /// <summary>The kind of state that a kept model is.</summary>
+    public const string Kind = "best";
+
     private const int PieceElements = 64 << 20;
 
     private readonly Strategy strategy;
     private readonly nn.Module model;
     private readonly ProcessGroup? apart;
-    private Tensor[] kept = [];
+    private StateTensor[]? kept;
 
     private CommonModel(Strategy strategy, nn.Module model)
     {
@@ -59,24 +62,51 @@ internal sealed class CommonModel : IDisposable
     public void Keep()
     {
         Dispose();
-        kept = Copies([.. Parameters(), .. model.buffers()]);
+        StateTensor[] parts = Parts();
+        kept = [.. parts.Select(static part => part.Copy())];
+        Dispose(parts);
     }
+
+    /// <summary>Keeps this rank's part of what other ranks had kept, if they had.</summary>
+    public void Keep(TrainingState saved)
+    {
+        if (!saved.Names.Any(static name => name.StartsWith($"{StateTensor.NameOf(Kind)}.", StringComparison.Ordinal))) return;
+        Keep();
+        saved.Restore(kept!);
+    }
+
+    /// <summary>Returns what is kept, should the fit go on elsewhere.</summary>
+    public IEnumerable<StateTensor> State() =>
+        kept?.Select(static part => part with { Value = part.Value.alias().DetachFromDisposeScope() }) ?? [];
 
     /// <summary>Gives the model what was kept, if anything was. Collective; not within a fit.</summary>
     public void Restore()
     {
-        if (kept.Length == 0) return;
-        PutBack(kept, [.. Parameters(), .. model.buffers()]);
-        kept = [];
+        if (kept is null) return;
+        StateTensor[] parts = Parts();
+        new TrainingState([kept]).Restore(parts);
+        Dispose(parts);
+        Dispose();
         using var noGradient = no_grad();
         strategy.Restored(model, new HashSet<string>());
     }
 
     public void Dispose()
     {
-        foreach (Tensor value in kept) value.Dispose();
-        kept = [];
+        Dispose(kept ?? []);
+        kept = null;
     }
+
+    private static void Dispose(IEnumerable<StateTensor> parts)
+    {
+        foreach (StateTensor part in parts) part.Value.Dispose();
+    }
+
+    private StateTensor[] Parts() =>
+    [
+        .. strategy.Layout.Holders(model).SelectMany(static holder => holder.Parts(Kind, holder.Parameter)),
+        .. strategy.State(model).Where(static part => part.Kind == "buffer").Select(static part => part with { Kind = Kind }),
+    ];
 
     // Where ranks have whole models of their own, also what the optimizer's values are rounded to.
     private Tensor[] Parameters()

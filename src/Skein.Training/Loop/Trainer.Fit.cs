@@ -26,7 +26,7 @@ public partial class Trainer<TBatch>
             ("the validation", Validation is null ? null : "given"));
         using var modes = TrainingModes.Train(model);
         (optim.Optimizer optimizer, StepBatch<TBatch> batch) = Prepare();
-        using IDisposable? kept = BeginValidation();
+        BeginValidation();
         var sampler = new DistributedSampler(count, BatchSize, Strategy.Rank, Strategy.WorldSize, Seed, Shuffle, DropLast);
         OwnShare? share = data.IsOfThisRank ? OwnShare.Of(data.Count, Strategy.Rank, Seed)
             : Partition is null ? null
@@ -44,10 +44,10 @@ public partial class Trainer<TBatch>
         long limit = Math.Min(MaxSteps ?? long.MaxValue, cut ? (long)epochs * sampler.BatchesPerEpoch : long.MaxValue);
         long steps = start.Rank.TotalSteps - start.Fit.TotalSteps;
         int passes = start.Fit.Step == 0 ? start.Rank.Epoch - start.Fit.Epoch : (int)(steps / sampler.BatchesPerEpoch);
-        FitEnd? end = null;
         using var collection = new CollectionPoint();
         tally = new FitTally(Strategy, objective.IsSum);
         BeginTally();
+        FitEnd? end = CatchUp(steps, collection, cancellationToken);
         clock!.Take();
         // Where a resumed training is further on than this fit goes, the next one begins where this one would have ended.
         TrainingPosition whole = start.Fit.After((long)epochs * sampler.BatchesPerEpoch, sampler);

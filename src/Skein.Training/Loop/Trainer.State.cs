@@ -40,8 +40,9 @@ public partial class Trainer<TBatch>
         restoring = state;
     }
 
-    /// <summary><see cref="State"/>, and what a report of the whole training needs.</summary>
-    internal IReadOnlyList<StateTensor> Memory() => [.. State(), .. tally?.State() ?? []];
+    /// <summary><see cref="State"/>, and what else a fit needs to go on as if it had never stopped.</summary>
+    internal IReadOnlyList<StateTensor> Memory() =>
+        [.. State(), .. tally?.State() ?? [], .. ValidationState(), RankGenerator.State(Strategy)];
 
     /// <summary>Lets the first fit go on from others' <see cref="Memory"/> as if nothing had happened; null if there is none.</summary>
     internal void GoOn(TrainingState? memory)
@@ -95,8 +96,9 @@ public partial class Trainer<TBatch>
         if (Generation is not null && checkpoints is not null && IsIncomplete(restoring)) FindCheckpoint();
         TrainingState saved = restoring;
         restoring = null;
-        if (checkpoints is null) LearnedState.Take(saved, Parts(saved), Strategy, model);
-        else checkpoints.Take(saved, Parts(saved), model);
+        StateTensor[] parts = [.. Parts(saved), RankGenerator.State(Strategy)];
+        if (checkpoints is null) LearnedState.Take(saved, parts, Strategy, model);
+        else checkpoints.Take(saved, parts, model);
         Schedules.Restore(saved);
     }
 

@@ -33,7 +33,7 @@ public partial class Trainer<TBatch>
             ("the validation", Validation is null ? null : "given"));
         using var modes = TrainingModes.Train(model);
         (optim.Optimizer optimizer, StepBatch<TBatch> batch) = Prepare();
-        using IDisposable? kept = BeginValidation();
+        BeginValidation();
         Schedules.GoTo(optimizer, Position);
         using var collection = new CollectionPoint();
         tally = new FitTally(Strategy, objective.IsSum);
@@ -41,7 +41,7 @@ public partial class Trainer<TBatch>
         clock!.Take();
         (long steps, int passes) =
             goesOn ? (Position.TotalSteps - begins.TotalSteps, Position.Epoch - begins.Epoch) : (0, 0);
-        FitEnd? end = null;
+        FitEnd? end = CatchUp(steps, collection, cancellationToken);
         while (end is null && passes < epochs)
         {
             tally.BeginEpoch(Position.Step);

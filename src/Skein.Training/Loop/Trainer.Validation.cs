@@ -1,4 +1,5 @@
 using Microsoft.Extensions.Logging;
+using Skein.Training.Checkpointing;
 
 namespace Skein.Training;
 
@@ -8,6 +9,9 @@ public partial class Trainer<TBatch>
     private FitEvaluations? evaluations;
     private CommonModel? common;
     private Schedules? schedules;
+
+    // A resumed program passes over the fits that had ended.
+    private bool isForNextFit;
 
     /// <summary>Measures the model in the course of each fit, and says what follows from it. Null: it is not measured.</summary>
     public Validation<TBatch>? Validation { get; init; }
@@ -26,11 +30,15 @@ public partial class Trainer<TBatch>
 
     private Schedules Schedules => schedules ??= new Schedules(Scheduler, EpochScheduler);
 
-    /// <returns>What is kept of the model until the end of the fit.</returns>
-    private CommonModel? BeginValidation()
+    /// <summary>Frees the best model of a fit that was broken off, which an elastic training has carried over by now.</summary>
+    internal void ForgetBest() => common?.Dispose();
+
+    private IEnumerable<StateTensor> ValidationState() => evaluations is null ? [] : [evaluations.State(), .. common!.State()];
+
+    private void BeginValidation()
     {
-        (evaluations, common) = (null, null);
-        if (Validation is not { } validation) return null;
+        if (Validation is not { } validation || isForNextFit) return;
+        ForgetBest();
         if (validation.KeepBest && Strategy is IServedModel)
         {
             throw new NotSupportedException(
@@ -42,8 +50,23 @@ public partial class Trainer<TBatch>
             Strategy, validation.Data, ("the number of steps between evaluations", validation.EverySteps),
             ("the patience", validation.Patience), ("the minimum change", validation.MinimumChange),
             ("whether larger is better", validation.LargerIsBetter), ("whether the best model is kept", validation.KeepBest));
-        evaluations = new FitEvaluations(validation.LargerIsBetter, validation.Patience, validation.MinimumChange);
-        return common = CommonModel.Of(Strategy, model);
+        common = CommonModel.Of(Strategy, model);
+        evaluations = new(validation.LargerIsBetter, validation.Patience, validation.MinimumChange) { TotalSteps = Position.TotalSteps };
+        if (resumed is null) return;
+        evaluations.Restore(resumed);
+        if (validation.KeepBest) common.Keep(resumed);
+    }
+
+    /// <summary>Before the first step of a fit that goes on: makes up for the evaluation that a signal or a loss has broken off.</summary>
+    /// <returns>Why the fit is over already; null if it is not.</returns>
+    private FitEnd? CatchUp(long steps, CollectionPoint collection, CancellationToken cancellationToken)
+    {
+        if (!goesOn || evaluations is null) return null;
+        if (evaluations.IsOver) return FitEnd.Patience;
+        bool isDue = Validation!.EverySteps is { } every ? Position.TotalSteps % every == 0 : Position.Step == 0;
+        return isDue && evaluations.TotalSteps < Position.TotalSteps
+            ? Validate(steps, Position.Epoch - (Position.Step == 0 ? 1 : 0), collection, cancellationToken)
+            : null;
     }
 
     /// <summary>After a step that goes on.</summary>
@@ -82,6 +105,7 @@ public partial class Trainer<TBatch>
             // All ranks decide by one number, whatever the function looks at.
             double value = Strategy.Gather([Validation.Value(report)])[0][0];
             EvaluationInfo info = evaluations!.Add(steps, epoch, report, value);
+            evaluations.TotalSteps = Position.TotalSteps;
             if (info.IsBest && Validation.KeepBest) common.Keep();
             Schedules.Measured(value);
             string best = info.IsBest ? ", the best so far" : "";
@@ -94,7 +118,8 @@ public partial class Trainer<TBatch>
     /// <summary>After the last step, when all ranks have the final model.</summary>
     private void EndValidation(FitEnd end, long steps)
     {
-        common?.Restore();
+        isForNextFit = goesOn && begins.TotalSteps < Position.TotalSteps;
+        if (!isForNextFit) common?.Restore();
         if (Strategy.IsMain) Logger?.LogInformation("the fit ended after {Steps} steps ({End})", steps, end);
     }
 }

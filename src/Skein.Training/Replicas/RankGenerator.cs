@@ -1,3 +1,4 @@
+using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
@@ -20,5 +21,14 @@ public static class RankGenerator
         var mixed = new SplitMix64(seed, strategy.Rank);
         // TorchSharp takes seeds from 0.
         random.manual_seed((long)(mixed.NextDouble() * (1L << 53)));
+    }
+
+    /// <summary>Returns this rank's generator as a part of the training's state. Other numbers of ranks or stages seed their own.</summary>
+    internal static StateTensor State(Strategy strategy)
+    {
+        Tensor state = random.get_rng_state().DetachFromDisposeScope();
+        int ranks = strategy.Others.Groups.Count > 0 ? strategy.WorldSize : 1;
+        var placement = new Placement(TensorSlice.Whole(state.shape), StateRule.Dropped, strategy.Rank, ranks);
+        return new StateTensor("random", strategy.Layout.StageName, state, placement) { Restored = () => random.set_rng_state(state) };
     }
 }

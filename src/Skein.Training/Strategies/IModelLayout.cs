@@ -25,6 +25,9 @@ internal interface IModelLayout
     /// <summary>True if <see cref="Predict"/> is more than a call of the model, so that a loss cannot make it.</summary>
     bool RunsModel => false;
 
+    /// <summary>Tells ranks apart that run other layers, and so draw other random numbers; empty where all run the same.</summary>
+    string StageName => "";
+
     /// <summary>Returns what an optimizer updates in place of the trained parameters, with the values that the model has.</summary>
     /// <param name="byName">Whether each is to belong to one of the model's parameters, from now on.</param>
     IReadOnlyList<Parameter> TakeOptimized(bool byName = false);

@@ -40,6 +40,8 @@ public sealed partial class PipelineParallel : IModelLayout
 
     bool IModelLayout.RunsModel => true;
 
+    string IModelLayout.StageName => Group.WorldSize > 1 ? $"stage-{Group.Rank}-of-{Group.WorldSize}" : "";
+
     /// <summary>Runs the pipeline forward; the output is on the last stage, null on the others.</summary>
     Tensor? IModelLayout.Predict(nn.Module<Tensor, Tensor> model, Tensor features)
     {

@@ -1,0 +1,49 @@
+using System.Security.Cryptography;
+using Skein.Training;
+using Skein.Training.Checkpointing;
+using Skein.Training.Data;
+using Skein.Training.Elastic;
+using static TorchSharp.torch;
+
+namespace Skein.TrainingWorker;
+
+/// <summary>
+/// An elastic training that has much to remember besides its parameters: dropout, running statistics, a schedule, its patience and its best
+/// model. Each rank needs a process, since a process has one random generator.
+/// </summary>
+internal static class RememberingRank
+{
+    /// <summary>remember STRATEGY CHECKPOINTS: tells how the fit has ended, after each evaluation's value.</summary>
+    public static async Task RunAsync(string kind, string checkpoints)
+    {
+        random.manual_seed(3);
+        using InMemoryDataset data = new(randn(60, 4), randint(0, 3, [60])), others = new(randn(24, 4), randint(0, 3, [24]));
+        nn.Module<Tensor, Tensor> model = null!;
+        await using var training = new ElasticTrainer<(Tensor Features, Tensor Labels)>(group =>
+        {
+            random.manual_seed(1);
+            model = nn.Sequential(
+                nn.Linear(4, 32), nn.Dropout(0.2), nn.BatchNorm1d(32), nn.Linear(32, 8), nn.Tanh(), nn.Linear(8, 24), nn.Dropout(0.2),
+                nn.Linear(24, 3));
+            Strategy strategy = ElasticRank.StrategyOf(kind, group);
+            RankGenerator.Seed(strategy, 2);
+            return new Trainer(model, static parameters => optim.Adam(parameters, 0.01), static (output, labels) =>
+                nn.functional.cross_entropy(output, labels))
+            {
+                Strategy = strategy,
+                BatchSize = 12,
+                EpochScheduler = static optimizer => optim.lr_scheduler.ReduceLROnPlateau(optimizer, factor: 0.5, patience: 2),
+                Validation = new(others) { Patience = 8, KeepBest = true },
+                Checkpoints = new CheckpointOptions(checkpoints) { EverySteps = 7, Resume = true, IsSynchronous = true },
+            };
+        })
+        {
+            Redundancy = Redundancy.Parse("1"),
+        };
+        TrainingReport report = await training.FitAsync(data, epochs: 50);
+        byte[] state = [.. training.Trainer!.Strategy.FullState(model).SelectMany(static entry => entry.Value.bytes.ToArray())];
+        if (!training.Trainer.Strategy.IsMain) return;
+        foreach (EvaluationInfo evaluation in report.Evaluations) Console.WriteLine($"{evaluation.Step}: {evaluation.Value}");
+        Console.WriteLine($"{report.End} after {report.Steps} steps, with {Convert.ToHexString(SHA256.HashData(state))}");
+    }
+}
