@@ -5,6 +5,9 @@ namespace Skein.Training;
 /// <summary>A training's place in its data: what its next step is.</summary>
 public readonly record struct TrainingPosition
 {
+    /// <summary>The length of <see cref="ToNumbers"/>.</summary>
+    internal const int Numbers = 5;
+
     /// <summary>The epoch of the next step, from 0.</summary>
     public int Epoch { get; init; }
 
@@ -60,6 +63,19 @@ public readonly record struct TrainingPosition
 
     /// <summary>The next step is the first of this epoch that this rank makes.</summary>
     internal TrainingPosition AtEpoch(int epoch) => this with { Epoch = epoch, Step = 0, Samples = 0 };
+
+    /// <summary>Returns it as checkpoints have it.</summary>
+    internal long[] ToNumbers() => [Epoch, Step, Samples, TotalSteps, TotalSamples];
+
+    /// <summary>Reads what <see cref="ToNumbers"/> has made.</summary>
+    internal static TrainingPosition OfNumbers(ReadOnlySpan<long> numbers) => new()
+    {
+        Epoch = checked((int)numbers[0]),
+        Step = checked((int)numbers[1]),
+        Samples = numbers[2],
+        TotalSteps = numbers[3],
+        TotalSamples = numbers[4],
+    };
 }
 
 /// <summary>The places in the data at which a fit begins.</summary>

@@ -30,6 +30,9 @@ public sealed class ElasticChaosTests(TrainingRuns runs) : IDisposable
         Assert.Single(result.Numbers<double>("recovery_seconds"));
         // The mirror may be older than the first checkpoint, which is then written again.
         Assert.InRange(result.GetProperty("checkpoints_written").GetInt32(), 3, 4);
+        Assert.InRange(result.GetProperty("checkpoint_pause_seconds").GetDouble(), 1e-4, result.GetProperty("wall_seconds").GetDouble());
+        Assert.InRange(result.GetProperty("goodput").GetDouble(), 1e-3, 1);
+        await AssertReplayedAsync(result);
     }
 
     // More than the mirrors are for, and all.
@@ -48,8 +51,7 @@ public sealed class ElasticChaosTests(TrainingRuns runs) : IDisposable
     public async Task A_job_whose_network_was_cut_is_replayed_over_the_same_transport()
     {
         JsonElement result = await TrainAsync("partition:rank=1,step=24,for=100ms", "--elastic", "3:3", "--strategy", "sharded");
-        await using SkeinProcess replay = SkeinProcess.Start("replay", directory, "--json");
-        Assert.Equal(result.Checksum(), (await TrainingResult.OfAsync(replay)).Checksum());
+        await AssertReplayedAsync(result);
     }
 
     [Fact]
@@ -60,18 +62,19 @@ public sealed class ElasticChaosTests(TrainingRuns runs) : IDisposable
             "digits", "--strategy", "gossip", "--compression", "topk:0.3", "--elastic", "2:2", "--chaos", "kill:rank=0,step=24",
             "--run-dir", directory,
         ]);
-        Assert.Equal(1, result.GetProperty("members_lost").GetInt32());
+        Assert.All(["members_lost", "members_joined", "restarts"], name => Assert.Equal(1, result.GetProperty(name).GetInt32()));
         Assert.InRange(result.GetProperty("test_accuracy").GetDouble(), 0.93, 1);
     }
 
     [Theory]
-    [InlineData("sharded")]
-    [InlineData("pipeline")]
-    public async Task Dropout_patience_and_the_best_model_come_back_from_a_mirror_and_from_a_checkpoint(string strategy)
+    [InlineData("sharded", "; kill:rank=0,step=38; kill:rank=1,step=38")]
+    [InlineData("pipeline", "; kill:rank=0,step=38; kill:rank=1,step=38")]
+    [InlineData("ddp", "")]
+    public async Task Dropout_patience_and_the_best_model_outlast_losses_also_during_a_recovery(string strategy, string more)
     {
         string[] undisturbed = await RunAsync("undisturbed");
         Assert.StartsWith("Patience after", undisturbed[^1], StringComparison.Ordinal);
-        Assert.Equal(undisturbed, await RunAsync("lost", "--chaos", "kill:rank=1,step=23; kill:rank=0,step=38; kill:rank=1,step=38"));
+        Assert.Equal(undisturbed, await RunAsync("lost", "--chaos", $"kill:rank=1,step=23{more}"));
 
         async Task<string[]> RunAsync(string name, params string[] faults)
         {
@@ -95,6 +98,12 @@ public sealed class ElasticChaosTests(TrainingRuns runs) : IDisposable
         Assert.True(await job.ExitAsync() == 0, string.Join('\n', job.Errors));
         Assert.Contains(job.Errors, static line => line.Contains("rank 0 was ended by signal 9", StringComparison.Ordinal));
         Assert.InRange(SampleTests.Numbers(job.Output[0])[^1], 0.95, 1);
+    }
+
+    private async Task AssertReplayedAsync(JsonElement result)
+    {
+        await using SkeinProcess replay = SkeinProcess.Start("replay", directory, "--json");
+        Assert.Equal(result.Checksum(), (await TrainingResult.OfAsync(replay)).Checksum());
     }
 
     private async Task<JsonElement> TrainAsync(string faults, params string[] options)

@@ -8,6 +8,7 @@ namespace Skein.Training;
 /// <content>Checkpoints: when they are due, and how a fit goes on from one.</content>
 public partial class Trainer<TBatch>
 {
+    private readonly FitHistory fits = new();
     private TrainingCheckpoints? checkpoints;
     private TrainingState? resumed;
     private volatile bool checkpointAsked;
@@ -68,6 +69,20 @@ public partial class Trainer<TBatch>
         if (checkpoints!.Find() is not (_, var state)) return;
         restoring = resumed = state;
         goesOn = true;
+    }
+
+    /// <summary>Ends a fit at once that had ended before the checkpoint was made.</summary>
+    /// <returns>How it had ended; null if it had not.</returns>
+    private TrainingReport? PassOver(int epochs)
+    {
+        if (resumed is not null) fits.Restore(resumed);
+        if (fits.PassOver(epochs) is not { } fit) return null;
+        // Once more for the fit that goes on: its optimizer may have more parameters, and the program may change the model before it.
+        if (!fits.IsAhead) restoring = resumed;
+        checkpoints?.Complete();
+        (TrainingPosition began, begins) = (begins, fit.End);
+        var nothing = new FitTally(Strategy, objective.IsSum);
+        return nothing.Report(fit.End.TotalSteps - began.TotalSteps, fit.End.Epoch - began.Epoch) with { End = fit.Why };
     }
 
     private void BeginTally()

@@ -26,6 +26,7 @@ public partial class Trainer<TBatch>
             ("the validation", Validation is null ? null : "given"));
         using var modes = TrainingModes.Train(model);
         (optim.Optimizer optimizer, StepBatch<TBatch> batch) = Prepare();
+        if (PassOver(epochs) is { } ended) return ended;
         BeginValidation();
         var sampler = new DistributedSampler(count, BatchSize, Strategy.Rank, Strategy.WorldSize, Seed, Shuffle, DropLast);
         OwnShare? share = data.IsOfThisRank ? OwnShare.Of(data.Count, Strategy.Rank, Seed)
@@ -143,9 +144,13 @@ public partial class Trainer<TBatch>
         FitEnd why = end ?? (steps == MaxSteps && passes < epochs ? FitEnd.MaxSteps : FitEnd.Epochs);
         EndValidation(why, steps);
         TrainingReport report = tally!.Report(steps, passes) with { End = why, Evaluations = evaluations?.All ?? [] };
-        return end == FitEnd.Cancellation
-            ? throw new TrainingCanceledException($"training was cancelled after step {steps}", report, savedStep, cancellationToken)
-            : report;
+        if (end == FitEnd.Cancellation)
+        {
+            throw new TrainingCanceledException($"training was cancelled after step {steps}", report, savedStep, cancellationToken);
+        }
+
+        fits.Add(new EndedFit(epochs, why, begins));
+        return report;
     }
 
     /// <summary>Agrees with the strategy on where the fit begins, and brings the schedules there.</summary>

@@ -16,8 +16,8 @@ public partial class Trainer<TBatch>
     /// <summary>The ranks' knowledge of those who come and go; null: nobody does.</summary>
     internal GenerationLog? Generation { get; set; }
 
-    /// <summary>True if there is something that <see cref="State"/> can tell.</summary>
-    internal bool HasState => isPrepared && restoring is null;
+    /// <summary>True if <see cref="Memory"/> has something to tell, and has taken all that it was to go on from.</summary>
+    internal bool HasState => isPrepared && restoring is null && resumed is null;
 
     /// <summary>
     /// This rank's part of what the training has learned: of the model, the optimizer's state, the strategy's, and <see cref="Position"/>.
@@ -42,7 +42,7 @@ public partial class Trainer<TBatch>
 
     /// <summary><see cref="State"/>, and what else a fit needs to go on as if it had never stopped.</summary>
     internal IReadOnlyList<StateTensor> Memory() =>
-        [.. State(), .. tally?.State() ?? [], .. ValidationState(), RankGenerator.State(Strategy)];
+        [.. State(), .. tally?.State() ?? [], .. ValidationState(), .. fits.State(), RankGenerator.State(Strategy)];
 
     /// <summary>Lets the first fit go on from others' <see cref="Memory"/> as if nothing had happened; null if there is none.</summary>
     internal void GoOn(TrainingState? memory)
@@ -70,22 +70,10 @@ public partial class Trainer<TBatch>
 
     private StateTensor PositionTensor()
     {
-        long[] numbers = [Position.Epoch, Position.Step, Position.Samples, Position.TotalSteps, Position.TotalSamples];
-        Tensor value = tensor(numbers).DetachFromDisposeScope();
+        Tensor value = tensor(Position.ToNumbers()).DetachFromDisposeScope();
         return new StateTensor("position", "", value, Placement.Whole(value.shape))
         {
-            Restored = () =>
-            {
-                long[] values = value.data<long>().ToArray();
-                Position = new TrainingPosition
-                {
-                    Epoch = checked((int)values[0]),
-                    Step = checked((int)values[1]),
-                    Samples = values[2],
-                    TotalSteps = values[3],
-                    TotalSamples = values[4],
-                };
-            },
+            Restored = () => Position = TrainingPosition.OfNumbers(value.data<long>().ToArray()),
         };
     }
 

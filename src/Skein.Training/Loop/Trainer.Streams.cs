@@ -33,6 +33,7 @@ public partial class Trainer<TBatch>
             ("the validation", Validation is null ? null : "given"));
         using var modes = TrainingModes.Train(model);
         (optim.Optimizer optimizer, StepBatch<TBatch> batch) = Prepare();
+        if (PassOver(epochs) is { } ended) return ended;
         BeginValidation();
         Schedules.GoTo(optimizer, Position);
         using var collection = new CollectionPoint();

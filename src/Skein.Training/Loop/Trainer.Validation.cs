@@ -10,9 +10,6 @@ public partial class Trainer<TBatch>
     private CommonModel? common;
     private Schedules? schedules;
 
-    // A resumed program passes over the fits that had ended.
-    private bool isForNextFit;
-
     /// <summary>Measures the model in the course of each fit, and says what follows from it. Null: it is not measured.</summary>
     public Validation<TBatch>? Validation { get; init; }
 
@@ -37,7 +34,7 @@ public partial class Trainer<TBatch>
 
     private void BeginValidation()
     {
-        if (Validation is not { } validation || isForNextFit) return;
+        if (Validation is not { } validation) return;
         ForgetBest();
         if (validation.KeepBest && Strategy is IServedModel)
         {
@@ -118,8 +115,7 @@ public partial class Trainer<TBatch>
     /// <summary>After the last step, when all ranks have the final model.</summary>
     private void EndValidation(FitEnd end, long steps)
     {
-        isForNextFit = goesOn && begins.TotalSteps < Position.TotalSteps;
-        if (!isForNextFit) common?.Restore();
+        common?.Restore();
         if (Strategy.IsMain) Logger?.LogInformation("the fit ended after {Steps} steps ({End})", steps, end);
     }
 }

@@ -1,0 +1,64 @@
+using Skein.Training.Checkpointing;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// The fits of a trainer that have ended. A resumed program calls them again, and the position alone does not tell where one that ended
+/// early, by its patience or its most steps, made way for the next.
+/// </summary>
+internal sealed class FitHistory
+{
+    /// <summary>The kind of state that it is.</summary>
+    public const string Kind = "fits";
+
+    private const int Numbers = 2 + TrainingPosition.Numbers;
+
+    private readonly List<EndedFit> fits = [];
+
+    // Those after them are of the run that this one resumes.
+    private int called;
+
+    /// <summary>True if the resumed run had ended more fits than this one has called.</summary>
+    public bool IsAhead => called < fits.Count;
+
+    /// <summary>Counts a fit that has ended.</summary>
+    public void Add(EndedFit fit)
+    {
+        fits.Add(fit);
+        called++;
+    }
+
+    /// <summary>Counts a fit that the resumed run had ended already, and returns it; null if it is to be made.</summary>
+    /// <param name="epochs">What it is called for. With another number it is another program, whose fits go by the position.</param>
+    public EndedFit? PassOver(int epochs)
+    {
+        if (IsAhead && fits[called].Epochs == epochs) return fits[called++];
+        fits.RemoveRange(called, fits.Count - called);
+        return null;
+    }
+
+    /// <summary>Returns a row of numbers for each; nothing in the first fit.</summary>
+    public IEnumerable<StateTensor> State()
+    {
+        if (fits.Count == 0) yield break;
+        long[] rows = [.. fits.SelectMany(static fit => (long[])[fit.Epochs, (long)fit.Why, .. fit.End.ToNumbers()])];
+        Tensor value = tensor(rows, [fits.Count, Numbers]).DetachFromDisposeScope();
+        yield return new StateTensor(Kind, "", value, Placement.Whole(value.shape));
+    }
+
+    /// <summary>Takes what <see cref="State"/> told, unless a fit has been called before.</summary>
+    public void Restore(TrainingState saved)
+    {
+        if (called > 0 || saved[StateTensor.NameOf(Kind)] is not [var part, ..]) return;
+        using Tensor rows = part.Read();
+        fits.AddRange(rows.data<long>().Chunk(Numbers).Select(static row =>
+            new EndedFit(checked((int)row[0]), (FitEnd)row[1], TrainingPosition.OfNumbers(row.AsSpan(2)))));
+    }
+}
+
+/// <summary>A fit that has ended as it was to.</summary>
+/// <param name="Epochs">What it was called for.</param>
+/// <param name="Why">What ended it.</param>
+/// <param name="End">Where the next one begins.</param>
+internal readonly record struct EndedFit(int Epochs, FitEnd Why, TrainingPosition End);
