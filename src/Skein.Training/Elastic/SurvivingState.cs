@@ -14,11 +14,12 @@ internal static class SurvivingState
     /// <returns>Null if all begin.</returns>
     public static TrainingState? Exchange(ProcessGroup group, IReadOnlyList<StateTensor> own, long steps)
     {
-        Standing[] standings = group.GatherObjects(new Standing(own.Count == 0 ? -1 : steps, [.. own.Select(Description.Of)]));
+        Standing[] standings = group.GatherObjects(new Standing(
+            own.Count == 0 ? -1 : steps, [.. own.Select(Description.Of)], [.. own.Select(static part => Replicas.Hash(part.Value))]));
         long latest = standings.Max(static standing => standing.Steps);
         if (latest < 0) return null;
 
-        // What several have in common travels once.
+        // What several have in common travels once, and what all have does not: after a loss, that is all of a replica.
         var parts = new List<StateTensor>();
         var seen = new HashSet<string>();
         foreach ((int rank, Standing standing) in standings.Index())
@@ -27,8 +28,9 @@ internal static class SurvivingState
             foreach ((int i, Description part) in standing.Parts.Index())
             {
                 if (!seen.Add(part.Held.Identity)) continue;
-                Tensor value = rank == group.Rank ? own[i].Value : StateMemory.Empty([part.Held.Count], part.Held.Type);
-                Replicas.Broadcast(group, [value], rank);
+                bool isEverywhere = standings.All(other => other.Has(i, part, standing.Hashes[i]));
+                Tensor value = isEverywhere || rank == group.Rank ? own[i].Value : StateMemory.Empty([part.Held.Count], part.Held.Type);
+                if (!isEverywhere) Replicas.Broadcast(group, [value], rank);
                 parts.Add(part.With(value));
             }
         }
@@ -38,7 +40,12 @@ internal static class SurvivingState
 
     /// <param name="Steps">All steps of the rank's training; -1 if it has nothing to tell.</param>
     /// <param name="Parts">What it has.</param>
-    private sealed record Standing(long Steps, Description[] Parts);
+    /// <param name="Hashes">Of their values.</param>
+    private sealed record Standing(long Steps, Description[] Parts, ulong[] Hashes)
+    {
+        public bool Has(int place, Description part, ulong hash) =>
+            place < Parts.Length && Parts[place].Held.Identity == part.Held.Identity && Hashes[place] == hash;
+    }
 
     /// <summary>A <see cref="StateTensor"/> without its values.</summary>
     internal sealed record Description(string Kind, string Parameter, bool Follows, HeldPart Held)
