@@ -15,6 +15,7 @@ public sealed class MadeUpRecorder(int rank, int ranks, double ahead = 0)
     private static readonly long Start = RecorderFile.Now + 3_600_000_000_000;
 
     private readonly List<(CallSignature Call, double Began, double? Ended)> calls = [];
+    private readonly List<LinkRecord> links = [];
 
     /// <summary>Adds an all-reduce; without an end it goes on.</summary>
     public MadeUpRecorder AllReduce(double began, double? ended = null, int count = 10)
@@ -30,6 +31,13 @@ public sealed class MadeUpRecorder(int rank, int ranks, double ahead = 0)
     public MadeUpRecorder Recv(int from, double began, double? ended = null)
     {
         calls.Add((CallSignature.OfMessage(CollectiveCode.Recv, ElementType.Float32, 10, from, 7), began, ended));
+        return this;
+    }
+
+    /// <summary>Adds what has gone to another rank over TCP.</summary>
+    public MadeUpRecorder Sent(int to, long bytes, double seconds)
+    {
+        links.Add(new LinkRecord { Peer = to + 1, Bytes = bytes, BusyNanoseconds = (long)(seconds * 1e9) });
         return this;
     }
 
@@ -54,6 +62,7 @@ public sealed class MadeUpRecorder(int rank, int ranks, double ahead = 0)
             if (ended is { } end) (record.Ended, record.State) = (At(end), RecordState.Done);
         }
 
+        MemoryMarshal.AsBytes(CollectionsMarshal.AsSpan(links)).CopyTo(bytes.AsSpan(RecordLayout.LinksOffset));
         File.WriteAllBytes(Path.Combine(directory, $"rank-{rank}.recorder"), bytes);
     }
 

@@ -51,7 +51,7 @@ public sealed class DashboardPageTests : IDisposable
 
         // Nothing but the recorders tells of a hang.
         await Assertions.Expect(page.Locator(".banner")).ToBeEmptyAsync();
-        new MadeUpRecorder(1, 2).AllReduce(1, 1.1).Write(run.Directory, 10);
+        new MadeUpRecorder(1, 2).Sent(0, 8 << 20, 0.1).AllReduce(1, 1.1).Write(run.Directory, 10);
         new MadeUpRecorder(0, 2).AllReduce(1, 1.1).AllReduce(2).Write(run.Directory, 10);
         await page.Locator(".banner :text('missing collective on rank 1')").WaitForAsync(new LocatorWaitForOptions { Timeout = 120_000 });
 
@@ -65,8 +65,31 @@ public sealed class DashboardPageTests : IDisposable
         await dashboard.DisposeAsync();
         page = await OpenAsync(browser, new Uri(report), 1280, ColorScheme.Light);
         await page.Keyboard.PressAsync("2");
-        await page.Locator(".picture canvas").First.WaitForAsync();
+        await page.Locator(".card:has-text('Bandwidth of the network') canvas").WaitForAsync();
+        // No rank has spent any time on them.
+        await page.GetByLabel("What is shown").SelectOptionAsync("checkpoint_seconds");
+        await page.Locator(".picture canvas[aria-label^=Checkpoint]").WaitForAsync();
+        await ShowOtherKindsAsync(browser);
         Assert.Empty(errors);
+    }
+
+    /// <summary>What only parameter servers, gossips and federations have.</summary>
+    private async Task ShowOtherKindsAsync(IBrowser browser)
+    {
+        other.Write("config.json", """{"workload":"digits","strategy":"federated","client_labels":[[5,0,1],[0,7,2]]}""");
+        other.Write(
+            "summary.json", """{"staleness_histogram":[4,9,2],"consensus_history":[[1,0.5],[2,0.2]],"client_accuracies":[0.9,0.7]}""");
+        other.Write("metrics.jsonl", """{"round":1,"loss":2,"epsilon":0.5}""" + "\n" + """{"round":2,"loss":1,"epsilon":0.8}""" + "\n");
+        string report = Path.Combine(other.Root, "report.html");
+        RunReport.Write(other.Directory, report);
+        IPage page = await OpenAsync(browser, new Uri(report), 1280, ColorScheme.Light);
+        await page.Locator(".card:has-text('Privacy spent') canvas").WaitForAsync();
+        await page.Keyboard.PressAsync("2");
+        await page.Locator(".card:has-text('Samples of each label') canvas").WaitForAsync();
+        await page.Locator(".card:has-text('Accuracy for the clients') canvas").WaitForAsync();
+        await page.Keyboard.PressAsync("5");
+        await Assertions.Expect(page.Locator(".card:has-text('Staleness of updates') .bar")).ToHaveCountAsync(3);
+        await page.Locator(".card:has-text('from their mean') canvas").WaitForAsync();
     }
 
     private async Task<IPage> OpenAsync(IBrowser browser, Uri address, int width, ColorScheme theme)

@@ -89,6 +89,11 @@ public sealed class MetricFileTests : IDisposable
         while (file.ReadOn()) { }
 
         Assert.Equal([9], Values());
+        // Nobody has looked while it was shorter.
+        File.WriteAllBytes(path, [.. "{\"step\":1,\"loss\":3}\n{\"step\":2,\""u8, 0xFF, .. "\":1}\n{\"step\":3,\"loss\":4}\n"u8]);
+        while (file.ReadOn()) { }
+
+        Assert.Equal([3, 4], Values());
 
         IEnumerable<int> Values() => file.Curves(["loss"], 0, long.MaxValue, 100).Curves["loss"].Mean.Select(static value => (int)value!);
     }

@@ -14,6 +14,9 @@ internal sealed class MetricFile(string path, int detail)
     private const int PieceBytes = 256 << 10;
     private const int LongestLine = 64 << 20;
 
+    // Enough to have times in it, which no two runs have in common.
+    private const int BeginningBytes = 1024;
+
     // More than this takes longer than somebody who zooms wants to wait.
     private const long MostReadAgain = 24 << 20;
 
@@ -21,6 +24,7 @@ internal sealed class MetricFile(string path, int detail)
     private readonly List<Piece> pieces = [];
     private MetricTable table = new(_ => new MetricSeries(detail));
     private int pieceBytes = PieceBytes;
+    private byte[] beginning = [];
     private long position;
     private long length;
     private long first = long.MaxValue;
@@ -52,8 +56,7 @@ internal sealed class MetricFile(string path, int detail)
             if (!File.Exists(path)) return false;
             using SafeFileHandle file = Open();
             length = RandomAccess.GetLength(file);
-            // Another run has begun in the folder.
-            if (length < position) Forget();
+            if (length < position || !HasSameBeginning(file)) Forget();
             if (length == position) return false;
             byte[] buffer = ArrayPool<byte>.Shared.Rent(pieceBytes);
             try
@@ -63,6 +66,7 @@ internal sealed class MetricFile(string path, int detail)
                 if (whole > 0)
                 {
                     Piece piece = AddLines(buffer.AsSpan(0, whole), table) with { Offset = position };
+                    if (position == 0) beginning = buffer[..Math.Min(whole, BeginningBytes)];
                     position += whole;
                     if (piece.First <= piece.Last) pieces.Add(piece);
                     first = Math.Min(first, piece.First);
@@ -240,11 +244,18 @@ internal sealed class MetricFile(string path, int detail)
         return piece;
     }
 
+    // Another run in the folder may have written more than this one by the time somebody looks again.
+    private bool HasSameBeginning(SafeFileHandle file)
+    {
+        Span<byte> now = stackalloc byte[beginning.Length];
+        return now[..RandomAccess.Read(file, now, 0)].SequenceEqual(beginning);
+    }
+
     private void Forget()
     {
         table = new(_ => new MetricSeries(detail));
         pieces.Clear();
-        (position, first, last) = (0, long.MaxValue, 0);
+        (position, first, last, beginning) = (0, long.MaxValue, 0, []);
     }
 
     private SafeFileHandle Open() => File.OpenHandle(path, FileMode.Open, FileAccess.Read, FileShare.ReadWrite | FileShare.Delete);

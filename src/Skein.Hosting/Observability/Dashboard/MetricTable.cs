@@ -63,7 +63,8 @@ internal sealed class MetricTable(
                 else if (column.Series is { } series) values.Add((series, (float)json.GetDouble()));
             }
         }
-        catch (JsonException)
+        // The latter for a name that is no UTF-8.
+        catch (Exception error) when (error is JsonException or InvalidOperationException)
         {
             return null;
         }

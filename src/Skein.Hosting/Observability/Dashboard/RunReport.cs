@@ -29,17 +29,23 @@ public static class RunReport
         while (run.Metrics(run.Ranks).Read < 1) { }
 
         var answers = new DashboardAnswers(library);
-        string[] names = [.. run.Metrics(run.Ranks).Files.Take(1).SelectMany(static file => file.Names(withZeros: false))];
         var known = new Dictionary<string, object?>();
         foreach (string question in (string[])["runs", "run", "names", "collectives", "findings", "logs"]) known[question] = Ask(question);
-        known["curves"] = Ask("curves", ("name", names), ("points", Text(Points)));
-        foreach (string name in names) known[$"ranks/{name}"] = Ask("ranks", ("name", name), ("points", Text(RankPoints)));
+        known["curves"] = Ask("curves", ("name", Names(withZeros: false)), ("points", Text(Points)));
+        // What rank 0 has none of can be chosen too, and others may have it.
+        foreach (string name in Names(withZeros: true))
+        {
+            known[$"ranks/{name}"] = Ask("ranks", ("name", name), ("points", Text(RankPoints)));
+        }
+
         string page = DashboardPage.Alone(WebUtility.HtmlEncode(run.Name), JsonSerializer.Serialize(known, DashboardAnswers.Json));
         DurableFile.Write(path, file => file.Write(Encoding.UTF8.GetBytes(page)));
 
         object? Ask(string question, params (string Name, StringValues Value)[] query) => answers.Answer(
             question,
             new QueryCollection(query.Append(("run", run.Name)).ToDictionary(static part => part.Item1, static part => part.Item2)));
+
+        string[] Names(bool withZeros) => [.. run.Metrics(run.Ranks).Files.Take(1).SelectMany(file => file.Names(withZeros))];
 
         static string Text(int number) => number.ToString(CultureInfo.InvariantCulture);
     }

@@ -1,5 +1,6 @@
 import { Chart } from './chart.js';
 import { card, make, table } from './dom.js';
+import { marksOf } from './events.js';
 import { format, titleOf, unitOf } from './format.js';
 
 const results = ['test_loss', 'test_accuracy', 'train_loss', 'perplexity', 'steps', 'samples_per_second', 'wall_seconds', 'peak_rss_bytes',
@@ -12,7 +13,7 @@ export function settingsView(app) {
     element,
     refresh() {
       const runs = app.selected, isOne = runs.length === 1;
-            const histogram = isOne && runs[0].detail.result?.staleness_histogram;
+      const histogram = isOne && runs[0].detail.result?.staleness_histogram;
       const distances = runs.filter(run => run.detail.result?.consensus_history);
       element.replaceChildren(make(isOne ? 'div.columns' : 'div.view',
         make('div.view', comparison('Results', runs, runs.map(run => resultsOf(run.detail.result))), histogram && staleness(histogram),
@@ -22,7 +23,7 @@ export function settingsView(app) {
       consensus.draw(distances.map(run => {
         const history = run.detail.result.consensus_history;
         return { label: run.name, color: run.color, x: history.map(([step]) => step), mean: history.map(([, distance]) => distance) };
-      }));
+      }), { marks: marksOf(distances[0].detail) });
     },
     close: () => consensus.close(),
   };
