@@ -96,16 +96,20 @@ internal sealed class StepReplay
     /// <param name="staying">The wait that each would still have, as a share of the time that the run has taken.</param>
     public double GainOfCores(double staying = 0)
     {
-        // A rank learns of its waits only now and then: they belong to all of its steps.
-        double[] waits = [.. CoreWaits.Select(rank => rank.Share - staying)];
-        // Communication is timed on the rank that comes last, the one that waits most. That loses its core there more often than
-        // elsewhere, as it gives it up to wait, and for a whole time slice: the quickest steps tell how long it takes without.
-        int last = Array.IndexOf(waits, waits.Max());
-        double[] communication = [.. Enumerable.Range(0, Lines[0].Length).Select(Communication).Order()];
-        double all = communication.Sum(), quick = communication[(int)(Quickest * communication.Length)] * communication.Length;
-        double spared = Math.Clamp(all - quick, 0, waits[last] * Seconds);
-        waits[last] = Math.Min(1, ((waits[last] * Seconds) - spared) / (Seconds - all));
-        return Gain((place, line, _) => line.OwnSeconds * (1 - waits[place]), all > 0 ? 1 - (spared / all) : 1);
+        // A rank learns of its waits only now and then, and has them in collectives too: they are taken from the run as a whole.
+        double[] spared = [.. CoreWaits.Select(rank => (rank.Share - staying) * Seconds)];
+        // All wait for the rank that waits most. What the others took is no measure of the work, since a core that rests for half of each
+        // step computes more slowly: their usual step only tells how quick it cannot get.
+        double least = Lines.Select((rank, place) => AllAt(0.5, rank.Select(static line => line.OwnSeconds)) - spared[place]).Max()
+            + AllAt(Quickest, Enumerable.Range(0, Lines[0].Length).Select(Communication));
+        return Math.Clamp(Math.Min(spared.Max(), Seconds - least) / Seconds, 0, 1);
+
+        // The time of all steps, if each took as long as a quantile of them.
+        static double AllAt(double quantile, IEnumerable<double> steps)
+        {
+            double[] sorted = [.. steps.Order()];
+            return sorted[(int)(quantile * sorted.Length)] * sorted.Length;
+        }
     }
 
     /// <summary>A rank's share of the time that goes to something, and how long that is.</summary>

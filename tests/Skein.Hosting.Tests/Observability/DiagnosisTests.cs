@@ -86,6 +86,34 @@ public sealed class DiagnosisTests : IDisposable
     }
 
     [Fact]
+    public void A_rank_that_rests_while_another_has_no_core_is_no_measure_of_the_work()
+    {
+        Finding found = Assert.Single(Diagnosis.Of(Write("busy", 1, static line =>
+        {
+            if (line.Rank == 1) line.WaitForCore(1);
+            else if (line.Step % 5 == line.Rank) line.Backward *= 1.8;
+        })));
+        Write("healthy", 2, static _ => { });
+        Assert.InRange(SecondsOf("busy") * (1 - found.ExpectedGain!.Value) / SecondsOf("healthy"), 0.96, 1.04);
+    }
+
+    [Fact]
+    public void A_link_with_a_tenth_of_the_others_speed_is_named()
+    {
+        string run = Write("slow", 1, static _ => { }, communication: 0.05);
+        for (int rank = 0; rank < 3; rank++)
+        {
+            new MadeUpRecorder(rank, 3).Sent((rank + 1) % 3, 100_000_000, rank == 2 ? 10 : 1).Write(run, 10);
+        }
+
+        Finding found = Assert.Single(Diagnosis.Of(run));
+        Assert.Equal(("slow-link", 2), (found.Cause, found.Rank));
+        Assert.StartsWith("rank 2 sends 10 MB/s to rank 0", found.Evidence, StringComparison.Ordinal);
+        Write("healthy", 2, static _ => { }, communication: 0.005);
+        Assert.InRange(SecondsOf("slow") * (1 - found.ExpectedGain!.Value) / SecondsOf("healthy"), 0.98, 1.02);
+    }
+
+    [Fact]
     public void A_host_that_is_busy_as_a_whole_is_told_of_and_is_no_finding()
     {
         var told = new List<string>();
