@@ -54,6 +54,10 @@ public sealed class OptionValueTests
     [InlineData("--redundancy-every is 0: give a whole number from 1", "train --workers 2 --redundancy 1 --redundancy-every 0")]
     [InlineData("--elastic is 1:2, but --strategy pipeline needs all its workers: give 2:2 …", "train --strategy pipeline --elastic 1:2")]
     [InlineData("--redundancy is 2, but a server has one copy at most: give 1", "train --strategy parameter-server --redundancy 2")]
+    [InlineData("--evaluate-every is 0: …", "train --evaluate-every 0")]
+    [InlineData("--evaluate-every is 9, but with --gossip push …", "train --strategy gossip --gossip push --workers 2 --evaluate-every 9")]
+    [InlineData(
+        "--evaluate-every is 9, but with --balance …", "train --strategy parameter-server --consistency async --balance --evaluate-every 9")]
     [InlineData("--planned-step is 0: …", "train --planned-step 0")]
     [InlineData("a loss of 1 cannot be simulated: …", "simulate allreduce --loss 1")]
     public Task A_value_that_makes_no_sense_is_one_line_and_code_2(string message, string arguments) =>

@@ -1,6 +1,8 @@
 using System.Collections.Concurrent;
 using System.Net;
 using System.Net.Sockets;
+using System.Text.Json;
+using System.Text.RegularExpressions;
 using System.Text;
 
 namespace Skein.EndToEnd;
@@ -21,6 +23,7 @@ public sealed class TelemetryTests : IDisposable
         collector.Start();
         Task serving = ServeAsync(collector, received);
         string run = Path.Combine(directory, "run");
+        bool isScraped;
         await using (var job = SkeinProcess.Start(
             [("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf"), ("OTEL_METRIC_EXPORT_INTERVAL", "500")],
             "train", "digits", "--workers", "2", "--batch-size", "48", "--epochs", "1000000", "--run-dir", run,
@@ -46,6 +49,7 @@ public sealed class TelemetryTests : IDisposable
             }
 
             using PrometheusServer? prometheus = PrometheusServer.Start(metrics, metrics + 1, metrics + 2);
+            isScraped = prometheus is not null;
             if (prometheus is not null)
             {
                 Assert.Equal(3, (await prometheus.ReadAsync("up", 3)).Sum());
@@ -60,6 +64,59 @@ public sealed class TelemetryTests : IDisposable
         await serving;
         Assert.Contains("skein.training.loss", received["/v1/metrics"], StringComparison.Ordinal);
         Assert.Contains("skein.training.step", received["/v1/traces"], StringComparison.Ordinal);
+        Assert.SkipUnless(isScraped, "Prometheus is not installed (Debian: apt-get install prometheus)");
+    }
+
+    [Fact]
+    public async Task Evaluations_are_in_the_metrics_and_for_TensorBoard_and_change_nothing()
+    {
+        string run = Path.Combine(directory, "run");
+        string[] training = ["digits", "--workers", "2", "--batch-size", "48"];
+        JsonElement whole = await TrainingResult.RunAsync([.. training, "--max-steps", "50", "--evaluate-every", "20", "--run-dir", run]);
+        JsonElement forty = await TrainingResult.RunAsync([.. training, "--max-steps", "40", "--run-dir", Path.Combine(directory, "40")]);
+        Assert.Equal(forty.Losses(), whole.Losses()[..40]);
+        JsonElement[] measured =
+        [
+            .. File.ReadLines(Path.Combine(run, "metrics.jsonl")).Select(TrainingResult.Parse)
+                .Where(static line => line.TryGetProperty("test_accuracy", out _)),
+        ];
+        Assert.Equal([21, 41], measured.Select(static line => line.GetProperty("step").GetInt32()));
+        Assert.All(["test_loss", "test_accuracy"], name =>
+            Assert.Equal(forty.GetProperty(name).GetDouble(), measured[1].GetProperty(name).GetDouble()));
+        byte[] events = await File.ReadAllBytesAsync(
+            Assert.Single(Directory.GetFiles(run, "events.out.tfevents.*")), TestContext.Current.CancellationToken);
+        Assert.Equal((3, 1), (events.AsSpan().Count("test/accuracy"u8), events.AsSpan().Count("seconds/backward"u8)));
+    }
+
+    [Fact]
+    public async Task A_federation_has_its_rounds_for_TensorBoard()
+    {
+        var (code, _, errors) = await SkeinProcess.RunAsync("federated", "simulate", "--rounds", "2", "--run-dir", directory);
+        Assert.True(code == 0, string.Join('\n', errors));
+        byte[] events = await File.ReadAllBytesAsync(
+            Assert.Single(Directory.GetFiles(directory, "events.out.tfevents.*")), TestContext.Current.CancellationToken);
+        Assert.Equal((2, 2), (events.AsSpan().Count("test/accuracy"u8), events.AsSpan().Count("clients/arrived"u8)));
+    }
+
+    [Fact]
+    public async Task On_a_terminal_the_ranks_are_shown_while_they_train()
+    {
+        string command =
+            $"stty cols 120 rows 40; exec dotnet '{SkeinProcess.Program}' train digits --workers 2 --epochs 1000000 --run-dir {directory}";
+        await using SkeinProcess job = SkeinProcess.StartProgram(
+            "script", [("TERM", "xterm"), ("CI", null)], "--quiet", "--command", command, "/dev/null");
+        await job.WaitForLinesAsync(2, static line => line.Contains("digits · mlp · ddp · 2 ranks", StringComparison.Ordinal));
+        await job.WaitForLinesAsync(1, static line => line.Contains("to go", StringComparison.Ordinal));
+        await job.WaitForLinesAsync(1, static line => Regex.IsMatch(line, @"^\s*1\s+\d+\s.*\d MiB"));
+    }
+
+    [Fact]
+    public async Task A_loss_that_overflows_is_traced_to_a_layer_and_its_samples()
+    {
+        var (code, _, errors) = await SkeinProcess.RunAsync(
+            "train", "digits", "--optimizer", "adamw", "--learning-rate", "1000000", "--detect-anomaly", "--run-dir", directory);
+        Assert.Equal(1, code);
+        Assert.Matches(@"in step \d+ on rank 0 in the output of module '\d' \(Linear\).* for sample \d+", errors[^1]);
     }
 
     private static async Task ServeAsync(HttpListener listener, ConcurrentDictionary<string, string> received)

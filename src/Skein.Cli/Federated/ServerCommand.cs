@@ -58,9 +58,11 @@ internal static class ServerCommand
     {
         var clock = Stopwatch.StartNew();
         var rounds = new List<RoundRecord>();
+        using var events = new RunEvents(directory.FullPath, null);
         await foreach (RoundRecord record in server.RoundsAsync(cancellationToken))
         {
             rounds.Add(record);
+            events.Add(record.Round, record.Evaluation);
             directory.AddMetrics(
                 FederatedSummary.MetricsOf(record.Round, record.Evaluation, clock.Elapsed, record.ClientsBefore, after: null));
             await Console.Error.WriteLineAsync(

@@ -59,7 +59,9 @@ internal static class SimulateCommand
         }
 
         using RunDirectory directory = RunDirectory.Create(asked.RunDirectory, workload.Name, goesOn: false);
-        directory.Write("config.json", SimulateConfiguration.Of(asked, data, clients));
+        SimulateConfiguration configuration = SimulateConfiguration.Of(asked, data, clients);
+        directory.Write("config.json", configuration);
+        using var events = new RunEvents(directory.FullPath, configuration);
         if (asked.Protection.NoiseSeed is { } seed)
         {
             CommandLine.Report(
@@ -67,7 +69,7 @@ internal static class SimulateCommand
         }
 
         if (asked.Protection.WarningFor(asked.Rounds, asked.Fraction, clients.Count) is { } warning) CommandLine.Report(warning);
-        TrainSummary summary = await TrainAsync(asked, simulation, data, directory, interruption.Token);
+        TrainSummary summary = await TrainAsync(asked, simulation, data, directory, events, interruption.Token);
         simulation.Model.eval();
         using (no_grad()) summary = summary.WithMetrics(workload.Evaluate?.Invoke(simulation.Model, data));
         Comparison? comparison = asked.Compares ? await Comparison.TrainAsync(asked, data, clients, interruption.Token) : null;
@@ -79,7 +81,7 @@ internal static class SimulateCommand
     }
 
     private static async Task<TrainSummary> TrainAsync(
-        SimulateOptions asked, FederatedSimulation simulation, WorkloadData data, RunDirectory directory,
+        SimulateOptions asked, FederatedSimulation simulation, WorkloadData data, RunDirectory directory, RunEvents events,
         CancellationToken cancellationToken)
     {
         var clock = Stopwatch.StartNew();
@@ -105,6 +107,7 @@ internal static class SimulateCommand
             ledger.Add(round.ForLedger(ParameterChecksum.Of(simulation.Model), simulation.SecureAggregation));
             rounds.Add(round);
             evaluations.Add(evaluation);
+            events.Add(round, evaluation);
             ClientEvaluation? served = await simulation.EvaluateClientsAsync(round.Members, data.Test, tested, cancellationToken);
             directory.AddMetrics(FederatedSummary.MetricsOf(round, evaluation, clock.Elapsed, before: null, served));
             if (!round.IsApplied)

@@ -1,4 +1,5 @@
 using System.Text.Json;
+using Skein.Federated;
 using Skein.Hosting.Observability;
 using Skein.Training;
 
@@ -7,12 +8,20 @@ namespace Skein.Cli.Train;
 /// <summary>Shows a run to TensorBoard, in a file of its folder. Not thread-safe.</summary>
 internal sealed class RunEvents : IDisposable
 {
-    private readonly TensorBoardWriter writer;
+    // TensorBoard shows a thousand points of a curve, and has to read all.
+    private const int StepsBetweenPhases = 50;
 
-    public RunEvents(string directory, TrainConfiguration configuration)
+    private readonly TensorBoardWriter writer;
+    private long steps;
+
+    /// <summary>Begins the file.</summary>
+    /// <param name="directory">The run's folder.</param>
+    /// <param name="configuration">Its settings; null for none.</param>
+    public RunEvents(string directory, RunEnvironment? configuration)
     {
         writer = new TensorBoardWriter(directory);
-        JsonElement settings = JsonSerializer.SerializeToElement(configuration, TrainSummary.Json);
+        if (configuration is null) return;
+        JsonElement settings = JsonSerializer.SerializeToElement(configuration, configuration.GetType(), TrainSummary.Json);
         writer.AddHyperparameters(
             settings.EnumerateObject().Select(static setting => KeyValuePair.Create(setting.Name, ValueOf(setting.Value))));
         writer.AddText(0, "command", $"    skein {string.Join(' ', configuration.Command)}");
@@ -21,19 +30,43 @@ internal sealed class RunEvents : IDisposable
     /// <summary>Adds a step.</summary>
     /// <param name="step">What it was.</param>
     /// <param name="total">How many there have been, over all fits.</param>
-    public void Add(StepInfo step, long total) => writer.AddScalars(
-        total, ("loss", step.Loss), ("learning_rate", step.LearningRate),
-        ("samples_per_second", step.Samples / step.Phases.Total.TotalSeconds));
+    public void Add(StepInfo step, long total)
+    {
+        StepPhases phases = step.Phases;
+        writer.AddScalars(
+            total, ("loss", step.Loss), ("learning_rate", step.LearningRate),
+            ("samples_per_second", step.Samples / phases.Total.TotalSeconds));
+        AddIfKnown(total, "gradient_norm", step.GradientNorm);
+        if (++steps % StepsBetweenPhases != 0) return;
+        writer.AddScalars(
+            total, ("seconds/data", phases.Data.TotalSeconds), ("seconds/forward", phases.Forward.TotalSeconds),
+            ("seconds/backward", phases.Backward.TotalSeconds), ("seconds/communication", phases.Communication.TotalSeconds),
+            ("seconds/optimizer", phases.Optimizer.TotalSeconds));
+    }
 
-    /// <summary>Adds what the trained model does on the test data.</summary>
+    /// <summary>Adds a round of a federation, and what its model does on the test data if that is known.</summary>
+    public void Add(FederatedRound round, EvaluationReport? evaluation)
+    {
+        writer.AddScalars(round.Round, ("clients/selected", round.Selected), ("clients/arrived", round.Arrived));
+        AddIfKnown(round.Round, "loss", round.Loss);
+        AddIfKnown(round.Round, "epsilon", round.Privacy?.Epsilon);
+        if (evaluation is not null) Add(evaluation, round.Round);
+    }
+
+    /// <summary>Adds what the model does on the test data.</summary>
     public void Add(EvaluationReport evaluation, long total)
     {
         writer.AddScalars(total, ("test/loss", evaluation.Loss));
-        if (evaluation.Accuracy is { } accuracy) writer.AddScalars(total, ("test/accuracy", accuracy));
+        AddIfKnown(total, "test/accuracy", evaluation.Accuracy);
     }
 
     /// <inheritdoc/>
     public void Dispose() => writer.Dispose();
+
+    private void AddIfKnown(long step, string tag, double? value)
+    {
+        if (value is { } known) writer.AddScalars(step, (tag, known));
+    }
 
     private static object? ValueOf(JsonElement value) => value.ValueKind switch
     {

@@ -100,6 +100,9 @@ internal sealed record TrainOptions
     /// <summary>True when a value that is no number is to be traced to where it came from.</summary>
     public required bool DetectAnomaly { get; init; }
 
+    /// <summary>The steps between evaluations on the test data. Null: there is one, in the end.</summary>
+    public required int? EvaluateEvery { get; init; }
+
     /// <summary>True when rank 0 shows in the end where the workers' time has gone.</summary>
     public required bool ShowsAccount { get; init; }
 
@@ -130,6 +133,15 @@ internal sealed record TrainOptions
         throw new UsageException(
             $"a batch of {BatchSize} does not divide by {workers} ({BatchSize} = {sharing} * {share} + {rest}): "
             + $"use --batch-size {nearest}, or another number of workers");
+    }
+
+    /// <summary>Checks the options for workers that never meet while they train.</summary>
+    /// <param name="reason">The option that makes them so.</param>
+    /// <exception cref="UsageException">They are to measure the model together.</exception>
+    public void RefuseEvaluations(string reason)
+    {
+        if (EvaluateEvery is not { } every) return;
+        throw new UsageException($"--evaluate-every is {every}, but with {reason} the workers do not meet before the end: leave it out");
     }
 
     /// <summary>Returns these options once it is known that the strategy's workers can share a step.</summary>

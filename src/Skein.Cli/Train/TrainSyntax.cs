@@ -60,6 +60,8 @@ internal static class TrainSyntax
     private static readonly Option<long?> VerifyReplicas = NewOption.Number<long?>(
         "--verify-replicas", "K", "Every K steps, compare what workers hold in common, and end with the name of one that differs");
 
+    private static readonly Option<int?> EvaluateEvery = NewOption.Number<int?>(
+        "--evaluate-every", "K", "Measure the model on the test data after every K steps, for curves of test loss and accuracy");
     private static readonly Option<bool> DetectAnomaly = NewOption.Flag(
         "--detect-anomaly", "Trace a loss or gradient that is no number to the layer, the rank, the step and the samples where it began");
 
@@ -76,7 +78,7 @@ internal static class TrainSyntax
         Option[] rest =
         [
             .. ofStrategies, Straggler, .. ChaosSyntax.All,
-            TraceSyntax.Trace, .. HangSyntax.All,
+            EvaluateEvery, TraceSyntax.Trace, .. HangSyntax.All,
             VerifyReplicas, DetectAnomaly, Where, PlannedStep, ServerSyntax.AllowNonFinite, .. TelemetrySyntax.All, .. LanguageSyntax.All,
         ];
         foreach (Option option in rest) command.Add(option);
@@ -151,6 +153,7 @@ internal static class TrainSyntax
             VerifyReplicas = parsed.GetValue(VerifyReplicas) is { } every ? Usage.AtLeast(VerifyReplicas.Name, every, 1) : null,
             AllowNonFinite = parsed.GetValue(ServerSyntax.AllowNonFinite),
             DetectAnomaly = parsed.GetValue(DetectAnomaly),
+            EvaluateEvery = parsed.GetValue(EvaluateEvery) is { } apart ? (int)Usage.AtLeast(EvaluateEvery.Name, apart, 1) : null,
             ShowsAccount = parsed.GetValue(Where),
             PlannedStep = parsed.GetValue(PlannedStep) is { } planned
                 ? TimeSpan.FromSeconds(Usage.Within(PlannedStep.Name, planned, 1e-6, 1e9))

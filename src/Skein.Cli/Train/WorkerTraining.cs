@@ -83,6 +83,12 @@ internal sealed class WorkerTraining : IAsyncDisposable
             DetectAnomaly = options.DetectAnomaly,
             PlannedStep = options.PlannedStep,
             LearningRate = step => options.Defaults.LearningRateAt(step, options.LearningRate),
+            Validation = options.EvaluateEvery is { } every ? new(data.Test) { EverySteps = every } : null,
+            EvaluationCompleted = measured =>
+            {
+                log?.Add(measured);
+                events?.Add(measured.Report, Trainer!.Position.TotalSteps);
+            },
             StepCompleted = step =>
             {
                 account?.Add(step);

@@ -21,6 +21,7 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
     private readonly long start = Stopwatch.GetTimestamp();
     private ProcessUsage before = ProcessUsage.Now();
     private long bytesBefore = bytesSent?.Invoke() ?? 0;
+    private EvaluationReport? evaluation;
 
     /// <summary>Adds a step.</summary>
     /// <exception cref="IOException">The line cannot be written.</exception>
@@ -39,6 +40,9 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
         if (step.ConsensusDistance is { } distance) line.Add("consensus_distance"u8, distance);
         if (step.UpdateStaleness is { } staleness) line.Add("update_staleness"u8, staleness);
         if (step.TimesPlanned is { } times) line.Add("times_planned"u8, times);
+        if (evaluation is not null) line.Add("test_loss"u8, evaluation.Loss);
+        if (evaluation?.Accuracy is { } accuracy) line.Add("test_accuracy"u8, accuracy);
+        evaluation = null;
         line.Add("samples"u8, step.Samples);
         line.Add("elapsed_seconds"u8, now);
         line.Add("compute_seconds"u8, step.ComputeTime);
@@ -72,6 +76,16 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
         line.Add("cores"u8, Environment.ProcessorCount);
         line.WriteTo(stream);
         before = usage;
+    }
+
+    /// <summary>
+    /// Lets the next step's line tell of an evaluation, which is of the same model as that step's loss. For
+    /// <see cref="Trainer{TBatch}.EvaluationCompleted"/>.
+    /// </summary>
+    public void Add(EvaluationInfo measured)
+    {
+        ArgumentNullException.ThrowIfNull(measured);
+        evaluation = measured.Report;
     }
 
     /// <summary>Adds a step that this rank has not finished, since the loss of its samples was no number.</summary>

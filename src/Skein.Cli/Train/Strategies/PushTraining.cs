@@ -35,6 +35,7 @@ internal sealed class PushTraining : TrainStrategy
                 $"--algorithm is {OptionNames.Of(asked.Algorithm.Value)}, but --gossip push uses no all-reduce: leave it out");
         }
 
+        asked.RefuseEvaluations("--gossip push");
         options.Validate(asked.WorldSize);
         this.options = options;
         this.restarts = restarts;

@@ -65,6 +65,7 @@ internal sealed class ServerTraining : TrainStrategy
             throw new UsageException("--algorithm needs --strategy ddp: parameter servers use no all-reduce");
         }
 
+        if (server.Balance) asked.RefuseEvaluations("--balance");
         settings = server.ToSettings(
             asked.WorldSize, asked.Optimizer, asked.Defaults.WeightDecay ?? 0, asked.Seed, ServerSyntax.ReadTimeout());
         this.server = server;
