@@ -38,6 +38,7 @@ internal static class TelemetryOverhead
         DefaultValueFactory = static _ => ["mlp", "cnn"],
     };
 
+    private static readonly Option<bool> NoTrace = new("--no-trace") { Description = "Leave out the runs with a trace" };
     private static readonly Option<int> Pieces = new("--pieces") { DefaultValueFactory = static _ => 400 };
     private static readonly Argument<string> Model = new("model");
     private static readonly Argument<string> What = new("what");
@@ -45,7 +46,7 @@ internal static class TelemetryOverhead
 
     public static Command Command()
     {
-        var command = new Command("overhead", "What everything on, and tracing, adds to a step") { Rounds, Pieces, Models };
+        var command = new Command("overhead", "What everything on, and tracing, adds to a step") { Rounds, Pieces, Models, NoTrace };
         command.SetAction(RunAsync);
         return command;
     }
@@ -69,7 +70,7 @@ internal static class TelemetryOverhead
         {
             var steps = new List<double>();
             var added = new List<string>();
-            foreach (string what in new[] { "all", "trace" })
+            foreach (string what in parsed.GetValue(NoTrace) ? ["all"] : (string[])["all", "trace"])
             {
                 var (time, median) = (new List<double>(), new List<double>());
                 for (int round = 0; round < parsed.GetValue(Rounds); round++)
@@ -144,7 +145,7 @@ internal static class TelemetryOverhead
         using nn.Module<Tensor, Tensor> model = DataParallelWorker.Make(name);
         using InMemoryDataset data = DataParallelWorker.Images(2048);
         using var file = File.Create(Path.Combine(run, $"rank-{group.Rank}.metrics.jsonl"));
-        var log = new StepLog(file, () => group.BytesSent);
+        var log = new StepLog(file, () => group.BytesSent) { IsBatched = true };
         using var events = new TensorBoardWriter(run);
         using TelemetryExport? export = traces ? null : TelemetryExport.Start(group.Rank, MetricsPort + group.Rank, new Uri(Collector));
         using var prometheus = new HttpClient(new SocketsHttpHandler { UseProxy = false });
@@ -167,6 +168,7 @@ internal static class TelemetryOverhead
                 }
 
                 if (step.Step % Piece != 0) return;
+                log.Flush();
                 time.Add(Stopwatch.GetElapsedTime(since).TotalSeconds);
                 isOn = time.Count < Settling || IsOn(time.Count - Settling);
                 if (traces) StepsOf(TraceLog.OfThisProcess) = isOn ? TraceSteps.All : default;

@@ -64,7 +64,9 @@ internal sealed class WorkerTraining : IAsyncDisposable
             metrics = RunDirectory.OpenMetrics(run, $"rank-{worker.Place.Rank}.metrics.jsonl", goesOn || options.Checkpoints.Resume);
         }
 
-        log = (directory?.Metrics ?? metrics) is { } lines ? new StepLog(lines, job.BytesSent) : null;
+        // A job that outlives a killed worker would have a gap where that one's last lines belong.
+        bool endsWithWorker = options.Elastic is null && (options.Strategy.HasGroup || options.WorldSize == 1);
+        log = (directory?.Metrics ?? metrics) is { } lines ? new StepLog(lines, job.BytesSent) { IsBatched = endsWithWorker } : null;
         account = options.ShowsAccount ? new StepAccount() : null;
         if (guard is not null) guard.Diverging = step => log?.AddUnfinished(step);
         // Who looks for where it began has to be the first to see it.
@@ -148,6 +150,10 @@ internal sealed class WorkerTraining : IAsyncDisposable
         {
             log?.AddUnfinished(error.Step);
             throw;
+        }
+        finally
+        {
+            log?.Flush();
         }
     }
 

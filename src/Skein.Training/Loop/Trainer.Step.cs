@@ -13,7 +13,7 @@ public partial class Trainer<TBatch>
     private const int StepsBetweenNorms = 100;
 
     // An activity for each would slow short steps down, and flood a collector.
-    private const int SpansPerSecond = 10;
+    private const int SpansPerSecond = 5;
     private readonly SampledSteps spans = new();
 
     // Where this thread's time is booked; a new one for each fit.

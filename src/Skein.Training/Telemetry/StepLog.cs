@@ -6,7 +6,7 @@ namespace Skein.Training;
 
 /// <summary>
 /// Writes a line of JSON about each step: what it was, what this rank spent the time on, and what the process took. Each line is there
-/// when the step is over, whatever becomes of the process. <c>skein diagnose</c> reads the lines of all ranks,
+/// when the step is over, whatever becomes of the process, unless <see cref="IsBatched"/>. <c>skein diagnose</c> reads those of all ranks,
 /// <c>rank-N.metrics.jsonl</c> in a run's folder. For <see cref="Trainer{TBatch}.StepCompleted"/>; not thread-safe.
 /// </summary>
 /// <param name="stream">Gets each line in one piece; its owner disposes it.</param>
@@ -14,68 +14,49 @@ namespace Skein.Training;
 public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
 {
     // Reading it takes as long as a short step.
-    private static readonly long SystemInterval = Stopwatch.Frequency / 10;
+    private static readonly long SystemInterval = Stopwatch.Frequency / 5;
+    private static readonly TimeSpan LongestWait = TimeSpan.FromMilliseconds(500);
 
-    private readonly NumberLine line = new();
+    private readonly Lock gate = new();
+    private readonly Queue<Entry> waiting = new();
+    private readonly NumberLines lines = new();
     private readonly SampledSteps sampled = new();
     private readonly long start = Stopwatch.GetTimestamp();
     private ProcessUsage before = ProcessUsage.Now();
     private long bytesBefore = bytesSent?.Invoke() ?? 0;
     private EvaluationReport? evaluation;
+    private TimeSpan processorOfStep;
+    private int stepsUnread;
+    private bool isWatched;
+
+    /// <summary>
+    /// True to write the lines of short steps together, about five times a second, and each within half a second: a line by itself takes
+    /// a hundredth of a step of 7 ms. A process that is killed then leaves no lines of its last moment, and <see cref="Flush"/> is to be
+    /// called after the last step.
+    /// </summary>
+    public bool IsBatched { get; init; }
 
     /// <summary>Adds a step.</summary>
     /// <exception cref="IOException">The line cannot be written.</exception>
     public void Add(StepInfo step)
     {
-        TimeSpan now = Stopwatch.GetElapsedTime(start);
-        ProcessUsage usage = sampled.Next(SystemInterval) ? ProcessUsage.Now() : before.WithTimesOfNow();
-        line.Add("step"u8, step.Step);
-        line.Add("epoch"u8, step.Epoch);
-        line.Add("loss"u8, step.Loss);
-        if (!step.OwnLossIsFinite) line.Add("own_loss_is_finite"u8, "false"u8);
-        line.Add("own_loss"u8, step.OwnLoss ?? double.NaN);
-        line.Add("own_samples"u8, step.OwnSamples);
-        line.Add("learning_rate"u8, step.LearningRate);
-        if (step.GradientNorm is { } norm) line.Add("gradient_norm"u8, norm);
-        if (step.ConsensusDistance is { } distance) line.Add("consensus_distance"u8, distance);
-        if (step.UpdateStaleness is { } staleness) line.Add("update_staleness"u8, staleness);
-        if (step.TimesPlanned is { } times) line.Add("times_planned"u8, times);
-        if (evaluation is not null) line.Add("test_loss"u8, evaluation.Loss);
-        if (evaluation?.Accuracy is { } accuracy) line.Add("test_accuracy"u8, accuracy);
-        evaluation = null;
-        line.Add("samples"u8, step.Samples);
-        line.Add("elapsed_seconds"u8, now);
-        line.Add("compute_seconds"u8, step.ComputeTime);
-        line.Add("communication_seconds"u8, step.CommunicationTime);
-        line.Add("step_seconds"u8, step.Phases.Total);
-        line.Add("data_seconds"u8, step.Phases.Data);
-        line.Add("forward_seconds"u8, step.Phases.Forward);
-        line.Add("backward_seconds"u8, step.Phases.Backward);
-        line.Add("copy_seconds"u8, step.Phases.Copies);
-        line.Add("optimizer_seconds"u8, step.Phases.Optimizer);
-        line.Add("checkpoint_seconds"u8, step.Phases.Checkpoint);
-        line.Add("overlapped_seconds"u8, step.Phases.Overlapped);
-        line.Add("samples_per_second"u8, step.Samples / step.Phases.Total.TotalSeconds);
-        if (bytesSent is not null)
+        stepsUnread++;
+        // Also the first steps are to have a processor time, however short they are.
+        bool reads = sampled.Next(SystemInterval) || processorOfStep == TimeSpan.Zero;
+        ProcessUsage usage = reads ? ProcessUsage.Now() : before with { GarbageCollection = GC.GetTotalPauseDuration() };
+        if (reads) (processorOfStep, stepsUnread) = ((usage.Processor - before.Processor) / stepsUnread, 0);
+        long bytes = bytesSent?.Invoke() ?? 0;
+        var entry = new Entry(
+            step, evaluation, Stopwatch.GetElapsedTime(start), bytes - bytesBefore, torch.Tensor.TotalCount,
+            usage.Since(before) with { Processor = processorOfStep });
+        (before, bytesBefore, evaluation) = (usage, bytes, null);
+        lock (gate)
         {
-            long bytes = bytesSent();
-            line.Add("bytes_sent"u8, bytes - bytesBefore);
-            bytesBefore = bytes;
+            waiting.Enqueue(entry);
+            // A run is resumed after its checkpoint, and needs the lines up to there.
+            if (!IsBatched || reads || !float.IsFinite(step.Loss) || step.Phases.Checkpoint > TimeSpan.Zero) Flush();
+            else if (!isWatched) _ = FlushLaterAsync();
         }
-
-        line.Add("cpu_seconds"u8, usage.Processor - before.Processor);
-        // Each fit has a thread of its own, which begins at 0.
-        ThreadUsage thread = usage.Reader == before.Reader ? usage.OfThread.Since(before.OfThread) : usage.OfThread;
-        line.Add("core_wait_seconds"u8, thread.CoreWait);
-        line.Add("kernel_seconds"u8, thread.Kernel);
-        line.Add("page_faults"u8, thread.PageFaults);
-        line.Add("gc_pause_seconds"u8, usage.GarbageCollection - before.GarbageCollection);
-        line.Add("rss_bytes"u8, usage.ResidentBytes);
-        line.Add("tensors"u8, torch.Tensor.TotalCount);
-        line.Add("threads"u8, usage.Threads);
-        line.Add("cores"u8, Environment.ProcessorCount);
-        line.WriteTo(stream);
-        before = usage;
     }
 
     /// <summary>
@@ -93,11 +74,92 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
     /// <exception cref="IOException">The line cannot be written.</exception>
     public void AddUnfinished(long step)
     {
-        line.Add("step"u8, step);
-        line.Add("loss"u8, float.NaN);
-        line.Add("own_loss_is_finite"u8, "false"u8);
-        line.WriteTo(stream);
+        lock (gate)
+        {
+            Flush();
+            lines.Add("step"u8, step);
+            lines.Add("loss"u8, float.NaN);
+            lines.Add("own_loss_is_finite"u8, "false"u8);
+            lines.End();
+            lines.WriteTo(stream);
+        }
     }
+
+    /// <summary>Writes the lines that wait, if <see cref="IsBatched"/>.</summary>
+    /// <exception cref="IOException">They cannot be written.</exception>
+    public void Flush()
+    {
+        lock (gate)
+        {
+            if (waiting.Count == 0) return;
+            while (waiting.TryDequeue(out Entry entry)) Format(entry);
+            lines.WriteTo(stream);
+        }
+    }
+
+    // The next step may never end.
+    private async Task FlushLaterAsync()
+    {
+        isWatched = true;
+        await Task.Delay(LongestWait).ConfigureAwait(ConfigureAwaitOptions.ForceYielding);
+        lock (gate)
+        {
+            isWatched = false;
+            try
+            {
+                Flush();
+            }
+            catch (Exception error) when (error is IOException or ObjectDisposedException)
+            {
+                // The next step finds out for itself, if there is one.
+            }
+        }
+    }
+
+    private void Format(in Entry entry)
+    {
+        (StepInfo step, ProcessUsage usage) = (entry.Step, entry.Usage);
+        lines.Add("step"u8, step.Step);
+        lines.Add("epoch"u8, step.Epoch);
+        lines.Add("loss"u8, step.Loss);
+        if (!step.OwnLossIsFinite) lines.Add("own_loss_is_finite"u8, "false"u8);
+        lines.Add("own_loss"u8, step.OwnLoss ?? double.NaN);
+        lines.Add("own_samples"u8, step.OwnSamples);
+        lines.Add("learning_rate"u8, step.LearningRate);
+        if (step.GradientNorm is { } norm) lines.Add("gradient_norm"u8, norm);
+        if (step.ConsensusDistance is { } distance) lines.Add("consensus_distance"u8, distance);
+        if (step.UpdateStaleness is { } staleness) lines.Add("update_staleness"u8, staleness);
+        if (step.TimesPlanned is { } times) lines.Add("times_planned"u8, times);
+        if (entry.Evaluation is { } measured) lines.Add("test_loss"u8, measured.Loss);
+        if (entry.Evaluation?.Accuracy is { } accuracy) lines.Add("test_accuracy"u8, accuracy);
+        lines.Add("samples"u8, step.Samples);
+        lines.Add("elapsed_seconds"u8, entry.Elapsed);
+        lines.Add("compute_seconds"u8, step.ComputeTime);
+        lines.Add("communication_seconds"u8, step.CommunicationTime);
+        lines.Add("step_seconds"u8, step.Phases.Total);
+        lines.Add("data_seconds"u8, step.Phases.Data);
+        lines.Add("forward_seconds"u8, step.Phases.Forward);
+        lines.Add("backward_seconds"u8, step.Phases.Backward);
+        lines.Add("copy_seconds"u8, step.Phases.Copies);
+        lines.Add("optimizer_seconds"u8, step.Phases.Optimizer);
+        lines.Add("checkpoint_seconds"u8, step.Phases.Checkpoint);
+        lines.Add("overlapped_seconds"u8, step.Phases.Overlapped);
+        lines.Add("samples_per_second"u8, step.Samples / step.Phases.Total.TotalSeconds);
+        if (bytesSent is not null) lines.Add("bytes_sent"u8, entry.BytesSent);
+        lines.Add("cpu_seconds"u8, usage.Processor);
+        lines.Add("core_wait_seconds"u8, usage.OfThread.CoreWait);
+        lines.Add("kernel_seconds"u8, usage.OfThread.Kernel);
+        lines.Add("page_faults"u8, usage.OfThread.PageFaults);
+        lines.Add("gc_pause_seconds"u8, usage.GarbageCollection);
+        lines.Add("rss_bytes"u8, usage.ResidentBytes);
+        lines.Add("tensors"u8, entry.Tensors);
+        lines.Add("threads"u8, usage.Threads);
+        lines.Add("cores"u8, Environment.ProcessorCount);
+        lines.End();
+    }
+
+    private readonly record struct Entry(
+        StepInfo Step, EvaluationReport? Evaluation, TimeSpan Elapsed, long BytesSent, long Tensors, ProcessUsage Usage);
 
     /// <summary>The use that the process has made of the machine so far.</summary>
     /// <param name="Processor">On all cores.</param>
@@ -113,8 +175,13 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
             Environment.CpuUsage.TotalTime, GC.GetTotalPauseDuration(), ThreadUsage.Now(), Thread.CurrentThread,
             Environment.WorkingSet, torch.get_num_threads());
 
-        /// <summary>Returns it with what is quickly read anew.</summary>
-        public ProcessUsage WithTimesOfNow() =>
-            this with { Processor = Environment.CpuUsage.TotalTime, GarbageCollection = GC.GetTotalPauseDuration() };
+        /// <summary>Returns it with the times and counts that have been added since then.</summary>
+        public ProcessUsage Since(ProcessUsage then) => this with
+        {
+            Processor = Processor - then.Processor,
+            GarbageCollection = GarbageCollection - then.GarbageCollection,
+            // Each fit has a thread of its own, which begins at 0.
+            OfThread = Reader == then.Reader ? OfThread.Since(then.OfThread) : OfThread,
+        };
     }
 }

@@ -3,13 +3,13 @@ using Skein.Training.Telemetry;
 
 namespace Skein.Training.Tests;
 
-public class NumberLineTests
+public class NumberLinesTests
 {
     [Fact]
     public void Any_numbers_are_read_back_as_they_were()
     {
         var random = new System.Random(1);
-        var line = new NumberLine();
+        var line = new NumberLines();
         for (int trial = 0; trial < 10_000; trial++)
         {
             long bits = random.NextInt64(long.MinValue, long.MaxValue), ticks = bits >> random.Next(1, 64);
@@ -17,6 +17,7 @@ public class NumberLineTests
             line.Add("count"u8, bits);
             line.Add("time"u8, new TimeSpan(ticks));
             line.Add("number"u8, number);
+            line.End();
             using var written = new MemoryStream();
             line.WriteTo(written);
 

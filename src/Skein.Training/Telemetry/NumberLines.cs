@@ -4,17 +4,20 @@ using System.Numerics;
 namespace Skein.Training.Telemetry;
 
 /// <summary>
-/// A line of JSON with up to 60 named numbers. A step leaves no code in the processor's caches, so that a line costs what it touches of
+/// Lines of JSON, of up to 60 named numbers. A step leaves no code in the processor's caches, so that a line costs what it touches of
 /// it: this touches a fraction of what a writer of any JSON does. Names have up to 30 characters, none of which needs escaping.
 /// </summary>
-internal sealed class NumberLine
+internal sealed class NumberLines
 {
-    private readonly byte[] line = new byte[4096];
+    private const int LongestLine = 4096;
+
+    private byte[] bytes = new byte[2 * LongestLine];
+    private int begin;
     private int length;
 
     public void Add(ReadOnlySpan<byte> name, ReadOnlySpan<byte> literal)
     {
-        Append(length == 0 ? "{\""u8 : ",\""u8);
+        Append(length == begin ? "{\""u8 : ",\""u8);
         Append(name);
         Append("\":"u8);
         Append(literal);
@@ -36,7 +39,7 @@ internal sealed class NumberLine
         // The 1 keeps the zeros behind it, and makes way for the point.
         int point = length;
         Append(TimeSpan.TicksPerSecond + ticks);
-        line[point] = (byte)'.';
+        bytes[point] = (byte)'.';
     }
 
     /// <summary>Adds a number with as many digits as its type needs; null for what is none.</summary>
@@ -46,24 +49,31 @@ internal sealed class NumberLine
         if (T.IsFinite(value)) Append(value);
     }
 
-    /// <summary>Writes the line in one piece, and begins the next.</summary>
-    public void WriteTo(Stream stream)
+    /// <summary>Ends the line, and begins the next.</summary>
+    public void End()
     {
         Append("}\n"u8);
-        (int whole, length) = (length, 0);
-        stream.Write(line, 0, whole);
+        begin = length;
+        if (bytes.Length - length < LongestLine) Array.Resize(ref bytes, 2 * bytes.Length);
+    }
+
+    /// <summary>Writes all lines in one piece, and forgets them.</summary>
+    public void WriteTo(Stream stream)
+    {
+        (int whole, begin, length) = (length, 0, 0);
+        stream.Write(bytes, 0, whole);
         stream.Flush();
     }
 
     private void Append(ReadOnlySpan<byte> text)
     {
-        text.CopyTo(line.AsSpan(length));
+        text.CopyTo(bytes.AsSpan(length));
         length += text.Length;
     }
 
     private void Append<T>(T number) where T : INumberBase<T>
     {
-        number.TryFormat(line.AsSpan(length), out int written, default, CultureInfo.InvariantCulture);
+        number.TryFormat(bytes.AsSpan(length), out int written, default, CultureInfo.InvariantCulture);
         length += written;
     }
 }

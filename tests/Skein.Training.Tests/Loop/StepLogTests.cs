@@ -1,0 +1,55 @@
+using System.Collections.Concurrent;
+using System.Text;
+using System.Text.Json;
+
+namespace Skein.Training.Tests;
+
+public class StepLogTests
+{
+    [Fact]
+    public void Without_batches_a_line_is_there_when_its_step_is_over()
+    {
+        using var file = new Pieces();
+        var log = new StepLog(file);
+        for (int step = 1; step <= 100; step++)
+        {
+            log.Add(Step(step));
+            Assert.Equal(step, file.Written.Count);
+        }
+    }
+
+    [Fact]
+    public void Batches_have_every_line_once_with_its_own_numbers_and_come_though_no_step_follows()
+    {
+        const int steps = 2000;
+        using var file = new Pieces();
+        long sent = 0;
+        var log = new StepLog(file, () => sent) { IsBatched = true };
+        for (int step = 1; step <= steps; step++)
+        {
+            sent += step;
+            log.Add(Step(step));
+        }
+
+        var lines = new List<JsonElement>();
+        int pieces = 0;
+        for (; lines.Count < steps; pieces++)
+        {
+            Assert.True(file.Written.TryTake(out string? piece, TimeSpan.FromSeconds(60)), $"only {lines.Count} lines have come");
+            lines.AddRange(piece.TrimEnd('\n').Split('\n').Select(static line => JsonElement.Parse(line)));
+        }
+
+        Assert.InRange(pieces, 1, steps / 2);
+        Assert.All(["step", "loss", "bytes_sent"], name =>
+            Assert.Equal(Enumerable.Range(1, steps), lines.Select(line => line.GetProperty(name).GetInt32())));
+    }
+
+    private static StepInfo Step(int number) => new(number, 0, number, 48, 0.1, null, TimeSpan.Zero, TimeSpan.Zero);
+
+    private sealed class Pieces : MemoryStream
+    {
+        public BlockingCollection<string> Written { get; } = [];
+
+        public override void Write(byte[] buffer, int offset, int count) => Written.Add(Encoding.UTF8.GetString(buffer, offset, count));
+    }
+}
