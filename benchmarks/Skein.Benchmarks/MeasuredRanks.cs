@@ -13,9 +13,11 @@ internal static class MeasuredRanks
     /// <param name="work">The command's second argument, as JSON.</param>
     /// <param name="processes">The number of ranks.</param>
     /// <param name="cancellationToken">Ends the ranks.</param>
+    /// <param name="variables">More for the ranks' environment.</param>
     /// <exception cref="InvalidOperationException">A rank failed.</exception>
     public static async Task<TResult> RunAsync<TWork, TResult>(
-        string command, TWork work, int processes, CancellationToken cancellationToken)
+        string command, TWork work, int processes, CancellationToken cancellationToken,
+        params KeyValuePair<string, string>[] variables)
     {
         string path = Path.GetTempFileName();
         try
@@ -27,7 +29,7 @@ internal static class MeasuredRanks
                     Arguments = [typeof(MeasuredRanks).Assembly.Location, command, path, JsonSerializer.Serialize(work)],
                     ProcessesPerNode = processes,
                     Output = LaunchOutput.RankZero,
-                    Environment = new Dictionary<string, string> { ["OMP_NUM_THREADS"] = "1" },
+                    Environment = new Dictionary<string, string>(variables) { ["OMP_NUM_THREADS"] = "1" },
                 },
                 cancellationToken);
             if (outcome.ExitCode != 0) throw new InvalidOperationException($"{work} failed: {outcome.Failure}");

@@ -72,8 +72,9 @@ internal static class CheckpointBenchmark
 
         Print(rounds);
 
+        // A resume loads once. Where it is done again and again, .NET compiles a second time meanwhile, with a third of the cores' time.
         Task<CheckpointTimes> RunAsync(CheckpointWork work, int ranks) => MeasuredRanks.RunAsync<CheckpointWork, CheckpointTimes>(
-            "checkpoint-worker", work, ranks, cancellationToken);
+            "checkpoint-worker", work, ranks, cancellationToken, KeyValuePair.Create("DOTNET_TC_CallCountThreshold", "2710"));
     }
 
     private static void Print(List<Round> rounds)
