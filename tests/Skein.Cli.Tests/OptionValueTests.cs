@@ -57,7 +57,8 @@ public sealed class OptionValueTests
     [InlineData("--evaluate-every is 0: …", "train --evaluate-every 0")]
     [InlineData("--evaluate-every is 9, but with --gossip push …", "train --strategy gossip --gossip push --workers 2 --evaluate-every 9")]
     [InlineData(
-        "--evaluate-every is 9, but with --balance …", "train --strategy parameter-server --consistency async --balance --evaluate-every 9")]
+        "--evaluate-every is 9, but with --balance …",
+        "train --strategy parameter-server --consistency async --balance --evaluate-every 9")]
     [InlineData("--planned-step is 0: …", "train --planned-step 0")]
     [InlineData("a loss of 1 cannot be simulated: …", "simulate allreduce --loss 1")]
     public Task A_value_that_makes_no_sense_is_one_line_and_code_2(string message, string arguments) =>
