@@ -64,28 +64,20 @@ internal static class TelemetryOverhead
         using var collector = new HttpListener { Prefixes = { Collector } };
         collector.Start();
         _ = CollectAsync(collector);
-        Console.WriteLine("| model | step, ms | everything on adds | in the median | tracing adds | in the median |");
-        Console.WriteLine("| --- | --- | --- | --- | --- | --- |");
+        Console.WriteLine("| model | what is on | step, ms | adds, with 95 % | median run | worst run | median of neighbours |");
+        Console.WriteLine("| --- | --- | --- | --- | --- | --- | --- |");
         foreach (string model in parsed.GetValue(Models)!)
         {
-            var steps = new List<double>();
-            var added = new List<string>();
             foreach (string what in parsed.GetValue(NoTrace) ? ["all"] : (string[])["all", "trace"])
             {
-                var (time, median) = (new List<double>(), new List<double>());
+                var runs = new List<Pair[]>();
                 for (int round = 0; round < parsed.GetValue(Rounds); round++)
                 {
-                    double[] numbers = await MeasureAsync(model, what, parsed.GetValue(Pieces), cancellationToken);
-                    steps.Add(numbers[0]);
-                    time.Add(numbers[1]);
-                    median.Add(numbers[2]);
+                    runs.Add(await MeasureAsync(model, what, parsed.GetValue(Pieces), cancellationToken));
                 }
 
-                added.AddRange([Describe(time), Describe(median)]);
+                Console.WriteLine($"| {model} | {what} | {Describe(runs)} |");
             }
-
-            Console.WriteLine(string.Create(
-                CultureInfo.InvariantCulture, $"| {model} | {Statistics.Median(steps) * 1e3:0.00} | {string.Join(" | ", added)} |"));
         }
     }
 
@@ -99,11 +91,22 @@ internal static class TelemetryOverhead
         }
     }
 
-    private static string Describe(List<double> shares) => string.Create(
-        CultureInfo.InvariantCulture, $"{Statistics.Median(shares):0.0%} ({shares.Min():0.0%} to {shares.Max():0.0%})");
+    private static string Describe(List<Pair[]> runs)
+    {
+        Pair[] pairs = [.. runs.SelectMany(static run => run)];
+        double added = Added(pairs);
+        // The standard error of a ratio of sums (Cochran 1977, section 6.4).
+        double error = Math.Sqrt(pairs.Sum(pair => Math.Pow(pair.On - ((1 + added) * pair.Off), 2))) / pairs.Sum(static pair => pair.Off);
+        return string.Create(
+            CultureInfo.InvariantCulture,
+            $"{Statistics.Median(pairs.Select(static pair => pair.Off)) / Piece * 1e3:0.0} | {added:0.00%} ± {1.96 * error:0.00%} | "
+            + $"{Statistics.Median(runs.Select(Added)):0.00%} | {runs.Max(Added):0.00%} | "
+            + $"{Statistics.Median(pairs.Select(static pair => (pair.On / pair.Off) - 1)):0.00%}");
 
-    /// <returns>The seconds of a step, and what is added to them: in all, and in the median.</returns>
-    private static async Task<double[]> MeasureAsync(string model, string what, int pieces, CancellationToken cancellationToken)
+        static double Added(Pair[] pairs) => (pairs.Sum(static pair => pair.On) / pairs.Sum(static pair => pair.Off)) - 1;
+    }
+
+    private static async Task<Pair[]> MeasureAsync(string model, string what, int pieces, CancellationToken cancellationToken)
     {
         string directory = Directory.CreateTempSubdirectory("skein-overhead-").FullName;
         try
@@ -129,7 +132,7 @@ internal static class TelemetryOverhead
                 cancellationToken);
             if (outcome.ExitCode != 0) throw new InvalidOperationException(outcome.Failure);
             string result = await File.ReadAllTextAsync(Path.Combine(directory, "result"), cancellationToken);
-            return JsonSerializer.Deserialize<double[]>(result)!;
+            return JsonSerializer.Deserialize<Pair[]>(result)!;
         }
         finally
         {
@@ -181,16 +184,9 @@ internal static class TelemetryOverhead
         await trainer.FitAsync(data, int.MaxValue);
         await Task.WhenAll(scrapes);
         if (group.Rank != 0) return;
-        (double On, double Off)[] pairs =
-        [
-            .. time.Skip(Settling).Chunk(2).Take(pieces / 2).Select(static (two, at) => IsOn(2 * at) ? (two[0], two[1]) : (two[1], two[0])),
-        ];
-        double[] result =
-        [
-            Statistics.Median(time) / Piece, (pairs.Sum(static pair => pair.On) / pairs.Sum(static pair => pair.Off)) - 1,
-            Statistics.Median(pairs.Select(static pair => (pair.On / pair.Off) - 1)),
-        ];
-        await File.WriteAllTextAsync(Path.Combine(run, "result"), JsonSerializer.Serialize(result));
+        IEnumerable<Pair> pairs = time.Skip(Settling).Chunk(2).Take(pieces / 2)
+            .Select(static (two, at) => IsOn(2 * at) ? new Pair(two[0], two[1]) : new Pair(two[1], two[0]));
+        await File.WriteAllTextAsync(Path.Combine(run, "result"), JsonSerializer.Serialize(pairs));
     }
 
     // A person chooses one range of steps, whose neighbours differ by more than what is sought.
@@ -200,4 +196,7 @@ internal static class TelemetryOverhead
     // Of two neighbours one, and by turns neither the first nor every other (Thue and Morse), as what returns after some steps might be
     // too.
     private static bool IsOn(int piece) => int.PopCount(piece) % 2 == 1;
+
+    /// <summary>The seconds of two neighbouring pieces.</summary>
+    private readonly record struct Pair(double On, double Off);
 }
