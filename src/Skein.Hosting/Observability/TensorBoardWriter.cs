@@ -26,7 +26,7 @@ public sealed class TensorBoardWriter : IDisposable
 
     private readonly FileStream file;
     private readonly Lock gate = new();
-    private readonly Timer flushing;
+    private readonly TaskCompletionSource disposed = new();
     private readonly Queue<(DateTime Time, long Step, (string Tag, double Value)[] Values)> scalars = new(ScalarsAtOnce);
     private byte[] record = new byte[1024];
 
@@ -42,7 +42,8 @@ public sealed class TensorBoardWriter : IDisposable
         file = new FileStream(Path.Combine(directory, name), FileMode.Append, FileAccess.Write, FileShare.ReadWrite | FileShare.Delete,
             BufferBytes);
         Write(new Event { WallTime = Seconds, FileVersion = "brain.Event:2" });
-        flushing = new Timer(_ => Flush(), null, FlushInterval, FlushInterval);
+        // A timer would wake a thread of the pool each time, which then spins on a core that trains.
+        new Thread(KeepFlushing) { IsBackground = true, Name = "skein events" }.Start();
     }
 
     private static double Seconds => SecondsOf(DateTime.UtcNow);
@@ -157,11 +158,16 @@ public sealed class TensorBoardWriter : IDisposable
     /// <inheritdoc/>
     public void Dispose()
     {
-        flushing.Dispose();
+        disposed.TrySetResult();
         lock (gate)
         {
             using (file) WriteScalars();
         }
+    }
+
+    private void KeepFlushing()
+    {
+        while (!disposed.Task.Wait(FlushInterval)) Flush();
     }
 
     private void Flush()

@@ -26,6 +26,7 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
     private long bytesBefore = bytesSent?.Invoke() ?? 0;
     private EvaluationReport? evaluation;
     private TimeSpan processorOfStep;
+    private TimeSpan latest;
     private int stepsUnread;
     private bool isWatched;
 
@@ -53,9 +54,12 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
         lock (gate)
         {
             waiting.Enqueue(entry);
+            latest = entry.Elapsed;
             // A run is resumed after its checkpoint, and needs the lines up to there.
             if (!IsBatched || reads || !float.IsFinite(step.Loss) || step.Phases.Checkpoint > TimeSpan.Zero) Flush();
-            else if (!isWatched) _ = FlushLaterAsync();
+            if (waiting.Count == 0 || isWatched) return;
+            isWatched = true;
+            new Thread(Watch) { IsBackground = true, Name = "skein metrics" }.Start();
         }
     }
 
@@ -97,13 +101,19 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
         }
     }
 
-    // The next step may never end.
-    private async Task FlushLaterAsync()
+    // The next step may never end. No timer: each time it would wake a thread of the pool, which then spins on a core that trains.
+    private void Watch()
     {
-        isWatched = true;
-        await Task.Delay(LongestWait).ConfigureAwait(ConfigureAwaitOptions.ForceYielding);
+        for (TimeSpan? wait = LongestWait; wait is { } time; wait = FlushIfLate()) Thread.Sleep(time);
+    }
+
+    /// <returns>The time until a line may be late; null if no step has come for that long.</returns>
+    private TimeSpan? FlushIfLate()
+    {
         lock (gate)
         {
+            TimeSpan left = (waiting.TryPeek(out Entry first) ? first.Elapsed : latest) + LongestWait - Stopwatch.GetElapsedTime(start);
+            if (left > TimeSpan.Zero) return left + TimeSpan.FromMilliseconds(1);
             isWatched = false;
             try
             {
@@ -113,6 +123,8 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
             {
                 // The next step finds out for itself, if there is one.
             }
+
+            return null;
         }
     }
 
