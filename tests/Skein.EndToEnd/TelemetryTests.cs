@@ -1,4 +1,6 @@
 using System.Collections.Concurrent;
+using System.Diagnostics;
+using System.Globalization;
 using System.Net;
 using System.Net.Sockets;
 using System.Text;
@@ -68,6 +70,40 @@ public sealed class TelemetryTests : IDisposable
     }
 
     [Fact]
+    public async Task An_elastic_job_counts_who_went_and_came_what_it_saved_and_what_went_to_each_rank()
+    {
+        int port = FreePorts(3);
+        await using var job = SkeinProcess.Start(
+            [], "train", "digits", "--elastic", "2:2", "--chaos", "kill:rank=1,step=25", "--checkpoint-every", "10", "--keep", "1",
+            "--transport", "tcp", "--epochs", "1000000", "--metrics-port", $"{port}", "--run-dir", directory);
+        await TrainingResult.FirstStepAsync(directory);
+        string text = await ScrapeAsync(port, static text =>
+            Sum(text, "skein_training_ranks_joined_total") > 0 && Sum(text, "skein_training_checkpoints_total") > 3
+            && Sum(text, "skein_link_io_bytes_total") > 0);
+        Assert.Equal((1, 1), (Sum(text, "skein_training_ranks_lost_total"), Sum(text, "skein_training_ranks_joined_total")));
+        Assert.Equal(2, Sum(text, "skein_training_ranks"));
+        JsonElement last = TrainingResult.Parse(File.ReadLines(Path.Combine(directory, "membership.jsonl")).Last());
+        Assert.Equal(last.GetProperty("generation").GetInt32(), Sum(text, "skein_training_generation"));
+        Assert.Matches(@"skein_link_busy_seconds_total\{[^}]*skein_link_peer=""1""", text);
+    }
+
+    [Fact]
+    public async Task A_federation_counts_its_rounds_clients_and_budget()
+    {
+        int port = FreePorts(1);
+        await using var job = SkeinProcess.Start(
+            [], "federated", "simulate", "--clients", "4", "--rounds", "100000", "--local-epochs", "1", "--noise-multiplier", "1",
+            "--metrics-port", $"{port}", "--run-dir", directory);
+        string text = await ScrapeAsync(port, static text => Sum(text, "skein_federated_round") >= 3);
+        // Instruments are read one after another, while rounds go on.
+        double rounds = Sum(text, "skein_federated_round");
+        Assert.InRange(Sum(text, "skein_federated_updates_total"), 4 * (rounds - 1), 4 * (rounds + 1));
+        Assert.Equal(0, Sum(text, "skein_federated_dropped_total"));
+        // Three Gaussian mechanisms of unit noise are one of 1/sqrt(3), whose epsilon at a delta of 1e-5 is above 8.
+        Assert.True(Sum(text, "skein_federated_epsilon") > 6, text);
+    }
+
+    [Fact]
     public async Task Evaluations_are_in_the_metrics_and_for_TensorBoard_and_change_nothing()
     {
         string run = Path.Combine(directory, "run");
@@ -118,6 +154,30 @@ public sealed class TelemetryTests : IDisposable
         Assert.Equal(1, code);
         Assert.Matches(@"in step \d+ on rank 0 in the output of module '\d' \(Linear\).* for sample \d+", errors[^1]);
     }
+
+    private static async Task<string> ScrapeAsync(int port, Func<string, bool> isThere)
+    {
+        using var client = new HttpClient();
+        string text = "";
+        for (var waited = Stopwatch.StartNew(); !isThere(text); await Task.Delay(100, TestContext.Current.CancellationToken))
+        {
+            Assert.True(waited.Elapsed < TimeSpan.FromMinutes(2), $"port {port} has only: {text}");
+            try
+            {
+                text = await client.GetStringAsync($"http://localhost:{port}/metrics", TestContext.Current.CancellationToken);
+            }
+            catch (HttpRequestException)
+            {
+                // It does not listen yet.
+            }
+        }
+
+        return text;
+    }
+
+    // Over all labels.
+    private static double Sum(string metrics, string name) => Regex.Matches(metrics, $@"(?m)^{name}(?:\{{.*\}})? (\S+)")
+        .Sum(static line => double.Parse(line.Groups[1].Value, CultureInfo.InvariantCulture));
 
     private static async Task ServeAsync(HttpListener listener, ConcurrentDictionary<string, string> received)
     {

@@ -44,6 +44,23 @@ public class StepLogTests
             Assert.Equal(Enumerable.Range(1, steps), lines.Select(line => line.GetProperty(name).GetInt32())));
     }
 
+    [Fact]
+    public void A_garbage_collection_is_booked_on_its_step()
+    {
+        using var file = new Pieces();
+        TimeSpan first = GC.GetTotalPauseDuration();
+        var log = new StepLog(file);
+        log.Add(Step(1));
+        TimeSpan before = GC.GetTotalPauseDuration();
+        GC.Collect(0);
+        TimeSpan least = GC.GetTotalPauseDuration() - before;
+        log.Add(Step(2));
+        // Other tests of this process have collections too.
+        TimeSpan most = GC.GetTotalPauseDuration() - first;
+        double booked = JsonElement.Parse(file.Written.Last()).GetProperty("gc_pause_seconds").GetDouble();
+        Assert.InRange(booked, least.TotalSeconds - 1e-6, most.TotalSeconds + 1e-6);
+    }
+
     private static StepInfo Step(int number) => new(number, 0, number, 48, 0.1, null, TimeSpan.Zero, TimeSpan.Zero);
 
     private sealed class Pieces : MemoryStream
