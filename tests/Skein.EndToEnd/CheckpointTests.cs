@@ -1,4 +1,5 @@
 using System.Globalization;
+using System.Text.Json;
 
 namespace Skein.EndToEnd;
 
@@ -102,6 +103,11 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
         Assert.Equal(
             ["step-00000020", "step-00000025"],
             Directory.GetDirectories(Checkpoints).Select(Path.GetFileName).Order(StringComparer.Ordinal));
+        JsonElement[] noted = [.. File.ReadLines(Checkpoints + ".jsonl").Select(TrainingResult.Parse)];
+        Assert.Equal([10, 20, 25], noted.Select(static line => line.GetProperty("step").GetInt32()));
+        Assert.Equal(
+            new DirectoryInfo(Path.Combine(Checkpoints, "step-00000025")).GetFiles("*.safetensors").Sum(static file => file.Length),
+            noted[^1].GetProperty("bytes").GetInt64());
         var second = await TrainingResult.RunAsync(
             [
                 .. TrainingRuns.FiftyOfDigits, "--workers", "2", "--strategy", "pipeline", "--resume", "--checkpoint-dir", Checkpoints,

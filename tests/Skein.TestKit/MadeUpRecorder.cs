@@ -17,6 +17,9 @@ public sealed class MadeUpRecorder(int rank, int ranks, double ahead = 0)
     private readonly List<(CallSignature Call, double Began, double? Ended)> calls = [];
     private readonly List<LinkRecord> links = [];
 
+    /// <summary>Returns what a clock that is right shows after so many seconds.</summary>
+    public static DateTime TimeAt(double seconds) => DateTime.UnixEpoch.AddTicks(Start / TimeSpan.NanosecondsPerTick).AddSeconds(seconds);
+
     /// <summary>Adds an all-reduce; without an end it goes on.</summary>
     public MadeUpRecorder AllReduce(double began, double? ended = null, int count = 10)
     {

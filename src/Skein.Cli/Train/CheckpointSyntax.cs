@@ -119,5 +119,6 @@ internal sealed record CheckpointSettings(
                 options.Workload.Name, options.Model, string.Join(' ', ThisCommand.Read().Arguments[ThisCommand.HostArguments..]),
                 options.Strategy.Name, TrainConfiguration.Of(options).Mesh),
             Warned = CommandLine.Report,
+            Completed = index => RunDirectory.AddCheckpoint(runDirectory, index, Storage?.Name),
         };
 }

@@ -4,6 +4,7 @@ using System.Text.Json.Serialization;
 using Skein.Collectives.Files;
 using Skein.Federated;
 using Skein.Hosting;
+using Skein.Training.Checkpointing;
 using Skein.Training.Elastic;
 
 namespace Skein.Cli.Train;
@@ -11,6 +12,8 @@ namespace Skein.Cli.Train;
 /// <summary>Writes the files of a run. Only rank 0 has one; not thread-safe.</summary>
 internal sealed class RunDirectory : IDisposable
 {
+    private const string Checkpoints = "checkpoints.jsonl";
+
     // What an earlier run has left would be taken for this one's: its weights under another configuration.
     private static readonly string[] Results = ["summary.json", LanguageUsage.ModelFile, RoundLedger.FileName];
 
@@ -27,7 +30,7 @@ internal sealed class RunDirectory : IDisposable
     {
         FullPath = path;
         this.held = held;
-        foreach (string name in goesOn ? Results : [.. Results, Membership]) File.Delete(Path.Combine(path, name));
+        foreach (string name in goesOn ? Results : [.. Results, Membership, Checkpoints]) File.Delete(Path.Combine(path, name));
         if (!goesOn)
         {
             RunDirectoryLock.ForgetOthers(path, ranks);
@@ -84,6 +87,23 @@ internal sealed class RunDirectory : IDisposable
         return new FileStream(
             Path.Combine(directory, name), goesOn ? FileMode.Append : FileMode.Create, FileAccess.Write,
             FileShare.ReadWrite | FileShare.Delete, bufferSize: 0);
+    }
+
+    /// <summary>Adds a line to <c>checkpoints.jsonl</c>, which still tells of those that are deleted or elsewhere. Thread-safe.</summary>
+    /// <param name="directory">The run's folder.</param>
+    /// <param name="index">Of a checkpoint that is complete.</param>
+    /// <param name="place">Where it is; null for the run's folder.</param>
+    public static void AddCheckpoint(string directory, CheckpointIndex index, string? place)
+    {
+        var line = new { index.Step, Time = TimeProvider.System.GetUtcNow().UtcDateTime, Bytes = index.Files.Values.Sum(), Place = place };
+        try
+        {
+            DurableFile.AppendLine(Path.Combine(directory, Checkpoints), JsonSerializer.Serialize(line, MembershipJson));
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+        {
+            CommandLine.Report($"the checkpoint after step {index.Step} is complete, but not listed: {error.Message}");
+        }
     }
 
     /// <summary>Adds a line to <c>metrics.jsonl</c>.</summary>

@@ -15,22 +15,34 @@ internal static class RunTimeline
     /// <summary>The faults that were asked for, as they happened.</summary>
     public static IReadOnlyList<Fault> Faults(string directory) => Lines<Fault>(Path.Combine(directory, FaultPlan.LogName));
 
-    /// <summary>The checkpoints in the run's folder.</summary>
+    /// <summary>The checkpoints that the run has noted, and those in its folder, which a program of one's own does not note.</summary>
     public static IReadOnlyList<SavedStep> Checkpoints(string directory)
     {
-        string folder = Path.Combine(directory, "checkpoints");
-        if (!Directory.Exists(folder)) return [];
-        var saved = new List<SavedStep>();
-        foreach (DirectoryInfo checkpoint in new DirectoryInfo(folder).EnumerateDirectories("step-*"))
+        var saved = new SortedDictionary<long, SavedStep>();
+        foreach (SavedStep noted in Lines<SavedStep>(Path.Combine(directory, "checkpoints.jsonl")))
         {
-            if (!long.TryParse(checkpoint.Name.AsSpan("step-".Length), out long step)) continue;
-            FileInfo[] files = checkpoint.GetFiles();
-            saved.Add(new SavedStep(
-                step, checkpoint.LastWriteTimeUtc, files.Sum(static file => file.Length),
-                Array.Exists(files, static file => file.Name == "index.json")));
+            saved[noted.Step] = noted with { State = noted.Place is null ? SavedState.Deleted : SavedState.Elsewhere };
         }
 
-        return [.. saved.OrderBy(static checkpoint => checkpoint.Step)];
+        var folder = new DirectoryInfo(Path.Combine(directory, "checkpoints"));
+        foreach (DirectoryInfo checkpoint in folder.Exists ? folder.GetDirectories("step-*") : [])
+        {
+            if (!long.TryParse(checkpoint.Name.AsSpan("step-".Length), out long step)) continue;
+            try
+            {
+                FileInfo[] files = checkpoint.GetFiles();
+                bool isComplete = Array.Exists(files, static file => file.Name == "index.json");
+                SavedStep known = saved.GetValueOrDefault(step)
+                    ?? new SavedStep(step, checkpoint.LastWriteTimeUtc, files.Sum(static file => file.Length), null);
+                saved[step] = known with { State = isComplete ? SavedState.Kept : SavedState.Incomplete };
+            }
+            catch (Exception error) when (error is DirectoryNotFoundException or FileNotFoundException)
+            {
+                // The run has deleted it meanwhile.
+            }
+        }
+
+        return [.. saved.Values];
     }
 
     private static List<T> Lines<T>(string path)
@@ -67,6 +79,19 @@ internal static class RunTimeline
     /// <param name="Step">After how many steps.</param>
     /// <param name="Time">When it was written.</param>
     /// <param name="Bytes">Its size.</param>
-    /// <param name="IsComplete">Whether a training can go on from it.</param>
-    internal sealed record SavedStep(long Step, DateTime Time, long Bytes, bool IsComplete);
+    /// <param name="Place">Where it was written; null for the run's folder.</param>
+    internal sealed record SavedStep(long Step, DateTime Time, long Bytes, string? Place)
+    {
+        /// <summary>What has become of it.</summary>
+        public SavedState State { get; init; }
+    }
+
+    /// <summary>What the run's folder has of a checkpoint.</summary>
+    internal enum SavedState
+    {
+        Kept,
+        Incomplete,
+        Deleted,
+        Elsewhere,
+    }
 }

@@ -45,6 +45,9 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
     /// in part by other ranks than wrote it. The training goes on. On the first rank only, from any thread.
     /// </summary>
     public Action<string>? Warned { get; init; }
+
+    /// <summary>Told of each checkpoint once all of it is there. On the first rank only, from any thread.</summary>
+    public Action<CheckpointIndex>? Completed { get; init; }
 }
 
 /// <summary>The note of a checkpoint on who trains what. All of it may be null.</summary>

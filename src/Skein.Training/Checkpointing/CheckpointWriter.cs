@@ -38,7 +38,7 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
     /// <param name="parts">What the training has learned, after the same step on all ranks.</param>
     /// <param name="index">What else the index is to say.</param>
     /// <param name="written">Called on rank 0 once the checkpoint is there.</param>
-    public void Begin(IReadOnlyList<StateTensor> parts, CheckpointIndex index, Action written)
+    public void Begin(IReadOnlyList<StateTensor> parts, CheckpointIndex index, Action<CheckpointIndex> written)
     {
         Wait();
         long start = Stopwatch.GetTimestamp();
@@ -73,7 +73,7 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
         image = null;
     }
 
-    private async Task WriteAsync(CheckpointPlan plan, PartImage image, CheckpointIndex index, Action written)
+    private async Task WriteAsync(CheckpointPlan plan, PartImage image, CheckpointIndex index, Action<CheckpointIndex> written)
     {
         string name = CheckpointFolder.NameOf(index.Step);
         byte[] own;
@@ -104,7 +104,7 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
         }
     }
 
-    private async Task LeadAsync(string name, CheckpointPlan plan, CheckpointIndex index, byte[] own, Action written)
+    private async Task LeadAsync(string name, CheckpointPlan plan, CheckpointIndex index, byte[] own, Action<CheckpointIndex> written)
     {
         var ranks = new byte[plan.Ranks.Length][];
         ranks[0] = own;
@@ -128,7 +128,7 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
         await groups[0].PostAsync(name, value).ConfigureAwait(false);
     }
 
-    private void Finish(CheckpointPlan plan, CheckpointIndex index, byte[][] ranks, Action written)
+    private void Finish(CheckpointPlan plan, CheckpointIndex index, byte[][] ranks, Action<CheckpointIndex> written)
     {
         string name = $"{folder.Storage.Name}/{CheckpointFolder.NameOf(index.Step)}";
         int failed = Array.FindIndex(ranks, static rank => rank[0] == 0);
@@ -140,10 +140,11 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
 
         try
         {
-            folder.Write(plan.Describe(index, [.. ranks.Select(static rank => new WrittenFile(
-                BitConverter.ToInt64(rank, 1), MemoryMarshal.Cast<byte, uint>(rank.AsSpan(1 + sizeof(long))).ToArray()))]));
+            CheckpointIndex whole = plan.Describe(index, [.. ranks.Select(static rank => new WrittenFile(
+                BitConverter.ToInt64(rank, 1), MemoryMarshal.Cast<byte, uint>(rank.AsSpan(1 + sizeof(long))).ToArray()))]);
+            folder.Write(whole);
             (Latest, Written) = (index.Step, Written + 1);
-            written();
+            written(whole);
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {

@@ -184,10 +184,11 @@ public sealed class TrainingCheckpoints : IDisposable
     private bool IsWriting => strategy.IsMain || strategy.Others.Groups.Any();
 
     // On the first rank, from another thread.
-    private void Finished()
+    private void Finished(CheckpointIndex index)
     {
         TrainingInstruments.RecordCheckpoint();
         folder.Prune(options.Keep, options.KeepEvery);
+        options.Completed?.Invoke(index);
     }
 
     /// <summary>Takes the place for this job. Ranks that wait for that hear from the first one meanwhile, and so do not give up.</summary>

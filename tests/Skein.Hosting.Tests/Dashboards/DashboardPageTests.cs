@@ -1,4 +1,5 @@
 using System.Net;
+using System.Text.RegularExpressions;
 using Deque.AxeCore.Commons;
 using Microsoft.Playwright;
 using Skein.Hosting.Observability;
@@ -57,6 +58,9 @@ public sealed class DashboardPageTests : IDisposable
 
         run.AddSteps(401, 10);
         await Assertions.Expect(page.Locator(".facts")).ToContainTextAsync("410");
+        await File.AppendAllTextAsync(
+            Path.Combine(run.Directory, "faults.jsonl"), $$"""{"time":"{{MadeUpRecorder.TimeAt(1.5):O}}","fault":"stop","rank":1}""",
+            TestContext.Current.CancellationToken);
         string report = Path.Combine(run.Root, "report.html");
         RunReport.Write(run.Directory, report);
         Assert.Empty(errors);
@@ -66,6 +70,9 @@ public sealed class DashboardPageTests : IDisposable
         page = await OpenAsync(browser, new Uri(report), 1280, ColorScheme.Light);
         await page.Keyboard.PressAsync("2");
         await page.Locator(".card:has-text('Bandwidth of the network') canvas").WaitForAsync();
+        // Not the kill of long before.
+        await Assertions.Expect(page.Locator(".card:has-text('The last collectives') canvas"))
+            .ToHaveAttributeAsync("aria-label", new Regex("^The collectives [^;]*; stop of rank 1$"));
         // No rank has spent any time on them.
         await page.GetByLabel("What is shown").SelectOptionAsync("checkpoint_seconds");
         await page.Locator(".picture canvas[aria-label^=Checkpoint]").WaitForAsync();

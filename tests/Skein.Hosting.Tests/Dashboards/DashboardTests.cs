@@ -70,7 +70,10 @@ public sealed class DashboardTests : IDisposable
         JsonElement details = await AskAsync(dashboard, "run?run=digits");
         // One second at 10 ms a step.
         Assert.InRange(details.GetProperty("faults")[0].GetProperty("step").GetInt32(), 101, 102);
-        Assert.Equal(300, details.GetProperty("checkpoints")[0].GetProperty("step").GetInt32());
+        Assert.Equal(
+            ["100 elsewhere", "200 deleted", "300 kept", "400 incomplete"],
+            details.GetProperty("checkpoints").EnumerateArray()
+                .Select(static saved => $"{saved.GetProperty("step")} {saved.GetProperty("state")}"));
         Assert.Equal(2, details.GetProperty("generations")[1].GetProperty("generation").GetInt32());
 
         JsonElement ranks = await AskAsync(dashboard, "ranks?run=digits&name=communication_seconds&points=50");

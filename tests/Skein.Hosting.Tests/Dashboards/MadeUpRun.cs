@@ -41,6 +41,15 @@ internal sealed class MadeUpRun : IDisposable
         Write("faults.jsonl", """{"time":"2026-01-01T10:00:01Z","seconds":1,"fault":"kill","rank":1}""" + "\n");
         System.IO.Directory.CreateDirectory(Path.Combine(Directory, "checkpoints", "step-00000300"));
         Write("checkpoints/step-00000300/index.json", "{}");
+        System.IO.Directory.CreateDirectory(Path.Combine(Directory, "checkpoints", "step-00000400"));
+        Write(
+            "checkpoints.jsonl",
+            """
+            {"step":100,"time":"2026-01-01T10:00:01Z","bytes":5000,"place":"s3://models/digits"}
+            {"step":200,"time":"2026-01-01T10:00:02Z","bytes":5000}
+            {"step":300,"time":"2026-01-01T10:00:03Z","bytes":5000}
+            {"step":4
+            """);
     }
 
     public string Name { get; }

@@ -5,12 +5,13 @@ namespace Skein.Hosting.Observability;
 /// <summary>The last collectives of a run's ranks, as their flight recorders have them.</summary>
 /// <param name="Costs">What they have cost, the dearest kind first.</param>
 /// <param name="Kinds">What <paramref name="Ranks"/> refer to.</param>
+/// <param name="Began">When the time begins that <paramref name="Ranks"/> cover, in milliseconds since 1970.</param>
 /// <param name="Seconds">How long the time is that <paramref name="Ranks"/> cover.</param>
 /// <param name="Ranks">Who was in which when.</param>
 /// <param name="Links">How fast the network was from each rank to each that it has sent to over TCP.</param>
 internal sealed record RunCalls(
-    IReadOnlyList<RunCalls.Cost> Costs, IReadOnlyList<RunCalls.Kind> Kinds, double Seconds, IReadOnlyList<RunCalls.RankCalls> Ranks,
-    IReadOnlyList<RunCalls.Link> Links)
+    IReadOnlyList<RunCalls.Cost> Costs, IReadOnlyList<RunCalls.Kind> Kinds, double Began, double Seconds,
+    IReadOnlyList<RunCalls.RankCalls> Ranks, IReadOnlyList<RunCalls.Link> Links)
 {
     // As many as a screen can tell apart, and few enough to send them again and again.
     private const int MostShown = 2000;
@@ -24,7 +25,7 @@ internal sealed record RunCalls(
     {
         IReadOnlyList<FlightRecording> all =
             [.. RankClock.Align(FlightRecording.ReadAll(directory)).Where(static rank => rank.Entries.Count > 0)];
-        if (all.Count == 0) return new RunCalls([], [], 0, [], []);
+        if (all.Count == 0) return new RunCalls([], [], 0, 0, [], []);
         int shown = Math.Min(MostOfRank, MostShown / all.Count);
         // A time that all ranks tell of.
         long began = all.Max(rank => rank.Entries[^Math.Min(shown, rank.Entries.Count)].Began);
@@ -48,7 +49,7 @@ internal sealed record RunCalls(
         IEnumerable<Link> links = all.SelectMany(static rank => rank.Links
             .Where(static link => link.BytesPerSecond > 0 && link.Bytes >= FewestBytes)
             .Select(link => new Link(rank.Rank, link.To, link.BytesPerSecond)));
-        return new RunCalls([.. costs], [.. kinds.Keys], (ended - began) / 1e9, ranks, [.. links]);
+        return new RunCalls([.. costs], [.. kinds.Keys], began / 1e6, (ended - began) / 1e9, ranks, [.. links]);
 
         int NumberOf(Kind kind)
         {

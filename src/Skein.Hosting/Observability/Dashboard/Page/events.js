@@ -2,20 +2,25 @@ import { isReport } from './api.js';
 import { card, make, table } from './dom.js';
 import { duration, format } from './format.js';
 
-/** What has befallen a run, for every axis of steps. */
-export function marksOf(run) {
+const dateOf = time => new Date(time.endsWith('Z') ? time : `${time}Z`);
+
+/** What has befallen a run: { kind, x, time, text }, where x is the step, if that is known. */
+export function eventsOf(run) {
   if (!run) return [];
+  const event = (kind, { step, time }, text) => ({ kind, x: step, time: dateOf(time), text });
   return [
-    ...run.checkpoints.map(saved => ({ kind: 'checkpoint', x: saved.step, text: `checkpoint after step ${saved.step}` })),
-    ...run.generations.filter(one => one.lost + one.joined > 0).map(one =>
-      ({ kind: 'ranks', x: one.step, text: `${one.world_size} ranks: ${one.reason}` })),
-    ...run.faults.filter(fault => fault.step != null).map(fault =>
-      ({ kind: 'fault', x: fault.step, text: `${fault.fault} of rank ${fault.rank}` })),
+    ...run.checkpoints.map(saved => event('checkpoint', saved, `checkpoint after step ${saved.step}`)),
+    ...run.generations.filter(one => one.lost + one.joined > 0).map(one => event('ranks', one, `${one.world_size} ranks: ${one.reason}`)),
+    ...run.faults.map(fault => event('fault', fault, `${fault.fault} of rank ${fault.rank}`)),
   ];
 }
 
-const clock = time => make('time',
-  new Date(time.endsWith('Z') ? time : `${time}Z`).toLocaleString('en-GB', { dateStyle: 'medium', timeStyle: 'medium' }));
+/** The same for every axis of steps. */
+export const marksOf = run => eventsOf(run).filter(event => event.x != null);
+
+const clock = time => make('time', dateOf(time).toLocaleString('en-GB', { dateStyle: 'medium', timeStyle: 'medium' }));
+
+const places = { kept: 'in the run’s folder', incomplete: 'incomplete', deleted: 'deleted' };
 
 /** Who took part since when, what went wrong on purpose, and what was saved. */
 export function eventsView(app) {
@@ -34,9 +39,10 @@ export function eventsView(app) {
           ['#Step', 'When', 'Fault', '#Rank', 'For', 'More'],
           run.faults.map(one =>
             [format(one.step), clock(one.time), one.fault, one.rank, one.for_seconds && duration(one.for_seconds), one.what]))),
-        card('Checkpoints', run.checkpoints.length === 0 ? empty('None in the run’s folder.') : table(
-          ['#Step', 'Written', '#Size', 'Complete'],
-          run.checkpoints.map(one => [format(one.step), clock(one.time), format(one.bytes, 'bytes'), one.is_complete ? 'yes' : 'no'])))),
+        card('Checkpoints', run.checkpoints.length === 0 ? empty('None was written.') : table(
+          ['#Step', 'Written', '#Size', 'Where'],
+          run.checkpoints.map(one =>
+            [format(one.step), clock(one.time), format(one.bytes, 'bytes'), places[one.state] ?? one.place])))),
         ...(run.has_trace && !isReport
           ? [card('Trace', make('p', make('a', { href: `/api/trace?run=${encodeURIComponent(run.name)}`, download: 'trace.json' }, 'trace.json'),
             ' shows every call of all ranks in Perfetto, or in the tracing page of Chromium.'))]

@@ -1,6 +1,6 @@
 import { color } from './dom.js';
 import { format } from './format.js';
-import { axisHeight, labelWidth, Picture, roundNumber } from './picture.js';
+import { axisHeight, markRows, labelWidth, Picture, roundNumber } from './picture.js';
 
 /** Rows from top to bottom, columns from left to right, and a number as a colour: ranks over steps, or who has sent to whom. */
 export class HeatMap extends Picture {
@@ -51,16 +51,7 @@ export class HeatMap extends Picture {
     for (let step = Math.ceil(start / apart) * apart; step < start + columns * width; step += apart) {
       canvas.fillText(format(step), Math.min(placeOf(step), wide - 4 * format(step).length), high - axisHeight / 2);
     }
-    canvas.setLineDash([3, 3]);
-    canvas.strokeStyle = color('--ink');
-    for (const mark of this.marks.filter(mark => mark.kind !== 'checkpoint')) {
-      const x = placeOf(mark.x);
-      if (x < labelWidth || x > wide) continue;
-      canvas.beginPath();
-      canvas.moveTo(x, 0);
-      canvas.lineTo(x, high - axisHeight);
-      canvas.stroke();
-    }
+    markRows(canvas, this.marks.filter(mark => mark.kind !== 'checkpoint').map(mark => placeOf(mark.x)), wide, high);
   }
 
   select(...places) {

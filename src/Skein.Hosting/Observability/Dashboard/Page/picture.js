@@ -52,6 +52,18 @@ export class Picture {
   }
 }
 
+/** Dashed lines through all rows of a sheet of that size. */
+export function markRows(canvas, places, wide, high) {
+  canvas.setLineDash([3, 3]);
+  canvas.strokeStyle = color('--ink');
+  for (const x of places.filter(x => x >= labelWidth && x <= wide)) {
+    canvas.beginPath();
+    canvas.moveTo(x, 0);
+    canvas.lineTo(x, high - axisHeight);
+    canvas.stroke();
+  }
+}
+
 /** The next number from there that people count in. */
 export function roundNumber(least) {
   const power = 10 ** Math.floor(Math.log10(least));

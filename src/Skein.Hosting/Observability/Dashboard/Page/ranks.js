@@ -2,7 +2,7 @@ import { ask, isReport } from './api.js';
 import { Chart } from './chart.js';
 import { clientsView } from './clients.js';
 import { card, lineColor, make, oneAtATime, table } from './dom.js';
-import { marksOf } from './events.js';
+import { eventsOf, marksOf } from './events.js';
 import { format, phases, titleOf, unitOf } from './format.js';
 import { HeatMap } from './heat.js';
 import { Timeline } from './timeline.js';
@@ -52,7 +52,7 @@ function costsView(app) {
     shares.replaceChildren(keyOf(), ...answer.ranks.map(bar), costTable(answer.ranks));
     const isRecorded = collectives.costs.length > 0;
     calls.replaceChildren(...(isRecorded ? [timeline.element, callTable(collectives.costs)] : [make('p.hint', 'No collectives are recorded.')]));
-    if (isRecorded) timeline.draw(collectives);
+    if (isRecorded) timeline.draw(collectives, eventsOf(run.detail));
     const isSent = collectives.links.length > 0;
     network.replaceChildren(...(isSent
       ? [make('p.hint', 'Each row is a rank that sends, each column one that receives.'), links.element]

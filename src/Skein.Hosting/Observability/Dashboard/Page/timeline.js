@@ -1,13 +1,19 @@
 import { color, lineColor } from './dom.js';
 import { format } from './format.js';
-import { axisHeight, labelWidth, Picture, roundNumber } from './picture.js';
+import { axisHeight, markRows, labelWidth, Picture, roundNumber } from './picture.js';
 
 /** The last collectives of all ranks, one below the other: who comes late has a short bar, and who waits for it a long one. */
 export class Timeline extends Picture {
-  /** Draws { costs, kinds, seconds, ranks: [{ rank, calls: [[kind, begin, length]] }] }, with times in microseconds. */
-  draw(data) {
+  /**
+   * Draws { costs, kinds, began, seconds, ranks: [{ rank, calls: [[kind, begin, length]] }] }, with calls in microseconds, and the
+   * events { kind, time, text } of that time.
+   */
+  draw(data, events) {
     this.data = data;
-    this.canvas.setAttribute('aria-label', `The collectives of ${data.ranks.length} ranks in ${format(data.seconds, 'seconds')}`);
+    this.marks = events.filter(event => event.kind !== 'checkpoint').map(({ time, text }) => ({ at: (time - data.began) * 1e3, text }))
+      .filter(mark => mark.at >= 0 && mark.at <= data.seconds * 1e6);
+    const title = `The collectives of ${data.ranks.length} ranks in ${format(data.seconds, 'seconds')}`;
+    this.canvas.setAttribute('aria-label', [title, ...this.marks.map(mark => mark.text)].join('; '));
     this.paint();
   }
 
@@ -40,6 +46,7 @@ export class Timeline extends Picture {
         canvas.fillRect(labelWidth + (begin - from) * this.scale, at * tall + 1, Math.max(1, length * this.scale - 0.5), tall - 3);
       }
     });
+    markRows(canvas, this.marks.map(mark => labelWidth + (mark.at - from) * this.scale), wide, high);
   }
 
   select(...places) {
@@ -49,6 +56,8 @@ export class Timeline extends Picture {
 
   textAt(x, y) {
     const rank = this.data.ranks[Math.floor(y / this.tall)], time = this.from + (x - labelWidth) / this.scale, near = 1 / this.scale;
+    const mark = this.marks.find(({ at }) => Math.abs(at - time) <= 3 * near);
+    if (mark) return mark.text;
     const call = rank?.calls.find(([, begin, length]) => time >= begin - near && time <= begin + length + near);
     if (!call) return null;
     const { collective, bytes, site } = this.data.kinds[call[0]];
