@@ -27,6 +27,7 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
     private EvaluationReport? evaluation;
     private TimeSpan processorOfStep;
     private TimeSpan latest;
+    private long steps;
     private int stepsUnread;
     private bool isWatched;
 
@@ -42,8 +43,9 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
     public void Add(StepInfo step)
     {
         stepsUnread++;
-        // Also the first steps are to have a processor time, however short they are.
-        bool reads = sampled.Next(SystemInterval) || processorOfStep == TimeSpan.Zero;
+        steps++;
+        // Often at first: the first step's processor time, in which code is compiled, would else stand for those of many.
+        bool reads = sampled.Next(SystemInterval) || long.IsPow2(steps);
         ProcessUsage usage = reads ? ProcessUsage.Now() : before with { GarbageCollection = GC.GetTotalPauseDuration() };
         if (reads) (processorOfStep, stepsUnread) = ((usage.Processor - before.Processor) / stepsUnread, 0);
         long bytes = bytesSent?.Invoke() ?? 0;

@@ -61,6 +61,19 @@ public class StepLogTests
         Assert.InRange(booked, least.TotalSeconds - 1e-6, most.TotalSeconds + 1e-6);
     }
 
+    [Fact]
+    public void The_processor_time_of_a_long_first_step_is_not_taken_for_that_of_the_next()
+    {
+        using var file = new Pieces();
+        TimeSpan before = Environment.CpuUsage.TotalTime;
+        var log = new StepLog(file);
+        while (Environment.CpuUsage.TotalTime - before < TimeSpan.FromMilliseconds(50)) Thread.SpinWait(1000);
+        for (int step = 1; step <= 60; step++) log.Add(Step(step));
+        double used = (Environment.CpuUsage.TotalTime - before).TotalSeconds;
+        // A mean stands for twice as many steps at most as it was measured of.
+        Assert.InRange(file.Written.Sum(static line => JsonElement.Parse(line).GetProperty("cpu_seconds").GetDouble()), 0.02, 2.1 * used);
+    }
+
     private static StepInfo Step(int number) => new(number, 0, number, 48, 0.1, null, TimeSpan.Zero, TimeSpan.Zero);
 
     private sealed class Pieces : MemoryStream
