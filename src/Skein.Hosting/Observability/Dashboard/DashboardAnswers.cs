@@ -12,6 +12,7 @@ internal sealed class DashboardAnswers(RunLibrary library)
 {
     private const int MostPoints = 2000;
     private const int MostNames = 300;
+    private const int MostCheckpoints = 500;
 
     /// <summary>The format of answers: numbers of curves are as exact as a screen is.</summary>
     public static JsonSerializerOptions Json { get; } = new()
@@ -103,7 +104,7 @@ internal sealed class DashboardAnswers(RunLibrary library)
             Generations = generations,
             Faults = RunTimeline.Faults(run.Directory)
                 .Select(fault => fault with { Step = fault.Step ?? StepOf(fault, generations, leader) }),
-            Checkpoints = RunTimeline.Checkpoints(run.Directory),
+            Checkpoints = RunTimeline.Checkpoints(run.Directory).TakeLast(MostCheckpoints),
             HasTrace = File.Exists(Path.Combine(run.Directory, ChromeTrace.FileName)),
         };
     }
