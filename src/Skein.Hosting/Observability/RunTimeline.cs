@@ -82,11 +82,11 @@ internal static class RunTimeline
     /// <param name="Place">Where it was written; null for the run's folder.</param>
     internal sealed record SavedStep(long Step, DateTime Time, long Bytes, string? Place)
     {
-        /// <summary>What has become of it.</summary>
+        /// <summary>The state that it is in now.</summary>
         public SavedState State { get; init; }
     }
 
-    /// <summary>What the run's folder has of a checkpoint.</summary>
+    /// <summary>The state of a checkpoint, as the run's folder shows it.</summary>
     internal enum SavedState
     {
         Kept,
