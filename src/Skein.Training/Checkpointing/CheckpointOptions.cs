@@ -46,7 +46,7 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
     /// </summary>
     public Action<string>? Warned { get; init; }
 
-    /// <summary>Told of each checkpoint once all of it is there. On the first rank only, from any thread.</summary>
+    /// <summary>Told of each checkpoint once all of it is there. On the first rank only, from any thread; it is not to throw.</summary>
     public Action<CheckpointIndex>? Completed { get; init; }
 }
 
