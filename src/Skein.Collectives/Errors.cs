@@ -2,7 +2,7 @@ namespace Skein.Collectives;
 
 /// <summary>
 /// The base of every error that a distributed job can meet at run time. After one of these the process group is
-/// failed: each later call on it throws the same error, and the job has to be restarted (see docs/errors.md).
+/// failed: each later call on it throws the same error, and the job has to be restarted (see docs/reference/errors.md).
 /// </summary>
 public abstract class SkeinException : Exception
 {

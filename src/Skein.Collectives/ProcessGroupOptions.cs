@@ -23,7 +23,7 @@ public enum TransportKind : byte
     InProcess,
 }
 
-/// <summary>The ways to carry out an all-reduce; docs/algorithms.md states steps and bytes of each.</summary>
+/// <summary>The ways to carry out an all-reduce; docs/explanation/collectives.md states steps and bytes of each.</summary>
 public enum AllReduceAlgorithm : byte
 {
     /// <summary>Chosen by size, world size and topology from a table that is the same on all ranks.</summary>

@@ -51,7 +51,7 @@ public sealed class FederatedUsageTests
 
     [Theory]
     [InlineData("--partition divides the workload's data, and --data names others: leave one out", "--data own --partition 0/2")]
-    [InlineData("own has no train.csv: docs/federated.md says what stands in it", "--data own")]
+    [InlineData("own has no train.csv: see docs/how-to/deploy-federation.md", "--data own")]
     [InlineData("--partition is '3/2': give I/N, as in 0/10 for the first of ten clients", "--partition 3/2")]
     public Task What_a_device_cannot_do_is_refused(string message, string options) => InProcess.RefusesAsync(
         message, ["federated", "client", "--server", "https://127.0.0.1:1", "--token-file", "none", .. options.Split(' ')]);

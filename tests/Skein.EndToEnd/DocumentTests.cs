@@ -50,7 +50,8 @@ public sealed partial class DocumentTests
     {
         IEnumerable<string> named = Directory.GetFiles(Repository.PathOf("src"), "*.cs", SearchOption.AllDirectories)
             .SelectMany(static file => Variable().Matches(File.ReadAllText(file)).Select(static match => match.Groups[1].Value));
-        Assert.Equal(named.Distinct().Order(StringComparer.Ordinal), Rows("your-program.md", "Environment").Order(StringComparer.Ordinal));
+        IEnumerable<string> documented = Rows("reference/environment.md", "Variables");
+        Assert.Equal(named.Distinct().Order(StringComparer.Ordinal), documented.Order(StringComparer.Ordinal));
     }
 
     [Fact]
@@ -59,7 +60,7 @@ public sealed partial class DocumentTests
         IEnumerable<string> options = typeof(Trainer).GetProperties()
             .Where(static property => property.SetMethod is { IsPublic: true })
             .Select(static property => property.Name);
-        Assert.Equal(options.Order(StringComparer.Ordinal), Rows("trainer.md", "Options").Order(StringComparer.Ordinal));
+        Assert.Equal(options.Order(StringComparer.Ordinal), Rows("reference/trainer.md", "Options").Order(StringComparer.Ordinal));
     }
 
     private static bool Leads(Document from, Match link)

@@ -18,7 +18,7 @@ internal sealed record DeviceData(
     public static DeviceData Read(string folder, Workload workload, string model)
     {
         string train = Path.Combine(folder, "train.csv"), test = Path.Combine(folder, "test.csv");
-        if (!File.Exists(train)) throw new UsageException($"{folder} has no train.csv: docs/federated.md says what stands in it");
+        if (!File.Exists(train)) throw new UsageException($"{folder} has no train.csv: see docs/how-to/deploy-federation.md");
         InMemoryDataset own = TableFile.Read(train, shape: [.. workload.SampleShape]);
         try
         {

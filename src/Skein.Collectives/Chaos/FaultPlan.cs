@@ -42,7 +42,7 @@ public sealed class FaultPlan
     /// <summary>True if some rank is to be cut off from the others, which only connections can be.</summary>
     internal bool CutsConnections => Array.Exists(rules, static rule => rule.Kind == FaultKind.Partition);
 
-    /// <summary>Reads what is asked for in docs/chaos.md's grammar.</summary>
+    /// <summary>Reads what is asked for in docs/how-to/inject-faults.md's grammar.</summary>
     /// <param name="text">Faults with <c>;</c> between them.</param>
     /// <param name="seed">The same seed draws the same faults.</param>
     /// <param name="ranks">The number of the job's ranks, 1 or more.</param>

@@ -1,7 +1,7 @@
 namespace Skein.Hosting.Observability;
 
 /// <summary>Something that is wrong with a run.</summary>
-/// <param name="Cause">What it is, for example <c>straggler</c>; docs/observability.md lists all.</param>
+/// <param name="Cause">What it is, for example <c>straggler</c>; docs/how-to/debug-a-run.md lists all.</param>
 /// <param name="Evidence">What shows it, with numbers and places.</param>
 /// <param name="Remedy">What to do.</param>
 public sealed record Finding(string Cause, string Evidence, string Remedy)

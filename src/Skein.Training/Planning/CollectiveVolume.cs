@@ -17,7 +17,8 @@ public enum CollectiveKind
 }
 
 /// <summary>
-/// Counts the messages and bytes of a collective, as <c>docs/algorithms.md</c> has them: over a network those of a ring (Patarasuk and Yuan
+/// Counts the messages and bytes of a collective, as <c>docs/explanation/collectives.md</c> lists them:
+/// over a network those of a ring (Patarasuk and Yuan
 /// 2009, "Bandwidth optimal all-reduce algorithms"), in one host those of memory that the ranks share.
 /// </summary>
 internal static class CollectiveVolume
