@@ -6,21 +6,21 @@ namespace Skein.Training.LibTorch;
 /// <summary>The NuGet package that holds LibTorch for this machine, in the version that TorchSharp was built for.</summary>
 public static class LibTorchPackage
 {
-    /// <summary>The version, without which TorchSharp does not work.</summary>
+    /// <summary>The LibTorch version that TorchSharp requires.</summary>
     public const string Version = "2.10.0";
 
     /// <summary>
-    /// The package's name, such as <c>libtorch-cpu-linux-x64</c>; null where there is none for this system and processor.
+    /// The package's name, such as <c>libtorch-cpu-linux-x64</c>; null if LibTorch has no package for this platform.
     /// </summary>
     public static string? Name { get; } = FindName();
 
     /// <summary>The command that adds the package to a project.</summary>
     public static string Remedy => Name is { } name
         ? $"dotnet add package {name} --version {Version}"
-        : $"there is no LibTorch for {RuntimeInformation.RuntimeIdentifier}: use x64 Linux or Windows, or an ARM Mac";
+        : $"LibTorch is not available for {RuntimeInformation.RuntimeIdentifier}: use x64 Linux or Windows, or an ARM Mac";
 
     /// <summary>
-    /// The folder of the user's package cache, <c>NUGET_PACKAGES</c> or else <c>~/.nuget/packages</c>; null where the user has no home.
+    /// The user's NuGet package cache: <c>NUGET_PACKAGES</c>, or <c>~/.nuget/packages</c>. Null if the user has no home directory.
     /// </summary>
     public static string? Cache
     {
@@ -32,12 +32,12 @@ public static class LibTorchPackage
         }
     }
 
-    /// <summary>The folder to which the package can be brought: <see cref="Cache"/>, else one in Skein's own cache.</summary>
-    /// <exception cref="IOException">There is no folder to write to.</exception>
+    /// <summary>The folder to download the package to: <see cref="Cache"/> if it is writable, otherwise one in Skein's cache.</summary>
+    /// <exception cref="IOException">No cache folder is writable.</exception>
     public static string WritableCache => Cache is { } cache && UserCache.CanWrite(cache) ? cache : UserCache.PathOf("packages");
 
-    /// <summary>Returns the folder of LibTorch's libraries in a package cache; null unless the package is there whole.</summary>
-    /// <param name="cache">The cache's folder.</param>
+    /// <summary>Returns the folder of LibTorch's libraries in a package cache, or null if the package is missing or incomplete.</summary>
+    /// <param name="cache">A NuGet package cache or fallback folder.</param>
     public static string? FindIn(string? cache)
     {
         if (cache is null || Name is not { } name) return null;
@@ -47,6 +47,19 @@ public static class LibTorchPackage
         string folder = Path.Combine(package, "runtimes", name["libtorch-cpu-".Length..], "native");
         return Directory.Exists(folder) ? folder : null;
     }
+
+    /// <summary>
+    /// Returns the folder of LibTorch's libraries from the first place that has the package: the user's package cache, the folders in
+    /// <c>NUGET_FALLBACK_PACKAGES</c>, then Skein's cache. The <c>skein</c> command links the package into Skein's cache when only a
+    /// <c>nuget.config</c> names its folder.
+    /// </summary>
+    internal static string? Find() =>
+        FindIn(Cache) ?? FallbackFolders.Select(FindIn).FirstOrDefault(static folder => folder is not null)
+        ?? FindIn(UserCache.Find("packages"));
+
+    // NuGet separates them with semicolons on every system.
+    private static string[] FallbackFolders => (Environment.GetEnvironmentVariable("NUGET_FALLBACK_PACKAGES") ?? "")
+        .Split(';', StringSplitOptions.RemoveEmptyEntries | StringSplitOptions.TrimEntries);
 
     private static string? FindName() => RuntimeInformation.ProcessArchitecture switch
     {

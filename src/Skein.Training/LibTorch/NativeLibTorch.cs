@@ -33,9 +33,7 @@ public static class NativeLibTorch
     /// The folder of LibTorch's libraries that <see cref="Load"/> takes. Null where they are missing, and where TorchSharp finds them
     /// itself: on other systems than Linux. Reading it loads nothing.
     /// </summary>
-    public static string? Folder => !OperatingSystem.IsLinux() ? null
-        : FindFolderOf("libtorch_cpu.so") ?? LibTorchPackage.FindIn(LibTorchPackage.Cache)
-        ?? LibTorchPackage.FindIn(UserCache.Find("packages"));
+    public static string? Folder => OperatingSystem.IsLinux() ? FindFolderOf("libtorch_cpu.so") ?? LibTorchPackage.Find() : null;
 
     /// <summary>Says what was loaded from where. Reading it loads LibTorch; it never throws.</summary>
     public static LibTorchStatus Status
