@@ -5,6 +5,7 @@ using Skein.Cli.Checkpoints;
 using Skein.Cli.Doctor;
 using Skein.Cli.Federated;
 using Skein.Cli.Generate;
+using Skein.Cli.Help;
 using Skein.Cli.Launch;
 using Skein.Cli.Observability;
 using Skein.Cli.Plan;
@@ -20,7 +21,7 @@ internal static class SkeinCommand
 {
     public static RootCommand Create()
     {
-        var root = new RootCommand("Trains one model on many machines.")
+        var root = new RootCommand("Skein trains one model on many machines")
         {
             TrainCommand.Create(),
             ReplayCommand.Create(),
@@ -45,8 +46,7 @@ internal static class SkeinCommand
             CommonOptions.Seed,
             CommonOptions.RunDirectory,
         };
-        HelpOption help = root.Options.OfType<HelpOption>().Single();
-        help.Action = new TrainHelp((HelpAction)help.Action!);
+        root.Options.OfType<HelpOption>().Single().Action = new ShowHelp();
         return root;
     }
 }

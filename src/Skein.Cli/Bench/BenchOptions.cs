@@ -25,27 +25,29 @@ internal sealed record BenchOptions
 
     private static readonly (string Unit, long Bytes)[] Units = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
-    private static readonly Argument<string> CollectiveSyntax = new("COLLECTIVE") { Description = string.Join(", ", Collectives) };
+    private static readonly Argument<string> CollectiveSyntax =
+        new("COLLECTIVE") { Description = $"Collective to benchmark: {string.Join(", ", Collectives)}" };
     private static readonly Option<int> ProcessesSyntax = new("-n", "--processes")
     {
         HelpName = "N",
-        Description = "Processes to start",
+        Description = "Number of processes to start",
         DefaultValueFactory = _ => 2,
     };
 
     private static readonly Option<string> SizesSyntax = NewOption.WithDefault(
-        "--sizes", "S", "What each rank contributes, separated by commas", "4KiB,64KiB,1MiB,16MiB,100MiB");
-    private static readonly Option<string> TypeSyntax = NewOption.WithDefault("--dtype", "T", string.Join(", ", Types.Keys), "float32");
+        "--sizes", "S", "Comma-separated message sizes per rank", "4KiB,64KiB,1MiB,16MiB,100MiB");
+    private static readonly Option<string> TypeSyntax = NewOption.WithDefault(
+        "--dtype", "T", $"Element type: {string.Join(", ", Types.Keys)}", "float32");
     private static readonly Option<string?> TransportSyntax = NewOption.Text(
-        "--transport", "T", "auto, tcp, shm or mpi [default: auto]");
+        "--transport", "T", "Transport between ranks: auto, tcp, shm (shared memory) or mpi [default: auto]");
     private static readonly Option<string?> AlgorithmSyntax = NewOption.Text(
-        "--algorithm", "A", "auto, ring, halving-doubling, tree or hierarchical [default: auto]");
+        "--algorithm", "A", "All-reduce algorithm: auto, ring, halving-doubling, tree or hierarchical [default: auto]");
     private static readonly Option<int?> IterationsSyntax = NewOption.Number<int?>(
-        "--iterations", "I", "Timed calls per size [default: by size]");
+        "--iterations", "I", "Number of timed calls per size [default: depends on the size]");
     private static readonly Option<string> BuffersSyntax = NewOption.WithDefault(
-        "--buffers", "B", "ordinary memory, or shared by the ranks", Ordinary);
+        "--buffers", "B", "Where buffers are allocated: ordinary (private memory) or shared (memory shared between ranks)", Ordinary);
     private static readonly Option<bool> CalibrateSyntax = NewOption.Flag(
-        "--calibrate", "Measure every all-reduce algorithm, and keep the fastest per size for 'auto'");
+        "--calibrate", "Benchmark every all-reduce algorithm and save the fastest for each size; --algorithm auto then uses the results");
 
     public required string Collective { get; init; }
 
@@ -74,7 +76,7 @@ internal sealed record BenchOptions
 
     public static Command Syntax(Func<BenchOptions, Task<int>> run)
     {
-        var command = new Command("bench", "Measures a collective between local processes")
+        var command = new Command("bench", "Benchmark a collective between local processes")
         {
             CollectiveSyntax, ProcessesSyntax, SizesSyntax, TypeSyntax, TransportSyntax, AlgorithmSyntax, IterationsSyntax, BuffersSyntax,
             CalibrateSyntax,

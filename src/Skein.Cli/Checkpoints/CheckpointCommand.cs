@@ -8,7 +8,7 @@ namespace Skein.Cli.Checkpoints;
 /// <summary>Makes <c>skein checkpoint</c>: what can be done with checkpoints besides going on from them.</summary>
 internal static class CheckpointCommand
 {
-    public static Command Create() => new("checkpoint", "Shows, checks, compares and converts what trainings have saved")
+    public static Command Create() => new("checkpoint", "List, inspect, verify, compare and convert checkpoints")
     {
         ListCommand.Create(), InspectCommand.Create(), VerifyCommand.Create(), DiffCommand.Create(), ConvertCommand.Create(),
         ReshardCommand.Create(),

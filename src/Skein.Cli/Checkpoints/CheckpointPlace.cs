@@ -13,14 +13,15 @@ internal sealed record CheckpointPlace(CheckpointStorage Storage, long? Step)
 {
     /// <summary>The address of the service that <c>s3://</c> buckets are in, where that is not Amazon's.</summary>
     public static readonly Option<string?> Endpoint = NewOption.Text(
-        "--s3-endpoint", "URL", "Where s3:// is, if not at Amazon: http://HOST:PORT or https://HOST:PORT");
+        "--s3-endpoint", "URL", "Endpoint of an S3-compatible service: http://HOST:PORT or https://HOST:PORT [default: Amazon S3]");
 
     /// <summary>One of several, for the commands that look into one.</summary>
     public static readonly Option<long?> OneStep = NewOption.Number<long?>(
-        "--step", "N", "The checkpoint after step N [default: the latest]");
+        "--step", "N", "Use the checkpoint saved after step N [default: the latest]");
 
     /// <summary>The same for the commands that look into all.</summary>
-    public static readonly Option<long?> Any = NewOption.Number<long?>("--step", "N", "Only the checkpoint after step N [default: all]");
+    public static readonly Option<long?> Any = NewOption.Number<long?>(
+        "--step", "N", "Use only the checkpoint saved after step N [default: all]");
 
     private const string Bucket = "s3://";
     private const string Folder = "step-";
@@ -28,7 +29,7 @@ internal sealed record CheckpointPlace(CheckpointStorage Storage, long? Step)
     /// <summary>Makes the argument that names a place.</summary>
     public static Argument<string> Argument(string name = "DIR") => new(name)
     {
-        Description = "A run directory, a folder of checkpoints, one of its step-… folders, or s3://BUCKET/PREFIX",
+        Description = "Run directory, checkpoint directory, single step-N directory, or s3://BUCKET/PREFIX",
     };
 
     /// <summary>Returns where checkpoints are to be written, or have been.</summary>

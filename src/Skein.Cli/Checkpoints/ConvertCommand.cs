@@ -8,18 +8,18 @@ namespace Skein.Cli.Checkpoints;
 internal static class ConvertCommand
 {
     private static readonly Option<string?> To = NewOption.Text(
-        "--to", "FILE", "Write the model of the checkpoint as one safetensors file");
+        "--to", "FILE", "Export the checkpoint's model to this safetensors file");
     private static readonly Option<string?> From = NewOption.Text(
-        "--from", "FILE", "Make a checkpoint of a safetensors file, or of one that torch.save(model.state_dict(), …) has written");
+        "--from", "FILE", "Create a checkpoint from a safetensors file or a PyTorch state_dict saved with torch.save");
 
     private static readonly Option<string?> Output = NewOption.Text(
-        "--output", "DIR", "With --from: the folder for the checkpoint, or s3://BUCKET/PREFIX");
+        "--output", "DIR", "Destination of the checkpoint created with --from: a directory or s3://BUCKET/PREFIX");
 
     public static Command Create()
     {
         Argument<string> place = CheckpointPlace.Argument();
         place.Arity = ArgumentArity.ZeroOrOne;
-        var command = new Command("convert", "Brings a model out of a checkpoint for other programs, or into one")
+        var command = new Command("convert", "Export a checkpoint's model to safetensors, or import a model as a checkpoint")
         {
             place, To, From, Output, CheckpointPlace.OneStep, CheckpointPlace.Endpoint,
         };

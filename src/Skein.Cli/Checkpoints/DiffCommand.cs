@@ -11,7 +11,7 @@ internal static class DiffCommand
     public static Command Create()
     {
         Argument<string> first = CheckpointPlace.Argument("A"), second = CheckpointPlace.Argument("B");
-        var command = new Command("diff", "Lists the tensors that two checkpoints do not have alike, with the largest difference")
+        var command = new Command("diff", "List the tensors that differ between two checkpoints, with the largest difference in each")
         {
             first, second, CheckpointPlace.OneStep, CheckpointPlace.Endpoint,
         };

@@ -11,7 +11,7 @@ internal static class InspectCommand
     public static Command Create()
     {
         Argument<string> place = CheckpointPlace.Argument();
-        var command = new Command("inspect", "Shows who trained, how far, and the tensors of a checkpoint")
+        var command = new Command("inspect", "Show a checkpoint's ranks, training progress and tensors")
         {
             place, CheckpointPlace.OneStep, CheckpointPlace.Endpoint,
         };

@@ -11,7 +11,7 @@ internal static class ListCommand
     public static Command Create()
     {
         Argument<string> place = CheckpointPlace.Argument();
-        var command = new Command("list", "Lists checkpoints, and says which of them a training could go on from")
+        var command = new Command("list", "List checkpoints and show which ones can be resumed")
         {
             place, CheckpointPlace.Any, CheckpointPlace.Endpoint,
         };

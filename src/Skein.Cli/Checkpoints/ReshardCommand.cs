@@ -7,18 +7,20 @@ namespace Skein.Cli.Checkpoints;
 /// <summary>Runs <c>skein checkpoint reshard</c>.</summary>
 internal static class ReshardCommand
 {
-    private static readonly Option<int> Ranks = new("--ranks") { HelpName = "M", Description = "The number of ranks", Required = true };
+    private static readonly Option<int> Ranks = new("--ranks") { HelpName = "M", Description =
+        "Number of ranks to reshard for", Required = true };
     private static readonly Option<string> Output = new("--output")
     {
         HelpName = "DIR",
-        Description = "The folder for the checkpoint, or s3://BUCKET/PREFIX",
+        Description = "Destination of the new checkpoint: a directory or s3://BUCKET/PREFIX",
         Required = true,
     };
 
     public static Command Create()
     {
         Argument<string> place = CheckpointPlace.Argument();
-        var command = new Command("reshard", "Writes a checkpoint as another number of ranks would have; no training needs that to go on")
+        var command = new Command(
+            "reshard", "Rewrite a checkpoint for a different number of ranks (optional: resuming reshards automatically)")
         {
             place, Ranks, Output, CheckpointPlace.OneStep, CheckpointPlace.Endpoint,
         };

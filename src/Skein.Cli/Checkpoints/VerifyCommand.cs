@@ -10,7 +10,7 @@ internal static class VerifyCommand
     public static Command Create()
     {
         Argument<string> place = CheckpointPlace.Argument();
-        var command = new Command("verify", "Reads every byte of checkpoints, and names what is not as it was written")
+        var command = new Command("verify", "Verify the checksums of checkpoints and report any corruption")
         {
             place, CheckpointPlace.Any, CheckpointPlace.Endpoint,
         };

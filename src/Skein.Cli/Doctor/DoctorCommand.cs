@@ -30,11 +30,11 @@ internal static class DoctorCommand
         Encoder = JavaScriptEncoder.UnsafeRelaxedJsonEscaping,
     };
 
-    private static readonly Option<bool> Fix = NewOption.Flag("--fix", "Bring LibTorch, where it is missing, into the package cache first");
+    private static readonly Option<bool> Fix = NewOption.Flag("--fix", "Download LibTorch into the package cache first, if it is missing");
 
     public static Command Create()
     {
-        var command = new Command("doctor", "Says what works on this machine, and how to get what does not") { MeshChecks.Mesh, Fix };
+        var command = new Command("doctor", "Check this machine's setup and explain how to fix any problems") { MeshChecks.Mesh, Fix };
         command.SetAction(RunAsync);
         return command;
     }

@@ -13,7 +13,7 @@ internal static class MeshChecks
     private const int MostRanks = 64;
 
     public static readonly Option<string?> Mesh = NewOption.Text(
-        "--mesh", "M", "Also try a device mesh, for example dp=2,pp=2, and say which rank is where");
+        "--mesh", "M", "Also test a device mesh, for example dp=2,pp=2, and print each rank's coordinates");
 
     /// <summary>Reads the mesh to try, where <see cref="Usage.Of"/> watches.</summary>
     /// <exception cref="UsageException">It is larger than can be tried here.</exception>

@@ -9,11 +9,11 @@ namespace Skein.Cli.Federated;
 /// <summary><c>skein federated audit</c>: checks the ledger of a run, with nothing but its files.</summary>
 internal static class AuditCommand
 {
-    private static readonly Argument<string> Run = new("RUN_DIR") { Description = "The directory of the run" };
+    private static readonly Argument<string> Run = new("RUN_DIR") { Description = "Run directory to audit" };
 
     public static Command Create()
     {
-        var command = new Command("audit", "Checks that nobody has changed a run's ledger, and that its epsilon follows from it") { Run };
+        var command = new Command("audit", "Verify a run's privacy ledger and recompute its epsilon") { Run };
         command.SetAction(static parsed => Audit(parsed.GetRequiredValue(Run), parsed.GetValue(CommonOptions.Json)));
         return command;
     }

@@ -18,33 +18,37 @@ internal static class ClientCommand
     private static readonly Option<string> Server = new("--server")
     {
         HelpName = "URL",
-        Description = "The coordinator, as https://HOST:PORT",
+        Description = "Coordinator address, as https://HOST:PORT",
         Required = true,
     };
 
     private static readonly Option<string> TokenFile = new("--token-file")
     {
         HelpName = "FILE",
-        Description = "The coordinator's enrolment.token; read once, until the device has a token of its own",
+        Description = "Path to the coordinator's enrolment.token; needed only until the device has enrolled",
         Required = true,
     };
 
     private static readonly Option<string?> Certificate = NewOption.Text(
-        "--server-certificate", "FILE", "The coordinator's server.crt: no other is accepted [default: any that this system trusts]");
+        "--server-certificate", "FILE",
+            "Accept only this coordinator certificate (server.crt) [default: any certificate that the system trusts]");
     private static readonly Option<string> Part = NewOption.WithDefault(
-        "--partition", "I/N", "Which of N clients it is, from 0, with that part of the workload's data", "0/1");
+        "--partition", "I/N", "Act as client I of N (I starts at 0) and train on that partition of the workload's data", "0/1");
     private static readonly Option<string> Kind = NewOption.WithDefault(
-        "--partition-kind", "P", "How the data are divided, as the --partition of a simulation says", "iid");
+        "--partition-kind", "P",
+            "How the workload's data is partitioned; accepts the values of --partition in skein federated simulate", "iid");
     private static readonly Option<string?> Folder = NewOption.Text(
-        "--data", "DIR", "The device's own data in place of the workload's: train.csv, and test.csv if the model is to be measured");
+        "--data", "DIR", "Directory of local data to use instead of the workload's: train.csv and, for evaluation, test.csv");
     private static readonly Option<string?> Members = NewOption.Text(
-        "--members", "FILE", "Who the others of secure sums are: the lines of their files 'member' [default: whom the coordinator names]");
+        "--members", "FILE",
+            "Trusted peers for secure aggregation: a file with the line from each device's 'member' file [default: the peers that the "
+            + "coordinator announces]");
     private static readonly Option<string?> State = NewOption.Text(
-        "--state", "DIR", "Where the device keeps its token and an undelivered update [default: in the user's cache]");
+        "--state", "DIR", "Directory for the device's token and any undelivered update [default: in the user's cache]");
 
     public static Command Create()
     {
-        var command = new Command("client", "Takes part in a training as a device, until its last round")
+        var command = new Command("client", "Join a federated run as a device and train until the last round")
         {
             Server, TokenFile, Certificate, ClientData.WorkloadName, TrainSyntax.Model, Folder, Part, Kind, Members, State,
         };

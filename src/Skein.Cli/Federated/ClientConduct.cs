@@ -14,21 +14,22 @@ internal sealed record ClientConduct
 
     private static readonly Option<string> Rule = NewOption.WithDefault(
         "--selection", "RULE",
-        "Which clients are drawn more often: none (uniform), the faster (capability), or those with more samples (importance)",
+        "Client sampling: uniform, capability (favours faster clients) or importance (favours clients with more samples)",
         Rules[0]);
     private static readonly Option<double> Times = NewOption.WithDefault(
-        "--speeds", "TIMES", "How many times as long the slowest client takes as the fastest, in virtual time", 1.0);
+        "--speeds", "TIMES", "Ratio of the slowest client's simulated training time to the fastest client's", 1.0);
     private static readonly Option<double> Reached = NewOption.WithDefault(
-        "--availability", "P", "The probability to reach the least available client in a round; the others lie between it and 1", 1.0);
+        "--availability", "P", "Probability that the least available client is reachable in a round; other clients range from P to 1", 1.0);
     private static readonly Option<double> Work = NewOption.WithDefault(
-        "--local-work", "SHARE", "The share of its steps that the laziest client does; the others lie between it and 1", 1.0);
+        "--local-work", "SHARE",
+            "Fraction of its local steps that the least active client completes; other clients range from SHARE to 1", 1.0);
     public static readonly Option<double> Asked = NewOption.WithDefault(
-        "--over-selection", "TIMES", "How many times as many clients are asked as a round has; the first to be done count", 1.0);
+        "--over-selection", "TIMES", "Invite this many times more clients than a round needs, and use those that finish first", 1.0);
     public static readonly Option<string?> Up = NewOption.Text(
         "--compression", "C",
-        "How updates are compressed: fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO or signsgd [default: none]");
+        "Compression of client updates: fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO or signsgd [default: none]");
     public static readonly Option<string?> Down = NewOption.Text(
-        "--model-compression", "C", "How the model is compressed on its way to clients: fp16, bf16, int8 or qsgd:BITS [default: none]");
+        "--model-compression", "C", "Compression of the model sent to clients: fp16, bf16, int8 or qsgd:BITS [default: none]");
 
     public static IReadOnlyList<Option> Options { get; } = [Rule, Times, Reached, Work, Asked, Down];
 

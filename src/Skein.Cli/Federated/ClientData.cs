@@ -15,16 +15,16 @@ namespace Skein.Cli.Federated;
 internal sealed record ClientData(Workload Workload, int Clients, string Partition, long Seed)
 {
     public static readonly Option<string> WorkloadName = NewOption.WithDefault(
-        "--workload", "W", $"What to train: {string.Join(", ", Workload.All.Select(static workload => workload.Name))}", "digits");
+        "--workload", "W", $"Workload to train: {string.Join(", ", Workload.All.Select(static workload => workload.Name))}", "digits");
 
-    public static readonly Option<int> Count = NewOption.WithDefault("--clients", "N", "The number of clients", 10);
+    public static readonly Option<int> Count = NewOption.WithDefault("--clients", "N", "Number of clients", 10);
 
     private const string Natural = "natural", Drawn = "drawn:";
 
     private static readonly Option<string> Kind = NewOption.WithDefault(
         "--partition", "P",
-        "Which data each client has: iid, dirichlet:ALPHA or shards:K for labels in unequal shares, quantity:ALPHA for unequal sizes, "
-        + "natural for where they come from, drawn:K for K samples drawn from all, with more clients than there are samples",
+        "How data is split across clients: iid, dirichlet:ALPHA or shards:K (label skew), quantity:ALPHA (size skew), natural (by data "
+        + "source), or drawn:K (K random samples each, which allows more clients than samples)",
         "iid");
 
     public static IReadOnlyList<Option> Options { get; } = [WorkloadName, Count, Kind];

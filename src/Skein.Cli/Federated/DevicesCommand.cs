@@ -9,11 +9,11 @@ namespace Skein.Cli.Federated;
 internal static class DevicesCommand
 {
     private static readonly Option<int?> Revoked = NewOption.Number<int?>(
-        "--revoke", "CLIENT", "Let that device in no more, and make a new enrolment token, since it knows the old one");
+        "--revoke", "CLIENT", "Revoke this device's access and rotate the enrolment token");
 
     public static Command CreateStatus()
     {
-        var command = new Command("status", "Shows where a running coordinator is") { ServerOptions.State };
+        var command = new Command("status", "Show the status of a running coordinator") { ServerOptions.State };
         command.SetAction(static async (parsed, cancellationToken) =>
         {
             using var coordinator = new FederatedOperator(parsed.GetRequiredValue(ServerOptions.State));
@@ -31,7 +31,7 @@ internal static class DevicesCommand
 
     public static Command Create()
     {
-        var command = new Command("devices", "Lists the devices of a running coordinator, or revokes one") { ServerOptions.State, Revoked };
+        var command = new Command("devices", "List or revoke the devices of a running coordinator") { ServerOptions.State, Revoked };
         command.SetAction(static async (parsed, cancellationToken) =>
         {
             using var coordinator = new FederatedOperator(parsed.GetRequiredValue(ServerOptions.State));

@@ -10,11 +10,11 @@ namespace Skein.Cli.Federated;
 internal static class PartitionCommand
 {
     private static readonly Option<string?> Plot = NewOption.Text(
-        "--plot", "FILE", $"Also draw it, to a file that ends with {string.Join(" or ", LabelPlot.Formats)}");
+        "--plot", "FILE", $"Also plot the partition to this file ({string.Join(" or ", LabelPlot.Formats)})");
 
     public static Command Create()
     {
-        var command = new Command("partition", "Shows how many samples of each label every client has");
+        var command = new Command("partition", "Show each client's number of samples per label");
         foreach (Option option in ClientData.Options) command.Add(option);
         command.Add(Plot);
         command.SetAction(

@@ -9,31 +9,33 @@ namespace Skein.Cli.Federated;
 internal static class PrivacyCommand
 {
     private static readonly Option<double> SamplingRate = NewOption.Number<double>(
-        "--sampling-rate", "Q", "The probability of each record, or client, to be in a step's sample");
+        "--sampling-rate", "Q", "Probability that a record (or client) is sampled in a step");
 
     public static readonly Option<double?> Noise = NewOption.Number<double?>(
-        "--noise-multiplier", "Z", "The noise's standard deviation over the norm to which contributions are clipped");
+        "--noise-multiplier", "Z", "Differential privacy noise: its standard deviation divided by the clipping norm");
 
     public static readonly Option<double?> Budget = NewOption.Number<double?>(
-        "--target-epsilon", "E", "Instead of the noise: the epsilon that it is to keep the training within");
+        "--target-epsilon", "E", "Privacy budget; the noise multiplier is calibrated to it (alternative to --noise-multiplier)");
 
-    private static readonly Option<long> Steps = NewOption.Number<long>("--steps", "T", "Steps, or rounds, of the training");
+    private static readonly Option<long> Steps = NewOption.Number<long>("--steps", "T", "Number of training steps or rounds");
 
     private static readonly Option<double> Delta = NewOption.Number<double>(
-        "--delta", "D", "The probability with which epsilon may be exceeded: well below one over the number of records");
+        "--delta", "D", "Delta of (epsilon, delta)-differential privacy; choose it well below 1 / the number of records");
 
     private static readonly Option<string> Accountant = NewOption.WithDefault(
-        "--accountant", "rdp|pld", "By Rényi's divergence, or tighter by the distribution of the privacy loss", "rdp");
+        "--accountant", "rdp|pld",
+            "Privacy accountant: rdp (Rényi differential privacy) or pld (privacy loss distribution, tighter)", "rdp");
 
     private static readonly Option<string?> Conversion = NewOption.Text(
-        "--conversion", "improved|classic", "How rdp gets to epsilon: as Canonne et al. 2020 or Mironov 2017 do [default: improved]");
+        "--conversion", "improved|classic",
+            "Conversion from RDP to epsilon: improved (Canonne et al. 2020) or classic (Mironov 2017) [default: improved]");
 
     private static readonly JsonSerializerOptions Format = new() { PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower };
 
     public static Command Create()
     {
         foreach (Option option in (Option[])[SamplingRate, Steps, Delta]) option.Required = true;
-        var command = new Command("privacy", "Computes what a training costs in privacy, or the noise that it needs")
+        var command = new Command("privacy", "Compute epsilon for a noise multiplier, or the noise multiplier for a target epsilon")
         {
             SamplingRate, Noise, Budget, Steps, Delta, Accountant, Conversion,
         };

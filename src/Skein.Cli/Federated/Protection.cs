@@ -23,22 +23,23 @@ internal sealed record Protection(
 
     private static readonly Option<string> ScopeOption = NewOption.WithDefault(
         "--privacy", "clients|updates|samples",
-        "What noise hides: who took part, from those who see the models; each update, from the server too; or the samples of each client",
+        "What differential privacy protects: clients (each client's participation, from anyone who sees the models), updates (each update, "
+        + "also from the server) or samples (each client's individual samples)",
         "clients");
 
     private static readonly Option<double> DeltaOption = NewOption.WithDefault(
-        "--delta", "D", "The probability with which epsilon may be exceeded: well below one over the number of clients, or samples", 1e-5);
+        "--delta", "D", "Delta of (epsilon, delta)-differential privacy; choose it well below 1 / the number of clients or samples", 1e-5);
 
     private static readonly Option<string> ClipOption = NewOption.WithDefault(
-        "--clip", $"C|{Adaptive}", "The norm that updates, or the gradients of samples, are clipped to, or one that follows the updates'",
+        "--clip", $"C|{Adaptive}", "Clipping norm for updates or per-sample gradients; adaptive tracks the norms of the updates",
         "1");
 
     private static readonly Option<bool> Secure = NewOption.Flag(
-        "--secure-aggregation", "The server sees the sum of the clients' updates, and no single one");
+        "--secure-aggregation", "Use secure aggregation, so that the server sees only the sum of the updates");
 
     /// <summary>For <see cref="CreateForDevices"/>.</summary>
     public static readonly Option<int?> DeviceSamples = NewOption.Number<int?>(
-        "--device-samples", "N", "How many samples a device has on average, for --privacy samples");
+        "--device-samples", "N", "Average number of samples per device, for --privacy samples");
 
     public static IReadOnlyList<Option> Options { get; } =
         [PrivacyCommand.Noise, PrivacyCommand.Budget, DeltaOption, ClipOption, ScopeOption, Secure];

@@ -19,7 +19,7 @@ internal static class ServerCommand
 {
     public static Command Create()
     {
-        var command = new Command("server", "Coordinates the training of a built-in workload on devices, until its last round");
+        var command = new Command("server", "Run the coordinator that trains a built-in workload on remote devices");
         foreach (Option option in ServerOptions.All) command.Add(option);
         command.SetAction(ServerOptions.Read, static (asked, _) => RunAsync(asked));
         return command;

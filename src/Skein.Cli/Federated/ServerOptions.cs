@@ -13,17 +13,17 @@ namespace Skein.Cli.Federated;
 internal sealed record ServerOptions
 {
     private static readonly Option<int> MinimumClients = NewOption.WithDefault(
-        "--min-clients", "M", "The fewest updates that a round is applied with; none begins before so many clients are there", 2);
+        "--min-clients", "M", "Minimum number of updates per round; no round starts until this many clients are connected", 2);
     private static readonly Option<int?> Clients = NewOption.Number<int?>(
-        "--clients", "N", "The clients that the first round waits for [default: as many as it needs]");
+        "--clients", "N", "Number of clients to wait for before the first round [default: as many as a round needs]");
     private static readonly Option<double> RoundTime = NewOption.WithDefault(
-        "--round-time", "SECONDS", "How long a round waits for updates, and again whenever a part of one arrives", 600.0);
+        "--round-time", "SECONDS", "How long a round waits for updates; the timer restarts whenever part of an update arrives", 600.0);
     public static readonly Option<string> State = NewOption.WithDefault(
-        "--state", "DIR", "Where everything is kept that outlives the process; started again on it, the server goes on", "federation");
+        "--state", "DIR", "Directory for the coordinator's persistent state; restart with the same directory to resume", "federation");
     private static readonly Option<string?> Updates = NewOption.Text(
-        "--updates", "DIR", "Where models and updates are kept: a folder, or s3://BUCKET/PREFIX [default: with the state]");
+        "--updates", "DIR", "Storage for models and updates: a directory or s3://BUCKET/PREFIX [default: in the state directory]");
     private static readonly Option<string> Listen = NewOption.WithDefault(
-        "--listen", "ADDRESS:PORT", "Where devices reach the server; with port 0 the system chooses",
+        "--listen", "ADDRESS:PORT", "Address that devices connect to; port 0 picks a free port",
         $"127.0.0.1:{FederatedServerOptions.DefaultPort}");
 
     public static IReadOnlyList<Option> All { get; } =

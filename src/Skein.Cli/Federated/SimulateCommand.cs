@@ -19,7 +19,7 @@ internal static class SimulateCommand
 
     public static Command Create()
     {
-        var command = new Command("simulate", "Trains a built-in workload on clients that are all in this process");
+        var command = new Command("simulate", "Simulate federated training of a built-in workload in one process");
         foreach (Option option in SimulateOptions.All) command.Add(option);
         command.SetAction(SimulateOptions.Read, static (asked, _) => RunAsync(asked));
         return command;

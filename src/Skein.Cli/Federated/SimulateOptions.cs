@@ -11,21 +11,22 @@ internal sealed record SimulateOptions
     private const int MostCompared = 100;
 
     public static readonly Option<string> StrategyName = NewOption.WithDefault(
-        "--strategy", "S", $"What becomes of the clients' updates: {AlgorithmChoice.Names}", "fedavg");
+        "--strategy", "S", $"Aggregation algorithm: {AlgorithmChoice.Names}", "fedavg");
     public static readonly Option<double> FractionOfClients = NewOption.WithDefault(
-        "--fraction", "C", "The share of the clients that take part in a round, above 0 to 1", 1.0);
-    public static readonly Option<int> RoundCount = NewOption.WithDefault("--rounds", "R", "The number of rounds", 20);
+        "--fraction", "C", "Fraction of the clients sampled in each round, in (0, 1]", 1.0);
+    public static readonly Option<int> RoundCount = NewOption.WithDefault("--rounds", "R", "Number of rounds", 20);
     public static readonly Option<int> LocalEpochs = NewOption.WithDefault(
-        "--local-epochs", "E", "Passes of a client over its own data in a round", 5);
-    public static readonly Option<int> BatchSize = NewOption.WithDefault("--batch-size", "B", "Samples of a client's step", 16);
+        "--local-epochs", "E", "Number of epochs that each client trains per round", 5);
+    public static readonly Option<int> BatchSize = NewOption.WithDefault("--batch-size", "B", "Batch size of local training", 16);
     public static readonly Option<double?> LearningRate = NewOption.Number<double?>(
-        "--learning-rate", "LR", "The size of a client's step, which is plain SGD [default: the workload's]");
+        "--learning-rate", "LR", "Learning rate of the clients' local SGD [default: set by the workload]");
     private static readonly Option<double> DropoutRate = NewOption.WithDefault(
-        "--dropout", "P", "The probability that a client of a round sends no update", 0.0);
+        "--dropout", "P", "Probability that a sampled client drops out without sending an update", 0.0);
     private static readonly Option<int> WorkerCount = NewOption.WithDefault(
-        "--workers", "N", "How many clients train at once; changes nothing but the time", Environment.ProcessorCount);
+        "--workers", "N",
+            "Number of clients trained in parallel; does not affect the result [default: the number of CPUs]", Environment.ProcessorCount);
     private static readonly Option<bool> Comparing = NewOption.Flag(
-        "--compare", "Also train each client alone, and one model on the data of all, and show the accuracy for each client");
+        "--compare", "Also train local-only and centralized baselines, and compare the accuracy for each client");
 
     /// <summary>Those that <c>skein train</c> has not by itself.</summary>
     public static IReadOnlyList<Option> Own { get; } =

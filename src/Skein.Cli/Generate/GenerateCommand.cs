@@ -14,27 +14,27 @@ namespace Skein.Cli.Generate;
 internal static class GenerateCommand
 {
     private static readonly GenerationOptions Defaults = new();
-    private static readonly Argument<string> Run = new("RUN_DIR") { Description = "The run directory of a language model" };
+    private static readonly Argument<string> Run = new("RUN_DIR") { Description = "Run directory of a trained language model" };
     private static readonly Option<string> Prompt = new("--prompt")
     {
         HelpName = "TEXT",
-        Description = "The text to continue",
+        Description = "Text to continue",
         Required = true,
     };
 
     private static readonly Option<int?> Tokens = NewOption.Number<int?>(
-        "--tokens", "N", $"How many tokens to add [default: {Defaults.Tokens}]");
+        "--tokens", "N", $"Number of tokens to generate [default: {Defaults.Tokens}]");
     private static readonly Option<double?> Temperature = NewOption.Number<double?>(
-        "--temperature", "T", $"How freely to choose; 0 always takes the likeliest token [default: {Defaults.Temperature}]");
+        "--temperature", "T", $"Sampling temperature; 0 is greedy decoding [default: {Defaults.Temperature}]");
     private static readonly Option<int?> TopK = NewOption.Number<int?>(
-        "--top-k", "K", "Choose among so many of the likeliest tokens [default: all]");
+        "--top-k", "K", "Sample from the K most likely tokens only [default: all]");
     private static readonly Option<double?> TopP = NewOption.Number<double?>(
-        "--top-p", "P", "Choose among the likeliest tokens that together have this probability [default: all]");
-    private static readonly Option<int> Texts = NewOption.Count("--texts", "N", "How many texts to write, computed together");
+        "--top-p", "P", "Nucleus sampling: sample from the most likely tokens whose probabilities add up to P [default: all]");
+    private static readonly Option<int> Texts = NewOption.Count("--texts", "N", "Number of completions, generated as one batch");
 
     public static Command Create()
     {
-        var command = new Command("generate", "Continues a text with a trained language model")
+        var command = new Command("generate", "Generate text with a trained language model")
         {
             Run, Prompt, Tokens, Temperature, TopK, TopP, Texts,
         };

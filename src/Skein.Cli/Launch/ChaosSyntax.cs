@@ -8,10 +8,10 @@ namespace Skein.Cli.Launch;
 internal static class ChaosSyntax
 {
     private static readonly Option<string?> Chaos = NewOption.Text(
-        "--chaos", "FAULTS", "What is to go wrong, for experiments, as in \"kill:every=30s; slow:rank=1,factor=3\"");
+        "--chaos", "FAULTS", "Faults to inject, for example \"kill:every=30s; slow:rank=1,factor=3\"");
 
     private static readonly Option<long?> Seed = NewOption.Number<long?>(
-        "--chaos-seed", "N", "What the faults' times and ranks follow from [default: the --seed]");
+        "--chaos-seed", "N", "Random seed for the times and ranks of injected faults [default: the value of --seed]");
 
     public static IReadOnlyList<Option> All { get; } = [Chaos, Seed];
 

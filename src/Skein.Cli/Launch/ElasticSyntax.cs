@@ -19,22 +19,25 @@ internal static class ElasticSyntax
 
     /// <summary>The numbers of ranks that the job may have.</summary>
     public static readonly Option<string?> Size = NewOption.Text(
-        "--elastic", "MIN:MAX", "Go on when ranks are lost, with MIN or more, and let new ones in, up to MAX");
+        "--elastic", "MIN:MAX", "Keep training while at least MIN ranks are alive, and admit new ranks up to MAX");
 
     /// <summary>The rule for batch and learning rate when workers come and go; for trainings alone.</summary>
     public static readonly Option<string?> Growth = NewOption.Text(
         "--elastic-batch", "RULE",
-        "Let --batch-size be that of MAX workers, and fewer have a smaller one; the learning rate follows by the rule: linear, sqrt or "
-        + "constant [default: the same batch for any number]");
+        "Scale the batch with the number of workers (--batch-size is for MAX workers) and the learning rate by this rule: linear, sqrt or "
+        + "constant [default: fixed global batch size]");
 
     /// <summary>The state of ranks in others' memory; for trainings alone.</summary>
     public static readonly Option<string?> Mirrored = NewOption.Text(
         "--redundancy", "R[:parity]",
-        "Let R of those that divide the model be lost at once, by copies or parity in others' memory [default: 1 with --elastic]");
+        "Survive R simultaneous failures of ranks that hold model shards, using in-memory copies or parity on other ranks [default: 1 with "
+        + "--elastic]");
 
     /// <summary>The steps between two mirrors; for trainings alone.</summary>
     public static readonly Option<int?> MirroredEvery = NewOption.Number<int?>(
-        "--redundancy-every", "K", "Mirror after every K steps, the most that a loss costs [default: as often as takes 2 % of the time]");
+        "--redundancy-every", "K",
+            "Refresh the redundant copies every K steps; a failure loses at most K steps [default: an interval that costs 2% of training "
+            + "time]");
 
     /// <summary>The options of trainings whose workers can come and go.</summary>
     public static IReadOnlyList<Option> All { get; } = [Size, Growth, Mirrored, MirroredEvery];

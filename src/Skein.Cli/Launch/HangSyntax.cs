@@ -8,14 +8,15 @@ namespace Skein.Cli.Launch;
 internal static class HangSyntax
 {
     public static readonly Option<double?> After = NewOption.Number<double?>(
-        "--hang-after", "SECONDS", "When no rank makes progress for so long, say what each is doing, and end the job [default: never]");
+        "--hang-after", "SECONDS",
+            "Treat the job as hung when no rank makes progress for this long, and print where each rank is stuck [default: never]");
 
     private const double LongestSeconds = 1e6;
     private const string End = "end";
     private const string GoOn = "go-on";
 
     private static readonly Option<string> Then = NewOption.WithDefault(
-        "--on-hang", "WHAT", "What becomes of the job then: end or go-on", End);
+        "--on-hang", "WHAT", "Action after a hang is reported: end (stop the job) or go-on (keep waiting)", End);
 
     public static IReadOnlyList<Option> All { get; } = [After, Then];
 

@@ -15,63 +15,63 @@ internal static class LaunchCommand
 {
     private static readonly Option<int> Processes = new("-n", "--processes")
     {
-        Description = "Processes to start on this node",
+        Description = "Number of processes to start on this node",
         HelpName = "N",
         Required = true,
     };
 
     private static readonly Option<int> Nodes = new("--nodes")
     {
-        Description = "Nodes of the job, each started with the same -n",
+        Description = "Number of nodes in the job; start each with the same -n",
         HelpName = "M",
         DefaultValueFactory = _ => 1,
     };
 
     private static readonly Option<int> NodeRank = new("--node-rank")
     {
-        Description = "This node, from 0 to M - 1",
+        Description = "Index of this node, starting at 0",
         HelpName = "R",
     };
 
     private static readonly Option<string?> Rendezvous = new("--rendezvous")
     {
-        Description = "Where node 0 listens, as the other nodes reach it",
+        Description = "Rendezvous address: where node 0 listens and the other nodes connect",
         HelpName = "HOST:PORT",
     };
 
     private static readonly Option<string?> EmulateBandwidth = new("--emulate-bandwidth")
     {
-        Description = "Let each rank's bytes leave at this rate, as in 100Mbit, for experiments",
+        Description = "Emulate a slow network by limiting each rank's outgoing bandwidth, for example 100Mbit",
         HelpName = "RATE",
     };
 
     private static readonly Option<string?> EmulateLatency = new("--emulate-latency")
     {
-        Description = "Let them arrive so much later, as in 20ms",
+        Description = "Emulate a slow network by delaying each message, for example 20ms",
         HelpName = "TIME",
     };
 
     private static readonly Option<bool> TolerateLosses = new("--tolerate-losses")
     {
-        Description = "Go on when ranks other than 0 fail, for programs that outlive it (stochastic gradient push)",
+        Description = "Keep running when ranks other than 0 fail; the program must support this, as stochastic gradient push does",
     };
 
     private static readonly Option<int> Restarts = new("--restarts")
     {
-        Description = "How many times in all this node starts failed ranks again [default: 3 with --elastic, 0 with --tolerate-losses]",
+        Description = "Maximum total number of restarts of failed ranks on this node [default: 3 with --elastic, 0 with --tolerate-losses]",
         HelpName = "N",
     };
 
     private static readonly Argument<string[]> Program = new("PROGRAM")
     {
-        Description = "The program and its arguments, after --",
+        Description = "Program to run and its arguments, after --",
         Arity = ArgumentArity.OneOrMore,
         CaptureRemainingTokens = true,
     };
 
     public static Command Create()
     {
-        var command = new Command("launch", "Starts a program as N ranks, and ends all when one fails")
+        var command = new Command("launch", "Run a program as N ranks, like torchrun; by default, all ranks stop when one fails")
         {
             Processes, Nodes, NodeRank, Rendezvous, ElasticSyntax.Size, CheckpointSyntax.Grace, TolerateLosses, Restarts, EmulateBandwidth,
             EmulateLatency, Program,

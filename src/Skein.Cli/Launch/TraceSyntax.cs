@@ -10,7 +10,8 @@ internal static class TraceSyntax
     public static readonly Option<string?> Trace = new("--trace")
     {
         HelpName = "steps=A..B",
-        Description = "Write down what every rank does and when, as trace.json in the run's folder [default: of all steps]",
+        Description =
+            "Record a timeline of every rank in trace.json in the run directory, optionally for a range of steps [default: all steps]",
         Arity = ArgumentArity.ZeroOrOne,
     };
 

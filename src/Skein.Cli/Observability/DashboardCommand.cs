@@ -14,19 +14,20 @@ internal static class DashboardCommand
 
     private static readonly Argument<string[]> Directories = new("RUN_DIR")
     {
-        Description = $"Folders of runs, or folders that hold some [default: {UsualFolder}]",
+        Description = $"Run directories, or directories that contain them [default: {UsualFolder}]",
         Arity = ArgumentArity.ZeroOrMore,
     };
 
     private static readonly Option<int?> Port = NewOption.Number<int?>(
-        "--port", "P", $"Where it is served; 0 lets the system choose [default: {UsualPort}, or any that is free]");
+        "--port", "P", $"Port to listen on; 0 picks a free port [default: {UsualPort}, or a free port if that is taken]");
 
     private static readonly Option<string> Listen = NewOption.WithDefault(
-        "--listen", "ADDRESS", "Who reaches it: with another address than this others do, in plain text", "127.0.0.1");
+        "--listen", "ADDRESS",
+            "IP address to listen on; a non-loopback address exposes the dashboard to other hosts over unencrypted HTTP", "127.0.0.1");
 
     public static Command Create()
     {
-        var command = new Command("dashboard", "Shows runs in a browser, while they go on and afterwards") { Directories, Port, Listen };
+        var command = new Command("dashboard", "Serve a web dashboard for live and finished runs") { Directories, Port, Listen };
         command.SetAction(
             static parsed => (Parsed: parsed, Folders: Folders(parsed), Endpoint: Endpoint(parsed)),
             static (asked, _) => ServeAsync(asked.Parsed, asked.Folders, asked.Endpoint));

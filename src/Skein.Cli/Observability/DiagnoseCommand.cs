@@ -11,7 +11,7 @@ internal static class DiagnoseCommand
 
     public static Command Create()
     {
-        var command = new Command("diagnose", "Explains why a run is slow, hangs or has ended; exit code 3 if something is wrong")
+        var command = new Command("diagnose", "Explain why a run is slow, hung or failed; exits with code 3 if it finds a problem")
         {
             Directory,
         };

@@ -9,32 +9,32 @@ internal static class PlotCommand
 {
     private static readonly Argument<string[]> Directories = new("RUN_DIR")
     {
-        Description = "The folders of the runs, one curve each",
+        Description = "Run directories; each is drawn as one curve",
         Arity = ArgumentArity.OneOrMore,
     };
 
     private static readonly Option<string> Output = new("--output")
     {
-        Description = "The picture, whose name ends with .svg or .png",
+        Description = "Image file to write (.svg or .png)",
         HelpName = "FILE",
         DefaultValueFactory = static _ => "loss.svg",
     };
 
     private static readonly Option<string> Field = new("--field")
     {
-        Description = "What of each step, as metrics.jsonl names it: loss, learning_rate, samples_per_second, step_seconds and others",
+        Description = "Field of metrics.jsonl to plot, such as loss, learning_rate, samples_per_second or step_seconds",
         HelpName = "NAME",
         DefaultValueFactory = static _ => "loss",
     };
 
     private static readonly Option<double> Smoothing = NewOption.WithDefault(
-        "--smoothing", "S", "How much of each value is that of the steps before, from 0 to below 1", 0.0);
+        "--smoothing", "S", "Weight of the exponential moving average, at least 0 (no smoothing) and less than 1", 0.0);
 
-    private static readonly Option<bool> Logarithmic = NewOption.Flag("--log", "Give each power of ten the same height");
+    private static readonly Option<bool> Logarithmic = NewOption.Flag("--log", "Use a logarithmic y-axis");
 
     public static Command Create()
     {
-        var command = new Command("plot", "Draws the curves of runs") { Directories, Output, Field, Smoothing, Logarithmic };
+        var command = new Command("plot", "Plot a metric of one or more runs") { Directories, Output, Field, Smoothing, Logarithmic };
         command.SetAction(Read, static (settings, _) => Task.FromResult(Draw(settings)));
         return command;
     }

@@ -16,7 +16,8 @@ internal static class RecorderCommand
 
     public static Command Create()
     {
-        var command = new Command("recorder", "Shows what every rank of a run did last, side by side") { Directory };
+        var command = new Command(
+            "recorder", "Show each rank's most recent collectives side by side, from the flight recorder") { Directory };
         command.SetAction(parsed => Show(parsed, RunArgument.Read(parsed, Directory)));
         return command;
     }

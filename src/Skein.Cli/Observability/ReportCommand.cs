@@ -8,11 +8,11 @@ internal static class ReportCommand
 {
     private static readonly Argument<string> Directory = RunArgument.Create();
 
-    private static readonly Option<string> Output = NewOption.WithDefault("--output", "FILE", "The page, in HTML", "report.html");
+    private static readonly Option<string> Output = NewOption.WithDefault("--output", "FILE", "HTML file to write", "report.html");
 
     public static Command Create()
     {
-        var command = new Command("report", "Writes what the dashboard shows of a run into one page that needs no server")
+        var command = new Command("report", "Save a run's dashboard as a self-contained HTML file")
         {
             Directory,
             Output,

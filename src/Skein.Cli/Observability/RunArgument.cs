@@ -6,7 +6,7 @@ namespace Skein.Cli.Observability;
 /// <summary>The run that a command looks at.</summary>
 internal static class RunArgument
 {
-    public static Argument<string> Create() => new("RUN_DIR") { Description = "The folder of a run, also one that goes on" };
+    public static Argument<string> Create() => new("RUN_DIR") { Description = "Directory of a live or finished run" };
 
     /// <summary>Returns the folder that was named.</summary>
     /// <exception cref="UsageException">There is none.</exception>

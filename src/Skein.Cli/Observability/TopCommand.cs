@@ -12,13 +12,13 @@ internal static class TopCommand
 
     private static readonly Argument<string?> Job = new("RUN_DIR")
     {
-        Description = $"The folder of a run, or its name in {Runs} [default: the one there that wrote last]",
+        Description = $"Run directory, or the name of a run in {Runs}/ [default: the most recently updated run there]",
         Arity = ArgumentArity.ZeroOrOne,
     };
 
     public static Command Create()
     {
-        var command = new Command("top", "Shows what the ranks of a job do, until it ends") { Job };
+        var command = new Command("top", "Show the live status of a job's ranks in the terminal") { Job };
         command.SetAction(
             static parsed => (Parsed: parsed, Directory: Find(parsed.GetValue(Job))),
             static (asked, _) => ShowAsync(asked.Parsed, asked.Directory));

@@ -12,15 +12,15 @@ internal static class TraceCommand
     private const int PartsShown = 6;
 
     private static readonly Argument<string> Directory = RunArgument.Create();
-    private static readonly Argument<string> Other = new("OTHER") { Description = "The folder of the run to compare it with" };
+    private static readonly Argument<string> Other = new("OTHER") { Description = "Run directory to compare against" };
 
     public static Command Create()
     {
-        var summary = new Command("summary", "Shows what steps went to, and what decides how long they take") { Directory };
+        var summary = new Command("summary", "Break down step time by phase and show the critical path") { Directory };
         summary.SetAction(parsed => Summarize(parsed, RunArgument.Read(parsed, Directory)));
-        var diff = new Command("diff", "Shows what takes longer or shorter in another run") { Directory, Other };
+        var diff = new Command("diff", "Show which phases are faster or slower in another run") { Directory, Other };
         diff.SetAction(parsed => Compare(parsed, RunArgument.Read(parsed, Directory), RunArgument.Read(parsed, Other)));
-        return new Command("trace", "Sums up and compares runs that were started with --trace") { summary, diff };
+        return new Command("trace", "Summarize and compare runs recorded with --trace") { summary, diff };
     }
 
     private static int Summarize(ParseResult parsed, string directory)

@@ -11,24 +11,24 @@ internal static class PlanSyntax
     private const int DefaultCheckSteps = 12;
     private const int FewestCheckSteps = 4;
 
-    private static readonly Argument<string> Workload = new("WORKLOAD") { Description = "What is to be trained, as in skein train" };
-    private static readonly Option<int> Workers = NewOption.Count("--workers", "N", "Worker processes on this machine");
+    private static readonly Argument<string> Workload = new("WORKLOAD") { Description = "Workload to plan for, as in skein train" };
+    private static readonly Option<int> Workers = NewOption.Count("--workers", "N", "Number of worker processes on this machine");
     private static readonly Option<string?> Memory = NewOption.Text(
-        "--memory", "SIZE", "What each worker may have, for example 24GiB [default: this machine's, divided by the workers]");
+        "--memory", "SIZE", "Memory limit per worker, for example 24GiB [default: this machine's memory divided by the number of workers]");
     private static readonly Option<string?> Bandwidth = NewOption.Text(
-        "--bandwidth", "RATE", "The rate of each worker's link, for example 100Mbit [default: measured here]");
+        "--bandwidth", "RATE", "Network bandwidth per worker, for example 100Mbit [default: measured on this machine]");
     private static readonly Option<string?> Latency = NewOption.Text(
-        "--latency", "TIME", "The latency of that link, for example 1ms [default: 0]");
+        "--latency", "TIME", "Network latency, for example 1ms; requires --bandwidth [default: 0]");
     private static readonly Option<int?> Check = new("--check")
     {
         HelpName = "STEPS",
-        Description = "Run the best plan for so many steps, and compare",
+        Description = "Run the best plan for this many steps and compare the measurements with the prediction",
         Arity = ArgumentArity.ZeroOrOne,
     };
 
     public static Command Create(Func<PlanOptions, Task<int>> run)
     {
-        var command = new Command("plan", "Predicts what the ways to share a training among workers take, and ranks them")
+        var command = new Command("plan", "Predict the memory use and step time of each parallelization plan, and rank the plans")
         {
             Workload, TrainSyntax.Model, Workers, Memory, Bandwidth, Latency, TrainSyntax.BatchSize, TrainSyntax.Optimizer, Check,
         };

@@ -25,7 +25,7 @@ internal static class ReplayCommand
 
     private static readonly Argument<string> Run = new("RUN_DIR")
     {
-        Description = "The folder of the run, with its config.json and membership.jsonl",
+        Description = "Run directory, containing config.json and membership.jsonl",
     };
 
     // What went wrong, what was to help against it, and what each stretch gets anew.
@@ -38,7 +38,7 @@ internal static class ReplayCommand
 
     public static Command Create()
     {
-        var command = new Command("replay", "Does an elastic training again without its faults, to the same bits") { Run };
+        var command = new Command("replay", "Replay an elastic run without its failures and reproduce its result bit for bit") { Run };
         command.SetAction(Read, RunAsync);
         return command;
     }

@@ -19,46 +19,47 @@ internal static class ParameterServerCommand
     private static readonly Option<string?> CoordinatorAddress = new("--coordinator")
     {
         HelpName = "HOST:PORT",
-        Description = "The job's coordinator [default: SKEIN_COORDINATOR]",
+        Description = "Address of the job's coordinator [default: SKEIN_COORDINATOR]",
     };
 
     private static readonly Option<string> Listen = new("--listen")
     {
         HelpName = "ADDRESS",
-        Description = "Where to listen, as the other hosts reach it",
+        Description = "Address to listen on; it must be reachable from the other hosts",
         DefaultValueFactory = _ => "127.0.0.1",
     };
 
     private static readonly Option<int?> Number = new("--number")
     {
         HelpName = "N",
-        Description = "Its number among the job's servers, from 0: the first are the shards' primaries [default: the next free one]",
+        Description = "Index of this server, starting at 0; the lowest indices are the shards' primaries [default: the next free index]",
     };
 
     private static readonly Option<int> Port = NewOption.Number<int>(
-        "--port", "P", "The coordinator's port [default: the system chooses]");
-    private static readonly Option<int> Workers = NewOption.Count("--workers", "W", "Workers that the job begins with");
-    private static readonly Option<int> Shards = NewOption.Count("--servers", "S", "Server shards");
+        "--port", "P", "Port of the coordinator [default: a free port]");
+    private static readonly Option<int> Workers = NewOption.Count("--workers", "W", "Initial number of workers");
+    private static readonly Option<int> Shards = NewOption.Count("--servers", "S", "Number of parameter-server shards");
     private static readonly Option<string?> Model = NewOption.Text(
-        "--model", "NAME", "One of the workload's models [default: its first]");
+        "--model", "NAME", "Model to use, from those the workload offers [default: the workload's first model]");
     private static readonly Option<PlacementRule> Rule = NewOption.WithDefault(
-        "--rule", "R", "ByLoad or ConsistentHash", PlacementRule.ByLoad);
-    private static readonly Argument<string> WorkloadName = new("WORKLOAD") { Description = "A workload, such as fashion-mnist" };
+        "--rule", "R", "Placement rule: ByLoad or ConsistentHash", PlacementRule.ByLoad);
+    private static readonly Argument<string> WorkloadName = new("WORKLOAD") { Description = "Workload, for example fashion-mnist" };
 
     public static Command Create()
     {
-        var serve = new Command("serve", "Serves one shard of a job's parameters, until the job ends")
+        var serve = new Command("serve", "Serve one parameter shard until the job ends")
         {
             CoordinatorAddress, Listen, Number,
         };
         foreach (Option option in TelemetrySyntax.All) serve.Add(option);
         serve.SetAction(ServeAsync);
-        var coordinate = new Command("coordinate", "Leads a job: its members register here") { Workers, Listen, Port };
+        var coordinate = new Command("coordinate", "Run the coordinator that servers and workers register with") { Workers, Listen, Port };
         foreach (var option in ServerSyntax.All) coordinate.Add(option);
         coordinate.SetAction(CoordinateAsync);
-        var placement = new Command("placement", "Prints which server would hold which parameters") { WorkloadName, Model, Shards, Rule };
+        var placement = new Command(
+            "placement", "Show how a model's parameters would be assigned to servers") { WorkloadName, Model, Shards, Rule };
         placement.SetAction(PrintPlacementAsync);
-        return new Command("parameter-server", "Starts the parts of a job with parameter servers on hosts of their own")
+        return new Command("parameter-server", "Run parameter servers and their coordinator on separate hosts")
         {
             serve, coordinate, placement,
         };

@@ -17,24 +17,27 @@ internal static class ServerSyntax
 
     /// <summary>The option that lets any run go on when its loss is no number.</summary>
     public static readonly Option<bool> AllowNonFinite = NewOption.Flag(
-        "--allow-non-finite", "Go on when the loss becomes NaN or infinite, and let servers apply such gradients");
+        "--allow-non-finite", "Keep training when the loss is NaN or infinite, and let parameter servers apply such gradients");
 
-    private static readonly Option<int> Servers = NewOption.Count(ServersName, "S", "Server shards that the parameters are spread over");
+    private static readonly Option<int> Servers = NewOption.Count(ServersName, "S", "Number of parameter-server shards");
     private static readonly Option<int> Replicas = NewOption.Count(
-        "--replicas", "R", "Servers that hold each shard: 1, or 2 for a backup that takes over");
-    private static readonly Option<string?> Consistency = NewOption.Text("--consistency", "C", "bsp, ssp:BOUND or async [default: bsp]");
+        "--replicas", "R", "Number of servers per shard: 1, or 2 for a backup that takes over on failure");
+    private static readonly Option<string?> Consistency = NewOption.Text(
+        "--consistency", "C", "Consistency model: bsp (synchronous), ssp:BOUND (bounded staleness) or async [default: bsp]");
     private static readonly Option<string?> Weighting = NewOption.Text(
-        "--staleness-weighting", "W", "none, inverse, exponential:RATE or polynomial:ALPHA [default: none]");
+        "--staleness-weighting", "W",
+            "How stale gradients are down-weighted: none, inverse, exponential:RATE or polynomial:ALPHA [default: none]");
     private static readonly Option<string?> Optimizer = NewOption.Text(
         "--server-optimizer", "O",
-        "sgd, momentum, adam, amsgrad or adagrad, with settings as in adam,weight-decay=0.01 "
-        + "[default: that of train's --optimizer; sgd without it]");
+        "Optimizer on the servers: sgd, momentum, adam, amsgrad or adagrad, with optional settings as in adam,weight-decay=0.01 [default: "
+        + "the --optimizer of skein train, otherwise sgd]");
     private static readonly Option<float> Compensation = NewOption.Number<float>(
-        "--delay-compensation", "LAMBDA", "Compensate the delay of gradients with this factor (DC-ASGD) [default: 0, not]");
+        "--delay-compensation", "LAMBDA", "Strength of delay compensation for stale gradients (DC-ASGD); 0 disables it [default: 0]");
     private static readonly Option<bool> Balance = NewOption.Flag(
-        "--balance", "Hand out the data as they are asked for, with async: slow workers get less, and workers may come and go");
+        "--balance",
+            "Assign data to workers on demand, so that slow workers get less and workers can join or leave; requires --consistency async");
     private static readonly Option<int> Aggregate = NewOption.Count(
-        "--aggregate", "K", "Add up the gradients of K workers of a host before they are pushed");
+        "--aggregate", "K", "Sum the gradients of K workers on the same host before pushing them");
 
     /// <summary>The options that say how a job with servers works.</summary>
     public static IReadOnlyList<Option> Own { get; } =

@@ -12,40 +12,41 @@ namespace Skein.Cli.Simulate;
 internal static class ClusterCommand
 {
     private static readonly Option<int> Ranks = NewOption.WithDefault(
-        "--ranks", "N", $"The number of ranks, up to {SimulatedCluster.MostRanks}", 8);
-    private static readonly Option<int?> Hosts = NewOption.Number<int?>("--hosts", "H", "The hosts that they are on [default: one each]");
+        "--ranks", "N", $"Number of ranks, up to {SimulatedCluster.MostRanks}", 8);
+    private static readonly Option<int?> Hosts = NewOption.Number<int?>(
+        "--hosts", "H", "Number of hosts that the ranks are spread over [default: one host per rank]");
     private static readonly Option<string> Bandwidth = NewOption.WithDefault(
-        "--bandwidth", "B", "What a host can send in a second, and receive", "25Gbit");
+        "--bandwidth", "B", "Network bandwidth per host, in each direction", "25Gbit");
     private static readonly Option<string> Latency = NewOption.WithDefault(
-        "--latency", "L", "How long a message is on its way between hosts", "10us");
-    private static readonly Option<double> Loss = NewOption.WithDefault("--loss", "P", "The part of their packets that is lost", 0.0);
+        "--latency", "L", "One-way latency between hosts", "10us");
+    private static readonly Option<double> Loss = NewOption.WithDefault("--loss", "P", "Fraction of packets lost between hosts", 0.0);
     private static readonly Option<string> Algorithm = NewOption.WithDefault(
-        "--algorithm", "A", "auto, ring, halving-doubling, tree or hierarchical", "auto");
+        "--algorithm", "A", "All-reduce algorithm: auto, ring, halving-doubling, tree or hierarchical", "auto");
     private static readonly Option<string> Sizes = NewOption.WithDefault(
-        "--sizes", "S", "What each rank contributes, separated by commas", "4KiB,64KiB,1MiB,16MiB,100MiB");
+        "--sizes", "S", "Comma-separated message sizes per rank", "4KiB,64KiB,1MiB,16MiB,100MiB");
     private static readonly Option<long> Parameters = NewOption.Number<long>(
-        "--parameters", "P", "The number of the model's parameters, whose gradients have four bytes each");
+        "--parameters", "P", "Number of model parameters; each gradient takes 4 bytes");
     private static readonly Option<double> StepSeconds = NewOption.Number<double>(
-        "--step-seconds", "S", "How long one rank alone takes for a step");
+        "--step-seconds", "S", "Step time of a single rank without communication, in seconds");
     private static readonly Option<double> BucketMib = NewOption.WithDefault(
-        "--bucket-mib", "M", "The gradients that are averaged at a time", 25.0);
+        "--bucket-mib", "M", "Gradient bucket size in MiB", 25.0);
     private static readonly Option<string?> Plot = NewOption.Text(
-        "--plot", "FILE", "Draw the efficiency by the number of ranks into a picture, whose name ends with .svg or .png");
+        "--plot", "FILE", "Plot scaling efficiency against the number of ranks to this file (.svg or .png)");
 
     public static Command Create()
     {
         foreach (Option option in (Option[])[Parameters, StepSeconds]) option.Required = true;
-        var allReduce = new Command("allreduce", "Computes how long all-reduces take")
+        var allReduce = new Command("allreduce", "Simulate the duration of an all-reduce at each message size")
         {
             Ranks, Hosts, Bandwidth, Latency, Loss, Algorithm, Sizes,
         };
         allReduce.SetAction(static (parsed, _) => RunAsync(() => ShowAllReduce(parsed)));
-        var train = new Command("train", "Computes how long a step of data-parallel training takes, on ever more ranks")
+        var train = new Command("train", "Simulate the step time of data-parallel training as the number of ranks grows")
         {
             Ranks, Hosts, Bandwidth, Latency, Loss, Algorithm, Parameters, StepSeconds, BucketMib, TrainSyntax.Straggler, Plot,
         };
         train.SetAction(static (parsed, _) => RunAsync(() => ShowTraining(parsed)));
-        return new Command("simulate", "Runs collectives on a cluster that is not there, in virtual time") { allReduce, train };
+        return new Command("simulate", "Simulate collectives on a virtual cluster") { allReduce, train };
     }
 
     /// <summary>Simulates on another thread, which an interrupted command does not wait for.</summary>

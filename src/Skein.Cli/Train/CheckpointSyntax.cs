@@ -13,22 +13,22 @@ internal static class CheckpointSyntax
 
     private static readonly Option<string?> Directory = NewOption.Text(
         "--checkpoint-dir", "DIR",
-        "Where checkpoints are written: a folder, or s3://BUCKET/PREFIX [default: checkpoints in the run directory]");
+        "Checkpoint location: a directory or s3://BUCKET/PREFIX [default: checkpoints/ in the run directory]");
 
-    private static readonly Option<long?> Every = NewOption.Number<long?>("--checkpoint-every", "K", "Steps between two checkpoints");
+    private static readonly Option<long?> Every = NewOption.Number<long?>("--checkpoint-every", "K", "Save a checkpoint every K steps");
 
     private static readonly Option<bool> Resume = NewOption.Flag(
-        "--resume", "Go on from the last checkpoint, if there is one, as if the run had never stopped");
+        "--resume", "Resume from the latest checkpoint, if there is one");
 
     private static readonly Option<bool> Synchronous = NewOption.Flag(
-        "--checkpoint-sync", "Wait until each checkpoint is on the disk, instead of writing it while training goes on");
-    private static readonly Option<int?> Keep = NewOption.Number<int?>("--keep", "N", "Keep the last N checkpoints only [default: all]");
+        "--checkpoint-sync", "Block training while a checkpoint is written, instead of writing it in the background");
+    private static readonly Option<int?> Keep = NewOption.Number<int?>("--keep", "N", "Keep only the latest N checkpoints [default: all]");
     private static readonly Option<long?> KeepEvery = NewOption.Number<long?>(
-        "--keep-every", "K", "With --keep, also keep those after a multiple of K steps");
+        "--keep-every", "K", "With --keep, also keep checkpoints whose step is a multiple of K");
 
     /// <summary>The time that ranks have to save before they are ended.</summary>
     public static readonly Option<double?> Grace = NewOption.Number<double?>(
-        "--grace", "SECONDS", $"How long saving may take after a SIGTERM, before which a machine is taken away [default: {UsualGrace}]");
+        "--grace", "SECONDS", $"Time allowed for saving a checkpoint after SIGTERM (preemption) [default: {UsualGrace}]");
 
     /// <summary>The options of strategies whose workers save what they have learned.</summary>
     public static IReadOnlyList<Option> All { get; } =

@@ -9,15 +9,16 @@ internal static class CompressionSyntax
 {
     public static readonly Option<string?> Compression = NewOption.Text(
         "--compression", "C",
-        "none, fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO, powersgd:RANK, signsgd, signsgd:majority or auto; others for some "
-        + "parameters follow, as in topk:0.01;bias,norm=none [default: none]");
+        "Gradient compression: none, fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO, powersgd:RANK, signsgd, signsgd:majority or "
+        + "auto. Append per-parameter overrides as in topk:0.01;bias,norm=none [default: none]");
 
     private const int NamesShown = 6;
 
     private static readonly Option<int?> Warmup = NewOption.Number<int?>(
-        "--compression-warmup", "K", "First steps in which top-k sends more, from a quarter down [default: 0]");
+        "--compression-warmup", "K",
+            "Number of warm-up steps over which top-k reduces the fraction it sends from 25% to RATIO [default: 0]");
     private static readonly Option<double?> Clip = NewOption.Number<double?>(
-        "--compression-clip", "NORM", "The largest norm of a bucket's gradients before compression [default: none]");
+        "--compression-clip", "NORM", "Clip each bucket's gradient norm to this value before compression [default: no clipping]");
 
     public static IReadOnlyList<Option> All { get; } = [Compression, Warmup, Clip];
 

@@ -8,11 +8,11 @@ namespace Skein.Cli.Train;
 internal static class LanguageSyntax
 {
     private static readonly Option<string?> Text = NewOption.Text(
-        "--text", "FILE", "Train a language model on this UTF-8 text [default: the King James Bible]");
+        "--text", "FILE", "UTF-8 text file to train a language model on [default: the King James Bible]");
     private static readonly Option<string?> Tokenizer = NewOption.Text(
-        "--tokenizer", "T", "How a language model reads text: bytes or gpt2 [default: the model's]");
+        "--tokenizer", "T", "Tokenizer: bytes or gpt2 [default: set by the model]");
     private static readonly Option<int?> Context = NewOption.Number<int?>(
-        "--context", "N", "Tokens in a sample of a language model [default: the model's]");
+        "--context", "N", "Context length in tokens [default: set by the model]");
 
     public static IReadOnlyList<Option> All { get; } = [Text, Tokenizer, Context];
 

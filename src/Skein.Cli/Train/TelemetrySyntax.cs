@@ -11,9 +11,9 @@ internal static class TelemetrySyntax
 
     public static readonly Option<int?> MetricsPort = NewOption.Number<int?>(
         "--metrics-port", "P",
-        "Let Prometheus read the measurements at http://localhost:P/metrics; those of rank N of this machine are at P+N");
+        "Serve Prometheus metrics at http://localhost:P/metrics; local rank N uses port P+N");
     public static readonly Option<string?> Collector = NewOption.Text(
-        "--otlp", "URL", "Send measurements and traces to this OpenTelemetry collector, as in http://localhost:4317");
+        "--otlp", "URL", "Send metrics and traces to this OpenTelemetry collector, for example http://localhost:4317");
 
     public static IReadOnlyList<Option> All { get; } = [MetricsPort, Collector];
 

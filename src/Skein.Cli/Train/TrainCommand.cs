@@ -21,7 +21,7 @@ internal static class TrainCommand
 
     public static Command Create()
     {
-        Command command = TrainSyntax.Create(StrategyTable.Options);
+        Command command = TrainSyntax.Create();
         // Before anything is started, so that what does not fit is one line and not one of each worker.
         command.SetAction(
             static parsed => (Options: TrainSyntax.Read(parsed), Parsed: parsed),

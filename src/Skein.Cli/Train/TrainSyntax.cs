@@ -14,28 +14,31 @@ namespace Skein.Cli.Train;
 internal static class TrainSyntax
 {
     public static readonly Option<int?> BatchSize = NewOption.Number<int?>(
-        "--batch-size", "B", "Samples per optimizer step, over all workers [default: the workload's]");
+        "--batch-size", "B", "Global batch size: samples per optimizer step across all workers [default: set by the workload]");
     public static readonly Option<string?> Optimizer = NewOption.Text(
-        "--optimizer", "O", "sgd, momentum, adam or adamw [default: the workload's]");
+        "--optimizer", "O", "Optimizer: sgd, momentum, adam or adamw [default: set by the workload]");
     public static readonly Option<double?> LearningRate = NewOption.Number<double?>(
         "--learning-rate", "LR",
-        "Step size, after the workload's warm-up [default: the workload's for its kind of optimizer; "
-        + "else 0.001 for adam, adamw, 0.01 for others]");
-    public static readonly Option<string?> Model = NewOption.Text("--model", "NAME", "One of the workload's models [default: its first]");
+        "Learning rate after warm-up [default: set by the workload; with another kind of optimizer, 0.001 for adam and adamw and 0.01 "
+        + "otherwise]");
+    public static readonly Option<string?> Model = NewOption.Text(
+        "--model", "NAME", "Model to use, from those the workload offers [default: the workload's first model]");
 
     /// <summary>The strategy; its help depends on it.</summary>
     public static readonly Option<string?> Strategy = NewOption.Text(
-        "--strategy", "S", $"How workers share the work: {StrategyTable.Names} [default: by the number of workers]");
+        "--strategy", "S",
+            $"Distribution strategy: {StrategyTable.Names}. Combine with --help to list only that strategy's options [default: single for "
+            + "one worker, otherwise ddp]");
 
     public static readonly Option<int?> Epochs = NewOption.Number<int?>(
-        "--epochs", "E", "Passes over the training data [default: the workload's]");
+        "--epochs", "E", "Number of epochs [default: set by the workload]");
     public static readonly Option<string?> Straggler = NewOption.Text(
-        "--straggler", "RANK:FACTOR", "Make that rank's computation last FACTOR times as long, for experiments");
+        "--straggler", "RANK:FACTOR", "Make one rank compute FACTOR times slower");
     public static readonly Option<double?> PlannedStep = NewOption.Number<double?>(
-        "--planned-step", "SECONDS", "What skein plan expects of a step: the metrics tell how many times as long each one takes");
+        "--planned-step", "SECONDS", "Step time predicted by skein plan; the metrics then report the ratio of measured to predicted time");
     public static readonly Argument<string> WorkloadName = new("WORKLOAD")
     {
-        Description = $"What to train: {string.Join(", ", Workload.All.Select(static workload => workload.Name))}",
+        Description = $"Workload to train: {string.Join(", ", Workload.All.Select(static workload => workload.Name))}",
         Arity = ArgumentArity.ZeroOrOne,
         DefaultValueFactory = static _ => "digits",
     };
@@ -51,33 +54,32 @@ internal static class TrainSyntax
     private static readonly string[] Precisions = ["fp32", "bf16"];
     private static readonly string[] Devices = ["cpu", "cuda"];
 
-    private static readonly Option<int> Workers = NewOption.Count("--workers", "N", "Worker processes on this machine");
-    private static readonly Option<long?> MaxSteps = NewOption.Number<long?>("--max-steps", "K", "The most optimizer steps");
+    private static readonly Option<int> Workers = NewOption.Count("--workers", "N", "Number of worker processes on this machine");
+    private static readonly Option<long?> MaxSteps = NewOption.Number<long?>("--max-steps", "K", "Stop after K optimizer steps");
     private static readonly Option<int?> GradientAccumulation = NewOption.Number<int?>(
-        "--gradient-accumulation", "G", "Micro-batches per worker and step [default: 1]");
-    private static readonly Option<string?> Device = NewOption.Text("--device", "D", "cpu or cuda [default: cpu]");
+        "--gradient-accumulation", "G", "Number of micro-batches that each worker accumulates per optimizer step [default: 1]");
+    private static readonly Option<string?> Device = NewOption.Text("--device", "D", "Device to train on: cpu or cuda [default: cpu]");
 
     private static readonly Option<long?> VerifyReplicas = NewOption.Number<long?>(
-        "--verify-replicas", "K", "Every K steps, compare what workers hold in common, and end with the name of one that differs");
+        "--verify-replicas", "K", "Check every K steps that all replicas are identical; on a mismatch, fail and name the rank");
 
     private static readonly Option<int?> EvaluateEvery = NewOption.Number<int?>(
-        "--evaluate-every", "K", "Measure the model on the test data after every K steps, for curves of test loss and accuracy");
+        "--evaluate-every", "K", "Evaluate test loss and accuracy every K steps");
     private static readonly Option<bool> DetectAnomaly = NewOption.Flag(
-        "--detect-anomaly", "Trace a loss or gradient that is no number to the layer, the rank, the step and the samples where it began");
+        "--detect-anomaly", "Trace a NaN or infinite loss or gradient to the layer, rank, step and samples where it first appeared");
 
-    private static readonly Option<bool> Where = NewOption.Flag("--where", "In the end, show where each worker's time has gone");
+    private static readonly Option<bool> Where = NewOption.Flag("--where", "Print a breakdown of each worker's step time after training");
 
     /// <summary>Makes the command without its work.</summary>
-    /// <param name="ofStrategies">The options of strategies that it has.</param>
-    public static Command Create(IEnumerable<Option> ofStrategies)
+    public static Command Create()
     {
-        var command = new Command("train", "Trains a built-in workload")
+        var command = new Command("train", "Train a built-in workload")
         {
             WorkloadName, Strategy, Workers, Epochs, MaxSteps, BatchSize, Optimizer, LearningRate, Model, GradientAccumulation, Device,
         };
         Option[] rest =
         [
-            .. ofStrategies, Straggler, .. ChaosSyntax.All,
+            .. StrategyTable.Options, Straggler, .. ChaosSyntax.All,
             EvaluateEvery, TraceSyntax.Trace, .. HangSyntax.All,
             VerifyReplicas, DetectAnomaly, Where, PlannedStep, ServerSyntax.AllowNonFinite, .. TelemetrySyntax.All, .. LanguageSyntax.All,
         ];

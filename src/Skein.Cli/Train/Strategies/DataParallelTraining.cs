@@ -11,7 +11,7 @@ internal sealed class DataParallelTraining(TrainOptions asked, int backups) : Tr
     public const string Ddp = "ddp";
 
     private static readonly Option<int?> Backups = NewOption.Number<int?>(
-        "--backup-workers", "B", "Let a step take the gradients of all workers but the B last, which may be slow [default: 0]");
+        "--backup-workers", "B", "Finish each step without the gradients of the B slowest workers [default: 0]");
 
     public static StrategySyntax Syntax { get; } = new(
         Ddp,

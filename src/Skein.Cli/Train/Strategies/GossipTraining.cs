@@ -14,7 +14,7 @@ internal sealed class GossipTraining : TrainStrategy
 
     /// <summary>The number of times that lost workers are started again, in all.</summary>
     public static readonly Option<int> Restarts = NewOption.Number<int>(
-        "--restarts", "N", "With --gossip push, how many times in all lost workers are started again [default: 0]");
+        "--restarts", "N", "Maximum total number of restarts of failed workers; requires --gossip push [default: 0]");
 
     private const string Average = "average";
     private const string Push = "push";
@@ -24,15 +24,15 @@ internal sealed class GossipTraining : TrainStrategy
 
     private static readonly Option<string?> Mode = NewOption.Text(
         "--gossip", "M",
-        "How neighbours talk: average, in step with each other, or push, where nobody waits and workers may be lost [default: average]");
+        "Gossip mode: average (synchronous neighbour averaging) or push (asynchronous, tolerates worker failures) [default: average]");
     private static readonly Option<string?> Topology = NewOption.Text(
         "--topology", "T",
-        "Who talks to whom: ring, grid, exponential, random:DEGREE or complete [default: ring; exponential with --gossip push]");
+        "Communication graph: ring, grid, exponential, random:DEGREE or complete [default: ring; exponential with --gossip push]");
     private static readonly Option<double?> ConsensusStep = NewOption.Number<double?>(
-        "--consensus-step", "G", "With --compression, how far a worker moves to its neighbours in each step, above 0 to 1 [default: 0.1]");
+        "--consensus-step", "G", "Step size towards the neighbours' parameters when using --compression, in (0, 1] [default: 0.1]");
     public static readonly Option<string?> Share = NewOption.Text(
         "--partition", "P",
-        "Which data each worker has: iid, dirichlet:ALPHA or shards:K for labels in unequal shares, quantity:ALPHA [default: iid]");
+        "How data is split across workers: iid, dirichlet:ALPHA or shards:K (label skew), or quantity:ALPHA (size skew) [default: iid]");
 
     public static StrategySyntax Syntax { get; } = new(
         Gossip,

@@ -10,17 +10,19 @@ internal sealed class LocalSgdTraining : TrainStrategy
     private const string LocalSgd = "local-sgd";
 
     private static readonly Option<int?> LocalSteps = NewOption.Number<int?>(
-        "--local-steps", "H", "Steps of each worker between two meetings [default: 16]");
+        "--local-steps", "H", "Number of local steps between synchronizations [default: 16]");
     private static readonly Option<string?> Outer = NewOption.Text(
-        "--outer", "O", "What workers do when they meet: average, or diloco (Nesterov momentum on the mean difference) [default: average]");
+        "--outer", "O",
+            "Outer optimizer applied at each synchronization: average, or diloco (Nesterov momentum on the mean update) [default: "
+            + "average]");
     private static readonly Option<double?> OuterLearningRate = NewOption.Number<double?>(
-        "--outer-learning-rate", "LR", "DiLoCo's outer learning rate [default: 0.7]");
+        "--outer-learning-rate", "LR", "Outer learning rate of DiLoCo [default: 0.7]");
     private static readonly Option<double?> OuterMomentum = NewOption.Number<double?>(
-        "--outer-momentum", "M", "DiLoCo's outer momentum [default: 0.9]");
+        "--outer-momentum", "M", "Outer momentum of DiLoCo [default: 0.9]");
     private static readonly Option<long?> SynchronousSteps = NewOption.Number<long?>(
-        "--synchronous-steps", "K", "First steps after each of which workers meet (post-local SGD) [default: 0]");
+        "--synchronous-steps", "K", "Synchronize after every step for the first K steps (post-local SGD) [default: 0]");
     private static readonly Option<int?> Fragments = NewOption.Number<int?>(
-        "--fragments", "F", "Parts of the model that meet in turns [default: 1]");
+        "--fragments", "F", "Split the model into F fragments that synchronize in turn [default: 1]");
 
     public static StrategySyntax Syntax { get; } = new(
         LocalSgd,

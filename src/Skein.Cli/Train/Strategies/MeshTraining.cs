@@ -23,23 +23,24 @@ internal sealed class MeshTraining : TrainStrategy
 
     private static readonly Option<int?> Zero = NewOption.Number<int?>(
         "--zero", "STAGE",
-        "What is divided among data-parallel workers: 1 the optimizer's state, 2 also gradients, 3 also parameters "
-        + "[default: 3; of a mesh: nothing]");
-    private static readonly Option<string?> Shape = NewOption.Text("--mesh", "M", "Workers by axis, for example dp=2,pp=2,tp=1");
+        "ZeRO stage: 1 shards optimizer state, 2 also gradients, 3 also parameters (FSDP) [default: 3 with --strategy sharded, no sharding "
+        + "with --strategy mesh]");
+    private static readonly Option<string?> Shape = NewOption.Text(
+        "--mesh", "M", "Device mesh: the number of data-, pipeline- and tensor-parallel workers, for example dp=2,pp=2,tp=1");
     private static readonly Option<string?> Schedule = NewOption.Text(
-        "--schedule", "S", "Order of the micro-batches in a pipeline: gpipe, 1f1b, interleaved:V or zero-bubble [default: 1f1b]");
+        "--schedule", "S", "Pipeline schedule: gpipe, 1f1b, interleaved:V or zero-bubble [default: 1f1b]");
     private static readonly Option<int?> MicroBatches = NewOption.Number<int?>(
-        "--micro-batches", "M", "Micro-batches of a pipeline's step [default: 4 for each stage, if there are as many samples]");
+        "--micro-batches", "M", "Number of micro-batches per pipeline step [default: 4 per stage, limited by the batch size]");
     private static readonly Option<string?> Split = NewOption.Text(
         "--split", "S",
-        "How layers are shared out among a pipeline's stages: by estimated (the same in every run) or profiled (measured) cost, or as "
-        + "counts for each stage, for example 3,4 [default: estimated]");
+        "How layers are assigned to pipeline stages: by estimated cost (deterministic), by profiled cost, or as explicit layer counts such "
+        + "as 3,4 [default: estimated]");
     private static readonly Option<bool> SequenceParallel = NewOption.Flag(
-        "--sequence-parallel", "Tensor parallel: norms and dropout work on parts of the sequence");
+        "--sequence-parallel", "With tensor parallelism, also split normalization and dropout along the sequence dimension");
     private static readonly Option<bool> Checkpointing = NewOption.Flag(
-        "--activation-checkpointing", "Keep only the inputs of layers, and run them again in the backward pass");
+        "--activation-checkpointing", "Save memory by recomputing activations in the backward pass");
     private static readonly Option<bool> OffloadOptimizer = NewOption.Flag(
-        "--offload-optimizer", "Sharded: keep the optimizer's state in the host's memory");
+        "--offload-optimizer", "Keep the sharded optimizer state in CPU memory");
 
     // Of the axis that a mesh may have or not.
     private static readonly Dictionary<Option, string> Needs = new()

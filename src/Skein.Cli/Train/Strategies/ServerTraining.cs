@@ -19,7 +19,7 @@ internal sealed class ServerTraining : TrainStrategy
 
     private static readonly System.CommandLine.Option<string?> Coordinator = NewOption.Text(
         "--coordinator", "HOST:PORT",
-        "Join the job with parameter servers that this coordinator leads [default: SKEIN_COORDINATOR, else a new job]");
+        "Join the parameter-server job run by this coordinator [default: SKEIN_COORDINATOR if set, otherwise start a new job]");
 
     public static StrategySyntax Syntax { get; } = new(
         ParameterServer,

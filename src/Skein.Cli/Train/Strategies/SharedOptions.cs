@@ -6,13 +6,14 @@ namespace Skein.Cli.Train.Strategies;
 internal static class SharedOptions
 {
     public static readonly Option<string?> Precision = NewOption.Text(
-        "--precision", "P", "fp32, or bf16 with single-precision copies for the optimizer [default: fp32]");
+        "--precision", "P", "Compute precision: fp32, or bf16 with fp32 master weights [default: fp32]");
 
-    public static readonly Option<string?> Transport = NewOption.Text("--transport", "T", "auto, tcp, shm or mpi [default: auto]");
+    public static readonly Option<string?> Transport = NewOption.Text(
+        "--transport", "T", "Transport between ranks: auto, tcp, shm (shared memory) or mpi [default: auto]");
 
     public static readonly Option<string?> Algorithm = NewOption.Text(
-        "--algorithm", "A", "auto, ring, halving-doubling, tree or hierarchical [default: auto]");
+        "--algorithm", "A", "All-reduce algorithm: auto, ring, halving-doubling, tree or hierarchical [default: auto]");
 
     public static readonly Option<double?> BucketMib = NewOption.Number<double?>(
-        "--bucket-mib", "M", "Largest size of a gradient bucket in MiB [default: 25]");
+        "--bucket-mib", "M", "Maximum gradient bucket size in MiB [default: 25]");
 }

@@ -1,0 +1,57 @@
+using System.CommandLine;
+using System.CommandLine.Invocation;
+using System.CommandLine.Parsing;
+using Skein.Cli.Train;
+
+namespace Skein.Cli.Help;
+
+/// <summary>The action of <c>--help</c>. It replaces that of System.CommandLine, which cannot group options or show examples.</summary>
+internal sealed class ShowHelp : SynchronousCommandLineAction
+{
+    private const int NarrowestText = 30;
+
+    // Help must work when the rest of the command line is incomplete.
+    public override bool ClearsParseErrors => true;
+
+    public override int Invoke(ParseResult parseResult)
+    {
+        List<Command> path = [];
+        for (var step = parseResult.CommandResult; step is not null; step = step.Parent as CommandResult) path.Insert(0, step.Command);
+        string? strategy = TrainHelp.IsFor(path[^1]) ? parseResult.GetValue(TrainSyntax.Strategy) : null;
+        int width = Console.IsOutputRedirected || Console.WindowWidth <= 0 ? int.MaxValue : Console.WindowWidth - 1;
+        foreach (string line in Lines(HelpPage.Of(path, strategy), width)) parseResult.InvocationConfiguration.Output.WriteLine(line);
+        return 0;
+    }
+
+    /// <summary>Lays a page out in two columns, and wraps descriptions at <paramref name="width"/> characters.</summary>
+    internal static IEnumerable<string> Lines(HelpPage page, int width)
+    {
+        List<string> lines = [.. Wrap("", page.Description, width), "", "Usage:", $"  {page.Usage}"];
+        if (page.Examples.Count > 0) lines.AddRange("", "Examples:");
+        foreach (HelpExample example in page.Examples) lines.AddRange($"  # {example.Purpose}", $"  {example.Command}");
+        foreach (HelpSection section in page.Sections)
+        {
+            lines.AddRange("", $"{section.Title}:");
+            int column = section.Entries.Max(static entry => entry.Syntax.Length);
+            foreach (HelpEntry entry in section.Entries)
+            {
+                string text = entry.Default is null ? entry.Description : $"{entry.Description} [default: {entry.Default}]";
+                lines.AddRange(Wrap($"  {entry.Syntax.PadRight(column)}  ", text, width));
+            }
+        }
+
+        return lines;
+    }
+
+    private static IEnumerable<string> Wrap(string head, string text, int width)
+    {
+        int room = Math.Max(NarrowestText, width - head.Length);
+        while (text.Length > room && text.LastIndexOf(' ', room) is > 0 and var space)
+        {
+            yield return head + text[..space];
+            (head, text) = (new string(' ', head.Length), text[(space + 1)..]);
+        }
+
+        yield return head + text;
+    }
+}

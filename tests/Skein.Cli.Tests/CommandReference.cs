@@ -1,0 +1,85 @@
+using System.CommandLine;
+using System.Text.RegularExpressions;
+using Skein.Cli.Help;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>Generates the command reference, in Markdown, from the help of every command.</summary>
+internal static partial class CommandReference
+{
+    public const string Path = "docs/reference/cli.md";
+
+    /// <summary>Set to 1, this variable makes the test rewrite the page.</summary>
+    public const string UpdateVariable = "UPDATE_CLI_REFERENCE";
+
+    /// <summary>Returns the page of every visible command, depth first.</summary>
+    public static IEnumerable<HelpPage> Pages() => Pages([SkeinCommand.Create()]);
+
+    public static string Generate()
+    {
+        HelpPage[] pages = [.. Pages()];
+        HelpEntry[] global = [.. pages[0].Sections.Single(static section => section.Title == "Options").Entries];
+        List<string> lines =
+        [
+            $"<!-- Generated from the commands. To regenerate, run HelpTests of Skein.Cli.Tests with {UpdateVariable}=1. -->",
+            "",
+            "# Command reference",
+            "",
+            "Add `--help` to any command to print its section of this page. The options of `skein` itself, except `--version`, are "
+            + "accepted by every command.",
+        ];
+        foreach (HelpPage page in pages)
+        {
+            lines.AddRange("", $"{(page.Name.Split(' ').Length > 2 ? "###" : "##")} {page.Name}", "", $"{Escape(page.Description)}.");
+            lines.AddRange("", "```text", page.Usage, "```");
+            if (page.Examples.Count > 0)
+            {
+                IEnumerable<string> examples = page.Examples.Select(static example => $"# {example.Purpose}\n{example.Command}");
+                lines.AddRange(["", "<!-- example: takes minutes -->", "```sh", .. examples, "```"]);
+            }
+
+            foreach (HelpSection section in page.Sections)
+            {
+                bool omitsGlobal = page != pages[0] && section.Title is ("Options" or "Output");
+                lines.AddRange(Table(page, section.Title, [.. section.Entries.Except(omitsGlobal ? global : [])]));
+            }
+        }
+
+        return string.Join('\n', lines) + '\n';
+    }
+
+    private static IEnumerable<HelpPage> Pages(Command[] path) =>
+        path[^1].Subcommands.Where(static command => !command.Hidden).SelectMany(command => Pages([.. path, command]))
+            .Prepend(HelpPage.Of(path));
+
+    private static string[] Table(HelpPage page, string title, HelpEntry[] entries)
+    {
+        if (entries.Length == 0) return [];
+        if (title == "Commands")
+        {
+            string anchor = page.Name.Replace(' ', '-');
+            return
+            [
+                "", "| Command | Description |", "| --- | --- |",
+                .. entries.Select(entry => $"| [{entry.Syntax}](#{anchor}-{entry.Syntax}) | {Escape(entry.Description)} |"),
+            ];
+        }
+
+        string[] heading = title is "Arguments" or "Options" ? [] : ["", $"### {title}"];
+        return
+        [
+            .. heading, "", $"| {(title == "Arguments" ? "Argument" : "Option")} | Description | Default |", "| --- | --- | --- |",
+            .. entries.Select(static entry =>
+                $"| `{entry.Syntax.Replace("|", "\\|")}` | {Escape(entry.Description)} | {Escape(entry.Default ?? "")} |"),
+        ];
+    }
+
+    // Markdown renderers turn a bare "--" into a dash and a bare URL into a link.
+    private static string Escape(string text) => Literal().Replace(Markup().Replace(text, @"\$0"), "`$0`");
+
+    [GeneratedRegex("[<|*]")]
+    private static partial Regex Markup();
+
+    [GeneratedRegex(@"(?<![\w-])--[a-z0-9-]*|\b(https?|s3)://[\w:/.]*")]
+    private static partial Regex Literal();
+}
