@@ -1,0 +1,46 @@
+using System.Formats.Tar;
+using System.IO.Compression;
+using System.Text.Json;
+
+namespace Skein.TestKit;
+
+/// <summary>Files that a release wrote, unpacked into a temporary folder, with that release's answers about them.</summary>
+/// <remarks>The README in tests/compatibility describes the scenarios.</remarks>
+public sealed class ReleaseScenario : IDisposable
+{
+    /// <summary>Unpacks a scenario.</summary>
+    /// <param name="name">The release and the scenario, as in <c>a12f0976/ddp</c>.</param>
+    public ReleaseScenario(string name)
+    {
+        using var archive = new GZipStream(File.OpenRead(Path.Combine(Root, $"{name}.tar.gz")), CompressionMode.Decompress);
+        TarFile.ExtractToDirectory(archive, Folder, overwriteFiles: false);
+        Commands = Transcript(Path.Combine(Root, $"{name}.jsonl"));
+    }
+
+    /// <summary>The folder that has one subfolder per release.</summary>
+    public static string Root { get; } = Repository.PathOf("tests/compatibility");
+
+    /// <summary>The unpacked files, and the working directory of the commands.</summary>
+    public string Folder { get; } = Directory.CreateTempSubdirectory("skein-release-").FullName;
+
+    /// <summary>The commands that the release ran on the files, in order.</summary>
+    public IReadOnlyList<RecordedCommand> Commands { get; }
+
+    /// <summary>Returns the names of all releases' scenarios that have a command for this <see cref="RecordedCommand.Host"/>.</summary>
+    public static IEnumerable<string> With(string host) => Directory.GetDirectories(Root)
+        .SelectMany(static release => Directory.GetFiles(release, "*.jsonl"))
+        .Where(path => Transcript(path).Any(command => command.Host == host))
+        .Select(static path => Path.ChangeExtension(Path.GetRelativePath(Root, path), null)).Order(StringComparer.Ordinal);
+
+    /// <summary>Returns the commands for one <see cref="RecordedCommand.Host"/>.</summary>
+    public IEnumerable<RecordedCommand> For(string host) => Commands.Where(command => command.Host == host);
+
+    /// <summary>Returns the path of an unpacked file.</summary>
+    public string PathOf(string path) => Path.Combine(Folder, path);
+
+    /// <inheritdoc/>
+    public void Dispose() => Directory.Delete(Folder, recursive: true);
+
+    private static RecordedCommand[] Transcript(string path) =>
+        [.. File.ReadLines(path).Select(static line => JsonSerializer.Deserialize<RecordedCommand>(line, JsonSerializerOptions.Web)!)];
+}
