@@ -80,6 +80,7 @@ public sealed class FederatedServer : IAsyncDisposable
         CoordinatorHost? host = null;
         try
         {
+            await store.CheckFormatAsync().ConfigureAwait(false);
             X509Certificate2 certificate = await ServerCertificate.LoadAsync(store, options.Listen.Address).ConfigureAwait(false);
             host = await CoordinatorHost.StartAsync(certificate, store, global, options, cancellationToken).ConfigureAwait(false);
             await WriteTokenAsync(store, host.Grains.GetGrain<IPopulationGrain>(0)).ConfigureAwait(false);

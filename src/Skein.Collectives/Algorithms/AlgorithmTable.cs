@@ -10,6 +10,8 @@ namespace Skein.Collectives;
 /// </summary>
 public sealed class AlgorithmTable
 {
+    private static readonly StoredFormat Format = new("skein-algorithms", 1);
+
     private readonly (long UpToBytes, AllReduceAlgorithm Algorithm)[] rows;
 
     private AlgorithmTable(IEnumerable<(long UpToBytes, AllReduceAlgorithm Algorithm)> rows) =>
@@ -43,7 +45,7 @@ public sealed class AlgorithmTable
         try
         {
             if (!File.Exists(FilePath)) return null;
-            using JsonDocument file = JsonDocument.Parse(File.ReadAllText(FilePath));
+            using JsonDocument file = ReadFile();
             return file.RootElement.TryGetProperty(Key(transport, worldSize), out JsonElement row) ? row.GetString() : null;
         }
         catch (Exception error) when (error is IOException or JsonException or UnauthorizedAccessException)
@@ -89,7 +91,8 @@ public sealed class AlgorithmTable
         var tables = new SortedDictionary<string, string>(StringComparer.Ordinal);
         if (File.Exists(FilePath))
         {
-            foreach (JsonProperty row in JsonDocument.Parse(File.ReadAllText(FilePath)).RootElement.EnumerateObject())
+            using JsonDocument file = ReadFile();
+            foreach (JsonProperty row in file.RootElement.EnumerateObject().Where(static row => row.Name != "version"))
             {
                 tables[row.Name] = row.Value.GetString()!;
             }
@@ -100,10 +103,18 @@ public sealed class AlgorithmTable
         {
             using var json = new Utf8JsonWriter(file, new JsonWriterOptions { Indented = true });
             json.WriteStartObject();
+            json.WriteNumber("version", Format.Version);
             foreach ((string key, string row) in tables) json.WriteString(key, row);
             json.WriteEndObject();
         });
         return FilePath;
+    }
+
+    private static JsonDocument ReadFile()
+    {
+        byte[] content = File.ReadAllBytes(FilePath);
+        Format.Check(FilePath, content);
+        return JsonDocument.Parse(content);
     }
 
     private static string Key(string transport, int worldSize) => $"{transport}/{worldSize}";

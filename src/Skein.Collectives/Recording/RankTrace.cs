@@ -1,6 +1,7 @@
 using System.Runtime.InteropServices;
 using System.Text;
 using System.Text.Json;
+using Skein.Collectives.Files;
 
 namespace Skein.Collectives.Recording;
 
@@ -99,6 +100,7 @@ public sealed record RankTrace(int Rank, string Host, int ProcessId, IReadOnlyLi
 
     private static RankTrace Describe(string path, byte[] content, List<TraceEvent> events)
     {
+        new StoredFormat(TraceFile.Format, TraceFile.Version).Check(path, content);
         try
         {
             using var document = JsonDocument.Parse(content);

@@ -53,6 +53,15 @@ internal abstract class CoordinatorStore : IDisposable
         return 1;
     }
 
+    /// <summary>Records the version of the state's format, unless the state has one.</summary>
+    /// <exception cref="InvalidDataException">A newer version of Skein wrote the state.</exception>
+    public async Task CheckFormatAsync()
+    {
+        var format = new StoredFormat("skein-coordinator", 1);
+        byte[] marker = await AddAsync(StoredFormat.MarkerName, format.Marker()).ConfigureAwait(false);
+        format.Check($"{StoredFormat.MarkerName} of the coordinator's state ({Folder})", marker);
+    }
+
     /// <summary>Tells a silo where grains' states are, and how it finds others.</summary>
     public abstract void Configure(ISiloBuilder silo);
 

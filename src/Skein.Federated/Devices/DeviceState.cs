@@ -14,6 +14,8 @@ internal sealed class DeviceState : IDisposable
 {
     private const string RestName = "rest-";
 
+    private static readonly StoredFormat Format = new("skein-device", 1);
+
     private readonly string folder;
     private readonly FileStream held;
     private DeviceIdentity identity;
@@ -24,7 +26,9 @@ internal sealed class DeviceState : IDisposable
         this.folder = folder;
         try
         {
+            Format.CheckFolder(folder);
             Directory.CreateDirectory(folder);
+            Format.MarkFolder(folder);
             held = new FileStream(PathOf("lock"), FileMode.OpenOrCreate, FileAccess.ReadWrite, FileShare.None);
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)

@@ -1,6 +1,7 @@
 using System.Security.Cryptography;
 using System.Text;
 using System.Text.Json;
+using Skein.Collectives.Files;
 using Skein.Federated.Privacy.Accounting;
 
 namespace Skein.Federated;
@@ -23,6 +24,8 @@ public sealed class RoundLedger : IDisposable
 
     private static readonly JsonSerializerOptions Format = new() { PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower };
 
+    private static readonly StoredFormat Stored = new("skein-ledger", 1);
+
     private readonly FileStream file;
 
     /// <summary>Begins a ledger, or goes on with that of the file.</summary>
@@ -38,9 +41,9 @@ public sealed class RoundLedger : IDisposable
             file.ReadExactly(content);
             // A line that the end of a process or machine has cut off was never acknowledged.
             int whole = content.AsSpan().LastIndexOf((byte)'\n') + 1;
+            List<LedgerEntry> entries = Read(path, content.AsSpan(0, whole), out string head);
             file.SetLength(whole);
             file.Position = whole;
-            List<LedgerEntry> entries = Read(content.AsSpan(0, whole), out string head);
             (Head, Rounds) = (head, entries.Count);
         }
         catch
@@ -67,7 +70,8 @@ public sealed class RoundLedger : IDisposable
                 $"round {entry.Round} is to follow round {Rounds} in the ledger: write down every round once", nameof(entry));
         }
 
-        string text = JsonSerializer.Serialize(entry, Format)[..^1], hash = Hash(Head, Encoding.UTF8.GetBytes(text));
+        string text = $"{JsonSerializer.Serialize(entry, Format)[..^1]},\"version\":{Stored.Version}";
+        string hash = Hash(Head, Encoding.UTF8.GetBytes(text));
         long end = file.Position;
         try
         {
@@ -94,7 +98,7 @@ public sealed class RoundLedger : IDisposable
     /// <exception cref="InvalidDataException">Something does not fit; names the round.</exception>
     public static IReadOnlyList<LedgerEntry> Verify(string path, out string head)
     {
-        IReadOnlyList<LedgerEntry> entries = Read(File.ReadAllBytes(path), out head);
+        IReadOnlyList<LedgerEntry> entries = Read(path, File.ReadAllBytes(path), out head);
         var accountant = new RenyiAccountant();
         foreach (LedgerEntry entry in entries)
         {
@@ -120,7 +124,7 @@ public sealed class RoundLedger : IDisposable
     /// <inheritdoc/>
     public void Dispose() => file.Dispose();
 
-    private static List<LedgerEntry> Read(ReadOnlySpan<byte> content, out string head)
+    private static List<LedgerEntry> Read(string path, ReadOnlySpan<byte> content, out string head)
     {
         head = new string('0', HashDigits);
         var entries = new List<LedgerEntry>();
@@ -128,6 +132,7 @@ public sealed class RoundLedger : IDisposable
         {
             int round = entries.Count + 1, length = content.IndexOf((byte)'\n');
             ReadOnlySpan<byte> line = length < 0 ? [] : content[..length];
+            Stored.Check($"round {round} of {path}", line);
             int text = line.Length - HashName.Length - HashDigits - End.Length;
             if (text < 0) throw Changed(round);
             string hash = Hash(head, line[..text]);

@@ -1,4 +1,5 @@
 using Skein.Collectives.Chaos;
+using Skein.Collectives.Files;
 using Skein.Hosting.Observability;
 
 namespace Skein.Hosting;
@@ -17,12 +18,15 @@ public sealed class RunDirectoryLock : IDisposable
 
     /// <summary>Makes the folder if there is none, and takes it.</summary>
     /// <exception cref="LaunchException">A job that still runs has it, or it cannot be written to.</exception>
+    /// <exception cref="InvalidDataException">A newer version of Skein wrote it.</exception>
     public static RunDirectoryLock Take(string directory)
     {
         ArgumentException.ThrowIfNullOrEmpty(directory);
         try
         {
+            StoredFormat.RunDirectory.CheckFolder(directory);
             Directory.CreateDirectory(directory);
+            StoredFormat.RunDirectory.MarkFolder(directory);
             string path = Path.Combine(directory, FileName);
             return new RunDirectoryLock(new FileStream(path, FileMode.OpenOrCreate, FileAccess.ReadWrite, FileShare.None));
         }

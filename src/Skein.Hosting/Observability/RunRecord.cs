@@ -1,4 +1,5 @@
 using System.Text.Json;
+using Skein.Collectives.Files;
 using Skein.Collectives.Recording;
 
 namespace Skein.Hosting.Observability;
@@ -19,6 +20,7 @@ internal sealed record RunRecord(
     /// <param name="leftOut">Told of what is not read.</param>
     public static RunRecord Read(string directory, Action<string>? leftOut)
     {
+        StoredFormat.RunDirectory.CheckFolder(directory);
         IReadOnlyList<FlightRecording> recordings = RankClock.Align(FlightRecording.ReadAll(directory, leftOut));
         var steps = new SortedDictionary<int, IReadOnlyList<StepLine>>();
         var rounds = new List<StepLine>();

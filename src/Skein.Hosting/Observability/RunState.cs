@@ -1,5 +1,6 @@
 using System.Text.Json;
 using System.Text.Json.Serialization;
+using Skein.Collectives.Files;
 using Skein.Collectives.Recording;
 
 namespace Skein.Hosting.Observability;
@@ -86,6 +87,7 @@ public sealed class RunState
     /// <exception cref="InvalidDataException">It is no run's.</exception>
     public static RunState Read(string directory)
     {
+        StoredFormat.RunDirectory.CheckFolder(directory);
         if (!IsRun(directory))
         {
             throw new InvalidDataException($"{directory} is no folder of a run: it has neither metrics.jsonl nor anything of a rank");

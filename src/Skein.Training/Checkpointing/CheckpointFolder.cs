@@ -1,6 +1,7 @@
 using System.Globalization;
 using System.Text;
 using System.Text.RegularExpressions;
+using Skein.Collectives.Files;
 
 namespace Skein.Training.Checkpointing;
 
@@ -72,7 +73,7 @@ internal sealed partial class CheckpointFolder(CheckpointStorage storage)
                 suspect ??= index;
                 passedOver($"{storage.Name}/{NameOf(step)} is passed over: the last {MostAttempts} jobs that went on from it have crashed");
             }
-            catch (InvalidDataException error)
+            catch (InvalidDataException error) when (!StoredFormat.IsNewer(error))
             {
                 // What a crash has cut short is nothing to speak of.
                 if (storage.Files(NameOf(step)).ContainsKey(CheckpointIndex.FileName)) passedOver(error.Message);

@@ -1,6 +1,7 @@
 using System.Text;
 using System.Text.Json;
 using System.Text.Json.Serialization;
+using Skein.Collectives.Files;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
@@ -78,6 +79,7 @@ public sealed partial record CheckpointIndex
     /// <exception cref="InvalidDataException">It is no such index, or one that does not fit together; says what.</exception>
     internal static CheckpointIndex Read(ReadOnlySpan<byte> json, string name)
     {
+        new StoredFormat(FormatName, PresentVersion).Check(name, json);
         try
         {
             CheckpointIndex index = JsonSerializer.Deserialize<CheckpointIndex>(json, Json)

@@ -174,7 +174,7 @@ public sealed class CheckpointTests : IDisposable
     [InlineData("shape", "has the shape [9223372036854775807, 9223372036854775807]")]
     [InlineData("offset", "does not lie within")]
     [InlineData("null", "or what there is")]
-    [InlineData("version", "its version is 9")]
+    [InlineData("version", "its version is 0")]
     public async Task What_is_damaged_is_passed_over_with_its_reason(string damage, string reason)
     {
         await Train(new CheckpointOptions(directory) { EverySteps = 4 }, maxSteps: 8);
@@ -190,7 +190,7 @@ public sealed class CheckpointTests : IDisposable
             case "shape": tensor["shape"] = new JsonArray(long.MaxValue, long.MaxValue); break;
             case "offset": tensor["slices"]![0]!["offset"] = new JsonArray(1, 0); break;
             case "null": json["tensors"]![0] = null; break;
-            default: json["version"] = 9; break;
+            default: json["version"] = 0; break;
         }
 
         if (damage is "outside" or "shape" or "offset" or "null" or "version") File.WriteAllText(index, json.ToJsonString());

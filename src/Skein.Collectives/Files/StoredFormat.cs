@@ -1,0 +1,83 @@
+using System.Text;
+using System.Text.Json;
+
+namespace Skein.Collectives.Files;
+
+/// <summary>
+/// The name and current version of a format that Skein stores. Readers accept every version up to the current one, and refuse a newer
+/// one before they interpret or change anything. Data without a version is version 1. Immutable.
+/// </summary>
+/// <param name="name">The format's name, such as <c>skein-run</c>.</param>
+/// <param name="version">The version that is written, from 1.</param>
+public sealed class StoredFormat(string name, int version)
+{
+    /// <summary>The file that states the format of a whole folder.</summary>
+    public const string MarkerName = "format.json";
+
+    /// <summary>A run directory: its configuration, summary, metrics and event logs.</summary>
+    public static StoredFormat RunDirectory { get; } = new("skein-run", 1);
+
+    /// <summary>The version that is written.</summary>
+    public int Version => version;
+
+    /// <summary>Tells whether an error is the refusal of a newer version, which must not be treated as damage and skipped.</summary>
+    public static bool IsNewer(Exception error) => error is InvalidDataException { InnerException: NewerVersionException };
+
+    /// <summary>Returns the content of a <see cref="MarkerName"/> file.</summary>
+    public byte[] Marker() => Encoding.UTF8.GetBytes($$"""{"format":"{{name}}","version":{{version}}}{{'\n'}}""");
+
+    /// <summary>Refuses a version that is newer than <see cref="Version"/>.</summary>
+    /// <param name="file">The file, for the error message.</param>
+    /// <param name="found">The version that the file states.</param>
+    /// <exception cref="InvalidDataException">The version is newer; the message names the file and both versions.</exception>
+    public void Check(string file, long found)
+    {
+        if (found <= version) return;
+        throw new InvalidDataException(
+            $"{file} has version {found} of the format '{name}', but this Skein reads up to version {version}: upgrade Skein",
+            new NewerVersionException());
+    }
+
+    /// <summary>Refuses a JSON object whose <c>version</c> field is newer. Anything else passes: its reader reports damage.</summary>
+    /// <param name="file">The file, for the error message.</param>
+    /// <param name="json">The object, in UTF-8.</param>
+    /// <exception cref="InvalidDataException">The version is newer; the message names the file and both versions.</exception>
+    public void Check(string file, ReadOnlySpan<byte> json)
+    {
+        try
+        {
+            var reader = new Utf8JsonReader(json);
+            if (!reader.Read() || reader.TokenType != JsonTokenType.StartObject) return;
+            while (reader.Read() && reader.TokenType == JsonTokenType.PropertyName)
+            {
+                bool isVersion = reader.ValueTextEquals("version"u8);
+                reader.Skip();
+                if (!isVersion) continue;
+                if (reader.TokenType == JsonTokenType.Number && reader.TryGetInt64(out long found)) Check(file, found);
+                return;
+            }
+        }
+        catch (JsonException)
+        {
+            // Not JSON, so it states no version.
+        }
+    }
+
+    /// <summary>Refuses a folder whose <see cref="MarkerName"/> file states a newer version.</summary>
+    /// <exception cref="InvalidDataException">The version is newer; the message names the file and both versions.</exception>
+    public void CheckFolder(string folder)
+    {
+        string path = Path.Combine(folder, MarkerName);
+        if (File.Exists(path)) Check(path, File.ReadAllBytes(path));
+    }
+
+    /// <summary>Writes a folder's <see cref="MarkerName"/> file, unless it has one.</summary>
+    /// <exception cref="IOException">The file cannot be written.</exception>
+    public void MarkFolder(string folder)
+    {
+        string path = Path.Combine(folder, MarkerName);
+        if (!File.Exists(path)) DurableFile.Write(path, file => file.Write(Marker()));
+    }
+
+    private sealed class NewerVersionException() : NotSupportedException("a newer version of Skein wrote this file");
+}
