@@ -250,11 +250,11 @@ public sealed class FederatedServer : IAsyncDisposable
                 $"noise that hides samples is for a number of them: set {nameof(options.SamplesPerClient)}", nameof(options));
         }
 
-        if (privacy is ClientPrivacy { Population: null } or ClientPrivacy { AdaptiveClip: not null })
+        if (privacy is ClientPrivacy { AdaptiveClip: not null })
         {
             throw new ArgumentException(
-                $"the noise is for a number of clients that is not known, or a norm that changes: set {nameof(ClientPrivacy.Population)}, "
-                + $"and leave out {nameof(ClientPrivacy.AdaptiveClip)}", nameof(options));
+                $"{nameof(ClientPrivacy.AdaptiveClip)} works only in simulations: set a fixed {nameof(ClientPrivacy.Clip)}",
+                nameof(options));
         }
 
         if (!options.Allow(privacy))

@@ -2,6 +2,7 @@ using System.Net;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
 using Skein.Federated.Privacy;
+using Skein.Federated.Privacy.SecureAggregation;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
 using Skein.Training.Data;
@@ -45,11 +46,14 @@ public sealed record FederatedServerOptions
     public double OverSelection { get; init; } = 1;
 
     /// <summary>
-    /// Makes the differential privacy of a training that has spent nothing: <see cref="SamplePrivacy"/>, or <see cref="ClientPrivacy"/> for
-    /// a fixed <see cref="ClientPrivacy.Population"/>, which draws the clients, each with a probability of <see cref="Fraction"/>. Called
-    /// for each round, and told what is spent; the training ends where another round would exceed its budget. Null: none.
+    /// Creates the differential privacy of a run that has spent nothing: <see cref="SamplePrivacy"/>, or <see cref="ClientPrivacy"/>, which
+    /// selects each client with probability <see cref="Fraction"/>. Called for each round. The run ends before a round would exceed the
+    /// <see cref="DifferentialPrivacy.Budget"/>, which is stored with the state and still applies after a restart. Null: none.
     /// </summary>
     public Func<DifferentialPrivacy>? CreatePrivacy { get; init; }
+
+    /// <summary>True to replace the stored privacy budget with this run's. Default false: a different budget is refused.</summary>
+    public bool ChangesBudget { get; init; }
 
     /// <summary>
     /// The number of samples that a device has on average, which <see cref="SamplePrivacy"/> has to know: each is drawn so often that a
@@ -58,10 +62,13 @@ public sealed record FederatedServerOptions
     public double? SamplesPerClient { get; init; }
 
     /// <summary>
-    /// True if devices hide their updates from the coordinator, which learns their sum alone. A round needs 3 clients, and updates from two
-    /// thirds of them. Default false.
+    /// True if devices hide their updates from the coordinator, which learns their sum alone. A round needs 3 clients, and updates from
+    /// more than two thirds of them. Default false.
     /// </summary>
     public bool SecureAggregation { get; init; }
+
+    /// <summary>The kind of server that secure aggregation withstands. Default: <see cref="ThreatModel.Active"/>.</summary>
+    public ThreatModel ThreatModel { get; init; }
 
     /// <summary>
     /// The compression of the devices' updates; what that loses they add to the next one. Not with <see cref="SecureAggregation"/>, which

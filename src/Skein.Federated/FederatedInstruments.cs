@@ -1,4 +1,5 @@
 using System.Diagnostics.Metrics;
+using Skein.Federated.Privacy;
 using Skein.Training;
 
 namespace Skein.Federated;
@@ -25,9 +26,11 @@ internal static class FederatedInstruments
     public static void Record(LedgerEntry round)
     {
         Round.Record(round.Round);
+        if (round.Privacy is { } privacy) Epsilon.Record(privacy.Epsilon);
+        // Client-level privacy hides how many clients participated.
+        if (round.Privacy is { Scope: PrivacyScope.Clients }) return;
         Arrived.Add(round.Arrived);
         Dropped.Add(round.Dropped.Count);
-        if (round.Privacy is { } privacy) Epsilon.Record(privacy.Epsilon);
     }
 
     /// <summary>Tells how good the global model is.</summary>

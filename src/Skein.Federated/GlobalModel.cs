@@ -19,6 +19,7 @@ public sealed class GlobalModel : IDisposable
         ArgumentNullException.ThrowIfNull(loss);
         Module = model;
         this.model = new ClientModel(model, loss);
+        this.model.CheckLayers();
     }
 
     /// <summary>The model.</summary>

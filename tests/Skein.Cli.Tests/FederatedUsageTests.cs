@@ -38,11 +38,11 @@ public sealed class FederatedUsageTests
 
     [Theory]
     [InlineData(
-        "--privacy samples needs to know how many samples a device has on average: give --device-samples",
+        "--privacy samples needs a sample count per device: pass --device-samples",
         "--noise-multiplier 1 --privacy samples")]
-    [InlineData("--device-samples is for --privacy samples: leave it out", "--device-samples 50")]
-    [InlineData("--clip adaptive is for skein federated simulate: …", "--noise-multiplier 1 --clip adaptive")]
-    [InlineData("--strategy median goes neither with --secure-aggregation …", "--strategy median --secure-aggregation")]
+    [InlineData("--device-samples requires --privacy samples", "--device-samples 50")]
+    [InlineData("--clip adaptive works only in skein federated simulate: …", "--noise-multiplier 1 --clip adaptive")]
+    [InlineData("--strategy median cannot be used with --secure-aggregation …", "--strategy median --secure-aggregation")]
     [InlineData("--strategy ditto is for skein federated simulate: each client has a model of its own too", "--strategy ditto")]
     [InlineData("--strategy krum:1 needs 5 updates a round, and --min-clients is 2: give 5 or more", "--strategy krum:1")]
     [InlineData("'s3://' is no place in S3: give s3://BUCKET/PREFIX", "--updates s3://")]

@@ -5,13 +5,15 @@ public sealed class ProtectionUsageTests
 {
     [Theory]
     [InlineData(
-        "--strategy krum goes neither with --secure-aggregation nor with noise on updates, since it looks at the updates of single …",
+        "--strategy krum cannot be used with --secure-aggregation or with noise on updates, because …",
         "--strategy krum --noise-multiplier 1")]
-    [InlineData("--strategy scaffold goes neither …", "--strategy scaffold --secure-aggregation")]
-    [InlineData("--clip is about noise, and there is none: give --noise-multiplier or --target-epsilon too", "--clip 2")]
-    [InlineData("--clip is 'x': give a number, or adaptive", "--noise-multiplier 1 --clip x")]
-    [InlineData("--clip adaptive needs a count …: give a number", "--noise-multiplier 1 --clip adaptive --secure-aggregation")]
+    [InlineData("--strategy scaffold cannot be used …", "--strategy scaffold --secure-aggregation")]
+    [InlineData("--clip requires --noise-multiplier or --target-epsilon", "--clip 2")]
+    [InlineData("--clip is 'x': pass a number or adaptive", "--noise-multiplier 1 --clip x")]
+    [InlineData("--clip adaptive works only …: pass a number", "--noise-multiplier 1 --clip adaptive --secure-aggregation")]
     [InlineData("unknown kind of privacy 'all'; choose one of: clients, updates, samples", "--noise-multiplier 1 --privacy all")]
+    [InlineData("--threat-model requires --secure-aggregation", "--threat-model honest-but-curious")]
+    [InlineData("--selection importance reveals …", "--noise-multiplier 1 --privacy samples --selection importance")]
     [InlineData("the noise multiplier is 0.01: …", "--noise-multiplier 0.01")]
     [InlineData("a noise multiplier of 2 leaves nothing for the updates of 10 clients: …", "--noise-multiplier 2 --clip adaptive")]
     [InlineData(
@@ -22,6 +24,6 @@ public sealed class ProtectionUsageTests
 
     [Fact]
     public Task A_directory_without_a_ledger_is_refused() =>
-        InProcess.RefusesAsync("/ has no ledger.jsonl: give the directory of a federated run, "
-            + "or the state of its server", "federated", "audit", "/");
+        InProcess.RefusesAsync("/ has no ledger.jsonl: pass the directory of a federated run, "
+            + "or its server's state directory", "federated", "audit", "/");
 }

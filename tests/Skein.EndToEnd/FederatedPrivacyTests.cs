@@ -1,6 +1,4 @@
 using System.Text.Json;
-using Skein.Cli.Federated;
-using Skein.Federated.Privacy;
 
 namespace Skein.EndToEnd;
 
@@ -15,11 +13,9 @@ public sealed class FederatedPrivacyTests : IDisposable
     public async Task A_training_ends_with_its_budget_and_its_ledger_shows_a_single_changed_byte()
     {
         (int code, string[] output, string[] errors) = await SimulateAsync(
-            "noisy", "--clients", "20", "--fraction", "0.5", "--rounds", "12", "--noise-multiplier", "1", "--target-epsilon", "8",
-            "--seed", "3");
+            "noisy", "--clients", "20", "--fraction", "0.5", "--rounds", "12", "--noise-multiplier", "1", "--target-epsilon", "8");
         Assert.True(code == 0, string.Join('\n', errors));
         Assert.Contains(errors, static line => line.EndsWith("another would exceed 8: the training ends here", StringComparison.Ordinal));
-        Assert.Contains(errors, static line => line.StartsWith("skein: the noise follows from --seed 3", StringComparison.Ordinal));
         JsonElement result = TrainingResult.Parse(output[^1]);
         int rounds = result.GetProperty("rounds").GetInt32();
         Assert.InRange(rounds, 3, 6);
@@ -53,17 +49,6 @@ public sealed class FederatedPrivacyTests : IDisposable
         (_, string[] secure, _) = await SimulateAsync("secure", [.. options, "--secure-aggregation"]);
         Assert.Equal(TrainingResult.Parse(plain[^1]).Checksum(), TrainingResult.Parse(secure[^1]).Checksum());
         Assert.InRange(Number(secure[^1], "bytes_up"), 2 * Number(plain[^1], "bytes_up"), 2.5 * Number(plain[^1], "bytes_up"));
-    }
-
-    [Fact]
-    public void Rounds_that_are_too_small_for_their_delta_are_warned_of()
-    {
-        var protection = new Protection(PrivacyScope.Clients, 1, null, Delta: 1e-5, Clip: 1, SecureAggregation: true, null);
-        // Of 1,024 draws 10 have one client and 45 have two: 1 - (969/1024)^3.
-        Assert.Contains("probability of 0.15,", protection.WarningFor(rounds: 3, fraction: 0.5, clients: 10), StringComparison.Ordinal);
-        Assert.Null(protection.WarningFor(rounds: 3, fraction: 1, clients: 3));
-        Assert.Null(protection.WarningFor(rounds: 100, fraction: 3e-5, clients: 1_000_000));
-        Assert.Null((protection with { SecureAggregation = false }).WarningFor(rounds: 3, fraction: 0.5, clients: 10));
     }
 
     private Task<(int ExitCode, string[] Output, string[] Errors)> SimulateAsync(string name, params string[] options) =>

@@ -92,14 +92,14 @@ public sealed class TelemetryTests : IDisposable
     {
         int port = FreePorts(1);
         await using var job = SkeinProcess.Start(
-            [], "federated", "simulate", "--clients", "4", "--rounds", "100000", "--local-epochs", "1", "--noise-multiplier", "1",
-            "--metrics-port", $"{port}", "--run-dir", directory);
+            [], "federated", "simulate", "--clients", "4", "--rounds", "100000", "--local-epochs", "1", "--noise-multiplier", "2",
+            "--privacy", "updates", "--clip", "0.01", "--metrics-port", $"{port}", "--run-dir", directory);
         string text = await ScrapeAsync(port, static text => Sum(text, "skein_federated_round") >= 3);
         // Instruments are read one after another, while rounds go on.
         double rounds = Sum(text, "skein_federated_round");
         Assert.InRange(Sum(text, "skein_federated_updates_total"), 4 * (rounds - 1), 4 * (rounds + 1));
         Assert.Equal(0, Sum(text, "skein_federated_dropped_total"));
-        // Three Gaussian mechanisms of unit noise are one of 1/sqrt(3), whose epsilon at a delta of 1e-5 is above 8.
+        // Three Gaussian mechanisms with as much noise as sensitivity are one of 1/sqrt(3), whose epsilon at a delta of 1e-5 is above 8.
         Assert.True(Sum(text, "skein_federated_epsilon") > 6, text);
     }
 

@@ -21,10 +21,11 @@ internal static class SecureSumBenchmark
 
     private static readonly Option<int> Values = new("--values") { DefaultValueFactory = static _ => 1_000_000 };
     private static readonly Option<bool> Short = new("--32-bit") { Description = "Numbers of 32 bits, where trainings send 64" };
+    private static readonly Option<bool> Active = new("--active") { Description = "The complete graph instead of the sparse one" };
 
     public static Command Command()
     {
-        var command = new Command("secure-sum", "Seconds and bytes of a client for a secure sum") { Clients, Values, Short };
+        var command = new Command("secure-sum", "Seconds and bytes of a client for a secure sum") { Clients, Values, Short, Active };
         command.SetAction(Run);
         return command;
     }
@@ -37,7 +38,8 @@ internal static class SecureSumBenchmark
         Console.WriteLine("| --- | --- | --- | --- | --- | --- | --- |");
         foreach (int clients in parsed.GetRequiredValue(Clients))
         {
-            (double client, double server, double up, double down) = Measure(clients, isLong ? 2 * length : length, isLong);
+            (double client, double server, double up, double down) = Measure(
+                clients, isLong ? 2 * length : length, isLong, parsed.GetValue(Active) ? ThreatModel.Active : ThreatModel.HonestButCurious);
             double factor = up / sizeof(float) / length;
             Console.WriteLine(string.Create(
                 CultureInfo.InvariantCulture,
@@ -45,7 +47,8 @@ internal static class SecureSumBenchmark
         }
     }
 
-    private static (double Client, double Server, double Up, double Down) Measure(int count, int length, bool isLong)
+    private static (double Client, double Server, double Up, double Down) Measure(
+        int count, int length, bool isLong, ThreatModel threatModel)
     {
         ClientIdentity[] identities =
             [.. Enumerable.Range(0, count).Select(static _ => new ClientIdentity(RandomNumberGenerator.GetBytes(32)))];
@@ -53,6 +56,7 @@ internal static class SecureSumBenchmark
             Guid.NewGuid(), length, identities.Index().ToDictionary(static entry => entry.Index, static entry => entry.Item.PublicKey))
         {
             HasLongNumbers = isLong,
+            ThreatModel = threatModel,
         };
         var server = new SecureSumServer(plan);
         SecureSumClient[] clients = [.. identities.Select((identity, client) => new SecureSumClient(plan, client, identity))];

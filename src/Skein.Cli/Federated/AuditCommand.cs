@@ -6,10 +6,10 @@ using Skein.Federated.Privacy;
 
 namespace Skein.Cli.Federated;
 
-/// <summary><c>skein federated audit</c>: checks the ledger of a run, with nothing but its files.</summary>
+/// <summary><c>skein federated audit</c>: checks a run's ledger, using only the run's files.</summary>
 internal static class AuditCommand
 {
-    private static readonly Argument<string> Run = new("RUN_DIR") { Description = "Run directory to audit" };
+    private static readonly Argument<string> Run = new("RUN_DIR") { Description = "Run directory, or a server's state directory" };
 
     public static Command Create()
     {
@@ -24,32 +24,55 @@ internal static class AuditCommand
         if (!File.Exists(path))
         {
             throw new UsageException(
-                $"{directory} has no {RoundLedger.FileName}: give the directory of a federated run, or the state of its server");
+                $"{directory} has no {RoundLedger.FileName}: pass the directory of a federated run, or its server's state directory");
         }
 
         IReadOnlyList<LedgerEntry> entries = RoundLedger.Verify(path, out string head);
         string summary = Path.Combine(directory, "summary.json");
         bool hasResult = File.Exists(summary);
         if (hasResult) CheckSummary(summary, entries);
-        else CommandLine.Report($"{summary} is not there, so the last round and model are not checked: audit the run directory at its end");
-        RoundPrivacy? privacy = entries.Select(static entry => entry.Privacy).LastOrDefault(static spent => spent is not null);
-        if (json)
+        else CommandLine.Report($"{summary} does not exist, so the last round and model are not checked: audit the finished run directory");
+        LedgerEntry? last = entries.LastOrDefault(static entry => entry.Privacy is not null);
+        bool noiseIsSeeded = last is not null && (entries.Any(static entry => entry.Privacy?.NoiseIsSeeded == true) || HasSeed(directory));
+        RoundPrivacy? privacy = noiseIsSeeded ? null : last?.Privacy;
+        if (last?.UnderstatedEpsilon is { } stated)
         {
-            string? model = entries is [.., var last] ? last.Model : null;
-            var result = new { Rounds = entries.Count, privacy?.Epsilon, privacy?.Delta, Model = model, Head = head, hasResult };
-            Console.WriteLine(JsonSerializer.Serialize(result, TrainSummary.Json));
-            return 0;
+            CommandLine.Report(
+                $"the run reported an epsilon of {stated:0.####}, but the correct value is {last.Privacy!.Epsilon:0.####}: the version of "
+                + "Skein that wrote it accounted --privacy updates at half its sensitivity");
         }
 
-        string cost = privacy is null
-            ? "without differential privacy"
-            : $"epsilon {privacy.Epsilon:0.####} at delta {privacy.Delta}, as their sampling and noise give it";
-        Console.WriteLine($"{entries.Count} rounds, none of them changed; {cost}");
-        Console.WriteLine($"head {head}: who keeps it will see whether a round was taken away or all written anew");
-        return 0;
+        if (json)
+        {
+            string? model = entries is [.., var end] ? end.Model : null;
+            var result = new { Rounds = entries.Count, privacy?.Epsilon, privacy?.Delta, model, head, hasResult, noiseIsSeeded };
+            Console.WriteLine(JsonSerializer.Serialize(result, TrainSummary.Json));
+        }
+        else
+        {
+            string cost = noiseIsSeeded ? "epsilon not confirmed"
+                : privacy is null ? "no differential privacy"
+                : $"epsilon {privacy.Epsilon:0.####} at delta {privacy.Delta}, recomputed from their sampling and noise";
+            Console.WriteLine($"{entries.Count} rounds, none of them changed; {cost}");
+            Console.WriteLine($"head {head}: keep a copy elsewhere to detect a truncated or rewritten ledger");
+        }
+
+        if (!noiseIsSeeded) return 0;
+        CommandLine.Report("the run has no privacy guarantee: its noise follows from a seed and can be subtracted; run it without --seed");
+        return CommandLine.Failed;
     }
 
-    // The chain cannot tell that its end is missing, and the run's result can.
+    // Older ledgers do not record seeded noise, but their runs' configuration does.
+    private static bool HasSeed(string directory)
+    {
+        string path = Path.Combine(directory, "config.json");
+        if (!File.Exists(path)) return false;
+        using JsonDocument configuration = JsonDocument.Parse(File.ReadAllBytes(path));
+        return configuration.RootElement.TryGetProperty("protection", out JsonElement protection)
+            && protection.TryGetProperty("noise_seed", out JsonElement seed) && seed.ValueKind == JsonValueKind.Number;
+    }
+
+    // The hash chain cannot show that its end is missing, but the run's result can.
     private static void CheckSummary(string path, IReadOnlyList<LedgerEntry> entries)
     {
         using JsonDocument summary = JsonDocument.Parse(File.ReadAllBytes(path));
@@ -57,12 +80,21 @@ internal static class AuditCommand
         if (entries.Count != rounds)
         {
             throw new InvalidDataException(
-                $"the ledger has {entries.Count} rounds, and the run had {rounds}: round {entries.Count + 1} is missing");
+                $"the ledger has {entries.Count} rounds, and the run had {rounds}: round {Math.Min(entries.Count, rounds) + 1} is missing");
         }
 
+        LedgerEntry last = entries[^1];
         string? model = summary.RootElement.GetProperty("parameter_checksum").GetString();
-        if (entries[^1].Model == model) return;
-        throw new InvalidDataException(
-            $"the run's model is {model}, and after round {rounds} it was {entries[^1].Model}: one of them was changed");
+        if (last.Model != model)
+        {
+            throw new InvalidDataException(
+                $"the run's model is {model}, but the ledger has {last.Model} after round {rounds}: one of them was changed");
+        }
+
+        if (summary.RootElement.TryGetProperty("epsilon", out JsonElement claimed) && claimed.ValueKind == JsonValueKind.Number
+            && !(claimed.GetDouble() >= (1 - 1e-9) * (last.UnderstatedEpsilon ?? last.Privacy?.Epsilon)))
+        {
+            throw new InvalidDataException($"{path} claims an epsilon of {claimed}, which the ledger does not support");
+        }
     }
 }

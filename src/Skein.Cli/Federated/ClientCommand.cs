@@ -52,6 +52,7 @@ internal static class ClientCommand
         {
             Server, TokenFile, Certificate, ClientData.WorkloadName, TrainSyntax.Model, Folder, Part, Kind, Members, State,
         };
+        foreach (Option option in PrivacyPolicySyntax.Options) command.Add(option);
         command.SetAction(Read, static (asked, _) => RunAsync(asked));
         return command;
     }
@@ -94,6 +95,7 @@ internal static class ClientCommand
             StateDirectory = parsed.GetValue(State) ?? UsualState(certificate ?? tokenFile, address, folder ?? part),
             Client = folder is null ? client % clients : null,
             Members = parsed.GetValue(Members),
+            Policy = PrivacyPolicySyntax.Read(parsed),
             Patience = LauncherEnvironment.ReadTimeout() ?? TimeSpan.FromDays(1),
             Logger = LauncherEnvironment.CreateLogger(name =>
                 Environment.GetEnvironmentVariable(name) ?? (isVerbose && name == "SKEIN_LOG_LEVEL" ? "information" : null)),
@@ -115,7 +117,7 @@ internal static class ClientCommand
         };
         int rounds = await client.RunAsync(interruption.Token);
         string checksum = ParameterChecksum.Of(client.Model);
-        var result = new { client.Client, Samples = data.Samples.Count, Rounds = rounds, ParameterChecksum = checksum };
+        var result = new { client.Client, Samples = data.Samples.Count, Rounds = rounds, ParameterChecksum = checksum, client.Epsilon };
         Console.WriteLine(asked.Json
             ? JsonSerializer.Serialize(result, TrainSummary.Json)
             : $"client {client.Client} has taken part in {rounds} rounds with {data.Samples.Count} samples; "

@@ -43,7 +43,7 @@ internal static class ServerCommand
             await Console.Error.WriteLineAsync(
                 $"coordinator at https://{server.Endpoint}, certificate {server.Fingerprint} (SHA-256); devices need server.crt and "
                 + $"enrolment.token of {server.Folder}");
-            if (asked.Warning is { } warning) CommandLine.Report(warning);
+            foreach (string warning in asked.Warnings) CommandLine.Report(warning);
             await CoordinateAsync(asked, server, data, directory, interruption.Token);
             return 0;
         }
@@ -63,7 +63,8 @@ internal static class ServerCommand
         {
             rounds.Add(record);
             events.Add(record.Round, record.Evaluation);
-            directory.AddMetrics(
+            PublishedResults.AddRound(
+                directory, record.Round.Privacy,
                 FederatedSummary.MetricsOf(record.Round, record.Evaluation, clock.Elapsed, record.ClientsBefore, after: null));
             await Console.Error.WriteLineAsync(
                 $"round {record.Round.Round}/{asked.Server.Rounds}  {record.Round.Arrived} of {record.Round.Selected} clients"
@@ -101,7 +102,6 @@ internal static class ServerCommand
         // An audit holds the two against each other.
         byte[] ledger = await File.ReadAllBytesAsync(Path.Combine(server.Folder, RoundLedger.FileName), cancellationToken);
         DurableFile.Write(Path.Combine(directory.FullPath, RoundLedger.FileName), file => file.Write(ledger));
-        directory.Write("summary.json", summary);
-        Console.WriteLine(asked.Json ? JsonSerializer.Serialize(summary, TrainSummary.Json) : summary.ForPeople());
+        PublishedResults.Finish(directory, privacy, summary, asked.Json);
     }
 }

@@ -30,7 +30,7 @@ internal sealed record ServerOptions
     [
         ClientData.WorkloadName, TrainSyntax.Model, SimulateOptions.StrategyName, SimulateOptions.RoundCount, MinimumClients, Clients,
         SimulateOptions.FractionOfClients, RoundTime, SimulateOptions.LocalEpochs, SimulateOptions.BatchSize, SimulateOptions.LearningRate,
-        ClientConduct.Asked, ClientConduct.Up, ClientConduct.Down, .. Protection.Options, Protection.DeviceSamples, State, Updates,
+        ClientConduct.Asked, ClientConduct.Up, ClientConduct.Down, .. Protection.Options, Protection.ChangeBudget, State, Updates,
         CheckpointPlace.Endpoint, Listen, .. TelemetrySyntax.All,
     ];
 
@@ -42,7 +42,7 @@ internal sealed record ServerOptions
 
     /// <summary>The rest; test data come later.</summary>
     public required FederatedServerOptions Server { get; init; }
-    public required string? Warning { get; init; }
+    public required IReadOnlyList<string> Warnings { get; init; }
     public required TelemetrySettings Telemetry { get; init; }
     public required string? RunDirectory { get; init; }
     public required bool Json { get; init; }
@@ -73,8 +73,6 @@ internal sealed record ServerOptions
         int rounds = Usage.AtLeast(parsed, SimulateOptions.RoundCount, 1);
         double fraction = Usage.Within(SimulateOptions.FractionOfClients.Name, parsed.GetValue(SimulateOptions.FractionOfClients), 0, 1);
         LocalTraining local = SimulateOptions.ReadLocal(parsed, workload, model);
-        int? samples = parsed.GetValue(Protection.DeviceSamples);
-        if (samples is { } count) Usage.AtLeast(Protection.DeviceSamples.Name, count, 1);
         DifferentialPrivacy? privacy = CreatePrivacy();
         return new ServerOptions
         {
@@ -91,7 +89,9 @@ internal sealed record ServerOptions
                 Fraction = fraction,
                 OverSelection = ClientConduct.ReadOverSelection(parsed),
                 CreatePrivacy = privacy is null ? null : () => CreatePrivacy()!,
-                SamplesPerClient = samples,
+                ChangesBudget = parsed.GetValue(Protection.ChangeBudget),
+                SamplesPerClient = protection.DeviceSamples,
+                ThreatModel = protection.ThreatModel,
                 Compression = ClientConduct.ReadCompression(parsed, ClientConduct.Up),
                 ModelCompression = ClientConduct.ReadModelCompression(parsed),
                 SecureAggregation = protection.SecureAggregation,
@@ -102,14 +102,14 @@ internal sealed record ServerOptions
                 RedisPassword = Environment.GetEnvironmentVariable("SKEIN_REDIS_PASSWORD"),
                 Listen = ParseListen(parsed.GetRequiredValue(Listen)),
             },
-            Warning = protection.WarningFor(rounds, fraction, clients),
+            Warnings = [.. PrivacyWarnings.OfServer(protection, privacy, rounds, fraction, clients)],
             Telemetry = TelemetrySyntax.Read(parsed),
             RunDirectory = parsed.GetValue(CommonOptions.RunDirectory),
             Json = parsed.GetValue(CommonOptions.Json),
         };
 
         DifferentialPrivacy? CreatePrivacy() =>
-            protection.CreateForDevices(rounds, fraction, clients, algorithm.Configure(local), samples);
+            protection.CreateForDevices(rounds, fraction, parsed.GetValue(Clients), algorithm.Configure(local));
     }
 
     private static IPEndPoint ParseListen(string text) =>

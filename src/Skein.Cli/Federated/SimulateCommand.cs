@@ -35,6 +35,7 @@ internal static class SimulateCommand
         using WorkloadData data = await workload.LoadDataAsync(interruption.Token);
         IReadOnlyList<IReadOnlyList<int>> clients = asked.Data.Divide(data);
         asked = asked.For(clients.Count);
+        double samples = asked.Protection.DeviceSamples ?? clients.Average(static own => (double)own.Count);
         using var simulation = new FederatedSimulation(
             () => workload.CreateModel(asked.Model, asked.Data.Seed), workload.Loss, data.Train, clients)
         {
@@ -42,7 +43,9 @@ internal static class SimulateCommand
             Local = asked.Local,
             Fraction = asked.Fraction,
             Dropout = asked.Dropout,
-            Privacy = Usage.Of(() => asked.Protection.Create(asked, (double)data.Train.Count / asked.Data.Clients)),
+            Privacy = Usage.Of(() => asked.Protection.Create(asked, samples)),
+            SamplesPerClient = samples,
+            ThreatModel = asked.Protection.ThreatModel,
             SecureAggregation = asked.Protection.SecureAggregation,
             Seed = asked.Data.Seed,
             Workers = asked.Workers,
@@ -62,21 +65,18 @@ internal static class SimulateCommand
         SimulateConfiguration configuration = SimulateConfiguration.Of(asked, data, clients);
         directory.Write("config.json", configuration);
         using var events = new RunEvents(directory.FullPath, configuration);
-        if (asked.Protection.NoiseSeed is { } seed)
-        {
-            CommandLine.Report(
-                $"the noise follows from --seed {seed}, so that the run can be repeated: who knows it can take the noise away");
-        }
-
-        if (asked.Protection.WarningFor(asked.Rounds, asked.Fraction, clients.Count) is { } warning) CommandLine.Report(warning);
+        foreach (string warning in PrivacyWarnings.OfSimulation(asked, simulation)) CommandLine.Report(warning);
         TrainSummary summary = await TrainAsync(asked, simulation, data, directory, events, interruption.Token);
         simulation.Model.eval();
         using (no_grad()) summary = summary.WithMetrics(workload.Evaluate?.Invoke(simulation.Model, data));
         Comparison? comparison = asked.Compares ? await Comparison.TrainAsync(asked, data, clients, interruption.Token) : null;
         summary = summary with { LocalAccuracies = comparison?.Local, PooledAccuracies = comparison?.Pooled };
-        directory.Write("summary.json", summary);
-        Console.WriteLine(asked.Json ? JsonSerializer.Serialize(summary, TrainSummary.Json) : summary.ForPeople());
-        if (comparison is not null && !asked.Json) Console.WriteLine(comparison.ForPeople(clients, summary.ClientAccuracies!));
+        PublishedResults.Finish(directory, simulation.Privacy?.Round, summary, asked.Json);
+        if (comparison is not null && !asked.Json && simulation.Privacy is null)
+        {
+            Console.WriteLine(comparison.ForPeople(clients, summary.ClientAccuracies!));
+        }
+
         return 0;
     }
 
@@ -109,7 +109,8 @@ internal static class SimulateCommand
             evaluations.Add(evaluation);
             events.Add(round, evaluation);
             ClientEvaluation? served = await simulation.EvaluateClientsAsync(round.Members, data.Test, tested, cancellationToken);
-            directory.AddMetrics(FederatedSummary.MetricsOf(round, evaluation, clock.Elapsed, before: null, served));
+            PublishedResults.AddRound(
+                directory, round.Privacy, FederatedSummary.MetricsOf(round, evaluation, clock.Elapsed, before: null, served));
             if (!round.IsApplied)
             {
                 CommandLine.Report($"round {round.Round}: {round.Arrived} of {round.Selected} updates have come, too few: the model stays");
@@ -118,7 +119,8 @@ internal static class SimulateCommand
             if (!asked.Verbose && clock.Elapsed < due) continue;
             due = clock.Elapsed + Interval;
             Console.Error.WriteLine(
-                $"round {round.Round}/{asked.Rounds}  {round.Arrived} of {round.Selected} clients  loss {round.Loss:0.0000}"
+                $"round {round.Round}/{asked.Rounds}  {round.Arrived} of {round.Selected} clients"
+                + (round.Privacy is null ? $"  loss {round.Loss:0.0000}" : "")
                 + FederatedSummary.Describe(evaluation));
         }
 

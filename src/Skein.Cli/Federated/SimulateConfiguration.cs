@@ -14,7 +14,7 @@ internal sealed record SimulateConfiguration(
 
     public required Protection Protection { get; init; }
 
-    /// <summary>The number of samples of each label that every client has; null where that cannot be shown.</summary>
+    /// <summary>Each client's number of samples per label; null for too many clients, and under differential privacy.</summary>
     public int[][]? ClientLabels { get; init; }
 
     public static SimulateConfiguration Of(SimulateOptions asked, WorkloadData data, IReadOnlyList<IReadOnlyList<int>> clients) => new(
@@ -24,6 +24,6 @@ internal sealed record SimulateConfiguration(
         asked.Conduct.Compression?.ToString(), asked.Conduct.ModelCompression?.ToString(), asked.Data.Seed, asked.Workers)
     {
         Protection = asked.Protection,
-        ClientLabels = clients.Count <= MostClientsShown ? ClientData.CountLabels(data, clients) : null,
+        ClientLabels = clients.Count <= MostClientsShown && asked.Protection.Scope is null ? ClientData.CountLabels(data, clients) : null,
     };
 }

@@ -1,6 +1,7 @@
 using System.Globalization;
 using System.Text.Json;
 using System.Text.Json.Serialization;
+using Skein.Cli.Federated;
 using Skein.Collectives.Files;
 using Skein.Federated;
 using Skein.Hosting;
@@ -15,7 +16,7 @@ internal sealed class RunDirectory : IDisposable
     private const string Checkpoints = "checkpoints.jsonl";
 
     // What an earlier run has left would be taken for this one's: its weights under another configuration.
-    private static readonly string[] Results = ["summary.json", LanguageUsage.ModelFile, RoundLedger.FileName];
+    private static readonly string[] Results = ["summary.json", LanguageUsage.ModelFile, RoundLedger.FileName, PublishedResults.ExactFile];
 
     /// <summary>The file that tells who has taken part, line by line.</summary>
     public const string Membership = "membership.jsonl";

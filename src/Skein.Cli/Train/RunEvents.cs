@@ -1,5 +1,6 @@
 using System.Text.Json;
 using Skein.Federated;
+using Skein.Federated.Privacy;
 using Skein.Hosting.Observability;
 using Skein.Training;
 
@@ -47,8 +48,13 @@ internal sealed class RunEvents : IDisposable
     /// <summary>Adds a round of a federation, and what its model does on the test data if that is known.</summary>
     public void Add(FederatedRound round, EvaluationReport? evaluation)
     {
-        writer.AddScalars(round.Round, ("clients/selected", round.Selected), ("clients/arrived", round.Arrived));
-        AddIfKnown(round.Round, "loss", round.Loss);
+        // Under differential privacy, only figures that epsilon covers.
+        if (round.Privacy?.Scope != PrivacyScope.Clients)
+        {
+            writer.AddScalars(round.Round, ("clients/selected", round.Selected), ("clients/arrived", round.Arrived));
+        }
+
+        if (round.Privacy is null) AddIfKnown(round.Round, "loss", round.Loss);
         AddIfKnown(round.Round, "epsilon", round.Privacy?.Epsilon);
         if (evaluation is not null) Add(evaluation, round.Round);
     }

@@ -4,6 +4,7 @@ using Google.Protobuf;
 using Grpc.Core;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy;
+using Skein.Federated.Privacy.SecureAggregation;
 using Skein.Federated.Server.Grains;
 using Skein.Federated.Server.Storage;
 
@@ -160,15 +161,16 @@ internal sealed class FederationService(
             {
                 Sum = new SecureSum { Name = ByteString.CopyFrom(sum.Name.ToByteArray()), Minimum = round.Minimum },
             };
+            task.Protection.Sum.AssumesHonestServer = options.ThreatModel == ThreatModel.HonestButCurious;
             task.Protection.Sum.Members.Add(
                 round.Clients.Zip(sum.Keys, static (client, key) => new SumPart { Client = client, Content = ByteString.CopyFrom(key) }));
         }
 
+        if (round.Privacy is not null) task.Protection ??= new Protection();
         if (round.Privacy is { } privacy
             && (privacy.Scope == PrivacyScope.Updates || (privacy.Scope == PrivacyScope.Clients && round.Sum is not null)))
         {
-            task.Protection ??= new Protection();
-            task.Protection.Noise = new Noise
+            task.Protection!.Noise = new Noise
             {
                 Clip = privacy.Clip,
                 Multiplier = privacy.NoiseMultiplier,
@@ -178,13 +180,13 @@ internal sealed class FederationService(
 
         if (round.Privacy is { Scope: PrivacyScope.Samples } steps)
         {
-            task.Protection ??= new Protection();
-            task.Protection.Steps = new NoisySteps
+            task.Protection!.Steps = new NoisySteps
             {
                 Count = (int)steps.Steps,
                 SamplingRate = steps.SamplingRate,
                 Clip = steps.Clip,
                 Multiplier = steps.NoiseMultiplier,
+                ExpectedBatch = steps.SamplingRate * options.SamplesPerClient!.Value,
             };
         }
 

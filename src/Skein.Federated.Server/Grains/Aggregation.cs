@@ -60,11 +60,12 @@ internal sealed class Aggregation(
     {
         FederatedStrategy strategy = await memory.RestoreAsync(state).ConfigureAwait(false);
         float[] parameters = await store.ReadVectorAsync(state.Model).ConfigureAwait(false);
-        var privacy = memory.PrivacyAfter([.. state.Rounds.Select(static one => one.Round.Privacy!), round.Privacy!]) as ClientPrivacy;
+        var privacy = memory.PrivacyAfter([.. state.Rounds.Select(static one => one.Round.Privacy!), round.Privacy!], round.Present)
+            as ClientPrivacy;
         ProtectedSum? hidden = privacy is null && sum is null && !NeedsSumAlone ? null : new ProtectedSum(privacy);
         if (options.SecureAggregation && round.Sum is null) hidden!.ReceiveNoise(parameters.Length);
         var accepted = new List<(int Client, DeviceUpdate Update)>();
-        bool areEnough = sum is null ? updates.Length >= round.Minimum : sum.Total is not null;
+        bool areEnough = round.Sum is null ? updates.Length >= round.Minimum : sum?.Total is not null;
         if (areEnough && sum is not null)
         {
             if (Takes(round.Number, "its secure sum", () => hidden!.Receive(sum.Total)))
@@ -110,12 +111,12 @@ internal sealed class Aggregation(
             double samples = accepted.Sum(static one => (double)one.Update.Samples);
             result = result with
             {
-                // Who hides its update does not say it.
-                Loss = sum is null && (round.Privacy is null or { Scope: PrivacyScope.Clients })
+                // Devices withhold their losses under any protection, and their counts under differential privacy.
+                Loss = sum is null && round.Privacy is null
                     ? accepted.Sum(static one => one.Update.Loss * one.Update.Samples) / samples
                     : null,
-                Samples = (long)samples * round.Local.Epochs,
-                Steps = accepted.Sum(static one => (long)one.Update.Steps),
+                Samples = round.Privacy is null ? (long)samples * round.Local.Epochs : 0,
+                Steps = privacy is null ? accepted.Sum(static one => (long)one.Update.Steps) : 0,
                 LargestUpdate = privacy is null && sum is null
                     ? FederatedRound.LargestOf(accepted.Select(static one => (one.Client, (double)(one.Update.Norm / one.Update.Steps))))
                     : null,

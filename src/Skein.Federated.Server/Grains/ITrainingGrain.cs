@@ -149,5 +149,8 @@ internal sealed record TrainingState
     /// <summary>True if another round would cost more privacy than is allowed, so that there is none.</summary>
     public bool IsSpent { get; init; }
 
+    /// <summary>The maximum epsilon, which binds every process that resumes the run; null for no limit.</summary>
+    public double? Budget { get; init; }
+
     public RoundRecord[] Rounds { get; init; } = [];
 }

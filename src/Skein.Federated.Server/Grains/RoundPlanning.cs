@@ -16,7 +16,7 @@ internal sealed class RoundPlanning(
     public Task<OpenRound?> PlanAsync(TrainingState state, int[] present) => Task.Run(async () =>
     {
         int number = state.Rounds.Length + 1;
-        DifferentialPrivacy? privacy = memory.PrivacyAfter(state.Rounds.Select(static round => round.Round.Privacy!));
+        DifferentialPrivacy? privacy = memory.PrivacyAfter(state.Rounds.Select(static round => round.Round.Privacy!), present.Length);
         if (!options.Allow(privacy)) return null;
         FederatedStrategy strategy = await memory.RestoreAsync(state).ConfigureAwait(false);
         LocalTraining local = strategy.Configure(options.Local);
@@ -27,6 +27,8 @@ internal sealed class RoundPlanning(
                 ? ClientDraw.Draw(options.Seed, number, present, Math.Min(1, options.Fraction * options.OverSelection))
                 : [.. ProtectedSum.AskedOf(clientPrivacy.Draw(present.Length, options.Fraction), options.SecureAggregation)
                     .Select(place => present[place])];
+        if (privacy?.Round?.Epsilon > state.Budget) return null;
+        PrivacyTerms.WarnOfPopulation(clientPrivacy, present.Length, state, options.Logger);
         int enough = aggregation.BufferSize
             ?? (clientPrivacy is null ? FederatedSimulation.ClientsOf(present.Length, options.Fraction) : clients.Length);
         float proximity = 0;

@@ -29,14 +29,14 @@ internal sealed class SumExchange
     private TaskCompletionSource ended = NewSignal();
     private bool isEnding;
 
-    private SumExchange(OpenRound round, int length, CoordinatorStore store, ILogger logger)
+    private SumExchange(OpenRound round, int length, CoordinatorStore store, FederatedServerOptions options)
     {
-        (this.round, this.store, this.logger, Awaited) = (round, store, logger, round.Clients);
+        (this.round, this.store, logger, Awaited) = (round, store, options.Logger, round.Clients);
         server = new SecureSumServer(new SecureSumPlan(
             round.Sum!.Name, 2 * (length + 1),
             round.Clients.Zip(round.Sum.Keys).ToDictionary(static one => one.First, static one => (ReadOnlyMemory<byte>)one.Second),
             round.Minimum)
-        { HasLongNumbers = true });
+        { HasLongNumbers = true, ThreatModel = options.ThreatModel });
     }
 
     /// <summary>The number of the open step, from 0.</summary>
@@ -67,9 +67,9 @@ internal sealed class SumExchange
     public static byte[] LeftOut { get; } = new SumReply { Outcome = SumReply.Types.Outcome.LeftOut }.ToByteArray();
 
     /// <summary>Begins the sum of a round, or goes on with it.</summary>
-    public static async Task<SumExchange> OpenAsync(OpenRound round, int length, CoordinatorStore store, ILogger logger)
+    public static async Task<SumExchange> OpenAsync(OpenRound round, int length, CoordinatorStore store, FederatedServerOptions options)
     {
-        var exchange = new SumExchange(round, length, store, logger);
+        var exchange = new SumExchange(round, length, store, options);
         while (!exchange.IsOver && await store.ReadAsync(NameOf(round.Number, exchange.Step)) is { } content)
         {
             await exchange.ApplyAsync(JsonSerializer.Deserialize<Dictionary<int, byte[]>>(content, CoordinatorStore.Json)!);

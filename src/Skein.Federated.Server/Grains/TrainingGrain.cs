@@ -57,9 +57,9 @@ internal sealed class TrainingGrain(
 
     public override async Task OnActivateAsync(CancellationToken cancellationToken)
     {
-        state = stored.State;
+        state = PrivacyTerms.WithCorrectEpsilons(stored.State);
         // Another silo may have gone in the middle of a round. One with other settings is about to be refused, and must not end it.
-        if (stored.RecordExists && state.Origin == origin.Text) await GoOnAsync();
+        if (stored.RecordExists && origin.ConflictWith(state) is null && !PrivacyTerms.Change(state, origin)) await GoOnAsync();
     }
 
     public override async Task OnDeactivateAsync(DeactivationReason reason, CancellationToken cancellationToken)
@@ -73,11 +73,19 @@ internal sealed class TrainingGrain(
         if (!stored.RecordExists)
         {
             string model = await store.WriteVectorAsync(aggregation.FirstModel);
-            await ReplaceAsync(new TrainingState { Origin = origin.Text, Model = model });
+            await ReplaceAsync(new TrainingState { Origin = origin.Text, Model = model, Budget = origin.Budget });
             await GoOnAsync();
         }
 
-        return asked.ConflictWith(stored.State.Origin);
+        if ((asked.ConflictWith(state) ?? PrivacyTerms.Conflict(state, asked, isRunning: rounds is not null)) is { } conflict)
+        {
+            return conflict;
+        }
+
+        if (!PrivacyTerms.Change(state, asked)) return null;
+        await ReplaceAsync(PrivacyTerms.Apply(state, asked));
+        await GoOnAsync();
+        return null;
     }
 
     public async Task<TrainingView> FollowAsync(long seen)
@@ -353,7 +361,7 @@ internal sealed class TrainingGrain(
     {
         try
         {
-            sum = await SumExchange.OpenAsync(round, aggregation.FirstModel.Length, store, options.Logger);
+            sum = await SumExchange.OpenAsync(round, aggregation.FirstModel.Length, store, options);
             while (!sum.IsOver)
             {
                 // Who is lost in the first step may come back and begin anew; after that its keys are lost too.

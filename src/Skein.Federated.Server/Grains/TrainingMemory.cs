@@ -8,11 +8,11 @@ namespace Skein.Federated.Server.Grains;
 internal sealed class TrainingMemory(CoordinatorStore store, FederatedServerOptions options)
 {
     /// <summary>Returns the privacy of a training that has had these rounds; null without.</summary>
-    public DifferentialPrivacy? PrivacyAfter(IEnumerable<RoundPrivacy> rounds)
+    public DifferentialPrivacy? PrivacyAfter(IEnumerable<RoundPrivacy> rounds, int present)
     {
         DifferentialPrivacy? privacy = options.CreatePrivacy?.Invoke();
         if (privacy is null || !rounds.Any()) return privacy;
-        if (privacy is ClientPrivacy clients) clients.Resume(rounds, options.Fraction);
+        if (privacy is ClientPrivacy clients) clients.Resume(rounds, options.Fraction, present);
         else ((SamplePrivacy)privacy).Resume(rounds);
         return privacy;
     }

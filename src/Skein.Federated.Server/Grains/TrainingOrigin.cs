@@ -4,38 +4,70 @@ using static System.FormattableString;
 
 namespace Skein.Federated.Server.Grains;
 
-/// <summary>The settings that decide a training's bits, so that it cannot go on with others.</summary>
-/// <param name="Text">A line for each.</param>
+/// <summary>The settings that determine a run's result, so that it cannot be resumed with different ones.</summary>
+/// <param name="Text">One line for each setting.</param>
 internal sealed record TrainingOrigin(string Text)
 {
-    /// <summary>Returns those of a training that begins with this model.</summary>
+    /// <summary>The maximum epsilon that this process was given; null for none. See <see cref="PrivacyTerms"/>.</summary>
+    public double? Budget { get; init; }
+
+    /// <summary>True if <see cref="Budget"/> is to replace the stored one.</summary>
+    public bool ChangesBudget { get; init; }
+
+    /// <summary>
+    /// The text that an older version stored for the same budget: for <see cref="PrivacyScope.Updates"/> it derived half as much noise.
+    /// Such a run resumes with the corrected noise. Null for other runs.
+    /// </summary>
+    public string? OlderText { get; init; }
+
+    /// <summary>Returns the settings of a run that starts from this model.</summary>
     public static TrainingOrigin Of(GlobalModel model, FederatedServerOptions options)
     {
         FederatedStrategy strategy = options.CreateStrategy();
         DifferentialPrivacy? privacy = options.CreatePrivacy?.Invoke();
         var clients = privacy as ClientPrivacy;
-        FormattableString[] settings =
-        [
-            $"seed {options.Seed}",
-            $"the first model {CoordinatorStore.HashOf(model.Read())}",
-            $"{strategy.GetType().Name}({string.Join(", ", strategy.Settings.Select(static number => Invariant($"{number}")))})",
-            $"{options.Local.Epochs} local epochs",
-            $"batch size {options.Local.BatchSize}",
-            $"learning rate {options.Local.LearningRate}",
-            $"fraction {options.Fraction}",
-            $"over-selection {options.OverSelection}",
-            $"compression {options.Compression?.ToString() ?? "none"}",
-            $"model compression {options.ModelCompression?.ToString() ?? "none"}",
-            $"{(options.SecureAggregation ? "secure" : "plain")} aggregation",
-            $"privacy for {(privacy is null ? "nobody" : clients is null ? "samples" : clients.IsLocal ? "updates" : "clients")}",
-            $"noise multiplier {privacy?.NoiseMultiplier}, clip {privacy?.Clip} and delta {privacy?.Delta}",
-            $"noise for a population of {(privacy is SamplePrivacy ? options.SamplesPerClient : clients?.Population)}",
-        ];
-        return new TrainingOrigin(string.Join('\n', settings.Select(Invariant)));
+        string firstModel = CoordinatorStore.HashOf(model.Read());
+        double? population = privacy is SamplePrivacy ? options.SamplesPerClient
+            : clients is null ? null
+            : clients.Population ?? options.Clients;
+        double? budget = privacy?.Budget is < double.PositiveInfinity ? privacy.Budget : null;
+        return new TrainingOrigin(TextWith(privacy?.NoiseMultiplier))
+        {
+            Budget = budget,
+            ChangesBudget = options.ChangesBudget,
+            OlderText = budget is not null && clients is { IsLocal: true } ? TextWith(clients.NoiseMultiplier / 2) : null,
+        };
+
+        string TextWith(double? noise)
+        {
+            FormattableString[] settings =
+            [
+                $"seed {options.Seed}",
+                $"the first model {firstModel}",
+                $"{strategy.GetType().Name}({string.Join(", ", strategy.Settings.Select(static number => Invariant($"{number}")))})",
+                $"{options.Local.Epochs} local epochs",
+                $"batch size {options.Local.BatchSize}",
+                $"learning rate {options.Local.LearningRate}",
+                $"fraction {options.Fraction}",
+                $"over-selection {options.OverSelection}",
+                $"compression {options.Compression?.ToString() ?? "none"}",
+                $"model compression {options.ModelCompression?.ToString() ?? "none"}",
+                $"{(options.SecureAggregation ? "secure" : "plain")} aggregation",
+                $"privacy for {(privacy is null ? "nobody" : clients is null ? "samples" : clients.IsLocal ? "updates" : "clients")}",
+                $"noise multiplier {noise}, clip {privacy?.Clip} and delta {privacy?.Delta}",
+                $"noise for a population of {population}",
+            ];
+            return string.Join('\n', settings.Select(Invariant));
+        }
     }
 
-    /// <summary>Returns why a training cannot go on with these settings that has begun with those; null when it can.</summary>
-    public string? ConflictWith(string begun) => begun.Split('\n').Zip(Text.Split('\n'))
+    /// <summary>Returns why the stored run cannot be resumed with these settings; null if it can.</summary>
+    public string? ConflictWith(TrainingState state) =>
+        state.Budget is null && OlderText is not null && Difference(state.Origin, OlderText) is null
+            ? null
+            : Difference(state.Origin, Text);
+
+    private static string? Difference(string stored, string asked) => stored.Split('\n').Zip(asked.Split('\n'))
         .Where(static pair => pair.First != pair.Second)
         .Select(static pair => $"the state is that of another training, with {pair.First} and not {pair.Second}: "
             + "give the same options again, or an empty state")

@@ -45,6 +45,7 @@ public sealed class FederatedClient : IDisposable
         (Model, this.data, this.options) = (model, data, options);
         this.samples = samples ?? [.. Enumerable.Range(0, data.Count)];
         global = new ClientModel(model, loss);
+        global.CheckLayers();
         thread = new WorkerThreads([global]);
     }
 
@@ -53,6 +54,9 @@ public sealed class FederatedClient : IDisposable
 
     /// <summary>The number of this client in the training; null before it is enrolled.</summary>
     public int? Client { get; private set; }
+
+    /// <summary>The ε that this device has spent by its own account; null without a <see cref="DevicePolicy.MaximumEpsilon"/>.</summary>
+    public double? Epsilon { get; private set; }
 
     /// <summary>
     /// Samples that the device does not train on. Each model that it gets is measured on them, and the coordinator told how good it is,
@@ -69,6 +73,8 @@ public sealed class FederatedClient : IDisposable
     public async Task<int> RunAsync(CancellationToken cancellationToken = default)
     {
         using var state = new DeviceState(options.StateDirectory);
+        var policy = new PolicyGuard(options, state);
+        Epsilon = policy.Epsilon;
         using var coordinator = new CoordinatorConnection(options, state);
         await coordinator.EnrolAsync(cancellationToken).ConfigureAwait(false);
         Client = state.Identity.Client;
@@ -93,6 +99,8 @@ public sealed class FederatedClient : IDisposable
                 return accepted;
             }
 
+            policy.Approve(task.Training);
+            Epsilon = policy.Epsilon;
             isHidden = task.Training.Protection is not null;
             Task<bool> work = TakePartAsync(task.Training, coordinator, state, cancellationToken);
             await coordinator.AttendAsync(work).ConfigureAwait(false);
@@ -209,7 +217,7 @@ public sealed class FederatedClient : IDisposable
                 ? model.TrainPrivately(
                     client, parameters, parameters, data, samples, task.LearningRate, new GivenTerm(term),
                     new RoundPrivacy(PrivacyScope.Samples, steps.SamplingRate, steps.Multiplier, steps.Count, steps.Clip, 0, 0),
-                    random: null, cancellationToken)
+                    steps.ExpectedBatch > 0 ? steps.ExpectedBatch : task.BatchSize, random: null, cancellationToken)
                 : model.Train(
                     client, parameters, parameters, data, samples, new LocalTraining(task.Epochs, task.BatchSize, task.LearningRate),
                     new GivenTerm(term), ClientDraw.OrderOf(task.Seed, task.Round, client), cancellationToken);
@@ -217,19 +225,19 @@ public sealed class FederatedClient : IDisposable
             options.Logger.LogInformation(
                 "round {Round}: client {Client} has trained on {Samples} samples, loss {Loss:0.0000}", task.Round, client, update.Samples,
                 loss);
-            // Noise hides how many samples there are as well.
-            bool isCounted = task.Protection?.Noise is null;
+            // Under differential privacy the sample count is withheld, and so is a number of steps that follows from it.
+            bool isCounted = task.Protection is null or { Sum: not null, Noise: null, Steps: null };
             var message = new Update
             {
                 Round = task.Round,
                 Model = task.Model,
                 Samples = isCounted ? update.Samples : 1,
-                Steps = isCounted ? update.Steps : 1,
+                Steps = isCounted || task.Protection?.Steps is not null ? update.Steps : 1,
                 LearningRate = update.LearningRate,
                 Loss = isHidden ? 0 : loss,
                 Evaluation = evaluation,
             };
-            trained = (update with { Change = update.Change.ToArray() }, message);
+            trained = (update with { Samples = message.Samples, Change = update.Change.ToArray() }, message);
         }
     }
 

@@ -1,5 +1,6 @@
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
+using Skein.Federated.Privacy;
 
 namespace Skein.Federated;
 
@@ -29,6 +30,9 @@ public sealed record FederatedClientOptions
     /// with others the device takes no part. Null: it believes the coordinator who the others are.
     /// </summary>
     public string? Members { get; init; }
+
+    /// <summary>The protection that the device insists on, whatever the coordinator asks for. Default: none.</summary>
+    public DevicePolicy Policy { get; init; } = new();
 
     /// <summary>The number of the client of the training that it is to be, from 0; null for the next that is free.</summary>
     public int? Client { get; init; }

@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using System.Security.Cryptography;
 using Google.Protobuf;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy.SecureAggregation;
@@ -31,8 +32,9 @@ internal sealed class SumMember
         var plan = new SecureSumPlan(new Guid(sum.Name.Span), 2 * (task.Length + 1), members, Math.Max(FewestMembers, sum.Minimum))
         {
             HasLongNumbers = true,
+            ThreatModel = sum.AssumesHonestServer ? ThreatModel.HonestButCurious : ThreatModel.Active,
         };
-        member = new SecureSumClient(plan, client, identity.ToSigner());
+        member = new SecureSumClient(plan, client, identity.ToSigner()) { Context = DigestOf(task) };
     }
 
     /// <summary>Agrees on masks with the others, and hides numbers by them.</summary>
@@ -72,6 +74,18 @@ internal sealed class SumMember
         return coordinator.ExchangeAsync(message, cancellationToken);
     }
 
+    // A coordinator that gave the others a dead model, a learning rate of 0 or less noise would read this device's update off the sum.
+    private static byte[] DigestOf(TrainingTask task) => SHA256.HashData(new TrainingTask
+    {
+        Model = task.Model,
+        ModelCompression = task.ModelCompression,
+        Epochs = task.Epochs,
+        BatchSize = task.BatchSize,
+        LearningRate = task.LearningRate,
+        Proximity = task.Proximity,
+        Protection = task.Protection,
+    }.ToByteArray());
+
     private static SumPart Part(int client, byte[] content) =>
         new() { Client = client, Content = UnsafeByteOperations.UnsafeWrap(content) };
 
@@ -80,7 +94,7 @@ internal sealed class SumMember
         byte[] content = part.Content.ToByteArray();
         return content.Length == (2 * KeyBytes) + SignatureBytes
             ? new AdvertisedKeys(part.Client, content[..KeyBytes], content[KeyBytes..(2 * KeyBytes)], content[(2 * KeyBytes)..])
-            : throw new InvalidDataException($"the keys of client {part.Client} have {content.Length} bytes: leave this round");
+            : throw new InvalidDataException($"the keys of client {part.Client} have an invalid length of {content.Length} bytes");
     }
 
     // Whoever made up the other members would learn this one's numbers.
@@ -93,14 +107,15 @@ internal sealed class SumMember
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
-            throw new FederatedException($"the list of members cannot be read: {error.Message}", error);
+            throw new FederatedException($"cannot read the list of members: {error.Message}", error);
         }
 
         foreach ((int client, ReadOnlyMemory<byte> key) in members)
         {
             if (known.Contains($"{client} {Convert.ToHexStringLower(key.Span)}")) continue;
             throw new FederatedException(
-                $"the coordinator names client {client} with a key that is not in {file}: if it is new, add the line of its file 'member'");
+                $"the coordinator lists client {client} with a key that is not in {file}: if you trust that device, append the "
+                + "file 'member' from its state directory");
         }
     }
 }

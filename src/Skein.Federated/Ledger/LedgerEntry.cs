@@ -1,16 +1,32 @@
+using System.Text.Json.Serialization;
 using Skein.Federated.Privacy;
 
 namespace Skein.Federated;
 
-/// <summary>The entry of a round, by which others can check it later.</summary>
-/// <param name="Round">Its number, from 1.</param>
-/// <param name="Members">The names of the clients that were asked.</param>
-/// <param name="Arrived">How many of them have sent an update that counts.</param>
+/// <summary>One round's entry in a <see cref="RoundLedger"/>.</summary>
+/// <param name="Round">The round number, from 1.</param>
+/// <param name="Members">The names of the selected clients.</param>
+/// <param name="Arrived">The number of them whose update was accepted.</param>
 /// <param name="Dropped">The names of the others.</param>
-/// <param name="IsApplied">False when too few came, so that the model is as it was.</param>
-/// <param name="IsSecure">Whether the server saw the sum of the updates alone.</param>
-/// <param name="Privacy">What protected single clients, and has cost; null without differential privacy.</param>
-/// <param name="Model">The SHA-256 of the parameters after the round, as <see cref="Training.ParameterChecksum"/> gives it.</param>
+/// <param name="IsApplied">False if too few updates arrived, so that the model did not change.</param>
+/// <param name="IsSecure">Whether the round used secure aggregation.</param>
+/// <param name="Privacy">The round's privacy parameters and the cumulative ε; null without differential privacy.</param>
+/// <param name="Model">The SHA-256 of the parameters after the round, as <see cref="Training.ParameterChecksum"/> computes it.</param>
 public sealed record LedgerEntry(
     int Round, IReadOnlyList<string> Members, int Arrived, IReadOnlyList<string> Dropped, bool IsApplied, bool IsSecure,
-    RoundPrivacy? Privacy, string Model);
+    RoundPrivacy? Privacy, string Model)
+{
+    /// <summary>
+    /// The lower ε that the file states, if an older version wrote the round with <see cref="PrivacyScope.Updates"/> accounted at half its
+    /// sensitivity; otherwise null. <see cref="Privacy"/> holds the corrected ε.
+    /// </summary>
+    [JsonIgnore]
+    public double? UnderstatedEpsilon { get; init; }
+
+    /// <summary>Marks the line in the file if it holds something that its own ε does not cover.</summary>
+    [JsonInclude]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    internal string? Notice => Privacy is { Scope: PrivacyScope.Clients }
+        ? "members, arrived and dropped are outside the privacy guarantee: do not publish this file"
+        : null;
+}

@@ -2,17 +2,17 @@ using System.Security.Cryptography;
 using System.Text;
 using System.Text.Json;
 using Skein.Collectives.Files;
+using Skein.Federated.Privacy;
 using Skein.Federated.Privacy.Accounting;
 
 namespace Skein.Federated;
 
 /// <summary>
-/// Writes down the rounds of a training, each line with the hash of itself and of all before it, so that nothing can be changed, left out
-/// or put in between without a trace. A round is on the disk when <see cref="Add"/> returns. Not thread-safe; one at a time writes a file.
+/// An append-only record of a run's rounds. Each line ends with a hash of itself and all earlier lines, so any edit, omission or insertion
+/// is detected. A round is on disk when <see cref="Add"/> returns. Not thread-safe; a file has one writer at a time.
 /// </summary>
 /// <remarks>
-/// Who may write to the file can write all of it anew, or end it earlier. Whoever wants to find that out keeps <see cref="Head"/>
-/// elsewhere.
+/// Anyone with write access can rewrite or truncate the whole file. To detect that, keep a copy of <see cref="Head"/> elsewhere.
 /// </remarks>
 public sealed class RoundLedger : IDisposable
 {
@@ -28,7 +28,7 @@ public sealed class RoundLedger : IDisposable
 
     private readonly FileStream file;
 
-    /// <summary>Begins a ledger, or goes on with that of the file.</summary>
+    /// <summary>Creates a ledger, or opens an existing one for appending.</summary>
     /// <exception cref="InvalidDataException">The file was changed; names the round.</exception>
     /// <exception cref="IOException">The file cannot be written to.</exception>
     public RoundLedger(string path)
@@ -67,7 +67,7 @@ public sealed class RoundLedger : IDisposable
         if (entry.Round != Rounds + 1)
         {
             throw new ArgumentException(
-                $"round {entry.Round} is to follow round {Rounds} in the ledger: write down every round once", nameof(entry));
+                $"round {entry.Round} cannot follow round {Rounds} in the ledger: add each round once, in order", nameof(entry));
         }
 
         string text = $"{JsonSerializer.Serialize(entry, Format)[..^1]},\"version\":{Stored.Version}";
@@ -90,35 +90,42 @@ public sealed class RoundLedger : IDisposable
     }
 
     /// <summary>
-    /// Reads a ledger that nobody is writing, and checks that no byte of it was changed, and that the ε of each round follows from the
-    /// sampling and noise of all rounds up to it.
+    /// Reads a ledger that is not being written, checks its hash chain, and checks that each round's ε follows from the sampling and noise
+    /// of the rounds up to it. Check <see cref="RoundPrivacy.NoiseIsSeeded"/> before relying on that ε.
     /// </summary>
     /// <param name="path">The file.</param>
-    /// <param name="head">What <see cref="Head"/> was at its end.</param>
-    /// <exception cref="InvalidDataException">Something does not fit; names the round.</exception>
+    /// <param name="head">The <see cref="Head"/> after the last round.</param>
+    /// <exception cref="InvalidDataException">A check fails; names the round.</exception>
     public static IReadOnlyList<LedgerEntry> Verify(string path, out string head)
     {
-        IReadOnlyList<LedgerEntry> entries = Read(path, File.ReadAllBytes(path), out head);
-        var accountant = new RenyiAccountant();
-        foreach (LedgerEntry entry in entries)
+        List<LedgerEntry> entries = Read(path, File.ReadAllBytes(path), out head);
+        RenyiAccountant accountant = new(), atHalfSensitivity = new();
+        foreach (LedgerEntry entry in entries.ToArray())
         {
             if (entry.Arrived + entry.Dropped.Count != entry.Members.Count || !entry.Dropped.All(entry.Members.Contains))
             {
                 throw new InvalidDataException(
-                    $"round {entry.Round} had {entry.Members.Count} members, of whom {entry.Arrived} arrived and "
-                    + $"{entry.Dropped.Count} dropped out: that does not add up");
+                    $"round {entry.Round} is inconsistent: of {entry.Members.Count} members, {entry.Arrived} arrived and "
+                    + $"{entry.Dropped.Count} dropped out");
             }
 
             if (entry.Privacy is not { } privacy) continue;
-            accountant.Spend(new SampledGaussian(privacy.SamplingRate, privacy.NoiseMultiplier), privacy.Steps);
-            double epsilon = accountant.CostAt(privacy.Delta).Epsilon;
-            if (Math.Abs(epsilon - privacy.Epsilon) <= 1e-9 * epsilon) continue;
-            throw new InvalidDataException(
-                $"round {entry.Round} claims an epsilon of {privacy.Epsilon}, and the sampling and noise of the rounds up to it give "
-                + $"{epsilon}");
+            double epsilon = privacy.SpendOn(accountant).CostAt(privacy.Delta).Epsilon;
+            (privacy with { Scope = PrivacyScope.Clients }).SpendOn(atHalfSensitivity);
+            if (Agree(epsilon, privacy.Epsilon)) continue;
+            if (privacy.Scope != PrivacyScope.Updates || !Agree(atHalfSensitivity.CostAt(privacy.Delta).Epsilon, privacy.Epsilon))
+            {
+                throw new InvalidDataException(
+                    $"round {entry.Round} claims an epsilon of {privacy.Epsilon}, and the sampling and noise of the rounds up to it give "
+                    + $"{epsilon}");
+            }
+
+            entries[entry.Round - 1] = entry with { Privacy = privacy with { Epsilon = epsilon }, UnderstatedEpsilon = privacy.Epsilon };
         }
 
         return entries;
+
+        static bool Agree(double computed, double claimed) => Math.Abs(computed - claimed) <= 1e-9 * computed;
     }
 
     /// <inheritdoc/>
@@ -138,7 +145,7 @@ public sealed class RoundLedger : IDisposable
             string hash = Hash(head, line[..text]);
             if (!line[text..].SequenceEqual(Encoding.UTF8.GetBytes(HashName + hash + End))) throw Changed(round);
             var entry = JsonSerializer.Deserialize<LedgerEntry>([.. line[..text], (byte)'}'], Format)!;
-            if (entry.Round != round) throw new InvalidDataException($"round {entry.Round} stands where round {round} should");
+            if (entry.Round != round) throw new InvalidDataException($"line {round} of the ledger holds round {entry.Round}");
             entries.Add(entry);
             head = hash;
             content = content[(length + 1)..];
@@ -151,5 +158,5 @@ public sealed class RoundLedger : IDisposable
         Convert.ToHexStringLower(SHA256.HashData([.. Convert.FromHexString(before), .. text]));
 
     private static InvalidDataException Changed(int round) =>
-        new($"round {round} of the ledger was changed after it was written: its hash is not that of what stands there");
+        new($"round {round} of the ledger was changed after it was written: its hash does not match its content");
 }

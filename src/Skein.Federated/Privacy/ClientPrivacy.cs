@@ -4,13 +4,12 @@ using Skein.Federated.Privacy.Noise;
 namespace Skein.Federated.Privacy;
 
 /// <summary>
-/// Differential privacy for whole clients: the models of all rounds hardly tell whether any one of them took part (McMahan et al. 2018,
-/// "Learning differentially private recurrent language models"). Not thread-safe.
+/// Client-level differential privacy: the models of all rounds reveal little about whether any one client contributed (McMahan et al.
+/// 2018, "Learning differentially private recurrent language models"). Not thread-safe.
 /// </summary>
 /// <remarks>
-/// Every client is drawn with the same probability, independently of the others (Poisson sampling): a round may have few or none, and is a
-/// step like any other. Updates are clipped to a norm and count equally. Noise is added to their sum, which is then divided by the number
-/// of clients that a round has on average.
+/// Each client is selected independently with the same probability (Poisson sampling), so a round may have few clients or none and still
+/// counts. Updates are clipped and weighted equally. Noise is added to their sum, which is divided by the expected number of clients.
 /// </remarks>
 public sealed class ClientPrivacy : DifferentialPrivacy
 {
@@ -18,38 +17,38 @@ public sealed class ClientPrivacy : DifferentialPrivacy
     private double expected;
     private double noiseOfUpdates;
 
-    /// <summary>A training that has spent nothing.</summary>
+    /// <summary>Creates the privacy of a run that has spent nothing.</summary>
     /// <param name="noiseMultiplier">
-    /// The noise's standard deviation over the norm to which updates are clipped, from 0.05. <see cref="PrivacyAccountant.NoiseFor"/> finds
-    /// it for a budget.
+    /// The noise's standard deviation divided by the clipping norm, from 0.05. <see cref="PrivacyAccountant.NoiseFor"/> finds it for a
+    /// budget; double its result for <see cref="IsLocal"/>.
     /// </param>
-    /// <param name="delta">The probability with which ε may be exceeded: well below one over the number of clients.</param>
+    /// <param name="delta">The δ of the guarantee: well below one over the number of clients.</param>
     /// <param name="random">
-    /// What clients are drawn and noise is made by; null for the system's cryptographic generator. Who can repeat it can take the noise
-    /// away.
+    /// The source of sampling and noise; null for the system's cryptographic generator. Anyone who can repeat it can subtract the noise.
     /// </param>
     public ClientPrivacy(double noiseMultiplier, double delta, RandomBytes? random = null)
         : base(noiseMultiplier, delta, random) => noise = new GaussianNoise(random);
 
-    /// <summary>Instead of <see cref="DifferentialPrivacy.Clip"/>, a norm that follows those of the updates. Default null.</summary>
+    /// <summary>An adaptive clipping norm that replaces <see cref="DifferentialPrivacy.Clip"/>. Default null.</summary>
     public AdaptiveNorm? AdaptiveClip { get; init; }
 
     /// <summary>
-    /// True if each client adds all of the noise to its own update, so that the server sees none without (local differential privacy). The
-    /// server knows who took part, so that drawing clients does not help: ε is that of a client in every round. Default false.
+    /// True for local differential privacy: each client adds all of the noise to its own update. ε then covers any change of one client's
+    /// data, which can move its update by twice the clipping norm. The server knows who participated, so sampling does not lower ε.
+    /// Default false.
     /// </summary>
     public bool IsLocal { get; init; }
 
     /// <summary>
-    /// The number of clients, by which sums are divided; null: as many as each round is drawn from. Where that number changes from round to
-    /// round, as with devices that come and go, it would itself tell who was there.
+    /// The fixed number of clients by which sums are divided. Null: the number of clients that each round samples from, which the models
+    /// then reveal.
     /// </summary>
     public int? Population
     {
         get;
         init => field = value is null or >= 1
             ? value
-            : throw new ArgumentOutOfRangeException(nameof(value), $"there are {value} clients: give 1 or more");
+            : throw new ArgumentOutOfRangeException(nameof(value), $"the population is {value}: it must be 1 or more");
     }
 
     /// <summary>The clipping and the noise of updates in this round.</summary>
@@ -57,40 +56,47 @@ public sealed class ClientPrivacy : DifferentialPrivacy
 
     private double Norm => AdaptiveClip?.Current ?? Clip;
 
-    /// <summary>Tells whether another round with that probability for each client stays within the budget.</summary>
-    public bool Allows(double samplingRate) => Allows(IsLocal ? 1 : samplingRate, steps: 1);
+    private PrivacyScope Scope => IsLocal ? PrivacyScope.Updates : PrivacyScope.Clients;
 
-    /// <summary>Draws the clients of a round, and accounts for it, whatever becomes of it.</summary>
-    /// <param name="clients">How many there are.</param>
-    /// <param name="samplingRate">The probability for each, above 0 and at most 1.</param>
-    /// <returns>Those that are drawn, in ascending order; there may be none.</returns>
+    /// <summary>Returns whether another round at this sampling rate stays within the budget.</summary>
+    public bool Allows(double samplingRate) => Allows(Scope, IsLocal ? 1 : samplingRate, steps: 1);
+
+    /// <summary>Samples the clients of a round and accounts for the round, whether or not it completes.</summary>
+    /// <param name="clients">The number of clients to sample from.</param>
+    /// <param name="samplingRate">The probability of selecting each, above 0 and at most 1.</param>
+    /// <returns>The selected clients in ascending order; possibly none.</returns>
     /// <exception cref="InvalidOperationException">The round would exceed the budget.</exception>
     public IReadOnlyList<int> Draw(int clients, double samplingRate)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(clients, 1);
         expected = samplingRate * (Population ?? clients);
         noiseOfUpdates = AdaptiveClip is null ? NoiseMultiplier : AdaptiveNorm.NoiseForUpdates(NoiseMultiplier, expected);
-        Spend(IsLocal ? PrivacyScope.Updates : PrivacyScope.Clients, IsLocal ? 1 : samplingRate, steps: 1, Norm);
+        Spend(Scope, IsLocal ? 1 : samplingRate, steps: 1, Norm);
         return [.. Enumerable.Range(0, clients).Where(_ => Source.NextIsBelow(samplingRate))];
     }
 
-    /// <summary>Goes on after the rounds of a process that has ended.</summary>
-    /// <param name="rounds">What <see cref="DifferentialPrivacy.Round"/> was in each of them, in order; at least one.</param>
-    /// <param name="samplingRate">The probability with which clients were drawn in the last.</param>
-    /// <exception cref="InvalidOperationException">
-    /// <see cref="Population"/> is not set, or the norm follows the updates': what it has learnt is lost.
-    /// </exception>
-    public void Resume(IEnumerable<RoundPrivacy> rounds, double samplingRate)
+    /// <summary>Resumes after the rounds of an earlier process.</summary>
+    /// <param name="rounds">The <see cref="DifferentialPrivacy.Round"/> of each, in order; at least one.</param>
+    /// <param name="samplingRate">The sampling rate of the last round.</param>
+    /// <exception cref="InvalidOperationException"><see cref="Population"/> is not set, or <see cref="AdaptiveClip"/> is.</exception>
+    public void Resume(IEnumerable<RoundPrivacy> rounds, double samplingRate) => Resume(
+        rounds, samplingRate,
+        Population ?? throw new InvalidOperationException($"resuming needs the number of clients: pass it, or set {nameof(Population)}"));
+
+    /// <summary>Resumes after the rounds of an earlier process, with or without a fixed <see cref="Population"/>.</summary>
+    /// <param name="rounds">The <see cref="DifferentialPrivacy.Round"/> of each, in order; at least one.</param>
+    /// <param name="samplingRate">The sampling rate of the last round.</param>
+    /// <param name="clients">The number of clients that the last round sampled from.</param>
+    /// <exception cref="InvalidOperationException"><see cref="AdaptiveClip"/> is set: its state is not stored.</exception>
+    public void Resume(IEnumerable<RoundPrivacy> rounds, double samplingRate, int clients)
     {
-        if (Population is not { } clients || AdaptiveClip is not null)
+        if (AdaptiveClip is not null)
         {
-            throw new InvalidOperationException(
-                "only the privacy of a fixed number of clients, and with a fixed norm to clip to, goes on in another process: set "
-                + $"{nameof(Population)}, and leave out {nameof(AdaptiveClip)}");
+            throw new InvalidOperationException($"a run with {nameof(AdaptiveClip)} cannot be resumed: use a fixed {nameof(Clip)}");
         }
 
         Restore(rounds);
-        (expected, noiseOfUpdates) = (samplingRate * clients, NoiseMultiplier);
+        (expected, noiseOfUpdates) = (samplingRate * (Population ?? clients), NoiseMultiplier);
     }
 
     /// <summary>Makes the round's mean change of the sum of its clipped updates.</summary>

@@ -4,8 +4,8 @@ using Skein.Federated.Privacy.Noise;
 namespace Skein.Federated.Privacy;
 
 /// <summary>
-/// The privacy of a training: its noise, and the budget that it has spent. It draws who, or what, takes part itself, so that what is
-/// accounted is what was drawn. Belongs to one training; not thread-safe.
+/// The differential privacy of one run: its noise and the budget spent so far. It samples clients or records itself, so that the accounting
+/// matches the sampling. Not thread-safe.
 /// </summary>
 public abstract class DifferentialPrivacy
 {
@@ -15,7 +15,7 @@ public abstract class DifferentialPrivacy
 
     private protected DifferentialPrivacy(double noiseMultiplier, double delta, RandomBytes? random)
     {
-        // Both say themselves what is wrong.
+        // Both calls validate their argument.
         NoiseMultiplier = new SampledGaussian(1, noiseMultiplier).NoiseMultiplier;
         accountant.CostAt(delta);
         Delta = delta;
@@ -23,10 +23,10 @@ public abstract class DifferentialPrivacy
         Source = new RandomSource(random);
     }
 
-    /// <summary>The noise's standard deviation over the norm to which contributions are clipped.</summary>
+    /// <summary>The noise's standard deviation divided by the clipping norm.</summary>
     public double NoiseMultiplier { get; }
 
-    /// <summary>The probability with which ε may be exceeded.</summary>
+    /// <summary>The δ of (ε, δ)-differential privacy.</summary>
     public double Delta { get; }
 
     /// <summary>The norm to which contributions are clipped, above 0 and below 128. Default 1.</summary>
@@ -36,19 +36,19 @@ public abstract class DifferentialPrivacy
         init => field = value is > 0 and < FixedPointSum.Limit
             ? value
             : throw new ArgumentOutOfRangeException(
-                nameof(value), $"the norm to clip to is {value}: give a number above 0 and below {FixedPointSum.Limit}");
+                nameof(value), $"the clipping norm is {value}: it must be above 0 and below {FixedPointSum.Limit}");
     } = 1;
 
-    /// <summary>The greatest ε that all rounds may cost together. Default: no bound.</summary>
+    /// <summary>The maximum ε of all rounds together. Default: unlimited.</summary>
     public double Budget
     {
         get;
         init => field = value > 0
             ? value
-            : throw new ArgumentOutOfRangeException(nameof(value), $"the budget is an epsilon of {value}: give a number above 0");
+            : throw new ArgumentOutOfRangeException(nameof(value), $"the epsilon budget is {value}: it must be above 0");
     } = double.PositiveInfinity;
 
-    /// <summary>The cost of the rounds so far.</summary>
+    /// <summary>The ε spent by the rounds so far.</summary>
     public double Epsilon => accountant.CostAt(Delta).Epsilon;
 
     /// <summary>The record of the last round; null before the first.</summary>
@@ -56,23 +56,23 @@ public abstract class DifferentialPrivacy
 
     private protected RandomSource Source { get; }
 
-    /// <summary>Returns what a client makes its own choices and noise by; null for the system's cryptographic generator.</summary>
+    /// <summary>Returns the generator of a client's sampling and noise; null for the system's cryptographic generator.</summary>
     internal RandomBytes? GeneratorOf(int client) => isRepeatable ? new Random(round ^ (client * 0x3779B1)).NextBytes : null;
 
-    private protected bool Allows(double samplingRate, long steps) => CostWith(samplingRate, steps) <= Budget;
+    private protected bool Allows(PrivacyScope scope, double samplingRate, long steps) => CostWith(scope, samplingRate, steps) <= Budget;
 
-    /// <summary>Counts a round, whatever becomes of it.</summary>
+    /// <summary>Accounts for a round, whether or not it completes.</summary>
     private protected void Spend(PrivacyScope scope, double samplingRate, long steps, double clip)
     {
-        double cost = CostWith(samplingRate, steps);
+        double cost = CostWith(scope, samplingRate, steps);
         if (cost > Budget)
         {
             throw new InvalidOperationException(
-                $"another round would cost an epsilon of {cost:0.####} in all, and {Budget} is allowed: the training ends here");
+                $"another round would raise epsilon to {cost:0.####}, and {Budget} is allowed: the privacy budget is spent");
         }
 
-        accountant.Spend(new SampledGaussian(samplingRate, NoiseMultiplier), steps);
-        Round = new RoundPrivacy(scope, samplingRate, NoiseMultiplier, steps, clip, Delta, cost);
+        Round = new RoundPrivacy(scope, samplingRate, NoiseMultiplier, steps, clip, Delta, cost) { NoiseIsSeeded = isRepeatable };
+        Round.SpendOn(accountant);
         round = (int)Source.NextWord();
     }
 
@@ -81,11 +81,11 @@ public abstract class DifferentialPrivacy
     {
         foreach (RoundPrivacy spent in rounds)
         {
-            accountant.Spend(new SampledGaussian(spent.SamplingRate, spent.NoiseMultiplier), spent.Steps);
+            spent.SpendOn(accountant);
             Round = spent;
         }
     }
 
-    private double CostWith(double samplingRate, long steps) =>
-        accountant.CostWith(new SampledGaussian(samplingRate, NoiseMultiplier), steps, Delta).Epsilon;
+    private double CostWith(PrivacyScope scope, double samplingRate, long steps) =>
+        accountant.CostWith(new SampledGaussian(samplingRate, NoiseMultiplier), RoundPrivacy.AccountedSteps(scope, steps), Delta).Epsilon;
 }

@@ -29,11 +29,13 @@ public sealed class ProtectedSum
     /// <param name="privacy">Has drawn the clients; null for no noise.</param>
     /// <param name="clients">Who takes part.</param>
     /// <param name="length">The number of values of an update.</param>
-    internal ProtectedSum(ClientPrivacy? privacy, IReadOnlyCollection<int> clients, int length) : this(privacy)
+    /// <param name="threatModel">The kind of server to withstand.</param>
+    internal ProtectedSum(ClientPrivacy? privacy, IReadOnlyCollection<int> clients, int length, ThreatModel threatModel = default)
+        : this(privacy)
     {
         if (privacy?.AdaptiveClip is not null) throw NoCount();
         if (clients.Count == 0) ReceiveNoise(length);
-        else secure = new LocalSecureSum(clients, length + 1);
+        else secure = new LocalSecureSum(clients, length + 1, threatModel);
         members = clients.Count;
     }
 

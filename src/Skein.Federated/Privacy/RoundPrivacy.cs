@@ -1,31 +1,61 @@
 using System.Text.Json.Serialization;
+using Skein.Federated.Privacy.Accounting;
 
 namespace Skein.Federated.Privacy;
 
-/// <summary>The secrets that a training keeps, and from whom.</summary>
+/// <summary>The unit that differential privacy protects, which defines neighbouring data.</summary>
 [JsonConverter(typeof(JsonStringEnumConverter<PrivacyScope>))]
 public enum PrivacyScope
 {
-    /// <summary>A client's part in the training is kept from those who see the models: noise is on the sum of the updates.</summary>
+    /// <summary>One client's contribution is present or absent. Noise on the sum protects it from those who see the models.</summary>
     [JsonStringEnumMemberName("clients")]
     Clients,
 
-    /// <summary>A client's update is kept from the server too: each client adds noise for itself alone.</summary>
+    /// <summary>One client's data is replaced by any other. Each client adds its own noise, which protects it from the server.</summary>
     [JsonStringEnumMemberName("updates")]
     Updates,
 
-    /// <summary>A client's samples are kept from everybody else: noise is on each step of its training.</summary>
+    /// <summary>One sample is added or removed. Each client trains with DP-SGD, which protects its samples from the server.</summary>
     [JsonStringEnumMemberName("samples")]
     Samples,
 }
 
-/// <summary>The protection of a round, and its cost: all that an accountant needs.</summary>
-/// <param name="Scope">What it protects.</param>
-/// <param name="SamplingRate">The probability with which each client, or sample, was drawn.</param>
-/// <param name="NoiseMultiplier">The noise's standard deviation over the norm that contributions were clipped to.</param>
-/// <param name="Steps">How often the noise was drawn for the same client.</param>
-/// <param name="Clip">The norm.</param>
-/// <param name="Delta">The probability with which ε may be exceeded.</param>
-/// <param name="Epsilon">What all rounds up to this one have cost together.</param>
+/// <summary>The privacy parameters of a round and the cumulative cost: everything that an accountant needs.</summary>
+/// <param name="Scope">The protected unit.</param>
+/// <param name="SamplingRate">The probability with which each client, or sample, was selected.</param>
+/// <param name="NoiseMultiplier">The noise's standard deviation divided by the clipping norm.</param>
+/// <param name="Steps">The number of noisy releases for one client in the round.</param>
+/// <param name="Clip">The clipping norm.</param>
+/// <param name="Delta">The δ at which ε is stated.</param>
+/// <param name="Epsilon">The ε of all rounds up to and including this one.</param>
 public sealed record RoundPrivacy(
-    PrivacyScope Scope, double SamplingRate, double NoiseMultiplier, long Steps, double Clip, double Delta, double Epsilon);
+    PrivacyScope Scope, double SamplingRate, double NoiseMultiplier, long Steps, double Clip, double Delta, double Epsilon)
+{
+    /// <summary>
+    /// True if the noise came from a generator that the caller supplied, such as a seeded one. Anyone who can repeat the generator can
+    /// subtract the noise, so <see cref="Epsilon"/> is then not a guarantee.
+    /// </summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    public bool NoiseIsSeeded { get; init; }
+
+    /// <summary>Returns the rounds of a run, from the first, each with the ε that its parameters and the earlier rounds' imply.</summary>
+    public static IReadOnlyList<RoundPrivacy> Recompute(IEnumerable<RoundPrivacy> rounds)
+    {
+        ArgumentNullException.ThrowIfNull(rounds);
+        var accountant = new RenyiAccountant();
+        return [.. rounds.Select(round => round with { Epsilon = round.SpendOn(accountant).CostAt(round.Delta).Epsilon })];
+    }
+
+    /// <summary>
+    /// Returns the number of steps of sensitivity 1 that cost as much as these. Two clipped updates can be 2 × clip apart, and one Gaussian
+    /// release of sensitivity 2 is exactly four of sensitivity 1.
+    /// </summary>
+    internal static long AccountedSteps(PrivacyScope scope, long steps) => scope == PrivacyScope.Updates ? 4 * steps : steps;
+
+    /// <summary>Adds this round to an accountant, and returns the accountant.</summary>
+    internal PrivacyAccountant SpendOn(PrivacyAccountant accountant)
+    {
+        accountant.Spend(new SampledGaussian(SamplingRate, NoiseMultiplier), AccountedSteps(Scope, Steps));
+        return accountant;
+    }
+}

@@ -3,29 +3,28 @@ using Skein.Federated.Privacy.Noise;
 namespace Skein.Federated.Privacy;
 
 /// <summary>
-/// Differential privacy for the samples of each client: what it sends hardly tells whether any one sample is among its own (Abadi et al.
-/// 2016, "Deep learning with differential privacy"). Not thread-safe.
+/// Sample-level differential privacy by DP-SGD: a client's updates reveal little about whether it holds any one sample (Abadi et al. 2016,
+/// "Deep learning with differential privacy"). Not thread-safe.
 /// </summary>
 /// <remarks>
-/// In each step of its training every sample is drawn with the same probability, independently of the others; its gradient is clipped to a
-/// norm, and noise is added to the sum. That takes a backward pass for each sample. ε is that of a client that takes part in every round.
-/// How many samples a client has is not protected.
+/// Each step selects every sample independently with the same probability, clips its gradient, and adds noise to the sum. That takes one
+/// backward pass per sample. The sum is divided by the expected batch size of an average client and all clients are weighted equally, so
+/// no update depends on a client's sample count. ε is that of a client that participates in every round.
 /// </remarks>
 public sealed class SamplePrivacy : DifferentialPrivacy
 {
-    /// <summary>A training that has spent nothing.</summary>
-    /// <param name="noiseMultiplier">The noise's standard deviation over the norm to which gradients are clipped, from 0.05.</param>
-    /// <param name="delta">The probability with which ε may be exceeded: well below one over the number of a client's samples.</param>
+    /// <summary>Creates the privacy of a run that has spent nothing.</summary>
+    /// <param name="noiseMultiplier">The noise's standard deviation divided by the clipping norm, from 0.05.</param>
+    /// <param name="delta">The δ of the guarantee: well below one over the number of samples.</param>
     /// <param name="random">
-    /// What samples are drawn and noise is made by; null for the system's cryptographic generator. Who can repeat it can take the noise
-    /// away.
+    /// The source of sampling and noise; null for the system's cryptographic generator. Anyone who can repeat it can subtract the noise.
     /// </param>
     public SamplePrivacy(double noiseMultiplier, double delta, RandomBytes? random = null)
         : base(noiseMultiplier, delta, random) { }
 
-    /// <summary>Returns with which probability each sample is drawn, and how many steps clients make in a round.</summary>
-    /// <param name="local">What they were asked to do: the batch size becomes one on average.</param>
-    /// <param name="samples">How many samples a client has on average.</param>
+    /// <summary>Returns the sampling rate of a step and the number of steps in a round.</summary>
+    /// <param name="local">The local training; its batch size becomes the expected batch size.</param>
+    /// <param name="samples">The average number of samples per client, which is treated as public.</param>
     public static (double SamplingRate, int Steps) Plan(LocalTraining local, double samples)
     {
         ArgumentNullException.ThrowIfNull(local);
@@ -33,18 +32,18 @@ public sealed class SamplePrivacy : DifferentialPrivacy
         return (rate, local.Epochs * (int)Math.Ceiling(1 / rate));
     }
 
-    /// <summary>Tells whether another such round stays within the budget.</summary>
-    /// <param name="local">What clients are asked to do.</param>
-    /// <param name="samples">How many samples a client has on average.</param>
+    /// <summary>Returns whether another such round stays within the budget.</summary>
+    /// <param name="local">The local training of a round.</param>
+    /// <param name="samples">The average number of samples per client, which is treated as public.</param>
     public bool Allows(LocalTraining local, double samples)
     {
         (double rate, int steps) = Plan(local, samples);
-        return Allows(rate, steps);
+        return Allows(PrivacyScope.Samples, rate, steps);
     }
 
-    /// <summary>Accounts for a round, whatever becomes of it.</summary>
-    /// <param name="local">What clients are asked to do.</param>
-    /// <param name="samples">How many samples a client has on average.</param>
+    /// <summary>Accounts for a round, whether or not it completes.</summary>
+    /// <param name="local">The local training of a round.</param>
+    /// <param name="samples">The average number of samples per client, which is treated as public.</param>
     /// <exception cref="InvalidOperationException">The round would exceed the budget.</exception>
     public void Begin(LocalTraining local, double samples)
     {
@@ -52,8 +51,8 @@ public sealed class SamplePrivacy : DifferentialPrivacy
         Spend(PrivacyScope.Samples, rate, steps, Clip);
     }
 
-    /// <summary>Goes on after the rounds of a process that has ended.</summary>
-    /// <param name="rounds">What <see cref="DifferentialPrivacy.Round"/> was in each of them, in order.</param>
+    /// <summary>Resumes after the rounds of an earlier process.</summary>
+    /// <param name="rounds">The <see cref="DifferentialPrivacy.Round"/> of each, in order.</param>
     public void Resume(IEnumerable<RoundPrivacy> rounds)
     {
         ArgumentNullException.ThrowIfNull(rounds);

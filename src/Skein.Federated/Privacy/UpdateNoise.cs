@@ -9,6 +9,9 @@ namespace Skein.Federated.Privacy;
 /// <param name="IsLocal">Whether it hides each update, rather than the sum of all.</param>
 internal sealed record UpdateNoise(double Clip, double Multiplier, bool IsLocal)
 {
+    /// <summary>The variance that a secure sum's members add together, over the variance needed: a third of them may drop out.</summary>
+    public const double Surplus = 1.5;
+
     // The noise of all clients together has so many steps in a standard deviation, or half as many.
     private const int StepBits = 18;
 
@@ -21,8 +24,10 @@ internal sealed record UpdateNoise(double Clip, double Multiplier, bool IsLocal)
     /// <returns>Whether it was within the norm.</returns>
     public bool Apply(Span<float> change, RandomBytes? random)
     {
-        bool isWithin = Clipping.ToNorm(change, Clip);
-        if (IsLocal) new GaussianNoise(random).AddTo(change, Deviation(change.Length, 0));
+        bool isWithin = Clipping.ToNormOrZero(change, Clip);
+        if (!IsLocal) return isWithin;
+        new GaussianNoise(random).AddTo(change, Deviation(change.Length, 0));
+        Clipping.ToSumRange(change);
         return isWithin;
     }
 
@@ -35,17 +40,18 @@ internal sealed record UpdateNoise(double Clip, double Multiplier, bool IsLocal)
     /// <exception cref="ArgumentException">The update is none, or has a value that no sum can hold.</exception>
     public static FixedPointSum Share(ClientUpdate update, UpdateNoise? noise, int? members, RandomBytes? random, out bool isWithin)
     {
-        FederatedStrategy.Check(update);
         var share = new FixedPointSum();
         isWithin = false;
         if (noise is null)
         {
+            FederatedStrategy.Check(update);
             share.Add(update.Change.Span, update.Samples);
             return share;
         }
 
         float[] change = update.Change.ToArray();
         isWithin = noise.Apply(change, random);
+        FederatedStrategy.Check(update with { Change = change });
         share.Add(change, 1);
         if (members is { } count && !noise.IsLocal) noise.AddPart(share.Numbers, count, random);
         return share;
@@ -56,8 +62,7 @@ internal sealed record UpdateNoise(double Clip, double Multiplier, bool IsLocal)
     {
         int stepBits = Math.Max(0, (int)Math.Ceiling(Math.Log2(Deviation(numbers.Length, 0) / FixedPointSum.Unit)) - StepBits);
         double step = FixedPointSum.Unit * (1L << stepBits), deviation = Deviation(numbers.Length, step) / step;
-        // Two thirds of the members are enough for a sum, and have to be enough to hide it.
-        var noise = new DiscreteGaussian((long)Math.Ceiling(1.5 * deviation * deviation / members), random);
+        var noise = new DiscreteGaussian((long)Math.Ceiling(Surplus * deviation * deviation / members), random);
         long half = (1L << stepBits) >> 1;
         foreach (ref long number in numbers) number = (((number + half) >> stepBits) + noise.Next()) << stepBits;
     }

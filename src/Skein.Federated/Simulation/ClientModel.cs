@@ -19,7 +19,7 @@ internal sealed partial class ClientModel : IDisposable
     private readonly Func<Tensor, Tensor, Tensor> loss;
     private readonly string[] names;
     private readonly Parameter[] parameters;
-    private readonly (string Name, Tensor Buffer, byte[] Before)[] buffers;
+    private readonly FrozenBuffers buffers;
     private readonly float[] local;
     private readonly float[] gradient;
 
@@ -31,7 +31,7 @@ internal sealed partial class ClientModel : IDisposable
         (string Name, Parameter Parameter)[] trained = TrainedParameters(model);
         names = [.. trained.Select(static entry => entry.Name)];
         parameters = [.. trained.Select(static entry => entry.Parameter)];
-        buffers = [.. model.named_buffers().Select(static entry => (entry.name, entry.buffer, entry.buffer.bytes.ToArray()))];
+        buffers = new FrozenBuffers(model);
         int length = checked((int)parameters.Sum(static parameter => parameter.numel()));
         (local, gradient) = (new float[length], new float[length]);
     }
@@ -83,7 +83,7 @@ internal sealed partial class ClientModel : IDisposable
         long[] order = [.. samples];
         begin.CopyTo(local);
         Write(local);
-        model.train();
+        buffers.EnterTraining();
         GradientTerm? term = strategy.TermOf(client);
         double losses = 0;
         // Vectors of all parameters take a tenth of the time.
@@ -111,7 +111,7 @@ internal sealed partial class ClientModel : IDisposable
             }
         }
 
-        CheckBuffers();
+        buffers.CheckUnchanged();
         if (!adjusts) Read(local);
         TensorPrimitives.Subtract(local, begin, local);
         return (new ClientUpdate(client, order.Length, steps, plan.LearningRate, local), losses, seen);
@@ -159,18 +159,10 @@ internal sealed partial class ClientModel : IDisposable
                 nameof(layers));
     }
 
-    public void Dispose() => model.Dispose();
+    /// <inheritdoc cref="FrozenBuffers.CheckLayers"/>
+    public void CheckLayers() => buffers.CheckLayers();
 
-    private void CheckBuffers()
-    {
-        foreach ((string name, Tensor buffer, byte[] before) in buffers)
-        {
-            if (buffer.bytes.SequenceEqual(before)) continue;
-            throw new NotSupportedException(
-                $"training changes the model's buffer '{name}', as batch normalization does, and clients send parameters only: use a model "
-                + "without, for example with group normalization");
-        }
-    }
+    public void Dispose() => model.Dispose();
 
     /// <summary>Leaves the gradient in <see cref="gradient"/>, and returns the mean loss.</summary>
     private double ComputeGradient(Dataset<(Tensor Features, Tensor Labels)> data, ReadOnlySpan<long> batch)

@@ -1,6 +1,7 @@
 using System.Diagnostics.CodeAnalysis;
 using System.Numerics.Tensors;
 using Skein.Federated.Privacy;
+using Skein.Federated.Privacy.SecureAggregation;
 using Skein.Training;
 using Skein.Training.Compression;
 using Skein.Training.Data;
@@ -113,6 +114,21 @@ public sealed partial class FederatedSimulation : IDisposable
     /// </summary>
     public bool SecureAggregation { get; init; }
 
+    /// <summary>The kind of server that secure aggregation withstands. Default: <see cref="ThreatModel.Active"/>.</summary>
+    public ThreatModel ThreatModel { get; init; }
+
+    /// <summary>
+    /// The public number of samples per client, 1 or more, from which <see cref="SamplePrivacy"/> derives its sampling rate. Default: the
+    /// clients' exact mean, which ε then does not protect.
+    /// </summary>
+    public double SamplesPerClient
+    {
+        get => field > 0 ? field : field = clients.Average(static samples => (double)samples.Count);
+        init => field = value >= 1 && double.IsFinite(value)
+            ? value
+            : throw new ArgumentOutOfRangeException(nameof(value), $"the number of samples per client is {value}: it must be 1 or more");
+    }
+
     /// <summary>
     /// The profile of each client, by its number: looked up whenever it is needed, and always the same. Null: all are alike.
     /// </summary>
@@ -166,8 +182,6 @@ public sealed partial class FederatedSimulation : IDisposable
     /// <summary>The number of rounds so far.</summary>
     public int Rounds { get; private set; }
 
-    private double SamplesPerClient => clients.Average(static samples => (double)samples.Count);
-
     private int ClientsAsked => (int)Math.Min(clients.Count, Math.Ceiling(ClientsPerRound * OverSelection));
 
     private WorkerThreads Threads => threads ??= new WorkerThreads(
@@ -218,7 +232,7 @@ public sealed partial class FederatedSimulation : IDisposable
         if (!result.IsApplied) return result;
 
         ProtectedSum? hidden = !isProtected ? null
-            : SecureAggregation ? new ProtectedSum(clientPrivacy, turn.Asked, shared) : new ProtectedSum(clientPrivacy);
+            : SecureAggregation ? new ProtectedSum(clientPrivacy, turn.Asked, shared, ThreatModel) : new ProtectedSum(clientPrivacy);
         var trained = new (double Loss, long Samples, int Steps, long Bytes, double Size)[arrivals.Count];
         await Threads.RunAsync(arrivals.Count, Train, cancellationToken).ConfigureAwait(false);
         if (hidden is null) Strategy.Complete(parameters.AsSpan(0, shared));
@@ -242,7 +256,7 @@ public sealed partial class FederatedSimulation : IDisposable
             (int client, float[] begin, int staleness) = arrivals[index];
             ClientUpdate update = personal?.Train(client, begin, Strategy, Learn) ?? Learn(begin, begin, Strategy);
             double weight = Profiles?.Invoke(client).Weight ?? 1;
-            update = update with { Samples = (int)Math.Round(update.Samples / weight), Staleness = staleness };
+            update = update with { Samples = (int)Math.Round(CountOf(client) / weight), Staleness = staleness };
             // What is no number is not compressed, so that the strategy refuses it.
             if (uplink is not null && Math.Abs(TensorPrimitives.MaxMagnitude(update.Change.Span)) < FixedPointSum.Limit)
             {
@@ -262,7 +276,7 @@ public sealed partial class FederatedSimulation : IDisposable
                     ? model.Train(client, first, common, data, clients[client], plan, strategy, random, cancellationToken)
                     : model.TrainPrivately(
                         client, first, common, data, clients[client], plan.LearningRate, strategy, samplePrivacy.Round!,
-                        samplePrivacy.GeneratorOf(client), cancellationToken);
+                        samplePrivacy.Round!.SamplingRate * SamplesPerClient, samplePrivacy.GeneratorOf(client), cancellationToken);
                 trained[index] = (losses, seen, learnt.Steps, vectorBytes, 0);
                 return learnt;
             }
@@ -279,6 +293,7 @@ public sealed partial class FederatedSimulation : IDisposable
     [MemberNotNull(nameof(timeline))]
     private void Prepare()
     {
+        global.CheckLayers();
         if ((Privacy is ClientPrivacy || SecureAggregation) && Strategy.NeedsSingleUpdates is { } reason)
         {
             throw new NotSupportedException(
@@ -321,6 +336,9 @@ public sealed partial class FederatedSimulation : IDisposable
     private double SecondsOf(int client)
     {
         ClientProfile profile = Profiles?.Invoke(client) ?? new ClientProfile();
-        return profile.Work * Strategy.Configure(Local).Epochs * clients[client].Count / profile.Speed;
+        return profile.Work * Strategy.Configure(Local).Epochs * CountOf(client) / profile.Speed;
     }
+
+    // Under DP-SGD neither a client's weight nor its turn may depend on its own count.
+    private double CountOf(int client) => Privacy is SamplePrivacy ? SamplesPerClient : clients[client].Count;
 }

@@ -30,7 +30,14 @@ internal sealed record StepLine
     public int OwnSamples { get; init; }
 
     public double LearningRate { get; init; }
+
+    [JsonIgnore]
     public int Samples { get; init; }
+
+    /// <summary>Reads <see cref="Samples"/>, which a run with differential privacy withholds as null.</summary>
+    [JsonPropertyName("samples")]
+    public int? SamplesOrNull { get => Samples; init => Samples = value ?? 0; }
+
     public double ElapsedSeconds { get; init; }
     public double StepSeconds { get; init; }
     public double DataSeconds { get; init; }

@@ -6,12 +6,15 @@ namespace Skein.Federated.Tests.Privacy;
 /// <summary>A secure sum of clients in this process, some of which drop out, step by step.</summary>
 internal sealed class SecureRound
 {
-    public SecureRound(int clients, int length)
+    public SecureRound(int clients, int length, ThreatModel threatModel = ThreatModel.Active)
     {
         ClientIdentity[] identities =
             [.. Enumerable.Range(0, clients).Select(static _ => new ClientIdentity(RandomNumberGenerator.GetBytes(32)))];
         var plan = new SecureSumPlan(
-            Guid.NewGuid(), length, identities.Index().ToDictionary(static entry => entry.Index, static entry => entry.Item.PublicKey));
+            Guid.NewGuid(), length, identities.Index().ToDictionary(static entry => entry.Index, static entry => entry.Item.PublicKey))
+        {
+            ThreatModel = threatModel,
+        };
         Server = new SecureSumServer(plan);
         Clients = [.. identities.Select((identity, client) => new SecureSumClient(plan, client, identity))];
         var random = new Random(clients);

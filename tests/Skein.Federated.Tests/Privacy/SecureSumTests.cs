@@ -14,10 +14,11 @@ public sealed class SecureSumTests
     [InlineData(10, 1, 3)]
     [InlineData(4, 0, 1)]
     // So many that not all are neighbours of all.
-    [InlineData(155, 8, 15)]
-    public void The_sum_is_exactly_that_of_those_whose_values_arrived(int clients, int withoutShares, int withoutValues)
+    [InlineData(155, 8, 15, ThreatModel.HonestButCurious)]
+    public void The_sum_is_exactly_that_of_those_whose_values_arrived(
+        int clients, int withoutShares, int withoutValues, ThreatModel threatModel = ThreatModel.Active)
     {
-        var round = new SecureRound(clients, length: 5000);
+        var round = new SecureRound(clients, length: 5000, threatModel);
         round.Advertise();
         round.Share(withoutShares);
         round.Mask(withoutValues);
@@ -72,8 +73,7 @@ public sealed class SecureSumTests
             () => round.Clients[9].Confirm([4, 5, 6, 7, 8, 9])).Message);
         var small = new SecureRound(3, length: 10);
         small.Advertise(1);
-        Assert.Contains(
-            "2 clients are there, and the round needs 3", Assert.Throws<InvalidOperationException>(() => small.Share(1)).Message);
+        Assert.Contains("the round needs 3", Assert.Throws<InvalidOperationException>(() => small.Share(1)).Message);
     }
 
     [Fact]
@@ -92,7 +92,7 @@ public sealed class SecureSumTests
         foreach (SecureSumClient client in round.Clients[1..])
         {
             string refusal = Assert.Throws<InvalidDataException>(() => client.Reveal([.. lied, .. told, .. told])).Message;
-            Assert.Contains("the server tells them different things", refusal);
+            Assert.Contains("inconsistent lists", refusal);
         }
 
         Assert.Throws<InvalidOperationException>(() => round.Clients[5].Reveal(told));
@@ -104,7 +104,7 @@ public sealed class SecureSumTests
     {
         var round = new SecureRound(4, length: 10);
         AdvertisedKeys keys = round.Clients[0].Advertise();
-        Assert.Contains("not signed by one who may take part", Assert.Throws<InvalidDataException>(
+        Assert.Contains("lack a valid signature", Assert.Throws<InvalidDataException>(
             () => round.Server.Accept(keys with { MaskKey = keys.ShareKey })).Message);
         Assert.Throws<InvalidDataException>(() => round.Server.Accept(keys with { Client = 1 }));
         Assert.Throws<InvalidDataException>(() => round.Server.Accept(keys with { Client = 77 }));
@@ -118,7 +118,7 @@ public sealed class SecureSumTests
 
         string refusal = Assert.Throws<InvalidDataException>(() => round.Clients[0].Mask(shares, round.Values[0])).Message;
 
-        Assert.Contains("client 0 got as a message of client 2 is none, or has been changed", refusal);
+        Assert.Contains("client 0 cannot decrypt the share of client 2", refusal);
     }
 
     [Fact]
@@ -148,12 +148,23 @@ public sealed class SecureSumTests
     [Fact]
     public void As_many_shares_as_needed_give_the_secret_and_one_less_leave_every_secret_possible()
     {
-        byte[][] shares = SecretShares.Split([42], count: 9, threshold: 4);
+        byte[][] shares = SecretShares.Split([42, 7], count: 9, threshold: 4);
 
-        Assert.Equal([42], SecretShares.Join([(8, shares[8]), (0, shares[0]), (5, shares[5]), (3, shares[3])], count: 9));
-        var possible = Enumerable.Range(0, 256).Select(last =>
-            SecretShares.Join([(8, shares[8]), (0, shares[0]), (5, shares[5]), (3, [(byte)last])], count: 9)[0]);
-        Assert.Equal(256, possible.Distinct().Count());
+        Assert.Equal([42, 7], SecretShares.Join([(8, shares[8]), (0, shares[0]), (5, shares[5]), (3, shares[3])], count: 9));
+        var possible = Enumerable.Range(0, 1 << 16).Select(last => BitConverter.ToUInt16(
+            SecretShares.Join([(8, shares[8]), (0, shares[0]), (5, shares[5]), (3, BitConverter.GetBytes((ushort)last))], count: 9)));
+        Assert.Equal(1 << 16, possible.Distinct().Count());
+    }
+
+    [Fact]
+    public void A_secret_can_have_more_shares_than_a_byte_has_values()
+    {
+        byte[] secret = [.. Enumerable.Range(0, 32).Select(static value => (byte)value)];
+        (int, byte[])[] shares = [.. SecretShares.Split(secret, count: 600, threshold: 401).Index()];
+        new Random(1).Shuffle(shares);
+
+        Assert.Equal(secret, SecretShares.Join(shares[..401], count: 600));
+        Assert.NotEqual(secret, SecretShares.Join(shares[..400], count: 600));
     }
 
     [Fact]

@@ -2,7 +2,7 @@ using System.Numerics.Tensors;
 
 namespace Skein.Federated.Privacy.Noise;
 
-/// <summary>Bounds what one record or client can change, which is what noise is measured by.</summary>
+/// <summary>Bounds the influence of one record or client, to which noise is calibrated.</summary>
 public static class Clipping
 {
     // Rounding to single precision, twice, lengthens by no more than that.
@@ -11,22 +11,40 @@ public static class Clipping
     /// <summary>Scales an update down to the norm, if it is longer (Abadi et al. 2016, "Deep learning with differential
     /// privacy").</summary>
     /// <param name="update">All of one contribution.</param>
-    /// <param name="norm">The greatest Euclidean norm that it may have, above 0.</param>
+    /// <param name="norm">The maximum Euclidean norm, above 0.</param>
     /// <returns>Whether it was within the norm.</returns>
-    /// <exception cref="ArgumentException">The update has values that are infinite or no numbers, which no scale bounds.</exception>
+    /// <exception cref="ArgumentException">The update contains NaN or infinite values.</exception>
     public static bool ToNorm(Span<float> update, double norm)
     {
-        if (!(norm > 0)) throw new ArgumentOutOfRangeException(nameof(norm), $"the norm to clip to is {norm}: give a number above 0");
+        if (!(norm > 0)) throw new ArgumentOutOfRangeException(nameof(norm), $"the clipping norm is {norm}: it must be above 0");
         double squares = 0;
         foreach (float value in update) squares += (double)value * value;
         if (!double.IsFinite(squares))
         {
-            throw new ArgumentException("the update has values that are infinite or no numbers: leave it out of the round", nameof(update));
+            throw new ArgumentException("the update contains NaN or infinite values and cannot be clipped", nameof(update));
         }
 
         double length = Math.Sqrt(squares);
         if (length <= norm) return true;
         TensorPrimitives.Multiply(update, (float)(norm / length * Shorter), update);
         return false;
+    }
+
+    /// <summary>Clips like <see cref="ToNorm"/>, but zeroes a contribution with NaN or infinite values: an error would reveal it.</summary>
+    internal static bool ToNormOrZero(Span<float> update, double norm)
+    {
+        if (float.IsFinite(TensorPrimitives.MaxMagnitude(update))) return ToNorm(update, norm);
+        update.Clear();
+        return false;
+    }
+
+    /// <summary>
+    /// Clamps noisy values to the range of a <see cref="FixedPointSum"/>, so that large noise is not rejected as divergence. This is
+    /// post-processing, which costs no privacy.
+    /// </summary>
+    internal static void ToSumRange(Span<float> noisy)
+    {
+        float largest = float.BitDecrement(FixedPointSum.Limit);
+        TensorPrimitives.Clamp(noisy, -largest, largest, noisy);
     }
 }

@@ -17,7 +17,8 @@ internal sealed class LocalSecureSum
     /// <summary>Lets the clients agree on their masks.</summary>
     /// <param name="members">Who takes part; 3 or more.</param>
     /// <param name="length">How many numbers of 64 bits each has.</param>
-    public LocalSecureSum(IReadOnlyCollection<int> members, int length)
+    /// <param name="threatModel">The kind of server to withstand.</param>
+    public LocalSecureSum(IReadOnlyCollection<int> members, int length, ThreatModel threatModel)
     {
         Dictionary<int, ClientIdentity> identities = members.ToDictionary(
             static member => member, static _ => new ClientIdentity(RandomNumberGenerator.GetBytes(ClientIdentity.KeyLength)));
@@ -25,6 +26,7 @@ internal sealed class LocalSecureSum
             Guid.NewGuid(), 2 * length, identities.ToDictionary(static entry => entry.Key, static entry => entry.Value.PublicKey))
         {
             HasLongNumbers = true,
+            ThreatModel = threatModel,
         };
         server = new SecureSumServer(plan);
         clients = identities.ToDictionary(static entry => entry.Key, entry => new SecureSumClient(plan, entry.Key, entry.Value));

@@ -4,13 +4,14 @@ using System.Security.Cryptography;
 namespace Skein.Federated.Privacy.SecureAggregation;
 
 /// <summary>
-/// The clients that began a round, and who are neighbours among them: a ring in an order that follows from all keys, in which those near
-/// each other have masks in common and keep parts of each other's secrets (Bell et al. 2020, "Secure single-server aggregation with
-/// (poly)logarithmic overhead"). Server and clients each make their own, and get the same one. Immutable.
+/// The clients that advertised keys in a round, and the graph of those that mask with each other and hold each other's shares. The graph is
+/// complete against an active server. For an honest-but-curious server it is a ring, ordered by the hash of all keys, in which nearby
+/// clients are neighbours (Bell et al. 2020, "Secure single-server aggregation with (poly)logarithmic overhead"). The server and each
+/// client build the same roster independently. Immutable.
 /// </summary>
 internal sealed class Roster
 {
-    // What a neighbourhood is large enough for. Beyond that, shares of GF(2^8) would end at 255.
+    // The fractions of clients that the ring is sized for.
     private const double DroppedOut = 0.3, Colluding = 0.2;
 
     private readonly Dictionary<int, AdvertisedKeys> keys;
@@ -19,14 +20,18 @@ internal sealed class Roster
     private readonly int reach;
     private readonly bool isComplete;
 
-    /// <exception cref="InvalidOperationException">They are too few.</exception>
-    /// <exception cref="InvalidDataException">One is not who it says.</exception>
+    /// <exception cref="InvalidOperationException">Too few clients advertised keys.</exception>
+    /// <exception cref="InvalidDataException">A signature is invalid, or a client is listed twice.</exception>
     public Roster(SecureSumPlan plan, IReadOnlyCollection<AdvertisedKeys> advertised)
     {
-        if (advertised.Count < plan.MinimumClients)
+        bool isActive = plan.ThreatModel == ThreatModel.Active;
+        // Counted from the plan: an active server could shrink the roster to one honest client and its own accomplices.
+        Quorum = SecureSumPlan.Quorum(isActive ? plan.Identities.Count : advertised.Count, plan.MinimumClients);
+        if (advertised.Count < Quorum)
         {
             throw new InvalidOperationException(
-                $"{advertised.Count} clients are there, and the round needs {plan.MinimumClients}: begin another when more have come");
+                $"{advertised.Count} of {plan.Identities.Count} clients advertised keys, and the round needs {Quorum}: start another round "
+                + "when more are connected");
         }
 
         keys = [];
@@ -36,7 +41,7 @@ internal sealed class Roster
             Check(plan, client);
             if (!keys.TryAdd(client.Client, client))
             {
-                throw new InvalidDataException($"client {client.Client} is there twice: leave one out");
+                throw new InvalidDataException($"client {client.Client} is listed twice in the roster");
             }
 
             hash.AppendData(Statement(plan, client));
@@ -46,41 +51,46 @@ internal sealed class Roster
         ring = [.. keys.Keys.OrderBy(client => Convert.ToHexString(Digest(Hash, [client])), StringComparer.Ordinal)];
         places = ring.Index().ToDictionary(static entry => entry.Item, static entry => entry.Index);
         reach = Reach(ring.Length);
-        isComplete = ring.Length <= (2 * reach) + 1;
-        Threshold = (Math.Min(ring.Length, (2 * reach) + 1) / 2) + 1;
-        Quorum = SecureSumPlan.Quorum(ring.Length, plan.MinimumClients);
+        isComplete = isActive || ring.Length <= (2 * reach) + 1;
+        Threshold = isActive ? Quorum : (Math.Min(ring.Length, (2 * reach) + 1) / 2) + 1;
     }
 
-    /// <summary>Of all keys: those who have the same one have the same roster.</summary>
+    /// <summary>The hash of all advertised keys, which identifies the roster.</summary>
     public byte[] Hash { get; }
 
-    /// <summary>The number of shares that give a secret: more than half of them.</summary>
+    /// <summary>The number of shares that recover a secret.</summary>
     public int Threshold { get; }
 
-    /// <summary>The number of clients that have to reach the end: see <see cref="SecureSumPlan.Quorum"/>.</summary>
+    /// <summary>The number of clients that must complete the round: see <see cref="SecureSumPlan.Quorum"/>.</summary>
     public int Quorum { get; }
 
     public IReadOnlyDictionary<int, AdvertisedKeys> Keys => keys;
 
-    /// <exception cref="InvalidDataException">The client is not one of the plan, or others have written or changed this.</exception>
+    /// <exception cref="InvalidDataException">The client is not in the plan, or the signature is invalid.</exception>
     public static void Check(SecureSumPlan plan, AdvertisedKeys client)
     {
         if (!plan.Identities.TryGetValue(client.Client, out ReadOnlyMemory<byte> identity)
             || client.MaskKey.Length != KeyAgreement.KeyLength || client.ShareKey.Length != KeyAgreement.KeyLength
             || !ClientIdentity.Verify(identity, Statement(plan, client), client.Signature))
         {
-            throw new InvalidDataException($"the keys of client {client.Client} are not signed by one who may take part: leave it out");
+            throw new InvalidDataException(
+                $"the keys of client {client.Client} lack a valid signature of a member of this round: they were altered, or the client "
+                + "runs an older version of Skein and must be upgraded");
         }
     }
 
-    /// <summary>Returns what a client signs when it begins.</summary>
+    /// <summary>Returns the message that a client signs with its keys. It commits the client to the plan's thresholds.</summary>
     public static byte[] Statement(SecureSumPlan plan, AdvertisedKeys client) =>
-        [.. plan.Round.ToByteArray(), .. Bytes([plan.Length, client.Client]), .. client.MaskKey, .. client.ShareKey];
+    [
+        .. plan.Round.ToByteArray(),
+        .. Bytes([plan.Length, client.Client, (int)plan.ThreatModel, SecureSumPlan.Quorum(plan.Identities.Count, plan.MinimumClients)]),
+        .. client.MaskKey, .. client.ShareKey,
+    ];
 
-    /// <summary>Returns what a client signs when it has seen whose values arrived.</summary>
+    /// <summary>Returns the message that a client signs to confirm the list of survivors.</summary>
     public byte[] Statement(IEnumerable<int> survivors) => Digest(Hash, survivors);
 
-    /// <summary>Returns who keeps parts of a client's secrets, in the order of the parts: its neighbours and itself.</summary>
+    /// <summary>Returns the holders of a client's shares, in share order: its neighbours and itself.</summary>
     public int[] HoldersOf(int client)
     {
         if (isComplete) return ring;
@@ -97,7 +107,7 @@ internal sealed class Roster
         double neighbours = Math.Max(
             (Math.Log(clients) + Math.Log(1000)) / Divergence(DroppedOut),
             (Math.Log(clients) + (40 * Math.Log(2))) / Divergence(Colluding));
-        return Math.Min((int)Math.Ceiling(neighbours / 2), SecretShares.Most / 2);
+        return (int)Math.Ceiling(neighbours / 2);
 
         // Kullback and Leibler's, of a fair coin from one with that probability.
         static double Divergence(double probability) => -0.5 * Math.Log(4 * probability * (1 - probability));

@@ -4,22 +4,21 @@ using System.Security.Cryptography;
 namespace Skein.Federated.Privacy.SecureAggregation;
 
 /// <summary>
-/// A client's side of one secure sum: the server learns the sum of all clients' values, and of one client's nothing else (Bonawitz et al.
-/// 2017, "Practical secure aggregation for privacy-preserving machine learning"). Its methods answer the server's messages, in this order
-/// and each once; how messages travel is the caller's matter. Not thread-safe.
+/// The client side of one secure sum: the server learns the sum of the clients' vectors and nothing else about them (Bonawitz et al. 2017,
+/// "Practical secure aggregation for privacy-preserving machine learning"). Call each method once, in the order declared; the caller
+/// transports the messages. After one refusal the client answers nothing more. Not thread-safe.
 /// </summary>
 /// <remarks>
-/// This holds against a server that reads everything, passes on what it likes, and tells clients different things about who dropped out,
-/// together with up to a fifth of the clients. It does not hold if the server decides who the clients are: see <see cref="SecureSumPlan"/>.
-/// A sum may itself tell something about one client, against which noise helps (<see cref="Noise.DiscreteGaussian"/>). A client can send
-/// wrong values, and client or server can make the round fail.
+/// <see cref="SecureSumPlan.ThreatModel"/> states the adversary. The guarantee requires authentic public keys: see
+/// <see cref="SecureSumPlan"/>. The sum itself may reveal something about a client, which noise limits
+/// (<see cref="Noise.DiscreteGaussian"/>). A client can send wrong values, and a client or the server can make the round fail.
 /// </remarks>
-/// <param name="plan">What all know of the round.</param>
-/// <param name="client">Which one of its identities this is.</param>
-/// <param name="identity">With the public key that the plan has for it.</param>
+/// <param name="plan">The parameters of the round.</param>
+/// <param name="client">This client's number in <see cref="SecureSumPlan.Identities"/>.</param>
+/// <param name="identity">The signing key that matches this client's public key in the plan.</param>
 public sealed class SecureSumClient(SecureSumPlan plan, int client, ClientIdentity identity)
 {
-    private const int NonceLength = 12, TagLength = 16, SecretsLength = 2 * KeyAgreement.KeyLength;
+    private const int Refused = -1, NonceLength = 12, TagLength = 16, SecretsLength = 2 * KeyAgreement.KeyLength;
 
     /// <summary>The bytes of an encrypted share of the seed and one of the key.</summary>
     internal const int SealedLength = SecretsLength + TagLength;
@@ -32,25 +31,29 @@ public sealed class SecureSumClient(SecureSumPlan plan, int client, ClientIdenti
     private int[] survivors = [];
     private int answered;
 
-    /// <summary>Begins with this client's keys.</summary>
+    /// <summary>Bytes that all clients must agree on, such as the task they were given. Shares sealed with others do not open.</summary>
+    internal byte[] Context { get; init; } = [];
+
+    /// <summary>Returns this client's signed public keys for the round.</summary>
     public AdvertisedKeys Advertise()
     {
         Answer(0);
         var keys = new AdvertisedKeys(client, KeyAgreement.PublicKeyOf(maskKey), KeyAgreement.PublicKeyOf(shareKey), []);
+        answered = 1;
         return keys with { Signature = identity.Sign(Roster.Statement(plan, keys)) };
     }
 
     /// <summary>Shares this client's secrets among its neighbours.</summary>
-    /// <param name="advertised">The keys of all who began.</param>
-    /// <exception cref="InvalidOperationException">They are too few.</exception>
-    /// <exception cref="InvalidDataException">One is not who it says, or this client is not among them.</exception>
+    /// <param name="advertised">The keys of all clients in the round.</param>
+    /// <exception cref="InvalidOperationException">Too few clients advertised keys.</exception>
+    /// <exception cref="InvalidDataException">A signature is invalid, or the list lacks this client.</exception>
     public SealedShares Share(IReadOnlyCollection<AdvertisedKeys> advertised)
     {
         Answer(1);
         roster = new Roster(plan, advertised);
         if (!roster.Keys.TryGetValue(client, out AdvertisedKeys? own) || !own.MaskKey.SequenceEqual(KeyAgreement.PublicKeyOf(maskKey)))
         {
-            throw new InvalidDataException($"client {client} is not on the server's list with its own keys: leave this round");
+            throw new InvalidDataException($"the server's roster lacks the keys that client {client} advertised");
         }
 
         int[] holders = roster.HoldersOf(client);
@@ -62,19 +65,20 @@ public sealed class SecureSumClient(SecureSumPlan plan, int client, ClientIdenti
             else encrypted[holder] = Seal(holder, share);
         }
 
+        answered = 2;
         return new SealedShares(client, SHA256.HashData(seed), encrypted);
     }
 
-    /// <summary>Hides this client's values.</summary>
-    /// <param name="shares">What neighbours have written to this client, by neighbour.</param>
-    /// <param name="values">As many as the plan says, with room for the sum: see <see cref="FixedPoint"/>.</param>
+    /// <summary>Masks this client's values.</summary>
+    /// <param name="shares">The sealed shares addressed to this client, by sender.</param>
+    /// <param name="values">A vector of the plan's length, with headroom for the sum: see <see cref="FixedPoint"/>.</param>
     /// <exception cref="InvalidOperationException">Too few neighbours are left.</exception>
-    /// <exception cref="InvalidDataException">A share has been changed on its way, or is not from a neighbour.</exception>
+    /// <exception cref="InvalidDataException">A share was altered, or is not from a neighbour.</exception>
     public MaskedVector Mask(IReadOnlyDictionary<int, byte[]> shares, ReadOnlySpan<int> values)
     {
         if (values.Length != plan.Length)
         {
-            throw new ArgumentException($"there are {values.Length} values, and the round adds up {plan.Length}", nameof(values));
+            throw new ArgumentException($"the vector has {values.Length} values, but the plan requires {plan.Length}", nameof(values));
         }
 
         Answer(2);
@@ -88,7 +92,7 @@ public sealed class SecureSumClient(SecureSumPlan plan, int client, ClientIdenti
         if (held.Count < roster.Threshold)
         {
             throw new InvalidOperationException(
-                $"{held.Count} of {holders.Length} neighbours are left, and {roster.Threshold} are needed: take part in another round");
+                $"the server delivered the shares of {held.Count} of {holders.Length} clients, and {roster.Threshold} are needed");
         }
 
         int[] masked = values.ToArray();
@@ -99,37 +103,44 @@ public sealed class SecureSumClient(SecureSumPlan plan, int client, ClientIdenti
             SecureAggregation.Mask.AddCommon(plan, common, client, neighbour, masked);
         }
 
+        answered = 3;
         return new MaskedVector(client, masked);
     }
 
-    /// <summary>Signs the list of those whose values arrived.</summary>
-    /// <param name="arrived">Who they are, in ascending order.</param>
-    /// <exception cref="InvalidOperationException">They are too few to hide each other, or this client is not one of them.</exception>
-    /// <exception cref="InvalidDataException">It is no such list.</exception>
+    /// <summary>Signs the list of survivors: the clients whose masked vectors arrived.</summary>
+    /// <param name="arrived">The survivors, in ascending order.</param>
+    /// <exception cref="InvalidOperationException">There are too few survivors, or this client is not one of them.</exception>
+    /// <exception cref="InvalidDataException">The list is unsorted, or names a client that cannot have survived.</exception>
     public Confirmation Confirm(IReadOnlyCollection<int> arrived)
     {
         Answer(3);
         survivors = [.. arrived];
         if (!survivors.All(roster!.Keys.ContainsKey) || survivors.Zip(survivors.Skip(1)).Any(static pair => pair.First >= pair.Second))
         {
-            throw new InvalidDataException(
-                "the server's list of those whose values arrived has strangers, or is in no order: leave this round");
+            throw new InvalidDataException("the server's list of survivors is unsorted or names a client outside the roster");
         }
 
         if (survivors.Length < roster.Quorum || !survivors.Contains(client))
         {
             throw new InvalidOperationException(
-                $"the values of {survivors.Length} clients arrived, {(survivors.Contains(client) ? "" : "not ")}those of client {client} "
-                + $"among them, and {roster.Quorum} are needed: take part in another round");
+                survivors.Contains(client)
+                    ? $"the server lists {survivors.Length} survivors, and {roster.Quorum} are needed"
+                    : $"the server does not list client {client} as a survivor");
         }
 
+        // Otherwise the server could split the survivors into groups that masked only among themselves, and learn each group's sum.
+        if (plan.ThreatModel == ThreatModel.Active && !survivors.All(held.ContainsKey))
+        {
+            throw new InvalidDataException($"the server lists a survivor whose shares it withheld from client {client}");
+        }
+
+        answered = 4;
         return new Confirmation(client, identity.Sign(roster.Statement(survivors)));
     }
 
-    /// <summary>Reveals what the server needs to take the masks away: of each neighbour, the part of one secret.</summary>
-    /// <param name="confirmations">What clients have signed.</param>
-    /// <exception cref="InvalidDataException">Too few have signed the list that this client was given: the server may have lied to
-    /// it.</exception>
+    /// <summary>Reveals the shares that unmask the sum: of each survivor's seed, and of each dropped client's key.</summary>
+    /// <param name="confirmations">The clients' signatures of the list of survivors.</param>
+    /// <exception cref="InvalidDataException">Too few clients signed the same list as this one: the server may have lied.</exception>
     public RevealedShares Reveal(IReadOnlyCollection<Confirmation> confirmations)
     {
         Answer(4);
@@ -139,34 +150,35 @@ public sealed class SecureSumClient(SecureSumPlan plan, int client, ClientIdenti
         if (agreeing < roster.Quorum)
         {
             throw new InvalidDataException(
-                $"{agreeing} clients were told the same as client {client} about who dropped out, and {roster.Quorum} are needed: "
-                + "the server tells them different things, or lost their answers; leave this round");
+                $"{agreeing} clients signed the same list of survivors as client {client}, and {roster.Quorum} are needed: "
+                + "the server sent inconsistent lists or lost the signatures");
         }
 
+        answered = 5;
         return new RevealedShares(client, held.ToDictionary(
             static share => share.Key,
             share => survivors.Contains(share.Key) ? share.Value[..KeyAgreement.KeyLength] : share.Value[KeyAgreement.KeyLength..]));
     }
 
-    /// <summary>Sees to it that each message is answered once: two answers to the last one would give both secrets of a
-    /// neighbour.</summary>
+    /// <summary>Ensures that each message is answered once: two answers to the last one would reveal both secrets of a neighbour.</summary>
     private void Answer(int message)
     {
         if (answered != message)
         {
-            throw new InvalidOperationException(
-                $"client {client} has answered {answered} of the round's 5 messages, and this is number {message + 1}: "
-                + "begin another round");
+            throw new InvalidOperationException(answered == Refused
+                ? $"client {client} refused an earlier message of this round: start another round"
+                : $"client {client} has answered {answered} of the round's 5 messages and cannot answer message {message + 1}");
         }
 
-        answered++;
+        // Until the message has passed every check.
+        answered = Refused;
     }
 
     private byte[] Seal(int receiver, byte[] share)
     {
         byte[] record = new byte[SealedLength];
         using var cipher = new AesGcm(KeyWith(receiver), TagLength);
-        cipher.Encrypt(NonceOf(client), share, record.AsSpan(0, SecretsLength), record.AsSpan(SecretsLength));
+        cipher.Encrypt(NonceOf(client), share, record.AsSpan(0, SecretsLength), record.AsSpan(SecretsLength), Context);
         return record;
     }
 
@@ -177,7 +189,7 @@ public sealed class SecureSumClient(SecureSumPlan plan, int client, ClientIdenti
         using var cipher = new AesGcm(KeyWith(sender), TagLength);
         try
         {
-            cipher.Decrypt(NonceOf(sender), record.AsSpan(0, SecretsLength), record.AsSpan(SecretsLength), share);
+            cipher.Decrypt(NonceOf(sender), record.AsSpan(0, SecretsLength), record.AsSpan(SecretsLength), share, Context);
         }
         catch (AuthenticationTagMismatchException)
         {
@@ -200,5 +212,5 @@ public sealed class SecureSumClient(SecureSumPlan plan, int client, ClientIdenti
     }
 
     private InvalidDataException Changed(int sender) =>
-        new($"what client {client} got as a message of client {sender} is none, or has been changed on its way: leave this round");
+        new($"client {client} cannot decrypt the share of client {sender}: it was altered, or the two clients were given different tasks");
 }

@@ -3,22 +3,22 @@ using System.Runtime.InteropServices;
 
 namespace Skein.Federated.Privacy.SecureAggregation;
 
-/// <summary>The plan of a round, which the server and all clients know beforehand. Immutable.</summary>
+/// <summary>The parameters of one secure sum, which the server and all clients know in advance. Immutable.</summary>
 public sealed class SecureSumPlan
 {
-    /// <summary>A round that adds up vectors.</summary>
-    /// <param name="round">Its name, never used before.</param>
-    /// <param name="length">The number of values that each client has.</param>
+    /// <summary>Creates the plan of a round that sums vectors.</summary>
+    /// <param name="round">A unique identifier of the round.</param>
+    /// <param name="length">The length of each client's vector.</param>
     /// <param name="identities">
-    /// The <see cref="ClientIdentity.PublicKey"/> of each client that may take part. Clients need them from elsewhere than the server: one
-    /// that makes up clients, and tells who they are, learns the values of the only real one.
+    /// The <see cref="ClientIdentity.PublicKey"/> of each client selected for this round, at most 65,535. Clients must get the keys from a
+    /// source other than the server: a server that invents clients learns the values of the only real one.
     /// </param>
-    /// <param name="minimumClients">With fewer than that, clients refuse the round; 3 or more, since of 2 each knows the other's
-    /// values.</param>
+    /// <param name="minimumClients">Clients refuse a round with fewer participants; 3 or more, since 2 learn each other's values.</param>
     public SecureSumPlan(Guid round, int length, IReadOnlyDictionary<int, ReadOnlyMemory<byte>> identities, int minimumClients = 3)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(length, 1);
         ArgumentNullException.ThrowIfNull(identities);
+        ArgumentOutOfRangeException.ThrowIfGreaterThan(identities.Count, SecretShares.Most);
         ArgumentOutOfRangeException.ThrowIfLessThan(minimumClients, 3);
         Round = round;
         Length = length;
@@ -26,33 +26,37 @@ public sealed class SecureSumPlan
         MinimumClients = minimumClients;
     }
 
-    /// <summary>Its name.</summary>
+    /// <summary>The identifier of the round.</summary>
     public Guid Round { get; }
 
-    /// <summary>The number of values that each client has.</summary>
+    /// <summary>The length of each client's vector.</summary>
     public int Length { get; }
 
     /// <summary>
-    /// True if each two values are one number of 64 bits, the lower half first: sums then go round at 2^64 instead of 2^32. Default false.
+    /// True if each pair of values is one 64-bit integer, low half first, so that sums wrap at 2^64 instead of 2^32. Default false.
     /// </summary>
     public bool HasLongNumbers
     {
         get;
         init => field = !value || Length % 2 == 0
             ? value
-            : throw new ArgumentException($"{Length} values are no whole number of pairs: give an even length", nameof(value));
+            : throw new ArgumentException($"64-bit numbers need an even length, but the length is {Length}", nameof(value));
     }
 
-    /// <summary>The public key of each client that may take part.</summary>
+    /// <summary>The kind of server that the round withstands. Default: <see cref="ThreatModel.Active"/>.</summary>
+    public ThreatModel ThreatModel { get; init; }
+
+    /// <summary>The public key of each client selected for the round.</summary>
     public IReadOnlyDictionary<int, ReadOnlyMemory<byte>> Identities { get; }
 
-    /// <summary>The fewest clients that may begin.</summary>
+    /// <summary>The minimum number of participants.</summary>
     public int MinimumClients { get; }
 
     /// <summary>
-    /// Returns how many of those who begin have to reach the end, and to agree on who did: two thirds, so that no two lists have as many.
+    /// Returns how many of a round's clients must complete it and agree on the survivors: ⌊2n/3⌋ + 1, the threshold of Bonawitz et al. 2017
+    /// for an active server that colludes with clients, and at least <paramref name="minimumClients"/>.
     /// </summary>
-    public static int Quorum(int clients, int minimumClients = 3) => Math.Max(minimumClients, ((2 * clients) + 2) / 3);
+    public static int Quorum(int clients, int minimumClients = 3) => Math.Max(minimumClients, (2 * clients / 3) + 1);
 
     internal void Add(Span<int> sum, ReadOnlySpan<int> values)
     {

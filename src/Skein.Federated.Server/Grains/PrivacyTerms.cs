@@ -1,0 +1,52 @@
+using Microsoft.Extensions.Logging;
+using Skein.Federated.Privacy;
+
+namespace Skein.Federated.Server.Grains;
+
+/// <summary>
+/// The rules for a run's stored privacy budget. A restart without a budget keeps the stored one, a run without one adopts the budget it is
+/// given, and any other change has to be explicit.
+/// </summary>
+internal static class PrivacyTerms
+{
+    /// <summary>Returns whether starting with these settings would change the stored budget.</summary>
+    public static bool Change(TrainingState state, TrainingOrigin asked) => asked.Budget != state.Budget
+        // Older states record that their budget is spent, but not what it was.
+        && (asked.ChangesBudget || (asked.Budget is not null && state is not { Budget: null, IsSpent: true }));
+
+    /// <summary>Returns why the budget cannot be changed as asked; null if it can, or stays the same.</summary>
+    public static string? Conflict(TrainingState state, TrainingOrigin asked, bool isRunning) =>
+        !Change(state, asked) ? null
+        : state.Budget is not null && !asked.ChangesBudget
+            ? $"the state's privacy budget is an epsilon of {state.Budget}, not {asked.Budget}: pass the same budget, or add "
+                + $"--change-budget ({nameof(FederatedServerOptions.ChangesBudget)}) to replace it"
+        : isRunning ? "the privacy budget cannot change while another coordinator process is running on this state: stop it first"
+        : null;
+
+    /// <summary>Returns the state with the new budget. A run that had spent a lower budget continues.</summary>
+    public static TrainingState Apply(TrainingState state, TrainingOrigin asked) =>
+        state with { Origin = asked.Text, Budget = asked.Budget, IsSpent = state.IsSpent && asked.Budget <= state.Budget };
+
+    /// <summary>Corrects rounds that an older version accounted at half the sensitivity of <see cref="PrivacyScope.Updates"/>.</summary>
+    public static TrainingState WithCorrectEpsilons(TrainingState state)
+    {
+        RoundPrivacy[] stored =
+            [.. state.Rounds.Select(static record => record.Round.Privacy).Append(state.Open?.Privacy).OfType<RoundPrivacy>()];
+        if (stored is not [{ Scope: PrivacyScope.Updates }, ..]) return state;
+        IReadOnlyList<RoundPrivacy> correct = RoundPrivacy.Recompute(stored);
+        return state with
+        {
+            Rounds = [.. state.Rounds.Zip(correct, static (one, privacy) => one with { Round = one.Round with { Privacy = privacy } })],
+            Open = state.Open is null ? null : state.Open with { Privacy = correct[^1] },
+        };
+    }
+
+    /// <summary>Warns whenever the number of connected devices grows beyond the fixed population by which sums are divided.</summary>
+    public static void WarnOfPopulation(ClientPrivacy? privacy, int present, TrainingState state, ILogger logger)
+    {
+        if (privacy?.Population is not { } population || present <= Math.Max(population, state.Expected ?? 0)) return;
+        logger.LogWarning(
+            "{Present} devices are connected, but sums are divided by a population of {Population} (--clients): each round moves the model "
+            + "{Factor:0.##} times as far as the mean update", present, population, (double)present / population);
+    }
+}

@@ -1,0 +1,187 @@
+using System.Text.Json;
+using Microsoft.Extensions.Logging;
+using Skein.Collectives.Files;
+using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Privacy;
+using Skein.Federated.Privacy.Accounting;
+using Skein.Federated.Privacy.SecureAggregation;
+
+namespace Skein.Federated.Devices;
+
+/// <summary>Enforces a <see cref="DevicePolicy"/> on the coordinator's tasks, and keeps the device's own privacy account on disk.</summary>
+internal sealed class PolicyGuard
+{
+    private const double DefaultDelta = 1e-5;
+
+    // With a smaller norm, the noise could underflow in single precision.
+    private const double SmallestClip = 1e-12;
+
+    private readonly RenyiAccountant accountant = new();
+    private readonly string path;
+    private readonly bool knowsMembers;
+    private Account account;
+
+    /// <summary>Loads the device's account, and discards an undelivered update that was made under another policy.</summary>
+    /// <exception cref="FederatedException">The stored account is damaged.</exception>
+    public PolicyGuard(FederatedClientOptions options, DeviceState state)
+    {
+        (path, knowsMembers) = (Path.Combine(options.StateDirectory, "privacy.json"), options.Members is not null);
+        account = Load();
+        DevicePolicy asked = options.Policy, stored = account.Policy;
+        DevicePolicy policy = asked with
+        {
+            RequiresSecureAggregation = asked.RequiresSecureAggregation || asked.MinimumSumClients is not null || knowsMembers,
+            MaximumEpsilon = asked.MaximumEpsilon ?? stored.MaximumEpsilon,
+            Delta = asked.Delta ?? stored.Delta,
+        };
+        if (policy == stored) return;
+        if (stored.MaximumEpsilon is { } before && before != policy.MaximumEpsilon)
+        {
+            options.Logger.LogWarning(
+                "this device's maximum epsilon changes from {Before} to {After}; {Spent:0.####} is spent", before, policy.MaximumEpsilon,
+                Epsilon);
+        }
+
+        state.Forget();
+        Save(account with { Policy = policy });
+    }
+
+    /// <summary>The ε that the device has spent since it got a maximum; null without one.</summary>
+    public double? Epsilon => account.Policy.MaximumEpsilon is null ? null : accountant.CostAt(Delta).Epsilon;
+
+    private double Delta => account.Policy.Delta ?? DefaultDelta;
+
+    /// <summary>Checks a task against the policy, and records its cost on disk before the device trains for it.</summary>
+    /// <exception cref="FederatedException">The task offers less protection than the policy requires.</exception>
+    public void Approve(TrainingTask task)
+    {
+        DevicePolicy policy = account.Policy;
+        if (policy.RequiresSecureAggregation) CheckSum(task, policy);
+        if (policy is { Scope: null, MinimumNoiseMultiplier: null, MaximumEpsilon: null }) return;
+        Release release = ReleaseOf(task);
+        // Costs under different definitions of neighbouring data do not add up.
+        foreach (PrivacyScope? required in (PrivacyScope?[])[policy.Scope, account.Spent.FirstOrDefault()?.Scope])
+        {
+            if (required is not { } scope || scope == release.Scope) continue;
+            throw Refusal(task, $"it has privacy for {Name(release.Scope)}, and this device's policy or account is for {Name(scope)}");
+        }
+
+        if (release.NoiseMultiplier < policy.MinimumNoiseMultiplier)
+        {
+            throw Refusal(
+                task, $"its noise multiplier is {release.NoiseMultiplier:0.####}, below the minimum of {policy.MinimumNoiseMultiplier}"
+                + HintFor(release));
+        }
+
+        if (policy.MaximumEpsilon is { } maximum) Spend(task, release, maximum);
+    }
+
+    private void Spend(TrainingTask task, Release release, double maximum)
+    {
+        double epsilon = accountant.CostWith(release.ToMechanism(), release.Steps, Delta).Epsilon;
+        if (!(epsilon <= maximum))
+        {
+            throw Refusal(
+                task, $"it would raise this device's epsilon from {Epsilon:0.####} to {epsilon:0.####} at delta {Delta}, above its maximum "
+                + $"of {maximum}{HintFor(release)}");
+        }
+
+        Save(account with
+        {
+            Spent = account.Spent is [.. var earlier, var last] && last with { Steps = release.Steps } == release
+                ? [.. earlier, last with { Steps = last.Steps + release.Steps }]
+                : [.. account.Spent, release],
+        });
+        accountant.Spend(release.ToMechanism(), release.Steps);
+    }
+
+    private static void CheckSum(TrainingTask task, DevicePolicy policy)
+    {
+        SecureSum sum = task.Protection?.Sum
+            ?? throw Refusal(task, "it has no secure aggregation, which this device requires: start the server with --secure-aggregation");
+        if (sum.AssumesHonestServer && policy.ThreatModel == ThreatModel.Active)
+        {
+            throw Refusal(task, "its secure sum withstands only an honest-but-curious server, and this device's threat model is active");
+        }
+
+        if (SizeOf(sum) < policy.MinimumSumClients)
+        {
+            throw Refusal(task, $"its secure sum has {SizeOf(sum)} clients, and this device requires {policy.MinimumSumClients}");
+        }
+    }
+
+    /// <summary>Returns the protection that the device can vouch for. Client sampling does not count: the coordinator sees it.</summary>
+    private Release ReleaseOf(TrainingTask task)
+    {
+        (Release release, double clip) = task.Protection switch
+        {
+            { Steps: { } steps } => (new Release(PrivacyScope.Samples, steps.SamplingRate, steps.Multiplier, steps.Count), steps.Clip),
+            { Noise: { IsLocal: true } noise } => (
+                new Release(PrivacyScope.Updates, 1, noise.Multiplier, RoundPrivacy.AccountedSteps(PrivacyScope.Updates, 1)), noise.Clip),
+            // Members that only the coordinator vouches for may be its own, and add no noise.
+            { Noise: { } noise, Sum: { } sum } => (
+                new Release(
+                    PrivacyScope.Clients, 1, noise.Multiplier * (knowsMembers ? 1 : Math.Sqrt(UpdateNoise.Surplus / SizeOf(sum))), 1),
+                noise.Clip),
+            _ => throw Refusal(
+                task, "the device would add no noise: start the server with --privacy samples, --privacy updates, or --privacy clients "
+                + "and --secure-aggregation"),
+        };
+        return release.IsValid() && clip is >= SmallestClip and < FixedPointSum.Limit
+            ? release
+            : throw Refusal(
+                task, $"a noise multiplier of {release.NoiseMultiplier:0.####}, a sampling rate of {release.SamplingRate}, {release.Steps} "
+                + $"steps and a clipping norm of {clip} give no guarantee{HintFor(release)}");
+    }
+
+    private string HintFor(Release release) => release.Scope == PrivacyScope.Clients && !knowsMembers
+        ? " (without a list of members, only this device's share of the noise counts)"
+        : "";
+
+    private Account Load()
+    {
+        if (!File.Exists(path)) return new Account(new DevicePolicy(), []);
+        try
+        {
+            if (JsonSerializer.Deserialize<Account>(File.ReadAllBytes(path)) is not { Policy: not null, Spent: not null } stored
+                || !stored.Spent.All(static release => release?.IsValid() == true))
+            {
+                throw new JsonException("a field is missing or out of range");
+            }
+
+            foreach (Release release in stored.Spent) accountant.Spend(release.ToMechanism(), release.Steps);
+            return stored;
+        }
+        catch (Exception error) when (error is JsonException or ArgumentException)
+        {
+            throw new FederatedException(
+                $"the device's privacy account {path} is damaged ({error.Message}): restore it from a backup; deleting it forgets the "
+                + "epsilon that was spent", error);
+        }
+    }
+
+    private void Save(Account next)
+    {
+        DurableFile.Write(path, file => JsonSerializer.Serialize(file, next), ownerOnly: true);
+        account = next;
+    }
+
+    private static int SizeOf(SecureSum sum) => sum.Members.DistinctBy(static member => member.Client).Count();
+
+    private static string Name(PrivacyScope scope) => JsonSerializer.Serialize(scope);
+
+    private static FederatedException Refusal(TrainingTask task, string reason) =>
+        new($"this device's policy refuses round {task.Round}: {reason}");
+
+    /// <summary>The content of <c>privacy.json</c>.</summary>
+    private sealed record Account(DevicePolicy Policy, Release[] Spent);
+
+    /// <summary>Steps of a sampled Gaussian mechanism of sensitivity 1.</summary>
+    private sealed record Release(PrivacyScope Scope, double SamplingRate, double NoiseMultiplier, long Steps)
+    {
+        public bool IsValid() =>
+            SamplingRate is > 0 and <= 1 && NoiseMultiplier is >= SampledGaussian.LeastNoise and < double.PositiveInfinity && Steps > 0;
+
+        public SampledGaussian ToMechanism() => new(SamplingRate, NoiseMultiplier);
+    }
+}

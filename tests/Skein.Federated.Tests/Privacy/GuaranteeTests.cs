@@ -1,0 +1,215 @@
+using System.Numerics.Tensors;
+using Skein.Federated.Privacy;
+using Skein.Federated.Privacy.Accounting;
+using Skein.Training;
+using Skein.Training.Data;
+using TorchSharp;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+using Tensor = TorchSharp.torch.Tensor;
+
+namespace Skein.Federated.Tests.Privacy;
+
+/// <summary>What a client releases differs between neighbouring data by no more than its epsilon assumes.</summary>
+public sealed class GuaranteeTests
+{
+    private static readonly InMemoryDataset Data = new(arange(64 * 4).reshape(64, 4).sin().to(float32) + 137, arange(64).remainder(2));
+
+    [Theory]
+    [InlineData(3, 1)]
+    [InlineData(10, 9)]
+    public void Epsilon_of_updates_covers_two_opposite_updates(double noise, int rounds)
+    {
+        var privacy = new ClientPrivacy(noise, 1e-5) { IsLocal = true, Clip = 0.5 };
+        for (int round = 0; round < rounds; round++) privacy.Draw(10, 0.1);
+        float[] one = [100], other = [-100];
+        privacy.Noise.Apply(one, new Random(1).NextBytes);
+        privacy.Noise.Apply(other, new Random(1).NextBytes);
+
+        double exact = ExactGaussian.Epsilon(Math.Sqrt(rounds) * (one[0] - other[0]) / (noise * 0.5));
+        Assert.InRange(privacy.Epsilon, exact, 1.15 * exact);
+    }
+
+    [Fact]
+    public void A_ledger_with_updates_at_half_their_sensitivity_opens_with_the_correct_epsilon()
+    {
+        var accountant = new RenyiAccountant();
+        accountant.Spend(new SampledGaussian(1, 1.5));
+        var stated = new RoundPrivacy(PrivacyScope.Updates, 1, 1.5, 1, 1, 1e-5, accountant.CostAt(1e-5).Epsilon);
+        string path = Path.GetTempFileName();
+        try
+        {
+            using (var ledger = new RoundLedger(path)) ledger.Add(new LedgerEntry(1, ["0"], 1, [], true, false, stated, ""));
+            LedgerEntry entry = Assert.Single(RoundLedger.Verify(path, out _));
+
+            double exact = ExactGaussian.Epsilon(2 / 1.5);
+            Assert.InRange(entry.Privacy!.Epsilon, exact, 1.15 * exact);
+            Assert.Equal(stated.Epsilon, entry.UnderstatedEpsilon);
+        }
+        finally
+        {
+            File.Delete(path);
+        }
+    }
+
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public async Task One_more_sample_moves_the_model_by_one_clipped_gradient_at_most(bool isSecure)
+    {
+        // The same noise on both, a thousand times the clipping norm: any dependence of its scale on the count would dominate.
+        float[] with = await TrainAsync(21), without = await TrainAsync(20);
+
+        // One full-batch step of size 0.1, divided by the 20 samples of each of the 3 clients.
+        Assert.InRange(TensorPrimitives.Distance(with, without), 1e-6, 1.01 * 0.1 / 60);
+
+        async Task<float[]> TrainAsync(int samples)
+        {
+            IReadOnlyList<int>[] clients =
+                [[.. Enumerable.Range(0, samples)], [.. Enumerable.Range(21, 20)], [.. Enumerable.Range(41, 20)]];
+            using var simulation = new FederatedSimulation(Linear, Loss, Data, clients)
+            {
+                Local = new LocalTraining(1, 20, 0.1),
+                Privacy = new SamplePrivacy(1000, 1e-5, new Random(1).NextBytes),
+                SamplesPerClient = 20,
+                SecureAggregation = isSecure,
+            };
+            await simulation.RunRoundAsync();
+            return ParametersOf(simulation.Model);
+        }
+    }
+
+    [Theory]
+    [InlineData(PrivacyScope.Updates, false)]
+    [InlineData(PrivacyScope.Updates, true)]
+    [InlineData(PrivacyScope.Samples, false)]
+    [InlineData(PrivacyScope.Samples, true)]
+    public async Task Noise_beyond_the_range_of_a_sum_is_not_taken_for_divergence(PrivacyScope scope, bool isSecure)
+    {
+        using FederatedSimulation simulation = Simulate(Linear, Data, Create(scope, noise: 1e6), isSecure);
+
+        Assert.True((await simulation.RunRoundAsync()).IsApplied);
+        Assert.InRange(ParametersOf(simulation.Model).Max(Math.Abs), 40, 129);
+    }
+
+    [Theory]
+    [InlineData(PrivacyScope.Clients)]
+    [InlineData(PrivacyScope.Updates)]
+    [InlineData(PrivacyScope.Samples)]
+    public async Task A_record_that_makes_gradients_NaN_does_not_reveal_itself_by_an_error(PrivacyScope scope)
+    {
+        using var data = new InMemoryDataset(full([3, 4], float.NaN), zeros(3, int64));
+        using FederatedSimulation simulation = Simulate(Linear, data, Create(scope, noise: 1));
+
+        Assert.True((await simulation.RunRoundAsync()).IsApplied);
+        Assert.All(ParametersOf(simulation.Model), static value => Assert.True(float.IsFinite(value)));
+    }
+
+    [Theory]
+    [InlineData(null, false)]
+    [InlineData(null, true)]
+    [InlineData(PrivacyScope.Clients, false)]
+    [InlineData(PrivacyScope.Updates, false)]
+    [InlineData(PrivacyScope.Samples, false)]
+    public async Task Batch_norm_is_refused_when_it_updates_statistics_and_trains_when_frozen(PrivacyScope? scope, bool isSecure)
+    {
+        using FederatedSimulation live = Simulate(static () => Normalized(isFrozen: false), Data, Create(scope, 1), isSecure);
+        await Assert.ThrowsAsync<NotSupportedException>(() => live.RunRoundAsync());
+        Assert.Equal(0, live.Privacy?.Epsilon ?? 0);
+
+        var models = new List<nn.Module>();
+        using FederatedSimulation frozen = Simulate(Frozen, Data, Create(scope, 1), isSecure);
+        string before = ParameterChecksum.Of(frozen.Model);
+        await frozen.RunRoundAsync();
+        // Evaluation puts the workers' models into evaluation mode.
+        await frozen.EvaluateAsync(Data);
+        await frozen.RunRoundAsync();
+        Assert.NotEqual(before, ParameterChecksum.Of(frozen.Model));
+        Assert.All(models, static model => Assert.Equal([0, 0, 0, 0], MeanOf(model)));
+
+        nn.Module<Tensor, Tensor> Frozen()
+        {
+            Sequential model = Normalized(isFrozen: true);
+            models.Add(model);
+            return model;
+        }
+    }
+
+    [Fact]
+    public void A_device_and_a_coordinator_refuse_live_batch_norm_before_they_connect()
+    {
+        var options = new FederatedClientOptions { Server = new Uri("https://127.0.0.1:1"), TokenFile = "", StateDirectory = "" };
+        Assert.Throws<NotSupportedException>(() => new FederatedClient(Normalized(isFrozen: false), Loss, Data, options));
+        Assert.Throws<NotSupportedException>(() => new GlobalModel(Normalized(isFrozen: false), Loss));
+        using var withoutStatistics = new GlobalModel(nn.Sequential(nn.BatchNorm1d(4, track_running_stats: false)), Loss);
+        Assert.Equal(8, withoutStatistics.Read().Length);
+    }
+
+    [Fact]
+    public async Task A_custom_buffer_that_records_data_under_DP_SGD_is_refused_and_restored()
+    {
+        var models = new List<Recorder>();
+        using FederatedSimulation simulation = Simulate(Remember, Data, Create(PrivacyScope.Samples, 1));
+
+        await Assert.ThrowsAsync<NotSupportedException>(() => simulation.RunRoundAsync());
+        Assert.All(models, static model => Assert.Equal(0, model.get_buffer("last")!.abs().sum().item<float>()));
+
+        nn.Module<Tensor, Tensor> Remember()
+        {
+            models.Add(new Recorder());
+            return models[^1];
+        }
+    }
+
+    private static DifferentialPrivacy? Create(PrivacyScope? scope, double noise) => scope switch
+    {
+        null => null,
+        PrivacyScope.Samples => new SamplePrivacy(noise, 1e-5, new Random(1).NextBytes),
+        _ => new ClientPrivacy(noise, 1e-5, new Random(1).NextBytes) { IsLocal = scope == PrivacyScope.Updates },
+    };
+
+    private static FederatedSimulation Simulate(
+        Func<nn.Module<Tensor, Tensor>> model, InMemoryDataset data, DifferentialPrivacy? privacy, bool isSecure = false) =>
+        new(model, Loss, data, [[0, 1], [1, 2], [2, 0]])
+        {
+            Local = new LocalTraining(1, 2, 0.01),
+            Privacy = privacy,
+            SecureAggregation = isSecure,
+            Workers = 1,
+        };
+
+    private static Linear Linear()
+    {
+        Linear layer = nn.Linear(4, 2, hasBias: false);
+        nn.init.zeros_(layer.weight);
+        return layer;
+    }
+
+    private static Sequential Normalized(bool isFrozen)
+    {
+        BatchNorm1d norm = nn.BatchNorm1d(4);
+        Sequential model = nn.Sequential(norm, Linear());
+        if (isFrozen) norm.eval();
+        return model;
+    }
+
+    private static float[] MeanOf(nn.Module model) => model.get_buffer("0.running_mean")!.data<float>().ToArray();
+
+    private static float[] ParametersOf(nn.Module model) => [.. model.parameters().SelectMany(static one => one.data<float>().ToArray())];
+
+    private static Tensor Loss(Tensor output, Tensor labels) => nn.functional.cross_entropy(output, labels);
+
+    private sealed class Recorder : nn.Module<Tensor, Tensor>
+    {
+        private readonly Linear layer = Linear();
+        private readonly Tensor last = zeros(4);
+
+        public Recorder() : base(nameof(Recorder)) => RegisterComponents();
+
+        public override Tensor forward(Tensor input)
+        {
+            last.copy_(input[0]);
+            return layer.call(input);
+        }
+    }
+}
