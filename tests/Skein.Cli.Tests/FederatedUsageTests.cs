@@ -16,7 +16,7 @@ public sealed class FederatedUsageTests
     [InlineData("the proximal term's weight is -1: give a number from 0", "--strategy", "fedprox:-1")]
     [InlineData("1.5 hostile clients are to be borne: give a whole number", "--strategy", "krum:1.5")]
     [InlineData(
-        "--strategy krum:2 needs 7 updates a round, and 5 of 10 clients take part: give more --clients or a larger --fraction",
+        "--strategy krum:2 needs 7 updates per round, but only 5 of 10 clients are selected: raise --clients or --fraction",
         "--strategy", "krum:2", "--fraction", "0.5")]
     [InlineData("--fraction is 1.5: give a number above 0 and at most 1", "--fraction", "1.5")]
     [InlineData("--dropout is -0.1: give a number above 0 and at most 1", "--dropout", "-0.1")]

@@ -28,8 +28,8 @@ public sealed class PrivacyCommandTests
     }
 
     [Theory]
-    [InlineData("give either --noise-multiplier, to learn epsilon, or --target-epsilon, to learn the noise")]
-    [InlineData("give either --noise-multiplier…", "--noise-multiplier", "1", "--target-epsilon", "1")]
+    [InlineData("pass either --noise-multiplier to compute epsilon, or --target-epsilon to compute the noise")]
+    [InlineData("pass either --noise-multiplier…", "--noise-multiplier", "1", "--target-epsilon", "1")]
     [InlineData("the noise multiplier is 0: …", "--noise-multiplier", "0")]
     [InlineData("unknown accountant 'prv'; choose one of: rdp, pld", "--noise-multiplier", "1", "--accountant", "prv")]
     [InlineData("--conversion is for --accountant rdp…", "--noise-multiplier", "1", "--accountant", "pld", "--conversion", "classic")]

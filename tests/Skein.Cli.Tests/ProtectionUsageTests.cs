@@ -17,7 +17,7 @@ public sealed class ProtectionUsageTests
     [InlineData("the noise multiplier is 0.01: …", "--noise-multiplier 0.01")]
     [InlineData("a noise multiplier of 2 leaves nothing for the updates of 10 clients: …", "--noise-multiplier 2 --clip adaptive")]
     [InlineData(
-        "with a noise multiplier of 1 one round alone costs more than an epsilon of 0.5: give more noise, or leave it out",
+        "with a noise multiplier of 1 one round alone costs more than an epsilon of 0.5: raise the noise multiplier, or omit it",
         "--noise-multiplier 1 --target-epsilon 0.5")]
     public Task What_does_not_go_together_is_refused_with_the_reason(string message, string options) =>
         InProcess.RefusesAsync(message, ["federated", "simulate", .. options.Split(' ')]);

@@ -15,7 +15,7 @@ public sealed class FederatedPrivacyTests : IDisposable
         (int code, string[] output, string[] errors) = await SimulateAsync(
             "noisy", "--clients", "20", "--fraction", "0.5", "--rounds", "12", "--noise-multiplier", "1", "--target-epsilon", "8");
         Assert.True(code == 0, string.Join('\n', errors));
-        Assert.Contains(errors, static line => line.EndsWith("another would exceed 8: the training ends here", StringComparison.Ordinal));
+        Assert.Contains(errors, static line => line.EndsWith("another would exceed 8: stopping", StringComparison.Ordinal));
         JsonElement result = TrainingResult.Parse(output[^1]);
         int rounds = result.GetProperty("rounds").GetInt32();
         Assert.InRange(rounds, 3, 6);

@@ -52,7 +52,7 @@ internal static class PrivacyCommand
         {
             ({ } given, null) => (given, false),
             (null, { } budget) => (PrivacyAccountant.NoiseFor(newAccountant, samplingRate, steps, delta, budget), true),
-            _ => throw new UsageException($"give either {Noise.Name}, to learn epsilon, or {Budget.Name}, to learn the noise"),
+            _ => throw new UsageException($"pass either {Noise.Name} to compute epsilon, or {Budget.Name} to compute the noise"),
         };
         PrivacyAccountant accountant = newAccountant();
         accountant.Spend(new SampledGaussian(samplingRate, noise), steps);
@@ -72,7 +72,7 @@ internal static class PrivacyCommand
         if (accountant == "rdp") return () => new RenyiAccountant(chosen);
         return conversion is null
             ? static () => new PrivacyLossAccountant()
-            : throw new UsageException($"{Conversion.Name} is for --accountant rdp: pld needs none");
+            : throw new UsageException($"{Conversion.Name} is for --accountant rdp only");
     }
 
     private sealed record Answer(

@@ -58,7 +58,7 @@ internal static class SimulateCommand
         {
             throw new UsageException(
                 $"with a noise multiplier of {simulation.Privacy!.NoiseMultiplier} one round alone costs more than an epsilon of "
-                + $"{simulation.Privacy.Budget}: give more noise, or leave it out");
+                + $"{simulation.Privacy.Budget}: raise the noise multiplier, or omit it");
         }
 
         using RunDirectory directory = RunDirectory.Create(asked.RunDirectory, workload.Name, goesOn: false);
@@ -96,7 +96,7 @@ internal static class SimulateCommand
             {
                 CommandLine.Report(
                     $"epsilon {simulation.Privacy!.Epsilon:0.####} is spent after {rounds.Count} rounds, and another would exceed "
-                    + $"{simulation.Privacy.Budget}: the training ends here");
+                    + $"{simulation.Privacy.Budget}: stopping");
                 break;
             }
 
@@ -113,7 +113,7 @@ internal static class SimulateCommand
                 directory, round.Privacy, FederatedSummary.MetricsOf(round, evaluation, clock.Elapsed, before: null, served));
             if (!round.IsApplied)
             {
-                CommandLine.Report($"round {round.Round}: {round.Arrived} of {round.Selected} updates have come, too few: the model stays");
+                CommandLine.Report($"round {round.Round}: only {round.Arrived} of {round.Selected} updates arrived; model unchanged");
             }
 
             if (!asked.Verbose && clock.Elapsed < due) continue;

@@ -113,8 +113,8 @@ internal sealed record SimulateOptions
         return asked >= needed
             ? options
             : throw new UsageException(
-                $"--strategy {Strategy} needs {needed} updates a round, and {asked} of {clients} clients take part: "
-                + "give more --clients or a larger --fraction");
+                $"--strategy {Strategy} needs {needed} updates per round, but only {asked} of {clients} clients are selected: "
+                + "raise --clients or --fraction");
     }
 
     /// <summary>Makes the algorithm, without anything that it remembers.</summary>

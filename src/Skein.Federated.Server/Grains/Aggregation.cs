@@ -161,7 +161,7 @@ internal sealed class Aggregation(
                 }));
         }
 
-        options.Logger.LogError("round {Round} goes without client {Client}: the state has lost its update", update.Round, client);
+        options.Logger.LogError("round {Round} skips client {Client}: its update is missing from the state", update.Round, client);
         return false;
     }
 
@@ -174,7 +174,7 @@ internal sealed class Aggregation(
         }
         catch (ArgumentException error)
         {
-            options.Logger.LogWarning("round {Round} goes without {What}: {Reason}", round, what, error.Message);
+            options.Logger.LogWarning("round {Round} skips {What}: {Reason}", round, what, error.Message);
             return false;
         }
     }

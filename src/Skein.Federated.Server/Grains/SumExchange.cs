@@ -151,7 +151,7 @@ internal sealed class SumExchange
                 byte[]? content = await store.ReadAsync(Encoding.ASCII.GetString(name)).ConfigureAwait(false);
                 if (content is null)
                 {
-                    logger.LogError("round {Round} goes without client {Client}: its numbers are lost", round.Number, client);
+                    logger.LogError("round {Round} skips client {Client}: its masked update is missing", round.Number, client);
                     continue;
                 }
 
@@ -203,7 +203,7 @@ internal sealed class SumExchange
             case 4:
                 return server.Accept(new RevealedShares(client, parts));
             default:
-                throw new InvalidDataException($"the message of client {client} is none");
+                throw new InvalidDataException($"the message of client {client} is malformed");
         }
     }
 
@@ -215,7 +215,7 @@ internal sealed class SumExchange
         }
         catch (Exception error) when (error is InvalidDataException or ArgumentException)
         {
-            logger.LogWarning("round {Round} goes without client {Client}: {Reason}", round.Number, client, error.Message);
+            logger.LogWarning("round {Round} skips client {Client}: {Reason}", round.Number, client, error.Message);
         }
     }
 

@@ -69,7 +69,7 @@ internal sealed record TrainingOrigin(string Text)
 
     private static string? Difference(string stored, string asked) => stored.Split('\n').Zip(asked.Split('\n'))
         .Where(static pair => pair.First != pair.Second)
-        .Select(static pair => $"the state is that of another training, with {pair.First} and not {pair.Second}: "
-            + "give the same options again, or an empty state")
+        .Select(static pair => $"the state belongs to a run with {pair.First}, not {pair.Second}: "
+            + "pass the same options again, or use an empty state")
         .FirstOrDefault();
 }

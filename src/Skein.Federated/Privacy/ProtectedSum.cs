@@ -3,8 +3,8 @@ using Skein.Federated.Privacy.SecureAggregation;
 namespace Skein.Federated.Privacy;
 
 /// <summary>
-/// The sum of a round's updates with what protects the clients: clipping and noise, secure aggregation, or both. With both each client adds
-/// its part of the noise itself, so that nobody sees a sum without. Updates may come from several threads.
+/// The sum of a round's updates under clipping and noise, secure aggregation, or both. With both, each client adds its share of the noise,
+/// so the server never sees a sum without noise. Updates may arrive on several threads.
 /// </summary>
 public sealed class ProtectedSum
 {
@@ -16,8 +16,8 @@ public sealed class ProtectedSum
     private int within;
     private bool hasNoise;
 
-    /// <summary>A round's sum, of updates that are seen here, or of a secure sum's result.</summary>
-    /// <param name="privacy">Has drawn the clients; null for no noise.</param>
+    /// <summary>Creates a round's sum of plain updates, or of a secure sum's result.</summary>
+    /// <param name="privacy">The privacy that sampled the clients; null for no noise.</param>
     public ProtectedSum(ClientPrivacy? privacy)
     {
         if (privacy is { AdaptiveClip: not null, IsLocal: true }) throw NoCount();
@@ -26,7 +26,7 @@ public sealed class ProtectedSum
     }
 
     /// <summary>A secure sum of clients that are all in this process.</summary>
-    /// <param name="privacy">Has drawn the clients; null for no noise.</param>
+    /// <param name="privacy">The privacy that sampled the clients; null for no noise.</param>
     /// <param name="clients">Who takes part.</param>
     /// <param name="length">The number of values of an update.</param>
     /// <param name="threatModel">The kind of server to withstand.</param>
@@ -45,14 +45,14 @@ public sealed class ProtectedSum
     /// <summary>The bytes that it sends to the clients.</summary>
     internal long BytesDown => secure?.BytesDown ?? 0;
 
-    /// <summary>Returns how many updates such a round needs.</summary>
+    /// <summary>Returns the minimum number of updates that a round needs.</summary>
     /// <param name="privacy">Null for no noise.</param>
-    /// <param name="isSecure">Whether there is a secure sum.</param>
-    /// <param name="clients">How many clients were asked.</param>
+    /// <param name="isSecure">Whether the round uses secure aggregation.</param>
+    /// <param name="clients">The number of selected clients.</param>
     public static int MinimumUpdates(ClientPrivacy? privacy, bool isSecure, int clients) =>
         privacy is not null && (!isSecure || clients == 0) ? 0 : isSecure ? SecureSumPlan.Quorum(clients) : 1;
 
-    /// <summary>Returns whom a round asks of those that its privacy has drawn: all, or nobody where a secure sum needs more.</summary>
+    /// <summary>Returns the sampled clients, or none if they are too few for a secure sum.</summary>
     public static IReadOnlyList<int> AskedOf(IReadOnlyList<int> drawn, bool isSecure)
     {
         ArgumentNullException.ThrowIfNull(drawn);
@@ -60,8 +60,7 @@ public sealed class ProtectedSum
     }
 
     /// <summary>
-    /// Takes, in the place of a secure sum for which nobody was asked, the noise that its members would have added: a model that stayed as
-    /// it was would tell how few were drawn.
+    /// Adds the noise of a secure sum that was skipped for lack of clients: an unchanged model would reveal how few were sampled.
     /// </summary>
     /// <param name="length">The number of values of an update.</param>
     public void ReceiveNoise(int length)
@@ -70,8 +69,8 @@ public sealed class ProtectedSum
         Receive(UpdateNoise.Share(nothing, privacy?.Noise, members: 1, privacy?.GeneratorOf(0), out _).ToArray());
     }
 
-    /// <summary>Protects a client's update, and takes it, once. Thread-safe.</summary>
-    /// <exception cref="ArgumentException">It has a value that no sum can hold.</exception>
+    /// <summary>Clips a client's update and adds it; call it once per client. Thread-safe.</summary>
+    /// <exception cref="ArgumentException">The update is invalid or out of range.</exception>
     public void Receive(ClientUpdate update)
     {
         ArgumentNullException.ThrowIfNull(update);
@@ -90,27 +89,27 @@ public sealed class ProtectedSum
         }
     }
 
-    /// <summary>Takes an update that its client has already clipped and hidden. Thread-safe.</summary>
-    /// <exception cref="ArgumentException">It has a value that no sum can hold.</exception>
+    /// <summary>Adds an update that its client has already clipped and noised. Thread-safe.</summary>
+    /// <exception cref="ArgumentException">The update is invalid or out of range.</exception>
     public void ReceiveHidden(ClientUpdate update)
     {
         FederatedStrategy.Check(update);
         lock (receiving) sum.Add(update.Change.Span, 1);
     }
 
-    /// <summary>Takes the result of a secure sum, of which the clients have added the noise.</summary>
-    /// <param name="total">The sum of the values, in units of 2⁻³², and behind them that of the weights.</param>
-    /// <exception cref="ArgumentException">The weights are none: a client has sent nonsense.</exception>
+    /// <summary>Adds the result of a secure sum, which already contains the clients' noise.</summary>
+    /// <param name="total">The sum of the values, in units of 2⁻³², followed by the sum of the weights.</param>
+    /// <exception cref="ArgumentException">The total weight is not positive: a client sent invalid data.</exception>
     public void Receive(ReadOnlySpan<long> total)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(total.Length, 2);
-        if (total[^1] < 1) throw new ArgumentException($"the weights add up to {total[^1]}: a client has sent nonsense", nameof(total));
+        if (total[^1] < 1) throw new ArgumentException($"the weights add up to {total[^1]}: a client sent invalid data", nameof(total));
         sum.Add(total[..^1], total[^1]);
         hasNoise = true;
     }
 
-    /// <summary>Ends the round: the strategy makes the new model of the mean change.</summary>
-    /// <param name="strategy">One that needs no single updates.</param>
+    /// <summary>Ends the round: the strategy updates the model from the mean change.</summary>
+    /// <param name="strategy">A strategy that does not need individual updates.</param>
     /// <param name="model">The parameters that the clients began with; afterwards the new ones.</param>
     public void Complete(FederatedStrategy strategy, Span<float> model)
     {
@@ -123,5 +122,5 @@ public sealed class ProtectedSum
     }
 
     private static NotSupportedException NoCount() => new(
-        "a norm that follows the updates' is learnt from a count that the server does not see here: give a fixed norm to clip to");
+        "adaptive clipping needs a count that secure aggregation and local noise hide from the server: use a fixed clipping norm");
 }

@@ -155,7 +155,7 @@ internal sealed partial class ClientModel : IDisposable
         return layers < all.Length
             ? (int)parameters.Take(Array.IndexOf(layerOf, all[^layers])).Sum(static parameter => parameter.numel())
             : throw new ArgumentException(
-                $"the model has {all.Length} layers, and clients are to keep {layers} for themselves: leave at least one for all",
+                $"the model has {all.Length} layers, and {layers} are to be personal: at least one layer must be shared",
                 nameof(layers));
     }
 
@@ -208,7 +208,7 @@ internal sealed partial class ClientModel : IDisposable
     private static (string Name, Parameter Parameter)[] TrainedParameters(nn.Module<Tensor, Tensor> model)
     {
         (string name, Parameter parameter)[] trained = [.. model.named_parameters().Where(static entry => entry.parameter.requires_grad)];
-        if (trained.Length == 0) throw new NotSupportedException("no parameter of the model requires a gradient: nothing can be learnt");
+        if (trained.Length == 0) throw new NotSupportedException("the model has no parameter that requires a gradient");
         foreach ((string name, Parameter parameter) in trained)
         {
             if (parameter.dtype == ScalarType.Float32 && parameter.device_type == DeviceType.CPU && parameter.is_contiguous()) continue;

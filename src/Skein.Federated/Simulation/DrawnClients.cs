@@ -4,8 +4,8 @@ using Skein.Training;
 namespace Skein.Federated;
 
 /// <summary>
-/// Clients whose samples are drawn from the data whenever somebody looks at them: there may be more clients than samples, a million as well
-/// as ten, and none takes any memory. Immutable.
+/// Clients whose samples are drawn from the data on demand. They take no memory, so there can be millions, and more clients than samples.
+/// Immutable.
 /// </summary>
 public sealed class DrawnClients : IReadOnlyList<IReadOnlyList<int>>
 {
@@ -13,10 +13,10 @@ public sealed class DrawnClients : IReadOnlyList<IReadOnlyList<int>>
     private readonly int samples;
     private readonly long seed;
 
-    /// <summary>Makes the clients.</summary>
+    /// <summary>Creates the clients.</summary>
     /// <param name="available">The number of samples in the data, 1 or more.</param>
-    /// <param name="clients">How many there are, 1 or more.</param>
-    /// <param name="samples">How many samples each has, 1 or more; each is drawn from all, so that several clients may have it.</param>
+    /// <param name="clients">The number of clients, 1 or more.</param>
+    /// <param name="samples">The number of samples per client, 1 or more, drawn with replacement.</param>
     /// <param name="seed">The same seed gives the same samples.</param>
     public DrawnClients(int available, int clients, int samples, long seed)
     {

@@ -11,12 +11,12 @@ using Tensor = TorchSharp.torch.Tensor;
 namespace Skein.Federated;
 
 /// <summary>
-/// Federated learning in one process: real training of many clients, a few at a time. Memory grows with the number of worker threads, and
-/// not with that of clients, unless the strategy keeps something for each. Not thread-safe.
+/// Simulates federated learning in one process by training many clients, a few at a time. Memory grows with the number of worker threads,
+/// not of clients, unless the strategy keeps per-client state. Not thread-safe.
 /// </summary>
 /// <remarks>
-/// The result depends on the seed, the data and the strategy alone: neither on the number of threads nor on which client is done first.
-/// That holds for models that draw no random numbers while they train, as dropout does.
+/// The result depends only on the seed, the data and the strategy, not on the number of threads or the order in which clients finish. That
+/// holds for models that use no random numbers in training, such as models without dropout.
 /// </remarks>
 public sealed partial class FederatedSimulation : IDisposable
 {
@@ -32,19 +32,18 @@ public sealed partial class FederatedSimulation : IDisposable
     private VectorCompression? uplink;
     private VectorCompression? downlink;
 
-    /// <summary>A simulation; the data stay the caller's.</summary>
+    /// <summary>Creates a simulation. The caller keeps ownership of the data.</summary>
     /// <param name="createModel">
-    /// Makes the model, on the CPU and in float32. Called once here, and once for each worker, whose parameters are then overwritten.
+    /// Creates the model, on the CPU and in float32. Called once here, and once for each worker, whose parameters are then overwritten.
     /// </param>
     /// <param name="loss">Maps outputs and labels to the mean loss over the batch's samples. Called by several threads at once.</param>
     /// <param name="data">The samples of all clients.</param>
     /// <param name="clients">
-    /// For each client which samples are its own, one or more: <see cref="DataPartition"/> makes them, or <see cref="DrawnClients"/> for
-    /// more
-    /// clients than there are samples. They are looked at when they are needed.
+    /// The sample indices of each client, one or more, read on demand. <see cref="DataPartition"/> creates them, or
+    /// <see cref="DrawnClients"/> for more clients than samples.
     /// </param>
     /// <exception cref="ArgumentException">There is no client, or one has no samples.</exception>
-    /// <exception cref="NotSupportedException">The model has something that clients do not send, such as batch normalization.</exception>
+    /// <exception cref="NotSupportedException">The model has no trainable parameters, or one is not float32 on the CPU.</exception>
     public FederatedSimulation(
         Func<nn.Module<Tensor, Tensor>> createModel, Func<Tensor, Tensor, Tensor> loss, Dataset<(Tensor Features, Tensor Labels)> data,
         IReadOnlyList<IReadOnlyList<int>> clients)
@@ -55,7 +54,7 @@ public sealed partial class FederatedSimulation : IDisposable
         ArgumentNullException.ThrowIfNull(clients);
         if (clients.Count == 0 || clients.Any(static samples => samples.Count == 0))
         {
-            throw new ArgumentException("there is no client, or one without samples: give each at least one", nameof(clients));
+            throw new ArgumentException("there must be at least one client, and each needs at least one sample", nameof(clients));
         }
 
         (this.createModel, this.loss, this.data, this.clients) = (createModel, loss, data, clients);
@@ -65,31 +64,31 @@ public sealed partial class FederatedSimulation : IDisposable
         global.Read(parameters);
     }
 
-    /// <summary>The global model, as the last round has left it. Changes made to it are not noticed.</summary>
+    /// <summary>The global model after the last round. Changes made to it are ignored.</summary>
     public nn.Module<Tensor, Tensor> Model { get; }
 
     /// <summary>The algorithm. Default: <see cref="FedAvg"/>.</summary>
     public FederatedStrategy Strategy { get; init; } = new FedAvg();
 
     /// <summary>
-    /// The work of clients in a round, if the strategy agrees. Default: one epoch in batches of 16 with a learning rate of 0.1.
+    /// The clients' local training, which the strategy may override. Default: one epoch, batch size 16, learning rate 0.1.
     /// </summary>
     public LocalTraining Local
     {
         get;
         init => field = value is { Epochs: >= 1, BatchSize: >= 1, LearningRate: > 0 and < double.PositiveInfinity }
             ? value
-            : throw new ArgumentOutOfRangeException(nameof(value), $"{value} makes no sense: all of its numbers are positive");
+            : throw new ArgumentOutOfRangeException(nameof(value), $"{value} is invalid: all of its values must be positive");
     } = new(Epochs: 1, BatchSize: 16, LearningRate: 0.1);
 
-    /// <summary>The share of all clients that take part in a round, above 0 to 1, drawn anew each time. Default 1.</summary>
+    /// <summary>The fraction of the clients that each round selects, above 0 and at most 1. Default 1.</summary>
     public double Fraction
     {
         get;
         init => field = value is > 0 and <= 1
             ? value
             : throw new ArgumentOutOfRangeException(
-                nameof(value), $"a round is to have {value} of the clients: give a number above 0 to 1");
+                nameof(value), $"the fraction of clients is {value}: it must be above 0 and at most 1");
     } = 1;
 
     /// <summary>The probability that a client of a round sends no update, from 0 to 1. Default 0.</summary>
@@ -99,18 +98,18 @@ public sealed partial class FederatedSimulation : IDisposable
         init => field = value is >= 0 and <= 1
             ? value
             : throw new ArgumentOutOfRangeException(
-                nameof(value), $"clients drop out with a probability of {value}: give a number from 0 to 1");
+                nameof(value), $"the dropout probability is {value}: it must be from 0 to 1");
     }
 
     /// <summary>
-    /// Differential privacy for clients or for their samples. For clients it draws those of a round itself, each with a probability of
+    /// Client-level or sample-level differential privacy. Client-level privacy selects each client independently with probability
     /// <see cref="Fraction"/>. Default null: none.
     /// </summary>
     public DifferentialPrivacy? Privacy { get; init; }
 
     /// <summary>
     /// True if updates go through secure aggregation, so that the server sees their sum alone, which is exactly the plain one. A round
-    /// needs 3 clients, and updates from two thirds of them. Default false.
+    /// needs 3 clients, and updates from more than two thirds of them. Default false.
     /// </summary>
     public bool SecureAggregation { get; init; }
 
@@ -135,7 +134,7 @@ public sealed partial class FederatedSimulation : IDisposable
     public Func<int, ClientProfile>? Profiles { get; init; }
 
     /// <summary>
-    /// The number of clients that are asked, over the number that a round has, 1 or more: the updates of those count who are done first, in
+    /// The factor, 1 or more, by which more clients are selected than a round needs. The round uses the updates that finish first in
     /// virtual time (Bonawitz et al. 2019, "Towards federated learning at scale"). Default 1.
     /// </summary>
     public double OverSelection
@@ -144,19 +143,19 @@ public sealed partial class FederatedSimulation : IDisposable
         init => field = value >= 1 && double.IsFinite(value)
             ? value
             : throw new ArgumentOutOfRangeException(
-                nameof(value), $"{value} times as many clients are to be asked as a round has: give a number from 1");
+                nameof(value), $"the over-selection factor is {value}: it must be 1 or more");
     } = 1;
 
     /// <summary>
-    /// The compression of the clients' updates. Where the method loses something, each adds that to its next update, and memory grows with
-    /// the clients that have taken part. Null: not at all.
+    /// The compression of the clients' updates. With error feedback, memory grows with the number of clients that have participated.
+    /// Null: none.
     /// </summary>
     public CompressionSpec? Compression { get; init; }
 
-    /// <summary>The compression of the model on its way to the clients: by a method that sends every value. Null: not at all.</summary>
+    /// <summary>The compression of the model sent to the clients, by a method that keeps every value. Null: none.</summary>
     public CompressionSpec? ModelCompression { get; init; }
 
-    /// <summary>The seed by which clients are drawn and samples put into order. Default 0.</summary>
+    /// <summary>The seed of client selection and sample order. Default 0.</summary>
     public long Seed { get; init; }
 
     /// <summary>The number of clients that train at once, each on a thread with a model. Default: the number of processors.</summary>
@@ -165,10 +164,10 @@ public sealed partial class FederatedSimulation : IDisposable
         get;
         init => field = value >= 1
             ? value
-            : throw new ArgumentOutOfRangeException(nameof(value), $"{value} workers train nobody: give 1 or more");
+            : throw new ArgumentOutOfRangeException(nameof(value), $"the number of workers is {value}: it must be 1 or more");
     } = Environment.ProcessorCount;
 
-    /// <summary>The number of clients that take part in a round, 1 or more.</summary>
+    /// <summary>The number of clients that participate in a round, 1 or more.</summary>
     public int ClientsPerRound => ClientsOf(clients.Count, Fraction);
 
     /// <summary>True if another round stays within the budget of <see cref="Privacy"/>.</summary>
@@ -187,13 +186,13 @@ public sealed partial class FederatedSimulation : IDisposable
     private WorkerThreads Threads => threads ??= new WorkerThreads(
         [.. Enumerable.Range(0, Workers).Select(_ => new ClientModel(createModel(), loss))]);
 
-    /// <summary>Returns how many that share of the clients is: rounded, and 1 or more.</summary>
+    /// <summary>Returns that fraction of the clients, rounded, and at least 1.</summary>
     public static int ClientsOf(int clients, double fraction) => Math.Clamp((int)Math.Round(fraction * clients), 1, clients);
 
-    /// <summary>Does a round: draws clients, lets them train, and makes the new model of their updates.</summary>
-    /// <exception cref="ArgumentException">An update is no number any more, since training has diverged; names the client.</exception>
+    /// <summary>Runs a round: selects clients, trains them, and aggregates their updates.</summary>
+    /// <exception cref="ArgumentException">Training diverged, so that an update is NaN or too large; names the client.</exception>
     /// <exception cref="InvalidOperationException">The round would exceed the budget of <see cref="Privacy"/>.</exception>
-    /// <exception cref="NotSupportedException">The strategy needs single updates, which privacy does not leave.</exception>
+    /// <exception cref="NotSupportedException">Options conflict, or the model has batch normalization that is not frozen.</exception>
     public async Task<FederatedRound> RunRoundAsync(CancellationToken cancellationToken = default)
     {
         var clientPrivacy = Privacy as ClientPrivacy;
@@ -283,7 +282,7 @@ public sealed partial class FederatedSimulation : IDisposable
         }
     }
 
-    /// <summary>Ends the threads, and frees the model.</summary>
+    /// <summary>Stops the threads and disposes the model.</summary>
     public void Dispose()
     {
         threads?.Dispose();
@@ -297,18 +296,18 @@ public sealed partial class FederatedSimulation : IDisposable
         if ((Privacy is ClientPrivacy || SecureAggregation) && Strategy.NeedsSingleUpdates is { } reason)
         {
             throw new NotSupportedException(
-                $"{Strategy.GetType().Name} goes with no protection that leaves the sum of updates alone: {reason}");
+                $"{Strategy.GetType().Name} cannot be used with secure aggregation or noise on updates: {reason}");
         }
 
         if (Privacy is ClientPrivacy && (Profiles is not null || OverSelection > 1))
         {
             throw new NotSupportedException(
-                "noise that hides clients counts on each being drawn with the same probability: leave out profiles and over-selection");
+                "client-level privacy requires uniform sampling, so it cannot be used with profiles or over-selection");
         }
 
         if (SecureAggregation && Compression is not null)
         {
-            throw new NotSupportedException("secure aggregation sends every value, hidden: leave out the compression of updates");
+            throw new NotSupportedException("secure aggregation masks every value, so it cannot be used with update compression");
         }
 
         timeline = new Timeline(Seed, clients.Count, ClientsPerRound, Dropout, Profiles, SecondsOf);

@@ -71,7 +71,7 @@ public sealed class ProtectedTrainingTests : IDisposable
         {
             using var simulation = Simulate(strategy, isSecure: true);
             string message = (await Assert.ThrowsAsync<NotSupportedException>(() => simulation.RunRoundAsync())).Message;
-            Assert.EndsWith($"of updates alone: {strategy.NeedsSingleUpdates}", message, StringComparison.Ordinal);
+            Assert.EndsWith($": {strategy.NeedsSingleUpdates}", message, StringComparison.Ordinal);
             Assert.Equal(0, simulation.Rounds);
         }
     }

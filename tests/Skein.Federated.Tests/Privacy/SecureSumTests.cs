@@ -96,7 +96,7 @@ public sealed class SecureSumTests
         }
 
         Assert.Throws<InvalidOperationException>(() => round.Clients[5].Reveal(told));
-        Assert.Contains("signature is false", Assert.Throws<InvalidDataException>(() => round.Server.Accept(lied[0])).Message);
+        Assert.Contains("signature is invalid", Assert.Throws<InvalidDataException>(() => round.Server.Accept(lied[0])).Message);
     }
 
     [Fact]
@@ -142,7 +142,7 @@ public sealed class SecureSumTests
             round.Server.Accept(shares);
         }
 
-        Assert.Contains("one of them lies", Assert.Throws<InvalidDataException>(round.Server.Sum).Message);
+        Assert.Contains("a false share", Assert.Throws<InvalidDataException>(round.Server.Sum).Message);
     }
 
     [Fact]

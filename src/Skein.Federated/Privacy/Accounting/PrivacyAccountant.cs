@@ -1,10 +1,10 @@
 namespace Skein.Federated.Privacy.Accounting;
 
 /// <summary>
-/// Adds up what the steps of a training cost in privacy. An empty sample is a step like any other. Not thread-safe.
+/// Accumulates the privacy cost of the steps of a run. A step with an empty sample counts like any other. Not thread-safe.
 /// </summary>
 /// <remarks>
-/// The cost holds for Poisson samples alone. Shuffled batches of a fixed size cost more: count them with a sampling rate of 1.
+/// The cost holds only for Poisson sampling. Shuffled batches of a fixed size cost more: count them with a sampling rate of 1.
 /// </remarks>
 public abstract class PrivacyAccountant
 {
@@ -17,8 +17,8 @@ public abstract class PrivacyAccountant
     /// <summary>The mechanisms that were used, each with its steps.</summary>
     private protected IReadOnlyDictionary<SampledGaussian, long> Spent => spent;
 
-    /// <summary>Counts steps.</summary>
-    /// <param name="mechanism">What sampled, and added noise, in each of them.</param>
+    /// <summary>Records steps.</summary>
+    /// <param name="mechanism">The sampling and noise of each step.</param>
     /// <param name="steps">How many, 0 or more.</param>
     public void Spend(SampledGaussian mechanism, long steps = 1)
     {
@@ -26,21 +26,20 @@ public abstract class PrivacyAccountant
         if (mechanism == default)
         {
             throw new ArgumentException(
-                "the mechanism has no noise: make it with a sampling rate and a noise multiplier", nameof(mechanism));
+                "the mechanism has no noise: construct it with a sampling rate and a noise multiplier", nameof(mechanism));
         }
 
         if (steps > 0) spent[mechanism] = spent.GetValueOrDefault(mechanism) + steps;
     }
 
-    /// <summary>Returns what all steps together have cost.</summary>
-    /// <param name="delta">The probability with which ε may be exceeded, between 0 and 1: well below one over the number of
-    /// records.</param>
+    /// <summary>Returns the cost of all recorded steps.</summary>
+    /// <param name="delta">The δ of the guarantee, between 0 and 1: well below one over the number of records.</param>
     public PrivacyCost CostAt(double delta)
     {
         if (!(delta is > 0 and < 1))
         {
             throw new ArgumentOutOfRangeException(
-                nameof(delta), $"delta is {delta}: give a probability between 0 and 1, well below one over the number of records");
+                nameof(delta), $"delta is {delta}: it must be between 0 and 1, and well below one over the number of records");
         }
 
         return spent.Count == 0 ? new PrivacyCost(0, null) : Compute(delta);
@@ -60,8 +59,8 @@ public abstract class PrivacyAccountant
         }
     }
 
-    /// <summary>Returns the least noise multiplier with which so many steps stay within a budget, to 5 digits, rounded up.</summary>
-    /// <param name="newAccountant">Makes an accountant that has counted nothing.</param>
+    /// <summary>Returns the smallest noise multiplier that keeps the steps within a budget, to 5 digits, rounded up.</summary>
+    /// <param name="newAccountant">Creates an empty accountant.</param>
     /// <param name="samplingRate">Of each step, above 0 and at most 1.</param>
     /// <param name="steps">How many, 1 or more.</param>
     /// <param name="delta">As for <see cref="CostAt"/>.</param>
@@ -73,7 +72,7 @@ public abstract class PrivacyAccountant
         ArgumentOutOfRangeException.ThrowIfLessThan(steps, 1);
         if (!(epsilon > 0 && double.IsFinite(epsilon)))
         {
-            throw new ArgumentOutOfRangeException(nameof(epsilon), $"the budget is an epsilon of {epsilon}: give a number above 0");
+            throw new ArgumentOutOfRangeException(nameof(epsilon), $"the epsilon budget is {epsilon}: it must be above 0");
         }
 
         double enough = 1;
@@ -83,7 +82,7 @@ public abstract class PrivacyAccountant
             if (enough > 1e6)
             {
                 throw new ArgumentException(
-                    $"no noise keeps {steps} steps within an epsilon of {epsilon} at a delta of {delta}: allow more, or fewer steps");
+                    $"no noise keeps {steps} steps within an epsilon of {epsilon} at a delta of {delta}: raise it, or use fewer steps");
             }
         }
 

@@ -4,9 +4,8 @@ using MathNet.Numerics.IntegralTransforms;
 namespace Skein.Federated.Privacy.Accounting;
 
 /// <summary>
-/// Accounts by the distribution of the privacy loss, that of all steps being their convolution (Koskela, Jälkö and Honkela 2020, "Computing
-/// tight differential privacy guarantees using FFT"). Its ε is up to 0.1 % more than the exact one, and never less: what is rounded, or
-/// left out, counts as lost.
+/// The privacy loss distribution (PLD) accountant (Koskela, Jälkö and Honkela 2020, "Computing tight differential privacy guarantees using
+/// FFT"). Its ε exceeds the exact one by at most 0.1 %, and is never lower: rounding and truncation count as privacy loss.
 /// </summary>
 public sealed class PrivacyLossAccountant : PrivacyAccountant
 {
@@ -25,8 +24,8 @@ public sealed class PrivacyLossAccountant : PrivacyAccountant
         if (delta < least)
         {
             throw new ArgumentException(
-                $"delta is {delta}, and after {steps} steps privacy losses are computed for {least:0.#E0} or more only: "
-                + "use the accountant by Rényi's divergence");
+                $"delta is {delta}, and after {steps} steps the PLD accountant needs {least:0.#E0} or more: "
+                + "use the RDP accountant");
         }
 
         // One more record, or one less: neither is always the worse.

@@ -1,6 +1,6 @@
 namespace Skein.Federated.Privacy.Accounting;
 
-/// <summary>The ways from a Rényi divergence to an ε at a δ.</summary>
+/// <summary>The methods of converting a Rényi divergence to an ε at a given δ.</summary>
 public enum RenyiConversion
 {
     /// <summary>Canonne, Kamath and Steinke 2020, "The discrete Gaussian for differential privacy", proposition 12: the tighter
@@ -12,8 +12,8 @@ public enum RenyiConversion
 }
 
 /// <summary>
-/// Accounts by the Rényi divergence, of which those of all steps add up (Mironov, Talwar and Zhang 2019, "Rényi differential privacy of the
-/// sampled Gaussian mechanism"). Quick and never too low; <see cref="PrivacyLossAccountant"/> is tighter.
+/// The Rényi differential privacy (RDP) accountant (Mironov, Talwar and Zhang 2019, "Rényi differential privacy of the
+/// sampled Gaussian mechanism"). Fast, and always an upper bound; <see cref="PrivacyLossAccountant"/> is tighter.
 /// </summary>
 /// <param name="conversion">How ε follows from the divergence.</param>
 public sealed class RenyiAccountant(RenyiConversion conversion = RenyiConversion.Improved) : PrivacyAccountant

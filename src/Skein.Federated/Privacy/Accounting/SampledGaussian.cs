@@ -1,8 +1,8 @@
 namespace Skein.Federated.Privacy.Accounting;
 
 /// <summary>
-/// The Gaussian mechanism on a Poisson sample: each record, or client, takes part with the same probability, independently of the others,
-/// and the sum of their clipped contributions gets Gaussian noise. Neighbouring data differ by one record, there or not.
+/// The Gaussian mechanism on a Poisson sample: each record, or client, is included independently with the same probability,
+/// and the sum of their clipped contributions gets Gaussian noise. Neighbouring data differ by adding or removing one record.
 /// </summary>
 public readonly record struct SampledGaussian
 {
@@ -15,32 +15,32 @@ public readonly record struct SampledGaussian
     // What an integral's step may be, relative to its integrand's width: the trapezoidal rule then errs by less than rounding does.
     private const double Step = 0.25;
 
-    /// <summary>The mechanism with that noise on such samples.</summary>
-    /// <param name="samplingRate">The probability of each to be in a sample, above 0 and at most 1.</param>
-    /// <param name="noiseMultiplier">The noise's standard deviation over the norm to which contributions are clipped, from 0.05.</param>
+    /// <summary>Creates the mechanism.</summary>
+    /// <param name="samplingRate">The probability of including each record, above 0 and at most 1.</param>
+    /// <param name="noiseMultiplier">The noise's standard deviation divided by the clipping norm, from 0.05.</param>
     public SampledGaussian(double samplingRate, double noiseMultiplier)
     {
         if (!(samplingRate is > 0 and <= 1))
         {
             throw new ArgumentOutOfRangeException(
-                nameof(samplingRate), $"the sampling rate is {samplingRate}: give a probability above 0 and at most 1");
+                nameof(samplingRate), $"the sampling rate is {samplingRate}: it must be above 0 and at most 1");
         }
 
         if (!(noiseMultiplier >= LeastNoise && double.IsFinite(noiseMultiplier)))
         {
             throw new ArgumentOutOfRangeException(
                 nameof(noiseMultiplier),
-                $"the noise multiplier is {noiseMultiplier}: give {LeastNoise} or more; with less there is no privacy");
+                $"the noise multiplier is {noiseMultiplier}: it must be {LeastNoise} or more, since less gives no privacy");
         }
 
         SamplingRate = samplingRate;
         NoiseMultiplier = noiseMultiplier;
     }
 
-    /// <summary>The probability of each to be in a sample.</summary>
+    /// <summary>The probability of including each record.</summary>
     public double SamplingRate { get; }
 
-    /// <summary>The noise's standard deviation over the norm to which contributions are clipped.</summary>
+    /// <summary>The noise's standard deviation divided by the clipping norm.</summary>
     public double NoiseMultiplier { get; }
 
     /// <summary>

@@ -1,12 +1,12 @@
 namespace Skein.Federated.Privacy.Noise;
 
 /// <summary>
-/// The discrete Gaussian: whole numbers k with a probability in proportion to exp(-k² / 2σ²), drawn exactly, with whole numbers alone
+/// The discrete Gaussian: integers k with probability proportional to exp(-k² / 2σ²), sampled exactly in integer arithmetic
 /// (Canonne, Kamath and Steinke 2020, "The discrete Gaussian for differential privacy", section 5). Not thread-safe.
 /// </summary>
 /// <remarks>
-/// For noise inside secure sums: n clients that each add a variance of σ²/n give a sum that has, as good as, a variance of σ² (Kairouz, Liu
-/// and Steinke 2021, "The distributed discrete Gaussian mechanism"), and nobody sees it without. Those who drop out take their part along.
+/// For noise inside secure sums: n clients that each add a variance of σ²/n give a sum with almost exactly a variance of σ² (Kairouz, Liu
+/// and Steinke 2021, "The distributed discrete Gaussian mechanism"), and nobody sees a noiseless sum. A dropped client's share is lost.
 /// </remarks>
 public sealed class DiscreteGaussian
 {
@@ -14,9 +14,9 @@ public sealed class DiscreteGaussian
     private readonly UInt128 variance;
     private readonly UInt128 scale;
 
-    /// <summary>A distribution around 0.</summary>
-    /// <param name="variance">σ², in squares of the numbers' unit: a whole number from 1 to 2^40.</param>
-    /// <param name="random">Where randomness is from; null for the system's cryptographic generator.</param>
+    /// <summary>Creates a distribution with mean 0.</summary>
+    /// <param name="variance">σ², an integer from 1 to 2^40.</param>
+    /// <param name="random">The source of randomness; null for the system's cryptographic generator.</param>
     public DiscreteGaussian(long variance, RandomBytes? random = null)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(variance, 1);
@@ -27,7 +27,7 @@ public sealed class DiscreteGaussian
         scale = (UInt128)Math.Sqrt(variance) + 1;
     }
 
-    /// <summary>Draws a number.</summary>
+    /// <summary>Samples an integer.</summary>
     public int Next()
     {
         while (true)
@@ -39,7 +39,7 @@ public sealed class DiscreteGaussian
         }
     }
 
-    /// <summary>Adds noise to each value, independently; sums go round at 2^32 as those of secure aggregation do.</summary>
+    /// <summary>Adds noise to each value, independently; sums wrap at 2^32, as in secure aggregation.</summary>
     public void AddTo(Span<int> values)
     {
         foreach (ref int value in values) value = unchecked(value + Next());

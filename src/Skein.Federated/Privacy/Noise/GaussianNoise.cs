@@ -1,13 +1,13 @@
 namespace Skein.Federated.Privacy.Noise;
 
 /// <summary>
-/// Gaussian noise of a cryptographic generator (Box and Muller 1958), for sums that one trusted party makes. Not thread-safe.
+/// Gaussian noise (Box and Muller 1958) for sums that one trusted party computes. Not thread-safe.
 /// </summary>
 /// <remarks>
 /// Floating-point numbers have gaps, by which an observer of every bit can tell some sums from others (Mironov 2012, "On significance of
 /// the least significant bits for differential privacy"). Where that matters, add <see cref="DiscreteGaussian"/> to whole numbers.
 /// </remarks>
-/// <param name="random">Where randomness is from; null for the system's cryptographic generator.</param>
+/// <param name="random">The source of randomness; null for the system's cryptographic generator.</param>
 public sealed class GaussianNoise(RandomBytes? random = null)
 {
     private const double TwoTo53 = 1L << 53, TwoTo64 = 2048 * TwoTo53;
@@ -15,14 +15,14 @@ public sealed class GaussianNoise(RandomBytes? random = null)
     private readonly RandomSource source = new(random);
 
     /// <summary>Adds noise to each value, independently.</summary>
-    /// <param name="values">What is to be hidden.</param>
+    /// <param name="values">The values to protect.</param>
     /// <param name="standardDeviation">The noise multiplier times the norm to which contributions were clipped; 0 or more.</param>
     public void AddTo(Span<float> values, double standardDeviation)
     {
         if (!(standardDeviation >= 0 && double.IsFinite(standardDeviation)))
         {
             throw new ArgumentOutOfRangeException(
-                nameof(standardDeviation), $"the noise's standard deviation is {standardDeviation}: give a number from 0");
+                nameof(standardDeviation), $"the noise's standard deviation is {standardDeviation}: it must be finite and 0 or more");
         }
 
         for (int i = 0; i < values.Length; i += 2)

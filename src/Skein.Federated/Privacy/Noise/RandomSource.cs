@@ -4,10 +4,10 @@ using System.Security.Cryptography;
 namespace Skein.Federated.Privacy.Noise;
 
 /// <summary>
-/// Fills memory with random bytes. What protects privacy needs those of a cryptographic generator, such as
-/// <see cref="RandomNumberGenerator.Fill"/>; others are for tests that repeat themselves.
+/// Fills memory with random bytes. Privacy requires a cryptographic generator, such as
+/// <see cref="RandomNumberGenerator.Fill"/>; seeded generators are for reproducible tests.
 /// </summary>
-/// <param name="destination">What is filled.</param>
+/// <param name="destination">The memory to fill.</param>
 public delegate void RandomBytes(Span<byte> destination);
 
 /// <summary>Makes numbers of random bytes, of which it fetches many at a time. Not thread-safe.</summary>

@@ -3,27 +3,27 @@ using Org.BouncyCastle.Crypto.Signers;
 
 namespace Skein.Federated.Privacy.SecureAggregation;
 
-/// <summary>The key that a client signs with (Ed25519), so that a server cannot speak for clients that do not exist. Thread-safe.</summary>
+/// <summary>A client's Ed25519 signing key, which stops a server from impersonating it. Thread-safe.</summary>
 public sealed class ClientIdentity
 {
     internal const int KeyLength = 32;
 
     private readonly Ed25519PrivateKeyParameters key;
 
-    /// <summary>The identity with that key.</summary>
-    /// <param name="privateKey">32 bytes of a cryptographic generator, which the client keeps, and shows nobody.</param>
+    /// <summary>Creates an identity from a private key.</summary>
+    /// <param name="privateKey">32 secret bytes from a cryptographic generator.</param>
     public ClientIdentity(ReadOnlySpan<byte> privateKey)
     {
         if (privateKey.Length != KeyLength)
         {
-            throw new ArgumentException($"the key has {privateKey.Length} bytes: give {KeyLength} random ones", nameof(privateKey));
+            throw new ArgumentException($"the key has {privateKey.Length} bytes, but must have {KeyLength}", nameof(privateKey));
         }
 
         key = new Ed25519PrivateKeyParameters(privateKey);
         PublicKey = key.GeneratePublicKey().GetEncoded();
     }
 
-    /// <summary>The key that others know it by: 32 bytes.</summary>
+    /// <summary>The public key: 32 bytes.</summary>
     public ReadOnlyMemory<byte> PublicKey { get; }
 
     internal byte[] Sign(byte[] message)

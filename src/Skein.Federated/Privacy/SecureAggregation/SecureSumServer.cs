@@ -3,15 +3,14 @@ using System.Security.Cryptography;
 namespace Skein.Federated.Privacy.SecureAggregation;
 
 /// <summary>
-/// The server's side of one secure sum; <see cref="SecureSumClient"/> says what it cannot learn. It accepts messages of one kind at a time,
-/// in any order, and goes on to the next kind when the caller ends the step. Memory for one vector is all it needs, however many come. Not
-/// thread-safe.
+/// The server side of one secure sum; <see cref="SecureSumClient"/> states what it cannot learn. Each step accepts one kind of message, in
+/// any order, until the caller ends the step. It holds one vector in memory, however many arrive. Not thread-safe.
 /// </summary>
 /// <remarks>
-/// Accepting returns false for what comes too late, twice, or from a client that has dropped out before, and has then no effect. A message
-/// that is none, or was changed, ends in an <see cref="InvalidDataException"/>: the client counts as dropped out.
+/// The Accept methods ignore a message that is late, repeated, or from a client that has dropped out, and return false. A malformed or
+/// altered message throws an <see cref="InvalidDataException"/>, and its client counts as dropped out.
 /// </remarks>
-/// <param name="plan">What all know of the round.</param>
+/// <param name="plan">The parameters of the round.</param>
 public sealed class SecureSumServer(SecureSumPlan plan)
 {
     private enum Step
@@ -28,7 +27,7 @@ public sealed class SecureSumServer(SecureSumPlan plan)
     private Roster? roster;
     private Step step;
 
-    /// <summary>Takes a client's keys.</summary>
+    /// <summary>Accepts a client's public keys.</summary>
     public bool Accept(AdvertisedKeys keys)
     {
         if (step != Step.Advertising || advertised.ContainsKey(keys.Client)) return false;
@@ -36,8 +35,8 @@ public sealed class SecureSumServer(SecureSumPlan plan)
         return advertised.TryAdd(keys.Client, keys);
     }
 
-    /// <summary>Returns the keys of all, for <see cref="SecureSumClient.Share"/>.</summary>
-    /// <exception cref="InvalidOperationException">They are too few.</exception>
+    /// <summary>Returns the keys of all clients, for <see cref="SecureSumClient.Share"/>.</summary>
+    /// <exception cref="InvalidOperationException">Too few clients advertised keys.</exception>
     public IReadOnlyCollection<AdvertisedKeys> EndAdvertising()
     {
         End(Step.Advertising);
@@ -45,7 +44,7 @@ public sealed class SecureSumServer(SecureSumPlan plan)
         return advertised.Values;
     }
 
-    /// <summary>Takes a client's shares, which are for its neighbours.</summary>
+    /// <summary>Accepts the sealed shares that a client made for its neighbours.</summary>
     public bool Accept(SealedShares shares)
     {
         if (step != Step.Sharing || !advertised.ContainsKey(shares.Client) || shared.ContainsKey(shares.Client)) return false;
@@ -53,10 +52,10 @@ public sealed class SecureSumServer(SecureSumPlan plan)
         bool isWhole = shares.Shares.Count == holders.Length - 1
             && holders.All(holder => holder == shares.Client || shares.Shares.ContainsKey(holder))
             && shares.Shares.Values.All(static share => share.Length == SecureSumClient.SealedLength);
-        return isWhole ? shared.TryAdd(shares.Client, shares) : throw Wrong(shares.Client, "shares are not one for each neighbour");
+        return isWhole ? shared.TryAdd(shares.Client, shares) : throw Wrong(shares.Client, "shares do not match its neighbours");
     }
 
-    /// <summary>Returns what each client gets for <see cref="SecureSumClient.Mask"/>: its neighbours' shares, by neighbour.</summary>
+    /// <summary>Returns the shares addressed to each client, by sender, for <see cref="SecureSumClient.Mask"/>.</summary>
     /// <exception cref="InvalidOperationException">Too few clients are left.</exception>
     public IReadOnlyDictionary<int, IReadOnlyDictionary<int, byte[]>> EndSharing()
     {
@@ -67,17 +66,17 @@ public sealed class SecureSumServer(SecureSumPlan plan)
             .ToDictionary(static neighbour => neighbour, neighbour => shared[neighbour].Shares[client]));
     }
 
-    /// <summary>Adds a client's hidden values.</summary>
+    /// <summary>Adds a client's masked vector to the sum.</summary>
     public bool Accept(MaskedVector vector)
     {
         if (step != Step.Masking || !shared.ContainsKey(vector.Client) || survivors.Contains(vector.Client)) return false;
-        if (vector.Values.Length != sum.Length) throw Wrong(vector.Client, $"values are {vector.Values.Length} instead of {sum.Length}");
+        if (vector.Values.Length != sum.Length) throw Wrong(vector.Client, $"vector has {vector.Values.Length} values, not {sum.Length}");
         plan.Add(sum, vector.Values);
         return survivors.Add(vector.Client);
     }
 
-    /// <summary>Returns whose values arrived, for <see cref="SecureSumClient.Confirm"/>.</summary>
-    /// <exception cref="InvalidOperationException">They are too few.</exception>
+    /// <summary>Returns the survivors, whose masked vectors arrived, for <see cref="SecureSumClient.Confirm"/>.</summary>
+    /// <exception cref="InvalidOperationException">Too few masked vectors arrived.</exception>
     public IReadOnlyCollection<int> EndMasking()
     {
         End(Step.Masking);
@@ -85,17 +84,17 @@ public sealed class SecureSumServer(SecureSumPlan plan)
         return survivors;
     }
 
-    /// <summary>Takes a client's signature below the list of those whose values arrived.</summary>
+    /// <summary>Accepts a client's signature of the list of survivors.</summary>
     public bool Accept(Confirmation confirmation)
     {
         if (step != Step.Confirming || !survivors.Contains(confirmation.Client) || confirmed.ContainsKey(confirmation.Client)) return false;
         return ClientIdentity.Verify(plan.Identities[confirmation.Client], roster!.Statement(survivors), confirmation.Signature)
             ? confirmed.TryAdd(confirmation.Client, confirmation)
-            : throw Wrong(confirmation.Client, "signature is false");
+            : throw Wrong(confirmation.Client, "signature is invalid");
     }
 
     /// <summary>Returns the signatures, for <see cref="SecureSumClient.Reveal"/>.</summary>
-    /// <exception cref="InvalidOperationException">They are too few.</exception>
+    /// <exception cref="InvalidOperationException">Too few clients signed.</exception>
     public IReadOnlyCollection<Confirmation> EndConfirming()
     {
         End(Step.Confirming);
@@ -103,18 +102,18 @@ public sealed class SecureSumServer(SecureSumPlan plan)
         return confirmed.Values;
     }
 
-    /// <summary>Takes what a client has of its neighbours' secrets.</summary>
+    /// <summary>Accepts the shares that a client reveals of its neighbours' secrets.</summary>
     public bool Accept(RevealedShares shares)
     {
         if (step != Step.Revealing || !survivors.Contains(shares.Client) || revealed.ContainsKey(shares.Client)) return false;
         return shares.Shares.Values.All(static share => share.Length == KeyAgreement.KeyLength)
             ? revealed.TryAdd(shares.Client, shares)
-            : throw Wrong(shares.Client, "parts of secrets have another length than these");
+            : throw Wrong(shares.Client, "revealed shares have the wrong length");
     }
 
-    /// <summary>Returns the sum of the values that arrived, exactly; it goes round where the plan says.</summary>
-    /// <exception cref="InvalidOperationException">Too few clients are left to take the masks away.</exception>
-    /// <exception cref="InvalidDataException">A client has revealed something false.</exception>
+    /// <summary>Returns the exact sum of the survivors' vectors, wrapping at the plan's integer width.</summary>
+    /// <exception cref="InvalidOperationException">Too few clients are left to remove the masks.</exception>
+    /// <exception cref="InvalidDataException">A client revealed a false share.</exception>
     public int[] Sum()
     {
         End(Step.Revealing);
@@ -150,8 +149,8 @@ public sealed class SecureSumServer(SecureSumPlan plan)
         return shares.Length == roster.Threshold
             ? SecretShares.Join(shares, holders.Length)
             : throw new InvalidOperationException(
-                $"{shares.Length} clients are left that know of client {client}'s mask, and {roster.Threshold} are needed: "
-                + "begin another round");
+                $"{shares.Length} shares of client {client}'s mask were revealed, and {roster.Threshold} are needed: "
+                + "start another round");
     }
 
     private void End(Step ended)
@@ -168,11 +167,11 @@ public sealed class SecureSumServer(SecureSumPlan plan)
     {
         if (left >= roster!.Quorum) return;
         throw new InvalidOperationException(
-            $"{left} of {advertised.Count} clients are left, and {roster.Quorum} are needed: nothing is revealed; begin another round");
+            $"{left} of {advertised.Count} clients are left, and {roster.Quorum} are needed: nothing is revealed; start another round");
     }
 
     private static InvalidDataException Wrong(int client, string what) => new($"client {client}'s {what}: it counts as dropped out");
 
     private static InvalidDataException False(int client) =>
-        new($"what neighbours have revealed about client {client} does not fit together: one of them lies; begin another round");
+        new($"the revealed shares of client {client}'s secret are inconsistent: a client sent a false share; start another round");
 }
