@@ -97,17 +97,18 @@ public sealed class HiddenUpdateTests : IDisposable
     public async Task The_sum_of_devices_updates_has_the_noise_that_was_asked_for(bool isSecure, bool isLocal, double deviation)
     {
         const int Clients = 3;
+        double budget = isLocal ? 12 : 6;
         FederatedServerOptions options = Options(rounds: 3) with
         {
             SecureAggregation = isSecure,
-            CreatePrivacy = () => new ClientPrivacy(1, 1e-5) { Population = Clients, IsLocal = isLocal, Budget = 6 },
+            CreatePrivacy = () => new ClientPrivacy(1, 1e-5) { Population = Clients, IsLocal = isLocal, Budget = budget },
         };
         await using FederatedServer server = await StartAsync(options);
         Task<int>[] devices = [.. Enumerable.Range(0, Clients).Select(client => TakePartAsync(server.Endpoint, client))];
-        // One round costs an epsilon of 5.1 and two cost 7.7.
+        // The budget is enough for one round, and not for two.
         RoundRecord round = Assert.Single(await RoundsOfAsync(server));
         await Task.WhenAll(devices);
-        Assert.InRange(round.Round.Privacy!.Epsilon, 4, 6);
+        Assert.InRange(round.Round.Privacy!.Epsilon, budget * 2 / 3, budget);
         Assert.Equal(round.Round.Privacy.Epsilon, RoundLedger.Verify(Path.Combine(State, RoundLedger.FileName), out _)[0].Privacy!.Epsilon);
 
         using FederatedSimulation simulation = Simulate(new ClientPrivacy(0.05, 1e-5, new Random(1).NextBytes));
@@ -160,8 +161,8 @@ public sealed class HiddenUpdateTests : IDisposable
         await simulation.RunRoundAsync();
         double squares = simulation.Model.parameters().Zip(server.Model.parameters())
             .Sum(static pair => (pair.First - pair.Second).square().sum().ToDouble());
-        // The noise of three clients on the sum over all samples, times the step.
-        double deviation = Math.Sqrt(squares / Parameters) * parts.Take(3).Sum(static part => part.Count) / (0.1 * 0.5);
+        // The noise of three clients on the sum over the 400 samples that each is said to have, times the step.
+        double deviation = Math.Sqrt(squares / Parameters) * 3 * 400 / (0.1 * 0.5);
         Assert.InRange(deviation / Math.Sqrt(3), 0.97, 1.03);
     }
 
@@ -249,6 +250,7 @@ public sealed class HiddenUpdateTests : IDisposable
         {
             Seed = 1,
             Privacy = privacy,
+            SamplesPerClient = 400,
             Local = local ?? new LocalTraining(Epochs: 1, BatchSize: 16, LearningRate: 0.1),
         };
 }
