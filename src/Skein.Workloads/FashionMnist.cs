@@ -1,7 +1,6 @@
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads.Models;
-using TorchSharp;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads;
@@ -49,11 +48,5 @@ internal static class FashionMnist
     }
 
     private static Tensor Normalize(Tensor pixels) =>
-        ImageLayout.ChannelsLast(pixels.to(float32).sub_(Normal.Shift).mul_(Normal.Scale));
-
-    // Made once, and held: see TensorSum. Apart, since they load LibTorch.
-    private static class Normal
-    {
-        public static readonly Scalar Shift = 255 * Mean, Scale = 1 / (255 * StandardDeviation);
-    }
+        ImageLayout.ChannelsLast(pixels.to(float32).sub_(255 * Mean).mul_(1 / (255 * StandardDeviation)));
 }

@@ -17,6 +17,10 @@ try
     {
         "save-forever" => SaveForever.RunAsync(group, args[1]),
         "fit" => OneBadRank.RunAsync(group, args[1], args[2]),
+        "fits" => ForcedCollections.FitAsync(group, int.Parse(args[1])),
+        "operators" => Task.Run(() => ForcedCollections.RunOperators(int.Parse(args[1]))),
+        "backward" => Task.Run(ForcedCollections.CollectDuringBackward),
+        "images" => ImageFiles.TrainAsync(group, args[1]),
         _ => throw new ArgumentException($"no scenario '{args[0]}'"),
     });
     return 0;

@@ -61,6 +61,7 @@ public static class NativeLibTorch
     [SuppressMessage("Usage", "CA2255", Justification = "TorchSharp must find the libraries loaded, whichever member is used first.")]
     internal static void Initialize()
     {
+        HandleLifetimes.Extend();
         ProcessTuning.Apply();
         if (!AppContext.TryGetSwitch(Switch, out bool loads) || loads) _ = Status;
     }

@@ -6,7 +6,7 @@ using Skein.Collectives.Rendezvous;
 namespace Skein.Training.LibTorch;
 
 /// <summary>
-/// Makes the settings of the whole process that make training fast and safe: the number of LibTorch's threads, glibc's allocator and the
+/// Makes the settings of the whole process that make training fast: the number of LibTorch's threads, glibc's allocator and the
 /// garbage collector's mode. Only processes that a launcher started as ranks get them, unless the program's own <c>Skein.TunesProcess</c>
 /// in <c>runtimeconfig.json</c> (the property <c>SkeinTunesProcess</c> of its project) says otherwise.
 /// </summary>
@@ -16,7 +16,7 @@ internal static class ProcessTuning
     private const string ThreadsVariable = "OMP_NUM_THREADS";
 
     /// <summary>The program's own choice; null when it made none.</summary>
-    internal static bool? Choice => AppContext.TryGetSwitch(Switch, out bool chosen) ? chosen : null;
+    private static bool? Choice => AppContext.TryGetSwitch(Switch, out bool chosen) ? chosen : null;
 
     /// <summary>
     /// Applies the settings where they are due. To be called once, before LibTorch is loaded, which reads its part only then.
@@ -36,15 +36,6 @@ internal static class ProcessTuning
         {
             // Another C library than glibc, which has no such settings.
         }
-    }
-
-    /// <summary>Turns concurrent collections off until the returned scope is disposed, unless the program chose to be left alone.</summary>
-    internal static GCLatencyMode? EnterBatchMode()
-    {
-        if (Choice == false) return null;
-        GCLatencyMode before = GCSettings.LatencyMode;
-        GCSettings.LatencyMode = GCLatencyMode.Batch;
-        return before;
     }
 
     // In the C library's own environment, which OpenMP reads and the runtime's copy does not write to. What the user has set stays.

@@ -16,8 +16,7 @@ public partial class Trainer<TBatch>
     private EvaluationReport Evaluate(Dataset<TBatch> data, CancellationToken cancellationToken)
     {
         PrepareToMeasure(data);
-        using var collection = new CollectionPoint();
-        return Measure(data, collection, cancellationToken)
+        return Measure(data, cancellationToken)
             ?? throw new OperationCanceledException("the evaluation was cancelled", cancellationToken);
     }
 
@@ -30,7 +29,7 @@ public partial class Trainer<TBatch>
     }
 
     /// <summary>Measures the attached model; null if any rank was cancelled.</summary>
-    private EvaluationReport? Measure(Dataset<TBatch> data, CollectionPoint collection, CancellationToken cancellationToken)
+    private EvaluationReport? Measure(Dataset<TBatch> data, CancellationToken cancellationToken)
     {
         Strategy.SynchronizeBuffers();
         using var modes = TrainingModes.Evaluate(model);
@@ -47,7 +46,6 @@ public partial class Trainer<TBatch>
             // Where a forward pass needs other ranks, they would wait for this one.
             if (cancellationToken.IsCancellationRequested && !Strategy.Layout.ForwardIsCollective) break;
             Measure(step, totals);
-            collection.Pass();
         }
 
         // A rank that was cancelled says so here, or the others would wait for it.

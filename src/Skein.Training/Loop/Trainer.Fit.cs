@@ -45,10 +45,9 @@ public partial class Trainer<TBatch>
         long limit = Math.Min(MaxSteps ?? long.MaxValue, cut ? (long)epochs * sampler.BatchesPerEpoch : long.MaxValue);
         long steps = start.Rank.TotalSteps - start.Fit.TotalSteps;
         int passes = start.Fit.Step == 0 ? start.Rank.Epoch - start.Fit.Epoch : (int)(steps / sampler.BatchesPerEpoch);
-        using var collection = new CollectionPoint();
         tally = new FitTally(Strategy, objective.IsSum);
         BeginTally();
-        FitEnd? end = CatchUp(steps, collection, cancellationToken);
+        FitEnd? end = CatchUp(steps, cancellationToken);
         clock!.Take();
         // Where a resumed training is further on than this fit goes, the next one begins where this one would have ended.
         TrainingPosition whole = start.Fit.After((long)epochs * sampler.BatchesPerEpoch, sampler);
@@ -70,8 +69,7 @@ public partial class Trainer<TBatch>
                 batch.Wishes = OwnWishes(cancellationToken);
                 StepOutcome outcome = Step(optimizer, batch, steps++);
                 tally.Add(outcome, batch.GlobalSize);
-                collection.Pass();
-                end = (outcome.Stop ? Heed(cancellationToken) : null) ?? EndStep(steps, collection, cancellationToken);
+                end = (outcome.Stop ? Heed(cancellationToken) : null) ?? EndStep(steps, cancellationToken);
                 isWhole = !Strategy.SharesOutEpochs && Position.Step == sampler.BatchesPerEpoch;
                 if (!isWhole) BetweenSteps(end);
                 if (end is not null || steps == limit) break;
@@ -83,7 +81,7 @@ public partial class Trainer<TBatch>
 
             if (!isWhole) break;
             passes++;
-            end = EndEpoch(tally.EpochLoss, steps, end, collection, cancellationToken);
+            end = EndEpoch(tally.EpochLoss, steps, end, cancellationToken);
             BetweenSteps(end);
         }
 

@@ -78,7 +78,6 @@ public partial class Trainer<TBatch>
             .Where(share => share.Count > 0 || Strategy.Layout.ForwardIsCollective)];
         IEnumerable<SharedSamples<TInput>> steps = shares.Select(share => new SharedSamples<TInput>(data, device, sampler.Order, share, 1));
         var own = new List<(int, Tensor)>();
-        using var collection = new CollectionPoint();
         foreach ((SampleRange share, SharedSamples<TInput> step) in shares.Zip(ReadAhead.Of(steps, data.IsInMemory ? 0 : StepsAhead)))
         {
             // Where a forward pass needs other ranks, they would wait for this one.
@@ -95,8 +94,6 @@ public partial class Trainer<TBatch>
 
                 own.Add((share.Start, rows.detach().to(CPU, copy: true).MoveToOuterDisposeScope()));
             }
-
-            collection.Pass();
         }
 
         return own;

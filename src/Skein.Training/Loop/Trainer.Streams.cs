@@ -36,13 +36,12 @@ public partial class Trainer<TBatch>
         if (PassOver(epochs) is { } ended) return ended;
         BeginValidation();
         Schedules.GoTo(optimizer, Position);
-        using var collection = new CollectionPoint();
         tally = new FitTally(Strategy, objective.IsSum);
         BeginTally();
         clock!.Take();
         (long steps, int passes) =
             goesOn ? (Position.TotalSteps - begins.TotalSteps, Position.Epoch - begins.Epoch) : (0, 0);
-        FitEnd? end = CatchUp(steps, collection, cancellationToken);
+        FitEnd? end = CatchUp(steps, cancellationToken);
         while (end is null && passes < epochs)
         {
             tally.BeginEpoch(Position.Step);
@@ -57,8 +56,7 @@ public partial class Trainer<TBatch>
                 batch.Wishes = OwnWishes(cancellationToken);
                 StepOutcome outcome = Step(optimizer, batch, steps++);
                 tally.Add(outcome, batch.GlobalSize);
-                collection.Pass();
-                end = (outcome.Stop ? Heed(cancellationToken) : null) ?? EndStep(steps, collection, cancellationToken);
+                end = (outcome.Stop ? Heed(cancellationToken) : null) ?? EndStep(steps, cancellationToken);
                 BetweenSteps(end);
                 whole = end is null;
                 if (!whole) break;
@@ -69,7 +67,7 @@ public partial class Trainer<TBatch>
 
             if (!whole) break;
             passes++;
-            end = EndEpoch(tally.EpochLoss, steps, end, collection, cancellationToken);
+            end = EndEpoch(tally.EpochLoss, steps, end, cancellationToken);
         }
 
         begins = Position;

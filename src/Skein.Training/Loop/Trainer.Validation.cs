@@ -56,49 +56,48 @@ public partial class Trainer<TBatch>
 
     /// <summary>Before the first step of a fit that goes on: makes up for the evaluation that a signal or a loss has broken off.</summary>
     /// <returns>Why the fit is over already; null if it is not.</returns>
-    private FitEnd? CatchUp(long steps, CollectionPoint collection, CancellationToken cancellationToken)
+    private FitEnd? CatchUp(long steps, CancellationToken cancellationToken)
     {
         if (!goesOn || evaluations is null) return null;
         if (evaluations.IsOver) return FitEnd.Patience;
         bool isDue = Validation!.EverySteps is { } every ? Position.TotalSteps % every == 0 : Position.Step == 0;
         return isDue && evaluations.TotalSteps < Position.TotalSteps
-            ? Validate(steps, Position.Epoch - (Position.Step == 0 ? 1 : 0), collection, cancellationToken)
+            ? Validate(steps, Position.Epoch - (Position.Step == 0 ? 1 : 0), cancellationToken)
             : null;
     }
 
     /// <summary>After a step that goes on.</summary>
     /// <returns>Why the fit is to end; null if it is not.</returns>
-    private FitEnd? EndStep(long steps, CollectionPoint collection, CancellationToken cancellationToken) =>
+    private FitEnd? EndStep(long steps, CancellationToken cancellationToken) =>
         Validation?.EverySteps is { } every && Position.TotalSteps % every == 0
-            ? Validate(steps, Position.Epoch, collection, cancellationToken)
+            ? Validate(steps, Position.Epoch, cancellationToken)
             : null;
 
     /// <summary>After an epoch.</summary>
     /// <param name="loss">Its mean.</param>
     /// <param name="steps">Of the fit, so far.</param>
     /// <param name="end">Why the fit is to end; null if it is not.</param>
-    /// <param name="collection">The fit's.</param>
     /// <param name="cancellationToken">This rank's.</param>
     /// <returns>The same, or what has come up.</returns>
-    private FitEnd? EndEpoch(double loss, long steps, FitEnd? end, CollectionPoint collection, CancellationToken cancellationToken)
+    private FitEnd? EndEpoch(double loss, long steps, FitEnd? end, CancellationToken cancellationToken)
     {
         var epoch = new EpochInfo(Position.Epoch, steps, loss);
         Position = Position.AtEpoch(Position.Epoch + 1);
         Schedules.EndEpoch(Position);
         if (Validation is null) Schedules.Measured(epoch.Loss);
-        else if (Validation.EverySteps is null && end is null) end = Validate(steps, epoch.Epoch, collection, cancellationToken);
+        else if (Validation.EverySteps is null && end is null) end = Validate(steps, epoch.Epoch, cancellationToken);
         if (Strategy.IsMain) Logger?.LogInformation("epoch {Epoch}: loss {Loss:0.0000} after {Steps} steps", epoch.Epoch, loss, steps);
         EpochCompleted?.Invoke(epoch);
         return end;
     }
 
-    private FitEnd? Validate(long steps, int epoch, CollectionPoint collection, CancellationToken cancellationToken)
+    private FitEnd? Validate(long steps, int epoch, CancellationToken cancellationToken)
     {
         return common!.Run(Measured);
 
         FitEnd? Measured()
         {
-            if (Measure(Validation!.Data, collection, cancellationToken) is not { } report) return FitEnd.Cancellation;
+            if (Measure(Validation!.Data, cancellationToken) is not { } report) return FitEnd.Cancellation;
             // All ranks decide by one number, whatever the function looks at.
             double value = Strategy.Gather([Validation.Value(report)])[0][0];
             EvaluationInfo info = evaluations!.Add(steps, epoch, report, value);

@@ -1,4 +1,3 @@
-using Skein.Workloads.Models;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Language;
@@ -29,17 +28,17 @@ internal sealed class Block : nn.Module<Tensor, Tensor>
     {
         // The graph keeps what the backward pass needs; all else is freed with the block.
         using var scope = NewDisposeScope();
-        return Rest(input.Plus(attention.call(norm1.call(input)))).MoveToOuterDisposeScope();
+        return Rest(input + attention.call(norm1.call(input))).MoveToOuterDisposeScope();
     }
 
     /// <summary>Does the same for tokens that follow those in the cache.</summary>
     internal Tensor Read(Tensor input, KeyValueCache cache, int layer)
     {
         using var scope = NewDisposeScope();
-        return Rest(input.Plus(attention.Read(norm1.call(input), cache, layer))).MoveToOuterDisposeScope();
+        return Rest(input + attention.Read(norm1.call(input), cache, layer)).MoveToOuterDisposeScope();
     }
 
-    private Tensor Rest(Tensor attended) => attended.Plus(mlp.call(norm2.call(attended)));
+    private Tensor Rest(Tensor attended) => attended + mlp.call(norm2.call(attended));
 }
 
 /// <summary>

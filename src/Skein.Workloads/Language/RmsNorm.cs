@@ -1,4 +1,3 @@
-using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -10,8 +9,7 @@ namespace Skein.Workloads.Language;
 /// </summary>
 internal sealed class RmsNorm : nn.Module<Tensor, Tensor>
 {
-    // Held: see TensorSum.
-    private static readonly Scalar Epsilon = 1e-5;
+    private const double Epsilon = 1e-5;
     private readonly Parameter weight;
 
     internal RmsNorm(int width)

@@ -1,5 +1,4 @@
 using Skein.Training;
-using Skein.Workloads.Models;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Ratings;
@@ -54,7 +53,7 @@ public sealed class MatrixFactorization : nn.Module<Tensor, Tensor>
         Tensor user = input.select(1, RatingShape.User), item = input.select(1, RatingShape.Item);      // [n]
         Tensor lecture = (input.select(1, RatingShape.LectureAge) * services) + input.select(1, RatingShape.Service);
         Tensor context = contextBiases.call(input.select(1, RatingShape.Department)).gather(1, lecture.unsqueeze(1));   // [n, 1]
-        Tensor biases = userBiases.call(user).Plus(itemBiases.call(item) * itemBiasScale).Plus(context);
-        return (users.call(user) * items.call(item)).sum(1).Plus(biases.squeeze(1)).Plus(mean);
+        Tensor biases = userBiases.call(user) + (itemBiases.call(item) * itemBiasScale) + context;
+        return (users.call(user) * items.call(item)).sum(1) + biases.squeeze(1) + mean;
     }
 }

@@ -66,7 +66,7 @@ public sealed class TwoTower : nn.Module<Tensor, Tensor>
                 itemTables[3].call(Column(RatingShape.Service)),
             ],
             1));                                                                                        // [n, dimension]
-        Tensor biases = userBiases.call(Column(RatingShape.User)).Plus(itemBiases.call(Column(RatingShape.Item)));
-        return (user * item).sum(1).Plus(biases.squeeze(1)).Plus(mean);
+        Tensor biases = userBiases.call(Column(RatingShape.User)) + itemBiases.call(Column(RatingShape.Item));
+        return (user * item).sum(1) + biases.squeeze(1) + mean;
     }
 }

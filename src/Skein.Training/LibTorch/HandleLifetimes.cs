@@ -1,0 +1,72 @@
+using System.Reflection;
+using System.Reflection.Metadata;
+using System.Reflection.Metadata.Ecma335;
+using System.Runtime.CompilerServices;
+using TorchSharp;
+
+namespace Skein.Training.LibTorch;
+
+/// <summary>Keeps TorchSharp's objects alive while LibTorch uses their native handles, on every thread of the process.</summary>
+/// <remarks>
+/// <para>
+/// TorchSharp 0.107 passes raw handles to native code, without <see cref="GC.KeepAlive"/>. In optimized code a scalar, tensor or generator
+/// is unreachable as soon as its handle has been read, so a collection on any thread lets its finalizer free it during the call.
+/// </para>
+/// <para>
+/// Unoptimized code keeps every argument and local alive until the method returns. So TorchSharp's methods are marked
+/// <see cref="MethodImplOptions.NoOptimization"/> in the loaded image, before they are compiled. They are thin wrappers, and the arithmetic
+/// is LibTorch's. Deferring the native free instead would have to guess how long an operator runs, and would hold tensors' memory for that
+/// long. docs/explanation/native-memory.md lists the limits.
+/// </para>
+/// </remarks>
+internal static unsafe class HandleLifetimes
+{
+    // A row of the MethodDef table begins with the body's address, then the flags (ECMA-335, II.22.26).
+    private const int FlagsOffset = 4;
+
+    /// <summary>Changes the loaded TorchSharp assembly. Does nothing on systems other than Linux.</summary>
+    internal static void Extend()
+    {
+        if (!OperatingSystem.IsLinux() || !typeof(Scalar).Assembly.TryGetRawMetadata(out byte* metadata, out int length)) return;
+        if (MappedImage.Containing(metadata) is not { } image) return;
+        KeepNormOrder(image, typeof(torch.linalg).GetMethod(nameof(torch.linalg.vector_norm), NormParameters));
+        KeepNormOrder(image, typeof(torch.linalg).GetMethod(nameof(torch.linalg.matrix_norm), NormParameters));
+        DisableOptimization(image, new MetadataReader(metadata, length));
+    }
+
+    private static Type[] NormParameters => [typeof(torch.Tensor), typeof(double), typeof(long[]), typeof(bool)];
+
+    private static void DisableOptimization(MappedImage image, MetadataReader reader)
+    {
+        const MethodImplAttributes cleared = MethodImplAttributes.AggressiveInlining | MethodImplAttributes.AggressiveOptimization;
+        const MethodImplAttributes set = MethodImplAttributes.NoInlining | MethodImplAttributes.NoOptimization;
+        byte* table = reader.MetadataPointer + reader.GetTableMetadataOffset(TableIndex.MethodDef);
+        int size = reader.GetTableRowSize(TableIndex.MethodDef);
+        byte[] rows = new ReadOnlySpan<byte>(table, size * reader.GetTableRowCount(TableIndex.MethodDef)).ToArray();
+        for (int row = 0; row < rows.Length; row += size)
+        {
+            if (Unsafe.ReadUnaligned<int>(ref rows[row]) == 0) continue;
+            ref byte flags = ref rows[row + FlagsOffset];
+            Unsafe.WriteUnaligned(ref flags, (ushort)(((MethodImplAttributes)Unsafe.ReadUnaligned<ushort>(ref flags) & ~cleared) | set));
+        }
+
+        image.Overwrite(table, rows);
+    }
+
+    /// <summary>
+    /// The two norms evaluate <c>ord.ToScalar().Handle</c>, so no argument or local holds the scalar. <c>dup; pop</c> makes the compiler
+    /// store it in one. The two bytes come from shortening <c>result != IntPtr.Zero</c> later in the method.
+    /// </summary>
+    private static void KeepNormOrder(MappedImage image, MethodInfo? norm)
+    {
+        const byte nop = 0x00, dup = 0x25, pop = 0x26, call = 0x28, brtrue = 0x2d, bne = 0x33, ldsfld = 0x7e;
+        if (norm?.GetMethodBody()?.GetILAsByteArray() is not { } il) return;
+        int toScalar = typeof(ScalarExtensionMethods).GetMethod(nameof(ScalarExtensionMethods.ToScalar), [typeof(double)])!.MetadataToken;
+        int made = il.AsSpan().IndexOf([call, .. BitConverter.GetBytes(toScalar)]) + 5;
+        int zero = il.AsSpan().LastIndexOf([dup, ldsfld]) + 1;
+        int body = image.Bytes.IndexOf(il);
+        // Another build of TorchSharp is left as it is.
+        if (made < 5 || zero < made || zero + 5 >= il.Length || il[zero + 5] != bne || body < 0) return;
+        image.Overwrite(image.Start + body, [.. il[..made], dup, pop, .. il[made..zero], nop, nop, nop, brtrue, .. il[(zero + 6)..]]);
+    }
+}
