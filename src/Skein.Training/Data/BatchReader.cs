@@ -71,7 +71,7 @@ internal sealed class BatchReader<TBatch>(IterableDataset<TBatch> stream, int ah
         }
         catch (OperationCanceledException) when (cancellationToken.IsCancellationRequested)
         {
-            // The other ranks hear of it in the step that comes.
+            // All ranks stop before the next step.
         }
 
         source.DisposeAsync().AsTask().Block();

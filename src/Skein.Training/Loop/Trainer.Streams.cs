@@ -47,11 +47,12 @@ public partial class Trainer<TBatch>
             tally.BeginEpoch(Position.Step);
             bool whole = true;
             clock!.Enter(StepPhase.Data);
-            foreach (StreamedSamples<TBatch> step in Steps(data, cancellationToken).Skip(Position.Step))
+            foreach (StreamedSamples<TBatch>? step in Steps(data, Position.Step, cancellationToken))
             {
                 clock!.Enter(StepPhase.Other);
-                whole = steps != MaxSteps;
-                if (!whole) break;
+                if (step is null && steps != MaxSteps) end = FitEnd.Cancellation;
+                whole = false;
+                if (step is null || steps == MaxSteps) break;
                 batch.MoveTo(step);
                 batch.Wishes = OwnWishes(cancellationToken);
                 StepOutcome outcome = Step(optimizer, batch, steps++);
@@ -74,8 +75,11 @@ public partial class Trainer<TBatch>
         return End(steps, passes, epochs, end, cancellationToken);
     }
 
-    /// <summary>The steps of one pass over the streams. Collective.</summary>
-    private IEnumerable<StreamedSamples<TBatch>> Steps(IterableDataset<TBatch> data, CancellationToken cancellationToken)
+    /// <summary>
+    /// The steps of one pass over the streams, after the first <paramref name="skip"/>. Ends with null once any rank is cancelled: its read
+    /// may have been interrupted, and a step without its batches would still count, so a resumed fit would skip them. Collective.
+    /// </summary>
+    private IEnumerable<StreamedSamples<TBatch>?> Steps(IterableDataset<TBatch> data, int skip, CancellationToken cancellationToken)
     {
         using var reader = new BatchReader<TBatch>(data, StepsAhead * GradientAccumulation, cancellationToken);
         ReadBatch<TBatch>? last = null;
@@ -98,14 +102,16 @@ public partial class Trainer<TBatch>
                 Strategy.Sum(sums);
                 double copies = sums[2] / Strategy.WorldSize, ended = sums[1] / copies;
                 bool isOver = data.Ends == UnevenEnds.Drop ? ended > 0 : ended == Strategy.WorldSize;
-                // Whoever was cancelled says so in a step, to all.
-                if (isOver && sums[3] == 0)
+                bool isCancelled = sums[3] > 0;
+                if (isOver || isCancelled)
                 {
                     mine.ForEach(static batch => batch.Dispose());
+                    if (isCancelled) yield return null;
                     yield break;
                 }
 
-                yield return new StreamedSamples<TBatch>(mine, Math.Max(1, (int)(sums[0] / copies)), GradientAccumulation, last);
+                if (skip > 0) skip--;
+                else yield return new StreamedSamples<TBatch>(mine, Math.Max(1, (int)(sums[0] / copies)), GradientAccumulation, last);
                 if (mine.Count == 0) continue;
                 last?.Dispose();
                 last = mine[^1];

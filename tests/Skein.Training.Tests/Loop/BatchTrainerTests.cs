@@ -1,4 +1,5 @@
 using System.Collections.Concurrent;
+using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using TorchSharp;
 using TorchSharp.Modules;
@@ -183,7 +184,62 @@ public class BatchTrainerTests
             return (await Assert.ThrowsAsync<TrainingCanceledException>(() => trainer.FitAsync(endless, 1, cancellation.Token))).Report;
         }));
         Assert.Equal(reports[0].LossHistory, reports[1].LossHistory);
-        Assert.Equal(6, reports[0].Steps);
+        Assert.Equal(5, reports[0].Steps);
+    }
+
+    [Theory]
+    [InlineData(1)]
+    [InlineData(2)]
+    public async Task A_stop_while_the_stream_waits_is_not_a_step_and_the_resumed_fit_trains_every_batch(int accumulation)
+    {
+        DirectoryInfo folder = Directory.CreateTempSubdirectory("skein-stream-");
+        List<int> trained = [];
+        using var stopping = new CancellationTokenSource();
+        var twoSteps = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
+        Trainer<int> first = null!;
+        first = TrainerOf();
+        var stopped = await Assert.ThrowsAsync<TrainingCanceledException>(() => first.FitAsync(Stream(waits: true), 1, stopping.Token));
+        Assert.Equal(2, stopped.Report.Steps);
+        await TrainerOf().FitAsync(Stream(waits: false));
+        Assert.Equal(Enumerable.Range(0, 8), trained);
+        folder.Delete(recursive: true);
+
+        IterableDataset<int> Stream(bool waits) => new(Batches(waits), static _ => 1);
+
+        async IAsyncEnumerable<int> Batches(bool waits)
+        {
+            for (int batch = 0; batch < 8; batch++)
+            {
+                // The last batch of the third step never comes.
+                if (waits && batch == (3 * accumulation) - 1)
+                {
+                    await twoSteps.Task;
+                    first.RequestCheckpoint();
+                    await stopping.CancelAsync();
+                    stopping.Token.ThrowIfCancellationRequested();
+                }
+
+                yield return batch;
+            }
+        }
+
+        Trainer<int> TrainerOf()
+        {
+            var model = nn.Linear(1, 1);
+            return new Trainer<int>(model, static parameters => optim.SGD(parameters, 0.1), batch =>
+            {
+                trained.Add(batch);
+                return model.call(ones(1)).sum();
+            })
+            {
+                GradientAccumulation = accumulation,
+                Checkpoints = new CheckpointOptions(folder.FullName) { Resume = true },
+                StepCompleted = step =>
+                {
+                    if (step.Step == 2) twoSteps.TrySetResult();
+                },
+            };
+        }
     }
 
     private static async Task<Result> Train(Strategy strategy)
