@@ -58,6 +58,7 @@ public sealed class CompressionTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Quick")]
     public async Task Workers_that_meet_after_every_step_train_as_data_parallel_ones()
     {
         // The mean of the parameters after a plain step from the same point is a plain step by the mean gradient.

@@ -5,6 +5,7 @@ using Skein.Training;
 namespace Skein.EndToEnd;
 
 /// <summary>What documents name exists, their tables are complete, and their blocks are of kinds that tests look at.</summary>
+[Trait("Tier", "Quick")]
 public sealed partial class DocumentTests
 {
     [Fact]

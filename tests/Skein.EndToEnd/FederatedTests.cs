@@ -45,6 +45,7 @@ public sealed class FederatedTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Quick")]
     public async Task Hospitals_gain_by_training_together()
     {
         // The short form, which other tests have not.

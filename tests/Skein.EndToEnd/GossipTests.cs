@@ -4,6 +4,7 @@ namespace Skein.EndToEnd;
 public sealed class GossipTests(TrainingRuns runs)
 {
     [Fact]
+    [Trait("Tier", "Quick")]
     public async Task A_ring_of_three_trains_and_tells_how_far_its_peers_were_apart()
     {
         var result = await runs.OnceAsync(

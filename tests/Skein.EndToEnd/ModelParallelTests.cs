@@ -24,6 +24,7 @@ public sealed class ModelParallelTests(TrainingRuns runs)
     [InlineData(PipelineOfParts)]
     [InlineData("--workers 4 --strategy mesh --mesh dp=2,pp=2 --zero 3 --schedule zero-bubble")]
     [InlineData("--workers 4 --strategy mesh --mesh dp=2,tp=2 --zero 3")]
+    [Trait("Tier", "Quick")]
     public async Task Workers_that_divide_a_transformer_see_the_losses_of_one(string options) =>
         AssertSame(await runs.LanguageAsync(), await runs.LanguageAsync(options));
 

@@ -10,6 +10,7 @@ public sealed class ParameterServerTests(TrainingRuns runs)
     private const int Steps = 50;
 
     [Fact]
+    [Trait("Tier", "Quick")]
     public async Task Bulk_synchronous_training_sees_the_losses_of_data_parallelism()
     {
         var expected = await runs.DigitsAsync(TrainingRuns.TwoWorkers);
@@ -91,6 +92,7 @@ public sealed class ParameterServerTests(TrainingRuns runs)
     }
 
     [Fact]
+    [Trait("Tier", "Quick")]
     public async Task One_asynchronous_worker_is_a_single_process()
     {
         var expected = await runs.DigitsAsync();

@@ -85,6 +85,7 @@ public sealed class SimulationTests : IDisposable
     [InlineData("scaffold")]
     [InlineData("fednova")]
     [InlineData("median")]
+    [Trait("Tier", "Full")]
     public async Task Digits_are_learnt(string name)
     {
         FederatedStrategy strategy = name switch

@@ -7,6 +7,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Tests;
 
 /// <summary>An embedding whose gradients are sparse trains like one whose gradients are dense, whoever trains it.</summary>
+[Trait("Tier", "Full")]
 public class SparseGradientTests
 {
     private const double Tolerance = 1e-6;

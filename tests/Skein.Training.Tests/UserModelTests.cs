@@ -44,6 +44,7 @@ public class UserModelTests
     [InlineData("zero2", ScalarType.BFloat16)]
     [InlineData("zero3", ScalarType.BFloat16)]
     [InlineData("pipeline", ScalarType.BFloat16)]
+    [Trait("Tier", "Full")]
     public async Task Many_micro_batches_gradients_add_up_in_single_precision(string kind, ScalarType type)
     {
         await RankThreads.Run(kind == "single" ? 1 : 2, async group =>

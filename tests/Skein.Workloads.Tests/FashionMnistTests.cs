@@ -3,6 +3,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tests;
 
+[Trait("Tier", "Full")]
 public sealed class FashionMnistTests : IDisposable
 {
     private static readonly Workload Fashion = Workload.Find("fashion-mnist")!;

@@ -5,6 +5,7 @@ namespace Skein.Collectives.Tests.Groups;
 /// <summary>
 /// Real processes that die or stop: an error on every other rank, never a hang. <see cref="CallErrorTests"/> has what needs none.
 /// </summary>
+[Trait("Tier", "Full")]
 public sealed class FaultTests
 {
     private static readonly TimeSpan StartLimit = TimeSpan.FromSeconds(60);

@@ -12,6 +12,7 @@ using static TorchSharp.torch;
 namespace Skein.Federated.Tests.Devices;
 
 /// <summary>A coordinator that is not to know what devices have learnt, and real devices, all in this process.</summary>
+[Trait("Tier", "Full")]
 public sealed class HiddenUpdateTests : IDisposable
 {
     private const int Parameters = (64 * 128) + 128 + (128 * 10) + 10;

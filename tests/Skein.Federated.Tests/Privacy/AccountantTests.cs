@@ -4,6 +4,7 @@ using Skein.Federated.Privacy.Accounting;
 namespace Skein.Federated.Tests.Privacy;
 
 /// <summary>What a training costs in privacy, against published values and closed forms.</summary>
+[Trait("Tier", "Full")]
 public sealed class AccountantTests
 {
     // Opacus and TensorFlow Privacy publish these; the latter round to two digits.

@@ -15,6 +15,7 @@ public sealed class SecureSumTests
     [InlineData(4, 0, 1)]
     // So many that not all are neighbours of all.
     [InlineData(155, 8, 15, ThreatModel.HonestButCurious)]
+    [Trait("Tier", "Full")]
     public void The_sum_is_exactly_that_of_those_whose_values_arrived(
         int clients, int withoutShares, int withoutValues, ThreatModel threatModel = ThreatModel.Active)
     {

@@ -5,6 +5,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Tests;
 
 /// <summary>What can be done with a checkpoint besides going on from it.</summary>
+[Trait("Tier", "Full")]
 public sealed class CheckpointFileTests : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-checkpoint-files-").FullName;

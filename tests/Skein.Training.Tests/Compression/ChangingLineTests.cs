@@ -6,6 +6,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Tests.Compression;
 
 /// <summary>What <c>auto</c> does when the line changes, by a clock on which a line takes as long as the test says.</summary>
+[Trait("Tier", "Full")]
 public class ChangingLineTests
 {
     private const double Slow = 1e-5;

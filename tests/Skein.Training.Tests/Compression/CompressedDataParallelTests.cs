@@ -7,6 +7,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Tests.Compression;
 
+[Trait("Tier", "Full")]
 public class CompressedDataParallelTests
 {
     private sealed record Outcome(IReadOnlyList<float> Losses, float[] Parameters, CompressionStatistics Statistics, long Skipped);

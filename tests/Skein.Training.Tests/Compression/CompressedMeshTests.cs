@@ -8,6 +8,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Tests.Compression;
 
 /// <summary>Compression between the copies of a model that other ranks divide.</summary>
+[Trait("Tier", "Full")]
 public class CompressedMeshTests
 {
     private const int Steps = 24;

@@ -80,6 +80,7 @@ public sealed class LibTorchTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Malformed_files_are_refused()
     {
         byte[] shipped = File.ReadAllBytes(ShippedBinding);

@@ -213,6 +213,7 @@ public sealed class OwnLoopTests
     [InlineData("zero2")]
     [InlineData("local")]
     [InlineData("gossip")]
+    [Trait("Tier", "Full")]
     public async Task Steps_too_small_for_half_precision_add_up(string kind) => await RankThreads.Run(2, group =>
     {
         using Strategy strategy = Strategies.Create(kind, group);

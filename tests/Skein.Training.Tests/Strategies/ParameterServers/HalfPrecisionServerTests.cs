@@ -8,6 +8,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Tests;
 
 /// <summary>Models in half precision whose master weights are on parameter servers, beside those that ranks have themselves.</summary>
+[Trait("Tier", "Full")]
 public sealed class HalfPrecisionServerTests : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-half-").FullName;

@@ -3,6 +3,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Tests.Pipeline;
 
+[Trait("Tier", "Full")]
 public class PipelineParallelTests
 {
     private sealed record Outcome(

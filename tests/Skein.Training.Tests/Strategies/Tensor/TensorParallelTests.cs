@@ -5,6 +5,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;
 
+[Trait("Tier", "Full")]
 public class TensorParallelTests
 {
     private static readonly TensorParallelPlan Plan = TensorParallelPlan.Transformer(Transformer.Heads);
