@@ -47,8 +47,8 @@ internal static class Numbers
         if (result.Tokens is not [var token]) return null;
         if (TryParse(token.Value, out T value)) return value;
         string name = result.Parent is OptionResult { Option: { } option } ? option.Name : result.Argument.Name;
-        string wanted = IsWhole<T>() ? "a whole number" : "a number, with a point as in 0.05";
-        result.AddError($"Cannot parse argument '{token.Value}' for option '{name}': give {wanted}");
+        string wanted = IsWhole<T>() ? "a whole number" : "a number such as 0.05";
+        result.AddError($"Cannot parse argument '{token.Value}' for option '{name}': expected {wanted}");
         return null;
     }
 

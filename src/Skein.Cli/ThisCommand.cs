@@ -9,7 +9,8 @@ internal static class ThisCommand
     /// <summary>Returns the program, and the arguments that start this same command in another process.</summary>
     public static (string Program, string[] Arguments) Read()
     {
-        var program = Environment.ProcessPath ?? throw new InvalidOperationException("the path of this program is not known");
+        var program = Environment.ProcessPath
+            ?? throw new InvalidOperationException("cannot determine the path of the running executable, which is needed to start workers");
         var arguments = Environment.GetCommandLineArgs();
         return (program, HostArguments == 1 ? arguments : arguments[1..]);
     }

@@ -41,14 +41,14 @@ internal static class Usage
 
     /// <exception cref="UsageException"><paramref name="value"/> is below <paramref name="minimum"/>.</exception>
     public static long AtLeast(string option, long value, long minimum) =>
-        value >= minimum ? value : throw new UsageException($"{option} is {value}: give a whole number from {minimum}");
+        value >= minimum ? value : throw new UsageException($"{option} is {value}: it must be at least {minimum}");
 
     /// <exception cref="UsageException"><paramref name="value"/> is outside, or 0.</exception>
     public static double Within(string option, double value, double minimum, double maximum)
     {
         if (value > 0 && value >= minimum && value <= maximum) return value;
-        string range = minimum > 0 ? $"from {minimum} to {maximum}" : $"above 0 and at most {maximum}";
-        throw new UsageException($"{option} is {value}: give a number {range}");
+        string range = minimum > 0 ? $"between {minimum} and {maximum}" : $"greater than 0 and at most {maximum}";
+        throw new UsageException($"{option} is {value}: it must be {range}");
     }
 
     /// <summary>Checks how many processes were asked for where others have started them, as srun and mpirun do.</summary>
@@ -57,7 +57,7 @@ internal static class Usage
     {
         if (asked == place.WorldSize) return;
         throw new UsageException(
-            $"{option} is {asked}, but this process was started as rank {place.Rank} of a job of {place.WorldSize}: "
-            + $"leave {option} out, or start {asked} ranks");
+            $"{option} is {asked}, but this process was started as rank {place.Rank} of {place.WorldSize}: remove {option}, or start "
+            + $"{asked} ranks");
     }
 }

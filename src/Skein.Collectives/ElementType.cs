@@ -42,7 +42,7 @@ public static class ElementTypes
         if (typeof(T) == typeof(long)) return ElementType.Int64;
         if (typeof(T) == typeof(byte)) return ElementType.UInt8;
         throw new NotSupportedException(
-            $"collectives carry float, double, Half, BFloat16, int, long and byte, not {typeof(T)}");
+            $"collectives do not support {typeof(T)}: use float, double, Half, BFloat16, int, long or byte");
     }
 
     /// <summary>Bytes per element.</summary>

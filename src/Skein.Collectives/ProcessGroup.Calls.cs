@@ -95,7 +95,7 @@ public sealed unsafe partial class ProcessGroup
     {
         if (root < 0 || root >= WorldSize)
         {
-            throw new ArgumentOutOfRangeException(nameof(root), root, $"the root has to be a rank of the group, 0 to {WorldSize - 1}");
+            throw new ArgumentOutOfRangeException(nameof(root), root, $"the root must be a rank of the group, from 0 to {WorldSize - 1}");
         }
 
         CollectiveCall call = NewCall(code, ElementTypes.Of<T>());
@@ -180,7 +180,10 @@ public sealed unsafe partial class ProcessGroup
 
     private static void CheckLength(long length, long expected, string what, string asIs)
     {
-        if (length != expected) throw new ArgumentException($"{what} has {length:N0} elements, but {asIs} has {expected:N0}");
+        if (length != expected)
+        {
+            throw new ArgumentException($"size mismatch: {what} has {length:N0} elements, but must match {asIs} ({expected:N0})");
+        }
     }
 
     private static long HashOf(ReadOnlySpan<int> counts)

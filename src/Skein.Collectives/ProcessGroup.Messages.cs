@@ -97,7 +97,7 @@ public sealed unsafe partial class ProcessGroup
         ObjectDisposedException.ThrowIf(disposed, this);
         if (peer < AnySource || peer >= WorldSize)
         {
-            throw new ArgumentOutOfRangeException(nameof(peer), peer, $"a rank of the group is 0 to {WorldSize - 1}");
+            throw new ArgumentOutOfRangeException(nameof(peer), peer, $"the peer must be a rank of the group, from 0 to {WorldSize - 1}");
         }
 
         if (messages is not null) return messages;

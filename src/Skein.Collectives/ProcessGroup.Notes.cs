@@ -34,7 +34,8 @@ public sealed partial class ProcessGroup
     /// <summary>Takes a value away that nobody reads any more.</summary>
     public Task WithdrawAsync(string name) => Notes.DeleteAsync(KeyOf(name));
 
-    private Store Notes => job.Store ?? throw new InvalidOperationException("a job of one rank has nobody to leave notes for");
+    private Store Notes => job.Store
+        ?? throw new InvalidOperationException("notes need a rendezvous store, which a single-rank job does not have");
 
     private string KeyOf(string name) => $"{job.Name}/notes/{name}";
 }

@@ -252,14 +252,14 @@ public sealed partial class ProcessGroup : IAsyncDisposable
 
     private static void Validate(ProcessGroupOptions options)
     {
-        if (options.WorldSize < 1) throw new RendezvousException($"the world size is {options.WorldSize}, but a job has at least 1 rank");
+        if (options.WorldSize < 1) throw new RendezvousException($"the world size is {options.WorldSize}, but must be at least 1");
         if (options.Rank < 0 || options.Rank >= options.WorldSize)
         {
             throw new RendezvousException(
-                $"the rank is {options.Rank}, but a job of {options.WorldSize} ranks numbers them 0 to {options.WorldSize - 1}");
+                $"the rank is {options.Rank}, but with world size {options.WorldSize} it must be from 0 to {options.WorldSize - 1}");
         }
 
-        if (options.Timeout <= TimeSpan.Zero) throw new RendezvousException($"the timeout is {options.Timeout}, but has to be positive");
+        if (options.Timeout <= TimeSpan.Zero) throw new RendezvousException($"the timeout is {options.Timeout}, but must be positive");
     }
 
     private static async Task<ProcessGroup> CreateAsync(Job job, string context, int[] members, bool ownsJob)

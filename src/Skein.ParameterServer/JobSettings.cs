@@ -62,5 +62,5 @@ public sealed record JobSettings
     /// <summary>Reads what <see cref="ToJson"/> returned.</summary>
     /// <exception cref="JsonException">It is not that.</exception>
     public static JobSettings Parse(string json) =>
-        JsonSerializer.Deserialize<JobSettings>(json) ?? throw new JsonException("the settings of the job are null");
+        JsonSerializer.Deserialize<JobSettings>(json) ?? throw new JsonException("the job settings are null; expected a JSON object");
 }

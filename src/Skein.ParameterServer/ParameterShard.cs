@@ -109,8 +109,8 @@ public sealed class ParameterShard : IAsyncDisposable
         if (compression != "none" && options.Decoder is null)
         {
             throw new ParameterServerException(
-                $"the job compresses gradients by {compression}, which this server cannot read: "
-                + "start it with skein parameter-server serve");
+                $"the job uses {compression} gradient compression, which this server cannot decode: start it with skein parameter-server "
+                + "serve");
         }
 
         loop = new Thread(Run) { IsBackground = true, Name = "shard" };
@@ -293,7 +293,7 @@ public sealed class ParameterShard : IAsyncDisposable
         {
             // At the end of a job whichever server is quicker leaves first.
             if (coordinator!.View.HasEnded) return;
-            logger.LogWarning("Shard {Shard}: the backup is not reached: {Reason}", shard?.Index, reason);
+            logger.LogWarning("Shard {Shard}: the backup is unreachable: {Reason}", shard?.Index, reason);
         }
     }
 
@@ -317,8 +317,8 @@ public sealed class ParameterShard : IAsyncDisposable
             request.Push?.Release();
             request.Peer.Refuse(
                 request.Header,
-                $"server shard {shard.Index} is of generation {shard.Generation}, but was asked as one of generation {asked}: "
-                + "it was replaced or restarted meanwhile",
+                $"server shard {shard.Index} is at generation {shard.Generation}, but the request was for generation {asked}: the server "
+                + "has been replaced or restarted",
                 MessageKind.Superseded);
             return;
         }
@@ -330,7 +330,7 @@ public sealed class ParameterShard : IAsyncDisposable
         {
             request.Push?.Release();
             string who = request.Peer.FromPrimary ? "the primary" : $"worker {request.Worker}";
-            request.Peer.Refuse(request.Header, $"a message in the name of {who} did not come from it");
+            request.Peer.Refuse(request.Header, $"rejected a message that claims to be from {who} but came from another process");
             return;
         }
 

@@ -106,7 +106,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         ArgumentNullException.ThrowIfNull(model);
         if (this.model is not null && !ReferenceEquals(this.model, model))
         {
-            throw new InvalidOperationException($"another model is attached already; use one {GetType().Name} for each model");
+            throw new InvalidOperationException($"another model is already attached; use one {GetType().Name} for each model");
         }
 
         Parameter[] trained = ModelParameters.Trainable(model);
@@ -188,7 +188,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         ArgumentNullException.ThrowIfNull(optimizer);
         if (!double.IsFinite(weight) || weight < 0)
         {
-            throw new ArgumentOutOfRangeException(nameof(weight), weight, "give a finite number from 0");
+            throw new ArgumentOutOfRangeException(nameof(weight), weight, "the weight must be finite and at least 0");
         }
 
         if (model is null) throw new InvalidOperationException("no model is attached; call Attach before the first step");
@@ -196,8 +196,8 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         if (Trained.Count > 0 && !(offered ?? (DividesParameters ? Enumerable.Empty<Parameter>() : Trained)).Any(updated.Contains))
         {
             throw new InvalidOperationException(
-                "the optimizer has none of the parameters that this rank updates: "
-                + $"make it over strategy.{nameof(OptimizedParameters)}(model)");
+                "the optimizer has none of the parameters that this rank updates: create it from "
+                + $"strategy.{nameof(OptimizedParameters)}(model)");
         }
 
         DenseGradients.Make(Trained);

@@ -82,8 +82,8 @@ public sealed class Trainer : Trainer<(Tensor Features, Tensor Labels)>
         return trained is null
             ? loss.call
             : throw new ArgumentException(
-                $"the loss has the parameter '{trained}' of its own, which no strategy would train: " +
-                "make it one of the model's, for example of a module that the model's forward ends with, or freeze it",
+                $"the loss module has the trainable parameter '{trained}', but only the model's parameters are trained: move it into the "
+                + "model, or freeze it",
                 nameof(loss));
     }
 }

@@ -20,7 +20,7 @@ internal static class Digits
     internal static Workload Workload { get; } = new()
     {
         Name = "digits",
-        Description = "1,797 handwritten digits of 8×8 pixels; always at hand",
+        Description = "1,797 handwritten digits of 8×8 pixels; no download needed",
         // No dropout and no batch normalization: any number of workers computes what one does.
         Models = [new("mlp", _ => nn.Sequential(Mlp.Layers(Pixels, 128, 10)), TensorPlan: TensorParallelPlan.Mlp)],
         LoadDataAsync = _ => Task.FromResult(Load()),

@@ -25,7 +25,7 @@ internal static class Hospitals
     internal static Workload Workload { get; } = new()
     {
         Name = "hospitals",
-        Description = "569 breast tumours, malignant or benign, at five hospitals; always at hand",
+        Description = "569 breast tumours, malignant or benign, at five hospitals; no download needed",
         Models = [new("mlp", _ => nn.Sequential(Mlp.Layers(Measurements, 16, 2)))],
         LoadDataAsync = _ => Task.FromResult(Load()),
         Defaults = new Hyperparameters(Epochs: 30, BatchSize: 24, Optimizer: "sgd", LearningRate: 0.1),

@@ -27,7 +27,7 @@ internal static class IdxFile
                 fits = BinaryPrimitives.ReadUInt32BigEndian(header[(4 + (4 * i))..]) == shape[i];
             }
 
-            if (!fits) throw new InvalidDataException($"{path} does not hold bytes of shape [{string.Join(", ", shape)}]");
+            if (!fits) throw new InvalidDataException($"{path} is not an IDX file of bytes with shape [{string.Join(", ", shape)}]");
             Tensor result = empty(shape, uint8);
             stream.ReadExactly(result.bytes);
             return result;

@@ -14,7 +14,8 @@ internal static class ImageLayout
     {
         if (images.dim() != 4)
         {
-            throw new ArgumentException($"images have the shape [n, c, h, w], not [{string.Join(", ", images.shape)}]", nameof(images));
+            throw new ArgumentException(
+                $"images must have the shape [n, c, h, w], not [{string.Join(", ", images.shape)}]", nameof(images));
         }
 
         long[] shape = images.shape;

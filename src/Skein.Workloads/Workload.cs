@@ -89,7 +89,7 @@ public sealed record Workload
     public Workload WithLanguage(string model, LanguageOptions options)
     {
         ArgumentNullException.ThrowIfNull(options);
-        if (Language is null) throw new ArgumentException($"{Name} is no language model: it reads no text");
+        if (Language is null) throw new ArgumentException($"{Name} is not a language model, so language options do not apply");
         return LanguageModel.Create(Choice(model).Name, options);
     }
 

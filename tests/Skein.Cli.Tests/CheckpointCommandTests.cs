@@ -91,7 +91,7 @@ public sealed class CheckpointCommandTests : IDisposable
     [InlineData("--step is 3, but …step-00000000 is the checkpoint after…", "inspect", "run/checkpoints/step-00000000", "--step", "3")]
     [InlineData("give DIR --to FILE to write a checkpoint's model, or --from FILE --output DIR…", "convert", "run")]
     [InlineData("there is no file …absent", "convert", "--from", "absent", "--output", "new")]
-    [InlineData("--ranks is 0: give a whole number from 1", "reshard", "run", "--ranks", "0", "--output", "new")]
+    [InlineData("--ranks is 0: … 1", "reshard", "run", "--ranks", "0", "--output", "new")]
     [InlineData("--s3-endpoint is 'here': give http…", "list", "s3://bucket", "--s3-endpoint", "here")]
     [InlineData("'s3:///prefix' is no place in S3: give s3://BUCKET/PREFIX", "list", "s3:///prefix", "--s3-endpoint", "http://localhost:1")]
     public Task What_makes_no_sense_is_refused(string message, params string[] words) =>

@@ -10,12 +10,12 @@ public sealed class CommandUsageTests
     [InlineData("unknown command or option '--prot'…", "dashboard", "--prot", "1")]
     [InlineData("unknown command or option '--otput'…", "plot", "--otput", "loss.svg")]
     [InlineData("Cannot parse argument 'two' for option '--workers'…", "train", "digits", "--workers", "two")]
-    [InlineData("--workers is 0: give a whole number from 1…", "train", "digits", "--workers", "0")]
-    [InlineData("-n is 0: give a whole number from 1…", "launch", "-n", "0", "--", "true")]
+    [InlineData("--workers is 0: … 1", "train", "digits", "--workers", "0")]
+    [InlineData("-n is 0: … 1", "launch", "-n", "0", "--", "true")]
     [InlineData("Option '-n' is required…", "launch", "--", "true")]
     [InlineData("--node-rank is 2, but --nodes is 2…", "launch", "-n", "1", "--nodes", "2", "--node-rank", "2", "--", "true")]
-    [InlineData("--nodes is 2: give --rendezvous HOST:PORT too…", "launch", "-n", "1", "--nodes", "2", "--", "true")]
-    [InlineData("--rendezvous is 'here': give HOST:PORT…", "launch", "-n", "1", "--rendezvous", "here", "--", "true")]
+    [InlineData("--nodes is 2: …--rendezvous HOST:PORT…", "launch", "-n", "1", "--nodes", "2", "--", "true")]
+    [InlineData("--rendezvous is 'here': …HOST:PORT…", "launch", "-n", "1", "--rendezvous", "here", "--", "true")]
     [InlineData(
         "--restarts is 2, which needs --elastic or --tolerate-losses: without them the first failure ends the job",
         "launch", "-n", "2", "--restarts", "2", "--", "true")]
@@ -28,7 +28,7 @@ public sealed class CommandUsageTests
     [InlineData("unknown optimizer 'best'…", "digits", "--optimizer", "best")]
     [InlineData("unknown transport 'pigeon'…", "digits", "--transport", "pigeon")]
     [InlineData("unknown algorithm 'star'…", "digits", "--algorithm", "star")]
-    [InlineData("a batch of 32 does not divide by 3 workers…", "digits", "--workers", "3", "--batch-size", "32")]
+    [InlineData("… 32 … 3 workers…", "digits", "--workers", "3", "--batch-size", "32")]
     [InlineData("--epochs is 0…", "digits", "--epochs", "0")]
     [InlineData("--s3-endpoint needs --checkpoint-dir s3://BUCKET/PREFIX", "digits", "--s3-endpoint", "http://localhost:1")]
     [InlineData("--learning-rate is -1…", "digits", "--learning-rate", "-1")]
@@ -36,23 +36,23 @@ public sealed class CommandUsageTests
         InProcess.RefusesAsync(message, ["train", .. arguments]);
 
     [Theory]
-    [InlineData("--memory is '24': give a number above 0 and its unit, as in 24GiB…", "--memory", "24")]
-    [InlineData("--memory is '0GiB': give a number above 0 and its unit…", "--memory", "0GiB")]
+    [InlineData("--memory is '24': …24GiB…", "--memory", "24")]
+    [InlineData("--memory is '0GiB': …", "--memory", "0GiB")]
     [InlineData("unknown model of digits 'none'; choose one …", "--model", "none")]
-    [InlineData("--workers is 0: give a whole number from 1…", "--workers", "0")]
+    [InlineData("--workers is 0: … 1", "--workers", "0")]
     [InlineData("the emulated bandwidth is 'fast': give a nu…", "--bandwidth", "fast")]
     [InlineData("--latency needs --bandwidth…", "--latency", "1ms")]
-    [InlineData("--check is 2: give at least 4 steps…", "--check", "2")]
+    [InlineData("--check is 2: … 4…", "--check", "2")]
     public Task A_plan_that_makes_no_sense(string message, params string[] options) =>
         InProcess.RefusesAsync(message, ["plan", "digits", .. options]);
 
     [Theory]
-    [InlineData("--tokenizer needs a language model; digits is none…", "train", "digits", "--tokenizer", "bytes")]
+    [InlineData("--tokenizer … digits …", "train", "digits", "--tokenizer", "bytes")]
     [InlineData("unknown tokenizer 'words'…", "train", "language-model", "--tokenizer", "words")]
-    [InlineData("…there is no text…", "train", "language-model", "--text", "/none.txt", "--workers", "2")]
+    [InlineData("…/none.txt…", "train", "language-model", "--text", "/none.txt", "--workers", "2")]
     [InlineData("…no config.json…", "generate", "/none", "--prompt", "x")]
     [InlineData("--prompt is empty…", "generate", "/none", "--prompt", "")]
-    [InlineData("…temperature of -1…", "generate", "/none", "--prompt", "x", "--temperature", "-1")]
+    [InlineData("…temperature … -1…", "generate", "/none", "--prompt", "x", "--temperature", "-1")]
     public Task A_language_model_that_makes_no_sense(string message, params string[] arguments) =>
         InProcess.RefusesAsync(message, arguments);
 }

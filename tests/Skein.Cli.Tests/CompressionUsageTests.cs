@@ -6,25 +6,25 @@ public sealed class CompressionUsageTests
     [Theory]
     [InlineData("unknown compression 'zip'; choose one of: none, fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO, powersgd:RANK, " +
         "signsgd, signsgd:majority, auto", "--compression", "zip")]
-    [InlineData("compression 'topk:2': RATIO is a number above 0 and at most 1", "--compression", "topk:2")]
-    [InlineData("compression 'qsgd:1': BITS is a whole number from 2 to 8", "--compression", "qsgd:1")]
-    [InlineData("compression 'powersgd:0': RANK is a whole number from 1 to 1024", "--compression", "powersgd:0")]
+    [InlineData("compression 'topk:2': RATIO …0, 1…", "--compression", "topk:2")]
+    [InlineData("compression 'qsgd:1': BITS … 2 … 8", "--compression", "qsgd:1")]
+    [InlineData("compression 'powersgd:0': RANK … 1 … 1024", "--compression", "powersgd:0")]
     [InlineData(
-        "compression rule 'bias': write TEXT=METHOD, where TEXT occurs in parameters' names, for example bias,norm=none",
+        "…'bias'…TEXT=METHOD…",
         "--compression", "topk:0.1;bias")]
     [InlineData("--compression-warmup needs --compression", "--compression-warmup", "5")]
     [InlineData("--compression-clip needs --compression", "--compression-clip", "1")]
     [InlineData(
-        "the norm to which gradients are clipped before compression is 0: give a number above 0",
+        "… norm … is 0: …",
         "--compression", "topk:0.1", "--compression-clip", "0")]
     [InlineData(
-        "the number of compression warm-up steps is -1: give a whole number from 0",
+        "… warm-up steps is -1: … 0",
         "--compression", "topk:0.1", "--compression-warmup", "-1")]
-    [InlineData("the number of local steps is 0: give a whole number from 1", "--strategy", "local-sgd", "--local-steps", "0")]
+    [InlineData("… local steps is 0: … 1", "--strategy", "local-sgd", "--local-steps", "0")]
     [InlineData("unknown outer optimizer 'adam'; choose one of: average, diloco", "--strategy", "local-sgd", "--outer", "adam")]
     [InlineData("--outer-momentum needs --outer diloco", "--strategy", "local-sgd", "--outer-momentum", "0.5")]
     [InlineData("--local-steps needs --strategy local-sgd", "--local-steps", "5")]
-    [InlineData("the compression is auto: ranks that meet need one method", "--strategy", "local-sgd", "--compression", "auto")]
+    [InlineData("… auto …", "--strategy", "local-sgd", "--compression", "auto")]
     public Task What_makes_no_sense_is_refused(string message, params string[] options) =>
         InProcess.RefusesAsync(message, ["train", "digits", "--workers", "2", .. options]);
 

@@ -24,7 +24,7 @@ public sealed class DiagnoseCommandTests : IDisposable
             found.EnumerateObject().Select(static field => field.Name).ToHashSet());
         Assert.Equal(("missing-message", 8), (found.GetProperty("cause").GetString(), found.GetProperty("cost_seconds").GetDouble()));
         (_, lines, _) = await InProcess.RunAsync("recorder", directory);
-        Assert.Contains("  Recv from rank 1 (float32 × 10, tag 7) at Program.cs:1: goes on", lines);
+        Assert.Contains("  Recv from rank 1 (float32 × 10, tag 7) at Program.cs:1: running", lines);
     }
 
     [Fact]
@@ -45,6 +45,6 @@ public sealed class DiagnoseCommandTests : IDisposable
         if (metrics is not null) await File.WriteAllTextAsync(Path.Combine(directory, "metrics.jsonl"), metrics);
         (int code, _, string[] errors) = await InProcess.RunAsync("diagnose", directory);
         Assert.Equal(CommandLine.Failed, code);
-        Assert.StartsWith($"skein: {directory} is no folder of a run", Assert.Single(errors), StringComparison.Ordinal);
+        MessageAssert.Names($"skein: {directory} …rank-N.recorder…metrics.jsonl", Assert.Single(errors));
     }
 }

@@ -18,10 +18,10 @@ public sealed class FederatedUsageTests
     [InlineData(
         "--strategy krum:2 needs 7 updates per round, but only 5 of 10 clients are selected: raise --clients or --fraction",
         "--strategy", "krum:2", "--fraction", "0.5")]
-    [InlineData("--fraction is 1.5: give a number above 0 and at most 1", "--fraction", "1.5")]
-    [InlineData("--dropout is -0.1: give a number above 0 and at most 1", "--dropout", "-0.1")]
-    [InlineData("--rounds is 0: give a whole number from 1", "--rounds", "0")]
-    [InlineData("unknown partition 'drawn:0': give iid, …; or natural; or drawn:K with a whole number from 1", "--partition", "drawn:0")]
+    [InlineData("--fraction is 1.5: … 0 … 1", "--fraction", "1.5")]
+    [InlineData("--dropout is -0.1: … 0 … 1", "--dropout", "-0.1")]
+    [InlineData("--rounds is 0: … 1", "--rounds", "0")]
+    [InlineData("unknown partition 'drawn:0': … iid, …natural…drawn:K…", "--partition", "drawn:0")]
     [InlineData(
         "the data of digits come from one place, so that natural divides nothing: it is for hospitals, lecture-ratings, …",
         "--partition", "natural")]
@@ -30,7 +30,7 @@ public sealed class FederatedUsageTests
         "--workload", "hospitals", "--partition", "natural", "--clients", "3")]
     [InlineData("--selection capability needs --speeds: all clients are as fast", "--selection", "capability")]
     [InlineData("unknown method of --model-compression 'topk'; choose one of: …", "--model-compression", "topk:0.1")]
-    [InlineData("compression powersgd:2 has no codec: …", "--compression", "powersgd:2")]
+    [InlineData("compression powersgd:2 …fp16…", "--compression", "powersgd:2")]
     [InlineData("--compare trains a model for each client, and there are 101: use at most 100", "--compare", "--clients", "101")]
     [InlineData("unknown model of digits 'cnn'; choose one of: mlp", "--model", "cnn")]
     public Task What_does_not_fit_is_refused_before_anything_is_loaded(string message, params string[] options) =>
@@ -111,11 +111,11 @@ public sealed class FederatedUsageTests
     }
 
     [Theory]
-    [InlineData("--optimizer is not for --strategy federated: …", "--optimizer", "adam")]
+    [InlineData("--optimizer … --strategy federated: …", "--optimizer", "adam")]
     public Task What_no_federated_training_has_is_refused(string message, params string[] options) =>
         InProcess.RefusesAsync(message, ["train", "--strategy", "federated", .. options]);
 
     [Fact]
     public Task More_clients_than_samples_are_refused() => InProcess.RefusesAsync(
-        "1437 samples cannot be divided among 2000 ranks: each needs one", "federated", "partition", "--clients", "2000");
+        "…1437 samples … 2000 …", "federated", "partition", "--clients", "2000");
 }

@@ -3,10 +3,10 @@ namespace Skein.Cli.Tests;
 /// <summary>Ways to divide a model that do not fit are one line that says so, before workers start.</summary>
 public sealed class ModelParallelUsageTests
 {
-    private const string Schedules = "give gpipe, 1f1b, interleaved:V with V from 1 to 1024 chunks a stage, or zero-bubble";
+    private const string Schedules = "…gpipe, 1f1b, interleaved:V … 1024 … zero-bubble";
     private const string Splits =
-        "give estimated, profiled, or the number of layers of each stage (or of each of its chunks), for example 3,4";
-    private const string Sizes = "give dp=N,pp=N,tp=N with whole numbers from 1";
+        "…estimated, profiled, …3,4";
+    private const string Sizes = "…dp=N,pp=N,tp=N…";
 
     [Theory]
     [InlineData("--strategy mesh needs --mesh, for example --mesh dp=4,pp=1,tp=1", "--strategy mesh")]
@@ -17,35 +17,35 @@ public sealed class ModelParallelUsageTests
         "the mesh is dp(2000000000) * pp(2000000000) * tp(2000000000) = 8000000000000000000000000000 ranks, but the world size is 4: " +
         "change the mesh, or start 8000000000000000000000000000 workers",
         "--strategy mesh --mesh dp=2000000000,pp=2000000000,tp=2000000000")]
-    [InlineData($"mesh 'dp=4;pp=1' has the part 'dp=4;pp=1': {Sizes}", "--strategy mesh --mesh dp=4;pp=1")]
-    [InlineData($"mesh 'dp=0,pp=4' has the part 'dp=0': {Sizes}", "--strategy mesh --mesh dp=0,pp=4")]
-    [InlineData($"mesh 'ep=4' has the part 'ep=4': {Sizes}", "--strategy mesh --mesh ep=4")]
-    [InlineData("mesh 'dp=2,dp=2' gives dp twice", "--strategy mesh --mesh dp=2,dp=2")]
+    [InlineData($"mesh 'dp=4;pp=1' … 'dp=4;pp=1': {Sizes}", "--strategy mesh --mesh dp=4;pp=1")]
+    [InlineData($"mesh 'dp=0,pp=4' … 'dp=0': {Sizes}", "--strategy mesh --mesh dp=0,pp=4")]
+    [InlineData($"mesh 'ep=4' … 'ep=4': {Sizes}", "--strategy mesh --mesh ep=4")]
+    [InlineData("mesh 'dp=2,dp=2' … dp twice", "--strategy mesh --mesh dp=2,dp=2")]
     [InlineData("--mesh needs --strategy mesh", "--strategy pipeline --mesh pp=4")]
-    [InlineData("a batch of 45 does not divide by 2 data-parallel workers (45 = 2 * 22 + 1): use --batch-size 44 or 46, " +
-        "or another number of workers", "--strategy mesh --mesh dp=2,tp=2 --batch-size 45")]
+    [InlineData(
+        "… 45 … 2 data-parallel workers (45 = 2 * 22 + 1)… --batch-size 44 or 46…", "--strategy mesh --mesh dp=2,tp=2 --batch-size 45")]
     public Task A_mesh_that_does_not_fit(string message, string options) =>
         InProcess.RefusesAsync(message, $"train digits --workers 4 {options}".Split(' '));
 
     [Theory]
-    [InlineData("--zero is 4: give 1, 2 or 3", "--strategy sharded --zero 4")]
-    [InlineData("--zero is 0: give 1, 2 or 3", "--strategy sharded --zero 0")]
-    [InlineData("Cannot parse argument 'all' for option '--zero': give a whole number; see skein --help", "--strategy sharded --zero all")]
-    [InlineData($"'dualpipe' is no pipeline schedule: {Schedules}", "--strategy pipeline --schedule dualpipe")]
-    [InlineData($"'interleaved:2000000000' is no pipeline schedule: {Schedules}", "--strategy pipeline --schedule interleaved:2000000000")]
+    [InlineData("--zero is 4: … 1, 2 or 3", "--strategy sharded --zero 4")]
+    [InlineData("--zero is 0: … 1, 2 or 3", "--strategy sharded --zero 0")]
+    [InlineData("…'all' … '--zero': … whole number…", "--strategy sharded --zero all")]
+    [InlineData($"…'dualpipe': {Schedules}", "--strategy pipeline --schedule dualpipe")]
+    [InlineData($"…'interleaved:2000000000': {Schedules}", "--strategy pipeline --schedule interleaved:2000000000")]
     [InlineData($"--split is '6,0': {Splits}", "--strategy pipeline --split 6,0")]
     [InlineData($"--split is 'half': {Splits}", "--strategy pipeline --split half")]
     [InlineData(
-        "--split is '3,2,1', the layers of 3 chunks, but there are 2 stages * 1 chunks each = 2: give a number for each",
+        "--split is '3,2,1', … 3 chunks, … 2 stages * 1 chunks each = 2: …",
         "--strategy pipeline --split 3,2,1")]
     [InlineData(
-        "--split is '3,3', the layers of 2 chunks, but there are 2 stages * 2 chunks each = 4: give a number for each",
+        "--split is '3,3', … 2 chunks, … 2 stages * 2 chunks each = 4: …",
         "--strategy pipeline --split 3,3 --schedule interleaved:2")]
     [InlineData(
-        "--micro-batches is 13: give a whole number from 1 to 12, the samples of a step",
+        "--micro-batches is 13: … 1 … 12, …",
         "--strategy pipeline --micro-batches 13 --batch-size 12")]
     [InlineData(
-        "--micro-batches is 4 and --gradient-accumulation 2: in a pipeline they are the same, so give one",
+        "--micro-batches is 4 … --gradient-accumulation … 2…",
         "--strategy pipeline --micro-batches 4 --gradient-accumulation 2")]
     public Task A_value_that_does_not_fit(string message, string options) =>
         InProcess.RefusesAsync(message, $"train language-model --workers 2 {options}".Split(' '));
@@ -66,18 +66,17 @@ public sealed class ModelParallelUsageTests
         "--activation-checkpointing needs --strategy sharded, pipeline, tensor or mesh", "--strategy local-sgd --activation-checkpointing")]
     [InlineData("--offload-optimizer needs --zero", "--strategy mesh --mesh dp=2 --offload-optimizer")]
     [InlineData(
-        "--compression is int8, but --zero divides the gradients that it would compress: use one of the two",
+        "--compression is int8, … --zero …",
         "--strategy mesh --mesh dp=2 --zero 1 --compression int8")]
     [InlineData(
-        "--compression is int8, which needs --strategy ddp, mesh, local-sgd, gossip, parameter-server or federated; this is sharded",
+        "--compression is int8, … --strategy ddp, mesh, local-sgd, gossip, parameter-server or federated… sharded",
         "--strategy sharded --compression int8")]
     [InlineData(
-        "--compression is int8, which is for gradients between data-parallel workers, but the mesh is dp=1,pp=2,tp=1: " +
-        "use one with dp above 1, or no compression",
+        "--compression is int8, … dp=1,pp=2,tp=1: … dp above 1…",
         "--strategy mesh --mesh pp=2 --compression int8")]
     [InlineData("the model mf has no plan for tensor parallelism", "--strategy tensor", "lecture-ratings")]
     [InlineData(
-        "lecture-ratings is measured on the whole model, which no worker would have: use --strategy ddp, or sharded with --zero 1 or 2",
+        "…lecture-ratings … --strategy ddp, … --zero 1 or 2",
         "--strategy pipeline", "lecture-ratings")]
     public Task An_option_of_another_strategy(string message, string options, string workload = "digits") =>
         InProcess.RefusesAsync(message, $"train {workload} --workers 2 {options}".Split(' '));

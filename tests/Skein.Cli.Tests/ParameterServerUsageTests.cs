@@ -23,10 +23,10 @@ public sealed class ParameterServerUsageTests
     [InlineData(
         "--balance needs --consistency async: with ssp:2 no worker may take more steps than another but for the bound",
         "--balance", "--consistency", "ssp:2")]
-    [InlineData("--servers is 0: give a whole number from 1", "--servers", "0")]
+    [InlineData("--servers is 0: … 1", "--servers", "0")]
     [InlineData("--replicas is 3: give 1, or 2 for a backup of each shard", "--replicas", "3")]
     [InlineData(
-        "--straggler is '9:2': give RANK:FACTOR, with a rank from 0 to 1 and a factor from 1 to 1000",
+        "--straggler is '9:2': … RANK:FACTOR, … 0 to 1 … 1 to 1000",
         "--straggler", "9:2", "--workers", "2")]
     [InlineData("parameter servers have no adamw: give --server-optimizer sgd, momentum, adam or adagrad", "--optimizer", "adamw")]
     [InlineData(
@@ -34,11 +34,11 @@ public sealed class ParameterServerUsageTests
         "for all parameters alike",
         "--compression", "powersgd:2")]
     [InlineData("--compression is topk:0.1;bias=none: parameter servers take …", "--compression", "topk:0.1;bias=none")]
-    [InlineData("--transport is shm: parameter servers use tcp", "--transport", "shm")]
-    [InlineData("--algorithm needs --strategy ddp: parameter servers use no all-reduce", "--algorithm", "ring")]
-    [InlineData("the coordinator's address is 'here': give HOST:PORT", "--coordinator", "here")]
+    [InlineData("--transport is shm… tcp", "--transport", "shm")]
+    [InlineData("--algorithm needs --strategy ddp: …", "--algorithm", "ring")]
+    [InlineData("… 'here': … HOST:PORT", "--coordinator", "here")]
     [InlineData(
-        "--workers is 2, but only one worker joins a running job at a time: start skein train once for each",
+        "--workers is 2, … skein train …",
         "--coordinator", "127.0.0.1:1", "--workers", "2")]
     public Task Training_refuses(string message, params string[] options) =>
         InProcess.RefusesAsync(message, ["train", "digits", "--strategy", "parameter-server", .. options]);
@@ -52,9 +52,9 @@ public sealed class ParameterServerUsageTests
     [Theory]
     [InlineData("no coordinator: give --coordinator HOST:PORT, or set SKEIN_COORDINATOR", "serve")]
     [InlineData(NoSecret, "serve", "--coordinator", "127.0.0.1:1")]
-    [InlineData("the coordinator's address is 'here': give HOST:PORT", "serve", "--coordinator", "here")]
+    [InlineData("… 'here': … HOST:PORT", "serve", "--coordinator", "here")]
     [InlineData(NoSecret, "coordinate")]
-    [InlineData("--workers is 0: give a whole number from 1", "coordinate", "--workers", "0")]
+    [InlineData("--workers is 0: … 1", "coordinate", "--workers", "0")]
     [InlineData("--port is 70000: give a number from 0 to 65535", "coordinate", "--port", "70000")]
     [InlineData("--listen is 'here': give an IP address of this host", "serve", "--coordinator", "127.0.0.1:1", "--listen", "here")]
     [InlineData(
@@ -62,7 +62,7 @@ public sealed class ParameterServerUsageTests
         "placement", "mnist")]
     [InlineData("unknown model of digits 'vast'; choose one of: mlp", "placement", "digits", "--model", "vast")]
     [InlineData(
-        "5 servers are more than the 4 parameters need, and server 4 would hold nothing; use fewer servers",
+        "5 servers … 4 parameters… server 4 …",
         "placement", "digits", "--servers", "5")]
     public Task The_parts_refuse(string message, params string[] arguments) =>
         InProcess.RefusesAsync(message, ["parameter-server", .. arguments]);

@@ -54,15 +54,15 @@ public sealed class PlotCommandTests : IDisposable
         Assert.Equal((0, 4), (code, lines.Length));
         string text = await File.ReadAllTextAsync(output, TestContext.Current.CancellationToken);
         Assert.Contains("efficiency", text, StringComparison.Ordinal);
-        await InProcess.RefusesAsync("--plot is scaling.gif: give a name that ends with .svg or .png", [.. simulate, "scaling.gif"]);
+        await InProcess.RefusesAsync("--plot is scaling.gif: … .svg or .png", [.. simulate, "scaling.gif"]);
     }
 
     [Fact]
     public async Task What_cannot_be_drawn_is_refused()
     {
         await InProcess.RefusesAsync(
-            "--output is loss.gif: give a name that ends with .svg or .png", "plot", directory, "--output", "loss.gif");
-        await InProcess.RefusesAsync("there is no folder nowhere: name that of a run, as in runs/digits-1", "plot", "nowhere");
+            "--output is loss.gif: … .svg or .png", "plot", directory, "--output", "loss.gif");
+        await InProcess.RefusesAsync("… nowhere …", "plot", "nowhere");
         (int code, _, string[] errors) = await InProcess.RunAsync("plot", Path.Combine(directory, "slow"), "--field", "accuracy");
         Assert.Equal(CommandLine.Failed, code);
         Assert.EndsWith("have no accuracy: choose one of step, loss, samples", Assert.Single(errors), StringComparison.Ordinal);

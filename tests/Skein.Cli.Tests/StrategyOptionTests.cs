@@ -39,7 +39,7 @@ public sealed partial class StrategyOptionTests
             string[] value = option is Option<bool> ? [] : [Values.GetValueOrDefault(option.Name, "3")];
             ParseResult parsed = SkeinCommand.Create().Parse(["train", "--strategy", strategy, option.Name, .. value]);
             string message = Assert.Throws<UsageException>(() => Usage.Of(() => TrainSyntax.Read(parsed, worldSize: 1))).Message;
-            Assert.Matches($"^{option.Name} (is .*, which )?(needs|--strategy .* has not|is .*, but the workers of --strategy)", message);
+            Assert.Matches($"^{option.Name} .*(needs|--strategy)", message);
         }
     }
 

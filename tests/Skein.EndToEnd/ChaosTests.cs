@@ -16,7 +16,7 @@ public sealed class ChaosTests : IDisposable
         var (errors, faults) = await FailAsync(
             "--workers", "3", "--batch-size", "48", "--verify-replicas", "10",
             "--chaos", "slow:rank=1,factor=2; partition:rank=0,step=8,for=1s; corrupt:rank=2,step=25");
-        const string Found = "skein: rank 2 holds other values than the majority (rank 0, 1) after step 30, first in 'model.";
+        const string Found = "skein: rank 2 differs from the majority (rank 0, 1) after step 30, first in 'model.";
         Assert.Contains(errors, static line => line.StartsWith(Found, StringComparison.Ordinal));
         Assert.Equal(["slow 1 ", "partition 0 8", "corrupt 2 25"], faults.Select(Describe));
         Assert.True(faults[2].GetProperty("seconds").GetDouble() - faults[1].GetProperty("seconds").GetDouble() >= 1);

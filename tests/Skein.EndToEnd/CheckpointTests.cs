@@ -1,5 +1,6 @@
 using System.Globalization;
 using System.Text.Json;
+using Skein.TestKit;
 
 namespace Skein.EndToEnd;
 
@@ -31,7 +32,7 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
         SkeinProcess.Signal(job.Worker(1), SkeinProcess.Terminate);
         Assert.Equal(75, await job.ExitAsync(Prompt));
         string said = Assert.Single(job.Errors, static line => line.StartsWith("skein: ", StringComparison.Ordinal));
-        Assert.Contains("and is saved: --resume goes on", said, StringComparison.Ordinal);
+        MessageAssert.Names("saved…--resume", said);
         Assert.Empty(job.Descendants);
         Assert.Equal(2, Directory.GetFiles(Checkpoints, "index.json", SearchOption.AllDirectories).Length);
 
@@ -81,7 +82,7 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
         SkeinProcess.Signal(job.Worker(1), SkeinProcess.Terminate);
         Assert.Equal(75, await job.ExitAsync());
         long saved = long.Parse(Directory.GetDirectories(Checkpoints).Max()![^8..], CultureInfo.InvariantCulture);
-        Assert.Contains($"after step {saved}, and is saved", Assert.Single(job.Errors, static line => line.Contains("skein: ")));
+        MessageAssert.Names($"after step {saved}…saved", Assert.Single(job.Errors, static line => line.Contains("skein: ")));
 
         // One step teaches neither worker anything: both have it from the checkpoint.
         var resumed = await TrainingResult.RunAsync([.. training, "--epochs", "100000", "--max-steps", $"{saved + 1}", "--resume"]);

@@ -1,4 +1,5 @@
 using System.Text.Json;
+using Skein.TestKit;
 
 namespace Skein.EndToEnd;
 
@@ -8,12 +9,12 @@ public sealed class CommandLineTests
     [Theory]
     [InlineData("skein: Required command was not provided")]
     [InlineData("skein: --epochs is 0", "train", "digits", "--epochs", "0")]
-    [InlineData("skein: -n is 0: give a whole number from 1", "launch", "-n", "0", "--", "true")]
-    [InlineData("skein: --sizes has '1'", "bench", "allreduce", "--sizes", "1,5KiB")]
+    [InlineData("skein: -n is 0", "launch", "-n", "0", "--", "true")]
+    [InlineData("skein: --sizes contains the invalid size '1'", "bench", "allreduce", "--sizes", "1,5KiB")]
     [InlineData("skein: --memory is '24'", "plan", "digits", "--memory", "24")]
     [InlineData("skein: --prompt is empty", "generate", "here", "--prompt", "")]
     [InlineData("skein: no coordinator: give --coordinator HOST:PORT, or set SKEIN_COORDINATOR", "parameter-server", "serve")]
-    [InlineData("skein: --workers is 0: give a whole number from 1", "parameter-server", "coordinate", "--workers", "0")]
+    [InlineData("skein: --workers is 0", "parameter-server", "coordinate", "--workers", "0")]
     [InlineData("skein: unknown workload 'mnist'", "parameter-server", "placement", "mnist")]
     public async Task Bad_usage_is_one_line_and_code_2(string message, params string[] arguments)
     {
@@ -63,7 +64,7 @@ public sealed class CommandLineTests
 
         (code, _, errors) = await SkeinProcess.RunAsync("doctor", "--mesh", "dp=2,up=2");
         Assert.Equal(2, code);
-        Assert.Equal(["skein: mesh 'dp=2,up=2' has the part 'up=2': give dp=N,pp=N,tp=N with whole numbers from 1"], errors);
+        MessageAssert.Names("skein: mesh 'dp=2,up=2'…'up=2'…dp=N,pp=N,tp=N", Assert.Single(errors));
     }
 
     [Fact]

@@ -18,7 +18,7 @@ public sealed class ElasticChaosTests(TrainingRuns runs) : IDisposable
             "corrupt:rank=0,step=22", ["--elastic", "1:3", "--verify-replicas", "20", "--checkpoint-every", "25", .. options]);
         Assert.Equal(1, result.GetProperty("members_lost").GetInt32());
         Assert.Equal(5, result.GetProperty("steps_lost").GetInt32());
-        Assert.Contains("rank 0 holds other values", File.ReadAllText(Path.Combine(directory, "membership.jsonl")));
+        Assert.Contains("rank 0 differs", File.ReadAllText(Path.Combine(directory, "membership.jsonl")));
     }
 
     [Fact]

@@ -1,4 +1,5 @@
 using System.Text.Json;
+using Skein.TestKit;
 
 namespace Skein.EndToEnd;
 
@@ -107,7 +108,7 @@ public sealed class ElasticTests(TrainingRuns runs) : IDisposable
         Assert.InRange(result.GetProperty("test_accuracy").GetDouble(), 0.93, 1);
         var (code, _, errors) = await SkeinProcess.RunAsync("replay", directory);
         Assert.Equal(2, code);
-        Assert.StartsWith($"skein: the run used --strategy {strategy}, whose workers train by themselves", Assert.Single(errors));
+        MessageAssert.Names($"skein:…--strategy {strategy}", Assert.Single(errors));
     }
 
     /// <summary>Waits until the job has had so many generations of workers.</summary>

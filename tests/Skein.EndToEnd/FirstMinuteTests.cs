@@ -1,4 +1,5 @@
 using System.Text.Json;
+using Skein.TestKit;
 
 namespace Skein.EndToEnd;
 
@@ -60,7 +61,7 @@ public sealed class FirstMinuteTests : IDisposable
         Assert.Equal(1, await job.ExitAsync());
         string error = Assert.Single(job.Errors, line => line.StartsWith("skein: ", StringComparison.Ordinal));
         Assert.Equal(error, job.Errors[^1]);
-        Assert.StartsWith("skein: Fashion-MNIST is not here and cannot be fetched (", error, StringComparison.Ordinal);
+        MessageAssert.Names("skein: Fashion-MNIST…could not be downloaded", error);
         Assert.Contains("Connection refused", error, StringComparison.Ordinal);
         Assert.False(Directory.Exists(Path.Combine(directory, "run")));
     }

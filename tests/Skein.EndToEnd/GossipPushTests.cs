@@ -35,7 +35,7 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
         var result = await TrainingResult.OfAsync(job);
         Assert.Equal(2, result.GetProperty("world_size").GetInt32());
         Assert.InRange(result.GetProperty("test_accuracy").GetDouble(), 0.8, 1);
-        Assert.Contains(job.Errors, static line => line.Contains("rank 2 was lost; the others go on without it", StringComparison.Ordinal));
+        Assert.Contains(job.Errors, static line => line.Contains("rank 2 was lost; training continues", StringComparison.Ordinal));
         await job.NothingLeftAsync(Prompt);
     }
 
@@ -60,13 +60,13 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
         {
             "skein: rank 2 was ended by signal 9 (SIGKILL), and is started again (1 of 2)",
             "skein: rank 2 was ended by signal 9 (SIGKILL), and is started again (2 of 2)",
-            "skein: warning: rank 2 was lost; the others go on without it",
+            "skein: warning: rank 2 was lost; training continues without it",
         })
         {
             Assert.Contains(message, job.Errors);
         }
 
-        Assert.Single(job.Errors, static line => line.StartsWith("skein: warning: rank 2 is back, from step ", StringComparison.Ordinal));
+        Assert.Single(job.Errors, static line => line.StartsWith("skein: warning: rank 2 rejoined at step ", StringComparison.Ordinal));
         await job.NothingLeftAsync(Prompt);
     }
 
@@ -88,7 +88,7 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
             SkeinProcess.Signal(job.Worker(1), SkeinProcess.Kill);
             // However long a start takes, the others are still at it.
             await job.WaitForLinesAsync(
-                time, static line => line.StartsWith("[0] skein: warning: rank 1 is back, from step ", StringComparison.Ordinal));
+                time, static line => line.StartsWith("[0] skein: warning: rank 1 rejoined at step ", StringComparison.Ordinal));
             Assert.Contains($"skein: rank 1 was ended by signal 9 (SIGKILL), and is started again ({time} of 2)", job.Errors);
         }
 

@@ -1,4 +1,5 @@
 using System.Text.Json;
+using Skein.TestKit;
 
 namespace Skein.EndToEnd;
 
@@ -39,7 +40,7 @@ public sealed class LanguageModelTests(TrainingRuns runs)
         Assert.False(File.Exists(Path.Combine(run, "model.safetensors")));
         (int code, _, string[] errors) = await SkeinProcess.RunAsync("generate", run, "--prompt", "x");
         Assert.Equal(2, code);
-        Assert.Contains("digits, which is no language model", Assert.Single(errors), StringComparison.Ordinal);
+        MessageAssert.Names("digits…language model", Assert.Single(errors));
     }
 
     private async Task<JsonElement> GenerateAsync(JsonElement run, params string[] options)

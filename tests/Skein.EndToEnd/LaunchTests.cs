@@ -26,7 +26,7 @@ public sealed partial class LaunchTests
         await using var job = SkeinProcess.Start(
             "launch", "-n", "3", "--", "sh", "-c", "if [ $RANK = 1 ]; then echo last words >&2; exit 7; fi; sleep 600");
         Assert.Equal(7, await job.ExitAsync());
-        Assert.Contains("skein: rank 1 exited with code 7; its last lines:", job.Errors);
+        Assert.Contains("skein: rank 1 exited with code 7; its last lines of output:", job.Errors);
         Assert.Equal("[1] last words", job.Errors[^1]);
         Assert.Empty(job.Descendants);
     }

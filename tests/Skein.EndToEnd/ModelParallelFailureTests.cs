@@ -69,8 +69,7 @@ public sealed class ModelParallelFailureTests : IDisposable
         Assert.Empty(job.Output);
         // Every rank finds what only the model tells; the launcher names the first, when that ended before rank 0 could speak.
         Assert.Matches(
-            @"^skein: (rank \d exited with code 1: )?4 stages \* 1 chunks each = 4 chunks, but the model has 3 layers to share out: " +
-            "use fewer stages or chunks, or a model of more layers(; its output is in .*)?$", Assert.Single(job.Errors));
+            @"^skein: (rank \d exited with code 1: )?4 stages \* 1 chunks each = 4 chunks, .* 3 layers", Assert.Single(job.Errors));
         Assert.Empty(job.Descendants);
     }
 

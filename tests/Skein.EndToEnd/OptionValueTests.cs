@@ -1,6 +1,7 @@
 using System.Text.Json;
 using System.Text.RegularExpressions;
 using Skein.Hosting.Observability;
+using Skein.TestKit;
 
 namespace Skein.EndToEnd;
 
@@ -17,9 +18,7 @@ public sealed class OptionValueTests : IDisposable
         (int code, _, string[] errors) = await SkeinProcess.RunAsync(
             "train", "digits", "--workers", "2", "--compression", "fp16;biases=none", "--run-dir", Run("rule"));
         Assert.Equal(2, code);
-        Assert.StartsWith(
-            "skein: --compression is fp16;biases=none, but no parameter of mlp has 'biases' in its name: they are ",
-            Assert.Single(errors), StringComparison.Ordinal);
+        MessageAssert.Names("skein: --compression is fp16;biases=none…mlp…'biases'", Assert.Single(errors));
     }
 
     [Theory]
@@ -36,8 +35,8 @@ public sealed class OptionValueTests : IDisposable
             .. options.Split(' '),
         ]);
         Assert.Equal(1, code);
-        string expected = $"training diverged: the loss is -?(NaN|Infinity) in step [0-9]+ {where}; "
-            + "give a --learning-rate below 1E\\+30, or --allow-non-finite to train on";
+        string expected =
+            $"training diverged: the loss is -?(NaN|Infinity) in step [0-9]+ {where}; .*--learning-rate below 1E\\+30.*--allow-non-finite";
         Assert.Contains(errors, line => Regex.IsMatch(line, expected));
         string said = errors.First(line => Regex.IsMatch(line, expected));
         Finding found = Assert.Single(Diagnosis.Of(Run("diverged")));
@@ -69,9 +68,7 @@ public sealed class OptionValueTests : IDisposable
     {
         await using SkeinProcess rank = SkeinProcess.Start([("RANK", "0"), ("WORLD_SIZE", "1")], arguments.Split(' '));
         Assert.Equal(2, await rank.ExitAsync());
-        string expected =
-            $"skein: {option} is 2, but this process was started as rank 0 of a job of 1: leave {option} out, or start 2 ranks";
-        Assert.Equal(expected, Assert.Single(rank.Errors));
+        MessageAssert.Names($"skein: {option} is 2…rank 0 of 1…2 ranks", Assert.Single(rank.Errors));
     }
 
     private string Run(string name) => Path.Combine(directory, name);

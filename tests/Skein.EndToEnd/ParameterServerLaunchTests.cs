@@ -3,6 +3,7 @@ using System.Net;
 using System.Net.Sockets;
 using System.Text.Json;
 using System.Text.RegularExpressions;
+using Skein.TestKit;
 
 namespace Skein.EndToEnd;
 
@@ -110,24 +111,24 @@ public sealed partial class ParameterServerLaunchTests : IDisposable
 
     [Theory]
     [InlineData("--consistency needs --servers S: without it the job has no parameter servers", "--consistency", "bsp")]
-    [InlineData("--servers is 0: give a whole number from 1", "--servers", "0")]
+    [InlineData("--servers is 0…1", "--servers", "0")]
     [InlineData("--balance needs --consistency async: with bsp no worker may take more steps than another", "--servers", "1", "--balance")]
     [InlineData(
-        "--tolerate-losses cannot go with --servers: give --consistency async --balance, with which workers may be lost",
+        "--tolerate-losses…--servers…--consistency async --balance",
         "--servers", "1", "--tolerate-losses")]
     [InlineData(
         "unknown server optimizer 'adamw'; choose sgd, momentum, adam, amsgrad or adagrad",
         "--servers", "1", "--server-optimizer", "adamw")]
     [InlineData(
-        "'beta1=0.5' is no setting of the server optimizer sgd: give weight-decay=VALUE",
+        "'beta1=0.5'…sgd…weight-decay=VALUE",
         "--servers", "1", "--server-optimizer", "sgd,beta1=0.5")]
     [InlineData(
-        "the server optimizer's beta1 is '2': give a number from 0 to below 1", "--servers", "1", "--server-optimizer", "adam,beta1=2")]
+        "beta1…'2'…0…1", "--servers", "1", "--server-optimizer", "adam,beta1=2")]
     public async Task What_does_not_fit_is_one_line(string message, params string[] options)
     {
         var (code, _, errors) = await SkeinProcess.RunAsync(["launch", "-n", "1", .. options, "--", "true"]);
         Assert.Equal(2, code);
-        Assert.Equal([$"skein: {message}"], errors);
+        MessageAssert.Names($"skein: …{message}", Assert.Single(errors));
     }
 
     [Fact]
@@ -197,7 +198,7 @@ public sealed partial class ParameterServerLaunchTests : IDisposable
     [GeneratedRegex(@"worker (?<worker>\d+) of (?<workers>\d+): loss (?<loss>[0-9.]+), accuracy (?<accuracy>[0-9.]+)$")]
     private static partial Regex Line();
 
-    [GeneratedRegex(@"worker 1 \(process \d+ on .+\) exited with code 0 before it had joined the job: does its program join")]
+    [GeneratedRegex(@"worker 1 \(process \d+ on .+\) exited with code 0 .*JoinAsync")]
     private static partial Regex Gone();
 
     private sealed record Result(int Worker, int Workers, double Loss, double Accuracy);

@@ -1,4 +1,5 @@
 using System.Text.Json;
+using Skein.TestKit;
 
 namespace Skein.EndToEnd;
 
@@ -56,7 +57,7 @@ public sealed class PlanTests
     {
         var (code, _, errors) = await SkeinProcess.RunAsync([.. Digits, "--memory", "1MiB", "--bandwidth", "1Gbit", "--json"]);
         Assert.Equal(1, code);
-        Assert.StartsWith("skein: nothing fits into 1 MiB a worker: the smallest, ", Assert.Single(errors), StringComparison.Ordinal);
+        MessageAssert.Names("skein: nothing fits…1 MiB", Assert.Single(errors));
     }
 
     private static async Task<JsonElement> PlanAsync(params string[] arguments)

@@ -45,7 +45,7 @@ public sealed class RecorderTests : IDisposable
         Assert.InRange(open.GetProperty("waited_seconds").GetDouble(), 2.5, 10);
         Assert.Matches(
             @"^rank 0 called AllReduce #12 \(float32 × 10, sum, \S+\) at Skein.TestWorker/Scenarios.cs:\d+, and waited \d.\d s; "
-            + @"rank 1 never did: its last was #11 at Skein.TestWorker/Scenarios.cs:\d+, and it ",
+            + @"rank 1 never did: .* #11 at Skein.TestWorker/Scenarios.cs:\d+, and it ",
             open.GetProperty("description").GetString());
     }
 
@@ -56,7 +56,7 @@ public sealed class RecorderTests : IDisposable
         AssertFound("missing-collective", 1);
         string description = Assert.Single(found.GetProperty("open").EnumerateArray()).GetProperty("description").GetString()!;
         Assert.Matches(
-            @"; rank 1 has left out AllReduce #12 \(float32 × 10, sum, \S+\) at Skein.TestWorker/Scenarios.cs:\d+$", description);
+            @"; rank 1 skipped AllReduce #12 \(float32 × 10, sum, \S+\) at Skein.TestWorker/Scenarios.cs:\d+$", description);
         await using var shown = SkeinProcess.Start(["recorder", directory]);
         Assert.Equal(0, await shown.ExitAsync());
         Assert.Contains(description, shown.Output);

@@ -60,7 +60,7 @@ public sealed class TrainTests(TrainingRuns runs) : IDisposable
         Assert.Equal(seconds[9] / 0.5, steps[9].GetProperty("times_planned").GetDouble(), 1e-6);
 
         // Rank 0's column: the eight parts of a step.
-        double[] parts = [.. job.Errors.SkipWhile(static line => !line.StartsWith("ms a step", StringComparison.Ordinal)).Skip(1).Take(8)
+        double[] parts = [.. job.Errors.SkipWhile(static line => !line.StartsWith("ms per step", StringComparison.Ordinal)).Skip(1).Take(8)
             .Select(static line => double.Parse(line[20..31], CultureInfo.InvariantCulture))];
         Assert.Equal(1000 * seconds.Skip(1).Average(), parts.Sum(), 0.005);
         Assert.Equal(1000 * steps.Skip(1).Average(static step => step.GetProperty("copy_seconds").GetDouble()), parts[3], 0.001);

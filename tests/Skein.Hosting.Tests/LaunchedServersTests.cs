@@ -14,7 +14,7 @@ public sealed class LaunchedServersTests
         LaunchOutcome outcome = await RunAsync(["sleep", "600"], "exit 3");
         Assert.Equal((1, null), (outcome.ExitCode, outcome.FailedRank));
         Assert.Matches(
-            @"^server-0 \(process \d+ on .+\) exited with code 3 before it had joined the job; its log says why$", outcome.Failure);
+            @"^server-0 \(process \d+ on .+\) exited with code 3 before ", outcome.Failure);
     }
 
     [Fact]
@@ -23,7 +23,7 @@ public sealed class LaunchedServersTests
         LaunchOutcome outcome = await RunAsync(["true"], "sleep 600");
         Assert.Equal((1, null), (outcome.ExitCode, outcome.FailedRank));
         Assert.Matches(
-            @"^worker \d \(process \d+ on .+\) exited with code 0 before it had joined the job: does its program join", outcome.Failure);
+            @"^worker \d \(process \d+ on .+\) exited with code 0 .*JoinAsync", outcome.Failure);
     }
 
     [Fact]

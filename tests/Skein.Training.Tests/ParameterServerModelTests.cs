@@ -1,5 +1,6 @@
 using Skein.ParameterServer;
 using Skein.ParameterServer.Control;
+using Skein.TestKit;
 using Skein.Training.Data;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -116,8 +117,7 @@ public sealed class ParameterServerModelTests
             ],
         };
         var error = await Assert.ThrowsAsync<InvalidOperationException>(() => RunAsync(training, hosts: false));
-        Assert.Contains(
-            "1 of 2 workers train the parameter 'head.bias', and the others have it frozen", error.Message, StringComparison.Ordinal);
+        MessageAssert.Names("1 of 2 workers…'head.bias'…frozen", error.Message);
     }
 
     [Theory]
@@ -152,8 +152,7 @@ public sealed class ParameterServerModelTests
         };
         var error = await Assert.ThrowsAsync<InvalidOperationException>(
             () => RunAsync(training, hosts: false, Settings("momentum", workers: 1)));
-        Assert.StartsWith(
-            "the model's parameter 'head.weight' is not the one that it had when it was attached", error.Message, StringComparison.Ordinal);
+        MessageAssert.Names("'head.weight'…attached", error.Message);
     }
 
     [Theory]

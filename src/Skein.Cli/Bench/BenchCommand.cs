@@ -75,7 +75,7 @@ internal static class BenchCommand
 
             string file = AlgorithmTable.Save(reports[0].Transport, options.Processes, fastest);
             Console.WriteLine(
-                $"kept in {file}: {string.Join(", ", fastest.Select(static row => $"{row.Item1:N0} B {OptionNames.Of(row.Item2)}"))}");
+                $"saved to {file}: {string.Join(", ", fastest.Select(static row => $"{row.Item1:N0} B {OptionNames.Of(row.Item2)}"))}");
             return 0;
         }
         finally

@@ -91,7 +91,7 @@ internal sealed record BenchOptions
         string typeName = Usage.OneOf("--dtype", parsed.GetRequiredValue(TypeSyntax), Types.Keys);
         string buffers = Usage.OneOf("--buffers", parsed.GetRequiredValue(BuffersSyntax), [Ordinary, Shared]);
         bool calibrate = parsed.GetValue(CalibrateSyntax);
-        if (calibrate && collective != "allreduce") throw new UsageException($"--calibrate is for allreduce, not for {collective}");
+        if (calibrate && collective != "allreduce") throw new UsageException($"--calibrate applies only to allreduce, not to {collective}");
         if (parsed.GetValue(IterationsSyntax) is { } iterations) Usage.AtLeast(IterationsSyntax.Name, iterations, 1);
         ElementType type = Types[typeName];
         return new BenchOptions
@@ -121,17 +121,18 @@ internal sealed record BenchOptions
             long size = count * bytes;
             if (size % elementSize != 0)
             {
-                throw new UsageException($"--sizes has {text}, which is no whole number of {typeName} elements of {elementSize} bytes");
+                throw new UsageException(
+                    $"--sizes contains {text}, which is not a multiple of the {typeName} element size ({elementSize} bytes)");
             }
 
             if (size / elementSize > int.MaxValue / 4)
             {
-                throw new UsageException($"--sizes has {text}, more than the {int.MaxValue / 4:N0} elements that a buffer holds here");
+                throw new UsageException($"--sizes contains {text}, which exceeds the limit of {int.MaxValue / 4:N0} elements per buffer");
             }
 
             return size;
         }
 
-        throw new UsageException($"--sizes has '{text}': give sizes like 4KiB,1MiB with the unit B, KiB, MiB or GiB");
+        throw new UsageException($"--sizes contains the invalid size '{text}': use sizes like 4KiB,1MiB, with the unit B, KiB, MiB or GiB");
     }
 }

@@ -54,7 +54,7 @@ internal static class BenchWorker
 
         Console.WriteLine(options.Json ? json : report.ForPeople());
         if (results.All(result => result.Correct)) return 0;
-        CommandLine.Report("a result was wrong; please report this with the line above");
+        CommandLine.Report("a collective returned a wrong result; please report this bug and include the output above");
         return CommandLine.Failed;
     }
 

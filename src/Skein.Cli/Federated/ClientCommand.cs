@@ -31,18 +31,18 @@ internal static class ClientCommand
 
     private static readonly Option<string?> Certificate = NewOption.Text(
         "--server-certificate", "FILE",
-            "Accept only this coordinator certificate (server.crt) [default: any certificate that the system trusts]");
+        "Accept only this coordinator certificate (server.crt) [default: any certificate that the system trusts]");
     private static readonly Option<string> Part = NewOption.WithDefault(
         "--partition", "I/N", "Act as client I of N (I starts at 0) and train on that partition of the workload's data", "0/1");
     private static readonly Option<string> Kind = NewOption.WithDefault(
         "--partition-kind", "P",
-            "How the workload's data is partitioned; accepts the values of --partition in skein federated simulate", "iid");
+        "How the workload's data is partitioned; accepts the values of --partition in skein federated simulate", "iid");
     private static readonly Option<string?> Folder = NewOption.Text(
         "--data", "DIR", "Directory of local data to use instead of the workload's: train.csv and, for evaluation, test.csv");
     private static readonly Option<string?> Members = NewOption.Text(
         "--members", "FILE",
-            "Trusted peers for secure aggregation: a file with the line from each device's 'member' file [default: the peers that the "
-            + "coordinator announces]");
+        "Trusted peers for secure aggregation: a file with the line from each device's 'member' file [default: the peers that the "
+        + "coordinator announces]");
     private static readonly Option<string?> State = NewOption.Text(
         "--state", "DIR", "Directory for the device's token and any undelivered update [default: in the user's cache]");
 

@@ -22,7 +22,7 @@ internal sealed record ClientConduct
         "--availability", "P", "Probability that the least available client is reachable in a round; other clients range from P to 1", 1.0);
     private static readonly Option<double> Work = NewOption.WithDefault(
         "--local-work", "SHARE",
-            "Fraction of its local steps that the least active client completes; other clients range from SHARE to 1", 1.0);
+        "Fraction of its local steps that the least active client completes; other clients range from SHARE to 1", 1.0);
     public static readonly Option<double> Asked = NewOption.WithDefault(
         "--over-selection", "TIMES", "Invite this many times more clients than a round needs, and use those that finish first", 1.0);
     public static readonly Option<string?> Up = NewOption.Text(

@@ -24,11 +24,11 @@ internal static class PrivacyCommand
 
     private static readonly Option<string> Accountant = NewOption.WithDefault(
         "--accountant", "rdp|pld",
-            "Privacy accountant: rdp (Rényi differential privacy) or pld (privacy loss distribution, tighter)", "rdp");
+        "Privacy accountant: rdp (Rényi differential privacy) or pld (privacy loss distribution, tighter)", "rdp");
 
     private static readonly Option<string?> Conversion = NewOption.Text(
         "--conversion", "improved|classic",
-            "Conversion from RDP to epsilon: improved (Canonne et al. 2020) or classic (Mironov 2017) [default: improved]");
+        "Conversion from RDP to epsilon: improved (Canonne et al. 2020) or classic (Mironov 2017) [default: improved]");
 
     private static readonly JsonSerializerOptions Format = new() { PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower };
 

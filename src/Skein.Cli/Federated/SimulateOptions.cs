@@ -24,7 +24,7 @@ internal sealed record SimulateOptions
         "--dropout", "P", "Probability that a sampled client drops out without sending an update", 0.0);
     private static readonly Option<int> WorkerCount = NewOption.WithDefault(
         "--workers", "N",
-            "Number of clients trained in parallel; does not affect the result [default: the number of CPUs]", Environment.ProcessorCount);
+        "Number of clients trained in parallel; does not affect the result [default: the number of CPUs]", Environment.ProcessorCount);
     private static readonly Option<bool> Comparing = NewOption.Flag(
         "--compare", "Also train local-only and centralized baselines, and compare the accuracy for each client");
 

@@ -45,7 +45,7 @@ internal static class GenerateCommand
     private static Asked Read(ParseResult parsed)
     {
         string prompt = parsed.GetRequiredValue(Prompt);
-        if (prompt.Length == 0) throw new UsageException("--prompt is empty: give the text to continue");
+        if (prompt.Length == 0) throw new UsageException("--prompt is empty: pass the text to continue");
         var options = new GenerationOptions
         {
             Tokens = parsed.GetValue(Tokens) ?? Defaults.Tokens,
@@ -66,7 +66,7 @@ internal static class GenerateCommand
         string file = Path.Combine(directory, LanguageUsage.ModelFile);
         if (!File.Exists(file))
         {
-            throw new UsageException($"{directory} has no {LanguageUsage.ModelFile}: its training has not come to its end");
+            throw new UsageException($"{directory} has no {LanguageUsage.ModelFile}: the run has not finished training");
         }
 
         await LibTorchFetch.EnsureLoadedAsync();
@@ -100,17 +100,19 @@ internal static class GenerateCommand
         string path = Path.Combine(directory, "config.json");
         if (!File.Exists(path))
         {
-            throw new UsageException($"{directory} is no run: it has no config.json; give the run directory that skein train named");
+            throw new UsageException(
+                $"{directory} is not a run directory (it has no config.json); pass the directory that skein train printed");
         }
 
         try
         {
             Configuration run = JsonSerializer.Deserialize<Configuration>(File.ReadAllBytes(path), TrainSummary.Json)
-                ?? throw new JsonException("it holds nothing");
+                ?? throw new JsonException("the file is empty");
             Workload workload = Workload.Find(run.Workload) is { Language: not null } known && run.Language is not null
                 ? known
                 : throw new UsageException(
-                    $"{directory} trained {run.Workload}, which is no language model: train one with skein train language-model");
+                    $"the run in {directory} trained {run.Workload}, which is not a language model: train one with skein train "
+                    + "language-model");
             // The text was for training, and may be gone.
             return (workload.WithLanguage(run.Model, run.Language with { TextFile = null }), run.Model);
         }

@@ -24,13 +24,13 @@ internal static class ChaosSyntax
         if (parsed.GetValue(Chaos) is not { } text)
         {
             return parsed.IsWritten(Seed)
-                ? throw new UsageException($"{Seed.Name} needs {Chaos.Name}: without it nothing goes wrong")
+                ? throw new UsageException($"{Seed.Name} needs {Chaos.Name}, which specifies the faults to inject")
                 : null;
         }
 
         if (LauncherEnvironment.HasRank() && Environment.GetEnvironmentVariable(InjectedFaults.Variable) is null)
         {
-            throw new UsageException($"{Chaos.Name} is for who starts the ranks, and this is one: give it to skein launch");
+            throw new UsageException($"{Chaos.Name} must be passed to the launcher (skein launch), not to an individual rank");
         }
 
         return FaultPlan.Parse(text, parsed.GetValue(Seed) ?? parsed.GetValue(CommonOptions.Seed), ranks);

@@ -36,8 +36,8 @@ internal static class ElasticSyntax
     /// <summary>The steps between two mirrors; for trainings alone.</summary>
     public static readonly Option<int?> MirroredEvery = NewOption.Number<int?>(
         "--redundancy-every", "K",
-            "Refresh the redundant copies every K steps; a failure loses at most K steps [default: an interval that costs 2% of training "
-            + "time]");
+        "Refresh the redundant copies every K steps; a failure loses at most K steps [default: an interval that costs 2% of training "
+        + "time]");
 
     /// <summary>The options of trainings whose workers can come and go.</summary>
     public static IReadOnlyList<Option> All { get; } = [Size, Growth, Mirrored, MirroredEvery];

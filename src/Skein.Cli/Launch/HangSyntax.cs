@@ -9,7 +9,7 @@ internal static class HangSyntax
 {
     public static readonly Option<double?> After = NewOption.Number<double?>(
         "--hang-after", "SECONDS",
-            "Treat the job as hung when no rank makes progress for this long, and print where each rank is stuck [default: never]");
+        "Treat the job as hung when no rank makes progress for this long, and print where each rank is stuck [default: never]");
 
     private const double LongestSeconds = 1e6;
     private const string End = "end";

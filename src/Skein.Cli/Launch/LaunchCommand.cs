@@ -87,7 +87,7 @@ internal static class LaunchCommand
         var outcome = await Launcher.RunAsync(options, cancellationToken);
         if (outcome.IsInterrupted || outcome.ExitCode == CommandLine.Saved || outcome.Failure is not { } failure) return outcome.ExitCode;
         IReadOnlyList<string> lines = outcome.FailedRank is { } rank ? outcome.LastLines[rank] : [];
-        CommandLine.Report(lines.Count == 0 ? failure : $"{failure}; its last lines:");
+        CommandLine.Report(lines.Count == 0 ? failure : $"{failure}; its last lines of output:");
         foreach (var line in lines) await Console.Error.WriteLineAsync($"[{outcome.FailedRank}] {line}");
         return outcome.ExitCode;
     }
@@ -100,13 +100,14 @@ internal static class LaunchCommand
         var nodeRank = parsed.GetValue(NodeRank);
         if (nodeRank < 0 || nodeRank >= nodes)
         {
-            throw new UsageException($"--node-rank is {nodeRank}, but --nodes is {nodes}: give each node a number from 0 to {nodes - 1}");
+            throw new UsageException($"--node-rank is {nodeRank}, but --nodes is {nodes}: it must be between 0 and {nodes - 1}");
         }
 
         var (host, port) = ParseRendezvous(parsed.GetValue(Rendezvous));
         if (nodes > 1 && host is null)
         {
-            throw new UsageException($"--nodes is {nodes}: give --rendezvous HOST:PORT too, where node 0 is reached by the others");
+            throw new UsageException(
+                $"--nodes is {nodes}: also pass --rendezvous HOST:PORT, the address at which the other nodes reach node 0");
         }
 
         var tolerates = parsed.GetValue(TolerateLosses);
@@ -127,7 +128,8 @@ internal static class LaunchCommand
         var faults = ChaosSyntax.Read(parsed, nodes * processes);
         if (faults is not null && directory is null)
         {
-            throw new UsageException($"--chaos needs {CommonOptions.RunDirectory.Name} DIR, where {FaultPlan.LogName} says what happened");
+            throw new UsageException(
+                $"--chaos needs {CommonOptions.RunDirectory.Name} DIR, where injected faults are logged to {FaultPlan.LogName}");
         }
 
         var trace = TraceSyntax.Read(parsed);
@@ -135,14 +137,14 @@ internal static class LaunchCommand
         if (directory is null && (trace is not null || hangs is not null))
         {
             string name = trace is null ? HangSyntax.After.Name : TraceSyntax.Trace.Name;
-            throw new UsageException($"{name} needs {CommonOptions.RunDirectory.Name} DIR, where ranks write what they do");
+            throw new UsageException($"{name} needs {CommonOptions.RunDirectory.Name} DIR, where the ranks record their activity");
         }
 
         if (size is not null && (tolerates || servers is not null))
         {
             throw new UsageException(
-                $"{ElasticSyntax.Size.Name} is for jobs whose ranks meet anew when some are lost, "
-                + $"and cannot go with {(tolerates ? TolerateLosses.Name : ServerSyntax.ServersName)}");
+                $"{ElasticSyntax.Size.Name} re-forms the process group when ranks fail, so it cannot be combined with "
+                + $"{(tolerates ? TolerateLosses.Name : ServerSyntax.ServersName)}");
         }
 
         var elastic = servers is { Settings.Elastic: true };
@@ -189,8 +191,8 @@ internal static class LaunchCommand
         if (parsed.GetValue(TolerateLosses))
         {
             throw new UsageException(
-                $"--tolerate-losses cannot go with {ServerSyntax.ServersName}: "
-                + "give --consistency async --balance, with which workers may be lost");
+                $"--tolerate-losses cannot be combined with {ServerSyntax.ServersName}: to tolerate worker failures with parameter "
+                + "servers, use --consistency async --balance");
         }
 
         var options = ServerSyntax.Read(parsed);
@@ -203,7 +205,7 @@ internal static class LaunchCommand
         {
             if (!settings.Elastic || !canBeJoined) return;
             Console.Error.WriteLine(
-                $"more workers join with the same SKEIN_JOB_SECRET and {CoordinatorClient.AddressVariable}={coordinator}");
+                $"to add workers, start them with the same SKEIN_JOB_SECRET and {CoordinatorClient.AddressVariable}={coordinator}");
         });
     }
 
@@ -219,6 +221,6 @@ internal static class LaunchCommand
     private static (string? Host, int Port) ParseRendezvous(string? text)
     {
         if (text is null) return (null, 0);
-        return HostPort.Read(text) ?? throw new UsageException($"--rendezvous is '{text}': give HOST:PORT, as in 10.0.0.1:29500");
+        return HostPort.Read(text) ?? throw new UsageException($"--rendezvous is '{text}': expected HOST:PORT, for example 10.0.0.1:29500");
     }
 }

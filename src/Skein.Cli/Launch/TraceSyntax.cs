@@ -22,7 +22,7 @@ internal static class TraceSyntax
         if (!parsed.IsWritten(Trace)) return null;
         if (LauncherEnvironment.HasRank() && Environment.GetEnvironmentVariable(TraceLog.Variable) is null)
         {
-            throw new UsageException($"{Trace.Name} is for who starts the ranks, and this is one: give it to skein launch");
+            throw new UsageException($"{Trace.Name} must be passed to the launcher (skein launch), not to an individual rank");
         }
 
         return parsed.GetValue(Trace) is { } steps ? TraceSteps.Parse(steps) : TraceSteps.All;

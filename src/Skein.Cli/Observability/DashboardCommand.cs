@@ -23,7 +23,7 @@ internal static class DashboardCommand
 
     private static readonly Option<string> Listen = NewOption.WithDefault(
         "--listen", "ADDRESS",
-            "IP address to listen on; a non-loopback address exposes the dashboard to other hosts over unencrypted HTTP", "127.0.0.1");
+        "IP address to listen on; a non-loopback address exposes the dashboard to other hosts over unencrypted HTTP", "127.0.0.1");
 
     public static Command Create()
     {
@@ -40,7 +40,7 @@ internal static class DashboardCommand
         await using Dashboard dashboard = await StartAsync(folders, endpoint, mayMove: !parsed.IsWritten(Port), interruption.Token);
         if (dashboard.Runs == 0)
         {
-            CommandLine.Report($"there are no runs in {string.Join(", ", folders)} yet: they will show when they begin");
+            CommandLine.Report($"there are no runs in {string.Join(", ", folders)} yet: they will appear when they start");
         }
 
         CheckpointCommand.Print(parsed, new { dashboard.Address }, [$"{dashboard.Address}"]);
@@ -70,11 +70,11 @@ internal static class DashboardCommand
         string address = parsed.GetRequiredValue(Listen);
         if (port is < 0 or > IPEndPoint.MaxPort)
         {
-            throw new UsageException($"--port is {port}: give a number from 0 to {IPEndPoint.MaxPort}");
+            throw new UsageException($"--port is {port}: it must be between 0 and {IPEndPoint.MaxPort}");
         }
 
         return IPAddress.TryParse(address, out IPAddress? ip)
             ? new IPEndPoint(ip, port)
-            : throw new UsageException($"--listen is '{address}': give an IP address of this host");
+            : throw new UsageException($"--listen is '{address}': expected an IP address of this host");
     }
 }

@@ -28,13 +28,13 @@ internal static class DiagnoseCommand
 
     private static IEnumerable<string> Lines(IReadOnlyList<Finding> findings)
     {
-        if (findings.Count == 0) yield return "nothing is wrong with this run";
+        if (findings.Count == 0) yield return "no problems found in this run";
         foreach (Finding finding in findings)
         {
             string cost = finding.CostSeconds is { } seconds ? $" ({seconds:0.0} s{Gain(finding)})" : "";
             yield return $"{finding.Cause}{cost}: {finding.Evidence}";
             yield return $"  {finding.Remedy}";
-            foreach (Remedy remedy in finding.Remedies) yield return $"  {remedy.ExpectedGain:0%} of the time: {remedy.What}";
+            foreach (Remedy remedy in finding.Remedies) yield return $"  could save {remedy.ExpectedGain:0%} of the time: {remedy.What}";
         }
     }
 

@@ -11,7 +11,7 @@ internal static class Picture
     /// <exception cref="UsageException">The name is none of a picture; says which option gave it.</exception>
     public static string Checked(string option, string path) => Path.GetExtension(path) is ".svg" or ".png"
         ? path
-        : throw new UsageException($"{option} is {path}: give a name that ends with .svg or .png");
+        : throw new UsageException($"{option} is {path}: the file name must end in .svg or .png");
 
     public static void Save(Plot plot, string path)
     {

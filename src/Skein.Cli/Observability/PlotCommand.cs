@@ -43,7 +43,7 @@ internal static class PlotCommand
     {
         string output = Picture.Checked(Output.Name, parsed.GetValue(Output)!);
         double smoothing = parsed.GetValue(Smoothing);
-        if (smoothing is not (>= 0 and < 1)) throw new UsageException($"--smoothing is {smoothing}: give a number from 0 to below 1");
+        if (smoothing is not (>= 0 and < 1)) throw new UsageException($"--smoothing is {smoothing}: it must be at least 0 and less than 1");
         return new PlotSettings(
             [.. parsed.GetValue(Directories)!.Select(RunArgument.Checked)], output, parsed.GetValue(Field)!, smoothing,
             parsed.GetValue(Logarithmic));

@@ -81,7 +81,7 @@ internal static class RecorderCommand
     {
         foreach (FlightRecording recording in recordings)
         {
-            string dropped = recording.Dropped == 0 ? "" : $", {Number(recording.Dropped)} of them no longer recorded";
+            string dropped = recording.Dropped == 0 ? "" : $", of which the oldest {Number(recording.Dropped)} were overwritten";
             yield return $"rank {recording.Rank} on {recording.Host}: {Number(recording.Calls)} collectives{dropped}; {recording.Fate}";
             if (recording.Messages is not [.., var last]) continue;
             foreach (RecordedCall message in recording.Messages
@@ -105,7 +105,7 @@ internal static class RecorderCommand
             foreach (string line in Table(group.Key, group, shown)) yield return line;
         }
 
-        if (shown.Length < recordings.Count) yield return $"and {recordings.Count - shown.Length} more ranks: --json has all";
+        if (shown.Length < recordings.Count) yield return $"and {recordings.Count - shown.Length} more ranks; use --json to see all";
         if (open.Count > 0) yield return "";
         foreach (OpenCollective collective in open) yield return collective.Describe(recordings);
     }
@@ -140,7 +140,7 @@ internal static class RecorderCommand
 
     private static string Describe(RecordedCall call) => call.State switch
     {
-        CallState.Running => "goes on",
+        CallState.Running => "running",
         CallState.Failed when call.Ended is { } ended => $"failed after {Seconds((ended - call.Began) / 1e9)}",
         CallState.Failed => "failed",
         _ => Seconds((call.Ended!.Value - call.Began) / 1e9),

@@ -20,7 +20,7 @@ internal static class RunArgument
         // Where a command takes several folders, an option that there is not passes for one.
         throw new UsageException(directory.StartsWith('-')
             ? $"unknown command or option '{directory}'; see skein --help"
-            : $"there is no folder {directory}: name that of a run, as in runs/digits-1");
+            : $"the directory {directory} does not exist: pass a run directory, for example runs/digits-1");
     }
 
     /// <summary>Returns what its ranks have recorded.</summary>
@@ -30,6 +30,7 @@ internal static class RunArgument
         IReadOnlyList<FlightRecording> recordings = FlightRecording.ReadAll(directory, CommandLine.Report);
         return recordings.Count > 0
             ? recordings
-            : throw new InvalidDataException($"{directory} has no flight recorder (rank-N.recorder), which every rank leaves there");
+            : throw new InvalidDataException(
+                $"{directory} contains no flight recorder files (rank-N.recorder); check that it is a run directory");
     }
 }

@@ -80,7 +80,7 @@ internal static class RunTable
             ]);
         }
 
-        if (ranks.Count > MostRanks) table.Caption = new TableTitle($"and {ranks.Count - MostRanks} more ranks, which wait more");
+        if (ranks.Count > MostRanks) table.Caption = new TableTitle($"and {ranks.Count - MostRanks} more ranks with longer waits");
         return table;
     }
 

@@ -60,6 +60,6 @@ internal static class TopCommand
         if (job is not null) return Directory.Exists(Path.Combine(Runs, job)) ? Path.Combine(Runs, job) : RunArgument.Checked(job);
         string[] all = Directory.Exists(Runs) ? [.. Directory.EnumerateDirectories(Runs).Where(RunState.IsRun)] : [];
         return all.MaxBy(static run => RunState.Read(run).Changed)
-            ?? throw new UsageException($"there is no run in {Runs}: name the folder of one");
+            ?? throw new UsageException($"no run found in {Runs}: pass a run directory");
     }
 }

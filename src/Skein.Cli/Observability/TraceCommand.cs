@@ -49,13 +49,13 @@ internal static class TraceCommand
 
     private static IEnumerable<string> Lines(TraceSummary summary)
     {
-        yield return $"{summary.Steps} steps of {Time(summary.StepSeconds)}";
+        yield return $"{summary.Steps} steps, {Time(summary.StepSeconds)} per step";
         yield return "";
         string[][] ranks =
         [
             [
                 "a step", "data", "forward", "backward", "communication", "optimizer", "checkpoint", "other", "collectives",
-                "beside computing",
+                "overlapped",
             ],
             .. summary.Ranks.Select(static rank => (string[])
             [
@@ -65,7 +65,7 @@ internal static class TraceCommand
         ];
         foreach (string line in CheckpointCommand.Columns(ranks)) yield return line;
         yield return "";
-        yield return "what decides how long it takes: " + string.Join(
+        yield return "critical path: " + string.Join(
             ", ", summary.CriticalPath.Take(PartsShown).Select(static part =>
                 Text($"{part.Share:0%} {part.Phase}{(part.Rank is { } rank ? $" of rank {rank}" : "")}")));
         foreach (RankSummary rank in summary.Ranks.Skip(1)) yield return Clock(rank, summary.Ranks[0].Rank);
@@ -78,12 +78,12 @@ internal static class TraceCommand
                 .Select(static module => (string[])[module.Name, Time(module.Forward), Time(module.Backward)]),
         ];
         foreach (string line in CheckpointCommand.Columns(modules)) yield return line;
-        if (summary.Modules.Count > ModulesShown) yield return $"and {summary.Modules.Count - ModulesShown} more: --json has all";
+        if (summary.Modules.Count > ModulesShown) yield return $"and {summary.Modules.Count - ModulesShown} more; use --json to see all";
     }
 
     private static string Clock(RankSummary rank, int first) => rank is { ClockLeast: { } least, ClockMost: { } most }
         ? Text($"the clock of rank {rank.Rank} is {least * 1e6:0.0} to {most * 1e6:0.0} µs behind that of rank {first}")
-        : $"nothing is known of the clock of rank {rank.Rank}";
+        : $"the clock offset of rank {rank.Rank} is unknown";
 
     private static string Time(double seconds) => seconds < 1e-3 ? Text($"{seconds * 1e6:0} µs") : Text($"{seconds * 1e3:0.00} ms");
 

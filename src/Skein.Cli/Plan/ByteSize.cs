@@ -22,7 +22,8 @@ internal static class ByteSize
             break;
         }
 
-        throw new UsageException($"{option} is '{text}': give a number above 0 and its unit, as in 24GiB (B, KiB, MiB, GiB or TiB)");
+        throw new UsageException(
+            $"{option} is '{text}': expected a positive size with a unit (B, KiB, MiB, GiB or TiB), for example 24GiB");
     }
 
     /// <summary>Returns the number for people to read.</summary>

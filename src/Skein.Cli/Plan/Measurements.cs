@@ -81,7 +81,7 @@ internal static class Measurements
                 string? said = outcome.FailedRank is { } failed
                     ? outcome.LastLines[failed].LastOrDefault(static line => line.StartsWith(CommandLine.Prefix, StringComparison.Ordinal))
                     : null;
-                throw new InvalidOperationException(said?[CommandLine.Prefix.Length..] ?? $"measuring failed: {outcome.Failure}");
+                throw new InvalidOperationException(said?[CommandLine.Prefix.Length..] ?? $"the measurement run failed: {outcome.Failure}");
             }
 
             return await File.ReadAllTextAsync(Path.Combine(directory, file));

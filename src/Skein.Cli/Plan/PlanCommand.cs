@@ -25,7 +25,7 @@ internal static class PlanCommand
         if (possible.Count == 0)
         {
             throw new InvalidOperationException(
-                $"{options.Workers} workers cannot share this training: "
+                $"no parallelization plan is possible with {options.Workers} workers: "
                 + $"{string.Join("; ", impossible.Select(static entry => $"{entry.Plan.Mesh}: {entry.Reason}"))}");
         }
 
@@ -45,8 +45,8 @@ internal static class PlanCommand
         return fits
             ? 0
             : throw new InvalidOperationException(
-                $"nothing fits into {ByteSize.Format(options.MemoryBytes)} a worker: the smallest, {best.Plan}, "
-                + $"needs {ByteSize.Format(best.MemoryBytes)}, {ByteSize.Format(best.MemoryBytes - options.MemoryBytes)} more; "
-                + "use more workers or a smaller --batch-size");
+                $"nothing fits into {ByteSize.Format(options.MemoryBytes)} per worker: the smallest plan, {best.Plan}, needs "
+                + $"{ByteSize.Format(best.MemoryBytes)} ({ByteSize.Format(best.MemoryBytes - options.MemoryBytes)} too much); use more "
+                + "workers or a smaller --batch-size");
     }
 }

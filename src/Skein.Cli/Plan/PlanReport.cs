@@ -64,9 +64,9 @@ internal sealed record PlanReport(
 
         string memory = ByteSize.Format(MemoryBytes);
         writer.WriteLine(Invariant(
-            $"{Workload} {Model}, {Workers} workers with {memory} each, batches of {BatchSize}; sent per worker and step"));
+            $"{Workload} {Model}, {Workers} workers with {memory} each, batch size {BatchSize}; MB sent is per worker and step"));
         console.Write(table);
-        if (!all && Plans.Count > ShownPlans) writer.WriteLine(Invariant($"and {Plans.Count - ShownPlans} more: --verbose"));
+        if (!all && Plans.Count > ShownPlans) writer.WriteLine(Invariant($"and {Plans.Count - ShownPlans} more; use --verbose to see all"));
         foreach (ImpossibleRow row in Impossible ?? [])
         {
             writer.WriteLine(Invariant($"not {row.Mesh}{(row.Zero is { } zero ? $" zero {zero}" : "")}: {row.Reason}"));

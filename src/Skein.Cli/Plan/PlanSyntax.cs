@@ -60,7 +60,7 @@ internal static class PlanSyntax
         steps >= FewestCheckSteps
             ? steps
             : throw new UsageException(
-                $"{Check.Name} is {steps}: give at least {FewestCheckSteps} steps, because the first ones are slower");
+                $"{Check.Name} is {steps}: it must be at least {FewestCheckSteps}, because the first steps are slower");
 
     private static NetworkEmulation? ReadLink(ParseResult parsed)
     {

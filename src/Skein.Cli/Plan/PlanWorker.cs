@@ -30,7 +30,7 @@ internal static class PlanWorker
         {
             string directory = Environment.GetEnvironmentVariable("SKEIN_RUN_DIR")
                 ?? throw new InvalidOperationException(
-                    "SKEIN_RUN_DIR is not set: skein plan starts its own workers, and runs in no other job");
+                    "SKEIN_RUN_DIR is not set: skein plan starts its own workers and cannot run under another launcher");
             string json = JsonSerializer.Serialize(profile with { MayBeDivided = training.Workload.Evaluate is null });
             await File.WriteAllTextAsync(Path.Combine(directory, ProfileFile), json);
         }

@@ -27,7 +27,11 @@ internal static class TrialRun
             Task<string> errors = process.StandardError.ReadToEndAsync();
             await process.StandardOutput.ReadToEndAsync();
             await process.WaitForExitAsync();
-            if (process.ExitCode != 0) throw new InvalidOperationException($"the best plan does not run: {(await errors).Trim()}");
+            if (process.ExitCode != 0)
+            {
+                throw new InvalidOperationException($"the trial run of the best plan failed: {(await errors).Trim()}");
+            }
+
             JsonElement summary = JsonDocument.Parse(await File.ReadAllTextAsync(Path.Combine(directory, "summary.json"))).RootElement;
             double[] ends = [.. File.ReadLines(Path.Combine(directory, "metrics.jsonl"))
                 .Select(static line => JsonDocument.Parse(line).RootElement)

@@ -26,7 +26,7 @@ internal static class ServerSyntax
         "--consistency", "C", "Consistency model: bsp (synchronous), ssp:BOUND (bounded staleness) or async [default: bsp]");
     private static readonly Option<string?> Weighting = NewOption.Text(
         "--staleness-weighting", "W",
-            "How stale gradients are down-weighted: none, inverse, exponential:RATE or polynomial:ALPHA [default: none]");
+        "How stale gradients are down-weighted: none, inverse, exponential:RATE or polynomial:ALPHA [default: none]");
     private static readonly Option<string?> Optimizer = NewOption.Text(
         "--server-optimizer", "O",
         "Optimizer on the servers: sgd, momentum, adam, amsgrad or adagrad, with optional settings as in adam,weight-decay=0.01 [default: "

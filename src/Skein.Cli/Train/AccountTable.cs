@@ -10,15 +10,15 @@ internal static class AccountTable
         Phase("data", static phases => phases.Data),
         Phase("forward", static phases => phases.Forward),
         Phase("backward", static phases => phases.Backward),
-        Phase("copies of gradients", static phases => phases.Copies),
-        Phase("waiting for others", static phases => phases.Communication),
+        Phase("gradient copies", static phases => phases.Copies),
+        Phase("communication wait", static phases => phases.Communication),
         Phase("optimizer", static phases => phases.Optimizer),
         Phase("checkpoints", static phases => phases.Checkpoint),
-        Phase("all else", static phases => phases.Other - phases.Copies),
+        Phase("other", static phases => phases.Other - phases.Copies),
         ("wall time", static account => account.WallTime.TotalMilliseconds),
-        ("  without a core", static account => account.CoreWait.TotalMilliseconds),
+        ("  waiting for CPU", static account => account.CoreWait.TotalMilliseconds),
         ("  in the kernel", static account => account.KernelTime.TotalMilliseconds),
-        ("page faults, number", static account => account.PageFaults),
+        ("page faults (count)", static account => account.PageFaults),
     ];
 
     /// <summary>Returns the table of all workers' accounts, from this one's. All of them call it.</summary>
@@ -28,7 +28,7 @@ internal static class AccountTable
         double[][] workers = [.. strategy.Gather(mine)];
         return string.Join('\n', Rows
             .Select((row, place) => Line(row.Name, workers.Select(worker => $"{worker[place]:0.000}")))
-            .Prepend(Line("ms a step", workers.Select(static (_, rank) => $"rank {rank}"))));
+            .Prepend(Line("ms per step", workers.Select(static (_, rank) => $"rank {rank}"))));
     }
 
     private static (string, Func<StepAccount, double>) Phase(string name, Func<StepPhases, TimeSpan> of) =>

@@ -16,7 +16,7 @@ internal static class CompressionSyntax
 
     private static readonly Option<int?> Warmup = NewOption.Number<int?>(
         "--compression-warmup", "K",
-            "Number of warm-up steps over which top-k reduces the fraction it sends from 25% to RATIO [default: 0]");
+        "Number of warm-up steps over which top-k reduces the fraction it sends from 25% to RATIO [default: 0]");
     private static readonly Option<double?> Clip = NewOption.Number<double?>(
         "--compression-clip", "NORM", "Clip each bucket's gradient norm to this value before compression [default: no clipping]");
 
@@ -50,6 +50,7 @@ internal static class CompressionSyntax
         if (asked.Compression?.Rules.Unmatched(names).FirstOrDefault() is not { } text) return;
         string some = string.Join(", ", names.Take(NamesShown)) + (names.Length > NamesShown ? ", …" : "");
         throw new UsageException(
-            $"--compression is {asked.Compression.Rules}, but no parameter of {asked.Model} has '{text}' in its name: they are {some}");
+            $"--compression is {asked.Compression.Rules}, but no parameter name of {asked.Model} contains '{text}'; the parameters are "
+            + $"{some}");
     }
 }

@@ -16,9 +16,9 @@ internal static class DeviceChoice
             ? new Device(DeviceType.CUDA, localRank)
             : throw new InvalidOperationException(
                 count == 0
-                    ? "--device cuda: LibTorch finds no GPU here; it needs NVIDIA's driver and a CUDA package of LibTorch instead of the "
-                        + "CPU one, or use --device cpu"
-                    : $"--device cuda: local rank {localRank} has no GPU, since this machine has {count}; "
-                        + $"use at most {count} workers here");
+                    ? "--device cuda: LibTorch found no GPU; install the NVIDIA driver and replace the CPU package of LibTorch with a CUDA "
+                        + "package, or use --device cpu"
+                    : $"--device cuda: local rank {localRank} has no GPU, because this machine has only {count}; use at most {count} "
+                        + "workers per machine");
     }
 }

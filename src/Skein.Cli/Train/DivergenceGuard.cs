@@ -51,7 +51,7 @@ internal sealed class DivergenceGuard(ProcessGroup? group, int rank, double lear
             $"training diverged: the loss on the test data is {evaluation.Loss} after step {steps}; {Remedy}");
     }
 
-    private string Remedy => $"give a --learning-rate below {learningRate}, or --allow-non-finite to train on";
+    private string Remedy => $"use a --learning-rate below {learningRate}, or pass --allow-non-finite to continue anyway";
 
     private InvalidOperationException Diverged(double value, long step) =>
         new($"training diverged: the loss is {value} in step {step}{Where()}; {Remedy}");

@@ -23,7 +23,7 @@ internal static class LanguageSyntax
         if (workload.Language is null)
         {
             return All.FirstOrDefault(parsed.IsWritten) is { } given
-                ? throw new UsageException($"{given.Name} needs a language model; {workload.Name} is none")
+                ? throw new UsageException($"{given.Name} applies only to language models, and {workload.Name} is not one")
                 : workload;
         }
 

@@ -103,7 +103,8 @@ internal sealed class RunDirectory : IDisposable
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
-            CommandLine.Report($"the checkpoint after step {index.Step} is complete, but not listed: {error.Message}");
+            CommandLine.Report(
+                $"the checkpoint for step {index.Step} was saved, but could not be recorded in the run directory: {error.Message}");
         }
     }
 

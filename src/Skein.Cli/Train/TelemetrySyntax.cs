@@ -25,7 +25,7 @@ internal static class TelemetrySyntax
         if (parsed.GetValue(Collector) is not { } text) return new TelemetrySettings(port, null);
         return Uri.TryCreate(text, UriKind.Absolute, out Uri? url) && url.Scheme is "http" or "https"
             ? new TelemetrySettings(port, url)
-            : throw new UsageException($"{Collector.Name} is '{text}': give an address, as in http://localhost:4317");
+            : throw new UsageException($"{Collector.Name} is '{text}': expected an http or https URL, for example http://localhost:4317");
     }
 }
 

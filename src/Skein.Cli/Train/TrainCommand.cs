@@ -56,7 +56,7 @@ internal static class TrainCommand
         catch (TrainingCanceledException error) when (error.SavedStep is { } step)
         {
             // A launcher shows what rank 0 says.
-            CommandLine.Report($"the training was told to end after step {step}, and is saved: --resume goes on from there");
+            CommandLine.Report($"training was stopped after step {step} and a checkpoint was saved: rerun with --resume to continue");
             return CommandLine.Saved;
         }
         catch (Exception error) when (interruption.Token.IsCancellationRequested && error is SkeinException or OperationCanceledException)
@@ -97,7 +97,8 @@ internal static class TrainCommand
         LaunchOutcome outcome = await Launcher.RunAsync(launch);
         if (view is not null) await view.DisposeAsync();
         string trace = Path.Combine(directory, ChromeTrace.FileName);
-        if (options.Trace is not null && File.Exists(trace)) Console.Error.WriteLine($"trace in {trace}: ui.perfetto.dev shows it");
+        if (options.Trace is not null && File.Exists(trace)) Console.Error.WriteLine(
+            $"trace written to {trace}: open it at ui.perfetto.dev");
         if (outcome.ExitCode is 0 or CommandLine.Saved || outcome.IsInterrupted) return outcome.ExitCode;
         Report(outcome, directory, launch.Servers is not null);
         return outcome.ExitCode == CommandLine.BadUsage ? CommandLine.BadUsage : CommandLine.Failed;

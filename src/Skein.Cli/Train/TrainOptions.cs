@@ -131,8 +131,8 @@ internal sealed record TrainOptions
         string workers = sharing == WorldSize ? $"{sharing} workers" : $"{sharing} data-parallel workers";
         string nearest = share == 0 ? $"{sharing}" : $"{share * sharing} or {(share + 1) * sharing}";
         throw new UsageException(
-            $"a batch of {BatchSize} does not divide by {workers} ({BatchSize} = {sharing} * {share} + {rest}): "
-            + $"use --batch-size {nearest}, or another number of workers");
+            $"the batch size {BatchSize} is not divisible by {workers} ({BatchSize} = {sharing} * {share} + {rest}): use --batch-size "
+            + $"{nearest}, or a different number of workers");
     }
 
     /// <summary>Checks the options for workers that never meet while they train.</summary>
@@ -141,7 +141,8 @@ internal sealed record TrainOptions
     public void RefuseEvaluations(string reason)
     {
         if (EvaluateEvery is not { } every) return;
-        throw new UsageException($"--evaluate-every is {every}, but with {reason} the workers do not meet before the end: leave it out");
+        throw new UsageException(
+            $"--evaluate-every is {every}, but with {reason} the workers do not synchronize until the end: remove the option");
     }
 
     /// <summary>Returns these options once it is known that the strategy's workers can share a step.</summary>
@@ -153,7 +154,7 @@ internal sealed record TrainOptions
         return GradientAccumulation <= share
             ? this
             : throw new UsageException(
-                $"--gradient-accumulation is {GradientAccumulation}, but each worker has only {share} samples of a step "
-                + $"({BatchSize} / {sharing})");
+                $"--gradient-accumulation is {GradientAccumulation}, but each worker has only {share} samples per step ({BatchSize} / "
+                + $"{sharing})");
     }
 }

@@ -188,21 +188,21 @@ internal sealed record TrainSummary
 
     private string Recommendation => TestRmse is null
         ? ""
-        : $"\ntest RMSE {TestRmse:0.0000} (the mean for everyone {BaselineRmseGlobalMean:0.0000}, "
-            + $"biases only {BaselineRmseBiases:0.0000}), recall at 10 {RecallAt10:0.0000}";
+        : $"\ntest RMSE {TestRmse:0.0000} (global-mean baseline {BaselineRmseGlobalMean:0.0000}, biases only {BaselineRmseBiases:0.0000}), "
+            + $"recall at 10 {RecallAt10:0.0000}";
 
     private string Federation => Rounds is null
         ? ""
         : $"\n{Rounds} rounds with {ClientsPerRound} of {Clients} clients, {BytesUp / 1e6:0.0} MB up, {BytesDown / 1e6:0.0} MB down"
             + (WorstDecileAccuracy is { } worst
-                ? $"; accuracy for the clients {ClientAccuracies!.Average():0.0000} on average, {worst:0.0000} for the worst tenth"
+                ? $"; client accuracy {ClientAccuracies!.Average():0.0000} on average, {worst:0.0000} for the worst 10%"
                 : "")
             + (Epsilon is { } spent ? $"\nepsilon {spent:0.####} at delta {Delta}, noise multiplier {NoiseMultiplier:0.#####}" : "");
 
     private string Language => Perplexity is null
         ? ""
-        : $"\nperplexity {Perplexity:0.00} a token ({TestLoss / Math.Log(2):0.000} bits); "
-            + $"{TokensPerSecond:0} tokens/s, {ModelFlopsUtilization:P0} of the processors' peak";
+        : $"\nperplexity {Perplexity:0.00} ({TestLoss / Math.Log(2):0.000} bits per token); {TokensPerSecond:0} tokens/s, "
+            + $"{ModelFlopsUtilization:P0} model FLOPs utilization";
 
     /// <summary>Returns the few numbers that a person looks for first.</summary>
     public string ForPeople()

@@ -27,8 +27,8 @@ internal static class TrainSyntax
     /// <summary>The strategy; its help depends on it.</summary>
     public static readonly Option<string?> Strategy = NewOption.Text(
         "--strategy", "S",
-            $"Distribution strategy: {StrategyTable.Names}. Combine with --help to list only that strategy's options [default: single for "
-            + "one worker, otherwise ddp]");
+        $"Distribution strategy: {StrategyTable.Names}. Combine with --help to list only that strategy's options [default: single for "
+        + "one worker, otherwise ddp]");
 
     public static readonly Option<int?> Epochs = NewOption.Number<int?>(
         "--epochs", "E", "Number of epochs [default: set by the workload]");
@@ -190,6 +190,6 @@ internal static class TrainSyntax
         }
 
         throw new UsageException(
-            $"--straggler is '{text}': give RANK:FACTOR, with a rank from 0 to {worldSize - 1} and a factor from 1 to {MostSlowdown}");
+            $"--straggler is '{text}': expected RANK:FACTOR, with a rank from 0 to {worldSize - 1} and a factor from 1 to {MostSlowdown}");
     }
 }

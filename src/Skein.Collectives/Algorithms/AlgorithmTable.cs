@@ -50,7 +50,9 @@ public sealed class AlgorithmTable
         }
         catch (Exception error) when (error is IOException or JsonException or UnauthorizedAccessException)
         {
-            throw new RendezvousException($"{FilePath} cannot be read ({error.Message}); delete it, or calibrate again", error);
+            throw new RendezvousException(
+                $"cannot read the all-reduce calibration file {FilePath} ({error.Message}); delete it, or rerun skein bench allreduce "
+                + "--calibrate", error);
         }
     }
 
@@ -65,7 +67,8 @@ public sealed class AlgorithmTable
         catch (Exception error) when (error is FormatException or IndexOutOfRangeException or OverflowException)
         {
             throw new RendezvousException(
-                $"{FilePath} holds '{row}', which is no table of algorithms; delete it, or calibrate again", error);
+                $"the all-reduce calibration file {FilePath} has the invalid row '{row}'; delete it, or rerun skein bench allreduce "
+                + "--calibrate", error);
         }
     }
 

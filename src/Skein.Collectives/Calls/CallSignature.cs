@@ -78,7 +78,7 @@ internal struct CallSignature : IEquatable<CallSignature>
     /// <summary>The call as a person would write it: <c>AllReduce #17 (float32 × 1,024, sum, ring)</c>.</summary>
     public override readonly string ToString()
     {
-        if (Magic != MagicValue) return "something that is no collective of this version";
+        if (Magic != MagicValue) return "an unrecognized collective (possibly from another version of Skein)";
         var culture = CultureInfo.InvariantCulture;
         string call = string.Create(culture, $"{Code} #{Sequence}");
         if (Code == CollectiveCode.Barrier) return call;

@@ -18,17 +18,17 @@ internal static class CollectiveInstruments
     private static readonly Dictionary<CollectiveCode, long> Totals = [];
 
     private static readonly Histogram<double> Duration = Meter.CreateHistogram<double>(
-        "skein.collective.duration", "s", "Time that this rank spent in a collective, waiting for the others included", null,
+        "skein.collective.duration", "s", "Time this rank spent in a collective, including waiting for other ranks", null,
         new InstrumentAdvice<double>
         {
             HistogramBucketBoundaries = [1e-5, 3e-5, 1e-4, 3e-4, 1e-3, 3e-3, 0.01, 0.03, 0.1, 0.3, 1, 3, 10, 30],
         });
     private static readonly ObservableCounter<long> Bytes = Meter.CreateObservableCounter(
-        "skein.collective.size", Sizes, "By", "Size of the buffers that the ranks agreed on in their collectives");
+        "skein.collective.size", Sizes, "By", "Total size of the buffers passed to collectives");
     private static readonly Counter<long> LinkBytes = Meter.CreateCounter<long>(
-        "skein.link.io", "By", "Bytes that this rank has sent to another one over TCP");
+        "skein.link.io", "By", "Bytes this rank sent to another rank over TCP");
     private static readonly Counter<double> LinkTime = Meter.CreateCounter<double>(
-        "skein.link.busy", "s", "Time that the network took for them");
+        "skein.link.busy", "s", "Time the TCP link to another rank was busy sending");
 
     /// <summary>True if anybody listens.</summary>
     public static bool AreHeard => Duration.Enabled || Bytes.Enabled;

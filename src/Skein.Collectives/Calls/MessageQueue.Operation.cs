@@ -23,7 +23,8 @@ internal sealed unsafe partial class MessageQueue
         {
             if (magic != MagicValue || Bytes is < 0 or > int.MaxValue)
             {
-                throw new CollectiveMismatchException("a message did not begin where it should; is another version of Skein in this job?");
+                throw new CollectiveMismatchException(
+                    "received a message with an invalid header; check that all ranks run the same version of Skein");
             }
         }
     }
@@ -79,8 +80,8 @@ internal sealed unsafe partial class MessageQueue
             {
                 throw new CollectiveMismatchException(
                     $"rank {from} of {group} sent {envelope.Bytes / ((ElementType)envelope.Type).Size():N0} × "
-                    + $"{((ElementType)envelope.Type).ToString().ToLowerInvariant()} with tag {tag}, "
-                    + $"but this rank receives at most {Length / type.Size():N0} × {type.ToString().ToLowerInvariant()}");
+                    + $"{((ElementType)envelope.Type).ToString().ToLowerInvariant()} with tag {tag}, but this rank's receive buffer holds "
+                    + $"at most {Length / type.Size():N0} × {type.ToString().ToLowerInvariant()}");
             }
 
             Peer = from;

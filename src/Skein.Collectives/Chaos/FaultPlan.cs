@@ -21,7 +21,8 @@ public sealed class FaultPlan
         string[] written = text.Split(';', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries);
         rules = [.. written.Select(rule => new FaultRule(rule, ranks))];
         if (rules.Length > 0) return;
-        throw new FormatException("no fault is asked for: write one, as in kill:every=30s, or several with ; between");
+        throw new FormatException(
+            "the fault specification is empty: list at least one fault, for example kill:every=30s (separate several with ;)");
     }
 
     /// <summary>The text that was asked for, as in <c>kill:every=30s; slow:rank=1,factor=3</c>.</summary>

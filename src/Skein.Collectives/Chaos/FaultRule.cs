@@ -48,7 +48,7 @@ internal sealed class FaultRule
         string[] parts = text.Split(':', 2, StringSplitOptions.TrimEntries);
         form = Array.Find(Forms, form => form.Name == parts[0])
             ?? throw new FormatException(
-                $"there is no fault '{parts[0]}': choose one of {string.Join(", ", Forms.Select(static form => form.Name))}");
+                $"unknown fault '{parts[0]}'; choose one of: {string.Join(", ", Forms.Select(static form => form.Name))}");
         foreach (string setting in parts.Length == 1 ? [] : parts[1].Split(',', StringSplitOptions.TrimEntries)) Add(setting);
         CheckWhen();
         if (form.Needed is { } needed && !values.ContainsKey(needed)) throw Lacks(needed);
@@ -65,7 +65,7 @@ internal sealed class FaultRule
         };
         if (every is null) return;
         if (length is null && fault.Stays) throw Lacks("for");
-        if (length >= every) throw Wrong("for", $"a time below that of every={values["every"]}");
+        if (length >= every) throw Wrong("for", $"a duration shorter than every={values["every"]}");
     }
 
     public FaultKind Kind => fault.Kind;
@@ -96,15 +96,20 @@ internal sealed class FaultRule
     {
         string[] parts = setting.Split('=', 2, StringSplitOptions.TrimEntries);
         string name = parts[0];
-        if (parts.Length == 1) throw new FormatException($"the fault '{text}' has '{setting}': write NAME=VALUE, as in every=30s");
+        if (parts.Length == 1)
+        {
+            throw new FormatException(
+                $"the fault '{text}' has the invalid setting '{setting}': expected NAME=VALUE, for example every=30s");
+        }
+
         if (!form.Settings.Contains(name))
         {
             throw new FormatException(
-                $"the fault '{text}' has {name}=, which {form.Name} does not take: "
-                + $"choose from {string.Join(", ", form.Settings.Select(static known => $"{known}="))}");
+                $"the fault '{text}' has {name}=, which {form.Name} does not accept; choose from: "
+                + $"{string.Join(", ", form.Settings.Select(static known => $"{known}="))}");
         }
 
-        if (!values.TryAdd(name, parts[1])) throw new FormatException($"the fault '{text}' has {name}= twice: write it once");
+        if (!values.TryAdd(name, parts[1])) throw new FormatException($"the fault '{text}' sets {name}= more than once");
     }
 
     private void CheckWhen()
@@ -113,8 +118,8 @@ internal sealed class FaultRule
         if (given.Length == 1 || (given.Length == 0 && form.Kind == FaultKind.Slow)) return;
         string[] possible = [.. Whens.Where(form.Settings.Contains).Select(static when => $"{when}={Examples[when]}")];
         throw new FormatException(
-            $"the fault '{text}' {(given.Length == 0 ? "does not say" : "says twice")} when it happens: "
-            + $"write one of {string.Join(", ", possible)}");
+            $"the fault '{text}' {(given.Length == 0 ? "has no trigger" : "has more than one trigger")}: specify exactly one of "
+            + $"{string.Join(", ", possible)}");
     }
 
     private TimeSpan? Time(string name)
@@ -123,7 +128,7 @@ internal sealed class FaultRule
         double? seconds = Quantity.Parse(value, Times);
         return seconds is > 0 and <= LongestSeconds
             ? TimeSpan.FromSeconds(seconds.Value)
-            : throw Wrong(name, "a time above 0 with its unit (ms, s or min)");
+            : throw Wrong(name, "a positive duration with a unit (ms, s or min)");
     }
 
     private long? Number(string name, long least, long most)
@@ -131,7 +136,7 @@ internal sealed class FaultRule
         if (!values.TryGetValue(name, out string? value)) return null;
         return long.TryParse(value, NumberStyles.None, CultureInfo.InvariantCulture, out long number) && number >= least && number <= most
             ? number
-            : throw Wrong(name, most == long.MaxValue ? $"a whole number from {least}" : $"a whole number from {least} to {most}");
+            : throw Wrong(name, most == long.MaxValue ? $"an integer of at least {least}" : $"an integer from {least} to {most}");
     }
 
     private double? Factor()
@@ -143,10 +148,10 @@ internal sealed class FaultRule
             : throw Wrong("factor", $"a number from 1 to {MostSlowdown}");
     }
 
-    private FormatException Lacks(string name) => new($"the fault '{text}' lacks {name}=: add it, as in {name}={Examples[name]}");
+    private FormatException Lacks(string name) => new($"the fault '{text}' is missing {name}=, for example {name}={Examples[name]}");
 
     private FormatException Wrong(string name, string right) =>
-        new($"the fault '{text}' has {name}={values[name]}: give {right}, as in {name}={Examples[name]}");
+        new($"the fault '{text}' has {name}={values[name]}: expected {right}, for example {name}={Examples[name]}");
 
     /// <param name="Name">As it is written.</param>
     /// <param name="Kind">What it is.</param>

@@ -108,7 +108,7 @@ public sealed class InjectedFaults
                 break;
             case FaultKind.Stop:
             default:
-                throw new InvalidOperationException($"a process does not {fault.Kind} itself");
+                throw new InvalidOperationException($"the fault {fault.Kind} cannot be injected from inside the target process");
         }
     }
 

@@ -47,7 +47,8 @@ public sealed class ReedSolomon
         if (from.Length != DataBlocks || from.ToArray().Distinct().Count() != DataBlocks)
         {
             throw new ArgumentException(
-                $"{DataBlocks} different blocks make another, but [{string.Join(", ", from.ToArray())}] are given", nameof(from));
+                $"reconstructing a block needs {DataBlocks} distinct source blocks, but got "
+                + $"[{string.Join(", ", from.ToArray())}]", nameof(from));
         }
 
         // Gauss and Jordan's elimination: an equation for each block of data, with the factors as the unknowns.

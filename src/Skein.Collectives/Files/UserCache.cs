@@ -29,8 +29,8 @@ public static class UserCache
         string fallback = MakePrivate(Temporary);
         if (Interlocked.Exchange(ref told, 1) == 0)
         {
-            string why = usual is null ? "there is no home folder" : $"{usual} cannot be written";
-            Console.Error.WriteLine($"skein: {why}, so what can be made again goes to {fallback}");
+            string why = usual is null ? "there is no home directory" : $"{usual} is not writable";
+            Console.Error.WriteLine($"skein: {why}; using {fallback} as the cache directory");
         }
 
         return Path.Combine(fallback, name);
@@ -85,7 +85,7 @@ public static class UserCache
         }
 
         throw new IOException(
-            $"{folder} belongs to somebody else and there is no other folder for caches: set XDG_CACHE_HOME to one that can be written");
+            $"the fallback cache directory {folder} belongs to another user: set XDG_CACHE_HOME to a writable directory");
     }
 
     [DllImport("libc", EntryPoint = "geteuid")]

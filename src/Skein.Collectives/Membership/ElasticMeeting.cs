@@ -33,7 +33,7 @@ internal sealed class ElasticMeeting(RankMembership member, Pulse pulse)
         {
             if (await pulse.ListenAsync([(process, member.Options.Restarts)], cancellationToken).ConfigureAwait(false) is [Liveness.Ended])
             {
-                throw new PeerLostException($"process {process} was cut off from its job, which has another one in its place since");
+                throw new PeerLostException($"process {process} lost contact with its job, and another process has replaced it");
             }
 
             long number = await Generation.CurrentAsync(store, job, cancellationToken).ConfigureAwait(false);
@@ -129,11 +129,11 @@ internal sealed class ElasticMeeting(RankMembership member, Pulse pulse)
 
     private string TooFew(int count, int[] missing)
     {
-        string who = missing.Length > 0 ? $", and not process {string.Join(", ", missing)}" : "";
+        string who = missing.Length > 0 ? $"; missing: process {string.Join(", ", missing)}" : "";
         return string.Create(
             CultureInfo.InvariantCulture,
-            $"process {process} waited {member.Options.Timeout.TotalSeconds:0.###} s for an elastic job of {size} ranks to go on, but ")
-            + $"only {count} {(count == 1 ? "was" : "were")} there{who}";
+            $"process {process} waited {member.Options.Timeout.TotalSeconds:0.###} s for an elastic job of {size} ranks to form, but ")
+            + $"only {count} joined{who}";
     }
 
     /// <summary>The numbers of those who have not ended and are not there, though they are expected: some give signs of life.</summary>

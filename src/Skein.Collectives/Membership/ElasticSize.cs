@@ -44,7 +44,7 @@ public sealed record ElasticSize
         string[] parts = text.Split(':');
         return parts.Length == 2 && Number(parts[0]) is { } least && Number(parts[1]) is { } most && least >= 1 && most >= least
             ? new ElasticSize(least, most)
-            : throw new FormatException($"an elastic job of '{text}' workers: give the least and the most, as in 2:8");
+            : throw new FormatException($"invalid elastic size '{text}': expected MIN:MAX workers, for example 2:8");
 
         static int? Number(string text) =>
             int.TryParse(text, NumberStyles.None, CultureInfo.InvariantCulture, out int number) ? number : null;

@@ -20,7 +20,8 @@ internal sealed record Entrant(int Process, int Restarts, RankAddress Address, s
         return parts.Length == 3 && int.TryParse(parts[0], CultureInfo.InvariantCulture, out int process)
             && int.TryParse(parts[1], CultureInfo.InvariantCulture, out int restarts)
             ? new Entrant(process, restarts, RankAddress.Decode(Encoding.UTF8.GetBytes(parts[2])), text)
-            : throw new RendezvousException("the store holds a malformed entry; is another version of Skein in this job?");
+            : throw new RendezvousException(
+                "the rendezvous store contains a malformed entry; check that all ranks run the same version of Skein");
     }
 
     /// <summary>Reads the ranks of a generation, as its outcome names them.</summary>

@@ -74,8 +74,7 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
             if (outcome == $"{Superseded}{rank}")
             {
                 throw new RendezvousException(
-                    $"another process has joined the job as rank {rank} while this one waited for the others: "
-                    + "give each process a rank of its own");
+                    $"another process joined the job as rank {rank} while this one was waiting: each process needs a unique rank");
             }
 
             // The rank that ended this generation may not have opened the next one yet, or may never do so.

@@ -26,6 +26,7 @@ public sealed record RankAddress(string HostId, string Host, int Port)
         string[] parts = Encoding.UTF8.GetString(bytes).Split('|');
         return parts.Length == 3 && int.TryParse(parts[2], out int port)
             ? new RankAddress(parts[0], parts[1], port)
-            : throw new RendezvousException("the store holds a malformed rank address; is another version of Skein in this job?");
+            : throw new RendezvousException(
+                "the rendezvous store contains a malformed rank address; check that all ranks run the same version of Skein");
     }
 }

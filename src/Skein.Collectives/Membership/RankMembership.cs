@@ -109,7 +109,8 @@ public sealed class RankMembership : IAsyncDisposable
         reader.End();
         return rank >= 0 && rank < Options.WorldSize && rank != Options.Rank
             ? handler(rank, number, socket)
-            : throw new InvalidDataException($"another process says that it is rank {rank}, in a job of {Options.WorldSize}");
+            : throw new InvalidDataException(
+                $"a connecting process claims to be rank {rank}, which is not a valid peer in a job of {Options.WorldSize} ranks");
     });
 
     /// <summary>Connects to the latest process of a rank, and waits for it to join.</summary>
@@ -187,7 +188,7 @@ public sealed class RankMembership : IAsyncDisposable
     {
         string advice = Options.RedisStore is null
             ? string.Create(CultureInfo.InvariantCulture, $"does it reach {Options.MasterAddress}:{Options.MasterPort}?")
-            : $"has it the same SKEIN_REDIS_STORE, and the job id '{Options.JobId}'?";
+            : $"does it have the same SKEIN_REDIS_STORE and the job id '{Options.JobId}'?";
         return new CollectiveTimeoutException(string.Create(
             CultureInfo.InvariantCulture,
             $"rank {Options.Rank} waited {Options.Timeout.TotalSeconds:0.###} s for rank {rank} to join the job of "
@@ -222,14 +223,15 @@ public sealed class RankMembership : IAsyncDisposable
         if (givenStore is null && server is null && Options is { RedisStore: null, MasterPort: 0 })
         {
             throw new RendezvousException(
-                $"rank {Options.Rank} of {Options.WorldSize} has no MASTER_PORT: set MASTER_ADDR and MASTER_PORT to where rank "
-                + "0 is to listen, the same for every rank, or start the job with 'skein launch'");
+                $"rank {Options.Rank} of {Options.WorldSize} has no MASTER_PORT: set MASTER_ADDR and MASTER_PORT on every rank to the "
+                + "address where rank 0 should listen, or start the job with 'skein launch'");
         }
 
         if (Options is { Encryption: true, Transport: TransportKind.Mpi } && Options.LocalWorldSize < Options.WorldSize)
         {
             throw new RendezvousException(
-                "SKEIN_ENCRYPTION is on, but MPI carries its bytes between hosts in the clear: use --transport tcp (SKEIN_TRANSPORT)");
+                "SKEIN_ENCRYPTION is on, but the MPI transport does not encrypt traffic between hosts: use --transport tcp "
+                + "(SKEIN_TRANSPORT)");
         }
 
         JobSecret secret = Options.Secret ?? throw new JobAuthenticationException(

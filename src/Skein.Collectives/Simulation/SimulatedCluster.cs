@@ -31,12 +31,12 @@ public sealed class SimulatedCluster
     {
         if (ranks is < 1 or > MostRanks)
         {
-            throw new ArgumentException($"{ranks} ranks cannot be simulated: give 1 to {MostRanks}");
+            throw new ArgumentException($"cannot simulate {ranks} ranks: the number must be from 1 to {MostRanks}");
         }
 
         if (hosts < 1 || hosts > ranks)
         {
-            throw new ArgumentException($"{ranks} ranks cannot be on {hosts} hosts: give 1 to {ranks}");
+            throw new ArgumentException($"cannot place {ranks} ranks on {hosts} hosts: the number of hosts must be from 1 to {ranks}");
         }
 
         (Ranks, Hosts) = (ranks, hosts);
@@ -77,7 +77,7 @@ public sealed class SimulatedCluster
         get;
         init => field = value is >= 0 and <= 0.5
             ? value
-            : throw new ArgumentException($"a loss of {value} cannot be simulated: give the part of the packets, from 0 to 0.5");
+            : throw new ArgumentException($"cannot simulate a packet loss rate of {value}: it must be from 0 to 0.5");
     }
 
     /// <summary>A rank whose computation takes a factor as long, 1 or more, if the cluster has that rank. Default null: none.</summary>
@@ -124,13 +124,13 @@ public sealed class SimulatedCluster
         long longest = calls.Select(static call => call.Bytes).DefaultIfEmpty().Max();
         if (longest is < 0 or > LargestBuffer)
         {
-            throw new ArgumentException($"a buffer of {longest:N0} bytes cannot be simulated: give 0 to {LargestBuffer:N0}");
+            throw new ArgumentException($"cannot simulate a buffer of {longest:N0} bytes: the size must be from 0 to {LargestBuffer:N0}");
         }
 
         if (algorithm == AllReduceAlgorithm.Direct)
         {
             throw new ArgumentException(
-                "the direct algorithm works in shared memory, over no line that could be simulated: choose another");
+                "the direct algorithm uses shared memory, so it cannot run on a simulated network: choose another algorithm");
         }
 
         AlgorithmTable table = AlgorithmTable.Default(sharedMemory: false, Hosts > 1 && Hosts < Ranks);

@@ -87,7 +87,7 @@ internal sealed class VirtualTime(int ranks)
             return;
         }
 
-        if (left > 0) Fail(new InvalidOperationException($"{left} ranks wait for each other"));
+        if (left > 0) Fail(new InvalidOperationException($"deadlock: {left} ranks are waiting for each other"));
     }
 
     private void Fail(Exception error)

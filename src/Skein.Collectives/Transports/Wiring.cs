@@ -160,7 +160,8 @@ internal sealed class Wiring : IDisposable
         return tag + 1 < largest
             ? (int)tag
             : throw new RendezvousException(
-                $"the job has made {tag / 2:N0} groups, more than MPI has tags for; reuse groups, or use another transport");
+                $"the job has created {tag / 2:N0} process groups, which exhausts MPI's message tags; reuse groups, or use another "
+                + "transport");
     }
 
     private static Transport Tcp(Job job, string context, int[] members, int rank)

@@ -26,9 +26,9 @@ internal static class AgreementChecks
             if (odd < 0) continue;
             return new Finding(
                 "other-learning-rate",
-                $"rank {replay.Ranks[odd]} has the learning rate {rates[odd]:g4} in step {replay.Lines[odd][at].Step}, "
-                + $"and the others {usual:g4}",
-                "give every rank the same optimizer and the same schedule: their copies of the model come apart")
+                $"rank {replay.Ranks[odd]} uses the learning rate {rates[odd]:g4} in step {replay.Lines[odd][at].Step}, but the other "
+                + $"ranks use {usual:g4}",
+                "use the same optimizer and learning-rate schedule on every rank; otherwise their model replicas diverge")
             {
                 Rank = replay.Ranks[odd],
                 Phase = "optimizer",
@@ -55,7 +55,7 @@ internal static class AgreementChecks
             "same-samples",
             $"rank {string.Join(", ", same.Select(place => replay.Ranks[place]))} and rank {replay.Ranks[0]} have the same loss in every "
             + "step: they train on the same samples",
-            "let each rank read a part of its own: Skein gives each its part of one data set, and streams have to be cut by rank")
+            "give each rank different data: Skein shards an indexed dataset automatically, but you must shard a stream by rank yourself")
         {
             Rank = same.Length == 1 ? replay.Ranks[same[0]] : null,
             SinceStep = replay.Lines[0][0].Step,
@@ -81,10 +81,10 @@ internal static class AgreementChecks
             double usual = means.Where((_, other) => other != place).Average(other => other[since..].Average());
             return new Finding(
                 "odd-loss",
-                $"the loss of rank {replay.Ranks[place]} is {own:g3} on average since step {replay.Lines[place][since * length].Step}, "
-                + $"and that of the others {usual:g3}",
-                "see whether this rank's samples and labels are like the others' (units, classes, order), and whether it still has "
-                + "their model (--verify-replicas 100)")
+                $"the loss of rank {replay.Ranks[place]} has averaged {own:g3} since step {replay.Lines[place][since * length].Step}, "
+                + $"compared with {usual:g3} on the other ranks",
+                "check that this rank's samples and labels match those of the other ranks (units, classes, order), and that its model is "
+                + "still in sync (--verify-replicas 100)")
             {
                 Rank = replay.Ranks[place],
                 SinceStep = replay.Lines[place][since * length].Step,

@@ -17,10 +17,10 @@ internal static class ClientChecks
         if (client.Count() < FewestRounds || client.Count() < MostlyOne * odd.Length) yield break;
         yield return new Finding(
             "poisoned-client",
-            $"client {client.Key} changes the model {client.Average(static round => round.LargestUpdateTimesMedian!.Value):0.#} times as "
-            + $"much in a step as most others, in {client.Count()} rounds",
-            $"look at the data and the program of client {client.Key}; let the server bear such clients (--strategy median, trimmed-mean "
-            + "or krum), or limit what one can change (--privacy clients)")
+            $"the per-step update of client {client.Key} is {client.Average(static round => round.LargestUpdateTimesMedian!.Value):0.#} "
+            + $"times as large as the median client's, in {client.Count()} rounds",
+            $"check the data and program of client {client.Key}; use robust aggregation (--strategy median, trimmed-mean or krum), or clip "
+            + "each client's update (--privacy clients)")
         {
             Rank = client.Key,
             SinceStep = client.First().Round,

@@ -19,7 +19,7 @@ public static class Diagnosis
         if (run.Recordings.Count == 0 && run.Steps.Count == 0 && run.Rounds.Count == 0)
         {
             throw new InvalidDataException(
-                $"{directory} is no folder of a run: it has neither flight recorders (rank-N.recorder) nor metrics (metrics.jsonl)");
+                $"{directory} is not a run directory: it has neither flight recorders (rank-N.recorder) nor metrics (metrics.jsonl)");
         }
 
         Finding[] found = [.. EndChecks.Find(run), .. ClientChecks.Find(run.Rounds)];

@@ -14,14 +14,14 @@ internal static partial class EndChecks
     public const string RecorderFarewell = "left the job";
 
     private const string BadDisk =
-        "see the kernel's messages (dmesg) and the disk's own (smartctl -a): copy away what is on it, and write elsewhere (--run-dir, "
+        "check the kernel log (dmesg) and the disk's health (smartctl -a); back up its contents, and write to another disk (--run-dir, "
         + "--checkpoint-dir)";
 
     // By the words that the system has for them.
     private static readonly (string Words, string Cause, string Remedy)[] DiskErrors =
     [
         ("No space left on device", "full-disk",
-            "make space there, keep fewer checkpoints (--keep N), or write them elsewhere (--checkpoint-dir)"),
+            "free up disk space, keep fewer checkpoints (--keep N), or write them elsewhere (--checkpoint-dir)"),
         ("Input/output error", "failing-disk", BadDisk),
         ("Read-only file system", "failing-disk", BadDisk),
     ];
@@ -58,8 +58,7 @@ internal static partial class EndChecks
             ? null
             : new Finding(
                 "non-finite-loss", match.Groups["what"].Value,
-                "look at these samples and at what this layer does to them: a logarithm or root of 0, a division, a learning rate that is "
-                + "too high")
+                "inspect these samples and this layer for a logarithm or square root of 0 or a division by 0, or lower the learning rate")
             {
                 Rank = rank.Rank,
                 SinceStep = long.Parse(match.Groups["step"].ValueSpan, CultureInfo.InvariantCulture),
@@ -75,8 +74,8 @@ internal static partial class EndChecks
             ? null
             : new Finding(
                 "replica-drift", match.Groups["what"].Value,
-                "go on from a checkpoint that was saved before; if it comes back on the same rank, use another machine, and else look for "
-                + "what the program does to the parameters on one rank alone")
+                "resume from an earlier checkpoint; if the same rank drifts again, replace its machine; otherwise look for code that "
+                + "modifies the parameters on only one rank")
             {
                 Rank = int.TryParse(match.Groups["rank"].ValueSpan, CultureInfo.InvariantCulture, out int rank) ? rank : null,
                 SinceStep = long.Parse(match.Groups["step"].ValueSpan, CultureInfo.InvariantCulture),
@@ -98,9 +97,9 @@ internal static partial class EndChecks
         bool isCommon = own.Length == 0 || own.Length == run.Steps.Count;
         return new Finding(
             "non-finite-loss",
-            $"the loss is no number from step {step} on, where it began on {(isCommon ? "every rank" : $"rank {string.Join(", ", own)}")}",
-            "lower the learning rate, or clip gradients; if one rank alone has it, look at its samples: NaN or infinity in the data, a "
-            + "label that is no class")
+            $"the loss is NaN or infinite from step {step} on, starting on {(isCommon ? "every rank" : $"rank {string.Join(", ", own)}")}",
+            "lower the learning rate, or clip gradients; if only one rank is affected, check its samples for NaN, infinity or out-of-range "
+            + "labels")
         {
             Rank = own.Length == 1 && !isCommon ? own[0] : null,
             SinceStep = step,
@@ -127,8 +126,8 @@ internal static partial class EndChecks
         return first is null
             ? null
             : new Finding(
-                "error", $"rank {first.Rank} ended by an error of its own: {first.Ending}",
-                $"see rank-{first.Rank}.log; the other ranks ended because this one did")
+                "error", $"rank {first.Rank} failed first, with this error: {first.Ending}",
+                $"see rank-{first.Rank}.log; the other ranks stopped because this one failed")
             { Rank = first.Rank };
     }
 
@@ -143,7 +142,7 @@ internal static partial class EndChecks
                     .MinBy(static same => same.Count())!,
             ];
             return new Finding(
-                "mismatched-collective", calls, "make the same collectives in the same order and with the same sizes on every rank")
+                "mismatched-collective", calls, "call the same collectives in the same order and with the same sizes on every rank")
             {
                 Rank = odd.Length == 1 && open.Entered.Count > 2 ? odd[0] : null,
             };
@@ -154,7 +153,7 @@ internal static partial class EndChecks
         {
             return new Finding(
                 "missing-collective", calls,
-                $"rank {rank} has to make the call at {call.Site} as well: a condition there differs between the ranks")
+                $"rank {rank} must also make the call at {call.Site}: look for a condition there that differs between ranks")
             {
                 Rank = rank,
                 CostSeconds = waited,
@@ -167,8 +166,8 @@ internal static partial class EndChecks
             ? null
             : new Finding(
                 "missing-collective", calls,
-                $"look at what rank {late.Rank} does after {open.Missing[late.Rank]?.Site ?? "it has joined"}: it runs, but does not come "
-                + "to the next collective")
+                $"check what rank {late.Rank} does after {open.Missing[late.Rank]?.Site ?? "joining the job"}: it is running, but does not "
+                + "reach the next collective")
             {
                 Rank = late.Rank,
                 CostSeconds = waited,
@@ -183,22 +182,22 @@ internal static partial class EndChecks
             .Where(recording => recording.Ending is null && (recording.IsRunning ? Silence(recording, run) >= LongWait : othersFailed))
             .OrderByDescending(recording => SaidOf(recording, run).Any()).ThenBy(static recording => recording.Alive).FirstOrDefault();
         if (silent is null) return null;
-        string said = SaidOf(silent, run).FirstOrDefault() is { } ending ? $"; the others: {ending}" : "";
+        string said = SaidOf(silent, run).FirstOrDefault() is { } ending ? $"; other ranks reported: {ending}" : "";
         // Ranks leave a job that has lost one within two seconds.
         bool isFrozen = silent.IsRunning || Silence(silent, run) >= 2 * LongWait
             || SaidOf(silent, run).Any(static ending => ending.Contains("does not answer", StringComparison.Ordinal));
         return isFrozen
             ? new Finding(
-                "stopped-process", $"nothing of rank {silent.Rank} has run for the last {Seconds(Silence(silent, run))}{said}",
-                $"if it is still there, let process {silent.ProcessId} on {silent.Host} go on (kill -CONT); find out who has stopped it: a "
-                + "debugger, a shell's Ctrl+Z, a container's pause")
+                "stopped-process", $"rank {silent.Rank} has been frozen for the last {Seconds(Silence(silent, run))}{said}",
+                $"if process {silent.ProcessId} on {silent.Host} still exists, resume it (kill -CONT); check whether a debugger, Ctrl+Z or "
+                + "a paused container stopped it")
             {
                 Rank = silent.Rank,
                 CostSeconds = Silence(silent, run),
             }
             : new Finding(
-                "lost-process", $"rank {silent.Rank} ended without a word, as a process that is killed does{said}",
-                "look for who has killed it: the system when memory runs out (dmesg), a scheduler, a time limit")
+                "lost-process", $"rank {silent.Rank} exited without reporting an error, so it was probably killed{said}",
+                "check whether the out-of-memory killer (see dmesg), a scheduler or a time limit killed it")
             { Rank = silent.Rank };
     }
 
@@ -211,8 +210,8 @@ internal static partial class EndChecks
         .Where(recording => recording.PauseSeconds >= LongWait)
         .Where(recording => !run.Recordings.Any(other => other != recording && Overlap(recording, other)))
         .Select(static recording => new Finding(
-            "stopped-process", $"nothing of rank {recording.Rank} ran for {Seconds(recording.PauseSeconds)}, while the other ranks did",
-            "find out who has stopped it: a debugger, a container's pause, a machine that was moved")
+            "stopped-process", $"rank {recording.Rank} was frozen for {Seconds(recording.PauseSeconds)} while the other ranks kept running",
+            "check whether a debugger, a paused container or a virtual machine migration stopped it")
         {
             Rank = recording.Rank,
             CostSeconds = recording.PauseSeconds,

@@ -22,7 +22,7 @@ internal static class MessageChecks
         return new Finding(
             "missing-message",
             $"rank {first.Rank} called {first.Call.Description} at {first.Call.Site}, and waited {first.Seconds:0.0} s{last}",
-            $"look at what rank {peer} does: each receive needs a send with its tag, which does not come after a wait for the receiver")
+            $"check rank {peer}: each receive needs a send with the same tag, and the sender must not be blocked waiting for the receiver")
         {
             Rank = peer,
             CostSeconds = first.Seconds,

@@ -31,13 +31,13 @@ public sealed record OpenCollective(
         string calls = string.Join(
             ", ", Entered.GroupBy(static entry => $"{entry.Value.Description} at {entry.Value.Site}", static entry => entry.Key)
                 .Select(static same => $"rank {string.Join(", ", same)} called {same.Key}"));
-        string leftOut = LeftOut is (int rank, { } call) ? $"; rank {rank} has left out {call.Description} at {call.Site}" : "";
-        if (IsMismatch) return $"the ranks called different things: {calls}{leftOut}";
+        string leftOut = LeftOut is (int rank, { } call) ? $"; rank {rank} skipped {call.Description} at {call.Site}" : "";
+        if (IsMismatch) return $"the ranks called different collectives: {calls}{leftOut}";
         string missing = string.Concat(Missing.Select(entry =>
         {
             string fate = recordings.FirstOrDefault(recording => recording.Rank == entry.Key)?.Fate ?? "left no flight recorder";
             return entry.Value is { } last
-                ? $"; rank {entry.Key} never did: its last was #{last.Sequence} at {last.Site}, and it {fate}"
+                ? $"; rank {entry.Key} never did: its last call was #{last.Sequence} at {last.Site}, and it {fate}"
                 : $"; rank {entry.Key} never did, and it {fate}";
         }));
         return $"{calls}, and waited {WaitedSeconds(recordings):0.0} s{missing}{leftOut}";

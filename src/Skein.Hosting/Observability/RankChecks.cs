@@ -17,17 +17,17 @@ internal static class RankChecks
     private const double MostOfOneStep = 5;
 
     private const string SeeHost =
-        "see the rank's host: other processes, a lower clock, fewer cores; or leave the rank out (--elastic, --backup-workers), or let it "
-        + "have less to do (--strategy parameter-server --balance)";
+        "check the rank's host for competing processes, a lower clock speed or fewer cores; or exclude the rank (--elastic, "
+        + "--backup-workers), or give it less work (--strategy parameter-server --balance)";
 
     private static readonly (string Name, Func<StepLine, double> Seconds, string Remedy)[] Phases =
     [
         ("data", static step => step.DataSeconds,
-            "see what this rank reads from: a slower disk or network, larger samples, a processor that others use"),
+            "check this rank's data loading for a slower disk or network, larger samples or a busy CPU"),
         ("forward", static step => step.ForwardSeconds, SeeHost),
         ("backward", static step => step.BackwardSeconds, SeeHost),
         ("optimizer", static step => step.OptimizerSeconds, SeeHost),
-        ("checkpoint", static step => step.CheckpointSeconds, "see the disk that this rank writes checkpoints to"),
+        ("checkpoint", static step => step.CheckpointSeconds, "check the disk that this rank writes checkpoints to"),
     ];
 
     /// <param name="replay">The run's steps.</param>
@@ -58,9 +58,10 @@ internal static class RankChecks
             ? null
             : new Finding(
                 "uneven-batch",
-                $"rank {replay.Ranks[place]} computes {samples[place]:0.#} samples a step, and the ranks have {fair:0.#} on average",
-                "give every rank as many samples: the same batch size for each rank's own data, or one data set of which Skein gives each "
-                + "its part")
+                $"rank {replay.Ranks[place]} processes {samples[place]:0.#} samples per step, compared with an average of {fair:0.#} per "
+                + "rank",
+                "give every rank the same number of samples: use the same local batch size, or one dataset that Skein shards across the "
+                + "ranks")
             {
                 Rank = replay.Ranks[place],
                 SinceStep = replay.Lines[place][0].Step,
@@ -85,9 +86,9 @@ internal static class RankChecks
         if (gain < LeastGain) return null;
         return new Finding(
             "busy-core",
-            $"rank {replay.Ranks[place]} could have computed for {seconds:0.0} s more ({share:0%} of the time), but had no core"
-            + (more.Length > 0 ? $", nor had rank {string.Join(", ", more)}" : "") + $"; others waited {others:0%} for theirs",
-            "find out what else runs on that rank's cores, or whether its container may use less than a whole one")
+            $"rank {replay.Ranks[place]} waited {seconds:0.0} s ({share:0%} of the time) for a CPU core"
+            + (more.Length > 0 ? $", as did rank {string.Join(", ", more)}" : "") + $"; the other ranks waited {others:0%} of the time",
+            "check for other processes on that rank's cores, and for a container CPU limit below one core")
         {
             Rank = replay.Ranks[place],
             SinceStep = replay.Lines[place].First(static line => line.CoreWaitSeconds > 0.1 * line.StepSeconds).Step,
@@ -129,10 +130,10 @@ internal static class RankChecks
         double usually = others.Average(other => other[first..(last + 1)].Average(seconds));
         return new Finding(
             "straggler",
-            $"rank {replay.Ranks[place]} takes {Milliseconds(ownSeconds / slow.Length)} a step by itself, "
-            + (replay.DividesModel ? "at first " : "the others ")
-            + $"{Milliseconds(usualSeconds / slow.Length)}, from step {slow[0].Step} to {slow[^1].Step}; its {name} takes "
-            + $"{Milliseconds(slow.Average(seconds))} instead of {Milliseconds(usually)}",
+            $"rank {replay.Ranks[place]} takes {Milliseconds(ownSeconds / slow.Length)} per step excluding communication, compared with "
+            + $"{Milliseconds(usualSeconds / slow.Length)}{(replay.DividesModel ? " initially" : " on the other ranks")}, from step "
+            + $"{slow[0].Step} to {slow[^1].Step}; its {name} phase takes {Milliseconds(slow.Average(seconds))} instead of "
+            + $"{Milliseconds(usually)}",
             remedy)
         {
             Rank = replay.Ranks[place],

@@ -90,7 +90,7 @@ public sealed class RunState
         StoredFormat.RunDirectory.CheckFolder(directory);
         if (!IsRun(directory))
         {
-            throw new InvalidDataException($"{directory} is no folder of a run: it has neither metrics.jsonl nor anything of a rank");
+            throw new InvalidDataException($"{directory} is not a run directory: it has no metrics.jsonl and no per-rank files");
         }
 
         JsonElement asked = RunRecord.ReadObject(Path.Combine(directory, "config.json"));

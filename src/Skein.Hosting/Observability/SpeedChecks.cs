@@ -37,7 +37,7 @@ internal static class SpeedChecks
     /// <summary>Says so if all ranks have waited for their cores, which is no fault of the run; else null.</summary>
     public static string? SharedCores(StepReplay replay) =>
         replay.CoreWaits.MinBy(static rank => rank.Share) is ( >= LeastSeconds, >= 2 * CoreWaitShare and var share)
-            ? $"every rank has waited for a core for {share:0%} of the time or more: more processes run there than there are cores"
+            ? $"every rank waited for a CPU core for at least {share:0%} of the time: there are more running processes than cores"
             : null;
 
     private static Finding? SlowInput(StepReplay replay)
@@ -48,8 +48,8 @@ internal static class SpeedChecks
         return share < InputShare || seconds < LeastSeconds
             ? null
             : new Finding(
-                "input-bound", $"every rank waits for samples for {share:0%} of the time or more",
-                "read more steps ahead (Trainer.StepsAhead), do less to each sample, or store them so that they are read faster")
+                "input-bound", $"every rank waits for data loading for at least {share:0%} of the time",
+                "prefetch more steps (Trainer.StepsAhead), do less preprocessing per sample, or store the data where it can be read faster")
             {
                 Phase = "data",
                 SinceStep = replay.Lines[0][0].Step,
@@ -78,8 +78,9 @@ internal static class SpeedChecks
             ? null
             : new Finding(
                 "slow-link",
-                $"rank {from} sends {Rate(slow.BytesPerSecond)} to rank {slow.To}, and ranks send each other {Rate(usual)} elsewhere",
-                "see the cable, the port and who else uses them between these two hosts; skein recorder --json has the speed of every link")
+                $"rank {from} sends {Rate(slow.BytesPerSecond)} to rank {slow.To}, compared with {Rate(usual)} on the other links",
+                "check the cable, the switch port and competing traffic between these two hosts; skein recorder --json lists the speed of "
+                + "every link")
             {
                 Rank = from,
                 Phase = "communication",
@@ -98,16 +99,16 @@ internal static class SpeedChecks
         if (replay.CoreWaits.Min(static rank => rank.Share) > CoreWaitShare) return null;
         (string Remedy, double Left)[] ways =
         [
-            ("send gradients with 16 bits (--compression bf16)", cost.Left(1, 0.5)),
-            ("send them with 8 bits (--compression int8)", cost.Left(1, 0.25)),
-            ("meet only after every eighth step (--strategy local-sgd)", 0.125),
-            ("make steps of twice as many samples (--batch-size)", 0.5),
+            ("compress gradients to 16 bits (--compression bf16)", cost.Left(1, 0.5)),
+            ("compress gradients to 8 bits (--compression int8)", cost.Left(1, 0.25)),
+            ("synchronize only every eighth step (--strategy local-sgd)", 0.125),
+            ("double the batch size (--batch-size)", 0.5),
         ];
         Remedy[] remedies = [.. ways.Select(way => new Remedy(way.Remedy, replay.Gain(static line => line.OwnSeconds, way.Left)))];
         return new Finding(
             "communication-bound",
-            $"all ranks wait for communication for {share:0%} of the time or more, which is not hidden behind the computation; a "
-            + $"collective takes {cost.Latency * 1e6:0} µs, and its bytes go at {Rate(cost.BytesPerSecond)}",
+            $"all ranks spend at least {share:0%} of the time on communication that does not overlap with computation; a collective has a "
+            + $"latency of {cost.Latency * 1e6:0} µs and a bandwidth of {Rate(cost.BytesPerSecond)}",
             $"{remedies[0].What}; or one of the other remedies")
         {
             Phase = "communication",
@@ -131,8 +132,8 @@ internal static class SpeedChecks
         double cores = Math.Max(Math.Max(1, last.Threads), (double)last.Cores / RanksOfHost(run));
         double busy = replay.Lines.Average(static rank => StepReplay.Spent(rank, static step => step.CpuSeconds).Share) / cores;
         return new Finding(
-            "slow-checkpoint", $"rank {replay.Ranks[place]} has waited {seconds:0.0} s for checkpoints, {share:0%} of the time",
-            "save less often (--checkpoint-every), to a faster disk (--checkpoint-dir), or without waiting (not --checkpoint-sync)")
+            "slow-checkpoint", $"rank {replay.Ranks[place]} was blocked by checkpoints for {seconds:0.0} s, {share:0%} of the time",
+            "save less often (--checkpoint-every), to a faster disk (--checkpoint-dir), or in the background (remove --checkpoint-sync)")
         {
             Rank = isOne ? replay.Ranks[place] : null,
             Phase = "checkpoint",
@@ -151,9 +152,9 @@ internal static class SpeedChecks
         if (line.Threads <= 1 || HaveOwnCores(run, replay) || share < CoreWaitShare || seconds < LeastSeconds) return null;
         return new Finding(
             "too-many-threads",
-            $"{ranks} ranks with {line.Threads} threads each share {line.Cores} cores; their training threads have waited "
-            + $"up to {seconds:0.0} s for one, {share:0%} of the time",
-            "leave OMP_NUM_THREADS out, so that ranks share the cores by themselves, or set it to the cores of a host divided by its ranks")
+            $"{ranks} ranks with {line.Threads} threads each share {line.Cores} cores; their training threads waited up to {seconds:0.0} s "
+            + $"for a core, {share:0%} of the time",
+            "unset OMP_NUM_THREADS so that Skein divides the cores among the ranks, or set it to the number of cores per rank")
         {
             CostSeconds = seconds,
             ExpectedGain = replay.GainOfCores(),
@@ -169,9 +170,9 @@ internal static class SpeedChecks
         if (line.Threads == 0 || 2 * busy > line.Cores || computing < DividedWork) return null;
         return new Finding(
             "idle-cores",
-            $"{line.Cores - busy} of {line.Cores} cores have nothing to do: {ranks} ranks compute with {line.Threads} threads each, "
-            + $"{computing * 1e3:0} ms a step",
-            "leave OMP_NUM_THREADS out, so that ranks share all cores, or start more of them (--workers)")
+            $"{line.Cores - busy} of {line.Cores} cores are idle: {ranks} ranks compute with {line.Threads} threads each, "
+            + $"{computing * 1e3:0} ms per step",
+            "unset OMP_NUM_THREADS so that the ranks use all cores, or start more ranks (--workers)")
         {
             SinceStep = replay.Lines[0][0].Step,
         };

@@ -82,7 +82,7 @@ internal sealed record StepLine
         IReadOnlyDictionary<int, string> files = Files(directory);
         // The same part of each file has about the same steps.
         double part = Math.Min(1, (double)MostRead / files.Values.Sum(static path => new FileInfo(path).Length));
-        if (part < 1) leftOut?.Invoke($"only the last {part:0.#%} of this run's steps are looked at: a cause may have begun before them");
+        if (part < 1) leftOut?.Invoke($"only the last {part:0.#%} of this run's steps were analysed: a problem may have started earlier");
         foreach ((int rank, string path) in files)
         {
             using FileStream file = Open(path);

@@ -19,7 +19,8 @@ public static class StepSeries
         string[] known = [];
         string axis = Axes[0];
         string path = StepLine.Files(directory).Values.FirstOrDefault()
-            ?? throw new FileNotFoundException($"{directory} has no metrics.jsonl, which rank 0 of a run leaves there");
+            ?? throw new FileNotFoundException(
+                $"{directory} has no metrics.jsonl; check that it is a run directory and that training has started");
         using var file = new StreamReader(new FileStream(path, FileMode.Open, FileAccess.Read, FileShare.ReadWrite | FileShare.Delete));
         while (file.ReadLine() is { } line)
         {
@@ -43,7 +44,7 @@ public static class StepSeries
         throw new InvalidDataException(
             known.Length == 0
                 ? $"{path} has no steps yet"
-                : $"the steps in {path} have no {field}: choose one of {string.Join(", ", known)}");
+                : $"the steps in {path} have no field {field}: choose one of {string.Join(", ", known)}");
     }
 
     private static (JsonElement Step, string Axis)? Parse(string line)

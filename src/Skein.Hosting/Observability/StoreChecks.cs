@@ -21,13 +21,13 @@ internal static partial class StoreChecks
                 || run.Recordings.Any(rank => rank.Ending == EndChecks.RecorderFarewell && said.All(entry => entry.Rank != rank.Rank)));
         return hasServedOthers
             ? new Finding(
-                "cut-off", $"rank {first} did not reach the store through which the job meets, and the job went on: {line.Trim()}",
-                "see the network of that rank's host: its cable, its port, a firewall")
+                "cut-off", $"rank {first} could not reach the rendezvous store, and the job continued without it: {line.Trim()}",
+                "check the network of that rank's host: cable, switch port and firewall")
             { Rank = first }
             : new Finding(
-                "dead-store", $"ranks do not reach the store through which the job meets: {line.Trim()}",
-                "see whether its process runs, and whether a firewall is between; start the job again, with Redis (SKEIN_REDIS_STORE) on "
-                + "a machine that outlives the ranks");
+                "dead-store", $"the ranks cannot reach the rendezvous store: {line.Trim()}",
+                "check that the store's process is running and not blocked by a firewall; restart the job with a Redis store "
+                + "(SKEIN_REDIS_STORE) on a machine that outlives the ranks");
     }
 
     [GeneratedRegex(@"\bstore at .+? (was lost|did not answer)|has not reached the job's store")]

@@ -34,12 +34,11 @@ internal static class TrendChecks
         bool areTensors = tensors > 0.1;
         return new Finding(
             "leak",
-            $"the memory of {whose} grows by {growth / 1e6:0.##} MB a step, and was "
-            + $"{lines[^1].RssBytes / 1e6:0} MB after step {lines[^1].Step}; it keeps "
-            + $"{(areTensors ? $"{tensors:0.#}" : "no")} more tensors a step",
+            $"the memory of {whose} grows by {growth / 1e6:0.##} MB per step, and was {lines[^1].RssBytes / 1e6:0} MB after step "
+            + $"{lines[^1].Step}; it keeps {(areTensors ? $"{tensors:0.#}" : "no")} more tensors per step",
             areTensors
-                ? "dispose tensors that are kept, or use a dispose scope (torch.NewDisposeScope) around what a step computes"
-                : "look for what else is kept: lists and caches that grow, subscriptions, memory of other native libraries")
+                ? "dispose tensors that are no longer needed, or wrap each step's computation in a dispose scope (torch.NewDisposeScope)"
+                : "look for other leaks: growing lists and caches, event subscriptions, or memory held by other native libraries")
         {
             Rank = isOne ? replay.Ranks[worst] : null,
             SinceStep = lines[0].Step,
@@ -74,9 +73,9 @@ internal static class TrendChecks
         if (lines.Length - since < StepsBefore) return null;
         return new Finding(
             "diverging-loss",
-            $"the loss had been at {reached:g3}, is above {limit:g3} in every step since {lines[since].Step}, and was {lines[^1].Loss:g3} "
-            + $"in step {lines[^1].Step}",
-            "lower the learning rate, let it rise slowly at first, or clip gradients; go on from a checkpoint that was saved before")
+            $"the loss reached {reached:g3}, but has been above {limit:g3} in every step since {lines[since].Step}, and was "
+            + $"{lines[^1].Loss:g3} in step {lines[^1].Step}",
+            "lower the learning rate, add a warm-up, or clip gradients; then resume from an earlier checkpoint")
         {
             SinceStep = lines[since].Step,
         };
@@ -97,9 +96,9 @@ internal static class TrendChecks
                 {
                     return new Finding(
                         "bad-batch",
-                        $"the loss of rank {replay.Ranks[place]} was {loss:0.###} in step {lines[at].Step}, and never above {most:0.###} "
-                        + "before",
-                        "look at the samples of that step: wrong units, labels of another data set, a damaged file")
+                        $"the loss of rank {replay.Ranks[place]} spiked to {loss:0.###} in step {lines[at].Step}; before that it never "
+                        + $"exceeded {most:0.###}",
+                        "check the samples of that step for wrong units, mismatched labels or a corrupt file")
                     {
                         Rank = replay.Ranks[place],
                         SinceStep = lines[at].Step,

@@ -109,7 +109,7 @@ internal sealed class ShardChannel(
         if (kinds.Contains(header.Kind)) return header;
         if (header.Kind is not (MessageKind.Refused or MessageKind.Superseded))
         {
-            throw new InvalidDataException($"{Name} answered a {kinds[0]} with a message of kind {header.Kind}");
+            throw new InvalidDataException($"{Name} answered a {kinds[0]} request with an unexpected {header.Kind} message");
         }
 
         var text = new byte[Math.Clamp(header.PayloadBytes, 0, 1 << 16)];
@@ -142,8 +142,8 @@ internal sealed class ShardChannel(
         if (stalled > timeout + Grace)
         {
             throw new ParameterServerException(
-                $"worker {coordinator.Id} waited {timeout.TotalSeconds:0} s for {Name} to answer or to take what was sent; "
-                + "see its log, or raise SKEIN_TIMEOUT_SECONDS");
+                $"worker {coordinator.Id} waited {timeout.TotalSeconds:0} s for {Name} to answer or accept data; see its log, or raise "
+                + "SKEIN_TIMEOUT_SECONDS");
         }
     }
 

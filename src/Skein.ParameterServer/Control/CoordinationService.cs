@@ -97,7 +97,7 @@ internal sealed class CoordinationService(CoordinatorState state) : Protocol.Coo
         {
             return await messages.MoveNext(limit.Token).ConfigureAwait(false) && messages.Current.Register is { } registration
                 ? Messages.FromMessage(registration)
-                : throw new InvalidDataException("a member has to register first");
+                : throw new InvalidDataException("a worker or server must register with the coordinator before sending other messages");
         }
         catch (InvalidDataException error)
         {
@@ -106,7 +106,8 @@ internal sealed class CoordinationService(CoordinatorState state) : Protocol.Coo
         catch (OperationCanceledException) when (!cancellationToken.IsCancellationRequested)
         {
             throw new RpcException(new Status(
-                StatusCode.DeadlineExceeded, $"the coordinator waited {RegistrationTimeout.TotalSeconds:0} s for the registration"));
+                StatusCode.DeadlineExceeded,
+                    $"the coordinator timed out after {RegistrationTimeout.TotalSeconds:0} s waiting for a worker or server to register"));
         }
     }
 

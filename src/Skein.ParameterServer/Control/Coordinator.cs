@@ -39,7 +39,7 @@ public sealed class Coordinator : IAsyncDisposable
         await stopping.CancelAsync().ConfigureAwait(false);
         await ticking.ConfigureAwait(false);
         await watching.ConfigureAwait(false);
-        state.Fail("the coordinator was stopped before the job had ended");
+        state.Fail("the coordinator was stopped before the job finished");
         state.Close();
         stopping.Dispose();
     }

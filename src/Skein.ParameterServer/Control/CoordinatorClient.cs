@@ -112,7 +112,8 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
 
                 if (!await stream.ResponseStream.MoveNext(CancellationToken.None).ConfigureAwait(false))
                 {
-                    throw new ParameterServerException($"the coordinator at {address} ended the registration without an answer");
+                    throw new ParameterServerException(
+                        $"the coordinator at {address} closed the connection without answering the registration");
                 }
             }
 
@@ -157,7 +158,7 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
 
             if (current.Failure is { } failure) throw new ParameterServerException(failure);
             if (condition(current)) return current;
-            if (current.Finished) throw new ParameterServerException($"the job finished while a member waited for {what}");
+            if (current.Finished) throw new ParameterServerException($"the job finished while this process was waiting for {what}");
             TimeSpan left = timeout - Stopwatch.GetElapsedTime(started);
             try
             {
@@ -166,7 +167,8 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
             catch (TimeoutException error)
             {
                 throw new ParameterServerException(
-                    $"waited {timeout.TotalSeconds:0.###} s for {what}; see the other members' logs, or raise SKEIN_TIMEOUT_SECONDS",
+                    $"waited {timeout.TotalSeconds:0.###} s for {what}; see the logs of the other workers and servers, or raise "
+                    + "SKEIN_TIMEOUT_SECONDS",
                     error);
             }
         }

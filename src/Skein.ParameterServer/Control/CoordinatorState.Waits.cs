@@ -66,8 +66,8 @@ internal sealed partial class CoordinatorState
             if (queue!.Chunks != chunks)
             {
                 throw new ParameterServerException(
-                    $"worker {worker} divides epoch {epoch} into {chunks} chunks, but another worker into {queue.Chunks}; "
-                    + "start all workers with the same data");
+                    $"worker {worker} splits epoch {epoch} into {chunks} chunks, but another worker splits it into {queue.Chunks}; start "
+                    + "all workers with the same data");
             }
 
             if (completed >= 0)
@@ -89,8 +89,9 @@ internal sealed partial class CoordinatorState
             () =>
             {
                 string held = string.Join(", ", queue.Held.Select(pair => $"chunk {pair.Value} (worker {pair.Key})"));
-                return $"worker {worker} waited {options.Timeout.TotalSeconds:0.###} s for others to complete what they hold "
-                    + $"of epoch {epoch}: {held}";
+                return
+                    $"worker {worker} waited {options.Timeout.TotalSeconds:0.###} s for other workers to complete their data chunks of "
+                    + $"epoch {epoch}: {held}";
             },
             cancellationToken);
     }
@@ -104,7 +105,7 @@ internal sealed partial class CoordinatorState
             ThrowUnlessAlive(worker);
             if (worker != 0 && name != CoordinatorClient.Preemption)
             {
-                throw new ParameterServerException($"worker {worker} cannot keep '{name}': worker 0 says what is kept");
+                throw new ParameterServerException($"worker {worker} cannot set the shared value '{name}': only worker 0 can");
             }
 
             kept[name] = value;
@@ -116,7 +117,7 @@ internal sealed partial class CoordinatorState
     /// <exception cref="ParameterServerException">The job failed, or worker 0 did not say it in time.</exception>
     public Task<ByteString> FetchAsync(int worker, string name, CancellationToken cancellationToken) => WaitAsync(
         () => kept.GetValueOrDefault(name),
-        () => $"worker {worker} waited {options.Timeout.TotalSeconds:0.###} s for worker 0 to say '{name}'",
+        () => $"worker {worker} waited {options.Timeout.TotalSeconds:0.###} s for worker 0 to set the shared value '{name}'",
         cancellationToken);
 
     /// <summary>
@@ -155,7 +156,7 @@ internal sealed partial class CoordinatorState
         if (membership.View.Failure is { } failure) throw new ParameterServerException(failure);
         if (!membership.View.Workers.Contains(worker))
         {
-            throw new ParameterServerException($"worker {worker} is not (any more) part of the job");
+            throw new ParameterServerException($"worker {worker} is not, or is no longer, part of the job");
         }
     }
 

@@ -50,7 +50,7 @@ internal sealed partial class CoordinatorState(CoordinatorOptions options)
             if (membership.View.WorkerTokens.TryGetValue(worker, out Guid own) && own == token) return;
         }
 
-        throw new ParameterServerException($"a call in the name of worker {worker} did not come from it");
+        throw new ParameterServerException($"rejected a call that claims to be from worker {worker} but came from another process");
     }
 
     /// <summary>A member said that it lives.</summary>
@@ -123,7 +123,7 @@ internal sealed partial class CoordinatorState(CoordinatorOptions options)
             if (member.State == MemberState.Alive) continue;
             views.Writer.TryComplete(
                 member.State == MemberState.Lost
-                    ? new ParameterServerException($"{member} was taken for lost: {member.LossReason}")
+                    ? new ParameterServerException($"{member} was declared lost: {member.LossReason}")
                     : null);
             audience.Remove(member);
             if (member.State == MemberState.Lost && !view.HasEnded)

@@ -29,12 +29,13 @@ internal sealed class Membership(CoordinatorOptions options)
     public Member Register(Registration registration, TimeSpan now)
     {
         if (View.Failure is { } failure) throw new ParameterServerException(failure);
-        if (View.Finished) throw new ParameterServerException("the job has finished: nobody can join it any more");
+        if (View.Finished) throw new ParameterServerException("cannot join the job: it has already finished");
         Member member = registration switch
         {
             ServerRegistration server => shards.Add(server, NumberOf(server), now),
             WorkerRegistration worker => AddWorker(worker, NumberOf(worker), now),
-            _ => throw new ArgumentException($"{registration.GetType().Name} is not a role", nameof(registration)),
+            _ => throw new ArgumentException(
+                $"{registration.GetType().Name} is neither a worker nor a server registration", nameof(registration)),
         };
         Change(View);
         return member;
@@ -46,7 +47,8 @@ internal sealed class Membership(CoordinatorOptions options)
         WorkerRegistration { Rank: WorkerRegistration.Extra } => Math.Max(options.Workers, workers.Keys.LastOrDefault() + 1),
         WorkerRegistration worker => worker.Rank,
         ServerRegistration server => server.Number ?? shards.FirstFree,
-        _ => throw new ArgumentException($"{registration.GetType().Name} is not a role", nameof(registration)),
+        _ => throw new ArgumentException(
+            $"{registration.GetType().Name} is neither a worker nor a server registration", nameof(registration)),
     };
 
     /// <summary>A worker's process has ended: nobody waits for one that had not registered.</summary>
@@ -60,14 +62,14 @@ internal sealed class Membership(CoordinatorOptions options)
         }
         else
         {
-            Fail($"worker {worker} {how} before it had joined the job: does its program join, as ParameterServerStrategy.JoinAsync does?");
+            Fail($"worker {worker} {how} before it joined the job: check that its program calls ParameterServerStrategy.JoinAsync");
         }
     }
 
     /// <summary>A server's process has ended: nobody waits for one that had not registered.</summary>
     public void DepartServer(int server, string how)
     {
-        if (shards.Missing.Contains(server)) Fail($"server-{server} {how} before it had joined the job; its log says why");
+        if (shards.Missing.Contains(server)) Fail($"server-{server} {how} before it joined the job; see its log");
     }
 
     /// <summary>Lets no worker join in addition from now on.</summary>
@@ -81,7 +83,7 @@ internal sealed class Membership(CoordinatorOptions options)
     {
         if (member.Registration is ServerRegistration && !View.HasEnded)
         {
-            Lose(member, "it left before the workers had");
+            Lose(member, "it left while workers were still running");
             return;
         }
 
@@ -116,8 +118,8 @@ internal sealed class Membership(CoordinatorOptions options)
             : options.Elastic && member.Id != 0 ? null
             : $"{member} was lost: {reason}; "
                 + (options.Elastic
-                    ? "worker 0 leads and cannot be replaced: start the job again"
-                    : "start the job again, with --balance if it is to go on without a worker");
+                    ? "worker 0 is the leader and cannot be replaced: restart the job"
+                    : "restart the job, with --balance if it should survive worker failures");
         Change(View with { Failure = failure });
     }
 
@@ -130,7 +132,7 @@ internal sealed class Membership(CoordinatorOptions options)
         {
             if (gap > LongestTick) member.LastHeard += gap;
             TimeSpan limit = member.Registration is ServerRegistration ? options.ServerHeartbeatTimeout : options.WorkerHeartbeatTimeout;
-            if (now - member.LastHeard > limit) Lose(member, $"it has not been heard of for {limit.TotalSeconds:0.###} s");
+            if (now - member.LastHeard > limit) Lose(member, $"it has sent no heartbeat for {limit.TotalSeconds:0.###} s");
         }
 
         if ((!shards.IsReady || MissingWorkers.Any()) && now > options.Timeout)
@@ -149,11 +151,11 @@ internal sealed class Membership(CoordinatorOptions options)
             if (!options.Elastic)
             {
                 throw new ParameterServerException(
-                    $"{process}: this job divides its data among {options.Workers} workers beforehand; "
-                    + "start it with --balance so that workers can join");
+                    $"{process}: this job has partitioned its data among a fixed {options.Workers} workers; start it with --balance so "
+                    + "that workers can join");
             }
 
-            if (closed) throw new ParameterServerException($"{process}: the workers of this job have finished their training");
+            if (closed) throw new ParameterServerException($"{process}: the workers of this job have finished training");
         }
         else if (rank < 0 || rank >= options.Workers)
         {
@@ -162,7 +164,7 @@ internal sealed class Membership(CoordinatorOptions options)
         else if (absent.Contains(rank))
         {
             throw new ParameterServerException(
-                $"{process} as worker {rank}, which its launcher has taken for gone; join as an extra worker instead");
+                $"{process} as worker {rank}: the launcher has already reported that worker as failed; join as an extra worker instead");
         }
         else if (workers.TryGetValue(rank, out Member? other))
         {
@@ -170,8 +172,8 @@ internal sealed class Membership(CoordinatorOptions options)
             throw new ParameterServerException(
                 $"{process} as worker {rank}: {other} has "
                 + (other.State == MemberState.Alive
-                    ? "joined; two processes were started with this rank"
-                    : "joined and is gone; join as an extra worker instead"));
+                    ? "already joined; two processes were started with this rank"
+                    : "already joined and left; join as an extra worker instead"));
         }
 
         var member = new Member(rank, registration, $"worker {rank}", now);

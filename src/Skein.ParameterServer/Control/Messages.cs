@@ -44,7 +44,7 @@ internal static class Messages
                     Number = server.HasNumber ? server.Number : null,
                 };
             default:
-                throw new InvalidDataException("a member registered without a role");
+                throw new InvalidDataException("the registration does not specify whether the process is a worker or a server");
         }
     }
 
@@ -118,12 +118,15 @@ internal static class Messages
         if (name.Length is 0 or > MaximumNameLength)
         {
             throw new InvalidDataException(
-                $"a member registered with a {what} of {name.Length} characters; it needs 1 to {MaximumNameLength}");
+                $"the registration has a {what} of {name.Length} characters; the length must be from 1 to {MaximumNameLength}");
         }
     }
 
     private static void CheckPort(int port)
     {
-        if (port is < 1 or > 65535) throw new InvalidDataException($"a server registered with port {port}; it needs 1 to 65535");
+        if (port is < 1 or > 65535)
+        {
+            throw new InvalidDataException($"a server registered with port {port}; the port must be from 1 to 65535");
+        }
     }
 }

@@ -33,7 +33,7 @@ public sealed class ShardControlClient : IDisposable
     {
         Protocol.GetStatisticsReply reply = await CallAsync(
             calls.GetStatisticsAsync(new Protocol.GetStatisticsRequest(), Options(cancellationToken)),
-            "tell its statistics", cancellationToken).ConfigureAwait(false);
+            "return its statistics", cancellationToken).ConfigureAwait(false);
         return new ShardStatistics
         {
             Shard = reply.Shard,

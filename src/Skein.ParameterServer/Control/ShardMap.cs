@@ -79,7 +79,7 @@ internal sealed class ShardMap(int shards, int replicas)
         {
             string remedy = replicas == 1
                 ? "it has no replica; start with --replicas 2, or restore its checkpoint"
-                : "it has no replica (any more); restore its checkpoint";
+                : "it has no replica left; restore its checkpoint";
             return $"server shard {shard} (process {server.Registration.ProcessId} on {server.Registration.HostName}) "
                 + $"was lost and {remedy} ({reason})";
         }

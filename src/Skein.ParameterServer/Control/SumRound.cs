@@ -22,7 +22,7 @@ internal sealed class SumRound(string name, int length)
 
         if (values.Length != length)
         {
-            Fail($"worker {worker} contributed {values.Length} values to the sum '{name}', but another worker {length}");
+            Fail($"worker {worker} contributed {values.Length} values to the sum '{name}', but another worker contributed {length}");
         }
     }
 

@@ -29,7 +29,8 @@ internal sealed class WorkQueue(int chunks)
     {
         if (!held.TryGetValue(worker, out int its) || its != chunk)
         {
-            throw new ParameterServerException($"worker {worker} reported chunk {chunk} as completed, which it does not hold");
+            throw new ParameterServerException(
+                $"worker {worker} reported chunk {chunk} as completed, but that chunk is not assigned to it");
         }
 
         held.Remove(worker);

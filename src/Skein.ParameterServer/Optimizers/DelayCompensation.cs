@@ -15,8 +15,8 @@ internal static class DelayCompensation
         if (current.Length != gradient.Length || pulled.Length != gradient.Length)
         {
             throw new ArgumentException(
-                $"a gradient of {gradient.Length} elements with {current.Length} current and {pulled.Length} pulled parameters; "
-                + "as many belong to it");
+                $"length mismatch: the gradient has {gradient.Length} elements, the current parameters {current.Length} and the pulled "
+                + $"parameters {pulled.Length}; all must be equal");
         }
 
         Span<Vector<float>> g = MemoryMarshal.Cast<float, Vector<float>>(gradient);

@@ -121,7 +121,7 @@ public sealed record ServerOptimizerOptions
         if (sides.Length != 2 || !AllSettings.TryGetValue(sides[0], out Setting? setting) || !setting.Of(Kind))
         {
             string known = string.Join(", ", Settings.Select(static one => $"{one.Key}=VALUE"));
-            throw new FormatException($"'{part}' is no setting of the server optimizer {this}: give {known}");
+            throw new FormatException($"'{part}' is not a setting of the server optimizer {this}; choose from: {known}");
         }
 
         try
@@ -130,8 +130,8 @@ public sealed record ServerOptimizerOptions
         }
         catch (Exception error) when (error is FormatException or ArgumentOutOfRangeException)
         {
-            string range = sides[0] is "epsilon" or "weight-decay" ? "from 0" : "from 0 to below 1";
-            throw new FormatException($"the server optimizer's {sides[0]} is '{sides[1]}': give a number {range}", error);
+            string range = sides[0] is "epsilon" or "weight-decay" ? "from 0" : "in [0, 1)";
+            throw new FormatException($"the server optimizer's {sides[0]} is '{sides[1]}': it must be a number {range}", error);
         }
     }
 
@@ -146,7 +146,7 @@ public sealed record ServerOptimizerOptions
     };
 
     private static double Fraction(double value, [CallerMemberName] string name = "") =>
-        value is >= 0 and < 1 ? value : throw new ArgumentOutOfRangeException(name, value, "must be from 0 to below 1");
+        value is >= 0 and < 1 ? value : throw new ArgumentOutOfRangeException(name, value, "must be at least 0 and less than 1");
 
     /// <summary>A number that optimizers of some kinds have.</summary>
     private sealed record Setting(

@@ -12,7 +12,7 @@ internal sealed class UpdateRule(ServerOptimizerOptions options)
         ServerOptimizerKind.Momentum => MomentumDescent.StateVectors,
         ServerOptimizerKind.Adam => options.AmsGrad ? AmsGrad.StateVectors : Adam<float>.StateVectors,
         ServerOptimizerKind.Adagrad => Adagrad.StateVectors,
-        _ => throw new ArgumentOutOfRangeException(nameof(options), options.Kind, "is no server optimizer"),
+        _ => throw new ArgumentOutOfRangeException(nameof(options), options.Kind, "unknown server optimizer"),
     };
 
     /// <summary>Applies update number <paramref name="update"/>, counted from 1.</summary>
@@ -27,8 +27,8 @@ internal sealed class UpdateRule(ServerOptimizerOptions options)
         if (gradient.Length != length || state.Length != (long)length * StateVectors)
         {
             throw new ArgumentException(
-                $"{length} parameters with a gradient of {gradient.Length} and {state.Length} values of state; "
-                + $"as many and {StateVectors} times as many belong to them");
+                $"length mismatch: {length} parameters, {gradient.Length} gradient elements and {state.Length} state values; each "
+                + $"parameter needs one gradient element and {StateVectors} state values");
         }
 
         switch (options.Kind)

@@ -49,7 +49,11 @@ public sealed class ServerPlacement
         IReadOnlyList<ParameterSpec> parameters, int servers, PlacementRule rule = PlacementRule.ByLoad, bool allowIdle = false)
     {
         ArgumentNullException.ThrowIfNull(parameters);
-        if (servers < 1) throw new ArgumentException($"{servers} parameter servers; there must be at least 1", nameof(servers));
+        if (servers < 1)
+        {
+            throw new ArgumentException($"the number of parameter servers is {servers}, but must be at least 1", nameof(servers));
+        }
+
         var names = new HashSet<string>(StringComparer.Ordinal);
         foreach (ParameterSpec parameter in parameters)
         {
@@ -69,7 +73,7 @@ public sealed class ServerPlacement
         {
             PlacementRule.ByLoad => HomesByLoad(parameters, servers),
             PlacementRule.ConsistentHash => HomesByHash(parameters, servers),
-            _ => throw new ArgumentException($"{rule} is no rule of placement", nameof(rule)),
+            _ => throw new ArgumentException($"unknown placement rule {rule}", nameof(rule)),
         };
         var placement = new ServerPlacement(
             servers, [.. parameters.Zip(homes, (parameter, home) => Slice(parameter, home, servers)).SelectMany(slices => slices)]);
@@ -77,8 +81,7 @@ public sealed class ServerPlacement
         if (idle < 0 || allowIdle) return placement;
         throw new ArgumentException(
             rule == PlacementRule.ByLoad
-                ? $"{servers} servers are more than the {parameters.Count} parameters need, "
-                    + $"and server {idle} would hold nothing; use fewer servers"
+                ? $"{servers} servers are too many for {parameters.Count} parameters: server {idle} would hold nothing; use fewer servers"
                 : $"consistent hashing gives server {idle} of {servers} none of the {parameters.Count} parameters; "
                     + $"use fewer servers, or {nameof(PlacementRule.ByLoad)}");
     }
@@ -156,5 +159,5 @@ public sealed class ServerPlacement
     private int Checked(int server) =>
         server >= 0 && server < Servers
             ? server
-            : throw new ArgumentOutOfRangeException(nameof(server), server, $"there are servers 0 to {Servers - 1}");
+            : throw new ArgumentOutOfRangeException(nameof(server), server, $"the server index must be from 0 to {Servers - 1}");
 }

@@ -11,17 +11,17 @@ internal static class ServerInstruments
 
     /// <summary>Told of each push.</summary>
     public static Histogram<long> Staleness { get; } = Meter.CreateHistogram<long>(
-        "skein.server.staleness", "{update}", "Updates that came between a worker's pull and its push", null, Small);
+        "skein.server.staleness", "{update}", "Number of updates applied between a worker's pull and its push", null, Small);
 
     /// <summary>Told of each pull.</summary>
     public static Histogram<long> Lead { get; } = Meter.CreateHistogram<long>(
-        "skein.server.lead", "{step}", "Steps by which a worker that pulled was ahead of the slowest", null, Small);
+        "skein.server.lead", "{step}", "Number of steps by which a pulling worker was ahead of the slowest worker", null, Small);
 
     /// <summary>Told whenever something is taken from it.</summary>
     public static Gauge<int> Queue { get; } = Meter.CreateGauge<int>(
-        "skein.server.queue", "{message}", "Messages that have come and wait for the server");
+        "skein.server.queue", "{message}", "Number of messages queued at the server");
 
     /// <summary>Told whenever pulls are answered.</summary>
     public static Gauge<int> Waiting { get; } = Meter.CreateGauge<int>(
-        "skein.server.waiting", "{worker}", "Workers whose pulls wait for slower ones");
+        "skein.server.waiting", "{worker}", "Number of workers whose pulls are blocked by slower workers");
 }

@@ -176,13 +176,12 @@ internal sealed unsafe class ShardConnection : IDisposable
                 return new ShardRequest(header, this);
             default:
                 throw new InvalidDataException(
-                    $"a message of unknown kind {(byte)header.Kind} came; close the connection and use the same version of "
-                    + "Skein everywhere");
+                    $"received a message of unknown kind {(byte)header.Kind}; check that all processes run the same version of Skein");
         }
     }
 
     private Staging Opened(in MessageHeader header) => Volatile.Read(ref staging)
-        ?? throw new InvalidDataException($"a {header.Kind} came before the layout was opened");
+        ?? throw new InvalidDataException($"received a {header.Kind} message before the worker sent its parameter layout");
 
     private void ReadAhead(in MessageHeader header)
     {
@@ -309,7 +308,7 @@ internal sealed unsafe class ShardConnection : IDisposable
         if (ids.Distinct().Count() != ids.Length)
         {
             throw new InvalidDataException(
-                $"worker {header.Worker} pushed a row of table '{layout.Tables[table].Name}' twice; rows of one push are distinct");
+                $"worker {header.Worker} pushed a row of table '{layout.Tables[table].Name}' twice; the rows in one push must be distinct");
         }
 
         float[] rows = ReadArray<float>(ids.Length * layout.Tables[table].Dimension, header, ref left);
@@ -367,8 +366,8 @@ internal sealed unsafe class ShardConnection : IDisposable
         if (!condition)
         {
             throw new InvalidDataException(
-                $"worker {header.Worker} sent a {header.Kind} with {header.PayloadBytes} bytes of payload where {expected} "
-                + "should come; its model differs from the job's");
+                $"worker {header.Worker} sent a {header.Kind} with {header.PayloadBytes} bytes of payload, but the server expected "
+                + $"{expected}; the worker's model differs from the job's");
         }
     }
 

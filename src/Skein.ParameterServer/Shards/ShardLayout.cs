@@ -52,7 +52,8 @@ internal sealed record ShardLayout(IReadOnlyList<ParameterSlice> Slices, IReadOn
                 || layout.Slices.Any(static slice => slice is not { Parameter: not null, Length: >= 0, Start: >= 0 })
                 || layout.Tables.Any(static table => table is not { Name: not null }))
             {
-                throw new InvalidDataException("a layout without slices or tables, or with one that has no name or a negative length");
+                throw new InvalidDataException(
+                    "invalid parameter layout: it has no slices or tables, or one of them has no name or a negative length");
             }
 
             return layout;
@@ -61,7 +62,8 @@ internal sealed record ShardLayout(IReadOnlyList<ParameterSlice> Slices, IReadOn
         {
             // A table checks its own numbers.
             throw new InvalidDataException(
-                error is ArgumentException ? $"a layout that no model has: {error.Message}" : "a layout that is not JSON", error);
+                error is ArgumentException ? $"invalid parameter layout: {error.Message}"
+                    : "invalid parameter layout: it is not JSON", error);
         }
     }
 
@@ -71,23 +73,25 @@ internal sealed record ShardLayout(IReadOnlyList<ParameterSlice> Slices, IReadOn
         foreach (ParameterSlice slice in asked.Slices)
         {
             ParameterSlice? known = Slices.FirstOrDefault(held => held.Parameter == slice.Parameter && held.Start == slice.Start);
-            if (known is null) return $"parameter '{slice.Parameter}' from element {slice.Start} is unknown here";
+            if (known is null) return $"the server has no slice of parameter '{slice.Parameter}' that starts at element {slice.Start}";
             if (known.Length != slice.Length)
             {
-                return $"parameter '{slice.Parameter}' has {slice.Length} elements from {slice.Start} on there, and {known.Length} here";
+                return
+                    $"parameter '{slice.Parameter}' has {slice.Length} elements from offset {slice.Start} on the worker, but "
+                    + $"{known.Length} on the server";
             }
         }
 
         foreach (TableSpec table in asked.Tables)
         {
             TableSpec? known = Tables.FirstOrDefault(held => held.Name == table.Name);
-            if (known is null) return $"table '{table.Name}' is unknown here";
-            if (known != table) return $"table '{table.Name}' is {table} there, and {known} here";
+            if (known is null) return $"the server has no table '{table.Name}'";
+            if (known != table) return $"table '{table.Name}' is {table} on the worker, but {known} on the server";
         }
 
         return asked.Slices.SequenceEqual(Slices) && asked.Tables.SequenceEqual(Tables)
             ? null
-            : $"{asked.Slices.Count} slices and {asked.Tables.Count} tables were asked for, in an order of their own, "
-                + $"and {Slices.Count} and {Tables.Count} are here";
+            : $"the number or order of slices and tables differs: the worker has {asked.Slices.Count} slices and {asked.Tables.Count} "
+                + $"tables, the server {Slices.Count} and {Tables.Count}";
     }
 }

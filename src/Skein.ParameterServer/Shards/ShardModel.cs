@@ -117,7 +117,8 @@ internal sealed unsafe class ShardModel : IDisposable
         {
             if (rule is not { RateFactor: >= 0 and < double.PositiveInfinity, WeightDecay: >= 0 and < double.PositiveInfinity })
             {
-                throw new ArgumentOutOfRangeException(nameof(rules), rule, "rates and decays are finite, from 0");
+                throw new ArgumentOutOfRangeException(nameof(rules), rule,
+                    "learning rates and weight decays must be finite and at least 0");
             }
         }
 

@@ -35,7 +35,8 @@ internal sealed class ShardProtocol : IDisposable
 
     public ShardCounts Counts { get; }
 
-    public ShardLayout Layout => (model ?? throw new InvalidOperationException("the shard has no layout yet")).Layout;
+    public ShardLayout Layout => (model
+        ?? throw new InvalidOperationException("the server shard is not initialized: no worker has sent the parameter layout yet")).Layout;
 
     /// <inheritdoc cref="ShardAnswers.Replica"/>
     public ReplicaLink? Replica
@@ -48,7 +49,7 @@ internal sealed class ShardProtocol : IDisposable
     {
         if (request.Header.Kind != MessageKind.Open && model is null)
         {
-            request.Peer.Refuse(request.Header, "nothing has been opened in this shard yet");
+            request.Peer.Refuse(request.Header, "the server shard is not initialized: no worker has sent the parameter layout yet");
             return;
         }
 
@@ -121,7 +122,9 @@ internal sealed class ShardProtocol : IDisposable
             catch (Exception error) when (error is OutOfMemoryException or OverflowException)
             {
                 request.Peer.Refuse(
-                    request.Header, $"worker {request.Worker} asked for {asked.DenseLength} values, for which this server has no memory");
+                    request.Header,
+                        $"worker {request.Worker} requested storage for {asked.DenseLength} values, but the server does not have enough "
+                        + "memory");
                 return;
             }
 
@@ -129,7 +132,7 @@ internal sealed class ShardProtocol : IDisposable
         }
         else if (model.Layout.Difference(asked) is { } difference)
         {
-            request.Peer.Refuse(request.Header, $"worker {request.Worker} has another model than the job: {difference}");
+            request.Peer.Refuse(request.Header, $"worker {request.Worker} has a different model than the job: {difference}");
             return;
         }
 
@@ -170,7 +173,7 @@ internal sealed class ShardProtocol : IDisposable
         }
         catch (ArgumentException error)
         {
-            request.Peer.Refuse(request.Header, $"worker {request.Worker} has a state that does not fit: {error.Message}");
+            request.Peer.Refuse(request.Header, $"worker {request.Worker} sent saved state that does not match the model: {error.Message}");
         }
     }
 
@@ -214,19 +217,24 @@ internal sealed class ShardProtocol : IDisposable
 
     private string? Objection(ShardRequest request, StagedPush push)
     {
-        if (!model!.Initialized) return $"worker {request.Worker} pushed before the parameters had their initial values";
+        if (!model!.Initialized) return $"worker {request.Worker} pushed gradients before the parameters were initialized";
         if (!push.Finite && !settings.AllowNonFinite && !request.Peer.FromPrimary)
         {
             // A divergence shows at all workers at once; one cause is told to all of them.
-            return divergence ??= $"worker {request.Worker} pushed gradients with NaN or infinity at clock {request.Header.Clock}; "
-                + "nothing of the push was applied: lower the learning rate, or look at that worker's data";
+            return divergence ??=
+                $"worker {request.Worker} pushed gradients with NaN or infinity at clock {request.Header.Clock}; the push was not applied: "
+                + "lower the learning rate, or check that worker's data";
         }
 
         // What the primary forwards was accepted there.
         if (request.Peer.FromPrimary) return null;
-        if (clocks.Of(request.Worker) is not { } clock) return $"worker {request.Worker} pushed, but it is no longer part of the job";
+        if (clocks.Of(request.Worker) is not { } clock)
+        {
+            return $"worker {request.Worker} pushed gradients, but it is no longer part of the job";
+        }
+
         return consistency.Synchronous && request.Header.Clock > clock
-            ? $"worker {request.Worker} pushed for clock {request.Header.Clock}, but its clock is {clock}"
+            ? $"worker {request.Worker} pushed gradients for clock {request.Header.Clock}, but its clock (step count) is {clock}"
             : null;
     }
 

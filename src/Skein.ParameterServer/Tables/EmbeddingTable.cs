@@ -111,7 +111,8 @@ internal sealed class EmbeddingTable
             if (header.LastPush == pushes)
             {
                 throw new ArgumentException(
-                    $"row {ids[i]} of table '{table.Name}' comes twice in one push; combine the gradients of a row first", nameof(ids));
+                    $"row {ids[i]} of table '{table.Name}' appears twice in one push; combine the gradients of each row "
+                    + "first", nameof(ids));
             }
 
             header.LastPush = pushes;
@@ -124,7 +125,7 @@ internal sealed class EmbeddingTable
         if (values != (long)ids.Length * table.Dimension)
         {
             throw new ArgumentException(
-                $"{ids.Length} rows of table '{table.Name}' with {values} values; each row has {table.Dimension}", nameof(values));
+                $"got {values} values for {ids.Length} rows of table '{table.Name}', but each row has {table.Dimension}", nameof(values));
         }
 
         foreach (long id in ids)

@@ -34,8 +34,7 @@ public static class SparseRows
         if (gradients.Length != (long)ids.Length * dimension)
         {
             throw new ArgumentException(
-                $"{ids.Length} rows of {dimension} elements with {gradients.Length} gradients; "
-                + "as many must be given as the rows have elements",
+                $"got {gradients.Length} gradient values for {ids.Length} rows of {dimension} elements; expected one value per element",
                 nameof(gradients));
         }
 

@@ -29,5 +29,5 @@ public sealed record TableSpec(string Name, long Rows, int Dimension, float Init
     public float InitialDeviation { get; } = float.IsFinite(InitialDeviation) && InitialDeviation >= 0
         ? InitialDeviation
         : throw new ArgumentOutOfRangeException(
-            nameof(InitialDeviation), InitialDeviation, $"table '{Name}' must start from a finite deviation, at least 0");
+            nameof(InitialDeviation), InitialDeviation, $"the initial standard deviation of table '{Name}' must be finite and at least 0");
 }

@@ -17,7 +17,11 @@ public sealed record UpdatedRows(long[] Ids, long[] Updates, float[] Values)
     internal static UpdatedRows Parse(ReadOnlySpan<byte> bytes, int rowLength)
     {
         (int count, int rest) = Math.DivRem(bytes.Length, (2 * sizeof(long)) + (rowLength * sizeof(float)));
-        if (rest != 0) throw new ArgumentException($"{bytes.Length} bytes are no whole rows of {rowLength} values", nameof(bytes));
+        if (rest != 0)
+        {
+            throw new ArgumentException($"{bytes.Length} bytes is not a whole number of rows of {rowLength} values", nameof(bytes));
+        }
+
         ReadOnlySpan<long> numbers = MemoryMarshal.Cast<byte, long>(bytes[..(2 * sizeof(long) * count)]);
         return new UpdatedRows(
             numbers[..count].ToArray(), numbers[count..].ToArray(),

@@ -24,5 +24,5 @@ internal readonly record struct PeerHello(int Worker, long Generation, Guid Toke
     public static PeerHello Parse(ReadOnlySpan<byte> bytes) => bytes.Length == Length
         ? new PeerHello(
             BinaryPrimitives.ReadInt32LittleEndian(bytes), BinaryPrimitives.ReadInt64LittleEndian(bytes[4..]), new Guid(bytes[12..]))
-        : throw new InvalidDataException($"a hello of {bytes.Length} bytes, not {Length}");
+        : throw new InvalidDataException($"the handshake message has {bytes.Length} bytes, expected {Length}");
 }

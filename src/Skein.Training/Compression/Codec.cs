@@ -39,15 +39,17 @@ public abstract class Codec
         int most = MaxEncodedLength(values.Length);
         if (payload.Length < most)
         {
-            throw new ArgumentException($"{values.Length} values may take {most} bytes, but there are {payload.Length}", nameof(payload));
+            throw new ArgumentException(
+                $"the payload buffer is too small: encoding {values.Length} values may take {most} bytes, but it has "
+                + $"{payload.Length}", nameof(payload));
         }
 
         int length = EncodeValues(values, payload[..most]);
         if (length < 0 || length > most || (HasFixedLength && length != most))
         {
             throw new InvalidOperationException(
-                $"codec {this} encoded {values.Length} values in {length} bytes, but {nameof(MaxEncodedLength)} is {most}: "
-                + $"return as many, or fewer with {nameof(HasFixedLength)} false");
+                $"codec {this} encoded {values.Length} values in {length} bytes, but {nameof(MaxEncodedLength)} is {most}: return exactly "
+                + $"that many bytes, or set {nameof(HasFixedLength)} to false to return fewer");
         }
 
         Position++;
@@ -85,10 +87,10 @@ public abstract class Codec
     private protected void CheckLength(ReadOnlySpan<byte> payload, int count)
     {
         int expected = MaxEncodedLength(count);
-        if (payload.Length != expected) throw Bad($"has {payload.Length} bytes; {count} values take {expected}");
+        if (payload.Length != expected) throw Bad($"has {payload.Length} bytes, but {count} values need {expected}");
     }
 
-    private protected InvalidDataException Bad(string why) => new($"a payload of codec {this} {why}");
+    private protected InvalidDataException Bad(string why) => new($"invalid payload for codec {this}: it {why}");
 
     /// <summary>Reads a block's scale, from those that stand one after another at the payload's head.</summary>
     private protected float ReadScale(ReadOnlySpan<byte> payload, int block)
@@ -96,6 +98,6 @@ public abstract class Codec
         float scale = MemoryMarshal.Read<float>(payload[(block * sizeof(float))..]);
         return scale is >= 0 and <= LargestValue
             ? scale
-            : throw Bad($"has scale {scale} for block {block}; a scale lies from 0 to {LargestValue}");
+            : throw Bad($"has scale {scale} for block {block}; a scale must be from 0 to {LargestValue}");
     }
 }

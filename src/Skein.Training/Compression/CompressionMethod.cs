@@ -54,7 +54,7 @@ internal sealed record CompressionMethod(string Name)
         new("auto")
         {
             AllReduce = static vector => throw new NotSupportedException(
-                $"compression {vector.Spec} has to be replaced by the method it chooses"),
+                $"compression {vector.Spec} cannot run directly: it must first be resolved to a concrete method"),
         },
     ];
 
@@ -82,13 +82,13 @@ internal sealed record CompressionMethod(string Name)
 internal sealed record MethodParameter(string Name, string Range, Func<string?, double?> Read)
 {
     public static MethodParameter Whole(string name, int least, int most) => new(
-        name, $"a whole number from {least} to {most}",
+        name, $"an integer from {least} to {most}",
         text => int.TryParse(text, NumberStyles.None, CultureInfo.InvariantCulture, out int value) && value >= least && value <= most
             ? value
             : null);
 
     public static MethodParameter Fraction(string name) => new(
-        name, "a number above 0 and at most 1",
+        name, "a number in (0, 1]",
         static text => double.TryParse(text, NumberStyles.Float, CultureInfo.InvariantCulture, out double value) && value is > 0 and <= 1
             ? value
             : null);

@@ -44,17 +44,17 @@ public sealed record CompressionOptions
     {
         if (Momentum is not (>= 0 and < 1))
         {
-            throw new ArgumentException($"the momentum before compression is {Momentum}: give a number from 0 to below 1");
+            throw new ArgumentException($"the compression momentum is {Momentum}: it must be at least 0 and less than 1");
         }
 
         if (ClipNorm is { } norm && (!(norm > 0) || !double.IsFinite(norm)))
         {
-            throw new ArgumentException($"the norm to which gradients are clipped before compression is {norm}: give a number above 0");
+            throw new ArgumentException($"the clipping norm for compression is {norm}: it must be greater than 0");
         }
 
         if (WarmupSteps < 0)
         {
-            throw new ArgumentException($"the number of compression warm-up steps is {WarmupSteps}: give a whole number from 0");
+            throw new ArgumentException($"the number of compression warm-up steps is {WarmupSteps}: it must be at least 0");
         }
     }
 }

@@ -19,7 +19,7 @@ public sealed class CompressionRules
         this.exceptions = [.. exceptions];
         if (this.exceptions.FirstOrDefault(static rule => rule.Method == CompressionSpec.Auto) is { Text: { } text })
         {
-            throw new ArgumentException($"the compression of parameters with '{text}' is auto, which is for all parameters together");
+            throw new ArgumentException($"rule '{text}' cannot use 'auto' compression, which applies only to the whole model");
         }
     }
 
@@ -44,13 +44,14 @@ public sealed class CompressionRules
             if (sides.Length != 2 || names.Any(string.IsNullOrWhiteSpace))
             {
                 throw new FormatException(
-                    $"compression rule '{part}': write TEXT=METHOD, where TEXT occurs in parameters' names, for example bias,norm=none");
+                    $"invalid compression rule '{part}': expected TEXT=METHOD, where TEXT is part of a parameter name, for example "
+                    + "bias,norm=none");
             }
 
             CompressionSpec method = CompressionSpec.Parse(sides[1]);
             if (method == CompressionSpec.Auto)
             {
-                throw new FormatException($"compression rule '{part}': auto is for all parameters together");
+                throw new FormatException($"compression rule '{part}' cannot use 'auto', which applies only to the whole model");
             }
 
             exceptions.AddRange(names.Select(name => (name, method)));

@@ -62,7 +62,7 @@ public sealed record CompressionSpec
             ?? throw new FormatException($"unknown compression '{text}'; choose one of: {Choices}");
         if (method.Parameter is not { } parameter) return new CompressionSpec(method, 0);
         double value = parameter.Read(parts.ElementAtOrDefault(1))
-            ?? throw new FormatException($"compression '{text}': {parameter.Name} is {parameter.Range}");
+            ?? throw new FormatException($"compression '{text}': {parameter.Name} must be {parameter.Range}");
         return new CompressionSpec(method, value);
     }
 
@@ -76,5 +76,6 @@ public sealed record CompressionSpec
         Method.Parameter is null ? Name : string.Create(CultureInfo.InvariantCulture, $"{Name}:{Parameter}");
 
     internal Codec CreateCodec(long seed, int warmupSteps) => Method.Codec?.Invoke(Parameter, seed, warmupSteps)
-        ?? throw new NotSupportedException($"compression {this} has no codec: choose fp16, bf16, int8, qsgd, topk, randomk or signsgd");
+        ?? throw new NotSupportedException(
+            $"compression {this} cannot encode individual messages: choose fp16, bf16, int8, qsgd, topk, randomk or signsgd");
 }

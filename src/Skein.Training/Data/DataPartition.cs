@@ -43,8 +43,8 @@ public abstract class DataPartition
         }
 
         throw new FormatException(
-            $"unknown partition '{text}': give iid, dirichlet:ALPHA or quantity:ALPHA with a number above 0, or shards:K with a whole "
-            + "number from 1");
+            $"unknown partition '{text}': expected iid, dirichlet:ALPHA, quantity:ALPHA or shards:K, with ALPHA greater than 0 and K a "
+            + "positive integer");
     }
 
     /// <summary>Returns the text that <see cref="Parse"/> reads.</summary>
@@ -61,7 +61,8 @@ public abstract class DataPartition
         ArgumentOutOfRangeException.ThrowIfLessThan(ranks, 1);
         if (labels.Count < ranks)
         {
-            throw new ArgumentException($"{labels.Count} samples cannot be divided among {ranks} ranks: each needs one", nameof(labels));
+            throw new ArgumentException(
+                $"cannot partition {labels.Count} samples among {ranks} ranks: each rank needs at least one", nameof(labels));
         }
 
         List<int>[] shares = [.. Enumerable.Range(0, ranks).Select(static _ => new List<int>())];
@@ -90,8 +91,8 @@ public abstract class DataPartition
         if (data.Labels.dtype != ScalarType.Int64 || data.Labels.dim() != 1)
         {
             throw new InvalidOperationException(
-                $"the data cannot be divided by {this}: their labels are {data.Labels.dtype} " +
-                $"[{string.Join(", ", data.Labels.shape)}], not one class (Int64) for each sample; use iid");
+                $"cannot partition the data by {this}: the labels are {data.Labels.dtype} [{string.Join(", ", data.Labels.shape)}], but it "
+                + "needs one class index (Int64) per sample; use iid");
         }
 
         return Divide(data.Labels.data<long>().ToArray(), ranks, seed);
@@ -102,5 +103,5 @@ public abstract class DataPartition
 
     private protected static double CheckConcentration(double alpha) => alpha > 0 && double.IsFinite(alpha)
         ? alpha
-        : throw new ArgumentOutOfRangeException(nameof(alpha), alpha, "the concentration is a number above 0");
+        : throw new ArgumentOutOfRangeException(nameof(alpha), alpha, "the Dirichlet concentration must be greater than 0");
 }

@@ -114,7 +114,7 @@ public static class Dataset
         public override int Count { get; } = count is > 0 and <= int.MaxValue
             ? (int)count
             : throw new ArgumentException(
-                $"the data have {count} samples: at least 1 and at most {int.MaxValue} are needed", nameof(count));
+                $"the dataset has {count} samples, but must have between 1 and {int.MaxValue}", nameof(count));
 
         public override TBatch Gather(ReadOnlySpan<long> samples, Device device)
         {

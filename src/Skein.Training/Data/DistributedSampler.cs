@@ -52,7 +52,8 @@ public sealed class DistributedSampler
         length = dropLast ? count - (count % batchSize) : count;
         if (length == 0)
         {
-            throw new ArgumentException($"{count} samples are no whole batch of {batchSize}: keep the last one", nameof(dropLast));
+            throw new ArgumentException(
+                $"{count} samples do not fill one batch of {batchSize}: set dropLast to false, or use a smaller batch", nameof(dropLast));
         }
 
         SetEpoch(0);

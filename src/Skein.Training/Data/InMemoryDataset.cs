@@ -27,8 +27,8 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
         if (features.dim() == 0 || labels.dim() == 0 || features.shape[0] != labels.shape[0] || features.shape[0] == 0)
         {
             throw new ArgumentException(
-                $"features of shape [{string.Join(", ", features.shape)}] and labels of shape [{string.Join(", ", labels.shape)}] " +
-                "do not pair up: both need the same number of rows, at least 1");
+                $"features of shape [{string.Join(", ", features.shape)}] and labels of shape [{string.Join(", ", labels.shape)}] do not "
+                + "match: both need the same number of rows, at least 1");
         }
 
         Features = features.DetachFromDisposeScope();

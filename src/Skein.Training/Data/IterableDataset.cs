@@ -39,7 +39,8 @@ public sealed class IterableDataset<TBatch>
         SizeOf = batches => sizeOf(batches) is > 0 and int size
             ? size
             : throw new InvalidOperationException(
-                $"a batch of the stream has the size {sizeOf(batches)}: give its number of samples, 1 or more");
+                $"the size function returned {sizeOf(batches)} for a batch of the stream: it must return the number of samples, at least "
+                + "1");
     }
 
     /// <inheritdoc cref="IterableDataset{TBatch}(IAsyncEnumerable{TBatch}, Func{TBatch, int})"/>

@@ -19,7 +19,7 @@ internal sealed class OwnShare
         if (all is not InMemoryDataset data)
         {
             throw new InvalidOperationException(
-                $"the data cannot be divided by {partition}: that needs an {nameof(InMemoryDataset)}, whose labels are classes");
+                $"cannot partition the data by {partition}: this needs an {nameof(InMemoryDataset)} with class labels");
         }
 
         return new OwnShare(partition.Divide(data, worldSize, seed)[rank], rank, seed);

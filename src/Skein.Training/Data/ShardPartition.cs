@@ -24,7 +24,8 @@ public sealed class ShardPartition : DataPartition
         if (all > labels.Count)
         {
             throw new ArgumentException(
-                $"{labels.Count} samples cannot be cut into {all} shards, {shards} for each of {shares.Count}: use fewer of either",
+                $"cannot split {labels.Count} samples into {all} shards ({shards} for each of {shares.Count} participants): use fewer "
+                + "shards or participants",
                 nameof(labels));
         }
 

@@ -120,5 +120,5 @@ internal sealed class StreamedSamples<TBatch>(
     private ReadBatch<TBatch> At(int index) => index < batches.Count
         ? batches[index]
         : last ?? throw new InvalidOperationException(
-            "the stream of this rank has no batch at all, and the others need this rank in each of their passes");
+            "this rank's data stream is empty: every rank needs at least one batch to participate in the collectives");
 }

@@ -21,7 +21,11 @@ public static class TableFile
         using var reader = new StreamReader(path);
         string[] names = reader.ReadLine()?.Split(',', StringSplitOptions.TrimEntries) ?? [];
         int place = Array.IndexOf(names, label), number = 1;
-        if (place < 0) throw new InvalidDataException($"{path} has no column '{label}' in its first line: name the columns there");
+        if (place < 0)
+        {
+            throw new InvalidDataException($"{path} has no column '{label}': its first line must be a header that names the columns");
+        }
+
         var features = new List<float>();
         var labels = new List<double>();
         while (reader.ReadLine() is { } line)
@@ -33,7 +37,7 @@ public static class TableFile
             {
                 if (!double.TryParse(line.AsSpan(field), CultureInfo.InvariantCulture, out double value) || !double.IsFinite(value))
                 {
-                    throw new InvalidDataException($"{path}, line {number}: '{line[field]}' is no number");
+                    throw new InvalidDataException($"{path}, line {number}: '{line[field]}' is not a valid number");
                 }
 
                 if (column++ == place) labels.Add(value);
@@ -41,16 +45,16 @@ public static class TableFile
             }
 
             if (column == names.Length) continue;
-            throw new InvalidDataException($"{path}, line {number} has {column} columns, and the first line names {names.Length}");
+            throw new InvalidDataException($"{path}, line {number} has {column} columns, but the header has {names.Length}");
         }
 
-        if (labels.Count == 0) throw new InvalidDataException($"{path} has no samples below its first line");
+        if (labels.Count == 0) throw new InvalidDataException($"{path} has a header but no data rows");
         long size = 1;
         foreach (long length in shape) size *= length;
         if (!shape.IsEmpty && size != names.Length - 1)
         {
             throw new InvalidDataException(
-                $"{path} has {names.Length - 1} features in a line, and [{string.Join(", ", shape.ToArray())}] takes {size}");
+                $"{path} has {names.Length - 1} features per row, but the shape [{string.Join(", ", shape.ToArray())}] needs {size}");
         }
 
         long[] all = shape.IsEmpty ? [labels.Count, names.Length - 1] : [labels.Count, .. shape];

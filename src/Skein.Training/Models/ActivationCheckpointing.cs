@@ -168,8 +168,8 @@ internal sealed class RecomputedLayer(string layerName, nn.Module<Tensor, Tensor
                 catch (ExternalException error) when (error.Message.Contains("in-place", StringComparison.Ordinal))
                 {
                     throw new InvalidOperationException(
-                        $"the layer '{wrapper.LayerName}' changes its input in place, from which it is to be computed again: " +
-                        "make it with inplace: false, or do without activation checkpointing", error);
+                        $"the layer '{wrapper.LayerName}' modifies its input in place, but activation checkpointing needs that input to "
+                        + "recompute it: create the layer with inplace: false, or disable activation checkpointing", error);
                 }
 
                 if (output.requires_grad) output.backward([grad_output]);

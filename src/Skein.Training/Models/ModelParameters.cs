@@ -40,8 +40,8 @@ internal static unsafe class ModelParameters
         {
             if (i < Math.Min(now.Count, before.Count) && Identity.Equals(now[i].Parameter, before[i].Parameter)) continue;
             throw new InvalidOperationException(
-                $"the model's parameter '{(i < now.Count ? now : before)[i].Name}' is not the one that it had when it was attached: " +
-                "change values and requires_grad, not the parameters themselves, or begin with a new strategy");
+                $"the model's parameter '{(i < now.Count ? now : before)[i].Name}' was added, removed or replaced after the model was "
+                + "attached: change only values and requires_grad, or create a new strategy");
         }
     }
 
@@ -55,9 +55,8 @@ internal static unsafe class ModelParameters
             if (start < last.End)
             {
                 throw new InvalidOperationException(
-                    $"the parameters '{last.Name}' and '{name}' are two, but lie in the same memory, " +
-                    "so that each step would update it twice: " +
-                    "let the layers share one parameter, as in second.weight = first.weight");
+                    $"the parameters '{last.Name}' and '{name}' are distinct but share memory, so each step would update it twice: tie "
+                    + "them as one parameter, as in second.weight = first.weight");
             }
 
             last = (end, name);

@@ -43,10 +43,11 @@ internal static class ModuleTree
             case Sequential sequential:
                 return [.. sequential.named_children().Select(static child => (child.name, child.module as nn.Module<Tensor, Tensor>
                     ?? throw new ArgumentException(
-                        $"layer '{child.name}' of the model is a {child.module.GetType().Name}, which does not map one tensor to one")))];
+                        $"layer '{child.name}' of the model is a {child.module.GetType().Name}, but each layer must take one tensor and "
+                        + "return one tensor")))];
             default:
                 throw new ArgumentException(
-                    $"a {model.GetType().Name} cannot be taken apart into layers: build it as a Sequential, or implement "
+                    $"cannot split a {model.GetType().Name} into layers: build the model as a Sequential, or implement "
                     + $"{nameof(ILayeredModel)}");
         }
     }
@@ -60,7 +61,7 @@ internal static class ModuleTree
         {
             module = module.named_children().Where(child => child.name == part).Select(static child => child.module).FirstOrDefault()
                 ?? throw new ArgumentException(
-                    $"there is no module '{name}': at '{part}' there are only "
+                    $"the model has no module '{name}': '{part}' is not among the child modules "
                     + $"{string.Join(", ", module.named_children().Select(static child => child.name))}");
         }
 
@@ -81,8 +82,8 @@ internal static class ModuleTree
     {
         FieldInfo field = typeof(Sequential).GetField("_modules", BindingFlags.Instance | BindingFlags.NonPublic)
             ?? throw new NotSupportedException(
-                $"TorchSharp {typeof(Sequential).Assembly.GetName().Version} keeps the members of a Sequential in another way: use an "
-                + $"{nameof(ILayeredModel)} instead");
+                $"cannot replace a layer of a Sequential in TorchSharp {typeof(Sequential).Assembly.GetName().Version}, whose internals "
+                + $"have changed: implement {nameof(ILayeredModel)} instead");
         var members = (IList<nn.IModule<Tensor, Tensor>>)field.GetValue(sequential)!;
         members[members.IndexOf((nn.IModule<Tensor, Tensor>)present)] = replacement;
     }
@@ -98,12 +99,12 @@ internal static class ModuleTree
     {
         FieldInfo field = FieldOf(parent, present)
             ?? throw new ArgumentException(
-                $"module '{name}' is in no field of {parent.GetType().Name}, so that nothing can take its place");
+                $"cannot replace module '{name}', because it is not stored in a field of {parent.GetType().Name}");
         if (!field.FieldType.IsInstanceOfType(replacement))
         {
             throw new ArgumentException(
-                $"module '{name}' is in the field '{field.Name}' of {field.DeclaringType!.Name}, which holds a {field.FieldType.Name} "
-                + "and nothing else: declare it as nn.Module<Tensor, Tensor>");
+                $"cannot replace module '{name}', because the field '{field.Name}' of {field.DeclaringType!.Name} has the type "
+                + $"{field.FieldType.Name}: declare it as nn.Module<Tensor, Tensor>");
         }
 
         field.SetValue(parent, replacement);

@@ -39,7 +39,7 @@ public static class PlanCandidates
                 if (!profile.MayBeDivided && zero == ZeroStage.Parameters)
                 {
                     var plan = new ParallelPlan(mesh, zero);
-                    impossible.Add(new ImpossiblePlan(plan, "it is measured on the whole model, which no worker would have"));
+                    impossible.Add(new ImpossiblePlan(plan, "evaluation needs the whole model on one worker"));
                     continue;
                 }
 
@@ -73,12 +73,12 @@ public static class PlanCandidates
     private static string? Refuse(ModelProfile profile, MeshShape mesh, int batchSize)
     {
         (int data, int stages, int tensor) = (mesh[MeshShape.Data], mesh[MeshShape.Pipeline], mesh[MeshShape.Tensor]);
-        if (batchSize % data != 0) return $"a batch of {batchSize} does not divide by {data} data-parallel ranks";
-        if (stages * tensor > 1 && !profile.MayBeDivided) return "it is measured on the whole model, which no worker would have";
-        if (stages > 1 && !profile.IsLayered) return "the model cannot be taken apart into layers";
+        if (batchSize % data != 0) return $"the batch size {batchSize} is not divisible by {data} data-parallel ranks";
+        if (stages * tensor > 1 && !profile.MayBeDivided) return "evaluation needs the whole model on one worker";
+        if (stages > 1 && !profile.IsLayered) return "the model cannot be split into layers";
         if (stages > 1 && Chunks(profile, stages) is null)
         {
-            return $"the model's {profile.Layers.Count} layers cannot be cut into {stages} stages with parameters in each";
+            return $"the model's {profile.Layers.Count} layers cannot be split into {stages} stages that each have parameters";
         }
 
         if (tensor == 1) return null;
@@ -87,7 +87,7 @@ public static class PlanCandidates
         {
             if (limit.Equally ? limit.Length % tensor != 0 : limit.Length < tensor)
             {
-                return $"module '{limit.Module}' has {limit.Length} {limit.What}, which {tensor} ranks cannot share";
+                return $"module '{limit.Module}' has {limit.Length} {limit.What}, which cannot be split across {tensor} ranks";
             }
         }
 

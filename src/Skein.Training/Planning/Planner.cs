@@ -35,7 +35,8 @@ public static class Planner
         ArgumentNullException.ThrowIfNull(collectives);
         ArgumentNullException.ThrowIfNull(plan);
         IReadOnlyList<LayerProfile[]> cut = PlanCandidates.Chunks(profile, plan.Stages, plan.Schedule?.Chunks ?? 1)
-            ?? throw new ArgumentException($"the model's {profile.Layers.Count} layers cannot be cut as {plan} needs", nameof(plan));
+            ?? throw new ArgumentException(
+                $"the model's {profile.Layers.Count} layers cannot be split into the pipeline stages of the plan {plan}", nameof(plan));
         double samples = (double)batchSize / plan.Data / plan.MicroBatches;
         LayerShare[][] chunks = [.. cut.Select((layers, index) => (index == cut.Count - 1 ? layers.Append(profile.Loss) : layers)
             .Select(layer => new LayerShare(layer, samples, plan.Tensor)).ToArray())];

@@ -23,7 +23,7 @@ internal static class ProcessMemory
             catch (Exception error) when (error is DllNotFoundException or EntryPointNotFoundException)
             {
                 throw new PlatformNotSupportedException(
-                    "memory is measured through the GNU C library (version 2.33 or later) on Linux, which is not here", error);
+                    "measuring memory requires Linux with glibc 2.33 or later", error);
             }
         }
     }

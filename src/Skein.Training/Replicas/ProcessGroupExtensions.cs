@@ -68,8 +68,8 @@ public static class ProcessGroupExtensions
             case ScalarType.Byte: group.AllReduce(bytes, operation); break;
             default:
                 throw new NotSupportedException(
-                    $"tensors of {memory.dtype} cannot be summed over the ranks: convert them, "
-                    + "for example by tensor.to(ScalarType.Float32)");
+                    $"cannot all-reduce tensors of type {memory.dtype}: convert them first, for example with "
+                    + "tensor.to(ScalarType.Float32)");
         }
     }
 }

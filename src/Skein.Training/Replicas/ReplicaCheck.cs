@@ -32,8 +32,8 @@ internal static class ReplicaCheck
 
         if (hasCommon || (strategy.WorldSize == 1 && strategy.Others.Groups.All(static group => group.WorldSize == 1))) return;
         throw new NotSupportedException(
-            $"no two ranks of {strategy.GetType().Name} hold the same parameters between steps, so that there is nothing to compare: "
-            + $"leave {nameof(Trainer.VerifyReplicas)} out");
+            $"{strategy.GetType().Name} keeps no identical parameter replicas between steps, so there is nothing to verify: do not set "
+            + $"{nameof(Trainer.VerifyReplicas)}");
     }
 
     /// <returns>Whether some ranks have something in common.</returns>

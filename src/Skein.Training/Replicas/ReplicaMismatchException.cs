@@ -38,13 +38,14 @@ public sealed class ReplicaMismatchException : SkeinException
         string where = $"after step {step}, first in '{tensor}'";
         if (odd.Length == 0)
         {
-            return $"ranks that should hold the same do not {where}: "
+            return $"the replicas differ {where}: "
                 + string.Join(", ", copies.Select(static copy => $"{copy.Hash:x16} on rank {copy.Rank}"))
-                + "; there is no majority that would tell who is right: go on from a state that was saved before";
+                + "; no majority shows which is correct: resume from an earlier checkpoint";
         }
 
         string others = string.Join(", ", copies.Select(static copy => copy.Rank).Except(odd));
-        return $"rank {string.Join(", ", odd)} holds other values than the majority (rank {others}) {where}: "
-            + "its memory or processor has erred; go on from a state that was saved before, on another machine in its place";
+        return
+            $"rank {string.Join(", ", odd)} differs from the majority (rank {others}) {where}: this suggests a memory or processor fault; "
+            + "replace that machine and resume from an earlier checkpoint";
     }
 }

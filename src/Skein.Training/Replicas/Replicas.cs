@@ -49,7 +49,8 @@ internal static class Replicas
         if (FirstDifference(group, lines, static line => $"'{line[0]}' {line[1]}") is (int index, string sides))
         {
             throw new InvalidOperationException(
-                $"the ranks have learned different things: tensor {index} is {sides}; build the same model, optimizer and strategy");
+                $"the ranks hold different training state: tensor {index} is {sides}; build the same model, optimizer and strategy on "
+                + "every rank");
         }
 
         int[] present = [.. state.Select(static part => part.IsPresent ? 1 : 0)];
@@ -197,7 +198,7 @@ internal static class Replicas
             || lengths.Sum(static length => (long)length) > int.MaxValue)
         {
             throw new InvalidOperationException(
-                $"the ranks' {what} have {string.Join(", ", lengths)} bytes; at most {LongestDescription} each are possible");
+                $"the ranks' {what} have {string.Join(", ", lengths)} bytes, but the limit is {LongestDescription} each");
         }
 
         byte[] everyone = new byte[lengths.Sum()];

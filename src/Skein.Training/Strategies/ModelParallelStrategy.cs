@@ -19,9 +19,8 @@ public abstract class ModelParallelStrategy : Strategy
         Others = new RanksOfGroups([group, .. Inner.Others.Groups]);
         if (Inner is SingleProcess or TensorParallel || (Inner is GroupStrategy && !Inner.AveragesParameters)) return;
         throw new ArgumentException(
-            $"a {Inner.GetType().Name} cannot train the parts of a model that ranks divide, " +
-            $"since its ranks do not make each step together: give a {nameof(DataParallel)}, " +
-            "or another strategy that agrees on gradients",
+            $"{Inner.GetType().Name} cannot be the inner strategy of a model-parallel strategy, because its ranks do not step in lockstep: "
+            + $"use {nameof(DataParallel)} or another strategy that synchronizes gradients in every step",
             nameof(inner));
     }
 

@@ -74,7 +74,7 @@ public class TrainingStep
     /// <summary>The strategy that makes the step.</summary>
     internal Strategy Owner
     {
-        get => owner ?? throw new InvalidOperationException("the step is not under way");
+        get => owner ?? throw new InvalidOperationException("no training step is in progress");
         set => owner = value;
     }
 

@@ -27,26 +27,28 @@ internal sealed class StepInstruments
     public StepInstruments(Meter meter)
     {
         duration = meter.CreateHistogram<double>(
-            "skein.training.step.duration", "s", "Time from the end of one optimizer step to that of the next", null,
+            "skein.training.step.duration", "s", "Time between the ends of consecutive optimizer steps", null,
             new InstrumentAdvice<double>
             {
                 HistogramBucketBoundaries = [1e-3, 2e-3, 5e-3, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5, 10, 30, 100],
             });
         meter.CreateObservableCounter("skein.training.phase.time", PhaseTimes, "s", "Time spent in each phase of the steps");
-        meter.CreateObservableCounter("skein.training.samples", () => samples, "{sample}", "Samples of the global batches");
+        meter.CreateObservableCounter("skein.training.samples", () => samples, "{sample}",
+            "Number of samples trained on, across all ranks");
         meter.CreateObservableCounter(
             "skein.training.communication.overlapped", () => spent.Overlapped.TotalSeconds, "s",
-            "Time that collectives went on beside the computation");
+            "Time during which collectives overlapped with computation");
         Gauge("skein.training.loss", () => loss, "Mean loss over the last global batch");
         Gauge("skein.training.learning_rate", () => learningRate, "Learning rate of the last step");
         Gauge("skein.training.gradient.norm", () => norm, "Norm of the gradients before clipping, when it was last measured");
-        Gauge("skein.training.consensus.distance", () => distance, "Distance of a gossip's models from their mean, when last measured");
-        Gauge("skein.training.step.times_planned", () => timesPlanned, "Time of the last step over that which its plan expects");
+        Gauge("skein.training.consensus.distance", () => distance,
+            "Distance of the gossip workers' models from their mean, when last measured");
+        Gauge("skein.training.step.times_planned", () => timesPlanned, "Ratio of the last step's time to the planned step time");
         meter.CreateObservableGauge(
-            "skein.training.tensors", static () => Tensor.TotalCount, "{tensor}", "Tensors of LibTorch that the process has not disposed");
+            "skein.training.tensors", static () => Tensor.TotalCount, "{tensor}", "Number of undisposed LibTorch tensors in this process");
         // LibTorch keeps no count of its own on the processor.
         meter.CreateObservableGauge(
-            "skein.training.native.memory", NativeBytes, "By", "Memory that native code has not freed: LibTorch's tensors above all");
+            "skein.training.native.memory", NativeBytes, "By", "Native memory in use, mostly by LibTorch tensors");
 
         void Gauge(string name, Func<double?> read, string description) =>
             meter.CreateObservableGauge(name, () => IfKnown(read), "1", description);

@@ -16,19 +16,19 @@ internal static class TrainingInstruments
     private static readonly Gauge<double> EvaluationLoss = Meter.CreateGauge<double>(
         "skein.training.evaluation.loss", "1", "Mean loss of the last evaluation");
     private static readonly Gauge<double> Accuracy = Meter.CreateGauge<double>(
-        "skein.training.evaluation.accuracy", "1", "Part of the samples that the last evaluation found classified rightly");
+        "skein.training.evaluation.accuracy", "1", "Accuracy of the last evaluation");
     private static readonly Counter<long> Checkpoints = Meter.CreateCounter<long>(
-        "skein.training.checkpoints", "{checkpoint}", "Checkpoints that are complete");
+        "skein.training.checkpoints", "{checkpoint}", "Number of completed checkpoints");
     private static readonly Gauge<long> Generation = Meter.CreateGauge<long>(
-        "skein.training.generation", "1", "How often the ranks of an elastic job have met again");
+        "skein.training.generation", "1", "Number of times the elastic job has re-formed its process group");
     private static readonly Gauge<int> Ranks = Meter.CreateGauge<int>(
-        "skein.training.ranks", "{rank}", "Ranks of an elastic job");
+        "skein.training.ranks", "{rank}", "Current number of ranks in the elastic job");
     private static readonly Counter<int> Lost = Meter.CreateCounter<int>(
-        "skein.training.ranks.lost", "{rank}", "Ranks that an elastic job has lost");
+        "skein.training.ranks.lost", "{rank}", "Number of ranks that the elastic job has lost");
     private static readonly Counter<int> Joined = Meter.CreateCounter<int>(
-        "skein.training.ranks.joined", "{rank}", "Ranks that have come into an elastic job");
+        "skein.training.ranks.joined", "{rank}", "Number of ranks that have joined the elastic job");
     private static readonly Counter<long> StepsLost = Meter.CreateCounter<long>(
-        "skein.training.steps.lost", "{step}", "Steps that were made again after a loss");
+        "skein.training.steps.lost", "{step}", "Number of steps repeated after a rank failure");
 
     /// <summary>Fits, evaluations, steps and checkpoints.</summary>
     public static ActivitySource Activities { get; } = new(Name);

@@ -39,12 +39,13 @@ internal sealed partial class DebianPackage(string name, IProgress<FetchProgress
             Said answer = await AskAptAsync(["-c", systems, .. locate], folder, cancellationToken).ConfigureAwait(false);
             if (ReadAddress(answer) is { } known) return known;
 
-            progress?.Report(new($"asking the package sources for {name}"));
+            progress?.Report(new($"looking up {name} in the Debian package sources"));
             string lists = Directory.CreateDirectory(Path.Combine(folder, "lists", "partial")).Parent!.FullName;
             string fresh = Configure(folder, "fresh.conf", $"Dir::State::lists \"{lists}/\";");
             Said update = await AskAptAsync(["-c", fresh, "-qq", "update"], folder, cancellationToken).ConfigureAwait(false);
             answer = await AskAptAsync(["-c", fresh, .. locate], folder, cancellationToken).ConfigureAwait(false);
-            return ReadAddress(answer) ?? throw new FetchException(update.Problem ?? answer.Problem ?? "apt-get names no address of it");
+            return ReadAddress(answer) ?? throw new FetchException(update.Problem ?? answer.Problem ??
+                "apt-get returned no download URL for the package");
         }
         finally
         {
@@ -62,7 +63,7 @@ internal sealed partial class DebianPackage(string name, IProgress<FetchProgress
     internal static async Task UnpackAsync(string archive, string source, string target, CancellationToken cancellationToken)
     {
         Said said = await RunAsync("dpkg-deb", ["--fsys-tarfile", archive], target, ExtractAsync, cancellationToken).ConfigureAwait(false);
-        if (said.ExitCode != 0) throw new FetchException(said.Problem ?? $"dpkg-deb ended with {said.ExitCode}");
+        if (said.ExitCode != 0) throw new FetchException(said.Problem ?? $"dpkg-deb exited with code {said.ExitCode}");
 
         async Task<string> ExtractAsync(Stream stream, CancellationToken limit)
         {
@@ -135,7 +136,7 @@ internal sealed partial class DebianPackage(string name, IProgress<FetchProgress
         }
         catch (OperationCanceledException) when (!cancellationToken.IsCancellationRequested)
         {
-            throw new FetchException($"{program} {arguments[^1]} came to no end in {Limit.TotalMinutes:0} minutes");
+            throw new FetchException($"{program} {arguments[^1]} timed out after {Limit.TotalMinutes:0} minutes");
         }
         finally
         {

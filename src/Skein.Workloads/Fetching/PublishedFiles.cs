@@ -43,8 +43,8 @@ internal sealed record PublishedFiles
             string[] candidates = [given, Path.Combine(given, FolderName)];
             return Array.Find(candidates, HasAll)
                 ?? throw new FileNotFoundException(
-                    $"{GivenFolder} is {given}, but {Missing(given).First()} is not there; " +
-                    $"put the {Contents.Count} files of {Name} there, or unset it");
+                    $"{GivenFolder} is {given}, but {Missing(given).First()} is missing from that folder; put the {Contents.Count} files "
+                    + $"of {Name} there, or unset it");
         }
 
         return HasAll(PackageFolder) ? PackageFolder : HasAll(Cache) ? Cache : null;
@@ -65,8 +65,8 @@ internal sealed record PublishedFiles
         catch (Exception error) when (error is (IOException and not FileNotFoundException) or UnauthorizedAccessException)
         {
             throw new IOException(
-                $"{Name} cannot be stored in {cache} ({error.Message}); make room there, or set XDG_CACHE_HOME to another folder, " +
-                $"or {GivenFolder} to one that has the files",
+                $"{Name} cannot be stored in {cache} ({error.Message}); free up space there, set XDG_CACHE_HOME to another folder, or set "
+                + $"{GivenFolder} to a folder that has the files",
                 error);
         }
     }
@@ -102,9 +102,8 @@ internal sealed record PublishedFiles
         {
             failures.Add($"from {PublishedAt}: {error.Message}");
             throw new FileNotFoundException(
-                $"{Name} is not here and cannot be fetched ({string.Join("; ", failures)}); " +
-                "bring this machine onto the network (http_proxy names a proxy), " +
-                $"or set {GivenFolder} to a folder with {string.Join(", ", Contents.Keys)}",
+                $"{Name} was not found locally and could not be downloaded ({string.Join("; ", failures)}); connect this machine to the "
+                + $"network (set http_proxy for a proxy), or set {GivenFolder} to a folder with {string.Join(", ", Contents.Keys)}",
                 error);
         }
     }
@@ -151,11 +150,11 @@ internal sealed record PublishedFiles
         }
         catch (Exception error) when (error is InvalidDataException or FileNotFoundException)
         {
-            throw new FetchException($"{file} is not what was published: {error.Message}", error);
+            throw new FetchException($"the downloaded {file} is corrupt: {error.Message}", error);
         }
 
         if (actual == Contents[file]) return;
-        throw new FetchException($"{file} is not what was published: its content has SHA-256 {actual} instead of {Contents[file]}");
+        throw new FetchException($"the downloaded {file} has the wrong checksum: SHA-256 {actual} instead of {Contents[file]}");
     }
 
     private bool HasAll(string folder) => !Missing(folder).Any();

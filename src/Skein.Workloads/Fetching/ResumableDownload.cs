@@ -106,7 +106,11 @@ internal sealed class ResumableDownload(TimeSpan silence, IProgress<FetchProgres
         byte[] buffer = new byte[1 << 16];
         while (await HearAsync(() => body.ReadAsync(buffer, patience.Token).AsTask()).ConfigureAwait(false) is > 0 and int count)
         {
-            if (file.Position + count > LongestFile) throw new FetchException($"{source} is longer than {LongestFile >> 20} MiB");
+            if (file.Position + count > LongestFile)
+            {
+                throw new FetchException($"the download {source} exceeds the limit of {LongestFile >> 20} MiB");
+            }
+
             await file.WriteAsync(buffer.AsMemory(0, count), cancellationToken).ConfigureAwait(false);
             progress?.Report(new(what, file.Position, total));
         }
@@ -127,7 +131,7 @@ internal sealed class ResumableDownload(TimeSpan silence, IProgress<FetchProgres
             }
             catch (OperationCanceledException error) when (!cancellationToken.IsCancellationRequested)
             {
-                throw new FetchException($"{source.Host} was silent for {silence.TotalSeconds:0} s", error);
+                throw new FetchException($"the download from {source.Host} stalled for {silence.TotalSeconds:0} s", error);
             }
         }
     }

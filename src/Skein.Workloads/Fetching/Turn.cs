@@ -45,7 +45,7 @@ public sealed class Turn : IDisposable
             {
                 if (!told && waiting.Elapsed > Notice)
                 {
-                    progress?.Report(new($"waiting for another process, which fetches the same into {folder}"));
+                    progress?.Report(new($"waiting for another process that is downloading the same files into {folder}"));
                     told = true;
                 }
 
@@ -55,8 +55,8 @@ public sealed class Turn : IDisposable
                 if (silence.Elapsed > limit)
                 {
                     throw new TimeoutException(
-                        $"another process holds {path} and has fetched nothing for {limit.TotalSeconds:0} s: " +
-                        $"end it (fuser {path} names it), then start again");
+                        $"another process holds the download lock {path} and has made no progress for {limit.TotalSeconds:0} s: stop it "
+                        + $"(find it with fuser {path}), then try again");
                 }
 
                 await Task.Delay(Retry, cancellationToken).ConfigureAwait(false);

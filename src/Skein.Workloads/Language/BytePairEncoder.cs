@@ -27,7 +27,7 @@ internal sealed class BytePairEncoder(IReadOnlyDictionary<ReadOnlyMemory<byte>, 
     public static IReadOnlyDictionary<ReadOnlyMemory<byte>, int> ReadGpt2()
     {
         using Stream packed = Assembly.Load(Gpt2Data).GetManifestResourceStream(Gpt2Resource)
-            ?? throw new InvalidDataException($"{Gpt2Data} holds no {Gpt2Resource}");
+            ?? throw new InvalidDataException($"{Gpt2Data} does not contain the resource {Gpt2Resource}");
         using var reader = new StreamReader(new DeflateStream(packed, CompressionMode.Decompress));
         reader.ReadLine();
         var ranks = new Dictionary<ReadOnlyMemory<byte>, int>(new SameBytes());

@@ -33,20 +33,20 @@ public sealed record GenerationOptions
     {
         if (Tokens is < 1 or > MostTokens)
         {
-            throw new ArgumentException($"{Tokens} tokens cannot be generated: give a whole number from 1 to {MostTokens}");
+            throw new ArgumentException($"cannot generate {Tokens} tokens: the number must be from 1 to {MostTokens}");
         }
 
         if (!(Temperature >= 0) || !double.IsFinite(Temperature))
         {
-            throw new ArgumentException($"a temperature of {Temperature} makes no sense: give a number from 0");
+            throw new ArgumentException($"the temperature is {Temperature}: it must be at least 0");
         }
 
-        if (TopK < 1) throw new ArgumentException($"a top-k of {TopK} leaves no token: give a whole number from 1");
+        if (TopK < 1) throw new ArgumentException($"top-k is {TopK}: it must be at least 1");
         if (TopP is { } part && !(part is > 0 and <= 1))
         {
-            throw new ArgumentException($"a top-p of {part} makes no sense: give a probability above 0 to 1");
+            throw new ArgumentException($"top-p is {part}: it must be greater than 0 and at most 1");
         }
 
-        if (Seed < 0) throw new ArgumentException($"the seed is {Seed}: give a whole number from 0");
+        if (Seed < 0) throw new ArgumentException($"the seed is {Seed}: it must be at least 0");
     }
 }

@@ -115,7 +115,7 @@ internal sealed class InputLayer : nn.Module<Tensor, Tensor>
         long end = start + input.shape[1];
         if (positions is not null && end > context)
         {
-            throw new ArgumentException($"{end} tokens are more than the model's context of {context}", nameof(input));
+            throw new ArgumentException($"{end} tokens exceed the model's context length of {context}", nameof(input));
         }
 
         using var scope = NewDisposeScope();

@@ -109,12 +109,15 @@ internal sealed record GptConfiguration
             ArgumentOutOfRangeException.ThrowIfLessThan(value, 1, name);
         }
 
-        if (Width % Heads != 0) throw new ArgumentException($"a width of {Width} does not divide by {Heads} heads");
+        if (Width % Heads != 0) throw new ArgumentException($"the model width {Width} is not divisible by {Heads} heads");
         if (Positions == PositionEncoding.Rotary && HeadWidth % 2 != 0)
         {
-            throw new ArgumentException($"rotary positions turn pairs of numbers, but a head has {HeadWidth} ({Width} / {Heads})");
+            throw new ArgumentException($"rotary position embeddings need an even head width, but it is {HeadWidth} ({Width} / {Heads})");
         }
 
-        if (!(Dropout >= 0 && Dropout < 1)) throw new ArgumentOutOfRangeException(nameof(Dropout), Dropout, "a number from 0 to below 1");
+        if (!(Dropout >= 0 && Dropout < 1))
+        {
+            throw new ArgumentOutOfRangeException(nameof(Dropout), Dropout, "dropout must be at least 0 and less than 1");
+        }
     }
 }

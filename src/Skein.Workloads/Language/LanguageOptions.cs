@@ -29,17 +29,17 @@ public sealed record LanguageOptions
 
         if (Context is < 1 or > LongestContext)
         {
-            throw new ArgumentException($"a context of {Context} tokens is out of range: give 1 to {LongestContext}");
+            throw new ArgumentException($"the context length is {Context} tokens: it must be from 1 to {LongestContext}");
         }
 
         if (TextFile is null) return;
-        if (Directory.Exists(TextFile)) throw new ArgumentException($"the text {TextFile} is a folder: give a file");
+        if (Directory.Exists(TextFile)) throw new ArgumentException($"{TextFile} is a folder, but a text file is expected");
         var file = new FileInfo(TextFile);
-        if (!file.Exists) throw new ArgumentException($"there is no text {TextFile}");
+        if (!file.Exists) throw new ArgumentException($"the text file {TextFile} does not exist");
         if (file.Length > LongestText)
         {
             throw new ArgumentException(
-                $"the text {TextFile} has {file.Length:N0} bytes, more than {LongestText:N0}: train on a part of it");
+                $"the text file {TextFile} has {file.Length:N0} bytes, more than the limit of {LongestText:N0}: train on a part of it");
         }
     }
 }

@@ -43,7 +43,7 @@ public abstract class TextTokenizer
         {
             if (token < 0 || token >= Vocabulary)
             {
-                throw new ArgumentException($"{token} is none of the {Vocabulary:N0} tokens", nameof(tokens));
+                throw new ArgumentException($"token id {token} is outside the vocabulary of {Vocabulary:N0} tokens", nameof(tokens));
             }
         }
 

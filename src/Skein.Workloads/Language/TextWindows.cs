@@ -35,8 +35,9 @@ internal static class TextWindows
         if (test <= context)
         {
             throw new InvalidDataException(
-                $"{name} has {tokens.Count:N0} tokens, and the tenth of them for testing ({test:N0}) holds no window of "
-                + $"{context} and the token after it: it takes {TestEvery * (context + 1):N0}; give a longer text, or a smaller --context");
+                $"{name} is too short: it has {tokens.Count:N0} tokens, and its 10% test split ({test:N0}) cannot fill one context of "
+                + $"{context} tokens plus a target; at least {TestEvery * (context + 1):N0} are needed. Use a longer text, or a smaller "
+                + "--context");
         }
 
         using Tensor stream = tensor(Array.ConvertAll([.. tokens], static token => (long)token));
@@ -66,7 +67,7 @@ internal static class TextWindows
         if (bytes.StartsWith(Encoding.UTF8.Preamble)) bytes = bytes[Encoding.UTF8.Preamble.Length..];
         if (bytes.StartsWith(Encoding.Unicode.Preamble) || bytes.StartsWith(Encoding.BigEndianUnicode.Preamble))
         {
-            throw new InvalidDataException($"the text {file} is not UTF-8: it begins with the mark of UTF-16; save it as UTF-8");
+            throw new InvalidDataException($"the text {file} is not UTF-8: it starts with a UTF-16 byte order mark; save it as UTF-8");
         }
 
         try

@@ -29,7 +29,7 @@ internal static class LectureRatings
     internal static Workload Workload { get; } = new()
     {
         Name = "lecture-ratings",
-        Description = "73,421 ratings of lecturers by students; always at hand",
+        Description = "73,421 ratings of lecturers by students; no download needed",
         Models =
         [
             new("mf", embedding => new MatrixFactorization(Shape, dimension: 8, Mean, embedding)),
@@ -56,7 +56,7 @@ internal static class LectureRatings
         catch (FileNotFoundException)
         {
             throw new InvalidOperationException(
-                $"the ratings are in a package of their own, under the GPL: dotnet add package {DataAssembly}");
+                $"the lecture ratings are in a separate, GPL-licensed package: run dotnet add package {DataAssembly}");
         }
     }
 

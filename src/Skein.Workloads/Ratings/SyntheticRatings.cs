@@ -15,7 +15,7 @@ internal static class SyntheticRatings
     internal static Workload Workload { get; } = new()
     {
         Name = "synthetic-ratings",
-        Description = "500,000 made-up ratings over 10 million rows of embeddings, for --strategy parameter-server",
+        Description = "500,000 synthetic ratings over 10 million embedding rows, for --strategy parameter-server",
         Models =
         [
             new("mf", static embedding => new MatrixFactorization(

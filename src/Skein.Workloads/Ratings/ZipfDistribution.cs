@@ -22,7 +22,7 @@ internal sealed class ZipfDistribution
         ArgumentOutOfRangeException.ThrowIfLessThan(count, 1);
         if (!(exponent >= 0 && double.IsFinite(exponent)))
         {
-            throw new ArgumentOutOfRangeException(nameof(exponent), exponent, "an exponent is 0 or more");
+            throw new ArgumentOutOfRangeException(nameof(exponent), exponent, "the Zipf exponent must be at least 0");
         }
 
         this.count = count;

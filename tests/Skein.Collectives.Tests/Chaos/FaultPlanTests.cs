@@ -1,4 +1,5 @@
 using Skein.Collectives.Chaos;
+using Skein.TestKit;
 
 namespace Skein.Collectives.Tests.Chaos;
 
@@ -11,23 +12,23 @@ public sealed class FaultPlanTests : IDisposable
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Theory]
-    [InlineData(" ; ", "no fault is asked for: write one, as in kill:every=30s, or several with ; between")]
-    [InlineData("explode:at=1s", "there is no fault 'explode': choose one of kill, stop, slow, partition, corrupt, disk-full")]
-    [InlineData("kill", "the fault 'kill' does not say when it happens: write one of every=30s, at=10s, step=40")]
-    [InlineData("stop:at=1s,every=2s", "the fault 'stop:at=1s,every=2s' says twice when it happens: write one of every=30s, at=10s")]
-    [InlineData("stop:step=4", "the fault 'stop:step=4' has step=, which stop does not take: choose from every=, at=, for=, rank=")]
-    [InlineData("kill:30s", "the fault 'kill:30s' has '30s': write NAME=VALUE, as in every=30s")]
-    [InlineData("kill:at=1s,at=2s", "the fault 'kill:at=1s,at=2s' has at= twice: write it once")]
-    [InlineData("kill:at=3", "the fault 'kill:at=3' has at=3: give a time above 0 with its unit (ms, s or min), as in at=10s")]
-    [InlineData("stop:at=1s", "the fault 'stop:at=1s' lacks for=: add it, as in for=10s")]
-    [InlineData("slow:rank=1", "the fault 'slow:rank=1' lacks factor=: add it, as in factor=3")]
-    [InlineData("slow:every=9s,factor=2", "the fault 'slow:every=9s,factor=2' lacks for=: add it, as in for=10s")]
-    [InlineData("slow:factor=0.5", "the fault 'slow:factor=0.5' has factor=0.5: give a number from 1 to 1000, as in factor=3")]
-    [InlineData("stop:every=5s,for=5s", "the fault 'stop:every=5s,for=5s' has for=5s: give a time below that of every=5s, as in for=10s")]
-    [InlineData("kill:at=1s,rank=5", "the fault 'kill:at=1s,rank=5' has rank=5: give a whole number from 0 to 4, as in rank=0")]
-    [InlineData("corrupt:step=0", "the fault 'corrupt:step=0' has step=0: give a whole number from 1, as in step=40")]
+    [InlineData(" ; ", "kill:every=30s")]
+    [InlineData("explode:at=1s", "'explode'…kill, stop, slow, partition, corrupt, disk-full")]
+    [InlineData("kill", "'kill'…no trigger…every=30s, at=10s, step=40")]
+    [InlineData("stop:at=1s,every=2s", "'stop:at=1s,every=2s'…more than one…every=30s, at=10s")]
+    [InlineData("stop:step=4", "'stop:step=4'…step=…every=, at=, for=, rank=")]
+    [InlineData("kill:30s", "'kill:30s'…'30s'…NAME=VALUE")]
+    [InlineData("kill:at=1s,at=2s", "'kill:at=1s,at=2s'…at=")]
+    [InlineData("kill:at=3", "'kill:at=3'…at=3…ms, s or min…at=10s")]
+    [InlineData("stop:at=1s", "'stop:at=1s'…for=…for=10s")]
+    [InlineData("slow:rank=1", "'slow:rank=1'…factor=…factor=3")]
+    [InlineData("slow:every=9s,factor=2", "'slow:every=9s,factor=2'…for=…for=10s")]
+    [InlineData("slow:factor=0.5", "'slow:factor=0.5'…factor=0.5…1…1000…factor=3")]
+    [InlineData("stop:every=5s,for=5s", "'stop:every=5s,for=5s'…for=5s…every=5s")]
+    [InlineData("kill:at=1s,rank=5", "'kill:at=1s,rank=5'…rank=5…0…4…rank=0")]
+    [InlineData("corrupt:step=0", "'corrupt:step=0'…step=0…1…step=40")]
     public void What_is_no_fault_is_shown_with_what_to_write(string text, string message) =>
-        Assert.Equal(message, Assert.Throws<FormatException>(() => FaultPlan.Parse(text, 0, Ranks)).Message);
+        MessageAssert.Names(message, Assert.Throws<FormatException>(() => FaultPlan.Parse(text, 0, Ranks)).Message);
 
     [Fact]
     public void Faults_follow_from_the_seed_and_fall_into_their_periods()

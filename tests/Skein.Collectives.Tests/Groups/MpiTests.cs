@@ -1,4 +1,5 @@
 using System.Diagnostics;
+using Skein.TestKit;
 
 namespace Skein.Collectives.Tests.Groups;
 
@@ -47,11 +48,7 @@ public sealed class MpiTests
         Assert.SkipWhen(
             output.Contains("can be loaded; install it", StringComparison.Ordinal), "needs Open MPI (Debian: apt-get install openmpi-bin)");
         Assert.Equal(1, exitCode);
-        Assert.Contains(
-            "RendezvousException: rank 1 was started by MPICH (PMI_RANK is set), but the transport mpi is Open MPI's: " +
-            "start the job with Open MPI's mpirun, "
-            + "or use the transport auto, tcp or shm, with MASTER_ADDR, MASTER_PORT and SKEIN_JOB_SECRET",
-            output);
+        MessageAssert.Names("RendezvousException: rank 1…MPICH…PMI_RANK…Open MPI…mpirun…MASTER_ADDR…MASTER_PORT…SKEIN_JOB_SECRET", output);
     }
 
     private static Task<(int ExitCode, string Output)> MpirunAsync(int worldSize, string scenario, string? transport) => RunAsync(

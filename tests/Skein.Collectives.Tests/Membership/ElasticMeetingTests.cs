@@ -1,5 +1,6 @@
 using System.Collections.Concurrent;
 using Skein.Collectives.Rendezvous;
+using Skein.TestKit;
 
 namespace Skein.Collectives.Tests.Membership;
 
@@ -109,7 +110,7 @@ public sealed class ElasticMeetingTests : IAsyncDisposable
         await Roster.CountStartAsync(store, "job", 0);
         Assert.Equal(1, await Roster.CountStartAsync(store, "job", 0));
         var error = await Assert.ThrowsAsync<PeerLostException>(() => EnterAsync((0, 0), new ElasticSize(1, 2), 2));
-        Assert.Equal("process 0 was cut off from its job, which has another one in its place since", error.Message);
+        MessageAssert.Names("process 0…replaced", error.Message);
     }
 
     private async Task<Generation> EnterAsync((int Process, int Restarts) one, ElasticSize size, int started)

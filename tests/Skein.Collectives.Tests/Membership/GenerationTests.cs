@@ -112,7 +112,7 @@ public sealed class GenerationTests(RedisServer redis) : IClassFixture<RedisServ
         Task<Generation> earlier = JoinAsync(1, 2, 101);
         Task<Generation> later = JoinAsync(1, 2, 201);
         var error = await Assert.ThrowsAsync<RendezvousException>(() => earlier);
-        Assert.Contains("another process has joined the job as rank 1", error.Message, StringComparison.Ordinal);
+        MessageAssert.Names("another process…rank 1", error.Message);
         Assert.Equal([100, 201], (await JoinAsync(0, 2, 100)).Addresses.Select(address => address.Port));
         Assert.Equal(1, (await later).Number);
     }

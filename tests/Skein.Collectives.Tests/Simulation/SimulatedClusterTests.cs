@@ -86,7 +86,7 @@ public class SimulatedClusterTests
     [Theory]
     [InlineData(0, 1, "0 ranks")]
     [InlineData(1025, 1, "1 to 1024")]
-    [InlineData(4, 5, "4 ranks cannot be on 5 hosts")]
+    [InlineData(4, 5, "4 ranks on 5 hosts")]
     public void Clusters_that_cannot_be_are_refused(int ranks, int hosts, string expected) => Assert.Contains(
         expected, Assert.Throws<ArgumentException>(() => new SimulatedCluster(ranks, hosts)).Message, StringComparison.Ordinal);
 

@@ -155,7 +155,7 @@ public sealed class ProgramFromPackagesTests(PackageFeed feed)
         }
 
         Assert.Single(starts, static start => Said(start.Errors, "fetching LibTorch, once: "));
-        Assert.Single(starts, static start => Said(start.Errors, "waiting for another process, which fetches the same into "));
+        Assert.Single(starts, static start => Said(start.Errors, "waiting for another process"));
 
         (int doctor, _, string[] found) = await PackageFeed.RunAsync(skein, folder, environment, "doctor");
         Assert.True(doctor == 0, string.Join('\n', found));

@@ -69,12 +69,12 @@ public sealed class DashboardPageTests : IDisposable
         await dashboard.DisposeAsync();
         page = await OpenAsync(browser, new Uri(report), 1280, ColorScheme.Light);
         await page.Keyboard.PressAsync("2");
-        await page.Locator(".card:has-text('Bandwidth of the network') canvas").WaitForAsync();
+        await page.Locator(".card:has-text('Network bandwidth') canvas").WaitForAsync();
         // Not the kill of long before.
-        await Assertions.Expect(page.Locator(".card:has-text('The last collectives') canvas"))
+        await Assertions.Expect(page.Locator(".card:has-text('Recent collectives') canvas"))
             .ToHaveAttributeAsync("aria-label", new Regex("^The collectives [^;]*; stop of rank 1$"));
         // No rank has spent any time on them.
-        await page.GetByLabel("What is shown").SelectOptionAsync("checkpoint_seconds");
+        await page.GetByLabel("Metric", new PageGetByLabelOptions { Exact = true }).SelectOptionAsync("checkpoint_seconds");
         await page.Locator(".picture canvas[aria-label^=Checkpoint]").WaitForAsync();
         await ShowOtherKindsAsync(browser);
         Assert.Empty(errors);
@@ -93,7 +93,7 @@ public sealed class DashboardPageTests : IDisposable
         await page.Locator(".card:has-text('Privacy spent') canvas").WaitForAsync();
         await page.Keyboard.PressAsync("2");
         await page.Locator(".card:has-text('Samples of each label') canvas").WaitForAsync();
-        await page.Locator(".card:has-text('Accuracy for the clients') canvas").WaitForAsync();
+        await page.Locator(".card:has-text('Accuracy per client') canvas").WaitForAsync();
         await page.Keyboard.PressAsync("5");
         await Assertions.Expect(page.Locator(".card:has-text('Staleness of updates') .bar")).ToHaveCountAsync(3);
         await page.Locator(".card:has-text('from their mean') canvas").WaitForAsync();

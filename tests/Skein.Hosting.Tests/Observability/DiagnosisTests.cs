@@ -56,8 +56,8 @@ public sealed class DiagnosisTests : IDisposable
     }
 
     [Theory]
-    [InlineData(0.55, 0.55, "had no core; others waited 2")]
-    [InlineData(0, 0.9, "had no core, nor had rank 2; others waited 0%")]
+    [InlineData(0.55, 0.55, "core; the other ranks waited 2")]
+    [InlineData(0, 0.9, "rank 2; the other ranks waited 0%")]
     public void A_busy_core_is_found_while_other_ranks_are_disturbed_too(double first, double last, string evidence)
     {
         double[] waits = [first, 1, last];
@@ -118,7 +118,7 @@ public sealed class DiagnosisTests : IDisposable
     {
         var told = new List<string>();
         Assert.Empty(Diagnosis.Of(Write("busy", 1, static line => line.WaitForCore(1)), told.Add));
-        Assert.StartsWith("every rank has waited for a core for 46%", Assert.Single(told), StringComparison.Ordinal);
+        MessageAssert.Names("every rank…core…46%", Assert.Single(told));
     }
 
     [Fact]

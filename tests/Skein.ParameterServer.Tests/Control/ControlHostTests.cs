@@ -7,6 +7,7 @@ using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Hosting.ParameterServers;
 using Skein.ParameterServer.Control;
+using Skein.TestKit;
 
 namespace Skein.ParameterServer.Tests.Control;
 
@@ -115,7 +116,7 @@ public class ControlHostTests
         using var client = new ShardControlClient("127.0.0.1", host.Endpoint.Port, secret, TimeSpan.FromSeconds(1));
         ParameterServerException error = await Assert.ThrowsAsync<ParameterServerException>(() => client.GetStatisticsAsync());
         ended.Set();
-        Assert.Equal($"waited 1 s for the server at {host.Endpoint} to tell its statistics", error.Message);
+        MessageAssert.Names($"1 s…{host.Endpoint}…statistics", error.Message);
     }
 
     private static DateTime Deadline => DateTime.UtcNow + Members.Limit;

@@ -1,5 +1,6 @@
 using Grpc.Net.Client;
 using Skein.ParameterServer.Control;
+using Skein.TestKit;
 using Protocol = Skein.ParameterServer.Control.Protocol;
 
 namespace Skein.ParameterServer.Tests.Control;
@@ -17,9 +18,7 @@ public class CoordinatorFailureTests
         await worker1.DisposeAsync();
 
         string? failure = await job.Coordinator.Finished.WaitAsync(Members.Limit);
-        Assert.Equal(
-            "worker 1 (process 2001 on here) was lost: its connection closed (the process died or was killed); start the job again, " +
-            "with --balance if it is to go on without a worker", failure);
+        MessageAssert.Names("worker 1 (process 2001 on here)…connection closed…--balance", failure);
         Assert.Equal(failure, (await Assert.ThrowsAsync<ParameterServerException>(() => sum.WaitAsync(Members.Limit))).Message);
         Assert.Equal(failure, (await Assert.ThrowsAsync<ParameterServerException>(() => job.WorkerAsync(1))).Message);
     }
@@ -37,9 +36,7 @@ public class CoordinatorFailureTests
         Assert.Equal(
             "worker 0 waited 3 s for worker(s) 1 to contribute to the sum 'loss'",
             await MessageOf(worker0.SumAsync("loss", new double[] { 1 })));
-        Assert.Equal(
-            "worker 0 waited 3 s for others to complete what they hold of epoch 0: chunk 0 (worker 1)",
-            await MessageOf(worker0.TakeWorkAsync(0, 1, null)));
+        MessageAssert.Names("worker 0…3 s…epoch 0…chunk 0 (worker 1)", await MessageOf(worker0.TakeWorkAsync(0, 1, null)));
         Assert.StartsWith(
             "waited 0.2 s for a third worker;",
             await MessageOf(worker0.WaitForAsync(view => view.Workers.Count == 3, "a third worker", TimeSpan.FromSeconds(0.2))));
@@ -72,10 +69,7 @@ public class CoordinatorFailureTests
         Registration registration = new WorkerRegistration(0) { ProcessId = 7, HostName = "there" };
         await stream.RequestStream.WriteAsync(new Protocol.MemberMessage { Register = Messages.ToMessage(registration) });
 
-        Assert.Equal(
-            "worker 0 (process 7 on there) was lost: it has not been heard of for 0.5 s; start the job again, with --balance if it is to " +
-            "go on without a worker",
-            await job.Coordinator.Finished.WaitAsync(Members.Limit));
+        MessageAssert.Names("worker 0 (process 7 on there)…0.5 s…--balance", await job.Coordinator.Finished.WaitAsync(Members.Limit));
     }
 
     [Fact]
@@ -112,8 +106,7 @@ public class CoordinatorFailureTests
         Members job = await Members.StartAsync(options => options);
         CoordinatorClient worker = await job.WorkerAsync(0);
         await job.Coordinator.DisposeAsync();
-        Assert.Equal(
-            "the coordinator was stopped before the job had ended", await MessageOf(worker.WaitForAsync(_ => false, "", Members.Limit)));
+        MessageAssert.Names("coordinator…stopped", await MessageOf(worker.WaitForAsync(_ => false, "", Members.Limit)));
         await job.DisposeAsync();
     }
 

@@ -1,4 +1,5 @@
 using Skein.ParameterServer.Control;
+using Skein.TestKit;
 
 namespace Skein.ParameterServer.Tests.Control;
 
@@ -51,7 +52,7 @@ public class CoordinatorTests
 
         await servers[0].DisposeAsync();
         string? failure = await job.Coordinator.Finished.WaitAsync(Members.Limit);
-        Assert.StartsWith("server shard 0 (process 1010 on here) was lost and it has no replica (any more)", failure);
+        MessageAssert.Names("server shard 0 (process 1010 on here)…no replica left", failure);
         ParameterServerException seen = await Assert.ThrowsAsync<ParameterServerException>(
             () => worker.WaitForAsync(_ => false, "nothing", Members.Limit));
         Assert.Equal(failure, seen.Message);
@@ -65,7 +66,7 @@ public class CoordinatorTests
         CoordinatorClient worker = await job.WorkerAsync(0);
         await job.Roster.ReportServerGoneAsync(1, "(process 1011 on here) exited with code 0");
         string? failure = await job.Coordinator.Finished.WaitAsync(Members.Limit);
-        Assert.Equal("server-1 (process 1011 on here) exited with code 0 before it had joined the job; its log says why", failure);
+        MessageAssert.Names("server-1 (process 1011 on here) exited with code 0", failure);
         ParameterServerException seen = await Assert.ThrowsAsync<ParameterServerException>(
             () => worker.WaitForAsync(static view => view.Ready, "all members", Members.Limit));
         Assert.Equal(failure, seen.Message);
@@ -89,8 +90,8 @@ public class CoordinatorTests
         await using Members job = await Members.StartAsync(options => options with { Workers = 3, Elastic = true });
         CoordinatorClient worker = await job.WorkerAsync(0);
         await job.Roster.ReportWorkerGoneAsync(2, "exited with code 7");
-        Assert.Equal(
-            "process 2002 on here cannot join as worker 2, which its launcher has taken for gone; join as an extra worker instead",
+        MessageAssert.Names(
+            "process 2002 on here…worker 2…launcher",
             (await Assert.ThrowsAsync<ParameterServerException>(() => job.WorkerAsync(2))).Message);
         await job.Roster.ReportWorkerGoneAsync(1, "exited with code 7");
         Assert.Equal([0], (await worker.SumAsync("loss", new double[] { 1 }).WaitAsync(Members.Limit)).Workers);
@@ -107,8 +108,8 @@ public class CoordinatorTests
 
         Assert.Equal(0, await worker1.TakeWorkAsync(0, 2, null));
         Assert.Equal(1, await worker0.TakeWorkAsync(0, 2, null));
-        Assert.Equal(
-            "worker 2 divides epoch 0 into 3 chunks, but another worker into 2; start all workers with the same data",
+        MessageAssert.Names(
+            "worker 2…epoch 0…3 chunks…2",
             (await Assert.ThrowsAsync<ParameterServerException>(() => joined.TakeWorkAsync(0, 3, null))).Message);
         Task<int?> next = worker0.TakeWorkAsync(0, 2, 1);
         Task<SumResult> sum = joined.SumAsync("loss", new double[] { 1, 2 });

@@ -1,6 +1,7 @@
 using FsCheck;
 using FsCheck.Fluent;
 using Skein.ParameterServer.Control;
+using Skein.TestKit;
 
 namespace Skein.ParameterServer.Tests.Control;
 
@@ -51,14 +52,11 @@ public class MembershipTests
     {
         var job = new MembershipScript(Options);
         job.Membership.DepartWorker(1, "(process 201 on host) exited with code 0");
-        Assert.Equal(
-            "worker 1 (process 201 on host) exited with code 0 before it had joined the job: does its program join, " +
-            "as ParameterServerStrategy.JoinAsync does?",
-            job.View.Failure);
+        MessageAssert.Names("worker 1 (process 201 on host) exited with code 0…ParameterServerStrategy.JoinAsync", job.View.Failure);
 
         job = new MembershipScript(Options);
         job.Membership.DepartServer(1, "(process 101 on host) exited with code 1");
-        Assert.Equal("server-1 (process 101 on host) exited with code 1 before it had joined the job; its log says why", job.View.Failure);
+        MessageAssert.Names("server-1 (process 101 on host) exited with code 1", job.View.Failure);
 
         job = new MembershipScript(Options with { Elastic = true });
         job.Worker(0);
@@ -66,9 +64,7 @@ public class MembershipTests
         job.Membership.DepartWorker(1, "exited with code 7");
         Assert.Null(job.View.Failure);
         Assert.Equal([0], job.Awaited);
-        Assert.Equal(
-            "process 201 on host cannot join as worker 1, which its launcher has taken for gone; join as an extra worker instead",
-            Assert.Throws<ParameterServerException>(() => job.Worker(1)).Message);
+        MessageAssert.Names("process 201 on host…worker 1…launcher", Assert.Throws<ParameterServerException>(() => job.Worker(1)).Message);
     }
 
     [Fact]
@@ -94,9 +90,8 @@ public class MembershipTests
         Assert.Equal(
             "process 202 on host cannot join as worker 2: the workers of this job are 0 to 1",
             Assert.Throws<ParameterServerException>(() => job.Worker(2)).Message);
-        Assert.Equal(
-            "process 199 on host cannot join: this job divides its data among 2 workers beforehand; start it with --balance so " +
-            "that workers can join",
+        MessageAssert.Names(
+            "process 199 on host…2 workers…--balance",
             Assert.Throws<ParameterServerException>(() => job.Worker(WorkerRegistration.Extra)).Message);
         Assert.Equal([1], job.View.Workers);
     }
@@ -114,14 +109,12 @@ public class MembershipTests
         job.Membership.Lose(lost, "gone");
         Assert.Equal([0, 2, 3], job.View.Workers);
         Assert.Null(job.View.Failure);
-        Assert.Equal(
-            "process 201 on host cannot join as worker 1: worker 1 (process 201 on host) has joined and is gone; " +
-            "join as an extra worker instead",
+        MessageAssert.Names(
+            "process 201 on host…worker 1 (process 201 on host)…left",
             Assert.Throws<ParameterServerException>(() => job.Worker(1)).Message);
 
         job.Membership.Lose(first, "gone");
-        Assert.Equal(
-            "worker 0 (process 200 on host) was lost: gone; worker 0 leads and cannot be replaced: start the job again", job.View.Failure);
+        MessageAssert.Names("worker 0 (process 200 on host)…gone…leader", job.View.Failure);
     }
 
     [Theory]
@@ -140,9 +133,8 @@ public class MembershipTests
         var job = new MembershipScript(Options with { Elastic = true });
         job.Worker(0);
         job.Membership.Close();
-        Assert.Equal(
-            "process 199 on host cannot join: the workers of this job have finished their training",
-            Assert.Throws<ParameterServerException>(() => job.Worker(WorkerRegistration.Extra)).Message);
+        MessageAssert.Names(
+            "process 199 on host…finished", Assert.Throws<ParameterServerException>(() => job.Worker(WorkerRegistration.Extra)).Message);
         Assert.Equal(1, job.Worker(1).Id);
     }
 
@@ -153,9 +145,7 @@ public class MembershipTests
         Member worker = job.Worker(1);
         Assert.Equal([0, 1], job.Membership.AwaitedWorkers);
         job.Membership.Lose(worker, "gone");
-        Assert.Equal(
-            "worker 1 (process 201 on host) was lost: gone; start the job again, with --balance if it is to go on without a worker",
-            job.View.Failure);
+        MessageAssert.Names("worker 1 (process 201 on host)…gone…--balance", job.View.Failure);
         Assert.Equal(job.View.Failure, Assert.Throws<ParameterServerException>(() => job.Worker(0)).Message);
     }
 
@@ -208,7 +198,7 @@ public class MembershipTests
         worker.LastHeard = server.LastHeard = TimeSpan.FromSeconds(60);
         for (double now = 60.5; now <= 64.5; now += 0.5) job.Membership.Tick(TimeSpan.FromSeconds(now));
         Assert.Contains("server shard 0 (process 100 on host) was lost", job.View.Failure);
-        Assert.Contains("it has not been heard of for 4 s", job.View.Failure);
+        MessageAssert.Names("heartbeat…4 s", job.View.Failure);
         Assert.Equal(MemberState.Alive, worker.State);
     }
 

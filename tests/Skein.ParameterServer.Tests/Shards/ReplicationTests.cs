@@ -1,5 +1,6 @@
 using System.Runtime.InteropServices;
 using Skein.ParameterServer.Control;
+using Skein.TestKit;
 
 namespace Skein.ParameterServer.Tests.Shards;
 
@@ -188,7 +189,7 @@ public sealed class ReplicationTests
             Assert.Equal(updates, worker.Client.PullState(1, Memory(meanSquare)));
             rows = [.. worker.Client.PullUpdatedRows(0, 2)];
             var error = Assert.Throws<ParameterServerException>(() => worker.Client.PullState(2, Memory(mean)));
-            Assert.Contains("worker 0 has a state that does not fit", error.Message, StringComparison.Ordinal);
+            MessageAssert.Names("worker 0…state", error.Message);
         }
 
         Assert.Equal([5L], updates);

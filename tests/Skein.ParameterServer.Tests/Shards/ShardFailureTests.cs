@@ -7,6 +7,7 @@ using Skein.Collectives.Rendezvous;
 using Skein.ParameterServer.Control;
 using Skein.ParameterServer.Shards;
 using Skein.ParameterServer.Wire;
+using Skein.TestKit;
 
 namespace Skein.ParameterServer.Tests.Shards;
 
@@ -55,9 +56,7 @@ public sealed class ShardFailureTests
         await using ServerJob job = await ServerJob.StartAsync(new JobSettings { Servers = 1, Workers = 2 });
         await job.WorkerAsync(0, new float[10]);
         var error = await Assert.ThrowsAsync<ParameterServerException>(() => job.WorkerAsync(1, new float[12]));
-        Assert.Contains(
-            "worker 1 has another model than the job: parameter 'w' has 12 elements from 0 on there, and 10 here", error.Message,
-            StringComparison.Ordinal);
+        MessageAssert.Names("worker 1…'w'…12…0…10", error.Message);
     }
 
     [Fact]
@@ -66,8 +65,7 @@ public sealed class ShardFailureTests
         await using ServerJob job = await ServerJob.StartAsync(new JobSettings { Servers = 1, Workers = 1, Consistency = "async" });
         JobWorker worker = await job.WorkerAsync(0, [1f]);
         using var raw = await RawWorker.ConnectAsync(job, worker, generation: -1);
-        Assert.Contains(
-            "server shard 0 is of generation 0, but was asked as one of generation -1", raw.Refusal(), StringComparison.Ordinal);
+        MessageAssert.Names("server shard 0…generation 0…generation -1", raw.Refusal());
     }
 
     [Fact]
@@ -90,7 +88,7 @@ public sealed class ShardFailureTests
     {
         await using ServerJob job = await ServerJob.StartAsync(new JobSettings { Servers = 2, Workers = 1 });
         var error = await Assert.ThrowsAsync<ArgumentException>(() => job.WorkerAsync(0, [1f]));
-        Assert.Contains("2 servers are more than the 1 parameters need", error.Message, StringComparison.Ordinal);
+        MessageAssert.Names("2 servers…1 parameters", error.Message);
     }
 
     [Fact]
@@ -102,7 +100,7 @@ public sealed class ShardFailureTests
         {
             (
                 new MessageHeader { Kind = MessageKind.Push, PayloadBytes = 4 }, [],
-                "sent a Push with 4 bytes of payload where 280000 bytes of values should come"),
+                "Push…4 bytes…280000 bytes of values"),
             (
                 new MessageHeader { Kind = MessageKind.Push, PayloadBytes = long.MaxValue, Tables = 1 },
                 new byte[Initial.Length * 4].Concat(BitConverter.GetBytes(0)).Concat(BitConverter.GetBytes(int.MaxValue)).ToArray(),
@@ -117,17 +115,17 @@ public sealed class ShardFailureTests
                 "table 't' has rows 0 to 9, but worker 0 asked for row -1"),
             (
                 new MessageHeader { Kind = MessageKind.Pull, PayloadBytes = 16 }, [],
-                "sent a Pull with 16 bytes of payload where 0 bytes should come"),
+                "Pull…16 bytes…0 bytes"),
             (
                 new MessageHeader { Kind = MessageKind.Push, Flags = MessageFlags.Encoded, PayloadBytes = 8 }, [],
-                "where values that are not compressed should come"),
-            (new MessageHeader { Kind = MessageKind.Open, PayloadBytes = long.MaxValue }, [], "bytes of layout should come"),
-            (new MessageHeader { Kind = (MessageKind)200 }, [], "a message of unknown kind 200 came"),
+                "not compressed"),
+            (new MessageHeader { Kind = MessageKind.Open, PayloadBytes = long.MaxValue }, [], "bytes of layout"),
+            (new MessageHeader { Kind = (MessageKind)200 }, [], "unknown kind 200"),
         })
         {
             using var raw = await RawWorker.ConnectAsync(job, worker, generation: 0);
             raw.Send(header, payload);
-            Assert.Contains(reason, raw.Refusal(), StringComparison.Ordinal);
+            MessageAssert.Names(reason, raw.Refusal());
         }
 
         worker.PushPull(0, new float[Initial.Length]);
@@ -137,14 +135,14 @@ public sealed class ShardFailureTests
     [Theory]
     [InlineData(
         """{"Slices":[],"Tables":[{"Name":"t","Rows":0,"Dimension":2,"InitialDeviation":0,"Seed":0}]}""",
-        "a layout that no model has: table 't' must have at least 1 row")]
+        "layout…table 't'…1 row")]
     [InlineData(
-        """{"Slices":[null],"Tables":[]}""", "a layout without slices or tables, or with one that has no name or a negative length")]
+        """{"Slices":[null],"Tables":[]}""", "layout…slices or tables")]
     [InlineData(
-        """{"Slices":[],"Tables":[null]}""", "a layout without slices or tables, or with one that has no name or a negative length")]
-    [InlineData("""{"Tables":[]}""", "a layout without slices or tables, or with one that has no name or a negative length")]
-    [InlineData("""{"Slices":[{"Parameter":"w","Start":0,"Length":"many","Server":0}],"Tables":[]}""", "a layout that is not JSON")]
-    [InlineData("null", "a layout without slices or tables, or with one that has no name or a negative length")]
+        """{"Slices":[],"Tables":[null]}""", "layout…slices or tables")]
+    [InlineData("""{"Tables":[]}""", "layout…slices or tables")]
+    [InlineData("""{"Slices":[{"Parameter":"w","Start":0,"Length":"many","Server":0}],"Tables":[]}""", "layout…JSON")]
+    [InlineData("null", "layout…slices or tables")]
     public async Task A_layout_that_is_none_is_refused_without_harm(string layout, string reason)
     {
         await using ServerJob job = await ServerJob.StartAsync(new JobSettings { Servers = 1, Workers = 1, Consistency = "async" });
@@ -153,7 +151,7 @@ public sealed class ShardFailureTests
         {
             byte[] bytes = Encoding.UTF8.GetBytes(layout);
             raw.Send(new MessageHeader { Kind = MessageKind.Open, PayloadBytes = bytes.Length }, bytes);
-            Assert.StartsWith(reason, raw.Refusal(), StringComparison.Ordinal);
+            MessageAssert.Names(reason, raw.Refusal());
         }
 
         worker.PushPull(0, new float[Initial.Length]);
@@ -167,14 +165,14 @@ public sealed class ShardFailureTests
         JobWorker worker = await job.WorkerAsync(0, Initial), other = await job.WorkerAsync(1, Initial);
         using (var raw = await RawWorker.ConnectAsync(job, worker, generation: 0, other.Coordinator.Token))
         {
-            Assert.Equal("a message in the name of worker 0 did not come from it", raw.Refusal());
+            MessageAssert.Names("message…worker 0…another process", raw.Refusal());
         }
 
         using GrpcChannel channel = ControlChannel.Open("127.0.0.1", job.Coordinator.Endpoint.Port, job.Secret, ServerJob.Limit);
         var calls = new Skein.ParameterServer.Control.Protocol.Coordination.CoordinationClient(channel);
         RpcException refusal = await Assert.ThrowsAsync<RpcException>(async () => await calls.SumAsync(
             new Skein.ParameterServer.Control.Protocol.SumRequest { Name = "loss", Worker = 0, Values = { 1 } }));
-        Assert.Equal("a call in the name of worker 0 did not come from it", refusal.Status.Detail);
+        MessageAssert.Names("call…worker 0…another process", refusal.Status.Detail);
         worker.PushPull(0, new float[Initial.Length]);
         Assert.Equal(Initial, worker.Values);
     }
@@ -190,7 +188,7 @@ public sealed class ShardFailureTests
             raw.Send(
                 new MessageHeader { Kind = MessageKind.PullRows, Tables = 1, PayloadBytes = 8 + (Count * sizeof(long)) },
                 [.. BitConverter.GetBytes(0), .. BitConverter.GetBytes(Count)]);
-            Assert.Contains("where rows of at most 536870911 values should come", raw.Refusal(), StringComparison.Ordinal);
+            MessageAssert.Names("536870911 values", raw.Refusal());
         }
 
         worker.PushPull(0, new float[Initial.Length]);

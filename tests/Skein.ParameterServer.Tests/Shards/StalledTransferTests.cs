@@ -5,6 +5,7 @@ using Skein.Collectives.Rendezvous;
 using Skein.Hosting.ParameterServers;
 using Skein.ParameterServer.Control;
 using Skein.ParameterServer.Wire;
+using Skein.TestKit;
 
 namespace Skein.ParameterServer.Tests.Shards;
 
@@ -34,8 +35,7 @@ public sealed class StalledTransferTests
         // The worker gives it ten seconds more than that.
         var error = await Assert.ThrowsAsync<ParameterServerException>(
             () => Task.Run(() => Transfer(worker)).WaitAsync(3 * ServerJob.Limit));
-        Assert.StartsWith(
-            "worker 0 waited 1 s for server shard 0 to answer or to take what was sent", error.Message, StringComparison.Ordinal);
+        MessageAssert.Names("worker 0 waited 1 s…server shard 0", error.Message);
         Assert.Equal(error.Message, await coordinator.Finished.WaitAsync(ServerJob.Limit));
 
         Task<CoordinatorClient> JoinAsync(Registration registration) =>

@@ -1,5 +1,6 @@
 using FsCheck;
 using FsCheck.Fluent;
+using Skein.TestKit;
 
 namespace Skein.ParameterServer.Tests;
 
@@ -70,7 +71,7 @@ public class EmbeddingTableTests
         Assert.Equal([6L], rows.Ids);
         Assert.Empty(table.Read(2).Ids);
         Assert.Contains("has no row 1000", Message(() => table.Write(rows with { Ids = [1000] })), StringComparison.Ordinal);
-        Assert.Contains("no whole rows", Message(() => UpdatedRows.Parse(rows.ToBytes().AsSpan()[..^1], 10)), StringComparison.Ordinal);
+        MessageAssert.Names("bytes…rows", Message(() => UpdatedRows.Parse(rows.ToBytes().AsSpan()[..^1], 10)));
     }
 
     [Fact]
@@ -80,14 +81,11 @@ public class EmbeddingTableTests
         long[] ids = [1, 2, 3];
         float[] before = Pull(table, ids);
 
-        Assert.Contains(
-            "row 2 of table 'items' comes twice", Message(() => table.Push([1, 2, 3, 2], new float[20], 1)), StringComparison.Ordinal);
+        MessageAssert.Names("row 2…'items'…twice", Message(() => table.Push([1, 2, 3, 2], new float[20], 1)));
         Assert.Contains(
             "no row 1000; it has rows 0 to 999", Message(() => table.Push([1, 1000], new float[10], 1)), StringComparison.Ordinal);
         Assert.Contains("no row -1", Message(() => table.Pull([-1], new float[5])), StringComparison.Ordinal);
-        Assert.Contains(
-            "2 rows of table 'items' with 9 values; each row has 5", Message(() => table.Push([1, 2], new float[9], 1)),
-            StringComparison.Ordinal);
+        MessageAssert.Names("9 values…2 rows…'items'…5", Message(() => table.Push([1, 2], new float[9], 1)));
         Assert.Contains("each row has 5", Message(() => table.Pull([1], new float[6])), StringComparison.Ordinal);
 
         Assert.Equal(before, Pull(table, ids));

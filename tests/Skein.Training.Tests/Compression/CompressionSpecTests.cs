@@ -1,3 +1,4 @@
+using Skein.TestKit;
 using Skein.Training.Compression;
 
 namespace Skein.Training.Tests.Compression;
@@ -9,23 +10,23 @@ public class CompressionSpecTests
     [InlineData("", "unknown compression ''")]
     [InlineData("fp16:2", "unknown compression 'fp16:2'")]
     [InlineData("signsgd:often", "unknown compression 'signsgd:often'")]
-    [InlineData("topk", "RATIO is a number above 0 and at most 1")]
+    [InlineData("topk", "RATIO…0…1")]
     [InlineData("topk:0", "RATIO")]
     [InlineData("topk:1.01", "RATIO")]
     [InlineData("topk:NaN", "RATIO")]
     [InlineData("topk:-0.1", "RATIO")]
     [InlineData("randomk:0", "RATIO")]
-    [InlineData("qsgd", "BITS is a whole number from 2 to 8")]
+    [InlineData("qsgd", "BITS…2…8")]
     [InlineData("qsgd:1", "BITS")]
     [InlineData("qsgd:9", "BITS")]
-    [InlineData("powersgd:0", "RANK is a whole number from 1 to 1024")]
+    [InlineData("powersgd:0", "RANK…1…1024")]
     [InlineData("powersgd:-1", "RANK")]
     [InlineData("topk:0.1;bias", "compression rule 'bias'")]
     [InlineData("topk:0.1;=none", "compression rule '=none'")]
     [InlineData("topk:0.1;bias=zip", "unknown compression 'zip'")]
-    [InlineData("topk:0.1;bias=auto", "auto is for all parameters")]
+    [InlineData("topk:0.1;bias=auto", "'auto'")]
     public void What_makes_no_sense_is_named(string text, string message) =>
-        Assert.Contains(message, Assert.Throws<FormatException>(() => CompressionRules.Parse(text)).Message, StringComparison.Ordinal);
+        MessageAssert.Names(message, Assert.Throws<FormatException>(() => CompressionRules.Parse(text)).Message);
 
     [Fact]
     public void The_first_rule_that_fits_wins()

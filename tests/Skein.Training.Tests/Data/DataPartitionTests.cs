@@ -1,3 +1,4 @@
+using Skein.TestKit;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
@@ -103,10 +104,8 @@ public class DataPartitionTests
     [InlineData("shards:0")]
     [InlineData("shards:1.5")]
     [InlineData("even")]
-    public void Unknown_partitions_are_refused(string text) => Assert.Equal(
-        $"unknown partition '{text}': give iid, dirichlet:ALPHA or quantity:ALPHA with a number above 0, or shards:K with a whole " +
-        "number from 1",
-        Assert.Throws<FormatException>(() => DataPartition.Parse(text)).Message);
+    public void Unknown_partitions_are_refused(string text) => MessageAssert.Names(
+        $"'{text}'…iid…dirichlet:ALPHA…quantity:ALPHA…shards:K", Assert.Throws<FormatException>(() => DataPartition.Parse(text)).Message);
 
     [Fact]
     public void A_rank_sees_only_its_own_samples_and_all_of_them_before_any_again()
@@ -143,8 +142,6 @@ public class DataPartitionTests
     {
         using var data = new InMemoryDataset(zeros(10, 2), zeros(10, 1));
         string message = Assert.Throws<InvalidOperationException>(() => OwnShare.Of(new DirichletPartition(1), data, 0, 2, 0)).Message;
-        Assert.StartsWith(
-            "the data cannot be divided by dirichlet:1: their labels are Float32 [10, 1], not one class", message,
-            StringComparison.Ordinal);
+        MessageAssert.Names("dirichlet:1…Float32 [10, 1]…Int64", message);
     }
 }

@@ -1,3 +1,4 @@
+using Skein.TestKit;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
@@ -25,12 +26,12 @@ public sealed class TableFileTests : IDisposable
     }
 
     [Theory]
-    [InlineData("has no column 'label' in its first line", "a,b", "1,2")]
-    [InlineData("line 3: 'x' is no number", "a,label", "1,2", "x,0")]
-    [InlineData("line 2 has 3 columns, and the first line names 2", "a,label", "1,2,3")]
-    [InlineData("has no samples below its first line", "a,label")]
+    [InlineData("no column 'label'", "a,b", "1,2")]
+    [InlineData("line 3…'x'", "a,label", "1,2", "x,0")]
+    [InlineData("line 2…3 columns…2", "a,label", "1,2,3")]
+    [InlineData("no data", "a,label")]
     public void What_is_no_table_is_refused_with_the_line(string message, params string[] lines) =>
-        Assert.Contains(message, Assert.Throws<InvalidDataException>(() => Read(lines)).Message, StringComparison.Ordinal);
+        MessageAssert.Names(message, Assert.Throws<InvalidDataException>(() => Read(lines)).Message);
 
     private InMemoryDataset Read(params string[] lines)
     {

@@ -159,8 +159,8 @@ public class SecondFitTests
     [Theory]
     [InlineData("ddp", null)]
     [InlineData("local", null)]
-    [InlineData("zero2", "the model's parameter '4.weight' is not the one that it had when it was attached")]
-    [InlineData("pipeline", "the model's parameter '4.weight' is not the one that it had when it was attached")]
+    [InlineData("zero2", "the model's parameter '4.weight'")]
+    [InlineData("pipeline", "the model's parameter '4.weight'")]
     public async Task A_weight_that_was_exchanged_between_two_fits_is_trained_or_refused_by_name(string kind, string? refusal)
     {
         Strategies.Training training = new()

@@ -1,3 +1,4 @@
+using Skein.TestKit;
 using Skein.Training.Data;
 using Skein.Training.Planning;
 using Skein.Training.Tests.Pipeline;
@@ -77,7 +78,7 @@ public class ActivationCheckpointingTests
         ActivationCheckpointing.Apply(model);
         var trainer = new Trainer(model, static parameters => optim.SGD(parameters, 0.1), Models.CrossEntropy);
         var error = await Assert.ThrowsAsync<InvalidOperationException>(() => trainer.FitAsync(data));
-        Assert.StartsWith("the layer 'relu' changes its input in place", error.Message, StringComparison.Ordinal);
+        MessageAssert.Names("'relu'…in place", error.Message);
     }
 
     [Fact]

@@ -1,3 +1,4 @@
+using Skein.TestKit;
 using Skein.Training.Planning;
 
 namespace Skein.Training.Tests.Planning;
@@ -27,9 +28,9 @@ public class PlannerTests
     {
         var (_, impossible) =
             PlanCandidates.Of(Profiles.Of(4, [new TensorLimit("attention", 6, "heads", Equally: true)]), 8, batchSize: 12);
-        Assert.Equal("a batch of 12 does not divide by 8 data-parallel ranks", Reason(8, 1, 1));
-        Assert.Equal("the model's 4 layers cannot be cut into 8 stages with parameters in each", Reason(1, 8, 1));
-        Assert.Equal("module 'attention' has 6 heads, which 8 ranks cannot share", Reason(1, 1, 8));
+        MessageAssert.Names("12…8 data-parallel ranks", Reason(8, 1, 1));
+        MessageAssert.Names("4 layers…8 stages", Reason(1, 8, 1));
+        MessageAssert.Names("'attention'…6 heads…8 ranks", Reason(1, 1, 8));
 
         string Reason(int data, int stages, int tensor) =>
             impossible.Single(entry => entry.Plan.Data == data && entry.Plan.Stages == stages && entry.Plan.Tensor == tensor).Reason;

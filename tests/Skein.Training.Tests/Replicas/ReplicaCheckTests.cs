@@ -1,5 +1,6 @@
 using System.Globalization;
 using Skein.Hosting.Observability;
+using Skein.TestKit;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
@@ -16,10 +17,7 @@ public class ReplicaCheckTests
         {
             Assert.Equal([1], error!.OddRanks);
             Assert.Equal((4, "model.2.weight"), (error.Step, error.Tensor));
-            Assert.Equal(
-                "rank 1 holds other values than the majority (rank 0, 2) after step 4, first in 'model.2.weight': "
-                + "its memory or processor has erred; go on from a state that was saved before, on another machine in its place",
-                error.Message);
+            MessageAssert.Names("rank 1…majority (rank 0, 2)…step 4…'model.2.weight'", error.Message);
         });
         Finding found = Assert.Single(Diagnosis.Of(directory));
         Assert.Equal(("replica-drift", 1, 4), (found.Cause, found.Rank, found.SinceStep));
@@ -33,7 +31,7 @@ public class ReplicaCheckTests
         Assert.All(errors, error =>
         {
             Assert.Empty(error!.OddRanks);
-            Assert.Matches("'model.2.weight': [0-9a-f]{16} on rank 0, [0-9a-f]{16} on rank 1; there is no majority", error.Message);
+            Assert.Matches("'model.2.weight': [0-9a-f]{16} on rank 0, [0-9a-f]{16} on rank 1;", error.Message);
         });
         Assert.Equal(errors[0]!.Message, errors[1]!.Message);
     }
@@ -52,7 +50,7 @@ public class ReplicaCheckTests
         Assert.All(errors, error =>
         {
             string message = Assert.IsType<NotSupportedException>(error).Message;
-            Assert.StartsWith($"no two ranks of {name} hold the same parameters", message, StringComparison.Ordinal);
+            MessageAssert.Names($"{name}…VerifyReplicas", message);
         });
     }
 

@@ -1,4 +1,5 @@
 using System.IO.Compression;
+using Skein.TestKit;
 
 namespace Skein.Workloads.Tests.Fetching;
 
@@ -30,8 +31,7 @@ public sealed class PublishedFilesTests : IDisposable
         string incomplete = place.Folder("incomplete", "a.gz");
         place.Set("SKEIN_DATA_DIR", incomplete);
         var error = Assert.Throws<FileNotFoundException>(() => place.Files.Find());
-        Assert.Equal(
-            $"SKEIN_DATA_DIR is {incomplete}, but b.gz is not there; put the 2 files of Numbers there, or unset it", error.Message);
+        MessageAssert.Names($"SKEIN_DATA_DIR is {incomplete}…b.gz…2 files of Numbers", error.Message);
     }
 
     [Fact]
@@ -58,7 +58,7 @@ public sealed class PublishedFilesTests : IDisposable
         var reports = new Reports();
         await place.Files.FetchAsync(reports, CancellationToken.None);
         place.AssertFetched();
-        Assert.Equal($"asking the package sources for {FetchingPlace.Package}", reports.All[0].What);
+        MessageAssert.Names($"{FetchingPlace.Package}…package sources", reports.All[0].What);
         Assert.Equal(before, Directory.GetDirectories(Path.GetTempPath(), "skein-apt-*"));
     }
 
@@ -122,7 +122,7 @@ public sealed class PublishedFilesTests : IDisposable
         place.Folder("cache/skein/numbers", "a.gz");
         place.Serve("b.gz", fault == "no gzip" ? [1, 2, 3] : FetchingPlace.Compress([1, 2, 3], CompressionLevel.Fastest));
         var error = await Assert.ThrowsAsync<FileNotFoundException>(() => place.Files.FetchAsync(null, CancellationToken.None));
-        Assert.Contains("b.gz is not what was published", error.Message, StringComparison.Ordinal);
+        MessageAssert.Names("downloaded b.gz", error.Message);
         Assert.Equal([".lock", "a.gz"], Directory.GetFileSystemEntries(place.Cache).Select(Path.GetFileName).Order());
         Assert.Equal(place.Content["a.gz"], File.ReadAllBytes(Path.Combine(place.Cache, "a.gz")));
     }
@@ -133,11 +133,9 @@ public sealed class PublishedFilesTests : IDisposable
         place.HaveDebian(locate: "echo 'E: Unable to locate package' >&2; exit 100", update: "echo 'W: Could not resolve host' >&2");
         place.Server.Dispose();
         var error = await Assert.ThrowsAsync<FileNotFoundException>(() => place.Files.FetchAsync(null, CancellationToken.None));
-        Assert.StartsWith(
-            $"Numbers is not here and cannot be fetched (as Debian's package {FetchingPlace.Package}: W: Could not resolve host; " +
-            $"from {place.Files.PublishedAt}: Connection refused",
-            error.Message,
-            StringComparison.Ordinal);
+        MessageAssert.Names(
+            $"Numbers…{FetchingPlace.Package}: W: Could not resolve host…from {place.Files.PublishedAt}: Connection refused",
+            error.Message);
         Assert.EndsWith("or set SKEIN_DATA_DIR to a folder with a.gz, b.gz", error.Message, StringComparison.Ordinal);
     }
 
@@ -170,6 +168,6 @@ public sealed class PublishedFilesTests : IDisposable
         place.Server.Opens = new TaskCompletionSource().Task;
         Task fetching = place.Files.FetchAsync(null, CancellationToken.None);
         var error = await Assert.ThrowsAsync<FileNotFoundException>(() => fetching.WaitAsync(Patience));
-        Assert.Contains("127.0.0.1 was silent for 1 s", error.Message, StringComparison.Ordinal);
+        MessageAssert.Names("127.0.0.1…1 s", error.Message);
     }
 }

@@ -1,3 +1,4 @@
+using Skein.TestKit;
 using Skein.Training;
 using Skein.Workloads.Language;
 using TorchSharp;
@@ -189,13 +190,9 @@ public sealed class GptTests
     [Fact]
     public void What_does_not_divide_is_refused()
     {
-        Assert.Contains(
-            "24 does not divide by 5", Assert.Throws<ArgumentException>(() => new Gpt(Rotary with { Heads = 5 })).Message,
-            StringComparison.Ordinal);
-        Assert.Contains(
-            "a head has 3", Assert.Throws<ArgumentException>(() => new Gpt(Rotary with { Heads = 8 })).Message, StringComparison.Ordinal);
+        MessageAssert.Names("24…5 heads", Assert.Throws<ArgumentException>(() => new Gpt(Rotary with { Heads = 5 })).Message);
+        MessageAssert.Names("head…3", Assert.Throws<ArgumentException>(() => new Gpt(Rotary with { Heads = 8 })).Message);
         using var model = new Gpt(Learned);
-        Assert.Contains(
-            "context of 16", Assert.Throws<ArgumentException>(() => model.call(zeros(1, 17, int64))).Message, StringComparison.Ordinal);
+        MessageAssert.Names("context…16", Assert.Throws<ArgumentException>(() => model.call(zeros(1, 17, int64))).Message);
     }
 }

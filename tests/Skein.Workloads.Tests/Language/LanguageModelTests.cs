@@ -1,4 +1,5 @@
 using System.Text;
+using Skein.TestKit;
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads.Language;
@@ -70,7 +71,7 @@ public sealed class LanguageModelTests : IDisposable
         Assert.Equal([36L, 37, 38], data.Test.Features[0].data<long>().ToArray());
         Assert.Equal([37L, 38, 39], data.Test.Labels[0].data<long>().ToArray());
         var error = Assert.Throws<InvalidDataException>(() => TextWindows.Split([.. Enumerable.Range(0, 39)], context: 3, "it"));
-        Assert.Contains("it takes 40", error.Message, StringComparison.Ordinal);
+        MessageAssert.Names("at least 40", error.Message);
     }
 
     [Fact]
@@ -98,14 +99,13 @@ public sealed class LanguageModelTests : IDisposable
             StringComparison.Ordinal);
         using (FileStream large = File.OpenWrite(file)) large.SetLength(LanguageOptions.LongestText + 1);
         Assert.Contains("67,108,865 bytes", Refused(new LanguageOptions { TextFile = file }), StringComparison.Ordinal);
-        Assert.Contains("there is no text", Refused(new LanguageOptions { TextFile = file + "x" }), StringComparison.Ordinal);
+        MessageAssert.Names("does not exist", Refused(new LanguageOptions { TextFile = file + "x" }));
         Assert.Contains("folder", Refused(new LanguageOptions { TextFile = directory }), StringComparison.Ordinal);
         Assert.Contains("1 to 65536", Refused(new LanguageOptions { Context = 0 }), StringComparison.Ordinal);
         Assert.Contains("bytes, gpt2", Refused(new LanguageOptions { Tokenizer = "words" }), StringComparison.Ordinal);
-        Assert.Contains(
-            "no language model",
-            Assert.Throws<ArgumentException>(() => Workload.Find("digits")!.WithLanguage("mlp", new LanguageOptions())).Message,
-            StringComparison.Ordinal);
+        MessageAssert.Names(
+            "digits…language model",
+            Assert.Throws<ArgumentException>(() => Workload.Find("digits")!.WithLanguage("mlp", new LanguageOptions())).Message);
 
         static Task<WorkloadData> Load(LanguageOptions options) =>
             Model.WithLanguage("gpt-tiny", options).LoadDataAsync(CancellationToken.None);

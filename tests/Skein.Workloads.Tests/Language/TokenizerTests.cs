@@ -1,6 +1,7 @@
 using System.Runtime.InteropServices;
 using System.Text;
 using Microsoft.ML.Tokenizers;
+using Skein.TestKit;
 using Skein.Workloads.Language;
 
 namespace Skein.Workloads.Tests.Language;
@@ -70,7 +71,7 @@ public sealed class TokenizerTests : IDisposable
         {
             await File.WriteAllTextAsync(file, text, encoding);
             var error = Assert.Throws<InvalidDataException>(() => TextWindows.Load(file, TextTokenizer.Create("bytes"), 10));
-            Assert.EndsWith("is not UTF-8: it begins with the mark of UTF-16; save it as UTF-8", error.Message, StringComparison.Ordinal);
+            MessageAssert.Names("not UTF-8…UTF-16", error.Message);
         }
 
         await File.WriteAllTextAsync(file, text, Encoding.UTF8);

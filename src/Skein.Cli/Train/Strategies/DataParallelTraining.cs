@@ -28,7 +28,7 @@ internal sealed class DataParallelTraining(TrainOptions asked, int backups) : Tr
 
     public override bool IsElastic => backups == 0;
 
-    public override string? WhyNotRepeatable => backups == 0 ? null : "whose steps take the gradients of those workers that come first";
+    public override string? WhyNotRepeatable => backups == 0 ? null : "whose steps use the gradients of whichever workers finish first";
 
     // With compression all workers go on without such a step.
     public override bool LeavesOutNonFinite { get; } = Compresses(asked);
@@ -37,7 +37,7 @@ internal sealed class DataParallelTraining(TrainOptions asked, int backups) : Tr
     /// <exception cref="UsageException">They are to be, and cannot.</exception>
     public static bool Compresses(TrainOptions asked) => asked is { Compression.Rules: var rules, Precision: not "fp32" }
         ? throw new UsageException(
-            $"--compression is {rules}, which is for gradients in fp32, but --precision is {asked.Precision}: use one of the two")
+            $"--compression is {rules}, which requires fp32 gradients, but --precision is {asked.Precision}: remove one of the two options")
         : asked.Compression is not null;
 
     /// <summary>Returns the library's options.</summary>
@@ -61,12 +61,12 @@ internal sealed class DataParallelTraining(TrainOptions asked, int backups) : Tr
         if (backups < 0 || backups >= asked.WorldSize)
         {
             throw new UsageException(
-                $"{Backups.Name} is {backups}, of {asked.WorldSize} workers: give a whole number from 0 to {asked.WorldSize - 1}");
+                $"{Backups.Name} is {backups}, but with {asked.WorldSize} workers it must be between 0 and {asked.WorldSize - 1}");
         }
 
         return backups == 0 || asked.Compression is null
             ? backups
-            : throw new UsageException($"{Backups.Name} is {backups}, but late gradients cannot be compressed: leave --compression out");
+            : throw new UsageException($"{Backups.Name} is {backups}, but backup workers do not support compression: remove --compression");
     }
 
     /// <summary>Returns the compression in use where that was left to the strategy.</summary>

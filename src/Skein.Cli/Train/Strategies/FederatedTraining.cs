@@ -33,7 +33,8 @@ internal static class FederatedTraining
             string name = option == TrainSyntax.Epochs ? "--rounds" : option.Name;
             if (!known.Contains(name))
             {
-                throw new UsageException($"{name} is not for --strategy {Federated}: skein federated simulate --help lists what is");
+                throw new UsageException(
+                    $"{name} is not supported by --strategy {Federated}: see skein federated simulate --help for the supported options");
             }
 
             words.Add(name);

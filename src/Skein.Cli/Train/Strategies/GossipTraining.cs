@@ -53,7 +53,7 @@ internal sealed class GossipTraining : TrainStrategy
         if (rules is not null && (changes || rules.Specs.Distinct().Count() > 1))
         {
             throw new UsageException(
-                $"--compression is {rules}: gossip compresses all parameters in one way, without warm-up and clipping");
+                $"--compression is {rules}, but gossip does not support per-parameter rules, warm-up or clipping");
         }
 
         this.options = options with { Compression = rules?.Common ?? CompressionSpec.None };
@@ -93,7 +93,7 @@ internal sealed class GossipTraining : TrainStrategy
 
     /// <summary>Returns what is wrong with restarts that nobody can make; null: nothing.</summary>
     public static string? RestartsNeedPush(ParseResult parsed) => Usage.AtLeast(parsed, Restarts, 0) is > 0 and var restarts
-        ? $"--restarts is {restarts}, which needs --strategy gossip --gossip push, whose workers can come back"
+        ? $"--restarts is {restarts}, which needs --strategy gossip --gossip push: only that mode lets workers rejoin"
         : null;
 
     private static TrainStrategy Read(ParseResult parsed, TrainOptions asked)
@@ -102,9 +102,9 @@ internal sealed class GossipTraining : TrainStrategy
         {
             null or Average => false,
             Push when parsed.GetValue(ConsensusStep) is not null =>
-                throw new UsageException("--consensus-step needs --compression, which --gossip push has not"),
+                throw new UsageException("--consensus-step needs --compression, which --gossip push does not support"),
             Push => true,
-            var other => throw new UsageException($"unknown way to gossip '{other}': give {Average} or {Push}"),
+            var other => throw new UsageException($"unknown gossip mode '{other}'; choose one of: {Average}, {Push}"),
         };
         var options = new GossipOptions
         {

@@ -13,8 +13,8 @@ internal sealed class LocalSgdTraining : TrainStrategy
         "--local-steps", "H", "Number of local steps between synchronizations [default: 16]");
     private static readonly Option<string?> Outer = NewOption.Text(
         "--outer", "O",
-            "Outer optimizer applied at each synchronization: average, or diloco (Nesterov momentum on the mean update) [default: "
-            + "average]");
+        "Outer optimizer applied at each synchronization: average, or diloco (Nesterov momentum on the mean update) [default: "
+        + "average]");
     private static readonly Option<double?> OuterLearningRate = NewOption.Number<double?>(
         "--outer-learning-rate", "LR", "Outer learning rate of DiLoCo [default: 0.7]");
     private static readonly Option<double?> OuterMomentum = NewOption.Number<double?>(

@@ -79,7 +79,7 @@ internal sealed class MeshTraining : TrainStrategy
     {
         this.shape = shape;
         zero = parsed.GetValue(Zero) is { } stage
-            ? Enum.IsDefined((ZeroStage)stage) ? (ZeroStage)stage : throw new UsageException($"--zero is {stage}: give 1, 2 or 3")
+            ? Enum.IsDefined((ZeroStage)stage) ? (ZeroStage)stage : throw new UsageException($"--zero is {stage}: it must be 1, 2 or 3")
             : name == Sharded ? ZeroStage.Parameters : null;
         bool pipelined = shape[MeshShape.Pipeline] > 1 || name == Pipeline;
         DividesLayers = shape[MeshShape.Tensor] > 1 || name == Tensor;
@@ -97,8 +97,8 @@ internal sealed class MeshTraining : TrainStrategy
         if (LeavesOutNonFinite && zero is not null)
         {
             throw new UsageException(
-                $"--compression is {asked.Compression!.Rules}, but --zero divides the gradients that it would compress: "
-                + "use one of the two");
+                $"--compression is {asked.Compression!.Rules}, but --zero shards the gradients, and sharded gradients cannot be "
+                + "compressed: remove one of the two options");
         }
     }
 
@@ -178,30 +178,30 @@ internal sealed class MeshTraining : TrainStrategy
         if (asked.Compression is { Rules: var rules } && shape[MeshShape.Data] == 1)
         {
             throw new UsageException(
-                $"--compression is {rules}, which is for gradients between data-parallel workers, but the mesh is {shape}: "
-                + "use one with dp above 1, or no compression");
+                $"--compression is {rules}, which applies only between data-parallel workers, but the mesh is {shape}: use a mesh with dp "
+                + "above 1, or remove --compression");
         }
 
         if (Name is Pipeline or Tensor && asked.Elastic is { } size && size.Least < size.Most)
         {
             throw new UsageException(
-                $"{ElasticSyntax.Size.Name} is {size}, but --strategy {Name} needs all its workers: give {size.Most}:{size.Most} to have "
-                + $"lost ones replaced, or use --strategy {Mesh}, where copies of the model come and go");
+                $"{ElasticSyntax.Size.Name} is {size}, but --strategy {Name} needs a fixed number of workers: use {size.Most}:{size.Most} "
+                + $"to replace failed workers, or --strategy {Mesh} to vary the number of data-parallel replicas");
         }
 
         if (DividesLayers && asked.Workload.Choice(asked.Model).TensorPlan is null)
         {
             string[] divisible =
                 [.. asked.Workload.Models.Where(static model => model.TensorPlan is not null).Select(static model => model.Name)];
-            string others = divisible.Length > 0 ? $"; {asked.Workload.Name} has it for {string.Join(", ", divisible)}" : "";
+            string others = divisible.Length > 0 ? $"; in {asked.Workload.Name}, it is supported by {string.Join(", ", divisible)}" : "";
             throw new UsageException($"the model {asked.Model} has no plan for tensor parallelism{others}");
         }
 
         if (DividesModel && asked.Workload.Evaluate is not null)
         {
             throw new UsageException(
-                $"{asked.Workload.Name} is measured on the whole model, which no worker would have: "
-                + "use --strategy ddp, or sharded with --zero 1 or 2");
+                $"evaluating {asked.Workload.Name} needs the whole model on one worker, which this strategy does not provide: use "
+                + "--strategy ddp, or sharded with --zero 1 or 2");
         }
     }
 
@@ -218,12 +218,14 @@ internal sealed class MeshTraining : TrainStrategy
         if (accumulation > 1)
         {
             throw new UsageException(
-                $"--micro-batches is {chosen} and --gradient-accumulation {accumulation}: in a pipeline they are the same, so give one");
+                $"--micro-batches is {chosen} and --gradient-accumulation is {accumulation}, but in a pipeline they mean the same: pass "
+                + "only one");
         }
 
         return chosen >= 1 && chosen <= share
             ? chosen
-            : throw new UsageException($"--micro-batches is {chosen}: give a whole number from 1 to {share}, the samples of a step");
+            : throw new UsageException(
+                $"--micro-batches is {chosen}: it must be between 1 and {share}, the number of samples per pipeline step");
     }
 
     private static MeshShape ReadShape(ParseResult parsed, int workers)
@@ -258,15 +260,15 @@ internal sealed class MeshTraining : TrainStrategy
                 int.TryParse(part, NumberStyles.None, CultureInfo.InvariantCulture, out int count) && count > 0
                     ? count
                     : throw new UsageException(
-                        $"--split is '{text}': give {Estimated}, {Profiled}, or the number of layers of each stage (or of each of its "
-                        + "chunks), for example 3,4")),
+                        $"--split is '{text}': expected {Estimated}, {Profiled}, or the number of layers in each stage (or chunk), for "
+                        + "example 3,4")),
         ];
         int all = stages * chunks;
         return layers.Length == all
             ? layers
             : throw new UsageException(
-                $"--split is '{text}', the layers of {layers.Length} chunks, but there are {stages} stages * {chunks} chunks each = {all}: "
-                + "give a number for each");
+                $"--split is '{text}', which lists {layers.Length} chunks, but there are {stages} stages * {chunks} chunks each = {all}: "
+                + "pass one layer count per chunk");
     }
 
     private MeshOptions Options(Worker worker)

@@ -21,18 +21,19 @@ internal sealed class PushTraining : TrainStrategy
     {
         if (asked.Compression is { Rules: var rules })
         {
-            throw new UsageException($"--compression is {rules}, which --gossip push has not: leave it out, or use --gossip average");
+            throw new UsageException(
+                $"--compression is {rules}, but --gossip push does not support compression: remove it, or use --gossip average");
         }
 
         if (asked.Transport is not (null or TransportKind.Auto or TransportKind.Tcp))
         {
-            throw new UsageException($"--transport is {OptionNames.Of(asked.Transport.Value)}: --gossip push uses tcp");
+            throw new UsageException($"--transport is {OptionNames.Of(asked.Transport.Value)}, but --gossip push supports only tcp");
         }
 
         if (asked.Algorithm is not (null or AllReduceAlgorithm.Auto))
         {
             throw new UsageException(
-                $"--algorithm is {OptionNames.Of(asked.Algorithm.Value)}, but --gossip push uses no all-reduce: leave it out");
+                $"--algorithm is {OptionNames.Of(asked.Algorithm.Value)}, but --gossip push does not use all-reduce: remove the option");
         }
 
         asked.RefuseEvaluations("--gossip push");

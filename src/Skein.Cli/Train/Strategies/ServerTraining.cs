@@ -34,7 +34,8 @@ internal sealed class ServerTraining : TrainStrategy
             {
                 server = redundancy is { Losses: 1, UseParity: false }
                     ? server with { Replicas = 2 }
-                    : throw new UsageException($"{ElasticSyntax.Mirrored.Name} is {redundancy}, but a server has one copy at most: give 1");
+                    : throw new UsageException(
+                        $"{ElasticSyntax.Mirrored.Name} is {redundancy}, but a parameter server can have only one backup: use 1");
             }
 
             // The servers' optimizer makes the step.
@@ -57,12 +58,12 @@ internal sealed class ServerTraining : TrainStrategy
         if (coordinator is not null) ServerSyntax.ParseCoordinator(coordinator);
         if (asked.Transport is not (null or TransportKind.Auto or TransportKind.Tcp))
         {
-            throw new UsageException($"--transport is {OptionNames.Of(asked.Transport.Value)}: parameter servers use tcp");
+            throw new UsageException($"--transport is {OptionNames.Of(asked.Transport.Value)}, but parameter servers support only tcp");
         }
 
         if (asked.Algorithm is not (null or AllReduceAlgorithm.Auto))
         {
-            throw new UsageException("--algorithm needs --strategy ddp: parameter servers use no all-reduce");
+            throw new UsageException("--algorithm needs --strategy ddp: parameter servers do not use all-reduce");
         }
 
         if (server.Balance) asked.RefuseEvaluations("--balance");
@@ -91,7 +92,7 @@ internal sealed class ServerTraining : TrainStrategy
         return worldSize == 1
             ? false
             : throw new UsageException(
-                $"--workers is {worldSize}, but only one worker joins a running job at a time: start skein train once for each");
+                $"--workers is {worldSize}, but workers join a running job one at a time: run skein train once for each worker");
     }
 
     public override LaunchOptions Launch(LaunchOptions launch)
@@ -103,7 +104,7 @@ internal sealed class ServerTraining : TrainStrategy
             Servers = ServerSyntax.ToLaunch(server, settings, started =>
             {
                 if (!settings.Elastic || given is null) return;
-                Console.Error.WriteLine($"more workers join with the same SKEIN_JOB_SECRET and --coordinator {started}");
+                Console.Error.WriteLine($"to add workers, start them with the same SKEIN_JOB_SECRET and --coordinator {started}");
             }, telemetry),
             SurvivesLossOf = rank => settings.Elastic && rank != 0,
         };

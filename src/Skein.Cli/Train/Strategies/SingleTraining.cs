@@ -9,7 +9,7 @@ internal sealed class SingleTraining() : TrainStrategy("single")
         "single", [SharedOptions.Precision, .. CheckpointSyntax.All], static (_, asked) => asked.WorldSize == 1
             ? asked with { Strategy = new SingleTraining() }
             : throw new UsageException(
-                $"strategy single is one process, but there are {asked.WorldSize} workers: use --strategy ddp, or one worker"));
+                $"--strategy single uses one process, but there are {asked.WorldSize} workers: use --strategy ddp, or one worker"));
 
     public override bool HasGroup => false;
 

@@ -26,10 +26,10 @@ internal static class StrategyTable
         [SharedOptions.BucketMib] = static (_, _, _) => null,
         [SharedOptions.Precision] = static (_, asked, strategy) => asked.Precision == "fp32"
             ? null
-            : $"--precision is {asked.Precision}, which --strategy {strategy.Name} has not: use fp32",
+            : $"--precision is {asked.Precision}, which --strategy {strategy.Name} does not support: use fp32",
         [CompressionSyntax.Compression] = static (_, asked, strategy) => asked.Compression is not { Rules: var rules }
             ? null
-            : $"--compression is {rules}, which needs --strategy {TakersOf(CompressionSyntax.Compression)}; this is {strategy.Name}",
+            : $"--compression is {rules}, which needs --strategy {TakersOf(CompressionSyntax.Compression)}, not {strategy.Name}",
         [ElasticSyntax.Size] = static (_, asked, strategy) => ElasticSyntax.Refusal(asked.Elastic, strategy.Name),
         [GossipTraining.Restarts] = static (parsed, _, _) => GossipTraining.RestartsNeedPush(parsed),
     };

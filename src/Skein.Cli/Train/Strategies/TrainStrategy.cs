@@ -36,7 +36,7 @@ internal abstract class TrainStrategy(string name)
 
     /// <summary>The reason why no other run ends with the same bits, after the strategy's name; null where one does.</summary>
     public virtual string? WhyNotRepeatable =>
-        "whose workers train by themselves: when one is lost, so is what it had done since they last met";
+        "in which a failed worker loses its local progress since the last synchronization";
 
     /// <summary>True when a worker has parts of the model or the optimizer's state that no other has.</summary>
     public virtual bool DividesState => false;

@@ -28,15 +28,15 @@ public sealed record NetworkEmulation(double BytesPerSecond, TimeSpan Latency)
         if (rate <= 0)
         {
             throw new FormatException(
-                $"the emulated bandwidth is '{bandwidth}': give a number above 0 and its unit, as in 100Mbit (bit, Kbit, "
-                + "Mbit or Gbit per second)");
+                $"the emulated bandwidth is '{bandwidth}': expected a positive rate with a unit (bit, Kbit, Mbit or Gbit per second), for "
+                + "example 100Mbit");
         }
 
         double seconds = latency is null ? 0 : Quantity.Parse(latency, Times) ?? -1;
         if (seconds < 0 || seconds > LongestLatency.TotalSeconds)
         {
             throw new FormatException(
-                $"the emulated latency is '{latency}': give a number and its unit, as in 20ms (us, ms or s), of at most a minute");
+                $"the emulated latency is '{latency}': expected at most one minute, with a unit (us, ms or s), for example 20ms");
         }
 
         return new NetworkEmulation(rate, TimeSpan.FromTicks((long)Math.Round(seconds * TimeSpan.TicksPerSecond)));

@@ -69,9 +69,8 @@ internal static class MpiRendezvous
         if (IsSet("PMI_RANK") && !IsSet("OMPI_COMM_WORLD_SIZE"))
         {
             throw new RendezvousException(
-                $"rank {options.Rank} was started by MPICH (PMI_RANK is set), but the transport mpi is Open MPI's: "
-                + "start the job with Open MPI's mpirun, "
-                + "or use the transport auto, tcp or shm, with MASTER_ADDR, MASTER_PORT and SKEIN_JOB_SECRET");
+                $"rank {options.Rank} was started by MPICH (PMI_RANK is set), but the mpi transport requires Open MPI: start the job with "
+                + "Open MPI's mpirun, or use the transport auto, tcp or shm, with MASTER_ADDR, MASTER_PORT and SKEIN_JOB_SECRET");
         }
 
         throw new RendezvousException(
@@ -97,7 +96,7 @@ internal static class MpiRendezvous
         if (options.MasterPort == 0)
         {
             return ListenAddress.Outward(
-                "rank 0 has no network address that the other hosts could reach for certain, and MASTER_ADDR and MASTER_PORT are not set");
+                "cannot determine an address of rank 0 that the other hosts can reach, and MASTER_ADDR and MASTER_PORT are not set");
         }
 
         ListenAddress here = await ListenAddress.FindAsync(

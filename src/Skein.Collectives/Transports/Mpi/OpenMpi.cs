@@ -167,8 +167,8 @@ internal sealed unsafe class OpenMpi
             if (!NativeLibrary.TryLoad(name, out nint library)) continue;
             if (NativeLibrary.TryGetExport(library, "ompi_mpi_comm_world", out _)) return library;
             throw new RendezvousException(
-                $"{name} is not Open MPI's, the only MPI that Skein works with; put Open MPI first on LD_LIBRARY_PATH, "
-                + "or use another transport");
+                $"{name} is not Open MPI, the only MPI implementation that Skein supports; put Open MPI first on LD_LIBRARY_PATH, or use "
+                + "another transport");
         }
 
         throw new RendezvousException(
@@ -188,8 +188,8 @@ internal sealed unsafe class OpenMpi
         Check(code, "MPI_Init_thread");
         if (provided >= ThreadSerialized) return already == 0;
         throw new RendezvousException(
-            $"MPI allows calls from its first thread only (thread level {provided}, but Skein needs {ThreadSerialized}, "
-            + "MPI_THREAD_SERIALIZED); initialize it with that level, or use another transport");
+            $"MPI was initialized with thread level {provided}, but Skein needs {ThreadSerialized} (MPI_THREAD_SERIALIZED); initialize it "
+            + "with that level, or use another transport");
     }
 
     private static int ReadLargestTag(nint library, nint world)

@@ -82,7 +82,7 @@ public sealed class Dashboard : IAsyncDisposable
         {
             await application.DisposeAsync().ConfigureAwait(false);
             throw error is IOException { InnerException: AddressInUseException }
-                ? new IOException($"port {listen.Port} is in use by another program: choose another, or 0 for one that is free", error)
+                ? new IOException($"port {listen.Port} is in use by another program: choose another port, or 0 to pick a free one", error)
                 : error;
         }
 
@@ -131,7 +131,7 @@ public sealed class Dashboard : IAsyncDisposable
 
     private static Task SendAsync(HttpContext context, (byte[] Content, string Type)? file)
     {
-        if (file is not { } found) return SendErrorAsync(context, StatusCodes.Status404NotFound, "there is no such page");
+        if (file is not { } found) return SendErrorAsync(context, StatusCodes.Status404NotFound, "page not found");
         context.Response.ContentType = found.Type;
         return context.Response.Body.WriteAsync(found.Content).AsTask();
     }

@@ -37,7 +37,7 @@ internal sealed class DashboardAnswers(RunLibrary library)
         "findings" => Run(query).Findings(),
         "logs" => RunLogs.Find(
             Run(query).Directory, query.TryGetValue("log", out var log) ? log.ToString() : null, query["find"].ToString()),
-        _ => throw new KeyNotFoundException($"there is no such question as '{question}'"),
+        _ => throw new KeyNotFoundException($"unknown API endpoint '{question}'"),
     };
 
     /// <summary>Returns what a page asks first, of the run that has changed last, by question.</summary>

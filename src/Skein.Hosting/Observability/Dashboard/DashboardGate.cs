@@ -28,15 +28,19 @@ internal sealed class DashboardGate(string token)
         headers["Cross-Origin-Opener-Policy"] = "same-origin";
         headers.CacheControl = "no-store";
         // A name that somebody else's server gives out may lead here all the same.
-        if (!IsOwn(request.Host)) return RefuseAsync(context, StatusCodes.Status403Forbidden, "this is not the dashboard's address");
+        if (!IsOwn(request.Host))
+        {
+            return RefuseAsync(context, StatusCodes.Status403Forbidden, "the Host header does not match the dashboard's address");
+        }
+
         if (IsOfOtherPage(request))
         {
-            return RefuseAsync(context, StatusCodes.Status403Forbidden, "other pages have no access to the dashboard");
+            return RefuseAsync(context, StatusCodes.Status403Forbidden, "cross-origin requests to the dashboard are not allowed");
         }
 
         if (!HttpMethods.IsGet(request.Method) && !HttpMethods.IsHead(request.Method))
         {
-            return RefuseAsync(context, StatusCodes.Status405MethodNotAllowed, "the dashboard only shows");
+            return RefuseAsync(context, StatusCodes.Status405MethodNotAllowed, "the dashboard is read-only: only GET and HEAD are allowed");
         }
 
         // Cookies do not know of ports: another dashboard has its own.
@@ -54,7 +58,7 @@ internal sealed class DashboardGate(string token)
             ? next(context)
             : RefuseAsync(
                 context, StatusCodes.Status401Unauthorized,
-                "the token is missing or wrong: open the address that skein dashboard has printed");
+                "the token is missing or wrong: open the URL that skein dashboard printed");
     }
 
     private static bool IsOwn(HostString host) =>

@@ -40,7 +40,8 @@ internal sealed class RunLibrary(IReadOnlyList<string> folders)
     /// <summary>Returns a run.</summary>
     /// <exception cref="KeyNotFoundException">There is none of that name.</exception>
     public RunFolder Find(string? name) =>
-        Runs.FirstOrDefault(run => run.Name == name) ?? throw new KeyNotFoundException($"there is no run '{name}' here any more");
+        Runs.FirstOrDefault(run => run.Name == name)
+            ?? throw new KeyNotFoundException($"the run '{name}' was not found; it may have been moved or deleted");
 
     private void Add(string root, string folder, int depth, Dictionary<string, RunFolder> found, ref int visited)
     {

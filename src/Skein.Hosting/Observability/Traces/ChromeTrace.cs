@@ -24,7 +24,7 @@ public static class ChromeTrace
         RankTrace[] traces = [.. RankTrace.ReadAll(directory).Where(static trace => trace.Events.Count > 0)];
         if (traces.Length == 0)
         {
-            throw new InvalidDataException($"{directory} has no trace (rank-N.trace): give --trace when you start the run");
+            throw new InvalidDataException($"{directory} has no trace (rank-N.trace): start the run with --trace");
         }
 
         string path = Path.Combine(directory, FileName);
@@ -100,7 +100,7 @@ public static class ChromeTrace
         private string ClockOf(int process)
         {
             if (process == 0) return "";
-            if (!clocks[process].IsKnown) return ", whose clock nothing is known of";
+            if (!clocks[process].IsKnown) return ", clock offset unknown";
             (double least, double most) = clocks[process].OffsetAt(traces[process].Events[^1].Ended);
             return string.Create(CultureInfo.InvariantCulture, $", clock known to {(most - least) / 1e3:0.0} µs");
         }

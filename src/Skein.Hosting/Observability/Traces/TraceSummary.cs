@@ -74,8 +74,8 @@ public sealed record TraceSummary(
         if (common.Length == 0)
         {
             throw new InvalidDataException(
-                $"{directory} has no trace of a step that all ranks have made: give --trace when you start the run, and steps that it "
-                + "comes to");
+                $"{directory} has no traced step that all ranks completed: start the run with --trace and a range of steps that it "
+                + "reaches");
         }
 
         StepTimes[][] ranks =

@@ -12,7 +12,7 @@ internal static class Lengths
             if (lengths[rank] < 0 || lengths[rank] > most)
             {
                 throw new InvalidDataException(
-                    $"rank {rank} announces a compressed payload of {lengths[rank]} bytes; at most {most} are possible");
+                    $"rank {rank} announced a compressed payload of {lengths[rank]} bytes, which exceeds the maximum of {most}");
             }
         }
 
@@ -21,6 +21,6 @@ internal static class Lengths
         return total <= Array.MaxLength
             ? (int)total
             : throw new InvalidDataException(
-                $"the ranks' compressed payloads have {total} bytes together; at most {Array.MaxLength} are possible: use smaller buckets");
+                $"the ranks' compressed payloads total {total} bytes, which exceeds the maximum of {Array.MaxLength}: use smaller buckets");
     }
 }

@@ -142,7 +142,8 @@ internal sealed class TwoPassAllReduce : CompressedAllReduce
             if (receiveLengths[rank] > most[rank])
             {
                 throw new InvalidDataException(
-                    $"rank {rank} announces a compressed average of {receiveLengths[rank]} bytes; at most {most[rank]} are possible");
+                    $"rank {rank} announced a compressed average of {receiveLengths[rank]} bytes, which exceeds the maximum of "
+                    + $"{most[rank]}");
             }
         }
 

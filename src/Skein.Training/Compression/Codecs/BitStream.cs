@@ -104,7 +104,7 @@ internal ref struct BitReader(ReadOnlySpan<byte> source)
             }
             else
             {
-                throw new InvalidDataException("a payload ends in the middle of a number");
+                throw new InvalidDataException("the compressed payload is truncated: it ends in the middle of a number");
             }
         }
     }

@@ -114,7 +114,7 @@ internal static class EliasGamma
             int digits = BitOperations.TrailingZeroCount(window);
             if (digits > MostDigits || (2 * digits) + 1 > windowBits)
             {
-                throw new InvalidDataException($"a payload's level {i} ends too early or is too large");
+                throw new InvalidDataException($"the compressed payload is corrupt: quantization level {i} is truncated or too large");
             }
 
             uint ordinal = (1u << digits) | ((uint)(window >> (digits + 1)) & ((1u << digits) - 1));
@@ -124,7 +124,7 @@ internal static class EliasGamma
         }
 
         long unused = windowBits + (8L * (source.Length - position));
-        if (unused >= 8) throw new InvalidDataException($"a payload has {unused / 8} bytes more than its levels take");
+        if (unused >= 8) throw new InvalidDataException($"the compressed payload has {unused / 8} unexpected trailing bytes");
     }
 
     /// <summary>The leading one of an ordinal ends the zeros that tell its digits; the digits below it follow.</summary>

@@ -113,7 +113,7 @@ internal sealed class Float16Codec : HalfPrecisionCodec
     {
         float scale = MemoryMarshal.Read<float>(payload[(index * sizeof(float))..]);
         bool possible = scale > 0 && scale <= Power(LargestScaleExponent);
-        if (!possible) throw Bad($"has scale {scale} for block {index}; a scale lies above 0, and up to 2^{LargestScaleExponent}");
+        if (!possible) throw Bad($"has scale {scale} for block {index}; a scale must be positive and at most 2^{LargestScaleExponent}");
         ReducedPrecision.Add(MemoryMarshal.Cast<ushort, Half>(bits), sum, scale);
     }
 

@@ -39,7 +39,7 @@ internal sealed class QsgdCodec : LevelCodec
     public override void Add(ReadOnlySpan<byte> payload, Span<float> sum)
     {
         int head = 1 + ScaleBytes(sum.Length);
-        if (payload.Length < head) throw Bad($"has {payload.Length} bytes; {sum.Length} values take at least {head}");
+        if (payload.Length < head) throw Bad($"has {payload.Length} bytes, but {sum.Length} values need at least {head}");
         byte[] rented = ArrayPool<byte>.Shared.Rent(sum.Length);
         try
         {
@@ -123,18 +123,25 @@ internal sealed class QsgdCodec : LevelCodec
         {
             case Fixed:
                 int length = PackedBits.Length(levels.Length, bits);
-                if (body.Length != length) throw Bad($"has {body.Length} bytes of levels; {levels.Length} take {length}");
+                if (body.Length != length)
+                {
+                    throw Bad($"has {body.Length} bytes of quantization levels, but {levels.Length} levels need {length}");
+                }
+
                 PackedBits.Read(body, bits, largestLevel, levels);
                 break;
             case Elias:
                 EliasGamma.Read(body, levels);
                 break;
             default:
-                throw Bad($"has levels in code {code}; known are 0 and 1");
+                throw Bad($"uses the unknown level encoding {code}; expected 0 or 1");
         }
 
         if (levels.IsEmpty) return;
         (sbyte least, sbyte most) = (TensorPrimitives.Min<sbyte>(levels), TensorPrimitives.Max<sbyte>(levels));
-        if (least < -largestLevel || most > largestLevel) throw Bad($"has levels from {least} to {most}; the largest is {largestLevel}");
+        if (least < -largestLevel || most > largestLevel)
+        {
+            throw Bad($"has levels from {least} to {most}, but the maximum magnitude is {largestLevel}");
+        }
     }
 }

@@ -35,7 +35,7 @@ internal sealed class TopKCodec(double ratio, int warmupSteps = 0) : Codec
         int kept = BinaryPrimitives.ReadInt32LittleEndian(payload);
         if (kept < 0 || kept > sum.Length || payload.Length - Head < (long)kept * sizeof(ushort))
         {
-            throw Bad($"of {payload.Length} bytes claims {kept} of {sum.Length} values");
+            throw Bad($"has {payload.Length} bytes and claims to keep {kept} of {sum.Length} values, which is inconsistent");
         }
 
         float scale = ReadScale(payload[sizeof(int)..], 0);
@@ -46,7 +46,7 @@ internal sealed class TopKCodec(double ratio, int warmupSteps = 0) : Codec
         foreach (Half value in values)
         {
             index += 1 + gaps.ReadRice(low);
-            if (index >= sum.Length) throw Bad($"has index {index}; there are {sum.Length} values");
+            if (index >= sum.Length) throw Bad($"has index {index}, but there are only {sum.Length} values");
             if (!Half.IsFinite(value)) throw Bad($"has value {value} at index {index}");
             sum[(int)index] += (float)value * scale;
         }

@@ -201,7 +201,7 @@ public sealed class BackupWorkers : GroupStrategy
                 meetings.Broadcast(arrived.AsSpan());
                 if (arrived[0] < 0)
                 {
-                    failure = new PeerLostException($"rank {-1 - arrived[0]} makes no more steps: its strategy is disposed");
+                    failure = new PeerLostException($"rank {-1 - arrived[0]} has stopped training: its strategy was disposed");
                     break;
                 }
 

@@ -33,7 +33,8 @@ internal sealed class CompressedBucket : GradientBucket
         Parameter first = parameters[0].Parameter;
         if (first.dtype != ScalarType.Float32)
         {
-            throw new NotSupportedException($"parameter '{parameters[0].Name}' is {first.dtype}; gradients are compressed in Float32");
+            throw new NotSupportedException(
+                $"parameter '{parameters[0].Name}' is {first.dtype}, but gradient compression requires Float32");
         }
 
         this.group = group;

@@ -63,7 +63,8 @@ internal abstract class GradientBucket : IDisposable
             ScalarType.BFloat16 => new Of<Collectives.BFloat16>(
                 group, parameters, first, static value => (float)value, static value => (Collectives.BFloat16)value),
             _ => throw new NotSupportedException(
-                $"parameter '{parameters[0].Name}' is {first.dtype}; gradients are averaged in Float32, Float64, Float16 and BFloat16"),
+                $"parameter '{parameters[0].Name}' is {first.dtype}, but gradient averaging supports only Float32, Float64, Float16 and "
+                + "BFloat16"),
         };
     }
 

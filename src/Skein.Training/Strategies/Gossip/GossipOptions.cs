@@ -37,19 +37,19 @@ public sealed record GossipOptions
         Topology.Validate(peers);
         if (MeasureEvery < 0)
         {
-            throw new ArgumentException($"the steps between two measurements are {MeasureEvery}: give a whole number from 0");
+            throw new ArgumentException($"the gossip measurement interval is {MeasureEvery} steps: it must be at least 0");
         }
 
         if (ConsensusStep is not (> 0 and <= 1))
         {
-            throw new ArgumentException($"the consensus step is {ConsensusStep}: give a number above 0 and at most 1");
+            throw new ArgumentException($"the consensus step is {ConsensusStep}: it must be greater than 0 and at most 1");
         }
 
         if (Compression.Name is "powersgd" or "auto" or "signsgd:majority")
         {
             throw new ArgumentException(
-                $"the compression is {Compression}, which gossip has not: "
-                + "give none, fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO or signsgd");
+                $"gossip does not support the compression {Compression}: use none, fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO "
+                + "or signsgd");
         }
     }
 }

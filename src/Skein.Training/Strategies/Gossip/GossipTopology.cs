@@ -60,7 +60,7 @@ public sealed record GossipTopology
             return new GossipTopology(GossipTopologyKind.Random, degree);
         }
 
-        throw new FormatException($"unknown topology '{text}': give {Choices}, with a whole number from 1 as DEGREE");
+        throw new FormatException($"unknown topology '{text}': expected {Choices}, with DEGREE a positive integer");
     }
 
     /// <summary>As <see cref="Parse"/> reads it.</summary>
@@ -77,20 +77,22 @@ public sealed record GossipTopology
         if (Degree >= peers)
         {
             throw new ArgumentException(
-                $"the topology is {this}, but each of {peers} peers has only {peers - 1} others: give a degree from 1 to {peers - 1}");
+                $"the topology is {this}, but each of {peers} peers can have at most {peers - 1} neighbours: use a degree from 1 to "
+                + $"{peers - 1}");
         }
 
         if (Degree * (long)peers % 2 != 0)
         {
             throw new ArgumentException(
-                $"the topology is {this}, but {peers} peers with {Degree} neighbours each make {Degree * (long)peers} ends of links, " +
-                "an odd number: give an even degree, or an even number of peers");
+                $"the topology is {this}, but no graph has {peers} peers with {Degree} neighbours each, because the product "
+                + $"{Degree * (long)peers} is odd: use an even degree, or an even number of peers");
         }
 
         if (Degree == 1 && peers > 2)
         {
             throw new ArgumentException(
-                $"the topology is {this}, but {peers} peers with one neighbour each are not connected: give a degree from 2");
+                $"the topology is {this}, but {peers} peers with one neighbour each cannot form a connected graph: use a degree of at "
+                + "least 2");
         }
     }
 

@@ -72,7 +72,7 @@ public sealed class MixingMatrix
         int n = weights.GetLength(0);
         if (n == 0 || weights.GetLength(1) != n)
         {
-            throw new ArgumentException($"a mixing matrix is square, not {n} x {weights.GetLength(1)}");
+            throw new ArgumentException($"a mixing matrix must be square, not {n} x {weights.GetLength(1)}");
         }
 
         for (int i = 0; i < n; i++)
@@ -84,22 +84,23 @@ public sealed class MixingMatrix
                 column += weights[j, i];
                 if (!(weights[i, j] >= 0))
                 {
-                    throw new ArgumentException($"the weight of peer {j} at peer {i} is {weights[i, j]}: weights are 0 or more");
+                    throw new ArgumentException(
+                        $"the mixing weight of peer {j} at peer {i} is {weights[i, j]}: weights must be at least 0");
                 }
 
                 if (Math.Abs(weights[i, j] - weights[j, i]) > Tolerance)
                 {
                     throw new ArgumentException(
-                        $"peer {i} weighs peer {j} {weights[i, j]}, but peer {j} weighs peer {i} {weights[j, i]}: " +
-                        "a mixing matrix is symmetric");
+                        $"peer {i} gives peer {j} the weight {weights[i, j]}, but peer {j} gives peer {i} the weight {weights[j, i]}: a "
+                        + "mixing matrix must be symmetric");
                 }
             }
 
             if (Math.Abs(row - 1) > Tolerance || Math.Abs(column - 1) > Tolerance)
             {
                 throw new ArgumentException(
-                    $"the weights of row {i} add up to {row:R} and of column {i} to {column:R}: a mixing matrix is doubly " +
-                    "stochastic, with sums of 1");
+                    $"row {i} sums to {row:R} and column {i} to {column:R}: a mixing matrix must be doubly stochastic, with all sums equal "
+                    + "to 1");
             }
         }
     }

@@ -79,8 +79,8 @@ internal sealed class NeighbourExchange
         return length >= 0 && length <= incoming[index].Length - HeaderLength
             ? incoming[index].AsSpan(HeaderLength, length)
             : throw new InvalidDataException(
-                $"rank {neighbours[index]} announced {length} bytes of gossip; " +
-                $"at most {incoming[index].Length - HeaderLength} are possible");
+                $"rank {neighbours[index]} announced a gossip message of {length} bytes, which exceeds the maximum of "
+                + $"{incoming[index].Length - HeaderLength}");
     }
 
     private static byte[] NewMessage(int capacity) => GC.AllocateArray<byte>(checked(HeaderLength + capacity), pinned: true);

@@ -49,45 +49,48 @@ public sealed record LocalSgdOptions
     /// <exception cref="ArgumentException">One is not; says which, its value, and the range.</exception>
     public void Validate()
     {
-        if (LocalSteps < 1) throw new ArgumentException($"the number of local steps is {LocalSteps}: give a whole number from 1");
+        if (LocalSteps < 1) throw new ArgumentException($"the number of local steps is {LocalSteps}: it must be at least 1");
         if (SynchronousSteps < 0)
         {
-            throw new ArgumentException($"the number of synchronous steps is {SynchronousSteps}: give a whole number from 0");
+            throw new ArgumentException($"the number of synchronous steps is {SynchronousSteps}: it must be at least 0");
         }
 
         if (OuterLearningRate is not (> 0 and <= LargestLearningRate))
         {
             throw new ArgumentException(
-                $"the outer learning rate is {OuterLearningRate}: give a number above 0 and at most {LargestLearningRate}");
+                $"the outer learning rate is {OuterLearningRate}: it must be greater than 0 and at most {LargestLearningRate}");
         }
 
         if (OuterMomentum is not (>= 0 and < 1))
         {
-            throw new ArgumentException($"the outer momentum is {OuterMomentum}: give a number from 0 to below 1");
+            throw new ArgumentException($"the outer momentum is {OuterMomentum}: it must be at least 0 and less than 1");
         }
 
         if (Fragments < 1 || Fragments > LocalSteps)
         {
             throw new ArgumentException(
-                $"the number of fragments is {Fragments}: give a whole number from 1 to the number of local steps, {LocalSteps}");
+                $"the number of fragments is {Fragments}: it must be between 1 and the number of local steps, {LocalSteps}");
         }
 
         if (Compression is null) return;
         Compression.Validate();
         if (Compression.Rules.Specs.Count() > 1)
         {
-            throw new ArgumentException($"the compression is {Compression.Rules}: ranks that meet compress all parameters in one way");
+            throw new ArgumentException(
+                $"the compression is {Compression.Rules}, but local SGD does not support per-parameter rules: use one method for all "
+                + "parameters");
         }
 
         if (Compression.Rules.Common == CompressionSpec.Auto)
         {
-            throw new ArgumentException("the compression is auto: ranks that meet need one method");
+            throw new ArgumentException("local SGD does not support auto compression: choose a specific method");
         }
 
         if (Compression.Momentum != 0)
         {
             throw new ArgumentException(
-                $"the momentum before compression is {Compression.Momentum}: a difference of parameters has momentum in it");
+                $"the compression momentum is {Compression.Momentum}, but local SGD compresses parameter differences, which already "
+                + "include momentum: set it to 0");
         }
     }
 }

@@ -24,7 +24,10 @@ public sealed record MeshShape
         Axes = [(Data, data), (Pipeline, pipeline), (Tensor, tensor)];
         foreach ((string name, int size) in Axes)
         {
-            if (size < 1) throw new ArgumentOutOfRangeException(name, size, $"the mesh has {name}={size}, but an axis has at least 1 rank");
+            if (size < 1)
+            {
+                throw new ArgumentOutOfRangeException(name, size, $"the mesh has {name}={size}, but each axis needs at least 1 rank");
+            }
         }
     }
 
@@ -50,10 +53,10 @@ public sealed record MeshShape
             if (sides.Length != 2 || sides[0] is not (Data or Pipeline or Tensor)
                 || !int.TryParse(sides[1], NumberStyles.None, CultureInfo.InvariantCulture, out int size) || size < 1)
             {
-                throw new FormatException($"mesh '{text}' has the part '{part}': give dp=N,pp=N,tp=N with whole numbers from 1");
+                throw new FormatException($"mesh '{text}' has the invalid part '{part}': expected dp=N,pp=N,tp=N with positive integers");
             }
 
-            if (!sizes.TryAdd(sides[0], size)) throw new FormatException($"mesh '{text}' gives {sides[0]} twice");
+            if (!sizes.TryAdd(sides[0], size)) throw new FormatException($"mesh '{text}' specifies {sides[0]} twice");
         }
 
         return new MeshShape(sizes.GetValueOrDefault(Data, 1), sizes.GetValueOrDefault(Pipeline, 1), sizes.GetValueOrDefault(Tensor, 1));

@@ -54,13 +54,13 @@ public static class MeshStrategy
         if (mesh.Shape[MeshShape.Tensor] > 1 && options.Tensor is null)
         {
             throw new ArgumentException(
-                $"the mesh is {mesh.Shape}, but the options have no plan by which tensor parallel ranks divide layers: give Tensor");
+                $"the mesh {mesh.Shape} has a tensor-parallel axis, but the options have no tensor-parallel plan: set Tensor");
         }
 
         if (options.Sharded is not null && options.Data.Compression is not null)
         {
             throw new ArgumentException(
-                "the options have a compression, but Sharded divides the gradients that it would compress: give one of the two");
+                "the options set both Compression and Sharded, but sharded gradients cannot be compressed: set only one");
         }
 
         if (options.ActivationCheckpointing) ActivationCheckpointing.Apply(model);

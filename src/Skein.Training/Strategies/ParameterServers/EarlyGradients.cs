@@ -45,7 +45,11 @@ internal sealed class EarlyGradients : IDisposable
         sending.Clear();
         observer?.Reset();
         Task.WaitAll(all);
-        if (failure is not null) throw new InvalidOperationException($"gradients could not be sent: {failure.Message}", failure);
+        if (failure is not null)
+        {
+            throw new InvalidOperationException($"could not send gradients to the parameter servers: {failure.Message}", failure);
+        }
+
         var sent = new HashSet<int>();
         using var noGradient = no_grad();
         foreach (((string name, Parameter parameter), Tensor gradient, Tensor wide) in taken)

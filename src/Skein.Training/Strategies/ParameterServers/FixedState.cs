@@ -113,7 +113,11 @@ internal sealed class FixedState : IDisposable
             double[] words = Words(piece, sizeof(uint));
             if (worker != first) Array.Clear(words);
             SumResult sum = addUp(words);
-            if (sum.Workers[0] != first) throw new ParameterServerException($"worker {first} left while it told the others its buffers");
+            if (sum.Workers[0] != first)
+            {
+                throw new ParameterServerException($"worker {first} left the job while broadcasting its buffers to the other workers");
+            }
+
             Span<byte> padded = MemoryMarshal.AsBytes(sum.Sums.Select(static word => (uint)word).ToArray().AsSpan());
             padded[..piece.Length].CopyTo(piece);
         }
@@ -123,8 +127,8 @@ internal sealed class FixedState : IDisposable
     {
         if (told.SequenceEqual(form)) return;
         throw new ParameterServerException(
-            $"worker {worker} has other frozen parameters or buffers than worker {first}: "
-            + $"it has {(description.Length == 0 ? "none" : description)}");
+            $"the frozen parameters or buffers of worker {worker} differ from those of worker {first}: it has "
+            + $"{(description.Length == 0 ? "none" : description)}");
     }
 
     // The mean of squares is the square of the mean where all are the same, and words of 16 bits keep that exact for a thousand workers.

@@ -47,8 +47,8 @@ internal sealed class HeldParameters
             {
                 string order = parameter.is_contiguous() ? "" : ", and not contiguous";
                 throw new NotSupportedException(
-                    $"parameter '{name}' is {parameter.dtype} on {parameter.device}{order}; "
-                    + "parameter servers take contiguous float32, bfloat16 and float16 on the CPU");
+                    $"parameter '{name}' is {parameter.dtype} on {parameter.device}{order}; parameter servers support only contiguous "
+                    + "float32, bfloat16 and float16 tensors on the CPU");
             }
         }
 
@@ -86,8 +86,8 @@ internal sealed class HeldParameters
         {
             if (trained == 0 || trained == all.Workers.Count) continue;
             throw new InvalidOperationException(
-                $"{trained} of {all.Workers.Count} workers train the parameter '{name}', and the others have it frozen, "
-                + $"as worker {member.Id} {(parameter.requires_grad ? "has not" : "has")}: freeze the same on all");
+                $"{trained} of {all.Workers.Count} workers train the parameter '{name}' and the others have it frozen (on worker "
+                + $"{member.Id} it is {(parameter.requires_grad ? "trainable" : "frozen")}): freeze the same parameters on all workers");
         }
     }
 }

@@ -67,7 +67,8 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         ArgumentOutOfRangeException.ThrowIfLessThan(ranksPerHost, 1);
         if (world.WorldSize % ranksPerHost != 0)
         {
-            throw new ArgumentException($"{world.WorldSize} ranks do not divide into hosts of {ranksPerHost}", nameof(ranksPerHost));
+            throw new ArgumentException(
+                $"the world size {world.WorldSize} is not divisible by {ranksPerHost} ranks per host", nameof(ranksPerHost));
         }
 
         options ??= ParameterServerOptions.FromEnvironment();
@@ -78,7 +79,8 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
             : null;
         JobSettings settings = Share(host, leader?.Settings);
         return settings.Elastic
-            ? throw new ParameterServerException("hosts cannot push as one in an elastic job, whose workers come and go by themselves")
+            ? throw new ParameterServerException(
+                "per-host gradient aggregation cannot be used in an elastic job, whose workers join and leave independently")
             : new HostAggregatedServers(world, host, leader, settings);
     }
 
@@ -89,7 +91,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         bool isFirst = this.model is null;
         if (model.modules().OfType<RemoteEmbedding>().Any())
         {
-            throw new NotSupportedException("tables on the servers cannot be used where hosts push as one");
+            throw new NotSupportedException("server-side embedding tables cannot be used with per-host gradient aggregation");
         }
 
         var now = HeldParameters.Of(model, OptimizedOf);
@@ -246,7 +248,8 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         host.Broadcast(length.AsSpan());
         if (length[0] is <= 0 or > 1 << 20)
         {
-            throw new ParameterServerException($"the host's first rank announced settings of {length[0]} bytes");
+            throw new ParameterServerException(
+                $"the host's first rank announced job settings with the invalid length of {length[0]} bytes");
         }
 
         if (settings is null) json = new byte[length[0]];

@@ -153,7 +153,7 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
         Failed = true;
         string missing = string.Join(", ", Enumerable.Range(0, WorldSize).Except(present));
         return new ParameterServerException(
-            $"worker(s) {missing} had left the job when worker {coordinator.Id} asked for a sum over all: "
-            + "every worker has to make the same calls");
+            $"worker(s) {missing} had already left the job when worker {coordinator.Id} started a sum over all workers: every worker must "
+            + "make the same calls");
     }
 }

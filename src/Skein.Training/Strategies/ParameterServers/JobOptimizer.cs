@@ -27,7 +27,7 @@ public static class JobOptimizer
             ServerOptimizerKind.Adam => optim.Adam(
                 parameters, learningRate, job.Beta1, job.Beta2, job.Epsilon, weight_decay: job.WeightDecay, amsgrad: job.AmsGrad),
             ServerOptimizerKind.Adagrad => optim.Adagrad(parameters, learningRate, weight_decay: job.WeightDecay, eps: job.Epsilon),
-            _ => throw new ArgumentOutOfRangeException(nameof(job), job.Kind, "there is no such optimizer"),
+            _ => throw new ArgumentOutOfRangeException(nameof(job), job.Kind, "unknown server optimizer"),
         };
     }
 
@@ -45,8 +45,8 @@ public static class JobOptimizer
         if (parameters.FirstOrDefault(entry => !optimized.Contains(entry.Parameter)) is { Name: { } missing })
         {
             throw new InvalidOperationException(
-                $"the Trainer's optimizer leaves out the parameter '{missing}', which the servers would update as it requires a gradient: "
-                + "freeze it (requires_grad = false), or give it to the optimizer too");
+                $"the Trainer's optimizer does not include the parameter '{missing}', but the servers would update it because it requires "
+                + "a gradient: freeze it (requires_grad = false), or add it to the optimizer");
         }
 
         foreach (ParamGroup group in groups)
@@ -55,9 +55,9 @@ public static class JobOptimizer
             if (obstacle is not null)
             {
                 throw new InvalidOperationException(
-                    $"the Trainer's optimizer is {name} {obstacle}, which parameter servers do not have, and the servers of this job run "
-                    + $"{job}: give the Trainer {job} too, or start the job with another --server-optimizer (sgd, momentum, adam, "
-                    + "amsgrad or adagrad) that both have");
+                    $"the Trainer's optimizer is {name} {obstacle}, which parameter servers do not support, and the servers of this job "
+                    + $"run {job}: use {job} in the Trainer too, or choose a supported optimizer for both the Trainer and "
+                    + "--server-optimizer (sgd, momentum, adam, amsgrad or adagrad)");
             }
 
             // One group has the job's weight decay; of several, each brings its own.
@@ -65,8 +65,8 @@ public static class JobOptimizer
             if (options!.ToString() != job.ToString())
             {
                 throw new InvalidOperationException(
-                    $"the Trainer's optimizer is {name}, but the servers of this job run {job}: "
-                    + $"start the job with --server-optimizer {name}, or give the Trainer {job} (JobOptimizer.Create makes it)");
+                    $"the Trainer's optimizer is {name}, but the servers of this job run {job}: start the job with --server-optimizer "
+                    + $"{name}, or use {job} in the Trainer (see JobOptimizer.Create)");
             }
         }
     }
@@ -103,15 +103,15 @@ public static class JobOptimizer
                     Momentum = sgd.momentum ?? 0,
                     WeightDecay = sgd.weight_decay ?? 0,
                 },
-                sgd.maximize == true ? "that maximizes"
-                    : sgd.nesterov == true ? "with Nesterov's momentum"
+                sgd.maximize == true ? "with maximize enabled"
+                    : sgd.nesterov == true ? "with Nesterov momentum"
                     : sgd.dampening is > 0 and var damped ? $"with dampening {Text(damped)}" : null),
             ParamGroup<Adam.Options> { Options: var adam } => (
                 OfAdam(adam.beta1, adam.beta2, adam.eps, adam.amsgrad, adam.weight_decay),
-                adam.maximize == true ? "that maximizes" : null),
+                adam.maximize == true ? "with maximize enabled" : null),
             ParamGroup<AdamW.Options> { Options: var adamW } => (
                 OfAdam(adamW.beta1, adamW.beta2, adamW.eps, adamW.amsgrad, 0),
-                adamW.maximize == true ? "that maximizes"
+                adamW.maximize == true ? "with maximize enabled"
                     : adamW.weight_decay is > 0 and var decay ? $"with a decoupled weight decay of {Text(decay)} (AdamW)" : null),
             ParamGroup<Adagrad.Options> { Options: var adagrad } => (
                 new ServerOptimizerOptions
@@ -120,9 +120,9 @@ public static class JobOptimizer
                     Epsilon = adagrad.eps ?? 1e-10,
                     WeightDecay = adagrad.weight_decay ?? 0,
                 },
-                adagrad.lr_decay is > 0 and var falling ? $"whose learning rate decays by {Text(falling)}"
-                    : adagrad.initial_accumulator_value is > 0 and var initial ? $"whose sums begin at {Text(initial)}" : null),
-            _ => (default(ServerOptimizerOptions), "(an optimizer of its own kind)"),
+                adagrad.lr_decay is > 0 and var falling ? $"with learning-rate decay {Text(falling)}"
+                    : adagrad.initial_accumulator_value is > 0 and var initial ? $"with initial accumulator value {Text(initial)}" : null),
+            _ => (default(ServerOptimizerOptions), "(a custom optimizer)"),
         };
         return (options?.ToString() ?? group.GetType().DeclaringType?.Name ?? group.GetType().Name, options, obstacle);
     }

@@ -44,7 +44,7 @@ public sealed record ParameterServerOptions
         (string host, int port) = ParseAddress(address);
         JobSecret secret = JobSecret.FromEnvironment()
             ?? throw new JobAuthenticationException(
-                "no secret for the job: set SKEIN_JOB_SECRET or SKEIN_JOB_SECRET_FILE to that of the coordinator");
+                "the job secret is not set: set SKEIN_JOB_SECRET or SKEIN_JOB_SECRET_FILE to the coordinator's secret");
         return new ParameterServerOptions
         {
             CoordinatorHost = host,
@@ -57,5 +57,5 @@ public sealed record ParameterServerOptions
     /// <summary>Splits HOST:PORT.</summary>
     /// <exception cref="RendezvousException">It is not that.</exception>
     public static (string Host, int Port) ParseAddress(string address) => HostPort.Read(address)
-        ?? throw new RendezvousException($"the coordinator's address is '{address}': give HOST:PORT");
+        ?? throw new RendezvousException($"the coordinator's address is '{address}': expected HOST:PORT");
 }

@@ -51,8 +51,8 @@ public sealed partial class ParameterServerStrategy
             // The others are at work, and more may come.
             if (!isChanged) return;
             throw new InvalidOperationException(
-                "the parameters have other values than when the model was attached, but other workers may have begun with those: " +
-                "put values into the model before it is attached, or between two fits");
+                "parameter values changed after the model was attached, but other workers may already be training with the old values: "
+                + "load weights before attaching the model, or between two fits");
         }
 
         if (isChanged && coordinator.Id == 0) client!.Replace(held.Values);
@@ -80,7 +80,7 @@ public sealed partial class ParameterServerStrategy
 
         if (held.All.Count + embeddings.Length == 0)
         {
-            throw new ArgumentException("the model has no parameter that servers could hold", nameof(model));
+            throw new ArgumentException("the model has no parameters to place on the parameter servers", nameof(model));
         }
 
         ParameterSpec[] specs = [.. held.All.Select(static entry => new ParameterSpec(entry.Name, entry.Parameter.numel()))];

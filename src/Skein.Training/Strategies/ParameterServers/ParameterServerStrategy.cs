@@ -174,7 +174,9 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
     {
         if (work is not null && step.Batch is null)
         {
-            throw new NotSupportedException("an elastic job shares its samples out while it trains, which only a Trainer takes part in");
+            throw new NotSupportedException(
+                "an elastic parameter-server job assigns samples to workers during training, which needs a Trainer; a custom training loop "
+                + "is not supported");
         }
 
         step.RefuseClipping();

@@ -47,7 +47,7 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
         if (input.is_floating_point() || input.is_complex() || input.dtype == ScalarType.Bool)
         {
             throw new ArgumentException(
-                $"the table '{Spec.Name}' got indices of type {input.dtype}: give whole numbers, as int64", nameof(input));
+                $"the table '{Spec.Name}' got indices of type {input.dtype}: expected integer indices (int64)", nameof(input));
         }
 
         if (input.numel() == 0) return zeros([.. input.shape, Spec.Dimension], type, device: input.device);

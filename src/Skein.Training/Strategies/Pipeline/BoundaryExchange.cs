@@ -173,8 +173,8 @@ internal sealed class BoundaryExchange(ProcessGroup group, int chunks, Device de
             if (shape.Length is 0 or > MostDimensions || shape[0] == 0 || shape[0] % samples != 0)
             {
                 throw new InvalidOperationException(
-                    $"chunk {boundary} of the pipeline gave a tensor [{string.Join(", ", shape)}] for {samples} samples: " +
-                    $"the first of at most {MostDimensions} dimensions has to be the batch, or a multiple of it");
+                    $"chunk {boundary} of the pipeline returned a tensor of shape [{string.Join(", ", shape)}] for {samples} samples: it "
+                    + $"may have at most {MostDimensions} dimensions, and the first must be the batch size or a multiple of it");
             }
 
             return new BoundaryFormat(value.dtype, shape[0] / samples, shape[1..]);
@@ -197,8 +197,7 @@ internal sealed class BoundaryExchange(ProcessGroup group, int chunks, Device de
             if (!Enum.IsDefined((ScalarType)description[0]) || description[1] < 1 || elements > int.MaxValue)
             {
                 throw new InvalidOperationException(
-                    $"chunk {boundary} of the pipeline announced [{string.Join(", ", description)}], " +
-                    "which is no type and shape of a tensor");
+                    $"chunk {boundary} of the pipeline sent the invalid tensor type and shape [{string.Join(", ", description)}]");
             }
 
             return new BoundaryFormat((ScalarType)description[0], description[1], rest);
@@ -213,9 +212,9 @@ internal sealed class BoundaryExchange(ProcessGroup group, int chunks, Device de
             long[] expected = Shape(samples);
             if (value.dtype == Type && value.shape.SequenceEqual(expected)) return;
             throw new InvalidOperationException(
-                $"chunks {boundary} and {boundary + 1} of the pipeline agreed on {Type}[{string.Join(", ", expected)}] for {samples} " +
-                $"samples between them, but there is {value.dtype}[{string.Join(", ", value.shape)}]: "
-                + "what a layer at a boundary puts out may change in nothing but the number of samples");
+                $"chunks {boundary} and {boundary + 1} of the pipeline expect to exchange {Type}[{string.Join(", ", expected)}] for "
+                + $"{samples} samples, but got {value.dtype}[{string.Join(", ", value.shape)}]: only the batch dimension of a chunk's "
+                + "output may change between micro-batches");
         }
     }
 }

@@ -44,8 +44,8 @@ internal static class LayerPartition
         if (double.IsPositiveInfinity(best[chunks, layers]))
         {
             throw new ArgumentException(
-                $"no way to cut {layers} layers of {bytes.Sum():N0} bytes into {chunks} chunks has at most {limit:N0} bytes in each; " +
-                $"the largest layer has {bytes.Max():N0}: allow more memory, or use more stages");
+                $"cannot split {layers} layers totalling {bytes.Sum():N0} bytes into {chunks} pipeline chunks of at most {limit:N0} bytes "
+                + $"each; the largest layer has {bytes.Max():N0} bytes: allow more memory, or use more stages");
         }
 
         var counts = new int[chunks];

@@ -85,8 +85,8 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
         if (chunks > layers.Length)
         {
             throw new ArgumentException(
-                $"{Group.WorldSize} stages * {options.Schedule.Chunks} chunks each = {chunks} chunks, but the model has {layers.Length} " +
-                "layers to share out: use fewer stages or chunks, or a model of more layers");
+                $"{Group.WorldSize} stages * {options.Schedule.Chunks} chunks each = {chunks} chunks, but the model has only "
+                + $"{layers.Length} layers: use fewer stages or chunks, or a model with more layers");
         }
 
         if (Group.WorldSize > 1) Replicas.Unify(Group, model);
@@ -164,7 +164,7 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
         base.Dispose(disposing);
     }
 
-    private PipelineStage Stage => stage ?? throw new InvalidOperationException("no model is attached");
+    private PipelineStage Stage => stage ?? throw new InvalidOperationException("no model is attached; call Attach first");
 
     private int[] Divide(nn.Module model, nn.Module<Tensor, Tensor>[] layers)
     {
@@ -212,7 +212,8 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
     {
         internal override StepOutcome Run(double scale, Action<Tensor, bool> backward, int passes) => owner.Run(
             Batch ?? throw new NotSupportedException(
-                "a pipeline runs the backward passes itself, in its own order: train it with a Trainer"),
+                "pipeline parallelism schedules the backward passes itself, so it needs a Trainer; a custom training loop is not "
+                + "supported"),
             scale,
             passes);
 

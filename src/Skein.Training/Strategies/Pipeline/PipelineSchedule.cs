@@ -90,8 +90,8 @@ public sealed record PipelineSchedule
             "1f1b" => OneForwardOneBackward,
             "zero-bubble" => ZeroBubble,
             _ => throw new FormatException(
-                $"'{text}' is no pipeline schedule: give gpipe, 1f1b, interleaved:V with V from 1 to {MostChunks} chunks a " +
-                "stage, or zero-bubble"),
+                $"unknown pipeline schedule '{text}': expected gpipe, 1f1b, interleaved:V (V from 1 to {MostChunks} chunks per stage) or "
+                + "zero-bubble"),
         };
     }
 

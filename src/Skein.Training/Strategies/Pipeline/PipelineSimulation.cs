@@ -30,7 +30,7 @@ internal sealed record PipelineSimulation(double Duration, IReadOnlyList<double>
         if (costs.Count != chunks)
         {
             throw new ArgumentException(
-                $"{stages} stages with {schedule.Chunks} chunks each have {chunks} chunks, but there are {costs.Count} costs",
+                $"{stages} stages with {schedule.Chunks} chunks each need {chunks} chunk costs, but got {costs.Count}",
                 nameof(costs));
         }
 
@@ -58,8 +58,8 @@ internal sealed record PipelineSimulation(double Duration, IReadOnlyList<double>
             if (next[stage] < lists[stage].Count)
             {
                 throw new InvalidOperationException(
-                    $"{schedule} with {stages} stages and {microBatches} micro-batches stops: " +
-                    $"stage {stage} waits in {lists[stage][next[stage]]}");
+                    $"the schedule {schedule} with {stages} stages and {microBatches} micro-batches deadlocks: stage {stage} is blocked at "
+                    + $"{lists[stage][next[stage]]}");
             }
         }
 

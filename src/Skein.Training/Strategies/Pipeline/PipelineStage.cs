@@ -45,8 +45,8 @@ internal sealed class PipelineStage
             if (!places.TryGetValue(entry.parameter, out List<(int Layer, string Name)>? list))
             {
                 throw new ArgumentException(
-                    $"the parameter '{entry.name}' belongs to none of the model's layers, so that no stage of a pipeline would have it: " +
-                    "a model's forward has to be its layers, one after the other");
+                    $"the parameter '{entry.name}' does not belong to any of the model's layers, so no pipeline stage would own it: the "
+                    + "model's forward must just apply its layers in order");
             }
 
             return new PlacedParameter(entry.name, entry.parameter, entry.parameter.shape,
@@ -78,8 +78,8 @@ internal sealed class PipelineStage
         if (idle.Length > 0 && idle.Length < stages)
         {
             throw new ArgumentException(
-                $"stage {idle[0]} of the pipeline has no parameter to train: the {layersPerChunk.Count} chunks have " +
-                $"{string.Join(", ", layersPerChunk)} layers; use fewer stages, or give the layers of each chunk");
+                $"stage {idle[0]} of the pipeline has no trainable parameters: the {layersPerChunk.Count} chunks have "
+                + $"{string.Join(", ", layersPerChunk)} layers; use fewer stages, or specify the number of layers in each chunk");
         }
 
         Free(layers.Select(static entry => entry.Layer).Where((_, layer) => stageOf[layer] != stage));

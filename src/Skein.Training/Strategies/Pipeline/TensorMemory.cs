@@ -19,8 +19,8 @@ internal sealed unsafe class TensorMemory : MemoryManager<byte>
         if (bytes > int.MaxValue)
         {
             throw new ArgumentException(
-                $"a tensor {tensor.dtype}[{string.Join(", ", tensor.shape)}] at a pipeline's boundary has {bytes:N0} bytes, " +
-                $"but a message at most {int.MaxValue:N0}: use more micro-batches");
+                $"a tensor {tensor.dtype}[{string.Join(", ", tensor.shape)}] passed between pipeline stages has {bytes:N0} bytes, but the "
+                + $"message size limit is {int.MaxValue:N0}: use more micro-batches");
         }
 
         this.tensor = tensor;

@@ -38,8 +38,8 @@ internal sealed class TiedParameters(ProcessGroup group)
             Parameter parameter = module.named_parameters().Where(entry => entry.name == name).Select(static entry => entry.parameter)
                 .FirstOrDefault()
                 ?? throw new InvalidOperationException(
-                    $"the parameter '{placed.Name}' is shared by several stages of the pipeline, but is not '{name}' of this stage any " +
-                    "more, so that its copies cannot be kept equal");
+                    $"the parameter '{placed.Name}' is tied across pipeline stages, but this stage's '{name}' has been replaced, so the "
+                    + "copies cannot be kept in sync");
             Parameter holder =
                 optimized?[Array.FindIndex(trained, other => ModelParameters.Identity.Equals(other, parameter))] ?? parameter;
             tied.Add((number, [.. placed.Copies.Select(static copy => copy.Stage)], parameter, holder));

@@ -10,9 +10,9 @@ internal sealed class OutsideUses(ProcessGroup group, IReadOnlyList<ShardedUnit>
 {
     /// <summary>Returns the error to throw for such parameters.</summary>
     public static InvalidOperationException ErrorOf(IEnumerable<NamedParameter> parameters) => new(
-        $"a call of its module is missing around a use of {string.Join(" or ", parameters.Select(static entry => $"'{entry.Name}'"))}, " +
-        "so that stage 3 has not gathered it: call the module, and not its forward or another of its methods; or choose larger units, " +
-        "or stage 2");
+        $"parameter {string.Join(" or ", parameters.Select(static entry => $"'{entry.Name}'"))} was used outside a call of its module, so "
+        + "ZeRO stage 3 had not gathered it: invoke the module with call() rather than forward() or another method, or use larger units, "
+        + "or stage 2");
 
     /// <summary>
     /// Looks for them by passes with numbers in the place of all but some. Collective: all ranks make as many passes, in the same order.

@@ -45,8 +45,8 @@ internal static class ParameterData
             bool isOneElement = parameter.numel() > 1 && parameter.stride().All(static stride => stride == 0);
             if (!isOneElement || parameter.device_type != DeviceType.CPU || !IsUntouched(parameter)) continue;
             throw new InvalidOperationException(
-                $"the parameter '{name}' has no values: stage 3 had divided them among the ranks when its strategy was disposed; " +
-                $"keep them before that ({nameof(ShardedDataParallel)}.{nameof(Strategy.FullState)}), and put them into a new model");
+                $"the parameter '{name}' has no values, because it was still sharded (ZeRO stage 3) when its strategy was disposed; call "
+                + $"{nameof(ShardedDataParallel)}.{nameof(Strategy.FullState)} before disposing, and load the result into a new model");
         }
     }
 

@@ -42,7 +42,7 @@ public sealed class ShardedDataParallel : GroupStrategy, IModelLayout
         this.options = options ?? new ShardedOptions();
         if (!Enum.IsDefined(this.options.Stage))
         {
-            throw new ArgumentOutOfRangeException(nameof(options), this.options.Stage, "the stage is 1, 2 or 3");
+            throw new ArgumentOutOfRangeException(nameof(options), this.options.Stage, "the ZeRO stage must be 1, 2 or 3");
         }
     }
 
@@ -74,8 +74,7 @@ public sealed class ShardedDataParallel : GroupStrategy, IModelLayout
             && model.parameters().FirstOrDefault(static parameter => parameter.device_type != DeviceType.CPU) is { } elsewhere)
         {
             throw new NotSupportedException(
-                "stage 3 frees the memory of parameters under the tensors of a graph, which works on the CPU only; "
-                + $"the model is on {elsewhere.device}: use stage 2");
+                $"ZeRO stage 3 is supported only on the CPU, but the model is on {elsewhere.device}: use stage 2");
         }
 
         base.Prepare(model, isChanged);
@@ -110,11 +109,11 @@ public sealed class ShardedDataParallel : GroupStrategy, IModelLayout
     /// </summary>
     public IDisposable GatherParameters()
     {
-        if (model is null) throw new InvalidOperationException("no model is attached");
+        if (model is null) throw new InvalidOperationException("no model is attached; call Attach first");
         if (units.Any(static unit => unit.IsHeld))
         {
             throw new InvalidOperationException(
-                $"the parameters are gathered already: dispose what {nameof(GatherParameters)} has returned first");
+                $"the parameters are already gathered: dispose the result of the previous {nameof(GatherParameters)}() call first");
         }
 
         using var noGradient = no_grad();
@@ -136,7 +135,7 @@ public sealed class ShardedDataParallel : GroupStrategy, IModelLayout
         ArgumentNullException.ThrowIfNull(step);
         if (units.Any(static unit => unit.IsHeld))
         {
-            throw new InvalidOperationException($"what {nameof(GatherParameters)} has returned is to be disposed before a step");
+            throw new InvalidOperationException($"dispose the result of {nameof(GatherParameters)}() before running a training step");
         }
 
         passes!.Begin();

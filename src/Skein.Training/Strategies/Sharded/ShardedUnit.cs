@@ -155,8 +155,8 @@ internal sealed class ShardedUnit : IDisposable
         {
             string frozen = Parameters.First(static entry => !entry.Parameter.requires_grad).Name;
             throw new InvalidOperationException(
-                $"'{trained[0].Name}' is trained and '{frozen}' is not, but they were divided as one, " +
-                "since they were alike when the model was attached: freeze and unfreeze them together, or before that");
+                $"'{trained[0].Name}' is trainable and '{frozen}' is frozen, but they were sharded together when the model was attached: "
+                + "freeze and unfreeze them together, or before attaching the model");
         }
 
         Shard.IsTrained = trained.Length > 0;
@@ -291,8 +291,8 @@ internal sealed class ShardedUnit : IDisposable
         {
             if (ParameterData.IsUntouched(withheld[i])) continue;
             throw new InvalidOperationException(
-                $"'{Parameters[i].Name}' was written while its values were elsewhere: " +
-                $"write to what {nameof(ShardedDataParallel.GatherParameters)} has gathered");
+                $"parameter '{Parameters[i].Name}' was modified while it was sharded: modify parameters only inside a "
+                + $"{nameof(ShardedDataParallel.GatherParameters)}() scope");
         }
     }
 

@@ -26,8 +26,8 @@ internal sealed record UnitPlan(string Name, IReadOnlyList<nn.Module> Modules, I
             if (!ModuleCalls.AreTold(chosen[i].Module))
             {
                 throw new NotSupportedException(
-                    $"module '{chosen[i].Name}' is a {chosen[i].Module.GetType().Name}, which is never called as a module, "
-                    + "so that it cannot be a unit: leave it out of ShardedOptions.Units");
+                    $"module '{chosen[i].Name}' is a {chosen[i].Module.GetType().Name}, which is never called as a module, so it cannot be "
+                    + "a sharding unit: remove it from ShardedOptions.Units");
             }
 
             foreach (Parameter parameter in chosen[i].Module.parameters())
@@ -67,5 +67,5 @@ internal sealed record UnitPlan(string Name, IReadOnlyList<nn.Module> Modules, I
         entry.Parameter.dtype is ScalarType.Float32 or ScalarType.BFloat16 or ScalarType.Float16
         ? entry.Parameter.dtype
         : throw new NotSupportedException(
-            $"parameter '{entry.Name}' is {entry.Parameter.dtype}; models in Float32, BFloat16 and Float16 can be divided");
+            $"parameter '{entry.Name}' is {entry.Parameter.dtype}, but sharding supports only Float32, BFloat16 and Float16");
 }

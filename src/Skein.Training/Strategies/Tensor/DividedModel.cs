@@ -75,13 +75,14 @@ internal sealed class DividedModel
         {
             if (rule.Optional || matches.Any(match => ReferenceEquals(match.Rule, rule))) continue;
             throw new ArgumentException(
-                $"the plan's rule '{rule}' matches no module that an earlier rule leaves; the model has {Names(modules)}");
+                $"the tensor-parallel rule '{rule}' matches no module, or only modules taken by earlier rules; the model has "
+                + $"{Names(modules)}");
         }
 
         if (matches.Length == 0)
         {
             throw new ArgumentException(
-                $"no rule of the plan ({string.Join(", ", plan.Rules)}) matches a module; the model has {Names(modules)}");
+                $"no rule of the tensor-parallel plan ({string.Join(", ", plan.Rules)}) matches a module; the model has {Names(modules)}");
         }
 
         return matches!;
@@ -99,8 +100,8 @@ internal sealed class DividedModel
                 if (outputs % rule.Heads != 0)
                 {
                     throw new ArgumentException(
-                        $"module '{name}' has {outputs} outputs, which are not {rule.Heads} heads of equal width ({outputs} = " +
-                        $"{rule.Heads} * {outputs / rule.Heads} + {outputs % rule.Heads}): give the plan the model's number of heads");
+                        $"module '{name}' has {outputs} outputs, which is not divisible by {rule.Heads} heads ({outputs} = {rule.Heads} * "
+                        + $"{outputs / rule.Heads} + {outputs % rule.Heads}): set the model's number of heads in the tensor-parallel plan");
                 }
 
                 CheckShare(
@@ -117,8 +118,8 @@ internal sealed class DividedModel
                 if (module.buffers().Any())
                 {
                     throw new ArgumentException(
-                        $"module '{name}' is a {module.GetType().Name}, which keeps statistics of what it sees, " +
-                        $"and does not work on each position by itself: the plan's rule '{rule}' cannot hold for it");
+                        $"module '{name}' is a {module.GetType().Name}, which keeps running statistics and does not treat each position "
+                        + $"independently, so the tensor-parallel rule '{rule}' cannot apply to it");
                 }
 
                 break;
@@ -130,17 +131,17 @@ internal sealed class DividedModel
 
     private static T As<T>(string name, nn.Module module, TensorParallelRule rule) where T : nn.Module => module as T
         ?? throw new ArgumentException(
-            $"module '{name}' is a {module.GetType().Name}, which cannot be divided as the plan's rule '{rule}' says: " +
-            $"that takes {(typeof(T).IsGenericType ? "a module of one tensor to one" : $"a {typeof(T).Name}")}");
+            $"module '{name}' is a {module.GetType().Name}, but the tensor-parallel rule '{rule}' needs "
+            + $"{(typeof(T).IsGenericType ? "a module with one input and one output tensor" : $"a {typeof(T).Name}")}");
 
     private void CheckShare(string name, long length, string what, bool mayDiffer)
     {
         if (mayDiffer ? length >= ranks : length % ranks == 0) return;
         throw new ArgumentException(
-            $"module '{name}' has {length} {what}, which {ranks} ranks cannot share{(mayDiffer ? "" : " equally")} ({length} = {ranks} * " +
-            $"{length / ranks} + {length % ranks}): " +
-            $"choose {(mayDiffer ? $"at most {length} ranks" : $"a number of ranks that divides {length}")}, " +
-            "or leave the module out of the plan");
+            $"module '{name}' has {length} {what}, which cannot be split across {ranks} ranks{(mayDiffer ? "" : " equally")} ({length} = "
+            + $"{ranks} * {length / ranks} + {length % ranks}): choose "
+            + $"{(mayDiffer ? $"at most {length} ranks" : $"a number of ranks that divides {length}")}, or leave the module out of the "
+            + "plan");
     }
 
     // A parameter that works on slices without the plan's saying so would get a part of its gradient.
@@ -152,9 +153,9 @@ internal sealed class DividedModel
         {
             if (known.Contains(parameter)) continue;
             throw new ArgumentException(
-                $"parameter '{name}' belongs to no module that the plan names, so that with sequence parallelism " +
-                $"its gradient could be of a slice or of the whole: add a rule of the kind {TensorParallelKind.Sequence} for its module, " +
-                "or turn sequence parallelism off");
+                $"parameter '{name}' is not covered by the tensor-parallel plan, so sequence parallelism cannot tell whether its gradient "
+                + $"needs summing across ranks: add a rule of the kind {TensorParallelKind.Sequence} for its module, or turn sequence "
+                + "parallelism off");
         }
     }
 
@@ -218,7 +219,8 @@ internal sealed class DividedModel
 
         if (known.Partition.Dimension != dimension)
         {
-            throw new ArgumentException($"parameter '{name}' is also another module's, which the plan divides along another dimension");
+            throw new ArgumentException(
+                $"parameter '{name}' is tied to another module, which the tensor-parallel plan shards along a different dimension");
         }
 
         using (no_grad())

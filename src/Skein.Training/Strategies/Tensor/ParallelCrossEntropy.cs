@@ -31,8 +31,8 @@ internal sealed class ParallelCrossEntropy : autograd.SingleTensorFunction<Paral
         if (!labels.shape.AsSpan().SequenceEqual(logits.shape.AsSpan(0, (int)logits.dim() - 1)) || labels.dtype != ScalarType.Int64)
         {
             throw new ArgumentException(
-                "cross-entropy takes one class number for each position: " +
-                $"labels of Int64[{string.Join(", ", logits.shape.SkipLast(1))}], not {labels.dtype}[{string.Join(", ", labels.shape)}]");
+                "cross-entropy needs one class index per position: expected labels of "
+                + $"Int64[{string.Join(", ", logits.shape.SkipLast(1))}], not {labels.dtype}[{string.Join(", ", labels.shape)}]");
         }
 
         using Tensor counts = labels.ne(Ignored);

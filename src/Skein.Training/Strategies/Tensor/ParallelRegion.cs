@@ -92,17 +92,17 @@ internal sealed class ParallelRegion(TensorCollectives collectives, BackwardFail
     {
         if (tensor.dim() == 3) return;
         throw new ArgumentException(
-            $"sequence parallelism divides dimension {Sequence} of activations [n, t, w], " +
-            $"but one has the shape [{string.Join(", ", tensor.shape)}]: turn it off for this model");
+            $"sequence parallelism splits dimension {Sequence} of activations shaped [batch, sequence, width], but got the shape "
+            + $"[{string.Join(", ", tensor.shape)}]: turn it off for this model");
     }
 
     private void CheckLength(long positions)
     {
         if (positions % collectives.WorldSize == 0) return;
         throw new ArgumentException(
-            $"the sequence has {positions} positions, which {collectives.WorldSize} ranks cannot share equally ({positions} = " +
-            $"{collectives.WorldSize} * {positions / collectives.WorldSize} + {positions % collectives.WorldSize}): " +
-            $"choose a length that is a multiple of {collectives.WorldSize}, or turn sequence parallelism off");
+            $"the sequence length {positions} is not divisible by {collectives.WorldSize} ranks ({positions} = {collectives.WorldSize} * "
+            + $"{positions / collectives.WorldSize} + {positions % collectives.WorldSize}): choose a length that is a multiple of "
+            + $"{collectives.WorldSize}, or turn sequence parallelism off");
     }
 
     /// <summary>One operation forward, the other backward.</summary>

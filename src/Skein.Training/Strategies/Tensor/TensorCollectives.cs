@@ -131,7 +131,7 @@ internal sealed unsafe class TensorCollectives(ProcessGroup group) : IDisposable
         if (bytes > int.MaxValue)
         {
             throw new NotSupportedException(
-                $"a tensor of {bytes} bytes is more than the {int.MaxValue} that one collective carries: use smaller micro-batches");
+                $"a tensor of {bytes} bytes exceeds the limit of {int.MaxValue} bytes per collective: use smaller micro-batches");
         }
 
         if (staging is null || staging.Length < bytes)
@@ -151,6 +151,6 @@ internal sealed unsafe class TensorCollectives(ProcessGroup group) : IDisposable
 
     private static NotSupportedException Unsupported(ScalarType type) =>
         new(
-            $"tensor parallelism sums tensors of {type} over the ranks, but only Float32, Float64, Float16 and BFloat16 can be: " +
-            "convert the model with model.to(ScalarType.Float32)");
+            $"tensor parallelism cannot all-reduce tensors of {type}, only Float32, Float64, Float16 and BFloat16: convert the model with "
+            + "model.to(ScalarType.Float32)");
 }

@@ -235,8 +235,8 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout
         Group.AllReduce(extremes, ReduceOperation.Max);
         if (extremes[0] == ~extremes[1]) return;
         throw new InvalidOperationException(
-            "the ranks that divide a model have random generators in different states, so that dropout would differ where they have to " +
-            "agree: call torch.random.manual_seed with one number on all of them, and draw equally often before training");
+            "the tensor-parallel ranks have different random generator states, so their dropout masks would differ: call "
+            + "torch.random.manual_seed with the same seed on all of them, and make the same random calls before training");
     }
 
     // Sums over the two dimensions may come in either order. After the inner strategy where that leaves gradients of parameters: it may

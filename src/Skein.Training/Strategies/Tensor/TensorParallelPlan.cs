@@ -56,8 +56,8 @@ public sealed record TensorParallelPlan
         if (model is not Sequential)
         {
             throw new ArgumentException(
-                $"only a Sequential has its layers in a known order, not {model.GetType().Name}: " +
-                $"list the rules of a {nameof(TensorParallelPlan)} by hand", nameof(model));
+                $"a tensor-parallel plan can be inferred only for a Sequential, not {model.GetType().Name}: list the rules of a "
+                + $"{nameof(TensorParallelPlan)} explicitly", nameof(model));
         }
 
         (string Name, nn.Module Module)[] children = [.. model.named_children()];
@@ -71,8 +71,8 @@ public sealed record TensorParallelPlan
                 if (module.parameters().Any() || (divided && !IsElementwise(module)))
                 {
                     throw new ArgumentException(
-                        $"module '{name}' is a {module.GetType().Name}, which is neither linear nor elementwise: " +
-                        $"list the rules of a {nameof(TensorParallelPlan)} by hand", nameof(model));
+                        $"cannot infer a tensor-parallel plan: module '{name}' is a {module.GetType().Name}, which is neither linear nor "
+                        + $"elementwise; list the rules of a {nameof(TensorParallelPlan)} explicitly", nameof(model));
                 }
 
                 continue;

@@ -20,7 +20,7 @@ internal readonly struct VocabularyPart(TensorCollectives collectives, long voca
         {
             throw new ArgumentOutOfRangeException(
                 nameof(ids), smallest < 0 ? smallest : largest,
-                $"an id is outside of the vocabulary of {vocabulary}, whose ids go from 0 to {vocabulary - 1}");
+                $"a token id is outside the vocabulary of {vocabulary} tokens; ids must be from 0 to {vocabulary - 1}");
         }
 
         Tensor local = ids - Start;

@@ -1,5 +1,6 @@
 using Microsoft.Extensions.Logging;
 using Skein.Collectives;
+using Skein.TestKit;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
@@ -215,14 +216,10 @@ public class GossipPushReturnTests
 
             await Vanish(place, 10);
             await trained.Task.WaitAsync(Patience);
-            Assert.Equal(
-                "rank 0 had ended its first fit when this rank came back, which is too late to take part; the others go on without it",
-                (await Assert.ThrowsAsync<RendezvousException>(() => Join(place, 40))).Message);
+            MessageAssert.Names("too late…rank 0", (await Assert.ThrowsAsync<RendezvousException>(() => Join(place, 40))).Message);
             refused.SetResult();
             await ended.Task.WaitAsync(Patience);
-            Assert.Equal(
-                "rank 2 came when rank 0 had ended, and training with it",
-                (await Assert.ThrowsAsync<RendezvousException>(() => Join(place, 40))).Message);
+            MessageAssert.Names("rank 2…rank 0…exited", (await Assert.ThrowsAsync<RendezvousException>(() => Join(place, 40))).Message);
             return 0;
         });
         Assert.Equal([2, 2, 0], finished);
@@ -238,18 +235,14 @@ public class GossipPushReturnTests
             using (GossipPush strategy = await GossipPush.JoinAsync(place))
             {
                 InvalidOperationException error = Assert.Throws<InvalidOperationException>(() => strategy.Attach(nn.Linear(3, 4)));
-                Assert.Equal(
-                    "the ranks hold different models: that of rank 0 is not that of rank 2; build the same model on every rank",
-                    error.Message);
+                MessageAssert.Names("different models…rank 0…rank 2", error.Message);
             }
 
             using (GossipPush strategy = await GossipPush.JoinAsync(place))
             {
                 strategy.Attach(Models.Mlp());
                 InvalidOperationException error = Assert.Throws<InvalidOperationException>(() => strategy.Gather([1]));
-                Assert.Equal(
-                    "rank 2 came back into a fit that is under way, so that the fit has to be what its program does first with the " +
-                    "strategy", error.Message);
+                MessageAssert.Names("rank 2…Fit", error.Message);
             }
 
             using var cancellation = new CancellationTokenSource();

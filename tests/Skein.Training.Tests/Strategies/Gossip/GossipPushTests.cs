@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.TestKit;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
@@ -82,11 +83,7 @@ public class GossipPushTests
             Assert.IsType(place.Rank == 0 ? typeof(EndOfStreamException) : typeof(PeerLostException), error);
             return error.Message;
         });
-        Assert.Equal(
-            $"rank 0 was lost (its connection ended, after an error: EndOfStreamException: {errors[0]}) " +
-            "while rank 2 needed it in training; "
-            + "stochastic gradient push outlives any rank but 0",
-            errors[2]);
+        MessageAssert.Names($"rank 0 was lost…EndOfStreamException: {errors[0]}…rank 2…training", errors[2]);
     }
 
     [Fact]
@@ -98,8 +95,7 @@ public class GossipPushTests
             using nn.Module<Tensor, Tensor> model = place.Rank == 1 ? nn.Linear(3, 4) : nn.Linear(4, 4);
             return Assert.Throws<InvalidOperationException>(() => strategy.Attach(model)).Message;
         });
-        Assert.All(errors, error => Assert.Equal(
-            "the ranks hold different models: that of rank 0 is not that of rank 1; build the same model on every rank", error));
+        Assert.All(errors, error => MessageAssert.Names("different models…rank 0…rank 1", error));
     }
 
     [Fact]
@@ -112,8 +108,8 @@ public class GossipPushTests
             using nn.Module<Tensor, Tensor> model = nn.Linear(3, 4);
             SkeinException error = Assert.ThrowsAny<SkeinException>(() => strategy.Attach(model));
             string message = place.Rank == 0
-                ? "rank 0 waited 1 s for rank 2 in comparing the models"
-                : "rank 0 was lost (its connection ended) while rank 1 needed it in comparing the models";
+                ? "rank 0 waited 1 s for rank 2 in the model consistency check"
+                : "rank 0 was lost (its connection ended) while rank 1 needed it in the model consistency check";
             Assert.StartsWith(message, error.Message, StringComparison.Ordinal);
             return 0;
         });

@@ -1,3 +1,5 @@
+using Skein.TestKit;
+
 
 namespace Skein.Training.Tests;
 
@@ -160,38 +162,32 @@ public class MixingMatrixTests
 
     [Theory]
     [InlineData(
-        "star", "unknown topology 'star': give ring, grid, exponential, random:DEGREE or complete, with a whole number from 1 as DEGREE")]
+        "star", "'star'…ring, grid, exponential, random:DEGREE or complete")]
     [InlineData("random", "unknown topology 'random': ")]
     [InlineData("random:0", "unknown topology 'random:0': ")]
     [InlineData("random:x", "unknown topology 'random:x': ")]
     public void Unknown_topologies_are_refused(string text, string message) =>
-        Assert.StartsWith(message, Assert.Throws<FormatException>(() => GossipTopology.Parse(text)).Message, StringComparison.Ordinal);
+        MessageAssert.Names(message, Assert.Throws<FormatException>(() => GossipTopology.Parse(text)).Message);
 
     [Theory]
-    [InlineData("random:4", 4, "the topology is random:4, but each of 4 peers has only 3 others")]
-    [InlineData("random:3", 5, "the topology is random:3, but 5 peers with 3 neighbours each make 15 ends of links, an odd number")]
-    [InlineData("random:1", 4, "the topology is random:1, but 4 peers with one neighbour each are not connected")]
+    [InlineData("random:4", 4, "random:4…4 peers…3")]
+    [InlineData("random:3", 5, "random:3…5 peers…3 neighbours…15")]
+    [InlineData("random:1", 4, "random:1…4 peers…2")]
     public void Graphs_that_do_not_exist_are_refused(string text, int peers, string message) =>
-        Assert.StartsWith(
+        MessageAssert.Names(
             message,
-            Assert.Throws<ArgumentException>(() => new GossipOptions { Topology = GossipTopology.Parse(text) }.Validate(peers)).Message,
-            StringComparison.Ordinal);
+            Assert.Throws<ArgumentException>(() => new GossipOptions { Topology = GossipTopology.Parse(text) }.Validate(peers)).Message);
 
     [Fact]
     public void Matrices_that_would_move_the_mean_are_refused()
     {
-        Assert.StartsWith(
-            "the weights of row 0 add up to 0.9",
-            Assert.Throws<ArgumentException>(() => new MixingMatrix(new[,] { { 0.5, 0.4 }, { 0.4, 0.6 } })).Message,
-            StringComparison.Ordinal);
-        Assert.StartsWith(
-            "peer 0 weighs peer 1 0.4",
-            Assert.Throws<ArgumentException>(() => new MixingMatrix(new[,] { { 0.6, 0.4 }, { 0.5, 0.5 } })).Message,
-            StringComparison.Ordinal);
-        Assert.StartsWith(
-            "the weight of peer 0 at peer 0 is -0.5",
-            Assert.Throws<ArgumentException>(() => new MixingMatrix(new[,] { { -0.5, 1.5 }, { 1.5, -0.5 } })).Message,
-            StringComparison.Ordinal);
+        MessageAssert.Names(
+            "row 0…0.9", Assert.Throws<ArgumentException>(() => new MixingMatrix(new[,] { { 0.5, 0.4 }, { 0.4, 0.6 } })).Message);
+        MessageAssert.Names(
+            "peer 0…peer 1…0.4", Assert.Throws<ArgumentException>(() => new MixingMatrix(new[,] { { 0.6, 0.4 }, { 0.5, 0.5 } })).Message);
+        MessageAssert.Names(
+            "peer 0…peer 0…-0.5",
+            Assert.Throws<ArgumentException>(() => new MixingMatrix(new[,] { { -0.5, 1.5 }, { 1.5, -0.5 } })).Message);
     }
 
     private static double Gap(string topology, int peers) =>

@@ -129,7 +129,7 @@ public class LocalSgdTests
     [InlineData(4, 0, 0, 0, 1, "the outer learning rate is 0")]
     [InlineData(4, 0, double.NaN, 0, 1, "the outer learning rate is NaN")]
     [InlineData(4, 0, 1, 1, 1, "the outer momentum is 1")]
-    [InlineData(4, 0, 1, 0, 5, "the number of fragments is 5: give a whole number from 1 to the number of local steps, 4")]
+    [InlineData(4, 0, 1, 0, 5, "the number of fragments is 5: it must be between 1 and the number of local steps, 4")]
     public void Numbers_out_of_range_are_refused(int steps, long synchronous, double rate, double momentum, int fragments, string message)
     {
         var options = new LocalSgdOptions

@@ -1,4 +1,5 @@
 using Skein.Collectives.Recording;
+using Skein.TestKit;
 using Skein.Training.Compression;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -115,10 +116,7 @@ public class MeshStrategyTests
             };
             return Task.FromResult($"{noPlan}; {Assert.Throws<ArgumentException>(() => MeshStrategy.Create(mesh, model, both)).Message}");
         });
-        Assert.All(ranks, static message => Assert.Equal(
-            "the mesh is dp=2,pp=1,tp=2, but the options have no plan by which tensor parallel ranks divide layers: give Tensor; "
-            + "the options have a compression, but Sharded divides the gradients that it would compress: give one of the two",
-            message));
+        Assert.All(ranks, static message => MessageAssert.Names("dp=2,pp=1,tp=2…Tensor; …Compression…Sharded", message));
     }
 
     private static Task<T[]> OnMesh<T>(MeshShape shape, Func<DeviceMesh, Sequential, Task<T>> body, string? recorders = null) =>

@@ -1,4 +1,5 @@
 using Skein.ParameterServer;
+using Skein.TestKit;
 using Skein.Training.Data;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -100,9 +101,7 @@ public sealed class ParameterServerJobTests
         using InMemoryDataset data = Models.Data(count: 100);
         using nn.Module<Tensor, Tensor> model = Models.Mlp();
         var sums = new double[1];
-        Assert.Equal(
-            "worker(s) 1 had left the job when worker 0 asked for a sum over all: every worker has to make the same calls",
-            Assert.Throws<ParameterServerException>(() => first.Sum(sums)).Message);
+        MessageAssert.Names("worker(s) 1…worker 0…sum", Assert.Throws<ParameterServerException>(() => first.Sum(sums)).Message);
         first.Dispose();
     }
 
@@ -144,18 +143,17 @@ public sealed class ParameterServerJobTests
 
     public static TheoryData<string, string, Func<IEnumerable<Parameter>, optim.Optimizer>> Refused() => new()
     {
-        { "sgd", "is adam, but the servers of this job run sgd: start the job with --server-optimizer adam, " +
-            "or give the Trainer sgd", p => optim.Adam(p, 0.1) },
+        { "sgd", "--server-optimizer adam, or use sgd", p => optim.Adam(p, 0.1) },
         { "sgd", "is adam, but", p => optim.AdamW(p, 0.1) },
         { "adam", "is adam with a decoupled weight decay of 0.01 (AdamW), which", p => optim.AdamW(p, 0.1, weight_decay: 0.01) },
         { "momentum", "is sgd, but", p => optim.SGD(p, 0.1) },
         { "momentum", "is momentum,momentum=0.8, but", p => optim.SGD(p, 0.1, momentum: 0.8) },
-        { "momentum", "with Nesterov's momentum, which", p => optim.SGD(p, 0.1, momentum: 0.9, nesterov: true) },
+        { "momentum", "Nesterov", p => optim.SGD(p, 0.1, momentum: 0.9, nesterov: true) },
         { "momentum", "with dampening 0.5, which", p => optim.SGD(p, 0.1, momentum: 0.9, dampening: 0.5) },
         { "adam", "is amsgrad, but", p => optim.Adam(p, 0.1, amsgrad: true) },
         { "adam,beta1=0.8", "is adam,beta1=0.7,epsilon=1E-06,weight-decay=0.01, but the servers of this job run " +
             "adam,beta1=0.8", p => optim.Adam(p, 0.1, 0.7, 0.999, 1e-6, 0.01) },
-        { "adagrad", "whose learning rate decays by 0.1, which", p => optim.Adagrad(p, 0.1, lr_decay: 0.1) },
+        { "adagrad", "decay 0.1", p => optim.Adagrad(p, 0.1, lr_decay: 0.1) },
         { "sgd", "RMSProp", p => optim.RMSProp(p, 0.1) },
     };
 
@@ -248,7 +246,7 @@ public sealed class ParameterServerJobTests
         using ParameterServerStrategy strategy = await JoinAsync(servers, 0);
         InvalidOperationException error = await Assert.ThrowsAsync<InvalidOperationException>(
             () => FitAsync(strategy, make: static parameters => optim.SGD(parameters.Skip(1), 0.1)));
-        Assert.Matches("^the Trainer's optimizer leaves out the parameter '.+weight', which the servers would update", error.Message);
+        Assert.Matches("optimizer .* parameter '.+weight'", error.Message);
     }
 
     [Theory]

@@ -1,5 +1,6 @@
 using Skein.ParameterServer;
 using Skein.ParameterServer.Control;
+using Skein.TestKit;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using TorchSharp;
@@ -219,7 +220,7 @@ public sealed class ParameterServerTests : IDisposable
         using nn.Module<Tensor, Tensor> single = nn.Linear(2, 1, hasBias: false), model = Mlp();
         var waiting = Task.Run(() => waits.Attach(model));
         Exception cause = Assert.Throws<ArgumentException>(() => fails.Attach(single));
-        Assert.Equal("2 servers are more than the 1 parameters need, and server 1 would hold nothing; use fewer servers", cause.Message);
+        MessageAssert.Names("2 servers…1 parameters…server 1", cause.Message);
         Exception heard = await Assert.ThrowsAsync<ParameterServerException>(() => waiting);
         Assert.Equal($"worker 1: {cause.Message}", heard.Message);
     }

@@ -1,5 +1,6 @@
 using FsCheck;
 using FsCheck.Fluent;
+using Skein.TestKit;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests.Pipeline;
@@ -30,9 +31,7 @@ public class LayerPartitionTests
         Assert.Equal([3, 1], LayerPartition.Balance([1, 1, 1, 3], 2, [1, 1, 1, 1]));
         Assert.Equal([2, 2], LayerPartition.Balance([1, 1, 1, 3], 2, [1, 1, 1, 1], limit: 2));
         var error = Assert.Throws<ArgumentException>(() => LayerPartition.Balance([1, 1, 1, 3], 2, [1, 1, 1, 5], limit: 4));
-        Assert.Contains(
-            "4 layers of 8 bytes into 2 chunks has at most 4 bytes in each; the largest layer has 5", error.Message,
-            StringComparison.Ordinal);
+        MessageAssert.Names("4 layers…8 bytes…2…4 bytes…5", error.Message);
     }
 
     [Fact]

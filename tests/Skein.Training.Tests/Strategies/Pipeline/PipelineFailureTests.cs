@@ -26,31 +26,22 @@ public class PipelineFailureTests
     public void An_output_of_another_shape_at_a_boundary_is_an_error_with_both_shapes()
     {
         Exception?[] outcomes = Train(3, "gpipe", new Odd(static (input, call) => call < 7 ? input : input.narrow(1, 0, 9)), at: 1);
-        Assert.Contains(
-            "agreed on Float32[4, 16] for 4 samples between them, but there is Float32[4, 9]", outcomes[1]!.Message,
-            StringComparison.Ordinal);
+        MessageAssert.Names("Float32[4, 16]…4 samples…Float32[4, 9]", outcomes[1]!.Message);
         Assert.All([outcomes[0], outcomes[2]], static error => Assert.IsType<PeerLostException>(error));
     }
 
     [Fact]
     public async Task A_model_that_cannot_be_cut_is_an_error_on_every_rank()
     {
-        Assert.Equal(
-            "3 stages * 3 chunks each = 9 chunks, but the model has 7 layers to share out: use fewer stages or chunks, " +
-            "or a model of more layers",
+        MessageAssert.Names(
+            "3 stages * 3 chunks each = 9 chunks…7 layers",
             await Error(new PipelineOptions { Schedule = PipelineSchedule.Interleaved(3) }, LayeredModels.Mlp));
         Assert.Equal(
             "the split is 3 + 3 = 6 layers in 2 chunks, but the model has 7 layers for 3 stages * 1 chunks each = 3 chunks",
             await Error(new PipelineOptions { LayersPerChunk = [3, 3] }, LayeredModels.Mlp));
-        Assert.StartsWith(
-            "stage 1 of the pipeline has no parameter to train",
-            await Error(new PipelineOptions { LayersPerChunk = [1, 1, 5] }, LayeredModels.Mlp), StringComparison.Ordinal);
-        Assert.StartsWith(
-            "a Linear cannot be taken apart into layers", await Error(new PipelineOptions(), static () => nn.Linear(2, 2)),
-            StringComparison.Ordinal);
-        Assert.StartsWith(
-            "no way to cut 7 layers", await Error(new PipelineOptions { StageMemoryBytes = 1000 }, LayeredModels.Mlp),
-            StringComparison.Ordinal);
+        MessageAssert.Names("stage 1…parameters", await Error(new PipelineOptions { LayersPerChunk = [1, 1, 5] }, LayeredModels.Mlp));
+        MessageAssert.Names("Linear…layers", await Error(new PipelineOptions(), static () => nn.Linear(2, 2)));
+        MessageAssert.Names("7 layers", await Error(new PipelineOptions { StageMemoryBytes = 1000 }, LayeredModels.Mlp));
 
         static async Task<string> Error(PipelineOptions options, Func<nn.Module<Tensor, Tensor>> make)
         {

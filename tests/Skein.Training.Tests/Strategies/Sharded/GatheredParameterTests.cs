@@ -1,3 +1,4 @@
+using Skein.TestKit;
 using Skein.Training.Data;
 using TorchSharp;
 using TorchSharp.Modules;
@@ -81,8 +82,7 @@ public class GatheredParameterTests
             Model = () => new Sidestepping(insteadOfCall),
             Data = static () => Models.Data(count: 32),
         }.Run(new ShardedDataParallel(group, Linears(ZeroStage.Parameters)))));
-        Assert.All(error.InnerExceptions, static inner => Assert.Contains(
-            "a call of its module is missing around a use of 'side.weight' or 'side.bias', so", inner.Message, StringComparison.Ordinal));
+        Assert.All(error.InnerExceptions, static inner => MessageAssert.Names("'side.weight' or 'side.bias'", inner.Message));
     }
 
     [Fact]
@@ -95,7 +95,7 @@ public class GatheredParameterTests
             strategy.Attach(model);
             using (no_grad()) model.get_parameter("only.bias")!.fill_(0.25);
             var error = Assert.Throws<InvalidOperationException>(() => strategy.GatherParameters());
-            Assert.Contains("'only.bias' was written", error.Message, StringComparison.Ordinal);
+            MessageAssert.Names("'only.bias'…GatherParameters", error.Message);
             return 0;
         });
     }

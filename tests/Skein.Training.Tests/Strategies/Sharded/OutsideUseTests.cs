@@ -1,3 +1,4 @@
+using Skein.TestKit;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -40,8 +41,8 @@ public class OutsideUseTests
             Assert.All(error.InnerExceptions, static inner =>
             {
                 Assert.IsType<InvalidOperationException>(inner);
-                Assert.Contains("a use of 'shared.weight'", inner.Message, StringComparison.Ordinal);
-                Assert.Contains("choose larger units, or stage 2", inner.Message, StringComparison.Ordinal);
+                Assert.Contains("'shared.weight'", inner.Message, StringComparison.Ordinal);
+                MessageAssert.Names("units…stage 2", inner.Message);
             });
         }
     }
@@ -71,7 +72,7 @@ public class OutsideUseTests
         }));
         Assert.Equal(4, error.InnerExceptions.Count);
         Assert.All(error.InnerExceptions, static inner =>
-            Assert.Contains("a use of 'user.shared.weight'", inner.Message, StringComparison.Ordinal));
+            Assert.Contains("'user.shared.weight'", inner.Message, StringComparison.Ordinal));
     }
 
     [Theory]

@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.TestKit;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests.TensorParallelism;
@@ -69,7 +70,7 @@ public class ParallelModuleTests
         }));
         Assert.Equal(3, error.InnerExceptions.Count);
         Assert.All(error.InnerExceptions, static one =>
-            Assert.Contains("vocabulary of 26, whose ids go from 0 to 25", one.Message, StringComparison.Ordinal));
+            MessageAssert.Names("26…0…25", one.Message));
     }
 
     [Theory]

@@ -1,3 +1,4 @@
+using Skein.TestKit;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -35,20 +36,18 @@ public class TensorParallelPlanTests
     }
 
     [Theory]
-    [InlineData(5, "heads", "'layers.1.attention.query' has 12 heads, which 5 ranks cannot share equally (12 = 5 * 2 + 2): " +
-        "choose a number of ranks that divides 12")]
-    [InlineData(3, "sequence", "the sequence has 10 positions, which 3 ranks cannot share equally (10 = 3 * 3 + 1): " +
-        "choose a length that is a multiple of 3, or turn sequence parallelism off")]
-    [InlineData(3, "features", "'0' has 32 outputs, which 3 ranks cannot share equally (32 = 3 * 10 + 2)")]
+    [InlineData(5, "heads", "'layers.1.attention.query'…12 heads…5 ranks…12 = 5 * 2 + 2…divides 12")]
+    [InlineData(3, "sequence", "sequence…10…3 ranks…10 = 3 * 3 + 1…multiple of 3")]
+    [InlineData(3, "features", "'0'…32 outputs…3 ranks…32 = 3 * 10 + 2")]
     [InlineData(2, "nothing", "rule 'layer: Column' matches no module")]
-    [InlineData(2, "no rule", "no rule of the plan (tokens: Embedding")]
-    [InlineData(2, "kind", "module '1' is a Tanh, which cannot be divided as the plan's rule '1: Row' says: that takes a Linear")]
-    [InlineData(4, "few", "'tokens' has 3 rows, which 4 ranks cannot share (3 = 4 * 0 + 3): choose at most 3 ranks")]
-    [InlineData(2, "width", "has 24 outputs, which are not 7 heads of equal width")]
-    [InlineData(2, "uncovered", "parameter 'norm.weight' belongs to no module that the plan names")]
-    [InlineData(2, "statistics", "module 'norm' is a BatchNorm1d, which keeps statistics")]
-    [InlineData(2, "tied", "parameter 'second.weight' is also another module's")]
-    [InlineData(2, "flat", "activations [n, t, w], but one has the shape [2, 8]")]
+    [InlineData(2, "no rule", "no rule…(tokens: Embedding")]
+    [InlineData(2, "kind", "module '1'…Tanh…'1: Row'…Linear")]
+    [InlineData(4, "few", "'tokens'…3 rows…4 ranks…3 = 4 * 0 + 3…at most 3 ranks")]
+    [InlineData(2, "width", "24 outputs…7 heads")]
+    [InlineData(2, "uncovered", "'norm.weight'…Sequence")]
+    [InlineData(2, "statistics", "'norm'…BatchNorm1d…statistics")]
+    [InlineData(2, "tied", "'second.weight'…tied")]
+    [InlineData(2, "flat", "activations…[2, 8]")]
     public async Task What_does_not_fit_is_an_error_on_every_rank(int ranks, string what, string message)
     {
         TensorParallelPlan transformer = TensorParallelPlan.Transformer(Transformer.Heads);
@@ -88,7 +87,7 @@ public class TensorParallelPlanTests
         }));
         Assert.Equal(ranks, error.InnerExceptions.Count);
         Assert.All(error.InnerExceptions, one =>
-            Assert.Contains(message, Assert.IsAssignableFrom<ArgumentException>(one).Message, StringComparison.Ordinal));
+            MessageAssert.Names(message, Assert.IsAssignableFrom<ArgumentException>(one).Message));
     }
 
     private static (nn.Module<Tensor, Tensor>, TensorParallelPlan, Func<Tensor>?) Tied()

@@ -12,8 +12,8 @@ const views = [
   ['settings', 'Settings', settingsView],
 ];
 const keys = [
-  ['/', 'Search runs'], ['f', 'Search in the view'], ['j  k', 'Next and previous run'], ['x', 'Compare with the run below'],
-  ['1 – 5', 'Views'], ['r', 'Whole run again'], ['t', 'Light or dark'], ['?', 'These keys'],
+  ['/', 'Search runs'], ['f', 'Search the current view'], ['j  k', 'Next and previous run'], ['x', 'Compare with the run below'],
+  ['1 – 5', 'Switch view'], ['r', 'Reset zoom'], ['t', 'Toggle theme'], ['?', 'Show shortcuts'],
 ];
 const mostCompared = 8;
 
@@ -62,7 +62,7 @@ const search = make('input', { type: 'search', placeholder: 'Search runs', 'aria
 const connection = make('span.connection', { role: 'status' });
 const tabs = make('nav', { 'aria-label': 'Views' }, views.map(([name, label]) =>
   make('button', { 'data-view': name, onclick: () => app.set({ view: name }) }, label)));
-const help = make('dialog', { 'aria-label': 'Keys' }, make('h2', 'Keys'),
+const help = make('dialog', { 'aria-label': 'Shortcuts' }, make('h2', 'Shortcuts'),
   make('dl', keys.flatMap(([key, meaning]) => [make('dt', make('kbd', key)), make('dd', meaning)])),
   make('form', { method: 'dialog' }, make('button', 'Close')));
 const drawer = make('button.drawer', { 'aria-expanded': 'false', onclick: () => showRuns(!document.body.classList.contains('open')) }, 'Runs');
@@ -96,7 +96,7 @@ function listRuns() {
         'aria-pressed': String(at >= 0), 'aria-label': `Compare ${run.name}`, title: 'Compare', onclick: () => compare(run.name),
       }, make('i.dot')));
   }));
-  if (found.length === 0) list.replaceChildren(make('li.hint', app.runs.length === 0 ? 'No runs yet.' : 'No run has that.'));
+  if (found.length === 0) list.replaceChildren(make('li.hint', app.runs.length === 0 ? 'No runs yet.' : 'No matching runs.'));
 }
 
 function choose(name) {
@@ -121,8 +121,8 @@ function describe() {
   facts.replaceChildren(...[
     fact(isFederation ? 'Round' : 'Step', format(run.step), run.steps && ` of ${format(run.steps)}`),
     fact(run.phase === 'finished' ? 'Test loss' : 'Loss', format(run.loss)), fact('Accuracy', format(run.accuracy, 'share')),
-    fact('Samples/s', format(run.samples_per_second && Math.round(run.samples_per_second))), fact('Trained for', duration(run.elapsed_seconds)),
-    fact('To go', duration(run.remaining_seconds)), fact(members, run.workers ?? '–', run.strategy && ` ${run.strategy}`),
+    fact('Samples/s', format(run.samples_per_second && Math.round(run.samples_per_second))), fact('Elapsed', duration(run.elapsed_seconds)),
+    fact('Remaining', duration(run.remaining_seconds)), fact(members, run.workers ?? '–', run.strategy && ` ${run.strategy}`),
   ].filter(Boolean));
   progress.hidden = run.phase !== 'running' || !(run.steps > 0);
   progress.value = progress.hidden ? 0 : Math.min(1, run.step / run.steps);
@@ -158,7 +158,7 @@ async function open() {
   document.body.classList.toggle('empty', known.length === 0);
   if (known.length === 0) {
     content.replaceChildren(make('section.card.welcome', make('h2', 'There are no runs yet'),
-      make('p', `They will show here as soon as they begin in ${app.folders.join(', ')}. `, make('code', 'skein train'), ' makes one.')));
+      make('p', `Runs appear here as soon as they start in ${app.folders.join(', ')}. `, make('code', 'skein train'), ' starts one.')));
     return;
   }
   const chosen = known.join();
@@ -190,7 +190,7 @@ const refresh = oneAtATime(async () => {
 });
 
 function report(error) {
-  content.replaceChildren(make('section.card.welcome', make('h2', 'This cannot be shown'), make('p', error.message)));
+  content.replaceChildren(make('section.card.welcome', make('h2', 'Could not load this view'), make('p', error.message)));
   app.view = null;
 }
 
@@ -218,8 +218,8 @@ document.body.classList.toggle('report', isReport);
 document.body.append(
   make('aside', make('header', make('span.logo', 'Skein'), connection), search, list),
   make('main', make('header.top', drawer, title,
-    make('button.quiet', { onclick: switchTheme, 'aria-label': 'Light or dark', title: 'Light or dark (t)' }, '◐'),
-    make('button.quiet', { onclick: () => help.showModal(), 'aria-label': 'Keys', title: 'Keys (?)' }, '?')),
+    make('button.quiet', { onclick: switchTheme, 'aria-label': 'Toggle theme', title: 'Toggle theme (t)' }, '◐'),
+    make('button.quiet', { onclick: () => help.showModal(), 'aria-label': 'Shortcuts', title: 'Shortcuts (?)' }, '?')),
   facts, progress, banner, tabs, content), help);
 if (!isReport) {
   document.documentElement.dataset.theme = localStorage.getItem('theme') ?? '';

@@ -31,7 +31,7 @@ export function curvesView(app) {
     ['Steps', () => app.state.axis === 'steps', { axis: 'steps' }], ['Time', () => app.state.axis === 'time', { axis: 'time' }],
     ['Linear', () => !app.state.log, { log: false }], ['Log', () => app.state.log, { log: true }],
   ];
-  const whole = make('button.quiet', { onclick: () => app.zoom() }, 'Whole run');
+  const whole = make('button.quiet', { onclick: () => app.zoom() }, 'Reset zoom');
   const element = make('div.view',
     make('div.tools', find, make('label', 'Smoothing', smoothing), choice('Horizontal axis', choices.slice(0, 2)),
       choice('Vertical axis', choices.slice(2)), whole, reading), place, hint);
@@ -111,7 +111,7 @@ export function curvesView(app) {
     shown = names;
     if (isNew) arrange();
     const left = Math.max(0, ...answers.map(answer => answer.length - answer.names.length));
-    hint.textContent = names.length === 0 ? (text ? 'No curve has such a name.' : 'There are no steps yet.')
+    hint.textContent = names.length === 0 ? (text ? 'No matching curves.' : 'There are no steps yet.')
       : left > 0 ? `And ${format(left)} more: search for them by name.` : '';
   }
 

@@ -20,7 +20,7 @@ export const marksOf = run => eventsOf(run).filter(event => event.x != null);
 
 const clock = time => make('time', dateOf(time).toLocaleString('en-GB', { dateStyle: 'medium', timeStyle: 'medium' }));
 
-const places = { kept: 'in the run’s folder', incomplete: 'incomplete', deleted: 'deleted' };
+const places = { kept: 'in the run directory', incomplete: 'incomplete', deleted: 'deleted' };
 
 /** Who took part since when, what went wrong on purpose, and what was saved. */
 export function eventsView(app) {
@@ -31,21 +31,21 @@ export function eventsView(app) {
     refresh() {
       const run = app.selected[0].detail;
       element.replaceChildren(
-        card('Ranks that came and went', run.generations.length === 0 ? empty('Nobody has noted who took part.') : table(
-          ['#Step', 'Since', '#Ranks', '#Lost', '#Joined', '#Steps lost', 'Why'],
+        card('Membership changes', run.generations.length === 0 ? empty('No membership was recorded.') : table(
+          ['#Step', 'Since', '#Ranks', '#Lost', '#Joined', '#Steps lost', 'Reason'],
           run.generations.map(one =>
             [format(one.step), clock(one.time), one.world_size, one.lost, one.joined, one.steps_lost, one.reason]))),
-        make('div.columns', card('Faults', run.faults.length === 0 ? empty('None was asked for.') : table(
-          ['#Step', 'When', 'Fault', '#Rank', 'For', 'More'],
+        make('div.columns', card('Faults', run.faults.length === 0 ? empty('No faults were injected.') : table(
+          ['#Step', 'When', 'Fault', '#Rank', 'Duration', 'Details'],
           run.faults.map(one =>
             [format(one.step), clock(one.time), one.fault, one.rank, one.for_seconds && duration(one.for_seconds), one.what]))),
-        card('Checkpoints', run.checkpoints.length === 0 ? empty('None was written.') : table(
-          ['#Step', 'Written', '#Size', 'Where'],
+        card('Checkpoints', run.checkpoints.length === 0 ? empty('No checkpoints were written.') : table(
+          ['#Step', 'Written', '#Size', 'Location'],
           run.checkpoints.map(one =>
             [format(one.step), clock(one.time), format(one.bytes, 'bytes'), places[one.state] ?? one.place])))),
         ...(run.has_trace && !isReport
           ? [card('Trace', make('p', make('a', { href: `/api/trace?run=${encodeURIComponent(run.name)}`, download: 'trace.json' }, 'trace.json'),
-            ' shows every call of all ranks in Perfetto, or in the tracing page of Chromium.'))]
+            ' is a timeline of all ranks. Open it in Perfetto or chrome://tracing.'))]
           : []));
     },
     close() {},

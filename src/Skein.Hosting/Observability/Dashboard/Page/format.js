@@ -1,13 +1,13 @@
 const names = {
   loss: 'Loss', test_loss: 'Test loss', test_accuracy: 'Test accuracy', samples_per_second: 'Samples per second', learning_rate: 'Learning rate',
   update_staleness: 'Staleness, in updates', consensus_distance: 'Consensus distance',
-  gradient_norm: 'Gradient norm', epsilon: 'Privacy spent (ε)', arrived: 'Clients that answered', selected: 'Clients asked',
+  gradient_norm: 'Gradient norm', epsilon: 'Privacy spent (ε)', arrived: 'Clients that responded', selected: 'Clients selected',
   step_seconds: 'Time per step', data_seconds: 'Waiting for data', forward_seconds: 'Forward', backward_seconds: 'Backward',
-  communication_seconds: 'Waiting for others', optimizer_seconds: 'Optimizer', checkpoint_seconds: 'Checkpoint', bytes_sent: 'Sent per step',
-  rss_bytes: 'Memory', cpu_seconds: 'Processor time per step', core_wait_seconds: 'Waiting for a core', gc_pause_seconds: 'Garbage collection',
-  overlapped_seconds: 'Hidden communication', tensors: 'Tensors',
-  bytes_down: 'Sent to clients', bytes_up: 'Sent by clients', virtual_seconds: 'Virtual time', wall_seconds: 'Trained for',
-  peak_rss_bytes: 'Most memory', bytes_sent_per_worker: 'Sent by each rank', train_loss: 'Training loss', bucket_bytes: 'Bucket size',
+  communication_seconds: 'Communication wait', optimizer_seconds: 'Optimizer', checkpoint_seconds: 'Checkpoint', bytes_sent: 'Sent per step',
+  rss_bytes: 'Memory', cpu_seconds: 'CPU time per step', core_wait_seconds: 'Waiting for a core', gc_pause_seconds: 'Garbage collection',
+  overlapped_seconds: 'Overlapped communication', tensors: 'Tensors',
+  bytes_down: 'Sent to clients', bytes_up: 'Sent by clients', virtual_seconds: 'Virtual time', wall_seconds: 'Elapsed',
+  peak_rss_bytes: 'Peak memory', bytes_sent_per_worker: 'Sent by each rank', train_loss: 'Training loss', bucket_bytes: 'Bucket size',
 };
 
 /** What says nothing that others do not, and is drawn only when somebody looks for it. */

@@ -3,9 +3,9 @@ import { lineColor, make, oneAtATime } from './dom.js';
 
 /** What the processes of a run have written. */
 export function logsView(app) {
-  const lines = make('div.lines', { tabindex: 0, role: 'log', 'aria-label': 'Lines of the logs' }), hint = make('p.hint');
+  const lines = make('div.lines', { tabindex: 0, role: 'log', 'aria-label': 'Log lines' }), hint = make('p.hint');
   const find = make('input', { type: 'search', placeholder: 'Search lines', 'aria-label': 'Search lines', oninput: () => refresh() });
-  const select = make('select', { 'aria-label': 'Whose lines', onchange: () => refresh() }, make('option', { value: '' }, 'All ranks'));
+  const select = make('select', { 'aria-label': 'Log source', onchange: () => refresh() }, make('option', { value: '' }, 'All ranks'));
   const element = make('div.view', make('div.tools', find, select, hint), make('section.card', lines));
 
   const refresh = oneAtATime(async () => {
@@ -23,7 +23,7 @@ export function logsView(app) {
     lines.replaceChildren(...found.map(line => make('p', { '--own': `var(${lineColor(answer.logs.indexOf(line.log))})` },
       make('b', line.log), make('span', marked(line.text, text)))));
     if (isAtEnd) lines.scrollTop = lines.scrollHeight;
-    hint.textContent = found.length === 0 ? (text ? 'No line has that.' : 'Nothing has been written.')
+    hint.textContent = found.length === 0 ? (text ? 'No matching lines.' : 'No log output yet.')
       : answer.is_cut ? `The last ${found.length} lines` : `${found.length} lines`;
   });
   return { element, refresh, find, close() {} };

@@ -18,15 +18,15 @@ export const ranksView = app => (app.selected[0].detail.axis === 'round' ? clien
 function costsView(app) {
   const heat = new HeatMap({ row: 'rank', column: 'step', zoom: (from, to) => app.zoom(from, to) }), timeline = new Timeline();
   const lines = new Chart({ height: 220, zoom: (from, to) => app.zoom(from, to) });
-  const select = make('select', { 'aria-label': 'What is shown', onchange: () => app.set({ measure: select.value }) },
+  const select = make('select', { 'aria-label': 'Metric', onchange: () => app.set({ measure: select.value }) },
     measures.map(name => make('option', { value: name }, titleOf(name))));
-  const whole = make('button.quiet', { onclick: () => app.zoom() }, 'Whole run');
+  const whole = make('button.quiet', { onclick: () => app.zoom() }, 'Reset zoom');
   const scale = make('span.scale'), hint = make('p.hint'), shares = make('div'), calls = make('div');
   const links = new HeatMap({ row: 'rank', column: 'to rank', widest: 84, isRate: true }), network = make('div');
   const element = make('div.view',
     make('div.tools', make('label', 'Show', select), scale, whole, hint),
-    make('section.card', make('h2', 'Ranks over steps'), heat.element), lines.card('By rank'), card('Where the time went', shares),
-    make('div.columns', card('The last collectives', calls), card('Bandwidth of the network, from rank to rank', network)));
+    make('section.card', make('h2', 'Heat map by rank and step'), heat.element), lines.card('By rank'), card('Time breakdown', shares),
+    make('div.columns', card('Recent collectives', calls), card('Network bandwidth between ranks', network)));
 
   const refresh = oneAtATime(async () => {
     const { measure, from, to } = app.state, run = app.selected[0], unit = unitOf(measure);
@@ -37,7 +37,7 @@ function costsView(app) {
       ask('collectives', { run: run.name }),
     ]);
     if (!answer || answer.ranks.length === 0) {
-      hint.textContent = 'No rank has written what its steps cost.';
+      hint.textContent = 'No step timings have been recorded.';
       return;
     }
     hint.textContent = answer.read < 1 ? `Reading: ${Math.floor(answer.read * 100)} %` : '';
@@ -55,8 +55,8 @@ function costsView(app) {
     if (isRecorded) timeline.draw(collectives, eventsOf(run.detail));
     const isSent = collectives.links.length > 0;
     network.replaceChildren(...(isSent
-      ? [make('p.hint', 'Each row is a rank that sends, each column one that receives.'), links.element]
-      : [make('p.hint', 'Little or nothing was sent over TCP: ranks of one host have memory in common.')]));
+      ? [make('p.hint', 'Rows are sending ranks; columns are receiving ranks.'), links.element]
+      : [make('p.hint', 'Little or no TCP traffic: ranks on the same host use shared memory.')]));
     if (isSent) links.draw(matrixOf(collectives.links), 'bytes/s', 'Bandwidth');
     if (answer.read < 1) setTimeout(refresh, 20);
   });
@@ -82,7 +82,7 @@ function matrixOf(links) {
 const named = (tone, text) => make('span', { '--own': `var(${tone})` }, make('i.dot'), text);
 
 const parts = [
-  ...phases.map((phase, at) => ({ phase, title: titleOf(`${phase}_seconds`), tone: lineColor(at) })), { title: 'Everything else', tone: '--faint' },
+  ...phases.map((phase, at) => ({ phase, title: titleOf(`${phase}_seconds`), tone: lineColor(at) })), { title: 'Other', tone: '--faint' },
 ];
 
 const keyOf = () => make('div.key', parts.map(part => named(part.tone, part.title)));
@@ -96,11 +96,11 @@ function bar(rank) {
 }
 
 const costTable = ranks => table(
-  ['Rank', '#Steps', '#Time per step', '#Cores busy', '#Waited for a core', '#Most memory', '#Sent'],
+  ['Rank', '#Steps', '#Time per step', '#Cores busy', '#Waited for a core', '#Peak memory', '#Sent'],
   ranks.map(rank => [`rank ${rank.rank}`, format(rank.last), format(rank.seconds / rank.last, 'seconds'),
     (rank.cpu_seconds / rank.seconds).toFixed(1), format(rank.core_wait_seconds, 'seconds'), format(rank.memory_bytes, 'bytes'), format(rank.bytes_sent, 'bytes')]));
 
 const callTable = costs => table(
-  ['Collective', '#Calls', '#Size', '#Time of one', '#Bandwidth', '#Time of all'],
+  ['Collective', '#Calls', '#Size', '#Time per call', '#Bandwidth', '#Total time'],
   costs.map((cost, at) => [named(lineColor(at), cost.collective), format(cost.calls), format(cost.bytes, 'bytes'),
     format(cost.median_seconds, 'seconds'), cost.bytes > 0 && format(cost.bytes_per_second, 'bytes/s'), format(cost.seconds, 'seconds')]));

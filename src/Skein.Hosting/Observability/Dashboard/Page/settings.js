@@ -41,11 +41,11 @@ function settingsOf(configuration, within = '') {
 function comparison(title, runs, values) {
   const names = [...new Set(values.flatMap(all => [...all.keys()]))];
   const rows = names.map(name => [titleOf(name), ...values.map(all => all.get(name) ?? '')]).filter(row => row.slice(1).some(Boolean));
-  if (runs.length === 1) return card(title, rows.length > 0 ? table(['', ''], rows) : make('p.hint', 'There is none yet.'));
+  if (runs.length === 1) return card(title, rows.length > 0 ? table(['', ''], rows) : make('p.hint', 'Not available yet.'));
   const differ = row => new Set(row.slice(1)).size > 1, same = rows.filter(row => !differ(row));
   const heads = runs.map(run => make('span', { '--own': `var(${run.color})` }, make('i.dot'), run.name));
   return card(title, same.length < rows.length ? table(['', ...heads], rows.filter(differ)) : make('p.hint', 'No difference.'),
-    same.length > 0 && make('details', make('summary', `${same.length} that are the same`), table(['', ''], same.map(row => row.slice(0, 2)))));
+    same.length > 0 && make('details', make('summary', `${same.length} identical`), table(['', ''], same.map(row => row.slice(0, 2)))));
 }
 
 /** How many updates were how many steps old; of great ages there are few, so that each line stands for twice as many. */

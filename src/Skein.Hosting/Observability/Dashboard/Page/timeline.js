@@ -2,7 +2,7 @@ import { color, lineColor } from './dom.js';
 import { format } from './format.js';
 import { axisHeight, markRows, labelWidth, Picture, roundNumber } from './picture.js';
 
-/** The last collectives of all ranks, one below the other: who comes late has a short bar, and who waits for it a long one. */
+/** Recent collectives of all ranks, one below the other: who comes late has a short bar, and who waits for it a long one. */
 export class Timeline extends Picture {
   /**
    * Draws { costs, kinds, began, seconds, ranks: [{ rank, calls: [[kind, begin, length]] }] }, with calls in microseconds, and the

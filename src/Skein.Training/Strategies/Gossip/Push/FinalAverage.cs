@@ -31,7 +31,8 @@ internal sealed record FinalAverage(float[] Mean, double Weight, double Distance
             if (all[peer]!.Length != sizeof(double) + (parameters * sizeof(float)))
             {
                 throw new InvalidDataException(
-                    $"rank {peer} brought {all[peer]!.Length} bytes to the final average of {parameters} parameters");
+                    $"rank {peer} sent {all[peer]!.Length} bytes for the final average, which does not match the model's {parameters} "
+                    + "parameters");
             }
 
             TensorPrimitives.Add(mean, Vector(all[peer]!), mean);

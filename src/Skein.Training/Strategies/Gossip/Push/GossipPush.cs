@@ -98,7 +98,8 @@ public sealed class GossipPush : Strategy
         options.Validate(place.WorldSize);
         if (options.Compression != CompressionSpec.None)
         {
-            throw new ArgumentException($"the compression is {options.Compression}, which stochastic gradient push has not: give none");
+            throw new ArgumentException(
+                $"the compression is {options.Compression}, but stochastic gradient push does not support compression: use none");
         }
 
         return new GossipPush(new PushNetwork(await RankMembership.JoinAsync(place, cancellationToken).ConfigureAwait(false)), options);
@@ -150,8 +151,7 @@ public sealed class GossipPush : Strategy
         if (comesBack)
         {
             throw new InvalidOperationException(
-                $"rank {network.Rank} came back into a fit that is under way, with what rank 0 has learned, " +
-                "so that nothing is to be restored there");
+                $"cannot restore state on rank {network.Rank}: it has rejoined a running fit and already received the model from rank 0");
         }
 
         base.Restored(model, names);
@@ -205,7 +205,7 @@ public sealed class GossipPush : Strategy
     {
         comesBack = false;
         host?.Close(ModelState.TooLate(
-            "rank 0 had ended its first fit when this rank came back, which is too late to take part; the others go on without it"));
+            "this rank rejoined too late: rank 0 has already finished its first fit, and the other ranks continue without it"));
         sender!.Drain();
         WaitForMessages();
         meeting!.ForgetStop();
@@ -222,7 +222,7 @@ public sealed class GossipPush : Strategy
         CheckFitted();
         Tensor[] buffers = [.. model!.buffers()];
         if (buffers.Length == 0) return;
-        TensorBytes.Write(buffers, meeting!.Round("taking over rank 0's buffers", [], _ => TensorBytes.Read(buffers)));
+        TensorBytes.Write(buffers, meeting!.Round("the broadcast of rank 0's buffers", [], _ => TensorBytes.Read(buffers)));
     }
 
     /// <inheritdoc/>
@@ -265,7 +265,7 @@ public sealed class GossipPush : Strategy
         }
         catch (SkeinException error)
         {
-            network.Options.Logger.LogWarning("rank 0 leaves without the others: {Message}", error.Message);
+            network.Options.Logger.LogWarning("rank 0 is exiting without waiting for the other ranks: {Message}", error.Message);
         }
     }
 
@@ -282,8 +282,8 @@ public sealed class GossipPush : Strategy
         if (!parameters!.AreThoseOf(model!))
         {
             throw new InvalidOperationException(
-                "other parameters are trained than when the model was attached, which pushes to other ranks have no place for: " +
-                "freeze and unfreeze before the first fit");
+                "the set of trainable parameters changed after the model was attached, which stochastic gradient push does not support: "
+                + "freeze or unfreeze parameters before the first fit");
         }
 
         if (training) return;
@@ -295,7 +295,7 @@ public sealed class GossipPush : Strategy
     {
         (byte[] answer, bool admitted) =
             ModelState.Welcome(model!, peer, fingerprint, () => new Admission(steps - beganAt, sum!.GiveHalf()));
-        if (admitted) network.Options.Logger.LogWarning("rank {Peer} is back, from step {Step} on", peer, steps + 1);
+        if (admitted) network.Options.Logger.LogWarning("rank {Peer} rejoined at step {Step}", peer, steps + 1);
         return (answer, admitted);
     }
 
@@ -308,8 +308,7 @@ public sealed class GossipPush : Strategy
         if (comesBack)
         {
             throw new InvalidOperationException(
-                $"rank {network.Rank} came back into a fit that is under way, so that the fit has to be what its program does " +
-                "first with the strategy");
+                $"rank {network.Rank} has rejoined a running fit, so its program must call Fit before any other use of the strategy");
         }
     }
 
@@ -350,7 +349,7 @@ public sealed class GossipPush : Strategy
     {
         anyLost = true;
         if (!training || network.Rank != 0) return;
-        network.Options.Logger.LogWarning("rank {Peer} was lost{Reason}; the others go on without it", peer, network.ReasonOf(peer));
+        network.Options.Logger.LogWarning("rank {Peer} was lost{Reason}; training continues without it", peer, network.ReasonOf(peer));
     }
 
     /// <summary>The others, with whom this rank has no step in common.</summary>
@@ -365,7 +364,8 @@ public sealed class GossipPush : Strategy
 
         // Who comes back into a fit has missed this round, and needs no checkpoint.
         public long OfFirst(long own) =>
-            push.comesBack ? own : BitConverter.ToInt64(push.meeting!.Round("hearing from rank 0", [], _ => BitConverter.GetBytes(own)));
+            push.comesBack ? own : BitConverter.ToInt64(push.meeting!.Round(
+                "a broadcast from rank 0", [], _ => BitConverter.GetBytes(own)));
 
         public Wishes OfAny(Wishes own)
         {

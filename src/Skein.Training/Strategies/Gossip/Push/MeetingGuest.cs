@@ -51,7 +51,8 @@ internal sealed class MeetingGuest : Meeting
         catch (TimeoutException error)
         {
             throw new CollectiveTimeoutException(
-                $"rank {Network.Rank} waited {limit.TotalSeconds:0.###} s for rank 0, or for those that rank 0 waits for, in {what}",
+                $"rank {Network.Rank} waited {limit.TotalSeconds:0.###} s for rank 0 in {what}; rank 0 may itself be waiting for another "
+                + "rank",
                 error);
         }
         catch (ChannelClosedException error)
@@ -80,8 +81,8 @@ internal sealed class MeetingGuest : Meeting
     }
 
     private PeerLostException Gone(string what, string reason) => new(
-        $"rank 0 was lost ({reason}{Network.ReasonOf(0)}) while rank {Network.Rank} needed it in {what}; " +
-        "stochastic gradient push outlives any rank but 0");
+        $"rank 0 was lost ({reason}{Network.ReasonOf(0)}) while rank {Network.Rank} needed it in {what}; stochastic gradient push survives "
+        + "the failure of any rank except 0");
 
     private async Task ReceiveAsync()
     {
@@ -94,7 +95,10 @@ internal sealed class MeetingGuest : Meeting
                 if (kind == Wish) Hear((Wishes)number);
                 else if (kind == Leaving) Network.Explain(0, Encoding.UTF8.GetString(content));
                 else if (kind == Bring) answers.Writer.TryWrite((number, content));
-                else if (number <= 0 || number >= Network.WorldSize) throw new InvalidDataException($"it spoke of rank {number}");
+                else if (number <= 0 || number >= Network.WorldSize)
+                {
+                    throw new InvalidDataException($"received a message about the invalid rank {number}");
+                }
                 else if (kind == Lost) Network.MarkLost((int)number, incarnation);
                 else if (kind == Alive) Network.MarkAlive((int)number, incarnation);
             }

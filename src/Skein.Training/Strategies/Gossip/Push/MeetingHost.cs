@@ -201,18 +201,18 @@ internal sealed class MeetingHost : Meeting
 
         lock (gate)
         {
-            if (kind != Bring) throw new InvalidDataException($"rank {guest.Peer} said something of kind {kind}, which there is not");
+            if (kind != Bring) throw new InvalidDataException($"rank {guest.Peer} sent a message of unknown kind {kind}");
             if (guests[guest.Peer] != guest) return;
             if (guest.Brought is not null)
             {
-                throw new InvalidDataException($"rank {guest.Peer} brought something to round {number} out of turn");
+                throw new InvalidDataException($"rank {guest.Peer} sent its contribution to synchronization round {number} out of order");
             }
 
             guest.Brought = content;
             if (!guest.IsSeated)
             {
                 asked = true;
-                Network.Options.Logger.LogInformation("rank {Peer} has come back and asks rank 0 to be let in", guest.Peer);
+                Network.Options.Logger.LogInformation("rank {Peer} has restarted and is asking rank 0 to rejoin", guest.Peer);
                 if (farewell is not null) Answer(guest, Frame(Bring, Rounds, content: farewell));
                 return;
             }
@@ -236,7 +236,7 @@ internal sealed class MeetingHost : Meeting
     private void SayLost(Guest guest)
     {
         Network.MarkLost(guest.Peer, guest.Incarnation);
-        Network.Options.Logger.LogInformation("rank {Peer} left rank 0", guest.Peer);
+        Network.Options.Logger.LogInformation("rank {Peer} disconnected from rank 0", guest.Peer);
         Tell(Frame(Lost, guest.Peer, guest.Incarnation));
         changed.Release();
     }

@@ -30,7 +30,7 @@ internal static class ModelState
     /// <exception cref="RendezvousException">Training has ended.</exception>
     public static Admission Unify(Meeting meeting, nn.Module model)
     {
-        byte[] answer = meeting.Round("comparing the models", Fingerprint(model), all =>
+        byte[] answer = meeting.Round("the model consistency check", Fingerprint(model), all =>
         {
             int[] others =
                 [.. Enumerable.Range(0, all.Length).Where(peer => all[peer] is { } print && !print.AsSpan().SequenceEqual(all[0]))];
@@ -61,8 +61,7 @@ internal static class ModelState
     [
         Different,
         .. Encoding.UTF8.GetBytes(
-            $"the ranks hold different models: that of rank 0 is not that of rank {string.Join(", ", peers)}; "
-            + "build the same model on every rank"),
+            $"the ranks hold different models: rank 0 differs from rank {string.Join(", ", peers)}; build the same model on every rank"),
     ];
 
     private static byte[] Fingerprint(nn.Module model) =>

@@ -43,7 +43,7 @@ internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
     {
         TimeSpan limit = purpose == ConnectionPurpose.Lifeline || Options.Timeout < LongestConnecting ? Options.Timeout : LongestConnecting;
         (Socket socket, long incarnation) = await member.ConnectAsync(peer, purpose, limit, cancellationToken).ConfigureAwait(false)
-            ?? throw new RendezvousException($"rank {Rank} came when rank {peer} had ended, and training with it");
+            ?? throw new RendezvousException($"rank {Rank} cannot join: rank {peer} has already exited and training is over");
         return (Slow(socket), incarnation);
     }
 

@@ -93,7 +93,7 @@ internal sealed class PushReceiver : IDisposable
         double weight = MemoryMarshal.Read<double>(message);
         if (!(weight > 0 && double.IsFinite(weight)))
         {
-            throw new InvalidDataException($"rank {peer} pushed a weight of {weight}; it is a number above 0");
+            throw new InvalidDataException($"rank {peer} sent the invalid push-sum weight {weight}; it must be greater than 0");
         }
 
         lock (gate)
