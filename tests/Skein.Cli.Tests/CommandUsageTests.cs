@@ -40,7 +40,7 @@ public sealed class CommandUsageTests
     [InlineData("--memory is '0GiB': …", "--memory", "0GiB")]
     [InlineData("unknown model of digits 'none'; choose one …", "--model", "none")]
     [InlineData("--workers is 0: … 1", "--workers", "0")]
-    [InlineData("the emulated bandwidth is 'fast': give a nu…", "--bandwidth", "fast")]
+    [InlineData("the emulated bandwidth is 'fast': …100Mbit", "--bandwidth", "fast")]
     [InlineData("--latency needs --bandwidth…", "--latency", "1ms")]
     [InlineData("--check is 2: … 4…", "--check", "2")]
     public Task A_plan_that_makes_no_sense(string message, params string[] options) =>

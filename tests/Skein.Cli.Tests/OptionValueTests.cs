@@ -24,7 +24,7 @@ public sealed class OptionValueTests
     [InlineData("…--memory is '1,5GiB'…", "plan digits --memory 1,5GiB")]
     [InlineData("…--sizes … '1'…", "bench allreduce --sizes 1,5KiB")]
     [InlineData("…--sizes … '99999999999999GiB'…", "bench allreduce --sizes 99999999999999GiB")]
-    [InlineData("…compression 'topk:0,1': RATIO is a number…", "train digits --workers 2 --compression topk:0,1")]
+    [InlineData("…compression 'topk:0,1': RATIO …", "train digits --workers 2 --compression topk:0,1")]
     [InlineData("…'random:2,0'…", "train digits --workers 4 --strategy gossip --topology random:2,0")]
     [InlineData("…--learning-rate is 1E+300: … 0 … 1E+30…", "train digits --learning-rate 1e300")]
     [InlineData("…--bucket-mib is 1E-09: … 0.001 … 1024…", "train digits --bucket-mib 1e-9")]

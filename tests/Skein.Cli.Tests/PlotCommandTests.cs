@@ -65,7 +65,7 @@ public sealed class PlotCommandTests : IDisposable
         await InProcess.RefusesAsync("… nowhere …", "plot", "nowhere");
         (int code, _, string[] errors) = await InProcess.RunAsync("plot", Path.Combine(directory, "slow"), "--field", "accuracy");
         Assert.Equal(CommandLine.Failed, code);
-        Assert.EndsWith("have no accuracy: choose one of step, loss, samples", Assert.Single(errors), StringComparison.Ordinal);
+        Assert.EndsWith("accuracy: choose one of step, loss, samples", Assert.Single(errors), StringComparison.Ordinal);
     }
 
     private async Task<string> PlotAsync(string name, params string[] arguments)

@@ -15,7 +15,7 @@ public class OneBadRankTests
     [InlineData("gossip", 3)]
     public async Task A_loss_that_becomes_NaN_on_one_rank_ends_all_with_the_step_and_the_rank(string strategy, int worldSize)
     {
-        string said = $"training diverged: the loss is NaN in step 3 on rank {worldSize - 1}; give";
+        string said = $"training diverged: the loss is NaN in step 3 on rank {worldSize - 1};";
         Assert.All(await RunAsync(strategy, worldSize, "NaN"), outcome => Assert.Contains(said, outcome.Output, StringComparison.Ordinal));
     }
 

@@ -84,7 +84,7 @@ public class MembershipTests
         var job = new MembershipScript(Options);
         job.Worker(1);
         Assert.Equal(
-            "process 201 on host cannot join as worker 1: worker 1 (process 201 on host) has joined; " +
+            "process 201 on host cannot join as worker 1: worker 1 (process 201 on host) has already joined; " +
             "two processes were started with this rank",
             Assert.Throws<ParameterServerException>(() => job.Worker(1)).Message);
         Assert.Equal(

@@ -40,7 +40,7 @@ public class SumRoundTests
         var round = new SumRound("loss", 2);
         round.Contribute(0, [1, 2]);
         round.Contribute(1, [1]);
-        Assert.Equal("worker 1 contributed 1 values to the sum 'loss', but another worker 2", round.Failure);
+        Assert.Equal("worker 1 contributed 1 values to the sum 'loss', but another worker contributed 2", round.Failure);
 
         Assert.False(round.TryEnd([0, 1, 2]));
         round.Contribute(2, [1, 2]);

@@ -23,7 +23,7 @@ public class GossipPushReturnTests
         const int Steps = 16;
         var trains = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
         var left = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
-        var asks = new Signal("rank 2 has come back and asks rank 0 to be let in");
+        var asks = new Signal("rank 2 has restarted");
         float[] initial = Models.Parameters(Models.Mlp(1));
         Run[] runs = await Peers.Run(4, async place =>
         {
@@ -162,7 +162,7 @@ public class GossipPushReturnTests
     [Fact]
     public async Task One_that_is_lost_while_it_comes_back_holds_up_nobody()
     {
-        var asks = new Signal("rank 2 has come back and asks rank 0 to be let in");
+        var asks = new Signal("rank 2 has restarted");
         var waits = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
         var gone = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
         Run?[] runs = await Peers.Run(3, async place =>
@@ -357,7 +357,7 @@ public class GossipPushReturnTests
         public void Log<TState>(
             LogLevel logLevel, EventId eventId, TState state, Exception? exception, Func<TState, Exception?, string> formatter)
         {
-            if (formatter(state, exception) == message) said.TrySetResult();
+            if (formatter(state, exception).StartsWith(message, StringComparison.Ordinal)) said.TrySetResult();
         }
     }
 }

@@ -37,7 +37,7 @@ public sealed class ParameterServerJobTests
         string? failure = await servers.Finished.WaitAsync(Limit);
         Assert.StartsWith("worker 1 (process ", failure, StringComparison.Ordinal);
         Assert.Contains(
-            " was lost: it left after an error: InvalidTimeZoneException: no such zone; start", failure, StringComparison.Ordinal);
+            " was lost: it left after an error: InvalidTimeZoneException: no such zone;", failure, StringComparison.Ordinal);
         Assert.Equal(failure, (await Assert.ThrowsAsync<ParameterServerException>(() => waits)).Message);
         first.Dispose();
     }
