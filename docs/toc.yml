@@ -52,6 +52,7 @@
     - href: explanation/architecture.md
     - href: explanation/collectives.md
     - href: explanation/planner-model.md
+    - href: explanation/native-memory.md
     - href: explanation/security.md
     - href: explanation/privacy-model.md
 - href: decisions/README.md
