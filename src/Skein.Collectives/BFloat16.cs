@@ -21,7 +21,7 @@ public readonly struct BFloat16(ushort bits) : IEquatable<BFloat16>
         return new BFloat16((ushort)((bits + 0x7FFF + ((bits >> 16) & 1)) >> 16));
     }
 
-    /// <summary>Exact.</summary>
+    /// <summary>Converts to <see cref="float"/> without rounding.</summary>
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
     public static explicit operator float(BFloat16 value) => BitConverter.UInt32BitsToSingle((uint)value.Bits << 16);
 

@@ -1,12 +1,11 @@
 namespace Skein.Collectives;
 
 /// <summary>
-/// Blocking waits, for those whose callers are synchronous: a training step, a hook of LibTorch, a Dispose, a thread of its own. Whoever
-/// can await does so instead.
+/// Blocks on tasks from synchronous code, such as a training step, a LibTorch hook or Dispose. Prefer <c>await</c> where possible.
 /// </summary>
 public static class BlockingTasks
 {
-    /// <summary>Blocks this thread until <paramref name="task"/> has ended, and throws its own exception where it has failed.</summary>
+    /// <summary>Blocks until <paramref name="task"/> completes, and rethrows its exception unwrapped.</summary>
     public static void Block(this Task task)
     {
         ArgumentNullException.ThrowIfNull(task);

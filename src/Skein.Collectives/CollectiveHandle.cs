@@ -5,8 +5,8 @@ using Skein.Collectives.Recording;
 namespace Skein.Collectives;
 
 /// <summary>
-/// A collective in flight. Await it, or block in <see cref="Wait"/>; the buffers passed to the call must be left
-/// alone until then. Handles of one group complete in the order of the calls. Thread-safe.
+/// A handle to an asynchronous collective. Await it or call <see cref="Wait"/>, and do not touch the call's buffers until then. The handles
+/// of one group complete in call order. Thread-safe.
 /// </summary>
 public sealed class CollectiveHandle
 {
@@ -14,14 +14,14 @@ public sealed class CollectiveHandle
 
     internal CollectiveHandle() { }
 
-    /// <summary>True once the call has finished, well or not.</summary>
+    /// <summary>Whether the collective has finished, successfully or not.</summary>
     public bool IsCompleted => completion.Task.IsCompleted;
 
-    /// <summary>The call as a task.</summary>
+    /// <summary>Returns a task that completes with the collective.</summary>
     public Task AsTask() => completion.Task;
 
     /// <summary>Blocks until the call has finished.</summary>
-    /// <exception cref="SkeinException">The call failed; the group is failed with it.</exception>
+    /// <exception cref="SkeinException">The collective failed, which also fails the process group.</exception>
     public void Wait()
     {
         if (TraceLog.OfThisProcess is { IsOn: true } trace && !IsCompleted) WaitTraced(trace);

@@ -27,7 +27,7 @@ public enum ElementType : byte
     UInt8,
 }
 
-/// <summary>Facts about <see cref="ElementType"/>.</summary>
+/// <summary>Helper methods for <see cref="ElementType"/>.</summary>
 public static class ElementTypes
 {
     /// <summary>The element type of <typeparamref name="T"/>.</summary>

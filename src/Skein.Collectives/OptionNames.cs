@@ -22,11 +22,11 @@ public static class OptionNames
     };
 
     /// <summary>The transport called <paramref name="name"/>: auto, tcp, shm or mpi.</summary>
-    /// <exception cref="FormatException">There is none of that name; lists those that there are.</exception>
+    /// <exception cref="FormatException">The name is unknown.</exception>
     public static TransportKind ParseTransport(string name) => Parse(Transports, "transport", name);
 
     /// <summary>The algorithm called <paramref name="name"/>: auto, ring, halving-doubling, tree, hierarchical or direct.</summary>
-    /// <exception cref="FormatException">There is none of that name; lists those that there are.</exception>
+    /// <exception cref="FormatException">The name is unknown.</exception>
     public static AllReduceAlgorithm ParseAlgorithm(string name) => Parse(Algorithms, "algorithm", name);
 
     /// <summary>The name of a transport, as the command line and JSON spell it.</summary>

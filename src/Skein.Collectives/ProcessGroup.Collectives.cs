@@ -4,13 +4,13 @@ namespace Skein.Collectives;
 
 public sealed unsafe partial class ProcessGroup
 {
-    /// <summary>Combines the buffers of all ranks, element by element, into every rank's buffer.</summary>
+    /// <summary>Reduces the buffers of all ranks element-wise, and leaves the result in every rank's buffer.</summary>
     /// <param name="buffer">
     /// The contribution, replaced by the result: bitwise equal on all ranks. The same length on every rank, 0 included.
     /// </param>
-    /// <param name="operation">How to combine.</param>
-    /// <param name="file">The source file of the call, which the compiler tells, for the flight recorder.</param>
-    /// <param name="line">The line there.</param>
+    /// <param name="operation">The reduction to apply.</param>
+    /// <param name="file">The caller's source file, supplied by the compiler for the flight recorder.</param>
+    /// <param name="line">The caller's line number, supplied by the compiler.</param>
     public void AllReduce<T>(
         Span<T> buffer, ReduceOperation operation = ReduceOperation.Sum,
         [CallerFilePath] string file = "", [CallerLineNumber] int line = 0)
@@ -27,15 +27,15 @@ public sealed unsafe partial class ProcessGroup
         Start<T>(AllReduceCall<T>(null, buffer.Length, operation), default, buffer, file, line);
 
     /// <summary>
-    /// Combines the inputs of all ranks, and leaves each rank its part: the input is cut into one part per rank, where
-    /// the first ranks get one element more if it does not divide.
+    /// Reduces the inputs of all ranks and gives each rank one part of the result. If the length does not divide evenly, the first ranks
+    /// get one extra element.
     /// </summary>
     /// <param name="input">The contribution, the same length on every rank; left as it is.</param>
     /// <param name="output">Receives this rank's part.</param>
-    /// <param name="operation">How to combine.</param>
-    /// <param name="file">The source file of the call, which the compiler tells, for the flight recorder.</param>
-    /// <param name="line">The line there.</param>
-    /// <exception cref="ArgumentException">The output has not the length of this rank's part.</exception>
+    /// <param name="operation">The reduction to apply.</param>
+    /// <param name="file">The caller's source file, supplied by the compiler for the flight recorder.</param>
+    /// <param name="line">The caller's line number, supplied by the compiler.</param>
+    /// <exception cref="ArgumentException">The output's length differs from this rank's part.</exception>
     public void ReduceScatter<T>(
         ReadOnlySpan<T> input, Span<T> output, ReduceOperation operation = ReduceOperation.Sum,
         [CallerFilePath] string file = "", [CallerLineNumber] int line = 0)
@@ -54,7 +54,7 @@ public sealed unsafe partial class ProcessGroup
         where T : unmanaged =>
         Start(ReduceScatterCall<T>(null, input.Length, null, output.Length, operation), input, output, file, line);
 
-    /// <summary>Collects the inputs of all ranks, one after the other in rank order, on every rank.</summary>
+    /// <summary>Concatenates the inputs of all ranks, in rank order, on every rank.</summary>
     /// <param name="input">This rank's part.</param>
     /// <param name="output">Receives all parts; the same length on every rank.</param>
     /// <param name="counts">
@@ -62,9 +62,9 @@ public sealed unsafe partial class ProcessGroup
     /// ranks get
     /// one element more if it does not divide.
     /// </param>
-    /// <param name="file">The source file of the call, which the compiler tells, for the flight recorder.</param>
-    /// <param name="line">The line there.</param>
-    /// <exception cref="ArgumentException">The input has not the length of this rank's part.</exception>
+    /// <param name="file">The caller's source file, supplied by the compiler for the flight recorder.</param>
+    /// <param name="line">The caller's line number, supplied by the compiler.</param>
+    /// <exception cref="ArgumentException">The input's length differs from this rank's part.</exception>
     public void AllGather<T>(
         ReadOnlySpan<T> input, Span<T> output, ReadOnlySpan<int> counts = default,
         [CallerFilePath] string file = "", [CallerLineNumber] int line = 0)
@@ -86,8 +86,8 @@ public sealed unsafe partial class ProcessGroup
     /// <summary>Copies the root's buffer to all ranks.</summary>
     /// <param name="buffer">Sent by the root, filled on the others; the same length on every rank.</param>
     /// <param name="root">The rank that sends.</param>
-    /// <param name="file">The source file of the call, which the compiler tells, for the flight recorder.</param>
-    /// <param name="line">The line there.</param>
+    /// <param name="file">The caller's source file, supplied by the compiler for the flight recorder.</param>
+    /// <param name="line">The caller's line number, supplied by the compiler.</param>
     public void Broadcast<T>(
         Span<T> buffer, int root = 0, [CallerFilePath] string file = "", [CallerLineNumber] int line = 0)
         where T : unmanaged
@@ -101,12 +101,12 @@ public sealed unsafe partial class ProcessGroup
         where T : unmanaged =>
         Start<T>(RootedCall<T>(CollectiveCode.Broadcast, null, null, buffer.Length, root), default, buffer, file, line);
 
-    /// <summary>Combines the buffers of all ranks into the root's buffer. The other ranks' buffers end with partial results.</summary>
+    /// <summary>Reduces the buffers of all ranks into the root's buffer. The other ranks' buffers are left with partial results.</summary>
     /// <param name="buffer">The contribution; the same length on every rank.</param>
     /// <param name="root">The rank that gets the result.</param>
-    /// <param name="operation">How to combine.</param>
-    /// <param name="file">The source file of the call, which the compiler tells, for the flight recorder.</param>
-    /// <param name="line">The line there.</param>
+    /// <param name="operation">The reduction to apply.</param>
+    /// <param name="file">The caller's source file, supplied by the compiler for the flight recorder.</param>
+    /// <param name="line">The caller's line number, supplied by the compiler.</param>
     public void Reduce<T>(
         Span<T> buffer, int root = 0, ReduceOperation operation = ReduceOperation.Sum,
         [CallerFilePath] string file = "", [CallerLineNumber] int line = 0)
@@ -126,8 +126,8 @@ public sealed unsafe partial class ProcessGroup
     /// <param name="input">This rank's part; the same length on every rank.</param>
     /// <param name="output">On the root, <see cref="WorldSize"/> times as long as the input; unused on the others.</param>
     /// <param name="root">The rank that collects.</param>
-    /// <param name="file">The source file of the call, which the compiler tells, for the flight recorder.</param>
-    /// <param name="line">The line there.</param>
+    /// <param name="file">The caller's source file, supplied by the compiler for the flight recorder.</param>
+    /// <param name="line">The caller's line number, supplied by the compiler.</param>
     public void Gather<T>(
         ReadOnlySpan<T> input, Span<T> output, int root = 0, [CallerFilePath] string file = "", [CallerLineNumber] int line = 0)
         where T : unmanaged
@@ -145,8 +145,8 @@ public sealed unsafe partial class ProcessGroup
     /// <param name="input">On the root, <see cref="WorldSize"/> times as long as the output; unused on the others.</param>
     /// <param name="output">Receives this rank's part; the same length on every rank.</param>
     /// <param name="root">The rank that gives.</param>
-    /// <param name="file">The source file of the call, which the compiler tells, for the flight recorder.</param>
-    /// <param name="line">The line there.</param>
+    /// <param name="file">The caller's source file, supplied by the compiler for the flight recorder.</param>
+    /// <param name="line">The caller's line number, supplied by the compiler.</param>
     public void Scatter<T>(
         ReadOnlySpan<T> input, Span<T> output, int root = 0, [CallerFilePath] string file = "", [CallerLineNumber] int line = 0)
         where T : unmanaged
@@ -160,7 +160,7 @@ public sealed unsafe partial class ProcessGroup
         where T : unmanaged =>
         Start(ScatterCall<T>(null, input.Length, null, output.Length, root), input, output, file, line);
 
-    /// <summary>Every rank gives each rank a part of its input, and gets a part from each, in rank order.</summary>
+    /// <summary>Sends one part of the input to each rank, and receives one part from each rank, in rank order.</summary>
     /// <param name="input">
     /// One part per rank, near-equal: the first ranks get one element more if it does not divide. The same length on every
     /// rank.
@@ -168,8 +168,8 @@ public sealed unsafe partial class ProcessGroup
     /// <param name="output">Receives one part per rank; without counts <see cref="WorldSize"/> times as long as this rank's part.</param>
     /// <param name="sendCounts">The elements for each rank, where parts differ.</param>
     /// <param name="receiveCounts">The elements from each rank: what that rank sends to this one.</param>
-    /// <param name="file">The source file of the call, which the compiler tells, for the flight recorder.</param>
-    /// <param name="line">The line there.</param>
+    /// <param name="file">The caller's source file, supplied by the compiler for the flight recorder.</param>
+    /// <param name="line">The caller's line number, supplied by the compiler.</param>
     public void AllToAll<T>(
         ReadOnlySpan<T> input, Span<T> output, ReadOnlySpan<int> sendCounts = default, ReadOnlySpan<int> receiveCounts = default,
         [CallerFilePath] string file = "", [CallerLineNumber] int line = 0)

@@ -9,12 +9,12 @@ public sealed unsafe partial class ProcessGroup
     private readonly object messagesGate = new();
     private MessageQueue? messages;
 
-    /// <summary>Sends a message. Returns when the buffer may be used again, which does not mean that it was received.</summary>
+    /// <summary>Sends a message to one rank. Returns when the buffer can be reused, which may be before the message is received.</summary>
     /// <param name="buffer">What to send, 0 elements included.</param>
     /// <param name="destination">The rank that receives; may be this one.</param>
-    /// <param name="tag">Tells messages of one sender apart.</param>
-    /// <param name="file">The source file of the call, which the compiler tells, for the flight recorder.</param>
-    /// <param name="line">The line there.</param>
+    /// <param name="tag">Distinguishes messages from the same sender.</param>
+    /// <param name="file">The caller's source file, supplied by the compiler for the flight recorder.</param>
+    /// <param name="line">The caller's line number, supplied by the compiler.</param>
     public void Send<T>(
         ReadOnlySpan<T> buffer, int destination, int tag = 0, [CallerFilePath] string file = "", [CallerLineNumber] int line = 0)
         where T : unmanaged
@@ -45,8 +45,8 @@ public sealed unsafe partial class ProcessGroup
     /// <param name="buffer">Receives the elements; at least as long as the message.</param>
     /// <param name="source">The rank that sends, or <see cref="AnySource"/>.</param>
     /// <param name="tag">The tag it was sent with.</param>
-    /// <param name="file">The source file of the call, which the compiler tells, for the flight recorder.</param>
-    /// <param name="line">The line there.</param>
+    /// <param name="file">The caller's source file, supplied by the compiler for the flight recorder.</param>
+    /// <param name="line">The caller's line number, supplied by the compiler.</param>
     /// <returns>Which rank it came from, and how many elements.</returns>
     /// <exception cref="CollectiveMismatchException">The message has another element type, or is longer than the buffer.</exception>
     public (int Source, int Count) Recv<T>(

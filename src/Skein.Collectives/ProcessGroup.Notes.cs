@@ -7,15 +7,15 @@ namespace Skein.Collectives;
 /// All groups of a job share them. </content>
 public sealed partial class ProcessGroup
 {
-    /// <summary>Leaves a value under a name, in the place of any before.</summary>
+    /// <summary>Stores a value under a name in the job's key-value store, replacing any previous value.</summary>
     /// <param name="name">Whatever the ranks agree on, up to 900 bytes in UTF-8.</param>
     /// <param name="value">At most 1 MiB.</param>
     /// <exception cref="InvalidOperationException">The job has one rank: nobody could read it.</exception>
     public Task PostAsync(string name, ReadOnlyMemory<byte> value) => Notes.SetAsync(KeyOf(name), value);
 
-    /// <summary>Reads a value, and waits for it to be left: as long as <see cref="Timeout"/>, or until the job fails.</summary>
+    /// <summary>Reads a value from the job's key-value store, waiting up to <see cref="Timeout"/> for it to be posted.</summary>
     /// <param name="name">What it was left under.</param>
-    /// <exception cref="SkeinException">Nobody has left it in time, or the job has failed, which says why.</exception>
+    /// <exception cref="SkeinException">The value was not posted in time, or the job has failed.</exception>
     /// <exception cref="InvalidOperationException">The job has one rank.</exception>
     public async Task<byte[]> ReadAsync(string name)
     {
@@ -31,7 +31,7 @@ public sealed partial class ProcessGroup
         }
     }
 
-    /// <summary>Takes a value away that nobody reads any more.</summary>
+    /// <summary>Deletes a posted value that is no longer needed.</summary>
     public Task WithdrawAsync(string name) => Notes.DeleteAsync(KeyOf(name));
 
     private Store Notes => job.Store

@@ -58,8 +58,8 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     internal const string WorldName = "world";
 
     /// <summary>
-    /// The group's name in errors and the flight recorder: <c>world</c>, or for a subgroup <c>world.1:0</c>. That is its
-    /// parent's name, which of the parent's splits it came from, counted from 0, and its color.
+    /// The group's name in errors and the flight recorder: <c>world</c>, or for a subgroup <c>PARENT.SPLIT:COLOR</c>, such as
+    /// <c>world.1:0</c>, where SPLIT is the zero-based index of the parent's split.
     /// </summary>
     public string Name => context;
 
@@ -69,23 +69,23 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// <summary>The number of ranks.</summary>
     public int WorldSize => members.Length;
 
-    /// <summary>The ranks that they have in the job, in order of their rank here.</summary>
+    /// <summary>The global rank of each member, indexed by its rank in this group.</summary>
     public IReadOnlyList<int> Members => members;
 
     /// <summary>
-    /// The numbers that the ranks' processes were started with, in order of their rank here: those of the job's ranks, but in an elastic
-    /// job, where ranks are numbered anew in each generation.
+    /// The launch-time process number of each member, indexed by its rank in this group. It equals the global rank except in elastic jobs,
+    /// which renumber ranks in each generation.
     /// </summary>
     public IReadOnlyList<int> Processes => [.. members.Select(member => job.Processes[member])];
 
     /// <summary>
-    /// The number of the job's generation that this group belongs to, from 0: one more whenever its ranks have met again.
+    /// The zero-based generation of the job that this group belongs to. It increases each time the ranks rendezvous again.
     /// </summary>
     public long Generation => job.GenerationNumber;
 
     /// <summary>
-    /// True if processes wait to join an elastic job. Rank 0 knows first; once the ranks have agreed on it they all leave after the same
-    /// step, and join again, as a <see cref="ProcessGroup"/> cannot grow.
+    /// Whether new processes are waiting to join an elastic job. Rank 0 sees this first. A <see cref="ProcessGroup"/> cannot grow, so to
+    /// admit them all ranks must leave after the same step and rejoin.
     /// </summary>
     public bool HasNewcomers => job.HasNewcomers;
 
@@ -96,42 +96,41 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     public int LocalWorldSize { get; }
 
     /// <summary>
-    /// The name of what carries the bytes: <c>shm</c>, <c>tcp</c>, <c>shm+tcp</c>, <c>mpi</c>, <c>in-process</c>, or
-    /// <c>none</c> for a single rank.
+    /// The name of the transport: <c>shm</c>, <c>tcp</c>, <c>shm+tcp</c>, <c>mpi</c>, <c>in-process</c>, or <c>none</c> for a single rank.
     /// </summary>
     public string TransportName => wiring?.Transport.Name ?? "none";
 
     /// <summary>True when its ranks share their cores with others of the job, and so never spin.</summary>
     internal bool IsCrowded => wiring?.IsCrowded ?? false;
 
-    /// <summary>The all-reduce algorithm as it was asked for, for example <c>auto</c>.</summary>
+    /// <summary>The name of the configured all-reduce algorithm, for example <c>auto</c>.</summary>
     public string AlgorithmName => OptionNames.Of(job.Options.Algorithm);
 
-    /// <summary>The all-reduce algorithm that a buffer of this many elements gets, for example <c>ring</c>.</summary>
+    /// <summary>Returns the name of the all-reduce algorithm used for a buffer of this many elements, for example <c>ring</c>.</summary>
     public string AlgorithmOf<T>(int length) where T : unmanaged =>
         OptionNames.Of(AlgorithmFor((long)length * ElementTypes.Of<T>().Size()));
 
     /// <summary>
-    /// The way that the last all-reduce with the <c>direct</c> algorithm took through the memory that the ranks share: <c>one-shot</c>
-    /// (every rank reads all), <c>staged</c> (each reduces a part, from copies) or <c>in-place</c> (in buffers of
-    /// <see cref="AllocateShared{T}"/>); with <c>, streaming</c> while long copies go past the caches, which is faster between cores that
-    /// share none. Null without one.
+    /// The shared-memory variant used by the last <c>direct</c> all-reduce, or null if there was none: <c>one-shot</c> (every rank reads
+    /// all inputs), <c>staged</c> (each rank reduces a part from copies) or <c>in-place</c> (in <see cref="AllocateShared{T}"/> buffers).
+    /// The suffix <c>, streaming</c> means that large copies bypass the CPU caches, which is faster between cores without a shared cache.
     /// </summary>
     public string? MemoryPath => wiring?.Direct?.Path;
 
-    /// <summary>The longest that any wait may take.</summary>
+    /// <summary>The timeout for any blocking operation.</summary>
     public TimeSpan Timeout => job.Options.Timeout;
 
-    /// <summary>Bytes that this rank has sent or, in shared memory, made readable for others, since the group began.</summary>
+    /// <summary>The total bytes this rank has sent, or exposed through shared memory, since the group was created.</summary>
     public long BytesSent => wiring?.BytesSent ?? 0;
 
     /// <summary>
-    /// The time that this rank has spent in collectives since the group began: waiting for the others included, and also while the program
-    /// went on with something else.
+    /// The total time this rank has spent in collectives, including waits for other ranks and collectives running in the background.
     /// </summary>
     public TimeSpan CollectiveTime => new(Volatile.Read(ref busyNanoseconds) / TimeSpan.NanosecondsPerTick);
 
-    /// <summary>Joins the job that a launcher has put this process into; without one, a group of this process alone.</summary>
+    /// <summary>
+    /// Joins the job started by the launcher, like <c>init_process_group</c> in PyTorch. Without a launcher, returns a single-rank group.
+    /// </summary>
     /// <param name="options">Null: from the environment that the launcher has set.</param>
     /// <param name="cancellationToken">Gives up waiting for the other ranks.</param>
     /// <exception cref="RendezvousException">The environment or the addresses are wrong; says which and what to do.</exception>
@@ -141,7 +140,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
         ProcessGroupOptions? options = null, CancellationToken cancellationToken = default) =>
         JoinAsync(options ?? LauncherEnvironment.Read(), null, cancellationToken);
 
-    /// <summary>Makes a job whose ranks are all in this process, for tests and simulation. Each rank needs a thread of its own.</summary>
+    /// <summary>Creates a job whose ranks all run in this process, for tests and simulation. Each rank needs its own thread.</summary>
     /// <param name="worldSize">The number of ranks, at least 1.</param>
     /// <param name="template">Timeout, algorithm and transport; null for the defaults.</param>
     /// <returns>The group of each rank, in rank order; each is disposed by its rank.</returns>
@@ -168,9 +167,8 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     }
 
     /// <summary>
-    /// Cuts the group into subgroups: ranks with the same <paramref name="color"/> are together, ordered by
-    /// <paramref name="key"/> and then by rank. Every rank of this group has to call it, and a subgroup is disposed
-    /// before the group that it came from.
+    /// Splits the group into subgroups of ranks with the same <paramref name="color"/>, ordered by <paramref name="key"/> and then by rank.
+    /// Every rank must call it. Dispose subgroups before their parent.
     /// </summary>
     /// <returns>The subgroup, or null for a rank that gave a negative color.</returns>
     public async Task<ProcessGroup?> SplitAsync(int color, int key)
@@ -189,8 +187,8 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     }
 
     /// <summary>
-    /// Memory for collectives that needs no staging copy. Collective: every rank calls it, in the same order and with
-    /// the same length.
+    /// Allocates a buffer that collectives can use without a staging copy. Every rank must call it, in the same order and with the same
+    /// length.
     /// </summary>
     /// <param name="length">Elements.</param>
     public SharedBuffer<T> AllocateShared<T>(int length) where T : unmanaged
@@ -201,17 +199,16 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     }
 
     /// <summary>
-    /// Tells the other ranks why this one is about to leave: their errors then name the type of <paramref name="error"/> and
-    /// the first line of its message, at most 300 characters. For a program that has failed by itself and disposes its groups;
-    /// a <c>Trainer</c> does so in what it runs. Null takes it back: the error was caught, and the rank goes on. Never blocks.
+    /// Records why this rank is about to leave, so that the other ranks' errors include the type of <paramref name="error"/> and its first
+    /// line (up to 300 characters). Call it before disposing groups after a local failure; a <c>Trainer</c> does so automatically. Pass
+    /// null to clear it if the error was handled. Never blocks.
     /// </summary>
     public void ExplainLeaving(Exception? error) => job.ReportLeaving(error);
 
     /// <summary>
-    /// Leaves the group. On the group that joined the job rank 0 waits, within the timeout, until every rank has come this far,
-    /// and the others wait until rank 0 has heard them. So nobody takes an early end for a loss; after a failure nobody waits.
-    /// Collectives that other threads have begun, blocking or not, end first, as they would without this. Sends and receives
-    /// that are not done fail with <see cref="ObjectDisposedException"/>.
+    /// Leaves the group. For the world group this is a barrier, bounded by the timeout, so that a rank that finishes early is not mistaken
+    /// for a failed one; after a failure it does not wait. Collectives already started by other threads complete first. Pending sends and
+    /// receives fail with <see cref="ObjectDisposedException"/>.
     /// </summary>
     public async ValueTask DisposeAsync()
     {

@@ -4,10 +4,10 @@ using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives;
 
-/// <summary>The ways to carry bytes between ranks.</summary>
+/// <summary>The transports that carry data between ranks.</summary>
 public enum TransportKind : byte
 {
-    /// <summary>Shared memory inside a host, TCP between hosts; MPI when mpirun gave no other rendezvous.</summary>
+    /// <summary>Shared memory within a host and TCP between hosts; MPI under mpirun if no other rendezvous is configured.</summary>
     Auto,
 
     /// <summary>TCP sockets.</summary>
@@ -23,7 +23,7 @@ public enum TransportKind : byte
     InProcess,
 }
 
-/// <summary>The ways to carry out an all-reduce; docs/explanation/collectives.md states steps and bytes of each.</summary>
+/// <summary>The all-reduce algorithms. See docs/explanation/collectives.md for the steps and bytes of each.</summary>
 public enum AllReduceAlgorithm : byte
 {
     /// <summary>Chosen by size, world size and topology from a table that is the same on all ranks.</summary>
@@ -58,76 +58,74 @@ public sealed record ProcessGroupOptions
     public int LocalRank { get; init; }
 
     /// <summary>
-    /// The number of ranks that the job may have, where it goes on with whoever is there; null: always <see cref="WorldSize"/>.
-    /// <see cref="Rank"/> then numbers this process, and <see cref="WorldSize"/> is how many were started at first; what it becomes in a
-    /// generation of the job, <see cref="ProcessGroup.Rank"/> says.
+    /// The allowed range of world sizes for an elastic job, or null for a fixed <see cref="WorldSize"/>. In an elastic job,
+    /// <see cref="Rank"/> is the process number and <see cref="WorldSize"/> the initial number of processes; the current rank is
+    /// <see cref="ProcessGroup.Rank"/>.
     /// </summary>
     public ElasticSize? Elastic { get; init; }
 
-    /// <summary>The number of processes that had this one's place before it, and were lost.</summary>
+    /// <summary>The number of times this process's slot has been restarted after a failure.</summary>
     public int Restarts { get; init; }
 
     /// <summary>The number of ranks on this host.</summary>
     public int LocalWorldSize { get; init; } = 1;
 
     /// <summary>
-    /// The host where rank 0 (or the launcher) hosts the store: a name or an address, or several separated by commas, one of
-    /// which it is.
+    /// The host name or address of the rendezvous store, hosted by rank 0 or the launcher. May be a comma-separated list of candidates.
     /// </summary>
     public string MasterAddress { get; init; } = "127.0.0.1";
 
     /// <summary>The setting that <see cref="MasterAddress"/> was read from, for messages.</summary>
     internal string MasterAddressSetting { get; init; } = "MASTER_ADDR";
 
-    /// <summary>The store's port.</summary>
+    /// <summary>The port of the rendezvous store.</summary>
     public int MasterPort { get; init; }
 
     /// <summary>Names the torchrun that started this process, where its own store holds <see cref="MasterPort"/>; else null.</summary>
     internal string? Agent { get; init; }
 
-    /// <summary>True when the launcher hosts the store, so that rank 0 must not.</summary>
+    /// <summary>Whether the launcher, rather than rank 0, hosts the rendezvous store.</summary>
     public bool StoreHostedByLauncher { get; init; }
 
     /// <summary>A Redis connection string to use as the store instead of the TCP store, or null.</summary>
     public string? RedisStore { get; init; }
 
-    /// <summary>The job's name: what keeps jobs apart that share a Redis store.</summary>
+    /// <summary>The job's name, which separates jobs that share a Redis store.</summary>
     public string JobId { get; init; } = "default";
 
     /// <summary>The job's secret; required when <see cref="WorldSize"/> is over 1, except under MPI, which makes one.</summary>
     public JobSecret? Secret { get; init; }
 
     /// <summary>
-    /// True when the bytes of TCP connections are encrypted, and so safe from being read or changed on the way; the same on all
-    /// ranks. Shared memory and MPI carry theirs in the clear.
+    /// Whether TCP connections are encrypted and tamper-proof. Must be the same on all ranks. Shared memory and MPI traffic is not
+    /// encrypted.
     /// </summary>
     public bool Encryption { get; init; }
 
-    /// <summary>The longest that any wait may take. Default 300 seconds.</summary>
+    /// <summary>The timeout for any blocking operation. Default 300 seconds.</summary>
     public TimeSpan Timeout { get; init; } = TimeSpan.FromSeconds(300);
 
-    /// <summary>The way in which bytes are carried.</summary>
+    /// <summary>The transport between ranks.</summary>
     public TransportKind Transport { get; init; } = TransportKind.Auto;
 
     /// <summary>The all-reduce algorithm.</summary>
     public AllReduceAlgorithm Algorithm { get; init; } = AllReduceAlgorithm.Auto;
 
     /// <summary>
-    /// Names the host for the choice of transport: ranks with the same name share memory. Null for this machine; other
-    /// values serve to try out several hosts on one.
+    /// Overrides the host identity: ranks with the same value communicate through shared memory. Null uses this machine's identity; set it
+    /// to emulate several hosts on one machine.
     /// </summary>
     public string? HostId { get; init; }
 
-    /// <summary>Sends as over this slower network, over TCP whatever the host; null for the network as it is.</summary>
+    /// <summary>Emulates a slower network, using TCP even within a host. Null disables emulation.</summary>
     public NetworkEmulation? Emulation { get; init; }
 
     /// <summary>
-    /// The folder in which each rank keeps its flight recorder, <c>rank-N.recorder</c>; null: it is written on failure and on SIGQUIT, to
-    /// the
-    /// temporary folder.
+    /// The directory for each rank's flight recorder, <c>rank-N.recorder</c>. If null, the recorder is written to the temporary directory
+    /// on failure and on SIGQUIT.
     /// </summary>
     public string? FlightRecorderDirectory { get; init; }
 
-    /// <summary>The log of warnings and failures.</summary>
+    /// <summary>The logger for warnings and failures.</summary>
     public ILogger Logger { get; init; } = NullLogger.Instance;
 }

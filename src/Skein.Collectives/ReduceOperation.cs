@@ -1,6 +1,6 @@
 namespace Skein.Collectives;
 
-/// <summary>The ways to combine the contributions of the ranks, element by element.</summary>
+/// <summary>The element-wise reductions that collectives can apply.</summary>
 /// <remarks>
 /// <see cref="Half"/> and <see cref="BFloat16"/> are combined in single precision and rounded once per step. Sums of
 /// <see cref="Half"/> may overflow, but averages do not: they are off by at most a unit in the last place of the largest

@@ -3,16 +3,16 @@ using System.Buffers;
 namespace Skein.Collectives;
 
 /// <summary>
-/// Memory for collectives, the same length on every rank, that needs no staging copy: it lives in memory that all
-/// ranks of the host have mapped (shared memory), or is pooled, page-aligned native memory (other transports).
-/// Zeroed at first use. Any slice of it may be passed to a collective. Not thread-safe.
+/// A buffer that collectives can use without a staging copy, with the same length on every rank. It is shared memory mapped by all ranks of
+/// the host or, with other transports, pooled page-aligned native memory. Zeroed on first use. Any slice may be passed to a collective. Not
+/// thread-safe.
 /// </summary>
 public sealed unsafe class SharedBuffer<T> : MemoryManager<T> where T : unmanaged
 {
     private readonly Action<nint>? release;
     private T* pointer;
 
-    /// <summary>Lends native memory of one's own to collectives.</summary>
+    /// <summary>Wraps caller-supplied native memory for use in collectives.</summary>
     /// <param name="pointer">The address of the first element, which does not move.</param>
     /// <param name="length">The number of elements.</param>
     /// <param name="release">Gets the address when this is disposed; null where the memory has another owner.</param>
@@ -42,7 +42,7 @@ public sealed unsafe class SharedBuffer<T> : MemoryManager<T> where T : unmanage
     /// <inheritdoc/>
     public override void Unpin() { }
 
-    /// <summary>Gives the memory back for the group's next <see cref="ProcessGroup.AllocateShared{T}"/>.</summary>
+    /// <summary>Returns the memory to the group's pool for reuse by <see cref="ProcessGroup.AllocateShared{T}"/>.</summary>
     public void Dispose() => ((IDisposable)this).Dispose();
 
     /// <inheritdoc/>

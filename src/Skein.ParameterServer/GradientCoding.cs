@@ -1,16 +1,16 @@
 namespace Skein.ParameterServer;
 
-/// <summary>Makes some of a worker's gradients smaller before they are sent. Called once for each push, however often it is sent.</summary>
-/// <param name="parameter">The parameter's place in the list that was opened.</param>
-/// <param name="start">The place in it of the first value.</param>
+/// <summary>Compresses a slice of a worker's gradient before it is sent. Called once per push, even if the push is resent.</summary>
+/// <param name="parameter">The parameter's index in the list passed to Open.</param>
+/// <param name="start">The offset of the slice within the parameter.</param>
 /// <param name="gradient">The values, which stay as they are.</param>
 /// <returns>
-/// What a <see cref="GradientDecoder"/> reads, of at most 64 bytes more than the values have; nothing to send the values themselves.
+/// The payload for a <see cref="GradientDecoder"/>, at most 64 bytes larger than the values; empty to send them uncompressed.
 /// </returns>
 public delegate ReadOnlyMemory<byte> GradientEncoder(int parameter, long start, ReadOnlySpan<float> gradient);
 
-/// <summary>Reads what a <see cref="GradientEncoder"/> has made.</summary>
+/// <summary>Decompresses a payload produced by a <see cref="GradientEncoder"/>.</summary>
 /// <param name="payload">As another process has sent it.</param>
 /// <param name="gradient">Gets as many values as were encoded.</param>
-/// <exception cref="InvalidDataException">No such payload is made of as many values.</exception>
+/// <exception cref="InvalidDataException">The payload is not valid for this number of values.</exception>
 public delegate void GradientDecoder(ReadOnlySpan<byte> payload, Span<float> gradient);

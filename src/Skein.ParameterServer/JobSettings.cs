@@ -3,16 +3,13 @@ using Skein.Collectives;
 
 namespace Skein.ParameterServer;
 
-/// <summary>The settings that all servers and workers of a job agree on; the coordinator hands them to each. Immutable.</summary>
+/// <summary>The settings shared by all servers and workers of a job, distributed by the coordinator. Immutable.</summary>
 public sealed record JobSettings
 {
-    /// <summary>The limit on how far workers may run apart.</summary>
+    /// <summary>The consistency model: <c>bsp</c>, <c>ssp:BOUND</c> or <c>async</c>.</summary>
     public string Consistency { get; init; } = "bsp";
 
-    /// <summary>
-    /// The rule by which a gradient's staleness scales its learning rate; only asynchronous and bounded updates have any
-    /// staleness.
-    /// </summary>
+    /// <summary>The rule by which a gradient's staleness scales its learning rate. It has no effect in synchronous jobs.</summary>
     public string StalenessWeighting { get; init; } = "none";
 
     /// <summary>The optimizer that the servers run.</summary>
@@ -33,34 +30,34 @@ public sealed record JobSettings
     /// <summary>The number of shards.</summary>
     public required int Servers { get; init; }
 
-    /// <summary>The seed that tables' initial rows follow from.</summary>
+    /// <summary>The seed for the initial rows of embedding tables.</summary>
     public long Seed { get; init; }
 
     /// <summary>The number of workers that the job begins with.</summary>
     public required int Workers { get; init; }
 
-    /// <summary>True when workers may come and go.</summary>
+    /// <summary>Whether workers may join and leave during training.</summary>
     public bool Elastic { get; init; }
 
-    /// <summary>The longest wait for another process.</summary>
+    /// <summary>The timeout for waiting on another process, in seconds.</summary>
     public double TimeoutSeconds { get; init; } = 300;
 
-    /// <summary>The rate at which each process's numbers leave, as in <c>100Mbit</c>, for experiments; null for no limit.</summary>
+    /// <summary>The emulated outgoing bandwidth of each process, such as <c>100Mbit</c>; null for no limit.</summary>
     public string? EmulatedBandwidth { get; init; }
 
-    /// <summary>The delay with which they arrive, as in <c>20ms</c>, for experiments; null for no delay.</summary>
+    /// <summary>The emulated network latency, such as <c>20ms</c>; null for no delay.</summary>
     public string? EmulatedLatency { get; init; }
 
-    /// <summary>The line by which a process of this job sends parameters or gradients; null where none is emulated.</summary>
+    /// <summary>Creates the emulated link through which a process sends parameters or gradients; null without network emulation.</summary>
     /// <exception cref="FormatException">There is no such bandwidth or latency.</exception>
     public EmulatedLink? EmulateLink() =>
         NetworkEmulation.Parse(EmulatedBandwidth, EmulatedLatency) is { } network ? new EmulatedLink(network) : null;
 
-    /// <summary>Returns the settings as JSON, which is how the coordinator hands them on.</summary>
+    /// <summary>Serializes the settings as JSON, for distribution by the coordinator.</summary>
     public string ToJson() => JsonSerializer.Serialize(this);
 
-    /// <summary>Reads what <see cref="ToJson"/> returned.</summary>
-    /// <exception cref="JsonException">It is not that.</exception>
+    /// <summary>Deserializes settings produced by <see cref="ToJson"/>.</summary>
+    /// <exception cref="JsonException">The text is not valid settings JSON.</exception>
     public static JobSettings Parse(string json) =>
         JsonSerializer.Deserialize<JobSettings>(json) ?? throw new JsonException("the job settings are null; expected a JSON object");
 }

@@ -3,11 +3,11 @@ using Skein.Collectives;
 namespace Skein.ParameterServer;
 
 /// <summary>
-/// A job with parameter servers failed, or a member of it asked for what the job cannot do. A job's failure is final:
-/// every member gets the same message.
+/// Thrown when a parameter-server job fails, or a worker or server makes an invalid request. A job failure is permanent, and all its
+/// processes receive the same message.
 /// </summary>
 public sealed class ParameterServerException : SkeinException
 {
-    /// <summary>Names the member that failed or waited, and what to do.</summary>
+    /// <summary>Creates the exception with a message that names the worker or server and the remedy.</summary>
     public ParameterServerException(string message, Exception? inner = null) : base(message, inner) { }
 }

@@ -11,7 +11,7 @@ using Skein.ParameterServer.Wire;
 
 namespace Skein.ParameterServer;
 
-/// <summary>The address at which a server listens, and the coordinator with which it registers. Immutable.</summary>
+/// <summary>The listening address and coordinator of a parameter server. Immutable.</summary>
 public sealed record ParameterShardOptions
 {
     /// <summary>The coordinator's host.</summary>
@@ -23,12 +23,12 @@ public sealed record ParameterShardOptions
     /// <summary>The job's secret.</summary>
     public required JobSecret Secret { get; init; }
 
-    /// <summary>The address to listen at, of which workers are told. Default: loopback.</summary>
+    /// <summary>The address to listen on, which is advertised to workers. Default: loopback.</summary>
     public IPAddress Address { get; init; } = IPAddress.Loopback;
 
     /// <summary>
-    /// Its number among the job's servers, from 0: the first are the shards' primaries, the others their backups. Null: the next that is
-    /// free.
+    /// The server's zero-based number, or null for the next free number. The lowest numbers are the shards' primaries, and the rest are
+    /// backups.
     /// </summary>
     public int? Number { get; init; }
 
@@ -36,17 +36,18 @@ public sealed record ParameterShardOptions
     public TimeSpan Timeout { get; init; } = TimeSpan.FromSeconds(300);
 
     /// <summary>
-    /// Makes what reads gradients that are compressed as <see cref="JobSettings.Compression"/> says. Null: the job may not compress them.
+    /// Creates the decoder for the compression named by <see cref="JobSettings.Compression"/>. If null, compressed gradients are not
+    /// supported.
     /// </summary>
     public Func<string, GradientDecoder>? Decoder { get; init; }
 
-    /// <summary>The log; null for none.</summary>
+    /// <summary>The logger, or null to disable logging.</summary>
     public ILogger? Logger { get; init; }
 }
 
 /// <summary>
-/// A server process's part of the parameters: the primary or the backup of one shard, as the coordinator decides. One
-/// thread owns all state and takes one message after the other; streams have threads of their own.
+/// A parameter server: the primary or backup of one shard, as assigned by the coordinator. A single thread owns all state and processes
+/// messages in order; each connection has its own thread.
 /// </summary>
 public sealed class ParameterShard : IAsyncDisposable
 {
@@ -75,7 +76,7 @@ public sealed class ParameterShard : IAsyncDisposable
     private bool serving;
     private long closedReceived, closedSent;
 
-    /// <summary>A server that has not joined its job yet.</summary>
+    /// <summary>Creates a server. Call <see cref="JoinAsync"/> to join the job.</summary>
     public ParameterShard(ParameterShardOptions options)
     {
         ArgumentNullException.ThrowIfNull(options);
@@ -83,15 +84,15 @@ public sealed class ParameterShard : IAsyncDisposable
         logger = options.Logger ?? NullLogger.Instance;
     }
 
-    /// <summary>Ends well when the job has; fails with the job's failure.</summary>
+    /// <summary>A task that completes when the job finishes, or faults with the job's failure.</summary>
     public Task Completion => ended.Task;
 
-    /// <summary>The service that the job's members call at this server, by <see cref="ShardControlClient"/>.</summary>
+    /// <summary>The gRPC service that other processes call through <see cref="ShardControlClient"/>.</summary>
     public ControlService Service => new ShardControl(Statistics).Service;
 
     /// <summary>Starts to listen for workers, and registers with the coordinator; to be called once.</summary>
     /// <param name="controlPort">Where, at <see cref="ParameterShardOptions.Address"/>, <see cref="Service"/> is served.</param>
-    /// <param name="cancellationToken">Gives up.</param>
+    /// <param name="cancellationToken">Cancels the operation.</param>
     /// <exception cref="RendezvousException">The coordinator was not reached, or the address cannot be listened at.</exception>
     /// <exception cref="ParameterServerException">The coordinator refused, or the job has failed.</exception>
     public async Task JoinAsync(int controlPort, CancellationToken cancellationToken = default)

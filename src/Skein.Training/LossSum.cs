@@ -4,10 +4,10 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// A loss that is a mean over something other than samples, in two parts: a sum, and what it is to be divided by. The <see cref="Trainer"/>
-/// adds both up over micro-batches and ranks before it divides, so that the mean is that of the whole batch however it is split.
+/// A loss given as a sum and a normalizer, for means over something other than samples, such as tokens. The <see cref="Trainer"/>
+/// accumulates both over micro-batches and ranks before dividing, so the mean is exact however the batch is split.
 /// </summary>
-/// <param name="Sum">The sum of the terms, a scalar with a graph; 0 where there are none.</param>
+/// <param name="Sum">The sum of the loss terms as a differentiable scalar; 0 if there are no terms.</param>
 /// <param name="Weight">The sum of their weights, such as the number of tokens that count, 0 or more and finite.</param>
 public readonly record struct LossSum(Tensor Sum, double Weight)
 {
@@ -15,11 +15,11 @@ public readonly record struct LossSum(Tensor Sum, double Weight)
     internal IReadOnlyList<(string Name, Func<(double Sum, double Weight)> Measure)> Metrics { get; private init; } = [];
 
     /// <summary>
-    /// The same loss with something else to measure: an evaluation adds both numbers up over all samples, on whichever rank, and tells the
-    /// one divided by the other (<see cref="EvaluationReport.Metrics"/>).
+    /// Returns this loss with an additional evaluation metric. Evaluation accumulates the metric's sum and weight over all samples and
+    /// ranks, and reports their ratio in <see cref="EvaluationReport.Metrics"/>.
     /// </summary>
-    /// <param name="name">The same wherever the loss is computed.</param>
-    /// <param name="measure">Gives a sum over these samples, and what it is to be divided by; not called in training.</param>
+    /// <param name="name">The metric's name; must be the same on every rank and batch.</param>
+    /// <param name="measure">Returns the metric's sum and weight for this batch. Not called during training steps.</param>
     public LossSum WithMetric(string name, Func<(double Sum, double Weight)> measure)
     {
         ArgumentException.ThrowIfNullOrEmpty(name);
@@ -27,7 +27,7 @@ public readonly record struct LossSum(Tensor Sum, double Weight)
         return this with { Metrics = [.. Metrics ?? [], (name, measure)] };
     }
 
-    /// <summary>The loss of a mean over <paramref name="samples"/> samples.</summary>
+    /// <summary>Creates a loss from a mean over <paramref name="samples"/> samples.</summary>
     public static LossSum OfMean(Tensor mean, long samples)
     {
         ArgumentNullException.ThrowIfNull(mean);
@@ -35,11 +35,13 @@ public readonly record struct LossSum(Tensor Sum, double Weight)
         return new LossSum(mean * samples, samples);
     }
 
-    /// <summary>The cross-entropy of the labels that count, as <c>torch.nn.functional.cross_entropy</c> averages it.</summary>
-    /// <param name="output">Scores, [n, classes], [n, …, classes], or as torch has it [n, classes, …].</param>
-    /// <param name="labels">Class numbers, [n] or [n, …]. Where both of the latter fit them, classes are last.</param>
+    /// <summary>Computes the cross-entropy over the non-ignored labels, weighted as in <c>torch.nn.functional.cross_entropy</c>.</summary>
+    /// <param name="output">The logits: [n, classes], [n, …, classes] or [n, classes, …].</param>
+    /// <param name="labels">
+    /// Class indices, [n] or [n, …]. If both layouts of the logits fit, the class dimension is taken to be last.
+    /// </param>
     /// <param name="classWeights">How much each class counts, [classes]. Null: all alike.</param>
-    /// <param name="ignoredLabel">The label of what does not count.</param>
+    /// <param name="ignoredLabel">The label value to ignore, like <c>ignore_index</c> in PyTorch.</param>
     public static LossSum CrossEntropy(Tensor output, Tensor labels, Tensor? classWeights = null, long ignoredLabel = -100)
     {
         ArgumentNullException.ThrowIfNull(output);
@@ -61,22 +63,22 @@ public readonly record struct LossSum(Tensor Sum, double Weight)
 }
 
 /// <summary>
-/// The function that a <see cref="Trainer"/> makes small: a mean over samples, or one that comes as a <see cref="LossSum"/>. For programs
-/// that choose between the two when they run. Immutable.
+/// The loss function that a <see cref="Trainer"/> minimizes, returning either a mean over samples or a <see cref="LossSum"/>. Use it to
+/// choose between the two forms at run time. Immutable.
 /// </summary>
 public sealed class Objective
 {
-    /// <summary>Maps outputs and labels to the mean loss over the batch's samples.</summary>
+    /// <summary>Creates an objective from a function that maps outputs and labels to the batch's mean loss.</summary>
     public Objective(Func<Tensor, Tensor, Tensor> mean)
         : this(mean ?? throw new ArgumentNullException(nameof(mean)), null) { }
 
-    /// <summary>Maps outputs and labels to a sum and its weight; the mean over the whole batch is made small.</summary>
+    /// <summary>Creates an objective from a function that maps outputs and labels to a <see cref="LossSum"/>.</summary>
     public Objective(Func<Tensor, Tensor, LossSum> sum)
         : this(null, sum ?? throw new ArgumentNullException(nameof(sum))) { }
 
     private Objective(Func<Tensor, Tensor, Tensor>? mean, Func<Tensor, Tensor, LossSum>? sum) => (Mean, Sum) = (mean, sum);
 
-    /// <summary>The same, with somebody who sees the value of each batch before it is used: the mean, or the sum.</summary>
+    /// <summary>Returns an objective that also passes each batch's loss (the mean or the sum) to <paramref name="watch"/>.</summary>
     public Objective Watched(Action<Tensor> watch)
     {
         ArgumentNullException.ThrowIfNull(watch);

@@ -26,7 +26,7 @@ public abstract class StepBatch
     /// <summary>The number of samples of this rank's share.</summary>
     public abstract int LocalSize { get; }
 
-    /// <summary>The learning rate of this step, for strategies that do not update in this process.</summary>
+    /// <summary>The learning rate of this step, for strategies whose optimizer runs in another process.</summary>
     public double LearningRate { get; internal set; }
 
     /// <summary>The parameters that get gradients.</summary>
@@ -54,8 +54,8 @@ public abstract class StepBatch
     internal Wishes Wishes { get; set; }
 
     /// <summary>
-    /// The part of the global batch that micro-batch <paramref name="index"/> is, from 0 to 1: the weight of its mean loss. From
-    /// <see cref="MicroBatches"/> on, 0: there is some sample that counts nothing, for ranks that others need in every pass.
+    /// Returns the fraction of the global batch in micro-batch <paramref name="index"/>, which is the weight of its mean loss. From
+    /// <see cref="MicroBatches"/> on it returns 0: those are dummy micro-batches, for ranks that must join every pass.
     /// </summary>
     public double Share(int index) => index < MicroBatches ? (double)SizeOf(index) / GlobalSize : 0;
 
@@ -125,12 +125,12 @@ public abstract class StepBatch
     internal StepOutcome Outcome(float loss) => new(loss, StopRequested, (float)Weight);
 
     /// <summary>
-    /// Runs every micro-batch forward and backward, one graph alive at a time. The gradients add up to those of
-    /// <paramref name="scale"/> times this rank's part of the global mean loss.
+    /// Runs the forward and backward pass of each micro-batch in turn, accumulating the gradient of <paramref name="scale"/> times this
+    /// rank's part of the global mean loss.
     /// </summary>
     /// <param name="scale">What each micro-batch's share is multiplied by.</param>
-    /// <param name="backward">Runs the backward pass from a loss; told whether it is this step's last.</param>
-    /// <param name="passes">At least as many passes, those beyond the micro-batches over what counts nothing.</param>
+    /// <param name="backward">Runs the backward pass for a loss; its second argument is true for the step's last pass.</param>
+    /// <param name="passes">The minimum number of passes; extra passes use dummy micro-batches of weight 0.</param>
     /// <returns><paramref name="scale"/> times this rank's part of the global mean loss.</returns>
     public float RunBackward(double scale, Action<Tensor, bool> backward, int passes = 0)
     {

@@ -11,12 +11,10 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// The way in which several ranks train one model: the line of a program that changes when it is distributed in another way. Every rank
-/// makes the same calls in the same order, on one thread.
+/// Defines how training is distributed across ranks. Every rank must make the same calls in the same order, from one thread.
 /// </summary>
 /// <remarks>
-/// A strategy of one's own is a <see cref="GroupStrategy"/> in most cases, and then has to say no more than what a step is:
-/// <c>samples/OwnStrategy</c> is one.
+/// A custom strategy usually derives from <see cref="GroupStrategy"/> and implements only the step; see <c>samples/OwnStrategy</c>.
 /// </remarks>
 public abstract partial class Strategy : IDisposable, IAsyncDisposable
 {
@@ -27,8 +25,8 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     private ModuleSpans? modules;
 
     /// <summary>
-    /// Joins the job that a launcher has put this process into, with a strategy that leaves it when it is disposed; without a launcher, the
-    /// strategy is for this process alone. For a program that has no other use for the group, which it would have to dispose last.
+    /// Joins the job started by the launcher and creates a strategy that owns the process group and disposes it. Without a launcher, the
+    /// strategy runs in this process alone. Use it when the program needs the group for nothing else.
     /// </summary>
     /// <param name="create">Makes the strategy, as in <c>group => new DataParallel(group)</c>.</param>
     /// <param name="cancellationToken">Ends the wait for the other ranks.</param>
@@ -51,11 +49,11 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     }
 
     /// <summary>
-    /// Joins as <see cref="JoinAsync{T}(Func{ProcessGroup, T}, CancellationToken)"/> does, for a loop of one's own: also
-    /// <see cref="Attach(nn.Module, optim.Optimizer)"/>es the model and its optimizer.
+    /// Joins the job like <see cref="JoinAsync{T}(Func{ProcessGroup, T}, CancellationToken)"/>, and attaches the model and optimizer
+    /// (<see cref="Attach(nn.Module, optim.Optimizer)"/>) for a custom training loop.
     /// </summary>
     /// <param name="create">Makes the strategy, as in <c>group => new DataParallel(group)</c>.</param>
-    /// <param name="model">What is trained.</param>
+    /// <param name="model">The model to train.</param>
     /// <param name="optimizer">Over the model's parameters.</param>
     /// <param name="cancellationToken">Ends the wait for the other ranks.</param>
     public static async Task<T> JoinAsync<T>(
@@ -78,27 +76,27 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         }
     }
 
-    /// <summary>This rank's place among those that share the global batch, from 0. Ranks that divide a model have the same.</summary>
+    /// <summary>The zero-based data-parallel rank. Ranks that hold parts of the same model replica have the same value.</summary>
     public abstract int Rank { get; }
 
-    /// <summary>The number of ranks, or of groups of ranks that divide a model, that share the global batch.</summary>
+    /// <summary>The data-parallel world size: the number of model replicas that share the global batch.</summary>
     public abstract int WorldSize { get; }
 
-    /// <summary>True if this is the one rank of all that is to print and to write files.</summary>
+    /// <summary>Whether this is the single rank of the whole job that should print and write files.</summary>
     public bool IsMain => Rank == 0 && Others.Groups.All(static group => group.Rank == 0);
 
-    /// <summary>The time that the training thread has waited for other ranks since the strategy was made.</summary>
+    /// <summary>The total time that the training thread has waited for other ranks since the strategy was created.</summary>
     public TimeSpan CommunicationTime { get; protected set; }
 
     /// <summary>
-    /// True if the parameters and the optimizer's state are those of whole steps. A step that throws leaves this true if it had changed
-    /// nothing yet; once it is false, only a training that was saved before can go on, with a new strategy.
+    /// Whether the parameters and optimizer state reflect only completed steps. It becomes false if a step throws after modifying them;
+    /// training can then continue only from a checkpoint, with a new strategy.
     /// </summary>
     public bool IsConsistent { get; private set; } = true;
 
     /// <summary>
-    /// Makes the ranks' models one: to be called before the first step. A later call with the same model, as a <see cref="Trainer"/> makes
-    /// at the beginning of each fit, takes in what has changed since: which parameters are trained, and values that were put into it.
+    /// Synchronizes the model across ranks; call it before the first step. Calling it again with the same model, as a <see cref="Trainer"/>
+    /// does before each fit, picks up newly frozen or unfrozen parameters and newly loaded values.
     /// </summary>
     /// <exception cref="InvalidOperationException">The ranks' models differ, or another model is attached already.</exception>
     public void Attach(nn.Module model)
@@ -117,12 +115,16 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     }
 
     /// <summary>
-    /// Attaches a model, and lets its optimizer update what this rank has of it from now on. With parameters in half precision, one over
-    /// <see cref="OptimizedParameters"/> updates copies in single precision instead.
+    /// Attaches a model and redirects its optimizer to the parameters or shards that this rank updates. For half-precision models, an
+    /// optimizer created from <see cref="OptimizedParameters"/> updates FP32 master weights instead.
     /// </summary>
-    /// <param name="model">As above.</param>
-    /// <param name="optimizer">One of TorchSharp's, new, over the model's parameters; its groups and their options stay.</param>
-    /// <exception cref="NotSupportedException">The parameters are divided, and the optimizer cannot go over to parts of them.</exception>
+    /// <param name="model">The model to train.</param>
+    /// <param name="optimizer">
+    /// A new TorchSharp optimizer over the model's parameters; its parameter groups and their options are kept.
+    /// </param>
+    /// <exception cref="NotSupportedException">
+    /// The parameters are sharded, and the optimizer cannot be redirected to the shards.
+    /// </exception>
     public void Attach(nn.Module model, optim.Optimizer optimizer)
     {
         ArgumentNullException.ThrowIfNull(optimizer);
@@ -134,13 +136,12 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     }
 
     /// <summary>
-    /// Returns this rank's part of a batch that all ranks have: a loop of one's own then goes through its data as in one process, and the
-    /// ranks share each step.
+    /// Returns this rank's slice of a global batch, so that a custom training loop can iterate over its data as in a single process.
     /// </summary>
     /// <param name="batch">The same on every rank, of any shape.</param>
-    /// <param name="dimension">The dimension that counts the samples.</param>
+    /// <param name="dimension">The batch dimension.</param>
     /// <returns>
-    /// A view; the first ranks have one sample more where the batch does not divide, and the last none where it has too few.
+    /// A view of the batch. If it does not divide evenly, the first ranks get one extra sample, and the last ranks may get none.
     /// </returns>
     public Tensor PartOf(Tensor batch, int dimension = 0)
     {
@@ -150,8 +151,10 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     }
 
     /// <inheritdoc cref="PartOf(Tensor, int)"/>
-    /// <param name="batch">The same samples on every rank, to be put together afterwards.</param>
-    /// <returns>The first ranks have one sample more where the batch does not divide, and the last none where it has too few.</returns>
+    /// <param name="batch">The samples of the global batch before collation; the same on every rank.</param>
+    /// <returns>
+    /// This rank's samples. If the batch does not divide evenly, the first ranks get one extra, and the last ranks may get none.
+    /// </returns>
     public IReadOnlyList<T> PartOf<T>(IReadOnlyList<T> batch)
     {
         ArgumentNullException.ThrowIfNull(batch);
@@ -162,7 +165,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     /// <summary>The optimizer that updates what this rank has of the model already; null where only the model was attached.</summary>
     internal optim.Optimizer? AttachedOptimizer { get; private set; }
 
-    /// <summary>The parameters that this rank's optimizer is to update, each once. Attaches the model, if that is not done.</summary>
+    /// <summary>Returns the distinct parameters that this rank's optimizer should update. Attaches the model if necessary.</summary>
     public OptimizedParameters OptimizedParameters(nn.Module model)
     {
         ArgumentNullException.ThrowIfNull(model);
@@ -171,18 +174,16 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     }
 
     /// <summary>
-    /// Takes the place of <c>optimizer.step()</c> in a loop of one's own, after the backward passes. The gradient is the sum of the ranks'
-    /// gradients divided by the sum of their weights; where ranks step by themselves, each divides by its own. So a loss that is a mean
-    /// over equally many samples on every rank needs no weight, and one that is a sum over n of them has the weight n.
+    /// Replaces <c>optimizer.step()</c> in a custom training loop: synchronizes the gradients and updates the parameters. The gradient is
+    /// the sum over ranks divided by the sum of their weights (or by the local weight, if ranks step independently). A mean loss over equal
+    /// local batches needs no weight; a loss summed over n samples has weight n.
     /// </summary>
-    /// <param name="optimizer">The attached one, or one over <see cref="OptimizedParameters"/>.</param>
-    /// <param name="weight">What this rank's gradients count, from 0.</param>
-    /// <param name="maxNorm">
-    /// The largest norm that the gradient of the whole model may have; larger ones are scaled down. Null: not clipped.
-    /// </param>
-    /// <param name="maxValue">The largest absolute value of an element of the gradient; larger ones become it. Null: not clipped.</param>
-    /// <param name="stop">Whether this rank wants to end.</param>
-    /// <returns>Whether all ranks are to end after this step, since one wants to.</returns>
+    /// <param name="optimizer">The attached optimizer, or one created from <see cref="OptimizedParameters"/>.</param>
+    /// <param name="weight">The weight of this rank's gradients, 0 or more.</param>
+    /// <param name="maxNorm">The norm to clip the whole model's gradient to, or null for no clipping.</param>
+    /// <param name="maxValue">The absolute value to clip each gradient element to, or null for no clipping.</param>
+    /// <param name="stop">Whether this rank requests a stop.</param>
+    /// <returns>Whether any rank requested a stop, in which case all ranks should stop after this step.</returns>
     public bool Step(optim.Optimizer optimizer, double weight = 1, double? maxNorm = null, double? maxValue = null, bool stop = false)
     {
         ArgumentNullException.ThrowIfNull(optimizer);
@@ -212,7 +213,8 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     }
 
     /// <summary>
-    /// Ends a fit, or a loop of one's own, after its last step: the model takes its final parameters and buffers, the same on every rank.
+    /// Finishes training: gives the model its final parameters and buffers, identical on every rank. Call it after the last step of a
+    /// custom training loop.
     /// </summary>
     public void Complete()
     {
@@ -235,9 +237,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         }
     }
 
-    /// <summary>
-    /// Leaves the job, as one who has done its part, and frees the strategy's memory. A process group that it was given stays open.
-    /// </summary>
+    /// <summary>Leaves the job cleanly and frees the strategy's memory. A process group supplied by the caller stays open.</summary>
     public async ValueTask DisposeAsync()
     {
         await LeaveAsync().ConfigureAwait(false);
@@ -255,32 +255,29 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         GC.SuppressFinalize(this);
     }
 
-    /// <summary>
-    /// Told by <see cref="Attach(nn.Module)"/> of the model: what the strategy keeps for each trained parameter is to be made, or to be
-    /// made anew.
-    /// </summary>
+    /// <summary>Called by <see cref="Attach(nn.Module)"/> so that the strategy can create or rebuild its per-parameter state.</summary>
     /// <param name="model">The model, which may have been attached before.</param>
-    /// <param name="isChanged">Whether others of its parameters are trained than before; at first true.</param>
+    /// <param name="isChanged">Whether the set of trainable parameters has changed; true on the first call.</param>
     protected virtual void Prepare(nn.Module model, bool isChanged) { }
 
     /// <summary>
-    /// Makes one step: <see cref="TrainingStep.Backward(double)"/>, what the ranks do with the gradients, and
-    /// <see cref="TrainingStep.Update"/>. What throws before the update leaves the parameters as they were.
+    /// Runs one training step: <see cref="TrainingStep.Backward(double)"/>, gradient synchronization, then
+    /// <see cref="TrainingStep.Update"/>. An exception before the update leaves the parameters unchanged.
     /// </summary>
-    /// <returns>What the ranks have agreed on.</returns>
+    /// <returns>The step's outcome after synchronization.</returns>
     protected abstract StepOutcome Step(TrainingStep step);
 
     /// <summary>
-    /// Replaces each value by its sum over the global batch's parts: ranks of one part that hold the same model count once. Collective.
+    /// Sums each value in place across the data-parallel ranks, counting each model replica once. All ranks must call it.
     /// </summary>
     protected internal abstract void Sum(Span<double> values);
 
-    /// <summary>After the last step of a fit: the model takes its final parameters, the same on every rank.</summary>
+    /// <summary>Called after the last step of a fit to give the model its final parameters, identical on every rank.</summary>
     protected internal virtual void Finish() { }
 
     /// <summary>
-    /// Returns what else this rank has to remember from one step to the next: the attached model's buffers, and what the strategy keeps
-    /// besides the parameters and the optimizer's state.
+    /// Returns the additional state to checkpoint besides parameters and optimizer state: the attached model's buffers and the strategy's
+    /// own tensors.
     /// </summary>
     public virtual IEnumerable<StateTensor> State(nn.Module model)
     {

@@ -7,14 +7,14 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Trains any module on batches of any type. The same program trains in one process or on many ranks: only <see cref="Strategy"/> changes.
-/// Each call runs on one thread of its own from start to end, because TorchSharp's dispose scopes belong to a thread; one call at a time.
+/// Trains any module on batches of any type. The same program runs in one process or on many ranks: only <see cref="Strategy"/> changes.
+/// Each call runs on a dedicated thread, because TorchSharp's dispose scopes are per thread; make one call at a time.
 /// </summary>
-/// <typeparam name="TBatch">What the loss gets: some samples at once.</typeparam>
+/// <typeparam name="TBatch">The batch type, which is passed to the loss function.</typeparam>
 /// <remarks>
-/// The loss runs the model, so strategies that have to do so themselves refuse it: <see cref="PipelineParallel"/>, and
-/// <see cref="TensorParallel"/> with a divided head. <see cref="Trainer"/> is the form for them, and the shorter one where a model maps one
-/// tensor to another.
+/// The loss function runs the model, so this class does not support strategies that must run it themselves: <see cref="PipelineParallel"/>,
+/// and <see cref="TensorParallel"/> with a sharded head. Use <see cref="Trainer"/> for those, and for any model that maps one tensor to
+/// another.
 /// </remarks>
 public partial class Trainer<TBatch>
 {
@@ -28,37 +28,41 @@ public partial class Trainer<TBatch>
     private IReadOnlyList<BackwardFailure> failures = [];
     private bool hasExplained;
 
-    /// <summary>A trainer of <paramref name="model"/>; it owns none of its arguments.</summary>
-    /// <param name="model">The module; its parameters say on which device training runs.</param>
-    /// <param name="optimizer">An optimizer over the model's parameters. One that layers share is updated once a step.</param>
+    /// <summary>Creates a trainer for <paramref name="model"/>. The caller keeps ownership of all arguments.</summary>
+    /// <param name="model">The model; training runs on the device of its parameters.</param>
+    /// <param name="optimizer">An optimizer over the model's parameters. A tied parameter is updated once per step.</param>
     /// <param name="loss">Runs the model on a batch, and returns the mean loss over its samples.</param>
     public Trainer(nn.Module model, optim.Optimizer optimizer, Func<TBatch, Tensor> loss)
         : this(model, Checked(optimizer), null, new BatchObjective<TBatch>(Checked(loss), null)) { }
 
     /// <inheritdoc cref="Trainer{TBatch}(nn.Module, optim.Optimizer, Func{TBatch, Tensor})"/>
-    /// <param name="model">The module; its parameters say on which device training runs.</param>
+    /// <param name="model">The model; training runs on the device of its parameters.</param>
     /// <param name="optimizer">An optimizer over the model's parameters.</param>
-    /// <param name="loss">Runs the model on a batch, and returns a sum and its weight; the mean over the whole step is made small.</param>
+    /// <param name="loss">
+    /// Runs the model on a batch and returns a loss sum and its weight; the mean over the whole step is minimized.
+    /// </param>
     public Trainer(nn.Module model, optim.Optimizer optimizer, Func<TBatch, LossSum> loss)
         : this(model, Checked(optimizer), null, new BatchObjective<TBatch>(null, Checked(loss))) { }
 
     /// <summary>
-    /// A trainer that makes its optimizer when the strategy has said which parameters this rank updates: for strategies that
-    /// divide them among the ranks, and for models in half precision, whose optimizer works on copies in single precision.
+    /// Creates a trainer with an optimizer factory, which receives the parameters that this rank updates. Use it with sharding strategies,
+    /// and with half-precision models, whose optimizer updates FP32 master weights.
     /// </summary>
-    /// <param name="model">The module; its parameters say on which device training runs.</param>
+    /// <param name="model">The model; training runs on the device of its parameters.</param>
     /// <param name="createOptimizer">
-    /// Makes the optimizer over the given parameters; called once, in the first fit. What is unfrozen before a later one comes into its
-    /// first group.
+    /// Creates the optimizer from the given parameters; called once, in the first fit. Parameters unfrozen before a later fit join its
+    /// first parameter group.
     /// </param>
     /// <param name="loss">Runs the model on a batch, and returns the mean loss over its samples.</param>
     public Trainer(nn.Module model, Func<OptimizedParameters, optim.Optimizer> createOptimizer, Func<TBatch, Tensor> loss)
         : this(model, null, Checked(createOptimizer), new BatchObjective<TBatch>(Checked(loss), null)) { }
 
     /// <inheritdoc cref="Trainer{TBatch}(nn.Module, Func{OptimizedParameters, optim.Optimizer}, Func{TBatch, Tensor})"/>
-    /// <param name="model">The module; its parameters say on which device training runs.</param>
+    /// <param name="model">The model; training runs on the device of its parameters.</param>
     /// <param name="createOptimizer">Makes the optimizer over the given parameters; called once, in the first fit.</param>
-    /// <param name="loss">Runs the model on a batch, and returns a sum and its weight; the mean over the whole step is made small.</param>
+    /// <param name="loss">
+    /// Runs the model on a batch and returns a loss sum and its weight; the mean over the whole step is minimized.
+    /// </param>
     public Trainer(nn.Module model, Func<OptimizedParameters, optim.Optimizer> createOptimizer, Func<TBatch, LossSum> loss)
         : this(model, null, Checked(createOptimizer), new BatchObjective<TBatch>(null, Checked(loss))) { }
 
@@ -73,89 +77,76 @@ public partial class Trainer<TBatch>
         this.objective = objective;
     }
 
-    /// <summary>The optimizer, the caller's to dispose; null before the first fit where the trainer makes it.</summary>
+    /// <summary>The optimizer, which the caller must dispose. With an optimizer factory, it is null until the first fit.</summary>
     public optim.Optimizer? Optimizer { get; private set; }
 
-    /// <summary>The way in which ranks share the work. Default: one process.</summary>
+    /// <summary>The distribution strategy. Default: a single process.</summary>
     public Strategy Strategy { get; init; } = new SingleProcess();
 
-    /// <summary>Samples per optimizer step, over all ranks, 1 or more. Default 64.</summary>
+    /// <summary>The global batch size: samples per optimizer step across all ranks, 1 or more. Default 64.</summary>
     public int BatchSize { get; init; } = 64;
 
     /// <summary>
-    /// Into how many micro-batches each rank splits its share of a step, to save memory, 1 or more. The result is the same.
+    /// The number of micro-batches that each rank accumulates per step, 1 or more. It saves memory without changing the result.
     /// </summary>
     public int GradientAccumulation { get; init; } = 1;
 
-    /// <summary>
-    /// The number of steps whose samples are read, on other threads, while one trains: 0 or more. Data in memory are not read ahead.
-    /// Default 2.
-    /// </summary>
+    /// <summary>The number of steps to prefetch on background threads, 0 or more. In-memory data is not prefetched. Default 2.</summary>
     public int StepsAhead { get; init; } = 2;
 
-    /// <summary>The largest norm that the gradient of the whole model may have; larger ones are scaled down. Null: not clipped.</summary>
+    /// <summary>The norm to clip the whole model's gradient to, like <c>clip_grad_norm_</c>. Null disables clipping.</summary>
     public double? MaxGradientNorm { get; init; }
 
-    /// <summary>
-    /// The largest absolute value that an element of the gradient may have; larger ones become it, before any norm is taken. Null: not
-    /// clipped.
-    /// </summary>
+    /// <summary>The absolute value to clip each gradient element to, before norm clipping. Null disables clipping.</summary>
     public double? MaxGradientValue { get; init; }
 
-    /// <summary>The most optimizer steps in one fit, 1 or more. Null: as many as the epochs have.</summary>
+    /// <summary>The maximum number of optimizer steps per fit, 1 or more. Null means no limit.</summary>
     public long? MaxSteps { get; init; }
 
     /// <summary>
-    /// The training's place in its data: what the next fit goes on from, with the samples, the learning rate and the epoch that come next.
-    /// A trainer that takes over from another one is told by it where that has ended; what the optimizer and the model have learned, its
-    /// caller restores, or <see cref="Restore"/> does all of it. Not to be set while a call is under way; the same on every rank.
+    /// The position from which the next fit continues: it determines the next samples, learning rate and epoch. Setting it does not restore
+    /// the model or optimizer; <see cref="Restore"/> restores everything. Do not set it during a call. Must be the same on every rank.
     /// </summary>
     public TrainingPosition Position { get; set; }
 
     /// <summary>Seeds the order of the samples; the same on every rank.</summary>
     public long Seed { get; init; }
 
-    /// <summary>
-    /// True (the default) if every epoch has the samples in another order; else it is the data's own. The same on every rank.
-    /// </summary>
+    /// <summary>Whether to reshuffle the samples every epoch. Default true. Must be the same on every rank.</summary>
     public bool Shuffle { get; init; } = true;
 
     /// <summary>
-    /// True if the last batch of an epoch is left out where it would be smaller than the others. Default false: it counts by its samples.
-    /// The same on every rank.
+    /// Whether to drop an incomplete last batch. Default false: the batch is weighted by its size. Must be the same on every rank.
     /// </summary>
     public bool DropLast { get; init; }
 
     /// <summary>
-    /// The way in which the data are divided into shares that each rank keeps. Null: every rank takes a part of each global batch of the
-    /// whole.
+    /// Partitions the data so that each rank trains on a fixed subset. If null, each rank takes a slice of every global batch.
     /// </summary>
     public DataPartition? Partition { get; init; }
 
     /// <summary>
-    /// The learning rate of each step, counted from 0 over all fits of this trainer; set before the step in every parameter group. Null:
-    /// left alone.
+    /// Maps the zero-based step, counted across all fits, to the learning rate of every parameter group. Null leaves the optimizer's rate
+    /// unchanged.
     /// </summary>
     public Func<long, double>? LearningRate { get; init; }
 
-    /// <summary>Makes a schedule of TorchSharp over the optimizer, which advances after every step. Null: none.</summary>
+    /// <summary>Creates a TorchSharp learning-rate scheduler that advances after every step. Null for none.</summary>
     public Func<optim.Optimizer, optim.lr_scheduler.LRScheduler>? Scheduler { get; init; }
 
     /// <summary>
-    /// Makes a schedule of TorchSharp over the optimizer, which advances after every epoch. A <c>ReduceLROnPlateau</c> looks at each
-    /// evaluation of <see cref="Validation"/>, or without at each epoch's mean loss, where ranks train by themselves that of this rank.
-    /// Null: none.
+    /// Creates a TorchSharp learning-rate scheduler that advances after every epoch. A <c>ReduceLROnPlateau</c> monitors each
+    /// <see cref="Validation"/> result or, without validation, each epoch's mean loss (this rank's, if ranks train independently). Null for
+    /// none.
     /// </summary>
     public Func<optim.Optimizer, optim.lr_scheduler.LRScheduler>? EpochScheduler { get; init; }
 
-    /// <summary>
-    /// Makes each step's computation last this many times as long, 1 or more: a slow machine, for experiments. Default 1.
-    /// </summary>
+    /// <summary>Slows each step's computation by this factor, 1 or more, to emulate a straggler. Default 1.</summary>
     public double Slowdown { get; init; } = 1;
 
     /// <summary>
-    /// After every so many steps, 1 or more, the ranks compare hashes of the parameters and the optimizer's state that they have in common,
-    /// and the fit ends with a <see cref="ReplicaMismatchException"/> where these have come apart. The same on every rank. Null: never.
+    /// The interval, in steps (1 or more), at which ranks compare hashes of their replicated parameters and optimizer state. A mismatch
+    /// ends the fit with a <see cref="ReplicaMismatchException"/>. Must be the same on every rank. Null disables the check.
     /// </summary>
     /// <exception cref="ArgumentOutOfRangeException">It is below 1.</exception>
     public long? VerifyReplicas
@@ -169,24 +160,22 @@ public partial class Trainer<TBatch>
     }
 
     /// <summary>
-    /// Finds where a loss or gradient that is no number comes from: the fit ends with a <see cref="NonFiniteValueException"/> that names
-    /// the layer, the rank, the step and the samples. Looking at what every module returns takes a part of the time, so this is for a run
-    /// that has gone wrong.
+    /// Whether to trace a NaN or infinite loss or gradient to its source. The fit then ends with a <see cref="NonFiniteValueException"/>
+    /// that names the layer, rank, step and samples. Checking every module's output is slow, so enable it only for debugging.
     /// </summary>
     public bool DetectAnomaly { get; init; }
 
-    /// <summary>The time that a plan expects of a step, above 0, for <see cref="StepInfo.TimesPlanned"/>. Default null: none.</summary>
+    /// <summary>The predicted step time, greater than 0, used to compute <see cref="StepInfo.TimesPlanned"/>. Default null.</summary>
     public TimeSpan? PlannedStep { get; init; }
 
-    /// <summary>Called on the training thread after every optimizer step, when <see cref="Position"/> counts it.</summary>
+    /// <summary>Called on the training thread after every optimizer step, once <see cref="Position"/> has advanced.</summary>
     public Action<StepInfo>? StepCompleted { get; init; }
 
     /// <summary>
-    /// Trains for <paramref name="epochs"/> passes over <paramref name="trainingData"/>, or until <see cref="MaxSteps"/>.
-    /// Every rank calls it with the same data. A later fit goes on at <see cref="Position"/>, where the last one has ended: with the next
-    /// epoch's order of samples, or with the rest of one that was cut short, and with the next step of <see cref="LearningRate"/>. Modules
-    /// that are in evaluation mode stay in it, unless the whole model is; afterwards all have the mode that they had. The model's
-    /// parameters and buffers are then the same on all ranks.
+    /// Trains for <paramref name="epochs"/> epochs over <paramref name="trainingData"/>, or until <see cref="MaxSteps"/>. Every rank must
+    /// call it with the same data. A later fit resumes at <see cref="Position"/>, continuing the sample order (mid-epoch if necessary) and
+    /// the <see cref="LearningRate"/> schedule. Submodules in evaluation mode stay in it, unless the whole model is in evaluation mode; all
+    /// modes are restored afterwards. On return, parameters and buffers are identical on all ranks.
     /// </summary>
     /// <exception cref="TrainingCanceledException">
     /// Some rank's token was cancelled: all ranks end after the same step, with equal parameters.
@@ -202,7 +191,7 @@ public partial class Trainer<TBatch>
     }
 
     /// <summary>
-    /// Measures the model on <paramref name="data"/>, split over the ranks; every rank calls it and gets the same report.
+    /// Evaluates the model on <paramref name="data"/>, sharded across the ranks. Every rank must call it, and gets the same report.
     /// </summary>
     public Task<EvaluationReport> EvaluateAsync(Dataset<TBatch> data, CancellationToken cancellationToken = default)
     {

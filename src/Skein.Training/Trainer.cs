@@ -8,30 +8,30 @@ namespace Skein.Training;
 /// </summary>
 public sealed class Trainer : Trainer<(Tensor Features, Tensor Labels)>
 {
-    /// <summary>A trainer of <paramref name="model"/>; it owns none of its arguments.</summary>
-    /// <param name="model">The module; its parameters say on which device training runs.</param>
-    /// <param name="optimizer">An optimizer over the model's parameters. One that layers share is updated once a step.</param>
+    /// <summary>Creates a trainer for <paramref name="model"/>. The caller keeps ownership of all arguments.</summary>
+    /// <param name="model">The model; training runs on the device of its parameters.</param>
+    /// <param name="optimizer">An optimizer over the model's parameters. A tied parameter is updated once per step.</param>
     /// <param name="loss">Maps outputs and labels to the mean loss over the batch's samples.</param>
     public Trainer(nn.Module<Tensor, Tensor> model, optim.Optimizer optimizer, Func<Tensor, Tensor, Tensor> loss)
         : base(model, Checked(optimizer), null, new OutputObjective(model, new Objective(loss))) { }
 
     /// <inheritdoc cref="Trainer(nn.Module{Tensor, Tensor}, optim.Optimizer, Func{Tensor, Tensor, Tensor})"/>
-    /// <param name="model">The module; its parameters say on which device training runs.</param>
+    /// <param name="model">The model; training runs on the device of its parameters.</param>
     /// <param name="optimizer">An optimizer over the model's parameters.</param>
-    /// <param name="loss">Maps outputs and labels to a sum and its weight; the mean over the whole batch is made small.</param>
+    /// <param name="loss">Maps outputs and labels to a loss sum and its weight; the mean over the whole batch is minimized.</param>
     public Trainer(nn.Module<Tensor, Tensor> model, optim.Optimizer optimizer, Func<Tensor, Tensor, LossSum> loss)
         : base(model, Checked(optimizer), null, new OutputObjective(model, new Objective(loss))) { }
 
     /// <inheritdoc cref="Trainer(nn.Module{Tensor, Tensor}, optim.Optimizer, Func{Tensor, Tensor, Tensor})"/>
-    /// <exception cref="ArgumentException">The loss has parameters of its own that require a gradient; names one.</exception>
+    /// <exception cref="ArgumentException">The loss module has trainable parameters.</exception>
     public Trainer(nn.Module<Tensor, Tensor> model, optim.Optimizer optimizer, nn.Module<Tensor, Tensor, Tensor> loss)
         : this(model, optimizer, FunctionOf(loss)) { }
 
     /// <inheritdoc cref="Trainer{TBatch}(nn.Module, Func{OptimizedParameters, optim.Optimizer}, Func{TBatch, Tensor})"/>
-    /// <param name="model">The module; its parameters say on which device training runs.</param>
+    /// <param name="model">The model; training runs on the device of its parameters.</param>
     /// <param name="createOptimizer">
-    /// Makes the optimizer over the given parameters; called once, in the first fit. What is unfrozen before a later one comes into its
-    /// first group.
+    /// Creates the optimizer from the given parameters; called once, in the first fit. Parameters unfrozen before a later fit join its
+    /// first parameter group.
     /// </param>
     /// <param name="loss">Maps outputs and labels to the mean loss over the batch's samples.</param>
     public Trainer(
@@ -39,28 +39,27 @@ public sealed class Trainer : Trainer<(Tensor Features, Tensor Labels)>
         : base(model, null, Checked(createOptimizer), new OutputObjective(model, new Objective(loss))) { }
 
     /// <inheritdoc cref="Trainer{TBatch}(nn.Module, Func{OptimizedParameters, optim.Optimizer}, Func{TBatch, Tensor})"/>
-    /// <param name="model">The module; its parameters say on which device training runs.</param>
+    /// <param name="model">The model; training runs on the device of its parameters.</param>
     /// <param name="createOptimizer">Makes the optimizer over the given parameters; called once, in the first fit.</param>
-    /// <param name="loss">Maps outputs and labels to a sum and its weight; the mean over the whole batch is made small.</param>
+    /// <param name="loss">Maps outputs and labels to a loss sum and its weight; the mean over the whole batch is minimized.</param>
     public Trainer(
         nn.Module<Tensor, Tensor> model, Func<OptimizedParameters, optim.Optimizer> createOptimizer, Func<Tensor, Tensor, LossSum> loss)
         : base(model, null, Checked(createOptimizer), new OutputObjective(model, new Objective(loss))) { }
 
     /// <inheritdoc cref="Trainer{TBatch}(nn.Module, Func{OptimizedParameters, optim.Optimizer}, Func{TBatch, Tensor})"/>
-    /// <param name="model">The module; its parameters say on which device training runs.</param>
+    /// <param name="model">The model; training runs on the device of its parameters.</param>
     /// <param name="createOptimizer">Makes the optimizer over the given parameters; called once, in the first fit.</param>
     /// <param name="objective">The loss, of either kind.</param>
     public Trainer(nn.Module<Tensor, Tensor> model, Func<OptimizedParameters, optim.Optimizer> createOptimizer, Objective objective)
         : base(model, null, Checked(createOptimizer), new OutputObjective(model, Checked(objective))) { }
 
     /// <summary>
-    /// Gives the model's outputs for all samples of <paramref name="data"/>, whose labels do not matter, with every strategy. The ranks
-    /// share the samples out in batches of <see cref="Trainer{TBatch}.BatchSize"/>. The model may be frozen, and need not have been
-    /// trained.
+    /// Returns the model's outputs for all samples of <paramref name="data"/>, ignoring labels. Works with every strategy: the ranks share
+    /// batches of <see cref="Trainer{TBatch}.BatchSize"/>. The model may be frozen or untrained.
     /// </summary>
-    /// <param name="data">The same on every rank, which all call this.</param>
-    /// <param name="cancellationToken">Ends it on all ranks.</param>
-    /// <returns>[n, …] in the order of the data, on every rank, in the machine's memory; the caller's to dispose.</returns>
+    /// <param name="data">The dataset. Every rank must call this method with the same data.</param>
+    /// <param name="cancellationToken">Cancels the prediction on all ranks.</param>
+    /// <returns>The outputs [n, …] in dataset order, in CPU memory on every rank. The caller must dispose them.</returns>
     public Task<Tensor> PredictAsync(Data.Dataset<(Tensor Features, Tensor Labels)> data, CancellationToken cancellationToken = default) =>
         Predict(data, static batch => batch.Features, cancellationToken);
 

@@ -2,7 +2,7 @@ using Skein.Training.Data;
 
 namespace Skein.Training;
 
-/// <summary>A training's place in its data: what its next step is.</summary>
+/// <summary>The progress of a training run: the epoch, step and sample counts from which the next step continues.</summary>
 public readonly record struct TrainingPosition
 {
     /// <summary>The length of <see cref="ToNumbers"/>.</summary>
@@ -11,19 +11,19 @@ public readonly record struct TrainingPosition
     /// <summary>The epoch of the next step, from 0.</summary>
     public int Epoch { get; init; }
 
-    /// <summary>The steps of that epoch that have been done.</summary>
+    /// <summary>The number of steps completed in the current epoch.</summary>
     public int Step { get; init; }
 
-    /// <summary>The samples of that epoch that have been used, over all ranks.</summary>
+    /// <summary>The number of samples consumed in the current epoch, across all ranks.</summary>
     public long Samples { get; init; }
 
-    /// <summary>All steps that have been done, in all epochs.</summary>
+    /// <summary>The number of steps completed in all epochs.</summary>
     public long TotalSteps { get; init; }
 
-    /// <summary>All samples that have been used, over all ranks.</summary>
+    /// <summary>The number of samples consumed in all epochs, across all ranks.</summary>
     public long TotalSamples { get; init; }
 
-    /// <summary>The position after some steps from the beginning.</summary>
+    /// <summary>Returns the position after the given number of steps from the start of training.</summary>
     /// <param name="steps">From 0.</param>
     /// <param name="samples">The number of samples of an epoch, 1 or more.</param>
     /// <param name="batchSize">The samples of a step, over all ranks, 1 or more.</param>
@@ -35,7 +35,7 @@ public readonly record struct TrainingPosition
         return default(TrainingPosition).After(steps, new DistributedSampler(samples, batchSize, 0, 1, shuffle: false));
     }
 
-    /// <summary>The position some steps later, of epochs that are the sampler's.</summary>
+    /// <summary>Returns the position <paramref name="steps"/> steps after this one, using the sampler's epoch length.</summary>
     public TrainingPosition After(long steps, DistributedSampler sampler)
     {
         ArgumentOutOfRangeException.ThrowIfNegative(steps);

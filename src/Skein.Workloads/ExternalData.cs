@@ -1,21 +1,21 @@
 namespace Skein.Workloads;
 
-/// <summary>Data that are no part of Skein: files on this machine, or elsewhere until they are fetched. Thread-safe.</summary>
-/// <param name="Name">What they are, for people.</param>
+/// <summary>A dataset that is not bundled with Skein and is downloaded on demand. Thread-safe.</summary>
+/// <param name="Name">The dataset's display name.</param>
 /// <param name="Find">
-/// Returns the folder on this machine that holds them, or null: then they have to be fetched. Throws
-/// <see cref="FileNotFoundException"/> when the user named a folder that lacks some.
+/// Returns the local directory that holds the files, or null if they must be downloaded. Throws <see cref="FileNotFoundException"/> if a
+/// user-specified directory lacks some files.
 /// </param>
 /// <param name="FetchAsync">
-/// Returns that folder too, and where there is none fetches the files into the user's cache first. Of several processes one works
-/// and the others wait for it. Throws <see cref="FileNotFoundException"/>, with what to do, when nobody has the files,
-/// <see cref="IOException"/> when they cannot be stored, and <see cref="TimeoutException"/> when the other process comes to no end.
+/// Returns that directory, first downloading the files into the user's cache if necessary. Concurrent processes share one download. Throws
+/// <see cref="FileNotFoundException"/> if no source has the files, <see cref="IOException"/> if they cannot be stored, and
+/// <see cref="TimeoutException"/> if another process's download stalls.
 /// </param>
 public sealed record ExternalData(
     string Name, Func<string?> Find, Func<IProgress<FetchProgress>?, CancellationToken, Task<string>> FetchAsync);
 
-/// <summary>The name of what is being fetched, and how far that is.</summary>
-/// <param name="What">The activity, for people.</param>
+/// <summary>The progress of a download.</summary>
+/// <param name="What">A description of the current activity.</param>
 /// <param name="Bytes">How much of it is there.</param>
 /// <param name="Total">How much it is in all; 0 where that is not known, or the activity is no transfer.</param>
 public readonly record struct FetchProgress(string What, long Bytes = 0, long Total = 0);

@@ -6,7 +6,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Workloads;
 
-/// <summary>A data set with the models that fit it and settings that train them well. Immutable; using one is thread-safe.</summary>
+/// <summary>A dataset with suitable models and default hyperparameters. Immutable and thread-safe.</summary>
 public sealed record Workload
 {
     /// <summary>All built-in workloads.</summary>
@@ -19,28 +19,28 @@ public sealed record Workload
     /// <summary>The name on the command line.</summary>
     public required string Name { get; init; }
 
-    /// <summary>One line for people.</summary>
+    /// <summary>A one-line description of the workload.</summary>
     public required string Description { get; init; }
 
-    /// <summary>Makes a model with fresh parameters, by name; the first is the default.</summary>
+    /// <summary>The models that this workload offers; the first is the default.</summary>
     public required IReadOnlyList<ModelChoice> Models { get; init; }
 
-    /// <summary>Reads the data; what of it is <see cref="External"/> is fetched first where it is not on this machine.</summary>
+    /// <summary>Loads the data, first downloading any <see cref="External"/> files that are missing.</summary>
     public required Func<CancellationToken, Task<WorkloadData>> LoadDataAsync { get; init; }
 
-    /// <summary>The shape of the features of a sample that models take; empty: a vector.</summary>
+    /// <summary>The shape of one sample's features; empty for a vector.</summary>
     public IReadOnlyList<long> SampleShape { get; init; } = [];
 
-    /// <summary>The data that are no part of Skein. Null: all are.</summary>
+    /// <summary>The data that must be downloaded, or null if all data is bundled with Skein.</summary>
     public ExternalData? External { get; init; }
 
-    /// <summary>Settings that train the default model well, and the other models unless they have their own.</summary>
+    /// <summary>The default hyperparameters, used by every model that does not define its own.</summary>
     public required Hyperparameters Defaults { get; init; }
 
     /// <summary>Maps outputs and labels to the mean loss over the batch.</summary>
     public Func<Tensor, Tensor, Tensor> Loss { get; init; } = static (output, labels) => nn.functional.cross_entropy(output, labels);
 
-    /// <summary>The objective that training makes small. Default: <see cref="Loss"/>, as a mean over samples.</summary>
+    /// <summary>The objective that training minimizes. Default: <see cref="Loss"/>, as a mean over samples.</summary>
     public Objective Objective
     {
         get => field ?? new Objective(Loss);
@@ -48,24 +48,24 @@ public sealed record Workload
     }
 
     /// <summary>
-    /// Measures a trained model on the test data by what is particular to this workload, as numbers by name. The model is in evaluation
-    /// mode; the call needs no gradients. Null: the loss, and the accuracy where labels are classes, say all.
+    /// Computes workload-specific test metrics by name, with the model in evaluation mode and without gradients. Null if the workload has
+    /// no metrics beyond loss and accuracy.
     /// </summary>
     public Func<nn.Module<Tensor, Tensor>, WorkloadData, IReadOnlyDictionary<string, double>>? Evaluate { get; init; }
 
     /// <summary>
-    /// Returns for each of the places that the data come from, as hospitals, the samples that are its own: the natural clients of federated
-    /// learning. Training and test data have the same places in the same order; one may have no samples. Null: the data come from one.
+    /// Returns the sample indices of each data source, such as a hospital, for use as natural federated clients. Training and test data
+    /// have the same sources in the same order, and a source may be empty. Null if the data has a single source.
     /// </summary>
     public Func<InMemoryDataset, IReadOnlyList<IReadOnlyList<int>>>? NaturalClients { get; init; }
 
-    /// <summary>The text that a language model reads, and how. Null: the workload is none.</summary>
+    /// <summary>The text and tokenizer settings of a language-model workload; null for other workloads.</summary>
     public LanguageOptions? Language { get; init; }
 
-    /// <summary>The workload of that name, or null.</summary>
+    /// <summary>Returns the built-in workload with the given name, or null.</summary>
     public static Workload? Find(string name) => All.FirstOrDefault(workload => workload.Name == name);
 
-    /// <summary>The model of that name with parameters that depend on nothing but the seed. Reseeds LibTorch's generator.</summary>
+    /// <summary>Creates the named model with parameters determined only by the seed. Reseeds LibTorch's generator.</summary>
     /// <param name="name">One of <see cref="Models"/>.</param>
     /// <param name="seed">Seeds the parameters.</param>
     /// <param name="embedding">Supplies the model's embedding tables, if it has any. Null: <see cref="LocalEmbedding.Create"/>.</param>
@@ -77,15 +77,15 @@ public sealed record Workload
         return choice.Create(embedding ?? LocalEmbedding.Create);
     }
 
-    /// <summary>Settings that train the model of that name well.</summary>
+    /// <summary>Returns the default hyperparameters of the named model.</summary>
     /// <exception cref="ArgumentException">There is no such model; the message lists them.</exception>
     public Hyperparameters DefaultsOf(string name) => Choice(name).Defaults ?? Defaults;
 
     /// <summary>
-    /// The same workload for one model and what that is to read; what <paramref name="options"/> leave open is as suits the
-    /// model.
+    /// Returns this workload configured for one language model and text. Unset values of <paramref name="options"/> use the model's
+    /// defaults.
     /// </summary>
-    /// <exception cref="ArgumentException">It is no language model, there is no such model, or an option makes no sense.</exception>
+    /// <exception cref="ArgumentException">The workload is not a language model, the model is unknown, or an option is invalid.</exception>
     public Workload WithLanguage(string model, LanguageOptions options)
     {
         ArgumentNullException.ThrowIfNull(options);
@@ -93,14 +93,14 @@ public sealed record Workload
         return LanguageModel.Create(Choice(model).Name, options);
     }
 
-    /// <summary>The model of that name.</summary>
+    /// <summary>Returns the description of the named model.</summary>
     /// <exception cref="ArgumentException">There is no such model; the message lists them.</exception>
     public ModelChoice Choice(string name) => Models.FirstOrDefault(model => model.Name == name)
         ?? throw new ArgumentException(
             $"{Name} has no model '{name}', only {string.Join(", ", Models.Select(model => model.Name))}", nameof(name));
 }
 
-/// <summary>A model by name.</summary>
+/// <summary>One of a workload's models: its name, factory and default hyperparameters.</summary>
 /// <param name="Name">The name on the command line.</param>
 /// <param name="Create">
 /// Makes the model with parameters drawn from LibTorch's generator, and its embedding tables, if it has any, by the given factory.
@@ -117,7 +117,7 @@ public sealed record ModelChoice(
     double? FlopsPerToken = null,
     Func<nn.Module, TensorParallelPlan>? TensorPlan = null);
 
-/// <summary>The settings of training.</summary>
+/// <summary>The hyperparameters of a training run.</summary>
 /// <param name="Epochs">Passes over the training data.</param>
 /// <param name="BatchSize">Samples per optimizer step over all workers. The built-in ones divide by 1, 2, 3 and 4.</param>
 /// <param name="Optimizer"><c>sgd</c>, <c>momentum</c>, <c>adam</c> or <c>adamw</c>.</param>
@@ -131,15 +131,14 @@ public sealed record Hyperparameters(
     int Epochs, int BatchSize, string Optimizer, double LearningRate, int WarmupSteps = 0, double? WeightDecay = null)
 {
     /// <summary>
-    /// The learning rate of <paramref name="step"/>, counted from 0, when it is <paramref name="learningRate"/> after the
-    /// warm-up.
+    /// Returns the learning rate at the zero-based <paramref name="step"/> of a linear warm-up to <paramref name="learningRate"/>.
     /// </summary>
     public double LearningRateAt(long step, double learningRate) => learningRate * Math.Min(1, (step + 1.0) / Math.Max(1, WarmupSteps));
 }
 
-/// <summary>The two parts of a data set. Owns both.</summary>
-/// <param name="Train">What the model learns from.</param>
-/// <param name="Test">What it is measured on.</param>
+/// <summary>The training and test splits of a dataset. Owns both.</summary>
+/// <param name="Train">The training split.</param>
+/// <param name="Test">The test split.</param>
 public sealed record WorkloadData(InMemoryDataset Train, InMemoryDataset Test) : IDisposable
 {
     /// <summary>Frees the data.</summary>

@@ -4,9 +4,8 @@ using Skein.Collectives.Files;
 namespace Skein.Collectives;
 
 /// <summary>
-/// The algorithms that <c>auto</c> takes for all-reduces, by size. Rank 0's table counts for all ranks, and it changes only
-/// when somebody calibrates (<c>skein bench --calibrate</c>). A table measured at every start would let the same command give
-/// different roundings from run to run.
+/// The table that <c>auto</c> uses to choose an all-reduce algorithm by message size. All ranks use rank 0's table. It changes only on
+/// calibration (<c>skein bench --calibrate</c>), because measuring at every start would change the rounding from run to run.
 /// </summary>
 public sealed class AlgorithmTable
 {
@@ -72,11 +71,11 @@ public sealed class AlgorithmTable
         }
     }
 
-    /// <summary>Keeps the fastest algorithm per size as the table for this transport and world size.</summary>
+    /// <summary>Saves the fastest algorithm for each size as the table for this transport and world size.</summary>
     /// <param name="transport">The transport's name.</param>
     /// <param name="worldSize">The number of ranks.</param>
     /// <param name="fastest">Sizes in bytes per rank, ascending, and the algorithm that was fastest there.</param>
-    /// <returns>The file of this user's tables.</returns>
+    /// <returns>The path of the user's calibration file.</returns>
     public static string Save(string transport, int worldSize, IReadOnlyList<(long Bytes, AllReduceAlgorithm Algorithm)> fastest)
     {
         ArgumentNullException.ThrowIfNull(fastest);

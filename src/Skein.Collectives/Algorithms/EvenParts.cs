@@ -1,11 +1,12 @@
 namespace Skein.Collectives;
 
 /// <summary>
-/// Cuts a length into near-equal parts, as collectives do by rank: where it does not divide, the first parts get one element more.
+/// Splits a length into near-equal parts, as collectives do across ranks. The first parts get one extra element if it does not divide
+/// evenly.
 /// </summary>
 public static class EvenParts
 {
-    /// <summary>Returns where a part begins.</summary>
+    /// <summary>Returns the offset at which a part starts.</summary>
     /// <param name="length">The length to cut, 0 or more.</param>
     /// <param name="parts">The number of parts, 1 or more.</param>
     /// <param name="index">The part, from 0.</param>

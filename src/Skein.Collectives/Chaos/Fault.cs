@@ -1,6 +1,6 @@
 namespace Skein.Collectives.Chaos;
 
-/// <summary>The faults that a job can be given.</summary>
+/// <summary>The kinds of fault that can be injected into a job.</summary>
 public enum FaultKind
 {
     /// <summary>A rank's process is killed (SIGKILL).</summary>
@@ -9,39 +9,39 @@ public enum FaultKind
     /// <summary>A rank's process is stopped, and later continued (SIGSTOP, SIGCONT).</summary>
     Stop,
 
-    /// <summary>A rank's computation lasts longer.</summary>
+    /// <summary>A rank's computation is slowed down.</summary>
     Slow,
 
-    /// <summary>A rank neither hears the others nor is heard by them.</summary>
+    /// <summary>A rank is cut off from the network in both directions.</summary>
     Partition,
 
     /// <summary>A bit of a rank's parameters is flipped.</summary>
     Corrupt,
 
-    /// <summary>The disk is full for a rank.</summary>
+    /// <summary>A rank's disk writes fail as if the disk were full.</summary>
     DiskFull,
 }
 
-/// <summary>One thing that is to go wrong.</summary>
-/// <param name="Kind">What.</param>
+/// <summary>One scheduled fault to inject.</summary>
+/// <param name="Kind">The kind of fault.</param>
 public sealed record Fault(FaultKind Kind)
 {
-    /// <summary>The rank, as the launcher counts them, that it befalls; null for all.</summary>
+    /// <summary>The affected rank, as numbered by the launcher; null for all ranks.</summary>
     public int? Rank { get; init; }
 
-    /// <summary>The time since the ranks were started at which it happens, where that does not depend on <see cref="Step"/>.</summary>
+    /// <summary>When the fault occurs, relative to the start of the ranks. Ignored if <see cref="Step"/> is set.</summary>
     public TimeSpan At { get; init; }
 
-    /// <summary>Before which step of the training, from 1. Null: <see cref="At"/> says when.</summary>
+    /// <summary>The one-based training step before which the fault occurs; null to use <see cref="At"/>.</summary>
     public long? Step { get; init; }
 
-    /// <summary>The time that it lasts; null for what happens at once, or stays.</summary>
+    /// <summary>How long the fault lasts; null for instantaneous or permanent faults.</summary>
     public TimeSpan? Length { get; init; }
 
-    /// <summary>The factor by which a slow rank computes longer, 1 or more.</summary>
+    /// <summary>The slowdown factor of a slow rank, 1 or more.</summary>
     public double Factor { get; init; } = 1;
 
-    /// <summary>Decides what the rest does not say, such as which parameter is changed; 0 or more.</summary>
+    /// <summary>A non-negative random number that decides the remaining details, such as which parameter is corrupted.</summary>
     public long Draw { get; init; }
 
     /// <summary>True if it goes on until the job ends.</summary>

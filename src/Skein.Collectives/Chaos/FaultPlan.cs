@@ -5,12 +5,12 @@ using Skein.Collectives.Files;
 namespace Skein.Collectives.Chaos;
 
 /// <summary>
-/// The faults of a job, and their times: a function of what was asked for, the seed and the number of ranks alone. The launcher carries out
-/// what befalls processes, and each rank the rest (<see cref="InjectedFaults"/>). Immutable.
+/// A fault-injection schedule, determined only by the specification, the seed and the number of ranks. The launcher injects process faults,
+/// and each rank injects the others (<see cref="InjectedFaults"/>). Immutable.
 /// </summary>
 public sealed class FaultPlan
 {
-    /// <summary>The file in the run directory that has a line for each fault, written when it happens.</summary>
+    /// <summary>The name of the file in the run directory that logs each injected fault.</summary>
     public const string LogName = "faults.jsonl";
 
     private readonly FaultRule[] rules;
@@ -25,16 +25,16 @@ public sealed class FaultPlan
             "the fault specification is empty: list at least one fault, for example kill:every=30s (separate several with ;)");
     }
 
-    /// <summary>The text that was asked for, as in <c>kill:every=30s; slow:rank=1,factor=3</c>.</summary>
+    /// <summary>The fault specification, such as <c>kill:every=30s; slow:rank=1,factor=3</c>.</summary>
     public string Text { get; }
 
-    /// <summary>The seed of all draws.</summary>
+    /// <summary>The seed for the random times and ranks of faults.</summary>
     public long Seed { get; }
 
     /// <summary>The number of the job's ranks.</summary>
     public int Ranks { get; }
 
-    /// <summary>The moment at which the ranks were started, from which times count.</summary>
+    /// <summary>The time at which the ranks were started; fault times are relative to it.</summary>
     public DateTimeOffset Begin { get; }
 
     /// <summary>The time that the job has run.</summary>
@@ -43,11 +43,11 @@ public sealed class FaultPlan
     /// <summary>True if some rank is to be cut off from the others, which only connections can be.</summary>
     internal bool CutsConnections => Array.Exists(rules, static rule => rule.Kind == FaultKind.Partition);
 
-    /// <summary>Reads what is asked for in docs/how-to/inject-faults.md's grammar.</summary>
+    /// <summary>Parses a fault specification; see docs/how-to/inject-faults.md for the grammar.</summary>
     /// <param name="text">Faults with <c>;</c> between them.</param>
     /// <param name="seed">The same seed draws the same faults.</param>
     /// <param name="ranks">The number of the job's ranks, 1 or more.</param>
-    /// <exception cref="FormatException">Something in it is none; shows it, and says what to write.</exception>
+    /// <exception cref="FormatException">The text is malformed.</exception>
     public static FaultPlan Parse(string text, long seed, int ranks)
     {
         ArgumentNullException.ThrowIfNull(text);
@@ -55,17 +55,17 @@ public sealed class FaultPlan
         return new FaultPlan(text, seed, ranks, TimeProvider.System.GetUtcNow());
     }
 
-    /// <summary>The same plan for ranks that are started now.</summary>
+    /// <summary>Returns the same plan with its start time set to now.</summary>
     public FaultPlan FromNow() => new(Text, Seed, Ranks, TimeProvider.System.GetUtcNow());
 
-    /// <summary>The faults of each that was asked for, in order of time. Those that repeat have no end.</summary>
+    /// <summary>Returns each rule's fault schedule in time order. Schedules of repeating faults are infinite.</summary>
     public IReadOnlyList<IEnumerable<Fault>> Draw() =>
         [.. rules.Select((rule, i) => rule.Draw(new Random(SeedOf(i)), Ranks))];
 
-    /// <summary>Waits for the faults that come at a time, one after the other, and lets them happen.</summary>
-    /// <param name="which">Whether one is the caller's business. Those that are over are left out.</param>
-    /// <param name="befall">Lets it happen; returns at once.</param>
-    /// <param name="cancellationToken">Ends it.</param>
+    /// <summary>Injects the time-triggered faults, each at its scheduled time.</summary>
+    /// <param name="which">Selects the faults that the caller handles. Faults that are already over are skipped.</param>
+    /// <param name="befall">Injects one fault; must not block.</param>
+    /// <param name="cancellationToken">Cancels the operation.</param>
     public Task PlayAsync(Func<Fault, bool> which, Action<Fault> befall, CancellationToken cancellationToken = default)
     {
         return Task.WhenAll(Draw().Select(PlayAsync));
@@ -84,11 +84,11 @@ public sealed class FaultPlan
         }
     }
 
-    /// <summary>Adds a line to the run directory's <see cref="LogName"/>: the time, the fault, and whom it befalls.</summary>
+    /// <summary>Appends the time, the fault and the affected rank to the run directory's <see cref="LogName"/>.</summary>
     /// <param name="directory">The run directory, which all ranks and launchers may write to at the same time.</param>
-    /// <param name="fault">What happens now.</param>
-    /// <param name="rank">To whom.</param>
-    /// <param name="what">More about it; null for nothing.</param>
+    /// <param name="fault">The fault being injected.</param>
+    /// <param name="rank">The affected rank.</param>
+    /// <param name="what">Optional details.</param>
     public void Log(string directory, Fault fault, int rank, string? what = null)
     {
         ArgumentNullException.ThrowIfNull(fault);
@@ -109,7 +109,7 @@ public sealed class FaultPlan
     // The same in every process, unlike the runtime's own.
     private int SeedOf(int rule) => unchecked((int)(Seed ^ (Seed >> 32)) * 397) ^ rule;
 
-    /// <summary>The text that the ranks read: <see cref="Read"/> makes the plan of it again.</summary>
+    /// <summary>Serializes the plan for passing to the ranks, in the format of <see cref="Read"/>.</summary>
     public override string ToString() =>
         string.Create(CultureInfo.InvariantCulture, $"{Seed} {Begin.ToUnixTimeMilliseconds()} {Ranks} {Text}");
 

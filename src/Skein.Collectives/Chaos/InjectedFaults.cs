@@ -4,12 +4,12 @@ using System.Globalization;
 namespace Skein.Collectives.Chaos;
 
 /// <summary>
-/// The faults that this process has because its launcher wants it so (<c>--chaos</c>): none, in one that was not told. Thread-safe but for
+/// The faults injected into this process by its launcher (<c>--chaos</c>); none by default. Thread-safe, except for
 /// <see cref="BeforeStep"/>.
 /// </summary>
 public sealed class InjectedFaults
 {
-    /// <summary>The variable by which a launcher tells its ranks of the job's <see cref="FaultPlan"/>.</summary>
+    /// <summary>The environment variable in which the launcher passes the <see cref="FaultPlan"/> to its ranks.</summary>
     public const string Variable = "SKEIN_CHAOS";
 
     private const int NoSpace = 28;
@@ -35,10 +35,10 @@ public sealed class InjectedFaults
         _ = plan.PlayAsync(IsOwn, Befall);
     }
 
-    /// <summary>Those of this process.</summary>
+    /// <summary>The injected faults of the current process.</summary>
     public static InjectedFaults OfThisProcess { get; } = new(Environment.GetEnvironmentVariable);
 
-    /// <summary>The factor by which the computation is to last longer, now; 1 where nothing is wrong.</summary>
+    /// <summary>The current slowdown factor for computation; 1 if no slowdown is injected.</summary>
     public double Slowdown => Volatile.Read(ref slowdown);
 
     /// <summary>True if ranks are to be connected by what can be cut off.</summary>
@@ -50,11 +50,9 @@ public sealed class InjectedFaults
     /// <summary>Ends when something gets through to other processes again; has ended where it does.</summary>
     internal Task Reconnection => cut?.Task ?? Task.CompletedTask;
 
-    /// <summary>Lets happen what comes before a step of the training.</summary>
+    /// <summary>Injects the faults that are scheduled before a training step.</summary>
     /// <param name="step">Its number, from 1.</param>
-    /// <param name="flipBit">
-    /// Flips a bit of the parameters, the one that the number stands for, and says which it was.
-    /// </param>
+    /// <param name="flipBit">Flips the parameter bit selected by the given random number, and returns a description of it.</param>
     public void BeforeStep(long step, Func<long, string> flipBit)
     {
         if (plan is null) return;

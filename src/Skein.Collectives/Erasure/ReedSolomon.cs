@@ -1,20 +1,20 @@
 namespace Skein.Collectives.Erasure;
 
 /// <summary>
-/// A Reed–Solomon code over GF(2^8): to some blocks of data it adds blocks of parity, so that as many of all of them as there are of data
-/// give each of the others. Systematic, with a Cauchy matrix (Blömer et al. 1995, "An XOR-based erasure-resilient coding scheme",
-/// section 4), and with vector instructions (Plank, Greenan and Miller 2013, "Screaming fast Galois field arithmetic"). Immutable.
+/// A Reed–Solomon erasure code over GF(2^8): it adds parity blocks to k data blocks so that any k blocks can reconstruct the rest.
+/// Systematic, with a Cauchy matrix (Blömer et al. 1995, "An XOR-based erasure-resilient coding scheme", section 4), and vectorized (Plank,
+/// Greenan and Miller 2013, "Screaming fast Galois field arithmetic"). Immutable.
 /// </summary>
 /// <remarks>
-/// A block is a sum of others, each with a factor: <see cref="Factors"/> says which, and <see cref="Add"/> adds them up, in any order and
-/// wherever they are. The first block of data has the factor 1 in all parity, and the first block of parity has no other factors. So parity
-/// of a single block is a copy.
+/// Each block is a linear combination of others: <see cref="Factors"/> returns the coefficients, and <see cref="Add"/> accumulates the
+/// terms in any order. The first data block has coefficient 1 in every parity block, and all coefficients of the first parity block are 1,
+/// so the parity of a single block is a copy.
 /// </remarks>
 public sealed class ReedSolomon
 {
     private readonly byte[,] parity;
 
-    /// <summary>A code of so many blocks.</summary>
+    /// <summary>Creates a code with the given numbers of data and parity blocks.</summary>
     /// <param name="dataBlocks">Blocks of data, 1 or more.</param>
     /// <param name="parityBlocks">Blocks of parity, 0 or more: how many blocks may be lost. Together at most 256.</param>
     public ReedSolomon(int dataBlocks, int parityBlocks)
@@ -36,10 +36,10 @@ public sealed class ReedSolomon
         }
     }
 
-    /// <summary>The number of blocks of data, from which on blocks of parity are counted.</summary>
+    /// <summary>The number of data blocks, which is also the index of the first parity block.</summary>
     public int DataBlocks { get; }
 
-    /// <summary>Returns the factors of blocks whose sum is another one.</summary>
+    /// <summary>Returns the coefficients that reconstruct <paramref name="block"/> from the blocks in <paramref name="from"/>.</summary>
     /// <param name="block">The block that is wanted: of data from 0, of parity from <see cref="DataBlocks"/>.</param>
     /// <param name="from">The blocks that are there: as many as there are of data, each once.</param>
     public byte[] Factors(int block, ReadOnlySpan<int> from)
@@ -76,7 +76,7 @@ public sealed class ReedSolomon
         return [.. equations.Select(equation => equation[DataBlocks])];
     }
 
-    /// <summary>Adds a block, multiplied by its factor, to a sum that was zeros at first.</summary>
+    /// <summary>Adds a block, multiplied by its coefficient, to a zero-initialized accumulator.</summary>
     /// <param name="sum">At least as long as the block: a shorter block counts as if zeros followed.</param>
     /// <param name="block">The block, or the same part of it as of the sum.</param>
     /// <param name="factor">The block's, from <see cref="Factors"/>.</param>

@@ -5,7 +5,7 @@ using Skein.Collectives.Chaos;
 
 namespace Skein.Collectives.Files;
 
-/// <summary>Writes files that are whole or as before, whenever the process or the machine ends. Thread-safe.</summary>
+/// <summary>Writes files atomically and durably: after a crash, a file has either its old or its new content. Thread-safe.</summary>
 public static unsafe class DurableFile
 {
     private const int CloseOnExec = 0x80000;
@@ -21,8 +21,8 @@ public static unsafe class DurableFile
     private const int BufferBytes = 16 << 10;
 
     /// <summary>
-    /// Writes beside the file, brings it to the disk, and then into the file's place; other processes see the old content or the new one.
-    /// The last of several writers wins. What had the name is replaced, and no link is followed. The folder is made where there is none.
+    /// Writes a temporary file, flushes it to disk and renames it over <paramref name="path"/>, creating the directory if necessary.
+    /// Readers see the old or the new content, and the last writer wins. An existing symbolic link is replaced, not followed.
     /// </summary>
     /// <param name="path">The file.</param>
     /// <param name="write">Writes the content, which it can read again.</param>
@@ -59,8 +59,8 @@ public static unsafe class DurableFile
     }
 
     /// <summary>
-    /// Writes what a stream has left, in the same way. From memory (<see cref="UnmanagedMemoryStream"/>) it goes straight into the system's
-    /// cache, and the disk begins with what is there while the rest follows.
+    /// Atomically writes the rest of a stream to a file. An <see cref="UnmanagedMemoryStream"/> is copied straight to the page cache, with
+    /// disk writes starting during the copy.
     /// </summary>
     /// <param name="path">The file.</param>
     /// <param name="content">Read to its end.</param>
@@ -90,9 +90,7 @@ public static unsafe class DurableFile
         });
     }
 
-    /// <summary>
-    /// Adds a line in one piece, so that lines which several processes add at the same time do not mix, and a reader finds whole ones.
-    /// </summary>
+    /// <summary>Appends a line in a single write, so that lines from concurrent processes never interleave.</summary>
     /// <exception cref="IOException">The file cannot be written.</exception>
     public static void AppendLine(string path, string line)
     {

@@ -3,14 +3,14 @@ using System.Runtime.InteropServices;
 namespace Skein.Collectives.Files;
 
 /// <summary>
-/// Finds the folder for what can be made again: <c>$XDG_CACHE_HOME/skein</c>, else <c>~/.cache/skein</c>; where that cannot be written, as
-/// in containers that run under any user id, a folder of this user's alone under the temporary directory. Thread-safe.
+/// Locates the user's cache directory: <c>$XDG_CACHE_HOME/skein</c>, or else <c>~/.cache/skein</c>. If that is not writable, as in some
+/// containers, it falls back to a private directory under the temporary directory. Thread-safe.
 /// </summary>
 public static class UserCache
 {
     private static int told;
 
-    /// <summary>Returns the path of a file or folder that the cache has, or null.</summary>
+    /// <summary>Returns the path of an existing cache entry, or null.</summary>
     public static string? Find(params ReadOnlySpan<string> parts)
     {
         string name = Path.Combine(parts);
@@ -18,7 +18,7 @@ public static class UserCache
         return Path.Exists(Path.Combine(Temporary, name)) ? Path.Combine(MakePrivate(Temporary), name) : null;
     }
 
-    /// <summary>Returns the path of a file or folder in the cache: of the one that exists, else of where it can be made.</summary>
+    /// <summary>Returns the path of a cache entry: the existing one, or else a location where it can be created.</summary>
     /// <exception cref="IOException">There is no folder to write to.</exception>
     public static string PathOf(params ReadOnlySpan<string> parts)
     {
@@ -45,7 +45,7 @@ public static class UserCache
         return home.Length == 0 ? null : Path.Combine(home, ".cache", "skein");
     }
 
-    /// <summary>Says whether files can be made in that folder, which is made if it is not there.</summary>
+    /// <summary>Returns whether files can be created in a directory, creating the directory if necessary.</summary>
     public static bool CanWrite(string root)
     {
         try

@@ -2,13 +2,13 @@ using System.Globalization;
 
 namespace Skein.Collectives;
 
-/// <summary>The number of ranks that an elastic job may have: it goes on with whoever is there. Immutable.</summary>
+/// <summary>The minimum and maximum number of ranks of an elastic job. Immutable.</summary>
 public sealed record ElasticSize
 {
-    /// <summary>A range of numbers of ranks.</summary>
-    /// <param name="least">Fewer wait for others to come, 1 or more.</param>
-    /// <param name="most">More wait until others leave, at least <paramref name="least"/>.</param>
-    /// <exception cref="ArgumentOutOfRangeException">They are no range.</exception>
+    /// <summary>Creates a range of world sizes.</summary>
+    /// <param name="least">The minimum number of ranks, 1 or more.</param>
+    /// <param name="most">The maximum number of ranks, at least <paramref name="least"/>.</param>
+    /// <exception cref="ArgumentOutOfRangeException">The range is invalid.</exception>
     public ElasticSize(int least, int most)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(least, 1);
@@ -16,14 +16,15 @@ public sealed record ElasticSize
         (Least, Most) = (least, most);
     }
 
-    /// <summary>Fewer ranks wait for others to come.</summary>
+    /// <summary>The minimum number of ranks. With fewer, the job waits for more to join.</summary>
     public int Least { get; }
 
-    /// <summary>More processes than these wait until others leave.</summary>
+    /// <summary>The maximum number of ranks. Additional processes wait until others leave.</summary>
     public int Most { get; }
 
     /// <summary>
-    /// The number of ranks that come and go together, 1 or more, since they share a model; the rest wait for more to come. Default 1.
+    /// The world size must be a multiple of this number, 1 or more, because that many ranks share one model replica. Leftover processes
+    /// wait. Default 1.
     /// </summary>
     /// <exception cref="ArgumentOutOfRangeException">It is below 1.</exception>
     public int Multiple
@@ -36,8 +37,8 @@ public sealed record ElasticSize
         }
     } = 1;
 
-    /// <summary>Reads <c>LEAST:MOST</c>, as in <c>2:8</c>.</summary>
-    /// <exception cref="FormatException">It is no range; says what to write.</exception>
+    /// <summary>Parses <c>MIN:MAX</c>, for example <c>2:8</c>.</summary>
+    /// <exception cref="FormatException">The text is malformed.</exception>
     public static ElasticSize Parse(string text)
     {
         ArgumentNullException.ThrowIfNull(text);
@@ -57,6 +58,6 @@ public sealed record ElasticSize
         return ranks >= Least ? ranks : 0;
     }
 
-    /// <summary>The text that <see cref="Parse"/> reads.</summary>
+    /// <summary>Formats this value in the syntax that <see cref="Parse"/> accepts.</summary>
     public override string ToString() => string.Create(CultureInfo.InvariantCulture, $"{Least}:{Most}");
 }

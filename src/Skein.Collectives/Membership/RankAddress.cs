@@ -2,13 +2,15 @@ using System.Text;
 
 namespace Skein.Collectives;
 
-/// <summary>The place where a rank runs and listens.</summary>
+/// <summary>A rank's host identity and listening address.</summary>
 /// <param name="HostId">Equal for ranks that can share memory.</param>
 /// <param name="Host">The listener's address.</param>
 /// <param name="Port">The listener's port.</param>
 public sealed record RankAddress(string HostId, string Host, int Port)
 {
-    /// <summary>This machine since it booted; containers that see other processes are another host.</summary>
+    /// <summary>
+    /// Returns an identifier of this machine for the current boot. Containers with separate process namespaces count as different hosts.
+    /// </summary>
     public static string LocalHostId()
     {
         if (!OperatingSystem.IsLinux()) return Environment.MachineName;
@@ -16,11 +18,11 @@ public sealed record RankAddress(string HostId, string Host, int Port)
         return $"{boot}-{new FileInfo("/proc/self/ns/pid").LinkTarget}";
     }
 
-    /// <summary>Returns the bytes that <see cref="Decode"/> reads.</summary>
+    /// <summary>Serializes the address for <see cref="Decode"/>.</summary>
     public byte[] Encode() => Encoding.UTF8.GetBytes($"{HostId}|{Host}|{Port}");
 
-    /// <summary>Reads what <see cref="Encode"/> returned.</summary>
-    /// <exception cref="RendezvousException">It is nothing of that kind.</exception>
+    /// <summary>Deserializes an address produced by <see cref="Encode"/>.</summary>
+    /// <exception cref="RendezvousException">The bytes are not a valid address.</exception>
     public static RankAddress Decode(byte[] bytes)
     {
         string[] parts = Encoding.UTF8.GetString(bytes).Split('|');

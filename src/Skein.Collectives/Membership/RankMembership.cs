@@ -7,9 +7,9 @@ using Skein.Collectives.Transports.Mpi;
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>
-/// This process as a member of a job: the job's store, which rank 0 hosts unless the launcher does, says where each rank listens. A
-/// process that is started again as a rank takes the place of the one before. Process groups stand on it; so may whatever goes on when
-/// ranks are lost, which groups do not. Thread-safe.
+/// This process's membership in a job: it publishes its address in the rendezvous store (hosted by the launcher or rank 0) and connects to
+/// other ranks. A restarted process replaces its rank's previous entry. Process groups are built on it, and so are strategies that survive
+/// rank failures. Thread-safe.
 /// </summary>
 public sealed class RankMembership : IAsyncDisposable
 {
@@ -29,10 +29,10 @@ public sealed class RankMembership : IAsyncDisposable
         this.givenStore = givenStore;
     }
 
-    /// <summary>The options, with what was found out about the rendezvous.</summary>
+    /// <summary>The options, completed with the discovered rendezvous settings.</summary>
     public ProcessGroupOptions Options { get; private set; }
 
-    /// <summary>Tells this process from the others of its rank: of two the later has the higher number, from 0.</summary>
+    /// <summary>The zero-based incarnation number of this process, which increases each time its rank is restarted.</summary>
     public long Number { get; private set; }
 
     /// <summary>Sets the job's keys in the store apart from those of others, also of earlier jobs with the same id.</summary>
@@ -56,9 +56,11 @@ public sealed class RankMembership : IAsyncDisposable
     /// <summary>Is cancelled when nobody can join any more.</summary>
     internal CancellationToken Joining => joining.Token;
 
-    /// <summary>Enters the job as a rank. Waits for no other rank, but for 0 where that hosts the store or they meet in Redis.</summary>
+    /// <summary>
+    /// Joins the job as a rank. It waits only for rank 0, and only if rank 0 hosts the store or the rendezvous uses Redis.
+    /// </summary>
     /// <param name="options">This process's place in the job.</param>
-    /// <param name="cancellationToken">Gives up.</param>
+    /// <param name="cancellationToken">Cancels the operation.</param>
     /// <exception cref="SkeinException">The store was not reached, or this process cannot listen; says what to do.</exception>
     public static async Task<RankMembership> JoinAsync(ProcessGroupOptions options, CancellationToken cancellationToken = default)
     {
@@ -99,7 +101,7 @@ public sealed class RankMembership : IAsyncDisposable
         }
     }
 
-    /// <summary>Hands connections of other ranks to <paramref name="handler"/> from now on.</summary>
+    /// <summary>Registers <paramref name="handler"/> for incoming connections from other ranks with the given purpose.</summary>
     /// <param name="purpose">A <see cref="ConnectionPurpose"/>.</param>
     /// <param name="handler">Gets the rank, the number of its process, and the socket, which it owns.</param>
     public void Accept(byte purpose, Func<int, long, Socket, Task> handler) => Listener?.Register(purpose, (socket, hello) =>
@@ -113,11 +115,11 @@ public sealed class RankMembership : IAsyncDisposable
                 $"a connecting process claims to be rank {rank}, which is not a valid peer in a job of {Options.WorldSize} ranks");
     });
 
-    /// <summary>Connects to the latest process of a rank, and waits for it to join.</summary>
+    /// <summary>Connects to a rank's latest process, waiting for it to join if necessary.</summary>
     /// <param name="rank">Another rank.</param>
     /// <param name="purpose">A <see cref="ConnectionPurpose"/>.</param>
     /// <param name="timeout">How long to try.</param>
-    /// <param name="cancellationToken">Gives up.</param>
+    /// <param name="cancellationToken">Cancels the operation.</param>
     /// <returns>The connection, and the number of the process that it goes to; null when the rank has ended for good.</returns>
     /// <exception cref="RendezvousException">The rank was not reached in time.</exception>
     public async Task<(Socket Socket, long Number)?> ConnectAsync(
@@ -147,7 +149,7 @@ public sealed class RankMembership : IAsyncDisposable
         }
     }
 
-    /// <summary>Lets nobody wait for this rank any more: it has ended for good. Takes a second at most.</summary>
+    /// <summary>Marks this rank as permanently finished, so that no other rank waits for it. Takes at most a second.</summary>
     public async Task LeaveAsync()
     {
         EndJoining();

@@ -4,30 +4,33 @@ using System.Text;
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>
-/// Reads what a launcher, or a coordinator, has to know of a job whose ranks are in its store, and writes what it has to tell. Whether a
-/// process has joined as a rank, or had ended before, is decided by whoever writes first.
+/// Tracks in the rendezvous store which processes have joined a job or exited, for launchers and coordinators. If a join races with an exit
+/// report, the first write wins.
 /// </summary>
 public static class Roster
 {
-    /// <summary>Lets those who wait for <paramref name="rank"/> end at once, unless it has joined.</summary>
+    /// <summary>
+    /// Reports that <paramref name="rank"/> exited before joining, so that ranks waiting for it fail immediately. Has no effect if it has
+    /// joined.
+    /// </summary>
     /// <param name="store">The job's store.</param>
     /// <param name="jobId">The job's name.</param>
     /// <param name="rank">The rank that ended.</param>
     /// <param name="reason">How it ended, to follow its name in a sentence.</param>
-    /// <param name="cancellationToken">Gives up.</param>
+    /// <param name="cancellationToken">Cancels the operation.</param>
     public static Task ReportGoneAsync(Store store, string jobId, int rank, string reason, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(store);
         return Generation.EnterGoneAsync(store, jobId, rank, reason, cancellationToken);
     }
 
-    /// <summary>Enters a process as a rank, for a coordinator with which it has registered. It takes no other process's place.</summary>
+    /// <summary>Records, on behalf of a coordinator, that a process has joined as a rank. It never replaces another process.</summary>
     /// <param name="store">The job's store.</param>
     /// <param name="jobId">The job's name.</param>
     /// <param name="rank">The rank.</param>
     /// <param name="process">The process, in words.</param>
-    /// <param name="cancellationToken">Gives up.</param>
-    /// <returns>Null; or how the process ended that was to be that rank, if its launcher has reported that before.</returns>
+    /// <param name="cancellationToken">Cancels the operation.</param>
+    /// <returns>Null on success, or the exit reason if the launcher has already reported that rank as exited.</returns>
     public static async Task<string?> EnterAsync(
         Store store, string jobId, int rank, string process, CancellationToken cancellationToken = default)
     {
@@ -38,12 +41,12 @@ public static class Roster
         return isIn ? null : await Generation.AwaitAsync(store, jobId, rank, TimeSpan.Zero, cancellationToken).ConfigureAwait(false);
     }
 
-    /// <summary>Waits until a process has joined as a rank, or is reported to have ended before.</summary>
+    /// <summary>Waits until a rank has joined or is reported to have exited without joining.</summary>
     /// <param name="store">The job's store.</param>
     /// <param name="jobId">The job's name.</param>
     /// <param name="rank">The rank.</param>
     /// <param name="timeout">The longest wait.</param>
-    /// <param name="cancellationToken">Gives up.</param>
+    /// <param name="cancellationToken">Cancels the operation.</param>
     /// <returns>Null when it has joined; else how it ended.</returns>
     /// <exception cref="CollectiveTimeoutException">Neither was known in time.</exception>
     public static Task<string?> AwaitAsync(
@@ -53,12 +56,12 @@ public static class Roster
         return Generation.AwaitAsync(store, jobId, rank, timeout, cancellationToken);
     }
 
-    /// <summary>Lets an elastic job know that one of its processes has ended, so that nobody waits for it.</summary>
+    /// <summary>Reports that a process of an elastic job has exited, so that no rank waits for it.</summary>
     /// <param name="store">The job's store.</param>
     /// <param name="jobId">The job's name.</param>
     /// <param name="process">The number that it was started with.</param>
     /// <param name="restarts">How many processes had that number before it.</param>
-    /// <param name="cancellationToken">Gives up.</param>
+    /// <param name="cancellationToken">Cancels the operation.</param>
     public static Task ReportEndedAsync(
         Store store, string jobId, int process, int restarts, CancellationToken cancellationToken = default)
     {
@@ -67,13 +70,11 @@ public static class Roster
             EndedKey(jobId, process), Encoding.UTF8.GetBytes(restarts.ToString(CultureInfo.InvariantCulture)), cancellationToken);
     }
 
-    /// <summary>
-    /// Counts a process of an elastic job that is about to be started, by whichever launcher: the one that had its number before has ended.
-    /// </summary>
+    /// <summary>Registers a new start of an elastic job's process, by any launcher, and marks its previous incarnation as exited.</summary>
     /// <param name="store">The job's store.</param>
     /// <param name="jobId">The job's name.</param>
     /// <param name="process">The number that it is started with.</param>
-    /// <param name="cancellationToken">Gives up.</param>
+    /// <param name="cancellationToken">Cancels the operation.</param>
     /// <returns>How many processes had that number before it.</returns>
     public static async Task<int> CountStartAsync(Store store, string jobId, int process, CancellationToken cancellationToken = default)
     {
@@ -85,8 +86,7 @@ public static class Roster
     }
 
     /// <summary>
-    /// Returns which processes are an elastic job's ranks at present, by their number and how many had it before; none before its first
-    /// generation.
+    /// Returns an elastic job's current processes, each with its number and restart count; empty before the first generation.
     /// </summary>
     public static async Task<IReadOnlyList<(int Process, int Restarts)>> ProcessesAsync(
         Store store, string jobId, CancellationToken cancellationToken = default)
@@ -106,7 +106,7 @@ public static class Roster
     internal static bool HasEnded(string? text, int restarts) =>
         text is not null && long.Parse(text, CultureInfo.InvariantCulture) >= restarts;
 
-    /// <summary>Tells whether <paramref name="rank"/> has joined the job.</summary>
+    /// <summary>Returns whether <paramref name="rank"/> has joined the job.</summary>
     public static Task<bool> HasJoinedAsync(Store store, string jobId, int rank, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(store);

@@ -13,7 +13,7 @@ public static unsafe class NativePages
     private const nuint SmallPage = 4096;
     private const nuint HugePage = 2 << 20;
 
-    /// <summary>Allocates zeros. The memory is given back with <see cref="NativeMemory.AlignedFree"/>.</summary>
+    /// <summary>Allocates zeroed memory. Free it with <see cref="NativeMemory.AlignedFree"/>.</summary>
     /// <param name="bytes">How many, 0 or more; rounded up to whole pages.</param>
     public static byte* Allocate(nint bytes)
     {
@@ -22,7 +22,7 @@ public static unsafe class NativePages
         return memory;
     }
 
-    /// <summary>Allocates as <see cref="Allocate"/> does, but touches nothing: it takes address space only, until it is written.</summary>
+    /// <summary>Reserves address space like <see cref="Allocate"/>, but commits no pages until they are written.</summary>
     public static byte* Reserve(nint bytes)
     {
         nuint length = Round(bytes);
@@ -31,14 +31,10 @@ public static unsafe class NativePages
         return memory;
     }
 
-    /// <summary>
-    /// Gets the pages of memory from <see cref="Reserve"/>, which is about to be written: all in one call, for half of what as
-    /// many first touches take.
-    /// </summary>
+    /// <summary>Pre-faults memory from <see cref="Reserve"/> in one call, which takes half as long as faulting in each page.</summary>
     public static void Populate(byte* memory, nint bytes) => Posix.PopulatePages(memory, Round(bytes));
 
-    /// <summary>Gets the pages of a large block that another allocator has just given, before it is written: huge ones where they fit.
-    /// </summary>
+    /// <summary>Pre-faults a large block from another allocator before it is written, using huge pages where they fit.</summary>
     public static void PopulateBlock(byte* memory, nint bytes)
     {
         nuint start = ((nuint)memory + SmallPage - 1) / SmallPage * SmallPage, end = ((nuint)memory + (nuint)bytes) / SmallPage * SmallPage;
@@ -48,13 +44,13 @@ public static unsafe class NativePages
     }
 
     /// <summary>
-    /// Gives the pages of memory from <see cref="Reserve"/> back to the system. The addresses stay; what they hold is lost.
+    /// Returns the pages of memory from <see cref="Reserve"/> to the operating system. The addresses stay valid, but their content is lost.
     /// </summary>
     public static void Release(byte* memory, nint bytes) => Posix.DiscardPages(memory, Round(bytes));
 
     /// <summary>
-    /// Gives the C library's free memory back to the system, where it can (glibc). Takes milliseconds, and what is needed again
-    /// is touched for the first time: for after something large was freed.
+    /// Returns free heap memory to the operating system (glibc only). It takes milliseconds and causes page faults later, so call it only
+    /// after freeing something large.
     /// </summary>
     public static void TrimHeap()
     {
@@ -62,8 +58,8 @@ public static unsafe class NativePages
     }
 
     /// <summary>
-    /// Makes the C library (glibc) give large blocks back to the system as soon as they are freed. They no longer leave holes
-    /// in the heap, but each new one is touched for the first time.
+    /// Makes glibc return large blocks to the operating system as soon as they are freed. This avoids heap fragmentation, but each new
+    /// large block causes page faults.
     /// </summary>
     public static void ReturnLargeBlocks()
     {

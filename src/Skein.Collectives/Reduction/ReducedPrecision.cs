@@ -4,10 +4,13 @@ using System.Runtime.Intrinsics;
 
 namespace Skein.Collectives.Reduction;
 
-/// <summary>Rounds whole vectors of <see cref="float"/> to 16-bit floating point, and adds such to others. Thread-safe.</summary>
+/// <summary>
+/// Converts <see cref="float"/> vectors to 16-bit floating point, and accumulates 16-bit vectors into <see cref="float"/> vectors.
+/// Thread-safe.
+/// </summary>
 public static class ReducedPrecision
 {
-    /// <summary>Rounds to nearest, ties to even; what is too large becomes infinity, NaN stays NaN (quiet).</summary>
+    /// <summary>Converts to 16 bits, rounding to nearest with ties to even. Overflow becomes infinity, and NaN stays a quiet NaN.</summary>
     /// <param name="values">Any number of values.</param>
     /// <param name="narrow">At least as many places.</param>
     /// <param name="factor">What each value is multiplied by before.</param>

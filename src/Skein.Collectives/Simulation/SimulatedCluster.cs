@@ -5,13 +5,10 @@ using Skein.Collectives.Transports;
 namespace Skein.Collectives.Simulation;
 
 /// <summary>
-/// A cluster that need not exist: up to a thousand ranks run the collectives' own code in this process, over lines whose speed is given, in
-/// virtual time. The same cluster always gives the same times. Immutable; thread-safe.
+/// Simulates a cluster of up to 1,024 ranks in this process, running the real collective algorithms over modelled links in virtual time.
+/// Deterministic, immutable and thread-safe.
 /// </summary>
-/// <remarks>
-/// It knows the time of bytes on their way, and of what waits for them. It knows neither what a processor needs to add up what has arrived,
-/// nor that ranks may wait for a core.
-/// </remarks>
+/// <remarks>It models transfer times and the waits that they cause, but not the CPU time of reductions or contention for cores.</remarks>
 public sealed class SimulatedCluster
 {
     /// <summary>The most ranks that can be simulated: each takes a thread.</summary>
@@ -24,7 +21,7 @@ public sealed class SimulatedCluster
     private readonly int[][] places;
     private readonly int[] hostOf;
 
-    /// <summary>A cluster of so many ranks, in order on so many hosts.</summary>
+    /// <summary>Creates a cluster whose ranks are assigned to hosts in consecutive blocks.</summary>
     /// <param name="ranks">From 1 to <see cref="MostRanks"/>.</param>
     /// <param name="hosts">From 1 to the number of ranks; where they do not divide, the first have one rank more.</param>
     public SimulatedCluster(int ranks, int hosts)
@@ -52,24 +49,21 @@ public sealed class SimulatedCluster
     /// <summary>The number of hosts.</summary>
     public int Hosts { get; }
 
-    /// <summary>The bytes a second that a host can send, and receive at the same time. Default: 25 Gbit/s.</summary>
+    /// <summary>The full-duplex bandwidth of each host, in bytes per second. Default: 25 Gbit/s.</summary>
     public double BytesPerSecond { get; init; } = 25e9 / 8;
 
-    /// <summary>
-    /// The time that a byte is on its way between hosts, with all that sender and receiver do for a message. Default: 10 µs.
-    /// </summary>
+    /// <summary>The one-way latency between hosts, including per-message overhead at both ends. Default: 10 µs.</summary>
     public TimeSpan Latency { get; init; } = TimeSpan.FromMicroseconds(10);
 
-    /// <summary>The bytes a second that each rank can send to others on its host. Default: 10 GB/s.</summary>
+    /// <summary>The bandwidth of each rank within its host, in bytes per second. Default: 10 GB/s.</summary>
     public double LocalBytesPerSecond { get; init; } = 10e9;
 
     /// <summary>As <see cref="Latency"/>, within a host. Default: 1 µs.</summary>
     public TimeSpan LocalLatency { get; init; } = TimeSpan.FromMicroseconds(1);
 
     /// <summary>
-    /// The part of the packets between hosts that is lost, from 0 (the default) to 0.5. They are sent again a round trip later, and a
-    /// connection is no faster than TCP with such losses (Mathis et al. 1997, "The macroscopic behavior of the TCP congestion avoidance
-    /// algorithm", equation 3).
+    /// The packet loss rate between hosts, from 0 (the default) to 0.5. Lost packets are resent after a round trip, and throughput is
+    /// limited as for TCP (Mathis et al. 1997, "The macroscopic behavior of the TCP congestion avoidance algorithm", equation 3).
     /// </summary>
     /// <exception cref="ArgumentException">It is out of range.</exception>
     public double Loss
@@ -80,7 +74,7 @@ public sealed class SimulatedCluster
             : throw new ArgumentException($"cannot simulate a packet loss rate of {value}: it must be from 0 to 0.5");
     }
 
-    /// <summary>A rank whose computation takes a factor as long, 1 or more, if the cluster has that rank. Default null: none.</summary>
+    /// <summary>A slow rank and its compute slowdown factor, 1 or more; ignored if the cluster has no such rank. Default null.</summary>
     public (int Rank, double Factor)? Straggler { get; init; }
 
     /// <summary>Returns how long an all-reduce takes.</summary>
@@ -90,8 +84,7 @@ public sealed class SimulatedCluster
     public SimulatedRun AllReduce(long bytes, AllReduceAlgorithm algorithm = AllReduceAlgorithm.Auto) =>
         Run([(0, bytes)], computing: 0, algorithm);
 
-    /// <summary>Returns how long a step of data-parallel training takes, whose gradients are averaged while the backward pass goes
-    /// on.</summary>
+    /// <summary>Simulates one data-parallel step in which gradient averaging overlaps with the backward pass.</summary>
     /// <param name="computing">How long a rank computes for the step, of which the backward pass takes two thirds.</param>
     /// <param name="gradientBytes">The length of all gradients together, 0 or more.</param>
     /// <param name="bucketBytes">The length of what is averaged at a time, 1 or more.</param>

@@ -1,7 +1,7 @@
 namespace Skein.Collectives.Simulation;
 
 /// <summary>The result of a simulation.</summary>
-/// <param name="Seconds">From the beginning until the last rank had ended.</param>
-/// <param name="BytesSent">By the rank that has sent the most, within its host too.</param>
-/// <param name="NetworkBytes">Between hosts, by all together.</param>
+/// <param name="Seconds">The time until the last rank finished.</param>
+/// <param name="BytesSent">The most bytes sent by any rank, including within its host.</param>
+/// <param name="NetworkBytes">The total bytes sent between hosts.</param>
 public readonly record struct SimulatedRun(double Seconds, long BytesSent, long NetworkBytes);

@@ -1,16 +1,14 @@
 namespace Skein.Hosting.Observability;
 
-/// <summary>
-/// Explains why a run is slow, hangs or has ended, from what its ranks have left in its folder. It says nothing about a healthy one.
-/// </summary>
+/// <summary>Explains why a run is slow, hung or failed, from the files in its run directory. Reports nothing for a healthy run.</summary>
 public static class Diagnosis
 {
-    /// <summary>Looks at a run, also at one that goes on.</summary>
+    /// <summary>Diagnoses a live or finished run.</summary>
     /// <param name="directory">The run's folder.</param>
     /// <param name="leftOut">
-    /// Told of what the findings leave out: a recorder that cannot be read, the early steps of a long run, hosts that are busy as a whole.
+    /// Receives notes on what the diagnosis could not cover: an unreadable recorder, the early steps of a long run, or overloaded hosts.
     /// </param>
-    /// <returns>What is wrong, the most likely cause first; nothing where nothing is.</returns>
+    /// <returns>The problems found, most likely cause first; empty for a healthy run.</returns>
     /// <exception cref="DirectoryNotFoundException">There is no such folder.</exception>
     /// <exception cref="InvalidDataException">It has neither flight recorders nor metrics.</exception>
     public static IReadOnlyList<Finding> Of(string directory, Action<string>? leftOut = null)

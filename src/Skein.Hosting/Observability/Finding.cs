@@ -1,37 +1,37 @@
 namespace Skein.Hosting.Observability;
 
-/// <summary>Something that is wrong with a run.</summary>
-/// <param name="Cause">What it is, for example <c>straggler</c>; docs/how-to/debug-a-run.md lists all.</param>
-/// <param name="Evidence">What shows it, with numbers and places.</param>
+/// <summary>A problem that diagnosis found in a run, with its evidence and remedy.</summary>
+/// <param name="Cause">The kind of problem, for example <c>straggler</c>; docs/how-to/debug-a-run.md lists all kinds.</param>
+/// <param name="Evidence">The observations that show the problem.</param>
 /// <param name="Remedy">What to do.</param>
 public sealed record Finding(string Cause, string Evidence, string Remedy)
 {
-    /// <summary>The rank that it began on; null where it is not one rank's.</summary>
+    /// <summary>The rank where the problem started; null if it is not specific to one rank.</summary>
     public int? Rank { get; init; }
 
     /// <summary>
-    /// The phase that the time goes to: <c>data</c>, <c>forward</c>, <c>backward</c>, <c>communication</c>, <c>optimizer</c> or
+    /// The phase in which time is lost: <c>data</c>, <c>forward</c>, <c>backward</c>, <c>communication</c>, <c>optimizer</c> or
     /// <c>checkpoint</c>.
     /// </summary>
     public string? Phase { get; init; }
 
-    /// <summary>The first step that shows it, from 1.</summary>
+    /// <summary>The first step (one-based) in which the problem appears.</summary>
     public long? SinceStep { get; init; }
 
-    /// <summary>The seconds that it has cost the run so far; null where that is not known.</summary>
+    /// <summary>The time that the problem has cost so far, in seconds; null if unknown.</summary>
     public double? CostSeconds { get; init; }
 
     /// <summary>
-    /// The part of the run's time that it would take less without, from 0 to 1, as its steps show when they are replayed without the cause;
-    /// null where that is not known.
+    /// The estimated fraction of the run's time, from 0 to 1, that fixing the problem would save, found by replaying the step timings
+    /// without it; null if unknown.
     /// </summary>
     public double? ExpectedGain { get; init; }
 
-    /// <summary>The remedies that there are, each with what it would gain; empty where there is but one thing.</summary>
+    /// <summary>Alternative remedies with their expected gains; empty if there is only one remedy.</summary>
     public IReadOnlyList<Remedy> Remedies { get; init; } = [];
 }
 
-/// <summary>One of several things to do.</summary>
-/// <param name="What">That is.</param>
+/// <summary>One possible remedy for a finding, with its expected gain.</summary>
+/// <param name="What">The suggested action.</param>
 /// <param name="ExpectedGain">As <see cref="Finding.ExpectedGain"/>.</param>
 public sealed record Remedy(string What, double ExpectedGain);

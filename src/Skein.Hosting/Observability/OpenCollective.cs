@@ -2,30 +2,30 @@ using Skein.Collectives.Recording;
 
 namespace Skein.Hosting.Observability;
 
-/// <summary>A collective that not all ranks of its group have come through, and what each of them did.</summary>
+/// <summary>A collective that not all ranks of its group completed, with each rank's call.</summary>
 /// <param name="Group">The ranks.</param>
-/// <param name="Sequence">Its number in the group.</param>
+/// <param name="Sequence">The collective's sequence number in the group.</param>
 /// <param name="Entered">The calls with that number, by rank.</param>
-/// <param name="Missing">Ranks that have made none, each with the last that it has made in the group, or null.</param>
+/// <param name="Missing">The ranks that never made the call, each with its last call in the group, or null.</param>
 /// <param name="LeftOut">
-/// The call that a rank has not made while the others have, where all its later ones are theirs one call later; else null.
+/// The rank and call that were skipped, if that rank's later calls match the others' shifted by one; otherwise null.
 /// </param>
 public sealed record OpenCollective(
     RecordedGroup Group, long Sequence, IReadOnlyDictionary<int, RecordedCall> Entered, IReadOnlyDictionary<int, RecordedCall?> Missing,
     (int Rank, RecordedCall Call)? LeftOut)
 {
-    /// <summary>True if ranks have called different things, none of which could go on.</summary>
+    /// <summary>Whether the ranks called different collectives, so that none could complete.</summary>
     public bool IsMismatch => Entered.Values.DistinctBy(static call => call.Description).Skip(1).Any();
 
-    /// <summary>Returns the longest time that a rank has waited there, in seconds.</summary>
-    /// <param name="recordings">Those that it was found in.</param>
+    /// <summary>Returns the longest time that any rank waited in the collective, in seconds.</summary>
+    /// <param name="recordings">The flight recordings in which the collective was found.</param>
     public double WaitedSeconds(IReadOnlyList<FlightRecording> recordings) => recordings
         .Where(recording => Entered.TryGetValue(recording.Rank, out RecordedCall? call) && call.State != CallState.Done)
         .Select(recording => Math.Max(0, (Entered[recording.Rank].Ended ?? recording.Alive) - Entered[recording.Rank].Began) / 1e9)
         .DefaultIfEmpty().Max();
 
-    /// <summary>Says who called what and where, who never did, and how long the others have waited.</summary>
-    /// <param name="recordings">Those that it was found in.</param>
+    /// <summary>Describes each rank's call and call site, the ranks that never made the call, and how long the others waited.</summary>
+    /// <param name="recordings">The flight recordings in which the collective was found.</param>
     public string Describe(IReadOnlyList<FlightRecording> recordings)
     {
         string calls = string.Join(
@@ -43,9 +43,9 @@ public sealed record OpenCollective(
         return $"{calls}, and waited {WaitedSeconds(recordings):0.0} s{missing}{leftOut}";
     }
 
-    /// <summary>Finds, for each group of the job's last generation, the first collective that some rank has not come through.</summary>
-    /// <param name="recordings">The ranks'.</param>
-    /// <returns>The one that has begun first at the beginning; none where all have gone through the same.</returns>
+    /// <summary>Finds, for each group of the job's last generation, the first collective that some rank did not complete.</summary>
+    /// <param name="recordings">The flight recordings of all ranks.</param>
+    /// <returns>The incomplete collectives, earliest first; empty if all ranks completed the same calls.</returns>
     public static IReadOnlyList<OpenCollective> Find(IReadOnlyList<FlightRecording> recordings)
     {
         ArgumentNullException.ThrowIfNull(recordings);

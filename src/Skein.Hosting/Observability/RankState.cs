@@ -1,30 +1,32 @@
 namespace Skein.Hosting.Observability;
 
-/// <summary>The recent steps of a rank, by what it has written about its last steps. Immutable.</summary>
+/// <summary>A snapshot of one rank's recent performance, read from its latest step metrics. Immutable.</summary>
 public sealed class RankState
 {
     private RankState() { }
 
-    /// <summary>The number that its process was started with.</summary>
+    /// <summary>The rank's launch-time process number.</summary>
     public int Rank { get; private init; }
 
-    /// <summary>Its last step.</summary>
+    /// <summary>The rank's latest step.</summary>
     public long Step { get; private init; }
 
-    /// <summary>The seconds that one takes.</summary>
+    /// <summary>The recent step time, in seconds.</summary>
     public double StepSeconds { get; private init; }
 
-    /// <summary>The part of that time that goes to each phase, from 0 to 1: <c>data</c>, <c>forward</c>, <c>backward</c>,
-    /// <c>communication</c>, <c>optimizer</c> and <c>checkpoint</c>.</summary>
+    /// <summary>
+    /// The fraction of the step time, from 0 to 1, spent in each phase: <c>data</c>, <c>forward</c>, <c>backward</c>, <c>communication</c>,
+    /// <c>optimizer</c> and <c>checkpoint</c>.
+    /// </summary>
     public IReadOnlyDictionary<string, double> Phases { get; private init; } = new Dictionary<string, double>();
 
-    /// <summary>The number of processor cores that it keeps busy.</summary>
+    /// <summary>The rank's CPU usage, in cores.</summary>
     public double Cores { get; private init; }
 
-    /// <summary>Its resident memory.</summary>
+    /// <summary>The rank's resident memory, in bytes.</summary>
     public long MemoryBytes { get; private init; }
 
-    /// <summary>The time since the end of its last step.</summary>
+    /// <summary>The time since the rank's last step ended.</summary>
     public TimeSpan Silence { get; private init; }
 
     /// <summary>The phases of a step in their order, and what a line has of them.</summary>
@@ -35,7 +37,7 @@ public sealed class RankState
         ("optimizer", static line => line.OptimizerSeconds), ("checkpoint", static line => line.CheckpointSeconds),
     ];
 
-    /// <summary>Reads the last lines of all ranks of a run.</summary>
+    /// <summary>Reads the latest state of every rank of a run.</summary>
     /// <exception cref="DirectoryNotFoundException">There is no such folder.</exception>
     public static IReadOnlyList<RankState> ReadAll(string directory) =>
         [.. StepLine.Files(directory).Select(static file => Read(file.Key, file.Value)).OfType<RankState>()];

@@ -5,24 +5,24 @@ using Skein.Collectives.Recording;
 
 namespace Skein.Hosting.Observability;
 
-/// <summary>The phases of a run: whether it goes on.</summary>
+/// <summary>The status of a run: running, finished or stopped.</summary>
 [JsonConverter(typeof(JsonStringEnumConverter<RunPhase>))]
 public enum RunPhase
 {
-    /// <summary>Its processes are there, or write.</summary>
+    /// <summary>The run's processes are alive or still writing.</summary>
     [JsonStringEnumMemberName("running")]
     Running,
 
-    /// <summary>It has come to its end.</summary>
+    /// <summary>The run completed.</summary>
     [JsonStringEnumMemberName("finished")]
     Finished,
 
-    /// <summary>It has ended before, by an error or because somebody wanted it to.</summary>
+    /// <summary>The run ended early, because of an error or a stop request.</summary>
     [JsonStringEnumMemberName("stopped")]
     Stopped,
 }
 
-/// <summary>The progress of a run and its speed, as the files in its folder tell while it runs and afterwards. Immutable.</summary>
+/// <summary>A snapshot of a live or finished run's progress and speed, read from its run directory. Immutable.</summary>
 public sealed class RunState
 {
     // Whoever writes nothing for longer, and is no process of this machine, does not run.
@@ -30,10 +30,10 @@ public sealed class RunState
 
     private RunState() { }
 
-    /// <summary>The phase that it is in.</summary>
+    /// <summary>Whether the run is running, finished or stopped.</summary>
     public RunPhase Phase { get; private init; }
 
-    /// <summary>The workload that it trains on; null where that is not known, as for the next ones.</summary>
+    /// <summary>The workload's name; null if unknown.</summary>
     public string? Workload { get; private init; }
 
     /// <summary>The model's name.</summary>
@@ -42,49 +42,49 @@ public sealed class RunState
     /// <summary>The strategy's name.</summary>
     public string? Strategy { get; private init; }
 
-    /// <summary>The number of ranks that it began with.</summary>
+    /// <summary>The initial number of ranks.</summary>
     public int? Workers { get; private init; }
 
-    /// <summary>The last step, or round of a federation; 0 before the first.</summary>
+    /// <summary>The latest step, or round of a federated run; 0 before the first.</summary>
     public long Step { get; private init; }
 
-    /// <summary>The number of steps that there will be.</summary>
+    /// <summary>The planned total number of steps.</summary>
     public long? Steps { get; private init; }
 
-    /// <summary>The epoch, from 1; null in a federation.</summary>
+    /// <summary>The current one-based epoch; null for a federated run.</summary>
     public int? Epoch { get; private init; }
 
-    /// <summary>The number of epochs that there will be.</summary>
+    /// <summary>The planned total number of epochs.</summary>
     public int? Epochs { get; private init; }
 
-    /// <summary>The last step's loss; of a finished run the loss on the test data.</summary>
+    /// <summary>The latest training loss, or the test loss of a finished run.</summary>
     public double? Loss { get; private init; }
 
-    /// <summary>On the test data, from 0 to 1.</summary>
+    /// <summary>The test accuracy, from 0 to 1.</summary>
     public double? Accuracy { get; private init; }
 
-    /// <summary>Lately, and of a finished run over all of it.</summary>
+    /// <summary>The recent throughput, or the overall throughput of a finished run.</summary>
     public double? SamplesPerSecond { get; private init; }
 
-    /// <summary>The time that it has trained.</summary>
+    /// <summary>The training time so far.</summary>
     public TimeSpan Elapsed { get; private init; }
 
-    /// <summary>The time that it will go on; null where that is not known.</summary>
+    /// <summary>The estimated remaining training time; null if unknown.</summary>
     public TimeSpan? Remaining { get; private init; }
 
-    /// <summary>The number of times that its ranks have met; null where nobody has noted it.</summary>
+    /// <summary>The number of times the ranks have formed a process group; null if not recorded.</summary>
     public long? Generation { get; private init; }
 
-    /// <summary>The time at which it last wrote something about a step.</summary>
+    /// <summary>The time at which step metrics were last written.</summary>
     public DateTimeOffset Changed { get; private init; }
 
-    /// <summary>Tells whether a folder is that of a run.</summary>
+    /// <summary>Returns whether a directory is a run directory.</summary>
     public static bool IsRun(string directory) =>
         File.Exists(Path.Combine(directory, "metrics.jsonl")) || Directory.EnumerateFiles(directory, "rank-*").Any();
 
-    /// <summary>Reads it from the run's folder.</summary>
+    /// <summary>Reads the state from a run directory.</summary>
     /// <exception cref="DirectoryNotFoundException">There is no such folder.</exception>
-    /// <exception cref="InvalidDataException">It is no run's.</exception>
+    /// <exception cref="InvalidDataException">The directory is not a run directory.</exception>
     public static RunState Read(string directory)
     {
         StoredFormat.RunDirectory.CheckFolder(directory);

@@ -2,16 +2,16 @@ using System.Text.Json;
 
 namespace Skein.Hosting.Observability;
 
-/// <summary>One number of each step of a run.</summary>
+/// <summary>Reads the per-step values of one metric of a run.</summary>
 public static class StepSeries
 {
     private static readonly string[] Axes = ["step", "round"];
 
-    /// <summary>Reads it from the metrics of the run's first rank, also while they are written.</summary>
+    /// <summary>Reads one metric from the first rank's metrics file, which may still be being written.</summary>
     /// <param name="directory">The run's folder.</param>
-    /// <param name="field">The number's name there.</param>
-    /// <returns>The steps; their numbers, NaN where one has none; and their name: <c>step</c>, or <c>round</c>.</returns>
-    /// <exception cref="InvalidDataException">There is no such number; says which there are.</exception>
+    /// <param name="field">The metric's field name.</param>
+    /// <returns>The steps, their values (NaN where missing), and the name of the axis: <c>step</c> or <c>round</c>.</returns>
+    /// <exception cref="InvalidDataException">The field does not exist; the message lists the available fields.</exception>
     /// <exception cref="FileNotFoundException">The run has no metrics.</exception>
     public static (double[] Steps, double[] Values, string Axis) Read(string directory, string field)
     {

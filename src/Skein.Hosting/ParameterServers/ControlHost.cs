@@ -19,8 +19,8 @@ using Skein.ParameterServer.Control;
 namespace Skein.Hosting.ParameterServers;
 
 /// <summary>
-/// Serves gRPC to the members of a job, with the standard health and reflection services: HTTP/2 without TLS on
-/// connections that have proved to know the job's secret. Reads no configuration and handles no signals.
+/// Hosts a job's gRPC service with the standard health and reflection services, using HTTP/2 without TLS on connections authenticated with
+/// the job secret. Reads no configuration and handles no signals.
 /// </summary>
 public sealed class ControlHost : IAsyncDisposable
 {
@@ -35,15 +35,15 @@ public sealed class ControlHost : IAsyncDisposable
         Endpoint = endpoint;
     }
 
-    /// <summary>The address that it listens at, with the port that the system chose if none was asked for.</summary>
+    /// <summary>The listening address, including the actual port if port 0 was requested.</summary>
     public IPEndPoint Endpoint { get; }
 
-    /// <summary>Starts to serve a member's service.</summary>
+    /// <summary>Starts hosting the gRPC service of a coordinator or server.</summary>
     /// <param name="listen">Where; port 0 lets the system choose.</param>
     /// <param name="secret">The job's secret.</param>
     /// <param name="service">What is served.</param>
     /// <param name="logger">Where to log; null for nowhere.</param>
-    /// <param name="cancellationToken">Gives up.</param>
+    /// <param name="cancellationToken">Cancels the operation.</param>
     /// <exception cref="Skein.Collectives.RendezvousException">The address cannot be listened at.</exception>
     public static async Task<ControlHost> StartAsync(
         IPEndPoint listen, JobSecret secret, ControlService service, ILogger? logger = null, CancellationToken cancellationToken = default)
@@ -91,7 +91,7 @@ public sealed class ControlHost : IAsyncDisposable
         return new ControlHost(application, new IPEndPoint(listen.Address, new Uri(address).Port));
     }
 
-    /// <summary>Stops listening, and ends the calls that go on.</summary>
+    /// <summary>Stops listening and aborts calls in progress.</summary>
     public async ValueTask DisposeAsync()
     {
         await application.StopAsync().ConfigureAwait(false);

@@ -4,7 +4,7 @@ using Skein.ParameterServer.Control;
 
 namespace Skein.Hosting.ParameterServers;
 
-/// <summary>The coordinator of a job with parameter servers, served to its members. Thread-safe.</summary>
+/// <summary>Runs the coordinator of a parameter-server job and serves it over gRPC. Thread-safe.</summary>
 public sealed class CoordinatorHost : IAsyncDisposable
 {
     private readonly Coordinator coordinator;
@@ -16,17 +16,17 @@ public sealed class CoordinatorHost : IAsyncDisposable
         this.host = host;
     }
 
-    /// <summary>The address where members register.</summary>
+    /// <summary>The address at which workers and servers register.</summary>
     public IPEndPoint Endpoint => host.Endpoint;
 
     /// <inheritdoc cref="Coordinator.Finished"/>
     public Task<string?> Finished => coordinator.Finished;
 
-    /// <summary>Starts to wait for members.</summary>
+    /// <summary>Starts the coordinator, which then waits for workers and servers to register.</summary>
     /// <param name="options">How the job is made up.</param>
     /// <param name="secret">Proves that a member belongs to the job.</param>
     /// <param name="listen">Where members register; port 0 lets the system choose. Null: loopback.</param>
-    /// <param name="cancellationToken">Gives up.</param>
+    /// <param name="cancellationToken">Cancels the operation.</param>
     /// <exception cref="Skein.Collectives.RendezvousException">The address cannot be listened at.</exception>
     public static async Task<CoordinatorHost> StartAsync(
         CoordinatorOptions options, JobSecret secret, IPEndPoint? listen = null, CancellationToken cancellationToken = default)
@@ -46,7 +46,7 @@ public sealed class CoordinatorHost : IAsyncDisposable
         }
     }
 
-    /// <summary>Stops: a job that has not ended fails by it. Tells the members, for at most 2 s.</summary>
+    /// <summary>Stops the coordinator, failing the job if it has not ended. Spends at most 2 s notifying workers and servers.</summary>
     public async ValueTask DisposeAsync()
     {
         await coordinator.DisposeAsync().ConfigureAwait(false);

@@ -4,30 +4,29 @@ using Skein.ParameterServer;
 namespace Skein.Hosting.ParameterServers;
 
 /// <summary>
-/// The parameter servers that a launcher starts beside the ranks of a job. Node 0's launcher hosts the coordinator; server i of them
-/// runs on node i modulo the number of nodes. Immutable.
+/// Describes the parameter servers that a launcher starts alongside a job's ranks. Node 0's launcher hosts the coordinator; server i runs
+/// on node i modulo the number of nodes. Immutable.
 /// </summary>
 public sealed record ServerLaunch
 {
-    /// <summary>The settings that the members of the job agree on; the number of shards and of workers among them.</summary>
+    /// <summary>The settings shared by all workers and servers, including the numbers of shards and workers.</summary>
     public required JobSettings Settings { get; init; }
 
     /// <summary>The number of servers that hold each shard: 1, or 2 for a primary and a backup.</summary>
     public int Replicas { get; init; } = 1;
 
-    /// <summary>The number of consecutive ranks that are one worker to the servers, the first of them for all; at least 1.</summary>
+    /// <summary>The number of consecutive ranks that the servers see as one worker, represented by the first of them; at least 1.</summary>
     public int RanksPerWorker { get; init; } = 1;
 
-    /// <summary>The program of a server, which finds the coordinator in its environment.</summary>
+    /// <summary>The server executable. It reads the coordinator's address from its environment.</summary>
     public required string Program { get; init; }
 
     /// <summary>
-    /// The program's arguments for each server, by its number from 0; behind them come <c>--number</c> with that number, and
-    /// <c>--listen</c> with the address to listen at.
+    /// Returns the arguments for the server with a given zero-based number. The launcher appends <c>--number</c> and <c>--listen</c>.
     /// </summary>
     public Func<int, IReadOnlyList<string>> Arguments { get; init; } = static _ => [];
 
-    /// <summary>Receives, on node 0, the address where members register, before any of them is started.</summary>
+    /// <summary>Called on node 0 with the coordinator's address, before any worker or server starts.</summary>
     public Action<IPEndPoint> Started { get; init; } = static _ => { };
 
     /// <summary>The number of server processes.</summary>

@@ -3,7 +3,7 @@ using Skein.ParameterServer;
 
 namespace Skein.Hosting.ParameterServers;
 
-/// <summary>A parameter server of a job, with what its members ask of it. Thread-safe.</summary>
+/// <summary>Runs one parameter server and serves its gRPC control service. Thread-safe.</summary>
 public sealed class ShardHost : IAsyncDisposable
 {
     private readonly ParameterShard shard;

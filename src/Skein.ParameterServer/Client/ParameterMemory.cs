@@ -1,15 +1,15 @@
 namespace Skein.ParameterServer;
 
-/// <summary>The memory of one parameter's float32 values, which neither moves nor is freed while a call uses it.</summary>
+/// <summary>Points to a parameter's float32 values. The memory must not move or be freed while a call uses it.</summary>
 /// <param name="Address">The first value's address; 0 for a gradient that does not exist.</param>
 /// <param name="Length">The number of values.</param>
 public readonly record struct ParameterMemory(nint Address, long Length)
 {
-    /// <summary>True when there are no values.</summary>
+    /// <summary>Whether the values are missing, as for a parameter without a gradient.</summary>
     public bool IsAbsent => Address == 0 && Length > 0;
 
-    /// <summary>Some of the values.</summary>
-    /// <exception cref="ArgumentOutOfRangeException">There are not as many.</exception>
+    /// <summary>Returns a span over a range of the values.</summary>
+    /// <exception cref="ArgumentOutOfRangeException">The range is out of bounds.</exception>
     public unsafe Span<float> Slice(long start, int length)
     {
         ArgumentOutOfRangeException.ThrowIfGreaterThan(start + length, Length);
@@ -17,16 +17,16 @@ public readonly record struct ParameterMemory(nint Address, long Length)
     }
 }
 
-/// <summary>Gradients of some rows of a table.</summary>
-/// <param name="Table">The table's place in the list that was opened.</param>
+/// <summary>The gradients of some rows of an embedding table.</summary>
+/// <param name="Table">The table's index in the list passed to Open.</param>
 /// <param name="Ids">The rows; one that occurs several times counts with the sum of its gradients.</param>
 /// <param name="Gradients">As many values per id as a row has.</param>
 public sealed record RowGradients(int Table, long[] Ids, float[] Gradients);
 
-/// <summary>Rows of a table that a worker asks for.</summary>
-/// <param name="Table">The table's place in the list that was opened.</param>
+/// <summary>A worker's request for rows of an embedding table.</summary>
+/// <param name="Table">The table's index in the list passed to Open.</param>
 /// <param name="Ids">Which rows; one may occur several times.</param>
-/// <param name="Rows">Gets them, one behind the other, in the order of <paramref name="Ids"/>.</param>
+/// <param name="Rows">Receives the rows, concatenated in the order of <paramref name="Ids"/>.</param>
 public sealed record RowPull(int Table, long[] Ids, float[] Rows);
 
 /// <summary>The data that a worker pushes after one step.</summary>
@@ -38,41 +38,41 @@ public sealed record StepPush
     /// <summary>The learning rate of this step.</summary>
     public required double LearningRate { get; init; }
 
-    /// <summary>The worker's part of the mean loss over the global batch; only the synchronous server adds it up.</summary>
+    /// <summary>This worker's contribution to the mean loss over the global batch. Summed only by synchronous servers.</summary>
     public double Loss { get; init; }
 
     /// <summary>
-    /// The worker's part of what a synchronous server divides the sum of the workers' gradients by, 0 or more; where the parts come to 0
-    /// nothing is updated. Null: the gradients are parts of a mean, which add up to it.
+    /// This worker's contribution, 0 or more, to the total weight by which a synchronous server divides the summed gradients. A total of 0
+    /// skips the update. Null means that the gradients are already scaled to sum to the mean.
     /// </summary>
     public double? Weight { get; init; }
 
     /// <summary>Asks all workers of a synchronous job to stop after this step.</summary>
     public bool Stop { get; init; }
 
-    /// <summary>The chunk of the work queue that the gradients come from, so that it counts once; null without a queue.</summary>
+    /// <summary>The work-queue chunk that produced the gradients, used to apply each chunk only once; null without a work queue.</summary>
     public (int Epoch, int Chunk)? Work { get; init; }
 
     /// <summary>
-    /// The gradients, in the order in which the parameters were opened; one that is absent leaves its parameter as it is.
+    /// The gradients, in the order in which the parameters were opened. An absent gradient leaves its parameter unchanged.
     /// </summary>
     public required IReadOnlyList<ParameterMemory> Gradients { get; init; }
 
     /// <summary>
-    /// The places of the parameters whose gradients <see cref="ParameterServerClient.PushAhead"/> has sent. They are among
-    /// <see cref="Gradients"/> all the same: a server that is lost in between is sent them again.
+    /// The indices of the parameters whose gradients were already sent by <see cref="ParameterServerClient.PushAhead"/>. They must still be
+    /// in <see cref="Gradients"/>, so that they can be resent after a server failover.
     /// </summary>
     public IReadOnlySet<int> SentAhead { get; init; } = new HashSet<int>();
 
-    /// <summary>The gradients of rows of tables.</summary>
+    /// <summary>The gradients of embedding-table rows.</summary>
     public IReadOnlyList<RowGradients> Rows { get; init; } = [];
 }
 
-/// <summary>The data that came with pulled parameters.</summary>
+/// <summary>The metadata that the servers return with pulled parameters.</summary>
 /// <param name="Loss">
 /// The sum of the workers' losses in the step before, which is their mean where they are parts of it; synchronous jobs only.
 /// </param>
-/// <param name="Weight">The sum of the workers' <see cref="StepPush.Weight"/>s in that step; not a number where they had none.</param>
+/// <param name="Weight">The sum of the workers' <see cref="StepPush.Weight"/> values in that step; NaN if they sent none.</param>
 /// <param name="Stop">Whether some worker asked to stop; synchronous jobs only.</param>
 /// <param name="BytesReceived">The bytes of parameters and rows; of parameters 0 when the worker had the newest values.</param>
 public readonly record struct PullAnswer(double Loss, double Weight, bool Stop, long BytesReceived);

@@ -1,6 +1,6 @@
 namespace Skein.ParameterServer;
 
-/// <summary>The difference of one parameter's updates from those of others, as in a parameter group of its own.</summary>
-/// <param name="RateFactor">The part of a push's learning rate, at least 0.</param>
-/// <param name="WeightDecay">As <see cref="ServerOptimizerOptions.WeightDecay"/>, in its place.</param>
+/// <summary>Per-parameter optimizer settings on the servers, like a parameter group in PyTorch.</summary>
+/// <param name="RateFactor">The factor applied to each push's learning rate, at least 0.</param>
+/// <param name="WeightDecay">Overrides <see cref="ServerOptimizerOptions.WeightDecay"/>.</param>
 public readonly record struct ParameterRule(double RateFactor, double WeightDecay);

@@ -9,10 +9,10 @@ namespace Skein.ParameterServer;
 public sealed partial class ParameterServerClient
 {
     /// <summary>
-    /// Sends some gradients of the next push while others are still computed. That one names them in <see cref="StepPush.SentAhead"/>, or
-    /// sends them again; until it comes, nothing is applied.
+    /// Sends some gradients of the next push early, while others are still being computed. That push must list them in
+    /// <see cref="StepPush.SentAhead"/> or resend them; nothing is applied until it arrives.
     /// </summary>
-    /// <param name="gradients">By the parameters' places in the list that was opened; none is absent.</param>
+    /// <param name="gradients">The gradients by parameter index; none may be absent.</param>
     public void PushAhead(IReadOnlyDictionary<int, ParameterMemory> gradients)
     {
         ArgumentNullException.ThrowIfNull(gradients);

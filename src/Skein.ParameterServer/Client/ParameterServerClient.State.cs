@@ -11,8 +11,10 @@ namespace Skein.ParameterServer;
 /// </content>
 public sealed partial class ParameterServerClient
 {
-    /// <summary>Reads one of the vectors that the servers' optimizer has for the dense parameters.</summary>
-    /// <param name="vector">Which, from 0: momentum; Adam's averages of gradients, of their squares, and the largest of these.</param>
+    /// <summary>Reads one of the server optimizer's state vectors for the dense parameters.</summary>
+    /// <param name="vector">
+    /// The zero-based index of the state vector: momentum, or Adam's first moment, second moment and maximum second moment.
+    /// </param>
     /// <param name="destination">One memory per parameter.</param>
     /// <returns>How many updates each parameter has seen.</returns>
     /// <exception cref="ParameterServerException">The optimizer has no such vector.</exception>
@@ -30,8 +32,8 @@ public sealed partial class ParameterServerClient
         return updates;
     }
 
-    /// <summary>Puts such a vector into the place of the servers'. While nobody pushes.</summary>
-    /// <param name="vector">Which.</param>
+    /// <summary>Overwrites one of the server optimizer's state vectors. Call it only while no worker is pushing.</summary>
+    /// <param name="vector">The zero-based index of the state vector.</param>
     /// <param name="values">One memory per parameter.</param>
     /// <param name="updates">How many updates each parameter has seen.</param>
     /// <exception cref="ParameterServerException">The optimizer has no such vector.</exception>
@@ -47,7 +49,7 @@ public sealed partial class ParameterServerClient
         }
     }
 
-    /// <summary>Lets servers update parameters by rules of their own from the next push on.</summary>
+    /// <summary>Sets per-parameter learning-rate factors and weight decays, effective from the next push.</summary>
     /// <param name="rules">One for each parameter.</param>
     /// <exception cref="ParameterServerException">A number is out of its range.</exception>
     public void SetRules(IReadOnlyList<ParameterRule> rules)
@@ -60,8 +62,8 @@ public sealed partial class ParameterServerClient
         }
     }
 
-    /// <summary>Reads the rows of a table that have ever been pushed, in pieces.</summary>
-    /// <param name="table">The table's place in the list that was opened.</param>
+    /// <summary>Reads, in chunks, all rows of a table that have ever been updated.</summary>
+    /// <param name="table">The table's index in the list passed to Open.</param>
     /// <param name="stateVectors">How many vectors the servers' optimizer has for each row.</param>
     public IEnumerable<UpdatedRows> PullUpdatedRows(int table, int stateVectors)
     {
@@ -79,8 +81,8 @@ public sealed partial class ParameterServerClient
         }
     }
 
-    /// <summary>Gives a table rows in the place of those that it has, wherever they are now. While nobody pushes.</summary>
-    /// <param name="table">The table's place in the list that was opened.</param>
+    /// <summary>Overwrites rows of a table on the servers that hold them. Call it only while no worker is pushing.</summary>
+    /// <param name="table">The table's index in the list passed to Open.</param>
     /// <param name="rows">With as many vectors of state as the servers' optimizer has; in all at most a million values.</param>
     /// <exception cref="ParameterServerException">They do not fit the table.</exception>
     public void PushUpdatedRows(int table, UpdatedRows rows)

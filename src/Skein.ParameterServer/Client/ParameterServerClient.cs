@@ -9,8 +9,8 @@ using Skein.ParameterServer.Wire;
 namespace Skein.ParameterServer;
 
 /// <summary>
-/// A worker's view of all server shards: pulls parameters, pushes gradients, on plain memory. When a shard's primary is
-/// lost and has a backup, calls go on there by themselves. For one thread at a time.
+/// A worker's client for all server shards: it pulls parameters and pushes gradients using raw memory. If a shard's primary fails, calls
+/// fail over to its backup automatically. Not thread-safe.
 /// </summary>
 public sealed partial class ParameterServerClient : IDisposable
 {
@@ -32,16 +32,16 @@ public sealed partial class ParameterServerClient : IDisposable
         parameterIndex = parameters.Index().ToDictionary(static parameter => parameter.Item.Name, static parameter => parameter.Index);
     }
 
-    /// <summary>The placement that says which server holds what.</summary>
+    /// <summary>The assignment of parameters to servers.</summary>
     public ServerPlacement Placement { get; }
 
     /// <summary>The tables whose rows live on the servers.</summary>
     public IReadOnlyList<TableSpec> Tables => tables;
 
-    /// <summary>The clock to begin with: 0, or where the others are when this worker joined later.</summary>
+    /// <summary>The clock (step count) that this worker starts at: 0, or the other workers' clock if it joined late.</summary>
     public long StartClock => channels.Max(static channel => channel.Opened.Clock);
 
-    /// <summary>The number of updates in the parameters that this worker has from the first server; -1 while it has none.</summary>
+    /// <summary>The version (update count) of the parameters last pulled from the first server; -1 before the first pull.</summary>
     public long Updates => channels[0].Version;
 
     /// <summary>True if all servers are on this host.</summary>
@@ -50,8 +50,10 @@ public sealed partial class ParameterServerClient : IDisposable
     /// <summary>Bytes sent to the servers so far.</summary>
     public long BytesSent => channels.Sum(static channel => channel.BytesSent);
 
-    /// <summary>Waits for all servers, and opens a model in them: the first worker defines it, the others have to have the same.</summary>
-    /// <param name="coordinator">This worker's membership; stays the caller's.</param>
+    /// <summary>
+    /// Waits for all servers and registers a model with them. The first worker defines the model; all others must match it.
+    /// </summary>
+    /// <param name="coordinator">This worker's connection to the coordinator; the caller keeps ownership.</param>
     /// <param name="secret">The job's secret.</param>
     /// <param name="parameters">The dense parameters.</param>
     /// <param name="tables">The tables whose rows live on the servers only.</param>
@@ -87,17 +89,17 @@ public sealed partial class ParameterServerClient : IDisposable
         }
     }
 
-    /// <summary>Gives the dense parameters their initial values, unless another worker did.</summary>
+    /// <summary>Sets the initial values of the dense parameters, unless another worker already has.</summary>
     public void Initialize(IReadOnlyList<ParameterMemory> values) => Set(
         values, MessageFlags.None, static channel => channel.Opened.Flags.HasFlag(MessageFlags.Initialized));
 
     /// <summary>
-    /// Gives the dense parameters other values; what the optimizer remembers stays. While nobody pushes, and to be followed by a
-    /// <see cref="PullAll"/> of every worker.
+    /// Overwrites the dense parameters, keeping the optimizer state. Call it only while no worker is pushing, and then call
+    /// <see cref="PullAll"/> on every worker.
     /// </summary>
     public void Replace(IReadOnlyList<ParameterMemory> values) => Set(values, MessageFlags.Replacing, static _ => false);
 
-    /// <summary>Reads the parameters that there are, also those that this worker has had already.</summary>
+    /// <summary>Pulls all current parameters, even if this worker already has the latest version.</summary>
     public void PullAll(IReadOnlyList<ParameterMemory> destination)
     {
         foreach (ShardChannel channel in channels) channel.Version = -1;
@@ -105,10 +107,10 @@ public sealed partial class ParameterServerClient : IDisposable
     }
 
     /// <summary>
-    /// Reads the parameters into <paramref name="destination"/> as soon as the consistency allows a worker with this
-    /// clock to have them.
+    /// Pulls the parameters into <paramref name="destination"/>, waiting until the consistency model allows a worker at this clock to
+    /// proceed.
     /// </summary>
-    /// <param name="clock">The steps that this worker has pushed; -1 for whatever there is.</param>
+    /// <param name="clock">The number of steps this worker has pushed; -1 to pull without waiting.</param>
     /// <param name="destination">One memory per parameter.</param>
     public PullAnswer Pull(long clock, IReadOnlyList<ParameterMemory> destination)
     {
@@ -120,7 +122,7 @@ public sealed partial class ParameterServerClient : IDisposable
         return answer;
     }
 
-    /// <summary>Hands one step's gradients over; returns when they are applied or safe with the servers.</summary>
+    /// <summary>Pushes one step's gradients, and returns once the servers have applied or stored them.</summary>
     public void Push(StepPush push)
     {
         ArgumentNullException.ThrowIfNull(push);
@@ -132,10 +134,10 @@ public sealed partial class ParameterServerClient : IDisposable
         foreach (ShardChannel channel in channels) channel.Encoded.Clear();
     }
 
-    /// <summary><see cref="Push"/> and the <see cref="Pull"/> of the next clock in one round trip.</summary>
+    /// <summary>Combines <see cref="Push"/> and the <see cref="Pull"/> for the next clock in one round trip.</summary>
     /// <param name="push">The step.</param>
     /// <param name="destination">One memory per parameter.</param>
-    /// <param name="ahead">Rows of tables that the next step needs, which come with the parameters and are as new.</param>
+    /// <param name="ahead">Table rows to prefetch for the next step; they are as fresh as the parameters.</param>
     public PullAnswer PushPull(StepPush push, IReadOnlyList<ParameterMemory> destination, params IReadOnlyList<RowPull> ahead)
     {
         ArgumentNullException.ThrowIfNull(push);
@@ -164,9 +166,9 @@ public sealed partial class ParameterServerClient : IDisposable
     }
 
     /// <summary>Reads rows of a table; an id may occur several times.</summary>
-    /// <param name="table">The table's place in the list that was opened.</param>
+    /// <param name="table">The table's index in the list passed to Open.</param>
     /// <param name="ids">Which rows.</param>
-    /// <param name="rows">Gets them, one behind the other, in the order of <paramref name="ids"/>.</param>
+    /// <param name="rows">Receives the rows, concatenated in the order of <paramref name="ids"/>.</param>
     public void PullRows(int table, ReadOnlySpan<long> ids, Span<float> rows)
     {
         var pull = new RowPull(table, ids.ToArray(), new float[rows.Length]);
@@ -182,22 +184,21 @@ public sealed partial class ParameterServerClient : IDisposable
         pull.Rows.CopyTo(rows);
     }
 
-    /// <summary>Says that this worker pushes no more, so that nobody waits for it. It may still pull with clock -1.</summary>
+    /// <summary>
+    /// Tells the servers that this worker has stopped pushing, so that no worker waits for it. It may still pull with clock -1.
+    /// </summary>
     public void Leave() =>
         ForAll(
             static _ => false, static channel => channel.Request(new MessageHeader { Kind = MessageKind.Leave }),
             static channel => channel.Receive(MessageKind.Acknowledged));
 
-    /// <summary>
-    /// Says, after <see cref="Leave"/>, that this worker pushes again, from that clock on. To be heard by all servers before
-    /// anybody's next push.
-    /// </summary>
+    /// <summary>Resumes pushing at the given clock after <see cref="Leave"/>. It must complete before any worker's next push.</summary>
     public void Return(long clock) => ForAll(
         static _ => false,
         channel => channel.Request(new MessageHeader { Kind = MessageKind.Return, Clock = clock }),
         static channel => channel.Receive(MessageKind.Acknowledged));
 
-    /// <summary>Closes the streams.</summary>
+    /// <summary>Closes the connections to the servers.</summary>
     public void Dispose()
     {
         foreach (ShardChannel channel in channels) channel.Dispose();

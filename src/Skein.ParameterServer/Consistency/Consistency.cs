@@ -3,9 +3,8 @@ using System.Globalization;
 namespace Skein.ParameterServer;
 
 /// <summary>
-/// The number of steps that the fastest worker may run ahead of the slowest. A worker's clock is the number of steps that it
-/// has pushed. Its pull at clock c is served once no worker's clock is below c − <see cref="Bound"/>. The default is <see
-/// cref="Bsp"/>.
+/// The consistency model: how many steps the fastest worker may run ahead of the slowest. A worker's clock is the number of steps it has
+/// pushed. Its pull at clock c is served once every worker's clock is at least c − <see cref="Bound"/>. The default is <see cref="Bsp"/>.
 /// </summary>
 /// <remarks>
 /// Bulk-synchronous (BSP): Valiant 1990, "A bridging model for parallel computation". Stale synchronous (SSP): Ho et al.
@@ -27,13 +26,13 @@ public readonly record struct Consistency
     /// <summary>No worker ever waits for another.</summary>
     public static Consistency Async => new(Unbounded);
 
-    /// <summary>The largest difference between two clocks, in steps: 0 if synchronous, null if there is no limit.</summary>
+    /// <summary>The maximum staleness in steps: 0 if synchronous, null if unbounded.</summary>
     public int? Bound => bound == Unbounded ? null : bound;
 
     /// <summary>True when all workers compute every step from the same parameters.</summary>
     public bool Synchronous => bound == 0;
 
-    /// <summary>Workers at most <paramref name="bound"/> steps apart.</summary>
+    /// <summary>Returns stale synchronous consistency, which keeps workers at most <paramref name="bound"/> steps apart.</summary>
     /// <param name="bound">In steps, at least 0, which is <see cref="Bsp"/>.</param>
     /// <exception cref="ArgumentOutOfRangeException">The bound is negative.</exception>
     public static Consistency Ssp(int bound)
@@ -43,7 +42,7 @@ public readonly record struct Consistency
     }
 
     /// <summary>Reads <c>bsp</c>, <c>ssp:BOUND</c> or <c>async</c>.</summary>
-    /// <exception cref="FormatException">It is none of these.</exception>
+    /// <exception cref="FormatException">The text is not a known value.</exception>
     public static Consistency Parse(string value) => value switch
     {
         "bsp" => Bsp,
@@ -53,7 +52,7 @@ public readonly record struct Consistency
         _ => throw new FormatException($"unknown consistency '{value}'; {Choices}"),
     };
 
-    /// <summary>Returns the text that <see cref="Parse"/> reads back.</summary>
+    /// <summary>Formats this value in the syntax that <see cref="Parse"/> accepts.</summary>
     public override string ToString() => bound switch
     {
         0 => "bsp",

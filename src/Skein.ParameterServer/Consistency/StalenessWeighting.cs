@@ -2,7 +2,10 @@ using System.Globalization;
 
 namespace Skein.ParameterServer;
 
-/// <summary>The weight of a gradient that was computed from parameters τ updates old. The default is <see cref="None"/>.</summary>
+/// <summary>
+/// The rule that down-weights a gradient by its staleness τ, the number of updates since its parameters were pulled. The default is
+/// <see cref="None"/>.
+/// </summary>
 public readonly record struct StalenessWeighting
 {
     private const string Choices = "choose none, inverse, exponential:RATE or polynomial:ALPHA (RATE and ALPHA finite numbers above 0)";
@@ -14,27 +17,28 @@ public readonly record struct StalenessWeighting
 
     private enum Family { None, Inverse, Exponential, Polynomial }
 
-    /// <summary>Every gradient counts alike: 1.</summary>
+    /// <summary>No weighting: every gradient has weight 1.</summary>
     public static StalenessWeighting None => default;
 
     /// <summary>
-    /// 1 / max(1, τ): Zhang et al. 2016, "Staleness-aware async-SGD for distributed deep learning", where the learning
-    /// rate α becomes α / τ.
+    /// Weights a gradient of staleness τ by 1 / max(1, τ) (Zhang et al. 2016, "Staleness-aware async-SGD for distributed deep learning").
     /// </summary>
     public static StalenessWeighting Inverse => new(Family.Inverse);
 
-    /// <summary>e^(−rate · τ).</summary>
+    /// <summary>Weights a gradient of staleness τ by e^(−rate · τ).</summary>
     /// <param name="rate">Finite and above 0, per update.</param>
-    /// <exception cref="ArgumentOutOfRangeException">The rate is not.</exception>
+    /// <exception cref="ArgumentOutOfRangeException">The rate is not finite and positive.</exception>
     public static StalenessWeighting Exponential(double rate) => new(Family.Exponential, Checked(rate, nameof(rate)));
 
-    /// <summary>(1 + τ)^−alpha: Xie et al. 2019, "Asynchronous federated optimization" (FedAsync), section 5.2.</summary>
+    /// <summary>
+    /// Weights a gradient of staleness τ by (1 + τ)^−alpha (Xie et al. 2019, "Asynchronous federated optimization", section 5.2).
+    /// </summary>
     /// <param name="alpha">Finite and above 0.</param>
-    /// <exception cref="ArgumentOutOfRangeException">Alpha is not.</exception>
+    /// <exception cref="ArgumentOutOfRangeException">Alpha is not finite and positive.</exception>
     public static StalenessWeighting Polynomial(double alpha) => new(Family.Polynomial, Checked(alpha, nameof(alpha)));
 
     /// <summary>Reads <c>none</c>, <c>inverse</c>, <c>exponential:RATE</c> or <c>polynomial:ALPHA</c>.</summary>
-    /// <exception cref="FormatException">It is none of these.</exception>
+    /// <exception cref="FormatException">The text is not a known value.</exception>
     public static StalenessWeighting Parse(string value)
     {
         ArgumentNullException.ThrowIfNull(value);
@@ -54,7 +58,9 @@ public readonly record struct StalenessWeighting
         throw new FormatException($"unknown staleness weighting '{value}'; {Choices}");
     }
 
-    /// <summary>The factor of a gradient, above 0 (but for rounding) and at most 1; it never rises with the staleness.</summary>
+    /// <summary>
+    /// Returns the weight of a gradient with the given staleness, in (0, 1] up to rounding. It never increases with staleness.
+    /// </summary>
     /// <param name="staleness">τ: updates between the pull and the push that belong together, at least 0.</param>
     /// <exception cref="ArgumentOutOfRangeException">The staleness is negative.</exception>
     public double Weight(long staleness)
@@ -69,7 +75,7 @@ public readonly record struct StalenessWeighting
         };
     }
 
-    /// <summary>Returns the text that <see cref="Parse"/> reads back.</summary>
+    /// <summary>Formats this value in the syntax that <see cref="Parse"/> accepts.</summary>
     public override string ToString() => family switch
     {
         Family.Inverse => "inverse",

@@ -7,8 +7,8 @@ using Skein.Collectives.Rendezvous;
 namespace Skein.ParameterServer.Control;
 
 /// <summary>
-/// Accepts the connections over which a <see cref="ControlService"/> is to be served: only those that have proved to know the job's
-/// secret; strangers cost a bounded amount and delay nobody. Thread-safe.
+/// Accepts connections for a <see cref="ControlService"/> from peers that authenticate with the job secret. Unauthenticated connections use
+/// bounded resources and do not delay others. Thread-safe.
 /// </summary>
 public sealed class ControlListener : IAsyncDisposable
 {
@@ -25,21 +25,23 @@ public sealed class ControlListener : IAsyncDisposable
         });
     }
 
-    /// <summary>The address that it listens at, with the port that the system chose if none was asked for.</summary>
+    /// <summary>The listening address, including the actual port if port 0 was requested.</summary>
     public IPEndPoint Endpoint => listener.Endpoint;
 
-    /// <summary>Starts to listen; port 0 lets the system choose.</summary>
+    /// <summary>Starts listening; port 0 picks a free port.</summary>
     /// <exception cref="Skein.Collectives.RendezvousException">The address cannot be listened at.</exception>
     public static ControlListener Start(IPEndPoint endpoint, JobSecret secret, ILogger? logger = null) =>
         new(AuthenticatedListener.Start(endpoint, secret, logger));
 
-    /// <summary>Waits for the next connection, the caller's to dispose; null when this listener has been disposed.</summary>
+    /// <summary>
+    /// Waits for the next authenticated connection, which the caller must dispose. Returns null once the listener is disposed.
+    /// </summary>
     public async ValueTask<Socket?> AcceptAsync(CancellationToken cancellationToken = default) =>
         await accepted.Reader.WaitToReadAsync(cancellationToken).ConfigureAwait(false) && accepted.Reader.TryRead(out Socket? socket)
             ? socket
             : null;
 
-    /// <summary>Stops listening, and closes what nobody has accepted.</summary>
+    /// <summary>Stops listening and closes connections that have not been accepted.</summary>
     public async ValueTask DisposeAsync()
     {
         await listener.DisposeAsync().ConfigureAwait(false);

@@ -4,13 +4,13 @@ using Grpc.Core;
 namespace Skein.ParameterServer.Control;
 
 /// <summary>
-/// The answers of a member of a job by gRPC, without the server that carries them. It is to be served over the connections of a
-/// <see cref="ControlListener"/>, HTTP/2 without TLS.
+/// The gRPC service definition of a coordinator or server, independent of any web server. Host it on the connections of a
+/// <see cref="ControlListener"/>, using HTTP/2 without TLS.
 /// </summary>
 /// <param name="Definition">The service's methods.</param>
 /// <param name="Descriptor">Its description, for reflection.</param>
 public sealed record ControlService(ServerServiceDefinition Definition, ServiceDescriptor Descriptor)
 {
-    /// <summary>The longest message either way, in bytes.</summary>
+    /// <summary>The maximum size of a request or response, in bytes.</summary>
     public const int MaximumMessageLength = 4 << 20;
 }

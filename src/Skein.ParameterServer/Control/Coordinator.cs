@@ -1,9 +1,8 @@
 namespace Skein.ParameterServer.Control;
 
 /// <summary>
-/// The centre of a job with parameter servers: knows who takes part and who serves which shard, notices who is lost,
-/// promotes backups, hands out work and adds up what workers report. One for each job; its members reach it where
-/// <see cref="Service"/> is served. Thread-safe.
+/// Coordinates a parameter-server job: it tracks workers and shard assignments, detects failures, promotes backups, assigns work and sums
+/// values that workers report. Each job has one, reached through <see cref="Service"/>. Thread-safe.
 /// </summary>
 public sealed class Coordinator : IAsyncDisposable
 {
@@ -14,7 +13,7 @@ public sealed class Coordinator : IAsyncDisposable
     private readonly Task ticking;
     private readonly Task watching;
 
-    /// <summary>Starts to wait for members.</summary>
+    /// <summary>Creates a coordinator, which then waits for workers and servers to register.</summary>
     /// <exception cref="ArgumentOutOfRangeException">A number in <paramref name="options"/> is out of its range.</exception>
     public Coordinator(CoordinatorOptions options)
     {
@@ -26,13 +25,15 @@ public sealed class Coordinator : IAsyncDisposable
         watching = options.Roster.WatchAsync(options, state.DepartWorker, state.DepartServer, stopping.Token);
     }
 
-    /// <summary>The service that members call, by <see cref="CoordinatorClient"/>.</summary>
+    /// <summary>The gRPC service that workers and servers call through <see cref="CoordinatorClient"/>.</summary>
     public ControlService Service { get; }
 
-    /// <summary>Completes when the job has ended: with null when all workers have left, with the reason when it failed.</summary>
+    /// <summary>Completes when the job ends: with null after all workers have left, or with the reason if the job failed.</summary>
     public Task<string?> Finished => state.Ended;
 
-    /// <summary>Stops: a job that has not ended fails by it. Its members hear of it as long as the service is still served.</summary>
+    /// <summary>
+    /// Stops the coordinator, failing the job if it has not ended. Workers and servers are notified while the service is still hosted.
+    /// </summary>
     public async ValueTask DisposeAsync()
     {
         if (stopping.IsCancellationRequested) return;

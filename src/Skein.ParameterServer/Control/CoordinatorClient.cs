@@ -8,15 +8,18 @@ using Skein.Collectives.Rendezvous;
 namespace Skein.ParameterServer.Control;
 
 /// <summary>
-/// A member's connection to its job's <see cref="Coordinator"/>: says each second that the process lives, and learns
-/// of every change. Disposed without having left, the member is lost. Thread-safe.
+/// A worker's or server's connection to the job's <see cref="Coordinator"/>. It sends a heartbeat every second and receives job updates.
+/// Disposing it without leaving first counts as a failure. Thread-safe.
 /// </summary>
 public sealed partial class CoordinatorClient : IAsyncDisposable
 {
     /// <summary>The environment variable that names a job's coordinator, as HOST:PORT.</summary>
     public const string AddressVariable = "SKEIN_COORDINATOR";
 
-    /// <summary>The one name under which any worker may keep something: it is about to be taken away, and all are to save.</summary>
+    /// <summary>
+    /// The only shared-value name that any worker may set. It signals that the worker is being preempted and all workers should save a
+    /// checkpoint.
+    /// </summary>
     public const string Preemption = "preemption";
 
     private static readonly TimeSpan HeartbeatPeriod = TimeSpan.FromSeconds(1);
@@ -66,19 +69,21 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     /// <summary>Proves to the job's servers that a stream is this member's.</summary>
     internal Guid Token { get; }
 
-    /// <summary>The job as the coordinator last told it.</summary>
+    /// <summary>The latest job state received from the coordinator.</summary>
     public JobView View => view;
 
-    /// <summary>Is cancelled when the job has finished or failed, or its coordinator is lost; <see cref="View"/> says which.</summary>
+    /// <summary>
+    /// A token that is cancelled when the job finishes or fails, or the coordinator is lost; see <see cref="View"/> for which.
+    /// </summary>
     public CancellationToken JobEnded { get; }
 
     /// <summary>Registers this process with its job's coordinator, which may start later.</summary>
     /// <param name="host">The coordinator's host.</param>
     /// <param name="port">Its port.</param>
     /// <param name="secret">The job's secret.</param>
-    /// <param name="registration">What this process is to the job.</param>
+    /// <param name="registration">The role of this process: worker or server.</param>
     /// <param name="timeout">How long to wait for the coordinator.</param>
-    /// <param name="cancellationToken">Gives up.</param>
+    /// <param name="cancellationToken">Cancels the operation.</param>
     /// <exception cref="JobAuthenticationException">The secrets differ.</exception>
     /// <exception cref="RendezvousException">The coordinator was not reached in time.</exception>
     /// <exception cref="ParameterServerException">The job has no place for this process, or has ended.</exception>
@@ -135,11 +140,11 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
         }
     }
 
-    /// <summary>Waits until the job is as <paramref name="condition"/> asks.</summary>
+    /// <summary>Waits until the job state satisfies <paramref name="condition"/>.</summary>
     /// <param name="condition">Is asked after every change.</param>
-    /// <param name="what">What is waited for, for the message when it does not come: "this member waited 5 s for …".</param>
+    /// <param name="what">A description of the awaited event, for the timeout message.</param>
     /// <param name="timeout">How long to wait.</param>
-    /// <param name="cancellationToken">Gives up.</param>
+    /// <param name="cancellationToken">Cancels the operation.</param>
     /// <exception cref="ParameterServerException">The job failed, or the wait ran out.</exception>
     public async Task<JobView> WaitForAsync(
         Func<JobView, bool> condition, string what, TimeSpan timeout, CancellationToken cancellationToken = default)
@@ -174,7 +179,9 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
         }
     }
 
-    /// <summary>Adds up what every worker contributes under one name, and waits for all of them. Workers only.</summary>
+    /// <summary>
+    /// Sums the values that all workers contribute under <paramref name="name"/>, waiting for every worker. Workers only.
+    /// </summary>
     /// <exception cref="ParameterServerException">The job failed, the workers disagree, or one did not contribute in time.</exception>
     public async Task<SumResult> SumAsync(string name, ReadOnlyMemory<double> values, CancellationToken cancellationToken = default)
     {
@@ -186,13 +193,13 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     }
 
     /// <summary>
-    /// Reports a chunk as completed and takes the next one of the same epoch. While others hold the last ones it waits:
-    /// they are handed out again when their holders are lost. Workers only.
+    /// Reports a data chunk as completed and takes the next one of the epoch. If other workers hold all remaining chunks, it waits, because
+    /// a failed worker's chunk is reassigned. Workers only.
     /// </summary>
     /// <param name="epoch">The epoch, which has its own chunks.</param>
     /// <param name="chunks">Into how many chunks an epoch's work is divided, the same for all workers.</param>
     /// <param name="completed">The chunk that was taken before; null at first.</param>
-    /// <param name="cancellationToken">Gives up.</param>
+    /// <param name="cancellationToken">Cancels the operation.</param>
     /// <returns>A chunk from 0 to <paramref name="chunks"/> - 1; null when all of the epoch are completed.</returns>
     /// <exception cref="ParameterServerException">
     /// The job failed, the workers disagree, or a held chunk was not completed in time.
@@ -205,7 +212,7 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
         return reply.HasChunk ? reply.Chunk : null;
     }
 
-    /// <summary>Reports a chunk as completed by a worker that takes no more of this epoch. Workers only.</summary>
+    /// <summary>Reports a data chunk as completed without taking another. Workers only.</summary>
     /// <exception cref="ParameterServerException">The job failed, or the workers disagree.</exception>
     public Task CompleteWorkAsync(int epoch, int chunks, int completed, CancellationToken cancellationToken = default)
     {
@@ -214,8 +221,8 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     }
 
     /// <summary>
-    /// Returns the number of chunks of an epoch that are not completed; 0 where it was divided into another number than
-    /// <paramref name="chunks"/>. Workers only.
+    /// Returns the number of incomplete data chunks of an epoch; 0 if the epoch was not split into <paramref name="chunks"/> chunks.
+    /// Workers only.
     /// </summary>
     /// <exception cref="ParameterServerException">The job failed.</exception>
     public async Task<int> WorkLeftAsync(int epoch, int chunks, CancellationToken cancellationToken = default)
@@ -226,10 +233,10 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
         return reply.Left;
     }
 
-    /// <summary>Keeps a value at the coordinator until the job ends, for the other workers. Worker 0 only.</summary>
-    /// <param name="name">Under which name; said again, it is replaced.</param>
+    /// <summary>Stores a shared value on the coordinator, for other workers to read until the job ends. Worker 0 only.</summary>
+    /// <param name="name">The value's name. An existing value of that name is replaced.</param>
     /// <param name="value">At most <see cref="ControlService.MaximumMessageLength"/> bytes, less some hundred for the name.</param>
-    /// <param name="cancellationToken">Gives up.</param>
+    /// <param name="cancellationToken">Cancels the operation.</param>
     /// <exception cref="ParameterServerException">The job failed, or this is another worker.</exception>
     public Task KeepAsync(string name, ReadOnlyMemory<byte> value, CancellationToken cancellationToken = default)
     {
@@ -237,7 +244,7 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
         return CallAsync(token => calls.KeepAsync(request, headers, cancellationToken: token), cancellationToken);
     }
 
-    /// <summary>Waits for what worker 0 keeps under that name.</summary>
+    /// <summary>Waits for and returns the shared value that worker 0 stores under <paramref name="name"/>.</summary>
     /// <exception cref="ParameterServerException">The job failed, or worker 0 did not say it in time.</exception>
     public async Task<ReadOnlyMemory<byte>> FetchAsync(string name, CancellationToken cancellationToken = default)
     {
@@ -247,7 +254,7 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
         return reply.Value.Memory;
     }
 
-    /// <summary>Tells the coordinator that this member has finished well. Returns when it knows, or after 5 s.</summary>
+    /// <summary>Tells the coordinator that this process has finished successfully. Waits at most 5 s for the acknowledgement.</summary>
     public async Task LeaveAsync()
     {
         leaving = true;
@@ -255,8 +262,8 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
         await Task.WhenAny(receiving, Task.Delay(GoodbyeTimeout)).ConfigureAwait(false);
     }
 
-    /// <summary>Ends the job because this member cannot go on. Returns when the coordinator knows, or after 5 s.</summary>
-    /// <param name="message">Why; everybody learns it, with this member's name.</param>
+    /// <summary>Fails the whole job because of an error in this process. Waits at most 5 s for the acknowledgement.</summary>
+    /// <param name="message">The reason, which all workers and servers receive with this process's name.</param>
     public async Task FailAsync(string message)
     {
         if (!await SayAsync(new Protocol.MemberMessage { Failed = new Protocol.Failed { Message = message } }).ConfigureAwait(false))
@@ -272,8 +279,8 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     }
 
     /// <summary>
-    /// Tells the coordinator why this member may be lost soon: everybody then learns the error's type and the first line of its message.
-    /// Null takes it back. Returns when it is on its way, or after 5 s.
+    /// Records why this process may soon disconnect, so that the failure message includes the error's type and first line. Pass null to
+    /// clear it. Waits at most 5 s for the message to be sent.
     /// </summary>
     public async Task ExplainLeavingAsync(Exception? error)
     {

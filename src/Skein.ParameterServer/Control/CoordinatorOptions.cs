@@ -3,7 +3,7 @@ using Skein.Collectives.Rendezvous;
 
 namespace Skein.ParameterServer.Control;
 
-/// <summary>The makeup of a job with parameter servers. Immutable.</summary>
+/// <summary>The size, timeouts and settings of a parameter-server job. Immutable.</summary>
 public sealed record CoordinatorOptions
 {
     /// <summary>The number of shards, at least 1.</summary>
@@ -15,28 +15,30 @@ public sealed record CoordinatorOptions
     /// <summary>The number of workers that the job starts with, at least 1.</summary>
     public int Workers { get; init; } = 1;
 
-    /// <summary>True when workers other than 0 may be lost, and others join: work is then handed out in chunks.</summary>
+    /// <summary>
+    /// Whether workers may join, and workers other than 0 may fail, during training. Data is then assigned in chunks on demand.
+    /// </summary>
     public bool Elastic { get; init; }
 
-    /// <summary>The settings that are handed to every member unread.</summary>
+    /// <summary>The serialized job settings, which the coordinator passes unchanged to every worker and server.</summary>
     public string Settings { get; init; } = "";
 
     /// <summary>
-    /// The longest wait for missing members, for contributions to a sum, and for chunks that others hold:
+    /// The timeout for registration, for contributions to a sum, and for chunks held by other workers. Default:
     /// <c>SKEIN_TIMEOUT_SECONDS</c>, or 300 s.
     /// </summary>
     public TimeSpan Timeout { get; init; } = LauncherEnvironment.ReadTimeout() ?? TimeSpan.FromSeconds(300);
 
-    /// <summary>The time for which a server may be silent before it counts as lost; members speak each second.</summary>
+    /// <summary>How long a server may miss heartbeats before it is declared lost. Heartbeats are sent every second.</summary>
     public TimeSpan ServerHeartbeatTimeout { get; init; } = TimeSpan.FromSeconds(4);
 
-    /// <summary>The time for which a worker may be silent before it counts as lost; members speak each second.</summary>
+    /// <summary>How long a worker may miss heartbeats before it is declared lost. Heartbeats are sent every second.</summary>
     public TimeSpan WorkerHeartbeatTimeout { get; init; } = TimeSpan.FromSeconds(15);
 
-    /// <summary>The members in the job's store, where launchers say who is gone. Default: a store that nobody else reads.</summary>
+    /// <summary>The roster through which launchers report exited workers and servers. Default: a private in-process store.</summary>
     public JobRoster Roster { get; init; } = new(new InProcessStore(), "job");
 
-    /// <summary>The log; null for none.</summary>
+    /// <summary>The logger, or null to disable logging.</summary>
     public ILogger? Logger { get; init; }
 
     internal void Validate()

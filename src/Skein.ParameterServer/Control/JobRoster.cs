@@ -4,8 +4,8 @@ using Skein.Collectives.Rendezvous;
 namespace Skein.ParameterServer.Control;
 
 /// <summary>
-/// The members of a job with parameter servers, in the job's store, where ranks are too. Workers and servers are numbered apart. Whether
-/// the process with a number has joined, or had ended before, is decided by whoever says it first. Thread-safe.
+/// Tracks in the rendezvous store which workers and servers of a parameter-server job have joined or exited. Workers and servers are
+/// numbered separately. If a join races with an exit report, the first write wins. Thread-safe.
 /// </summary>
 /// <param name="store">The job's store.</param>
 /// <param name="jobId">The job's name.</param>
@@ -18,17 +18,21 @@ public sealed class JobRoster(Store store, string jobId)
 
     private string Servers => $"{jobId}/servers";
 
-    /// <summary>Lets nobody wait for a worker whose process has ended, unless it had joined.</summary>
+    /// <summary>
+    /// Reports that a worker exited before joining, so that the job does not wait for it. Has no effect if it has joined.
+    /// </summary>
     /// <param name="worker">Its number, from 0.</param>
     /// <param name="how">How it ended, to follow its name in a sentence.</param>
-    /// <param name="cancellationToken">Gives up.</param>
+    /// <param name="cancellationToken">Cancels the operation.</param>
     public Task ReportWorkerGoneAsync(int worker, string how, CancellationToken cancellationToken = default) =>
         Roster.ReportGoneAsync(store, Workers, worker, how, cancellationToken);
 
-    /// <summary>Lets nobody wait for a server whose process has ended, unless it had joined.</summary>
+    /// <summary>
+    /// Reports that a server exited before joining, so that the job does not wait for it. Has no effect if it has joined.
+    /// </summary>
     /// <param name="server">Its number, from 0.</param>
     /// <param name="how">How it ended, to follow its name in a sentence.</param>
-    /// <param name="cancellationToken">Gives up.</param>
+    /// <param name="cancellationToken">Cancels the operation.</param>
     public Task ReportServerGoneAsync(int server, string how, CancellationToken cancellationToken = default) =>
         Roster.ReportGoneAsync(store, Servers, server, how, cancellationToken);
 

@@ -1,21 +1,21 @@
 namespace Skein.ParameterServer.Control;
 
-/// <summary>The state of a job as its coordinator last told it. Immutable.</summary>
+/// <summary>A snapshot of a parameter-server job's state, as last reported by the coordinator. Immutable.</summary>
 public sealed record JobView
 {
-    /// <summary>Increases at every change of <see cref="Shards"/>.</summary>
+    /// <summary>A version number that increases whenever <see cref="Shards"/> changes.</summary>
     public long Generation { get; init; }
 
-    /// <summary>The settings that the job's starter hands to every member, opaque to the control plane.</summary>
+    /// <summary>The serialized job settings, passed unchanged to every worker and server.</summary>
     public string Settings { get; init; } = "";
 
     /// <summary>True once all servers have registered.</summary>
     public bool Ready { get; init; }
 
-    /// <summary>True when the job ended well: all its workers have left.</summary>
+    /// <summary>Whether the job completed successfully, with all workers having left.</summary>
     public bool Finished { get; init; }
 
-    /// <summary>The reason why the job failed, naming the member; null as long as it has not. Final.</summary>
+    /// <summary>The reason why the job failed, naming the worker or server; null unless it has failed. Never changes once set.</summary>
     public string? Failure { get; init; }
 
     /// <summary>The shards that have a server, by index.</summary>
@@ -32,13 +32,13 @@ public sealed record JobView
     /// <summary>The tokens by which servers recognise each other, as <see cref="WorkerTokens"/>.</summary>
     internal IReadOnlyDictionary<int, Guid> ServerTokens { get; init; } = new Dictionary<int, Guid>();
 
-    /// <summary>True when nothing will change any more.</summary>
+    /// <summary>Whether the job has finished or failed.</summary>
     public bool HasEnded => Finished || Failure is not null;
 }
 
-/// <summary>The servers of a shard.</summary>
+/// <summary>The primary and backup servers of one shard.</summary>
 /// <param name="Index">From 0 to the number of shards - 1.</param>
-/// <param name="Generation">How often its backup was promoted: what an earlier primary says counts no more.</param>
+/// <param name="Generation">The number of failovers. Messages from an earlier primary are ignored.</param>
 /// <param name="Primary">The server that workers talk to.</param>
 /// <param name="Backup">The server that takes over when the primary is lost; null when there is none (any more).</param>
 public sealed record ShardView(int Index, long Generation, ServerView Primary, ServerView? Backup);
@@ -48,10 +48,10 @@ public sealed record ShardView(int Index, long Generation, ServerView Primary, S
 /// <param name="Host">The name or address at which the other members reach it.</param>
 /// <param name="DataPort">Its port for pushes and pulls.</param>
 /// <param name="ControlPort">Its port for gRPC.</param>
-/// <param name="ProcessId">The process's number on its host.</param>
+/// <param name="ProcessId">The operating-system process id.</param>
 public sealed record ServerView(int Id, string Host, int DataPort, int ControlPort, int ProcessId);
 
-/// <summary>A sum over workers.</summary>
+/// <summary>The result of summing values over the workers.</summary>
 /// <param name="Sums">Element by element, added in the order of the workers' ids.</param>
 /// <param name="Workers">The ids of the workers that contributed, in increasing order.</param>
 public sealed record SumResult(IReadOnlyList<double> Sums, IReadOnlyList<int> Workers);

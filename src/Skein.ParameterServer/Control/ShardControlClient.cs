@@ -13,7 +13,7 @@ public sealed class ShardControlClient : IDisposable
     private readonly GrpcChannel channel;
     private readonly Protocol.Shard.ShardClient calls;
 
-    /// <summary>Connects with the first call.</summary>
+    /// <summary>Creates a client, which connects on its first call.</summary>
     /// <param name="host">The server's host (<see cref="ServerView.Host"/>).</param>
     /// <param name="port">Its <see cref="ServerView.ControlPort"/>.</param>
     /// <param name="secret">The job's secret.</param>
@@ -27,7 +27,7 @@ public sealed class ShardControlClient : IDisposable
         calls = new Protocol.Shard.ShardClient(channel);
     }
 
-    /// <summary>Asks for what the server has done so far.</summary>
+    /// <summary>Returns the server's cumulative statistics.</summary>
     /// <exception cref="SkeinException">The server was not reached, or did not answer in time.</exception>
     public async Task<ShardStatistics> GetStatisticsAsync(CancellationToken cancellationToken = default)
     {

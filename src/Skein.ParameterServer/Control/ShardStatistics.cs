@@ -1,6 +1,6 @@
 namespace Skein.ParameterServer.Control;
 
-/// <summary>The work that a server has done since it started. Immutable.</summary>
+/// <summary>Cumulative statistics of one parameter server. Immutable.</summary>
 public sealed record ShardStatistics
 {
     /// <summary>The shard's index.</summary>
@@ -18,7 +18,7 @@ public sealed record ShardStatistics
     /// <summary>Pulls served.</summary>
     public long Pulls { get; init; }
 
-    /// <summary>Requests for rows of tables that had not come with a pull, each a round trip of its own.</summary>
+    /// <summary>The number of requests for table rows that were not prefetched with a pull, each costing a round trip.</summary>
     public long RowPulls { get; init; }
 
     /// <summary>Bytes received from workers.</summary>
@@ -27,15 +27,15 @@ public sealed record ShardStatistics
     /// <summary>Bytes sent to workers.</summary>
     public long BytesSent { get; init; }
 
-    /// <summary>Pushes dropped, because they came twice or from a worker that was lost.</summary>
+    /// <summary>The number of pushes dropped because they were duplicates or came from a failed worker.</summary>
     public long RejectedPushes { get; init; }
 
     /// <summary>Rows stored in sparse tables.</summary>
     public long StoredRows { get; init; }
 
-    /// <summary>A histogram: at index k, the pulls that were k clocks ahead of the slowest worker when they were served.</summary>
+    /// <summary>A histogram in which index k counts the pulls served while the worker was k steps ahead of the slowest worker.</summary>
     public IReadOnlyList<long> ClockStaleness { get; init; } = [];
 
-    /// <summary>A histogram: at index k, the pushes before which k updates were applied since their worker's pull.</summary>
+    /// <summary>A histogram in which index k counts the pushes that arrived k updates after their worker's pull.</summary>
     public IReadOnlyList<long> UpdateStaleness { get; init; } = [];
 }

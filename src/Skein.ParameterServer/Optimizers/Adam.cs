@@ -6,7 +6,9 @@ namespace Skein.ParameterServer;
 /// <summary>Adam with decoupled weight decay (Loshchilov and Hutter 2019) on plain memory. Thread-safe.</summary>
 public static class AdamStep
 {
-    /// <summary>Makes one step in one pass over memory. An element's result depends neither on its position nor on the length.</summary>
+    /// <summary>
+    /// Applies one Adam step in a single pass over memory. An element's result does not depend on its position or on the vector's length.
+    /// </summary>
     /// <typeparam name="T"><see cref="float"/> or <see cref="double"/>.</typeparam>
     /// <param name="parameters">The values to change, as many as the gradient has.</param>
     /// <param name="gradient">The gradient.</param>

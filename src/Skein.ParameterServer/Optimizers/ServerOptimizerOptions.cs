@@ -3,7 +3,7 @@ using System.Runtime.CompilerServices;
 
 namespace Skein.ParameterServer;
 
-/// <summary>The update rules that a server can run.</summary>
+/// <summary>The optimizers that a parameter server can run.</summary>
 public enum ServerOptimizerKind
 {
     /// <summary>Stochastic gradient descent.</summary>
@@ -19,7 +19,7 @@ public enum ServerOptimizerKind
     Adagrad,
 }
 
-/// <summary>An update rule and its constants; formulas and defaults are those of <c>torch.optim</c>.</summary>
+/// <summary>A server-side optimizer and its hyperparameters. Formulas and defaults are those of <c>torch.optim</c>.</summary>
 public sealed record ServerOptimizerOptions
 {
     private static readonly Dictionary<string, Setting> AllSettings = new()
@@ -51,13 +51,13 @@ public sealed record ServerOptimizerOptions
     /// <summary>The update rule.</summary>
     public ServerOptimizerKind Kind { get; init; }
 
-    /// <summary>The part of the velocity that <see cref="ServerOptimizerKind.Momentum"/> keeps in each update, from 0 to below 1.</summary>
+    /// <summary>The momentum factor of <see cref="ServerOptimizerKind.Momentum"/>, in [0, 1).</summary>
     public double Momentum { get; init => field = Fraction(value); } = 0.9;
 
-    /// <summary>The part of the gradient's mean that Adam keeps in each update, from 0 to below 1.</summary>
+    /// <summary>Adam's decay rate for the first moment, in [0, 1).</summary>
     public double Beta1 { get; init => field = Fraction(value); } = 0.9;
 
-    /// <summary>The part of the gradient's mean square that Adam keeps in each update, from 0 to below 1.</summary>
+    /// <summary>Adam's decay rate for the second moment, in [0, 1).</summary>
     public double Beta2 { get; init => field = Fraction(value); } = 0.999;
 
     /// <summary>The number added to the denominator of Adam (by default 1e-8) and Adagrad (1e-10); at least 0.</summary>
@@ -69,12 +69,11 @@ public sealed record ServerOptimizerOptions
             : throw new ArgumentOutOfRangeException(nameof(Epsilon), value, "must be at least 0");
     }
 
-    /// <summary>True when Adam divides by the largest mean square seen so far (Reddi et al. 2018).</summary>
+    /// <summary>Whether Adam uses the AMSGrad variant (Reddi et al. 2018).</summary>
     public bool AmsGrad { get; init; }
 
     /// <summary>
-    /// The part of each parameter that is added to its gradient, at least 0 (L2 regularisation, as torch's optimizers have it).
-    /// Rows of tables decay only in the updates that name them.
+    /// The L2 weight decay added to the gradient, as in <c>torch.optim</c>; at least 0. Table rows decay only in updates that include them.
     /// </summary>
     public double WeightDecay
     {
@@ -85,9 +84,9 @@ public sealed record ServerOptimizerOptions
     }
 
     /// <summary>
-    /// Reads <c>sgd</c>, <c>momentum</c>, <c>adam</c>, <c>amsgrad</c> (Adam with <see cref="AmsGrad"/>) or <c>adagrad</c>, with settings
-    /// behind it as in <c>adam,beta1=0.95,weight-decay=0.01</c>: <c>momentum</c>, <c>beta1</c>, <c>beta2</c>, <c>epsilon</c> and
-    /// <c>weight-decay</c>, each where that optimizer has it.
+    /// Parses <c>sgd</c>, <c>momentum</c>, <c>adam</c>, <c>amsgrad</c> (Adam with <see cref="AmsGrad"/>) or <c>adagrad</c>, with optional
+    /// settings as in <c>adam,beta1=0.95,weight-decay=0.01</c>. The settings are <c>momentum</c>, <c>beta1</c>, <c>beta2</c>,
+    /// <c>epsilon</c> and <c>weight-decay</c>, where the optimizer has them.
     /// </summary>
     /// <exception cref="FormatException">It is none of these, or a setting is out of its range.</exception>
     public static ServerOptimizerOptions Parse(string text)
@@ -98,8 +97,7 @@ public sealed record ServerOptimizerOptions
     }
 
     /// <summary>
-    /// Returns the text that <see cref="Parse"/> reads, with the settings that are not the default: equal for optimizers that
-    /// update alike.
+    /// Formats the optimizer for <see cref="Parse"/>, omitting default settings. Equivalent optimizers give the same text.
     /// </summary>
     public override string ToString()
     {

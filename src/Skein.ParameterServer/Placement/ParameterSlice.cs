@@ -1,6 +1,6 @@
 namespace Skein.ParameterServer;
 
-/// <summary>A dense parameter.</summary>
+/// <summary>The name and length of a dense parameter.</summary>
 /// <param name="Name">Its name, which no other parameter has.</param>
 /// <param name="Length">Its number of elements, at least 0.</param>
 public sealed record ParameterSpec(string Name, long Length);

@@ -5,8 +5,8 @@ using Skein.Collectives;
 namespace Skein.ParameterServer;
 
 /// <summary>
-/// The map that says which server holds which elements of the dense parameters. It is a function of names, lengths and the
-/// number of servers only, so that all processes find it without asking. Immutable.
+/// Assigns the elements of the dense parameters to servers. It depends only on the names, lengths and number of servers, so every process
+/// computes it locally. Immutable.
 /// </summary>
 /// <remarks>
 /// Parameters of 65,536 elements or more are split over all servers, as Li et al. 2014 ("Scaling distributed machine
@@ -86,7 +86,7 @@ public sealed class ServerPlacement
                     + $"use fewer servers, or {nameof(PlacementRule.ByLoad)}");
     }
 
-    /// <summary>The slices that a server holds, in layout order: its dense vector is one after the other.</summary>
+    /// <summary>Returns the slices that a server holds, in the order in which its dense vector concatenates them.</summary>
     /// <exception cref="ArgumentOutOfRangeException">There is no such server.</exception>
     public IReadOnlyList<ParameterSlice> On(int server) => byServer[Checked(server)];
 
@@ -94,7 +94,7 @@ public sealed class ServerPlacement
     /// <exception cref="ArgumentOutOfRangeException">There is no such server.</exception>
     public long LoadOf(int server) => loads[Checked(server)];
 
-    /// <summary>A table of all slices by server, to be read by people.</summary>
+    /// <summary>Returns a readable table of all slices by server.</summary>
     public override string ToString()
     {
         int width = Slices.Max(slice => slice.Parameter.Length);

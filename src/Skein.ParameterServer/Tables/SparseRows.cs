@@ -4,12 +4,12 @@ using System.Numerics.Tensors;
 
 namespace Skein.ParameterServer;
 
-/// <summary>Does what clients need with the ids and rows of embedding tables. Thread-safe.</summary>
+/// <summary>Helpers for routing and combining the rows of embedding tables. Thread-safe.</summary>
 public static class SparseRows
 {
     /// <summary>
-    /// The server that holds a row: neighbouring ids, which are often alike in how hot they are (Zipf), spread over all.
-    /// Processes and checkpoints rely on it never changing.
+    /// Returns the server that holds a row. Adjacent ids, which tend to be equally hot, are spread across all servers. This mapping must
+    /// never change, because processes and checkpoints rely on it.
     /// </summary>
     /// <param name="id">The row.</param>
     /// <param name="servers">The number of servers, at least 1.</param>

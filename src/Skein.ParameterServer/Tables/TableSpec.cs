@@ -1,8 +1,8 @@
 namespace Skein.ParameterServer;
 
 /// <summary>
-/// An embedding table, whose rows are spread over the servers by <see cref="SparseRows.ServerOf"/> and stored only from
-/// their first update on.
+/// Describes an embedding table whose rows are spread over the servers by <see cref="SparseRows.ServerOf"/>. A row is stored only after its
+/// first update.
 /// </summary>
 /// <param name="Name">Its name, which no other table has.</param>
 /// <param name="Rows">The number of rows, at least 1.</param>
@@ -19,7 +19,7 @@ public sealed record TableSpec(string Name, long Rows, int Dimension, float Init
         ? Rows
         : throw new ArgumentOutOfRangeException(nameof(Rows), Rows, $"table '{Name}' must have at least 1 row");
 
-    /// <summary>The elements of a row, from 1 to 65,536.</summary>
+    /// <summary>The embedding dimension, from 1 to 65,536.</summary>
     public int Dimension { get; } = Dimension is >= 1 and <= LargestDimension
         ? Dimension
         : throw new ArgumentOutOfRangeException(

@@ -2,10 +2,10 @@ using System.Runtime.InteropServices;
 
 namespace Skein.ParameterServer;
 
-/// <summary>Rows of a table that have been updated, with what the optimizer remembers of them.</summary>
+/// <summary>The updated rows of an embedding table, with their optimizer state.</summary>
 /// <param name="Ids">Which rows, each once.</param>
 /// <param name="Updates">How many updates each has seen.</param>
-/// <param name="Values">One behind the other: of each the row, and then the optimizer's vectors, which are as long.</param>
+/// <param name="Values">For each row in turn, its values followed by its optimizer state vectors of the same length.</param>
 public sealed record UpdatedRows(long[] Ids, long[] Updates, float[] Values)
 {
     internal byte[] ToBytes() =>

@@ -3,35 +3,38 @@ using System.Runtime.InteropServices;
 namespace Skein.Training.Compression;
 
 /// <summary>
-/// A codec turns a vector of <see cref="float"/> into fewer bytes and back, with some loss. <see cref="CompressionSpec.CreateCodec(long)"/>
-/// makes those of Skein; a program's own derive from this class, and are used through a <see cref="CompressionSpec"/>.
+/// Lossy compression of a <see cref="float"/> vector into bytes. Create a built-in codec with
+/// <see cref="CompressionSpec.CreateCodec(long)"/>; for a custom codec, derive from this class and wrap it in a
+/// <see cref="CompressionSpec"/>.
 /// </summary>
 /// <remarks>
-/// Values have to be finite and within ±<see cref="LargestValue"/>. What a codec that draws at random encodes depends only on its seed, its
-/// <see cref="Position"/> and the values, so that a run can be repeated and resumed. Not thread-safe.
+/// Values must be finite and within ±<see cref="LargestValue"/>. The output of a randomized codec depends only on its seed, its
+/// <see cref="Position"/> and the values, so that a run can be reproduced and resumed. Not thread-safe.
 /// </remarks>
 public abstract class Codec
 {
-    /// <summary>The largest magnitude that values may have, which leaves room below a float's end for sums over ranks.</summary>
+    /// <summary>The largest magnitude that a codec accepts. It leaves headroom so that sums over ranks do not overflow a float.</summary>
     public const float LargestValue = 1e34f;
 
-    /// <summary>The number of payloads encoded so far, which with the seed is the whole state of a codec.</summary>
+    /// <summary>The number of payloads encoded so far. This and the seed are the codec's entire state.</summary>
     public long Position { get; set; }
 
-    /// <summary>True when all payloads of equally many values have <see cref="MaxEncodedLength"/> bytes. The default.</summary>
+    /// <summary>
+    /// Whether every payload for a given number of values is exactly <see cref="MaxEncodedLength"/> bytes long. Default true.
+    /// </summary>
     public virtual bool HasFixedLength => true;
 
-    /// <summary>True when a payload's expected value, over the codec's random choices, is what was encoded. Not by default.</summary>
+    /// <summary>Whether the decoded values equal the original values in expectation. Default false.</summary>
     public virtual bool IsUnbiased => false;
 
     /// <summary>
-    /// Returns the most bytes that <paramref name="count"/> values take, 0 or more of them. It never changes for the same count, and is the
-    /// same on every rank, since buffers are made by it and longer payloads are refused.
+    /// Returns the maximum payload size in bytes for <paramref name="count"/> values (0 or more). It must depend only on
+    /// <paramref name="count"/> and be the same on every rank, because it sizes the buffers and longer payloads are rejected.
     /// </summary>
     public abstract int MaxEncodedLength(int count);
 
     /// <summary>Encodes <paramref name="values"/>.</summary>
-    /// <param name="values">Any number of finite values, none included.</param>
+    /// <param name="values">The finite values to encode; may be empty.</param>
     /// <param name="payload">At least <see cref="MaxEncodedLength"/> bytes.</param>
     /// <returns>The bytes used.</returns>
     public int Encode(ReadOnlySpan<float> values, Span<byte> payload)
@@ -56,30 +59,33 @@ public abstract class Codec
         return length;
     }
 
-    /// <summary>Adds what <paramref name="payload"/> stands for to <paramref name="sum"/>, which is as long as what was encoded.</summary>
-    /// <param name="payload">The bytes of one payload, as another rank sent them: check them before they are believed.</param>
+    /// <summary>
+    /// Decodes <paramref name="payload"/> and adds the values to <paramref name="sum"/>, which must have the length of the encoded vector.
+    /// </summary>
+    /// <param name="payload">One payload received from another rank. Implementations must validate it.</param>
     /// <param name="sum">The values to add to.</param>
     /// <exception cref="InvalidDataException">
-    /// No such payload is encoded from as many values; <paramref name="sum"/> may be changed in part.
+    /// The payload is not valid for this number of values; <paramref name="sum"/> may be partly modified.
     /// </exception>
     public abstract void Add(ReadOnlySpan<byte> payload, Span<float> sum);
 
     /// <summary>
-    /// Overwrites <paramref name="values"/>, which is as long as what was encoded, by what <paramref name="payload"/> stands for.
+    /// Decodes <paramref name="payload"/> into <paramref name="values"/>, which must have the length of the encoded vector.
     /// </summary>
-    /// <exception cref="InvalidDataException">No such payload is encoded from as many values.</exception>
+    /// <exception cref="InvalidDataException">The payload is not valid for this number of values.</exception>
     public void Decode(ReadOnlySpan<byte> payload, Span<float> values)
     {
         values.Clear();
         Add(payload, values);
     }
 
-    /// <summary>Writes a payload that stands for <paramref name="values"/>, for <see cref="Encode"/>.</summary>
-    /// <param name="values">Any number of finite values, none included.</param>
+    /// <summary>Encodes <paramref name="values"/> into <paramref name="payload"/>. Called by <see cref="Encode"/>.</summary>
+    /// <param name="values">The finite values to encode; may be empty.</param>
     /// <param name="payload">
-    /// <see cref="MaxEncodedLength"/> bytes with any content. What is not written is sent as it is where <see cref="HasFixedLength"/>.
+    /// An uninitialized buffer of <see cref="MaxEncodedLength"/> bytes. If <see cref="HasFixedLength"/> is true, unwritten bytes are sent
+    /// as they are.
     /// </param>
-    /// <returns>The bytes used: all of them where <see cref="HasFixedLength"/>.</returns>
+    /// <returns>The number of bytes written; the whole buffer if <see cref="HasFixedLength"/> is true.</returns>
     protected abstract int EncodeValues(ReadOnlySpan<float> values, Span<byte> payload);
 
     private protected static int Blocks(int count, int size) => (int)(((long)count + size - 1) / size);

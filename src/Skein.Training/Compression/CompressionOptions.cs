@@ -1,35 +1,34 @@
 namespace Skein.Training.Compression;
 
-/// <summary>The way in which gradients are compressed. Immutable; the same on every rank.</summary>
+/// <summary>Settings for gradient compression. Immutable; must be the same on every rank.</summary>
 public sealed record CompressionOptions
 {
-    /// <summary>The method for each parameter.</summary>
+    /// <summary>The compression method for each parameter.</summary>
     public required CompressionRules Rules { get; init; }
 
     /// <summary>
-    /// Momentum that each rank applies to its gradient before it is compressed, from 0 to below 1 (Lin et al. 2018,
-    /// equation 4): with sparse methods an optimizer's own momentum comes too late for values that wait. Give the optimizer
-    /// none then. Default 0.
+    /// Momentum that each rank applies to its gradient before compression, in [0, 1) (momentum correction; Lin et al. 2018, equation 4).
+    /// With sparse methods, use this instead of the optimizer's momentum, which reaches delayed values too late. Default 0.
     /// </summary>
     public double Momentum { get; init; }
 
     /// <summary>
-    /// The largest norm that all ranks' gradients of a bucket may have together, above 0. Each rank scales its own down to this divided by
-    /// the root of the world size before it adds what it kept (Lin et al. 2018, section 3.2). Null: not clipped.
+    /// The maximum norm of a bucket's gradients over all ranks, greater than 0. Each rank clips its local gradient to this value divided by
+    /// √(world size) before adding its residual (Lin et al. 2018, section 3.2). Null disables clipping.
     /// </summary>
     public double? ClipNorm { get; init; }
 
-    /// <summary>The number of steps over which top-k's ratio falls to its final value, from a quarter; 0 or more. Default 0.</summary>
+    /// <summary>The number of warm-up steps over which the top-k ratio decays from 0.25 to its final value; 0 or more. Default 0.</summary>
     public int WarmupSteps { get; init; }
 
-    /// <summary>The seed of random choices.</summary>
+    /// <summary>The seed for randomized compression methods.</summary>
     public long Seed { get; init; }
 
     /// <summary>Measures how long exchanges take.</summary>
     internal TimeProvider Clock { get; init; } = TimeProvider.System;
 
     /// <summary>
-    /// Puts an optimizer's momentum before the compression where that sends only some values, and leaves it where it is elsewhere.
+    /// Moves the optimizer's momentum into the compression if any method is sparse; otherwise leaves it in the optimizer.
     /// </summary>
     /// <param name="momentum">The momentum that an optimizer without compression would have, from 0 to below 1.</param>
     /// <returns>The compression to use, and the momentum to give the optimizer with it.</returns>
@@ -38,8 +37,8 @@ public sealed record CompressionOptions
             ? (this with { Momentum = momentum }, 0)
             : (this, momentum);
 
-    /// <summary>Checks that the numbers are in range.</summary>
-    /// <exception cref="ArgumentException">One is not; says which, its value, and the range.</exception>
+    /// <summary>Checks that all options are in range.</summary>
+    /// <exception cref="ArgumentException">An option is out of range.</exception>
     public void Validate()
     {
         if (Momentum is not (>= 0 and < 1))

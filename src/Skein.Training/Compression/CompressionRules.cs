@@ -1,17 +1,17 @@
 namespace Skein.Training.Compression;
 
 /// <summary>
-/// The compression method of each parameter, for example <c>topk:0.01;bias,norm=none</c>: one for all, then others for parameters whose
-/// names contain a text. Immutable.
+/// Assigns a compression method to each parameter: a default, plus overrides for parameters whose names contain a given text, for example
+/// <c>topk:0.01;bias,norm=none</c>. Immutable.
 /// </summary>
 public sealed class CompressionRules
 {
     private readonly (string Text, CompressionSpec Method)[] exceptions;
 
-    /// <summary>Makes rules from methods, a program's own among them.</summary>
-    /// <param name="common">The method of parameters that no exception names.</param>
-    /// <param name="exceptions">Others, for parameters whose names contain a text; the first that fits wins.</param>
-    /// <exception cref="ArgumentException">An exception's method is auto, which is for all parameters together.</exception>
+    /// <summary>Creates rules from built-in or custom compression methods.</summary>
+    /// <param name="common">The default method.</param>
+    /// <param name="exceptions">Overrides for parameters whose names contain a text; the first match wins.</param>
+    /// <exception cref="ArgumentException">An override uses <c>auto</c>, which applies only to the whole model.</exception>
     public CompressionRules(CompressionSpec common, params IEnumerable<(string Text, CompressionSpec Method)> exceptions)
     {
         ArgumentNullException.ThrowIfNull(common);
@@ -23,14 +23,14 @@ public sealed class CompressionRules
         }
     }
 
-    /// <summary>The method of parameters that no rule names.</summary>
+    /// <summary>The default method, used for parameters that match no rule.</summary>
     public CompressionSpec Common { get; }
 
-    /// <summary>All methods that occur.</summary>
+    /// <summary>The distinct compression methods that these rules use.</summary>
     public IEnumerable<CompressionSpec> Specs => exceptions.Select(static rule => rule.Method).Prepend(Common).Distinct();
 
-    /// <summary>Reads METHOD, or METHOD;TEXT[,TEXT…]=METHOD[;…].</summary>
-    /// <exception cref="FormatException">A rule has no such form, or an unknown method; names it.</exception>
+    /// <summary>Parses <c>METHOD</c> or <c>METHOD;TEXT[,TEXT…]=METHOD[;…]</c>.</summary>
+    /// <exception cref="FormatException">A rule is malformed or names an unknown method.</exception>
     public static CompressionRules Parse(string text)
     {
         ArgumentNullException.ThrowIfNull(text);
@@ -60,7 +60,7 @@ public sealed class CompressionRules
         return new CompressionRules(common, exceptions);
     }
 
-    /// <summary>Returns the method of the parameter of this name: by the first rule with a text that occurs in it.</summary>
+    /// <summary>Returns the method for the named parameter: that of the first matching rule, or the default.</summary>
     public CompressionSpec Of(string parameter)
     {
         ArgumentNullException.ThrowIfNull(parameter);
@@ -72,9 +72,7 @@ public sealed class CompressionRules
         return Common;
     }
 
-    /// <summary>
-    /// Returns the rules' texts that occur in none of these names. A misspelt rule does nothing, which nobody would notice.
-    /// </summary>
+    /// <summary>Returns the rule patterns that match none of the given parameter names, to detect misspelt rules.</summary>
     public IEnumerable<string> Unmatched(IEnumerable<string> parameters)
     {
         ArgumentNullException.ThrowIfNull(parameters);
@@ -85,7 +83,7 @@ public sealed class CompressionRules
     /// <summary>Returns the same exceptions with another method for all other parameters.</summary>
     internal CompressionRules With(CompressionSpec common) => new(common, exceptions);
 
-    /// <summary>Returns the text that <see cref="Parse"/> reads.</summary>
+    /// <summary>Formats this value in the syntax that <see cref="Parse"/> accepts.</summary>
     public override string ToString() =>
         string.Join(';', exceptions.Select(static rule => $"{rule.Text}={rule.Method}").Prepend($"{Common}"));
 }

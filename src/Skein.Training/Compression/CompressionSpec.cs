@@ -3,21 +3,21 @@ using System.Globalization;
 namespace Skein.Training.Compression;
 
 /// <summary>
-/// A compression method with its number, as written in <c>--compression</c>, or a program's own <see cref="Codec"/>. Immutable.
+/// A compression method and its parameter, as written in <c>--compression</c>, or a custom <see cref="Codec"/>. Immutable.
 /// </summary>
 public sealed record CompressionSpec
 {
     private static readonly string Choices = string.Join(", ", CompressionMethod.All.Select(
         static method => method.Parameter is { } parameter ? $"{method.Name}:{parameter.Name}" : method.Name));
 
-    /// <summary>Compresses by a program's own codec.</summary>
+    /// <summary>Creates a compression method from a custom codec.</summary>
     /// <param name="name">The codec's name in messages and reports.</param>
     /// <param name="codec">
-    /// Makes a codec from a seed; it is called several times on every rank, with another seed each time. All ranks give the same.
+    /// Creates a codec from a seed. It is called several times on each rank with different seeds, and must be the same on all ranks.
     /// </param>
     /// <param name="errorFeedback">
-    /// Whether what the codec loses is added to what it encodes next (Karimireddy et al. 2019), without which training with a biased
-    /// codec does not converge. Unbiased codecs can do without.
+    /// Whether the compression error is added to the next gradient (Karimireddy et al. 2019). Biased codecs need this to converge; unbiased
+    /// codecs do not.
     /// </param>
     public CompressionSpec(string name, Func<long, Codec> codec, bool errorFeedback = true)
     {
@@ -32,16 +32,16 @@ public sealed record CompressionSpec
         Parameter = parameter;
     }
 
-    /// <summary>Nothing is compressed.</summary>
+    /// <summary>No compression.</summary>
     public static CompressionSpec None { get; } = Parse("none");
 
-    /// <summary>One of the others, chosen by the time that an average takes on this network, and again when that has changed.</summary>
+    /// <summary>Selects a method automatically from the measured all-reduce time, and selects again when that time changes.</summary>
     public static CompressionSpec Auto { get; } = Parse("auto");
 
-    /// <summary>The method's name without its number, for example <c>topk</c>.</summary>
+    /// <summary>The method's name without its parameter, for example <c>topk</c>.</summary>
     public string Name => Method.Name;
 
-    /// <summary>True if what is lost is added to what is sent next, without which training does not converge.</summary>
+    /// <summary>Whether the method uses error feedback, adding the compression error to the next gradient.</summary>
     public bool HasErrorFeedback => Method.KeepsRest;
 
     internal CompressionMethod Method { get; }
@@ -50,10 +50,10 @@ public sealed record CompressionSpec
     internal double Parameter { get; }
 
     /// <summary>
-    /// Reads a method and its number: <c>none</c>, <c>fp16</c>, <c>bf16</c>, <c>int8</c>, <c>qsgd:BITS</c>, <c>topk:RATIO</c>,
+    /// Parses a compression method: <c>none</c>, <c>fp16</c>, <c>bf16</c>, <c>int8</c>, <c>qsgd:BITS</c>, <c>topk:RATIO</c>,
     /// <c>randomk:RATIO</c>, <c>powersgd:RANK</c>, <c>signsgd</c>, <c>signsgd:majority</c> or <c>auto</c>.
     /// </summary>
-    /// <exception cref="FormatException">It is none of them, or its number is out of range; says which.</exception>
+    /// <exception cref="FormatException">The method is unknown, or its parameter is out of range.</exception>
     public static CompressionSpec Parse(string text)
     {
         ArgumentNullException.ThrowIfNull(text);
@@ -66,12 +66,14 @@ public sealed record CompressionSpec
         return new CompressionSpec(method, value);
     }
 
-    /// <summary>Makes a codec of this method, for a program's own protocol.</summary>
-    /// <param name="seed">Where random choices come from.</param>
-    /// <exception cref="NotSupportedException">The method has none: none, PowerSGD (which takes two all-reduces) and auto.</exception>
+    /// <summary>Creates a codec for this method, for use in a custom communication protocol.</summary>
+    /// <param name="seed">The seed for randomized compression methods.</param>
+    /// <exception cref="NotSupportedException">
+    /// The method has no codec: <c>none</c>, <c>auto</c>, or PowerSGD, which needs two all-reduces.
+    /// </exception>
     public Codec CreateCodec(long seed) => CreateCodec(seed, warmupSteps: 0);
 
-    /// <summary>Returns the text that <see cref="Parse"/> reads.</summary>
+    /// <summary>Formats this value in the syntax that <see cref="Parse"/> accepts.</summary>
     public override string ToString() =>
         Method.Parameter is null ? Name : string.Create(CultureInfo.InvariantCulture, $"{Name}:{Parameter}");
 

@@ -1,12 +1,12 @@
 namespace Skein.Training.Compression;
 
-/// <summary>The work of compression on one rank so far.</summary>
-/// <param name="BytesSent">The bytes that this rank has sent to average gradients, as rings and pairwise exchanges send them.</param>
+/// <summary>Cumulative statistics of gradient compression on one rank.</summary>
+/// <param name="BytesSent">The bytes this rank has sent to average gradients, counted as for ring and pairwise exchanges.</param>
 /// <param name="UncompressedBytes">The bytes that a ring all-reduce of the same gradients in float32 would have sent.</param>
 /// <param name="ComputeTime">Time spent compressing and decompressing.</param>
-/// <param name="RelativeError">The mean over averages of |what was kept| / |what was to be sent|, in Euclidean norms.</param>
+/// <param name="RelativeError">The mean ratio of the L2 norm of the compression error to that of the uncompressed vector.</param>
 public readonly record struct CompressionStatistics(long BytesSent, long UncompressedBytes, TimeSpan ComputeTime, double RelativeError)
 {
-    /// <summary>The uncompressed bytes over the sent ones; 1 when none were to be sent.</summary>
+    /// <summary>The compression ratio: uncompressed bytes divided by bytes sent, or 1 if nothing was sent.</summary>
     public double Ratio => BytesSent > 0 ? (double)UncompressedBytes / BytesSent : 1;
 }

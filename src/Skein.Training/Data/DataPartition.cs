@@ -3,26 +3,24 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Data;
 
-/// <summary>
-/// The division of data among ranks, or the clients of federated learning, that each keep a share of their own. Immutable.
-/// </summary>
+/// <summary>Partitions a dataset among ranks or federated clients, each of which trains only on its own partition. Immutable.</summary>
 /// <remarks>
-/// Every sample goes to exactly one share, and no share is empty. Where shares differ in size, ranks still take the same number of steps
-/// with the same number of samples: a rank goes through its share again and again, in a new order each time, so that samples of a small
-/// share are seen more often than those of a large one.
+/// Every sample belongs to exactly one partition, and no partition is empty. If sizes differ, ranks still take the same number of steps
+/// with the same batch size: each rank cycles through its partition, reshuffling every time, so samples of a small partition are seen more
+/// often.
 /// </remarks>
 public abstract class DataPartition
 {
     private protected DataPartition() { }
 
-    /// <summary>True if it looks at labels, which then have to be classes.</summary>
+    /// <summary>Whether the partitioning uses the labels, which must then be class indices.</summary>
     public virtual bool NeedsClasses => true;
 
     /// <summary>
-    /// Reads <c>iid</c>, where every rank takes its part of each global batch of the whole (null), <c>dirichlet:ALPHA</c>,
-    /// <c>shards:K</c> or <c>quantity:ALPHA</c>.
+    /// Parses <c>dirichlet:ALPHA</c>, <c>shards:K</c>, <c>quantity:ALPHA</c> or <c>iid</c>. Returns null for <c>iid</c>, where each rank
+    /// takes its slice of every global batch.
     /// </summary>
-    /// <exception cref="FormatException">It is none of them; names the value and the choices.</exception>
+    /// <exception cref="FormatException">The text is not a known partition.</exception>
     public static DataPartition? Parse(string text)
     {
         ArgumentNullException.ThrowIfNull(text);
@@ -47,14 +45,14 @@ public abstract class DataPartition
             + "positive integer");
     }
 
-    /// <summary>Returns the text that <see cref="Parse"/> reads.</summary>
+    /// <summary>Formats this value in the syntax that <see cref="Parse"/> accepts.</summary>
     public abstract override string ToString();
 
-    /// <summary>Returns each share's samples, in ascending order.</summary>
+    /// <summary>Returns the sample indices of each partition, in ascending order.</summary>
     /// <param name="labels">The class of each sample.</param>
-    /// <param name="ranks">The number of shares, from 1 to the number of samples.</param>
+    /// <param name="ranks">The number of partitions, from 1 to the number of samples.</param>
     /// <param name="seed">The same seed gives the same division.</param>
-    /// <exception cref="ArgumentException">There are fewer samples than it takes.</exception>
+    /// <exception cref="ArgumentException">There are too few samples.</exception>
     public IReadOnlyList<IReadOnlyList<int>> Divide(IReadOnlyList<long> labels, int ranks, long seed)
     {
         ArgumentNullException.ThrowIfNull(labels);
@@ -78,12 +76,12 @@ public abstract class DataPartition
         return shares;
     }
 
-    /// <summary>Returns each share's samples of a data set, in ascending order.</summary>
+    /// <summary>Returns the sample indices of each partition, in ascending order.</summary>
     /// <param name="data">The samples.</param>
-    /// <param name="ranks">The number of shares, from 1 to the number of samples.</param>
+    /// <param name="ranks">The number of partitions, from 1 to the number of samples.</param>
     /// <param name="seed">The same seed gives the same division.</param>
-    /// <exception cref="ArgumentException">There are fewer samples than it takes.</exception>
-    /// <exception cref="InvalidOperationException">It needs classes, and the labels are none.</exception>
+    /// <exception cref="ArgumentException">There are too few samples.</exception>
+    /// <exception cref="InvalidOperationException">The partitioning needs class labels, but the labels are not class indices.</exception>
     public IReadOnlyList<IReadOnlyList<int>> Divide(InMemoryDataset data, int ranks, long seed)
     {
         ArgumentNullException.ThrowIfNull(data);

@@ -6,26 +6,24 @@ using static TorchSharp.torch;
 namespace Skein.Training.Data;
 
 /// <summary>
-/// Samples in any order, which a <see cref="Trainer{TBatch}"/> takes together as batches. Derive from it for data that lie in files, or use
-/// one of the functions of <see cref="Dataset"/>.
+/// A map-style (random-access) dataset from which a <see cref="Trainer{TBatch}"/> gathers batches. Derive from it for data stored in files,
+/// or use a factory method of <see cref="Dataset"/>.
 /// </summary>
-/// <typeparam name="TBatch">Some samples at once: a tensor, a tuple, a dictionary, a record of one's own.</typeparam>
+/// <typeparam name="TBatch">The batch type, such as a tensor, tuple, dictionary or custom record.</typeparam>
 public abstract class Dataset<TBatch>
 {
     /// <summary>The number of samples, 1 or more.</summary>
     public abstract int Count { get; }
 
     /// <summary>
-    /// Returns the samples at some places as one batch, of new tensors. Several threads may call it at once, and before the batch is
-    /// needed; so random numbers, as for augmentation, have to come from a generator of the data's own.
+    /// Collates the samples at the given indices into one batch of new tensors. Prefetching calls this early and from several threads at
+    /// once, so random augmentation must use the dataset's own generator.
     /// </summary>
-    /// <param name="samples">Their places, from 0 to <see cref="Count"/> - 1; one or more.</param>
-    /// <param name="device">Where the model is.</param>
+    /// <param name="samples">One or more sample indices, from 0 to <see cref="Count"/> - 1.</param>
+    /// <param name="device">The device to create the batch on.</param>
     public abstract TBatch Gather(ReadOnlySpan<long> samples, Device device);
 
-    /// <summary>
-    /// The same samples, of which each batch goes through <paramref name="transform"/>: features and labels together, for example.
-    /// </summary>
+    /// <summary>Returns a dataset that applies <paramref name="transform"/> to each batch of this one.</summary>
     public Dataset<TOther> Select<TOther>(Func<TBatch, TOther> transform)
     {
         ArgumentNullException.ThrowIfNull(transform);
@@ -33,9 +31,9 @@ public abstract class Dataset<TBatch>
     }
 
     /// <summary>
-    /// The same samples as this rank's own: the others bring different ones, in any number. Ranks that hold parts of one copy of a model
-    /// bring the same. An epoch is then as long as all shares together; every rank takes as many samples a step, so that those of a small
-    /// share are seen more often than those of a large one. An evaluation counts each sample once.
+    /// Marks the dataset as already sharded: each rank supplies different samples, in any number, except that ranks holding parts of one
+    /// model replica supply the same. An epoch is as long as all shards together. Every rank takes the same number of samples per step, so
+    /// those of a small shard are seen more often. Evaluation counts each sample once.
     /// </summary>
     public Dataset<TBatch> OfThisRank() => new Shard(this);
 
@@ -71,10 +69,10 @@ public abstract class Dataset<TBatch>
     }
 }
 
-/// <summary>Makes a <see cref="Dataset{TBatch}"/> of what there is.</summary>
+/// <summary>Factory methods that create a <see cref="Dataset{TBatch}"/> from a list or a TorchSharp data loader.</summary>
 public static class Dataset
 {
-    /// <summary>Samples in a list, of any length each: <paramref name="collate"/> puts some of them together.</summary>
+    /// <summary>Creates a dataset from a list of samples, which may differ in length, and a collate function.</summary>
     /// <param name="samples">One or more. Read by several threads at once.</param>
     /// <param name="collate">Makes a batch on the given device, by padding for example. Called by several threads at once.</param>
     public static Dataset<TBatch> Of<TSample, TBatch>(IReadOnlyList<TSample> samples, Func<IReadOnlyList<TSample>, Device, TBatch> collate)
@@ -85,13 +83,12 @@ public static class Dataset
     }
 
     /// <summary>
-    /// The samples of a loader of TorchSharp, put together as it does. Its batch size, order and sampler are the trainer's to choose, which
-    /// gives every rank its part of each batch.
+    /// Creates a dataset from the samples and collate function of a TorchSharp data loader. The loader's batch size, order and sampler are
+    /// ignored, because the trainer shards each batch across the ranks.
     /// </summary>
-    /// <param name="loader">Stays the caller's to dispose.</param>
+    /// <param name="loader">The loader; the caller remains responsible for disposing it.</param>
     /// <param name="readers">
-    /// The number of threads that read the samples of a batch, 1 or more. With 1 a sample is read when the one before it has been; with
-    /// more, its data set has to allow several calls at once.
+    /// The number of threads that read a batch's samples, 1 or more. With more than 1, the loader's dataset must be thread-safe.
     /// </param>
     public static Dataset<TBatch> Of<TSample, TBatch>(DataLoader<TSample, TBatch> loader, int readers = 1)
     {

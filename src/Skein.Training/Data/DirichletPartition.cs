@@ -2,7 +2,7 @@ using System.Globalization;
 
 namespace Skein.Training.Data;
 
-/// <summary>Labels in unequal shares by a Dirichlet distribution, the usual model of heterogeneous data.</summary>
+/// <summary>Partitions data with label skew drawn from a Dirichlet distribution, the usual model of non-IID data.</summary>
 /// <remarks>
 /// For each class, the ranks' shares of its samples are drawn from Dir(α, …, α) (Yurochkin et al. 2019, as Hsu et al. 2019
 /// measure the effects of): α of 0.1 gives each rank few classes, 100 about the same mix to all.

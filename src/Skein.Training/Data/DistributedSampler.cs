@@ -1,15 +1,14 @@
 namespace Skein.Training.Data;
 
 /// <summary>
-/// Decides which samples of a data set make up each global batch, and which of those this rank takes. The order depends only on the seed
-/// and the epoch, so global batch t holds the same samples for any world size; rank r takes its r-th contiguous slice. Slices are disjoint
-/// and together cover every sample once an epoch.
+/// Shuffles a dataset into global batches and selects this rank's slice of each. The order depends only on the seed and the epoch, so
+/// global batch t holds the same samples for any world size; rank r takes its r-th contiguous slice. The slices cover every sample exactly
+/// once per epoch.
 /// </summary>
 /// <remarks>
-/// The last global batch of an epoch is smaller when the batch size does not divide the number of samples, or left out. Any batch
-/// whose size does not divide by the world size is split as evenly as possible: the first ranks take one sample more,
-/// and ranks beyond the batch's size take none. Whoever averages gradients has to weight ranks by their samples (the
-/// <see cref="Trainer"/> does). Not thread-safe.
+/// The last global batch of an epoch is smaller, or dropped, if the batch size does not divide the number of samples. A batch that is not
+/// divisible by the world size is split as evenly as possible: the first ranks take one extra sample, and some ranks may take none.
+/// Gradient averaging must therefore weight ranks by their sample counts, as <see cref="Trainer"/> does. Not thread-safe.
 /// </remarks>
 public sealed class DistributedSampler
 {
@@ -26,15 +25,15 @@ public sealed class DistributedSampler
     private int firstBatch;
     private int firstSample;
 
-    /// <summary>A sampler at epoch 0.</summary>
+    /// <summary>Creates a sampler positioned at epoch 0.</summary>
     /// <param name="count">The number of samples in the data set, 1 or more.</param>
     /// <param name="batchSize">Samples per global batch, over all ranks, 1 or more.</param>
     /// <param name="rank">This rank, from 0 to <paramref name="worldSize"/> - 1.</param>
     /// <param name="worldSize">The number of ranks, 1 or more.</param>
     /// <param name="seed">Seeds the shuffle; the same on every rank.</param>
     /// <param name="shuffle">False keeps the data set's own order in every epoch.</param>
-    /// <param name="dropLast">True leaves out the last batch of an epoch where it would be smaller.</param>
-    /// <exception cref="ArgumentException">That leaves no batch.</exception>
+    /// <param name="dropLast">Whether to drop an incomplete last batch.</param>
+    /// <exception cref="ArgumentException">Dropping the last batch would leave no batch.</exception>
     public DistributedSampler(
         int count, int batchSize, int rank, int worldSize, long seed = 0, bool shuffle = true, bool dropLast = false)
     {
@@ -62,13 +61,15 @@ public sealed class DistributedSampler
     /// <summary>The number of global batches in an epoch, the last one possibly smaller.</summary>
     public int BatchesPerEpoch => firstBatch + ((length - firstSample + batchSize - 1) / batchSize);
 
-    /// <summary>The epoch whose order is current.</summary>
+    /// <summary>The current epoch, which determines the sample order.</summary>
     public int Epoch { get; private set; }
 
-    /// <summary>The whole epoch's samples in order: batch t is [t·B, (t+1)·B). Valid until <see cref="SetEpoch"/>.</summary>
+    /// <summary>
+    /// The epoch's sample indices in order: batch t is the range [t·B, (t+1)·B). Valid until the next <see cref="SetEpoch"/>.
+    /// </summary>
     public ReadOnlyMemory<long> Order => order.AsMemory(0, length);
 
-    /// <summary>Shuffles for <paramref name="epoch"/>, from scratch: epochs may be visited in any order.</summary>
+    /// <summary>Shuffles the samples for <paramref name="epoch"/>. Epochs may be set in any order.</summary>
     public void SetEpoch(int epoch)
     {
         ArgumentOutOfRangeException.ThrowIfNegative(epoch);
@@ -121,7 +122,7 @@ public sealed class DistributedSampler
         return new SampleRange(start, count, GlobalBatchSize(batch));
     }
 
-    /// <summary>This rank's samples of global batch <paramref name="batch"/>; may be empty.</summary>
+    /// <summary>Returns this rank's sample indices in global batch <paramref name="batch"/>; may be empty.</summary>
     public ReadOnlySpan<long> LocalIndices(int batch)
     {
         (int start, int count) = LocalSlice(batch);

@@ -1,6 +1,6 @@
 namespace Skein.Training.Data;
 
-/// <summary>Shares of equal size, to one sample, with the same mix of labels: independent and identically distributed.</summary>
+/// <summary>Partitions data IID: partitions have equal sizes (within one sample) and the same label distribution.</summary>
 public sealed class EvenPartition : DataPartition
 {
     /// <inheritdoc/>

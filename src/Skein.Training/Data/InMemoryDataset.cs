@@ -5,15 +5,16 @@ using static TorchSharp.torch;
 namespace Skein.Training.Data;
 
 /// <summary>
-/// Samples held in memory: two tensors of which row i is sample i's features and label. Owns both. Reading is
-/// thread-safe.
+/// An in-memory dataset of a feature tensor and a label tensor, with one row per sample. Owns both tensors. Reading is thread-safe.
 /// </summary>
 public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>, IDisposable
 {
     private const int ComparedSamples = 8;
     private readonly Func<Tensor, Tensor>? transform;
 
-    /// <summary>A data set over <paramref name="features"/> [n, …] and <paramref name="labels"/> [n, …], which it takes over.</summary>
+    /// <summary>
+    /// Creates a dataset from <paramref name="features"/> [n, …] and <paramref name="labels"/> [n, …], and takes ownership of both.
+    /// </summary>
     /// <param name="features">The features.</param>
     /// <param name="labels">The labels.</param>
     /// <param name="transform">

@@ -1,35 +1,37 @@
 namespace Skein.Training.Data;
 
-/// <summary>The rules for an epoch in which the streams of some ranks end before those of others.</summary>
+/// <summary>Specifies how an epoch ends when the ranks' streams have different lengths.</summary>
 public enum UnevenEnds
 {
-    /// <summary>Ranks whose stream has ended take part without samples, until all have ended. Every batch is used once.</summary>
+    /// <summary>
+    /// Ranks whose stream has ended keep joining the collectives without samples until all have ended. Every batch is used once.
+    /// </summary>
     Join,
 
-    /// <summary>The epoch ends for all with the first stream that does. What the others have left is not used.</summary>
+    /// <summary>The epoch ends on all ranks when the first stream ends; remaining batches are dropped.</summary>
     Drop,
 
-    /// <summary>Streams that have ended begin again, until all have ended once.</summary>
+    /// <summary>Shorter streams restart until every stream has ended at least once.</summary>
     Repeat,
 }
 
 /// <summary>
-/// Batches that come one after the other, as from a queue, a database or files too large to go through in another order. Each rank brings a
-/// stream of its own: what one gives should not come from another too. Ranks that hold parts of one copy of a model bring the same.
+/// A streaming dataset that yields batches sequentially, for example from a queue, a database or large files. Each rank supplies its own
+/// disjoint stream, except that ranks holding parts of one model replica supply the same.
 /// </summary>
 /// <remarks>
-/// Batches are read on other threads, one at a time, before they are needed. Tensors that are made while the next one is asked for are
-/// freed after its step; what was there before, or is made after something was awaited, stays the stream's to free.
+/// Batches are prefetched one at a time on background threads. Tensors created while the stream produces a batch are disposed after that
+/// batch's step; the stream itself must dispose tensors created earlier or after an <c>await</c>.
 /// </remarks>
-/// <typeparam name="TBatch">Some samples at once.</typeparam>
+/// <typeparam name="TBatch">The batch type, which is passed to the loss function.</typeparam>
 public sealed class IterableDataset<TBatch>
 {
     private readonly IAsyncEnumerable<TBatch> batches;
 
-    /// <summary>A stream of these batches, which are gone through once in each epoch.</summary>
-    /// <param name="batches">Told when the training is cancelled.</param>
+    /// <summary>Creates a dataset from a stream of batches, which is enumerated once per epoch.</summary>
+    /// <param name="batches">The stream. Its enumerator is cancelled when training is cancelled.</param>
     /// <param name="sizeOf">
-    /// Tells the number of samples in a batch, 1 or more: what its mean loss counts beside those of other ranks.
+    /// Returns the number of samples in a batch, 1 or more; used to weight the batch's mean loss against other ranks.
     /// </param>
     public IterableDataset(IAsyncEnumerable<TBatch> batches, Func<TBatch, int> sizeOf)
     {
@@ -47,7 +49,7 @@ public sealed class IterableDataset<TBatch>
     public IterableDataset(IEnumerable<TBatch> batches, Func<TBatch, int> sizeOf)
         : this((batches ?? throw new ArgumentNullException(nameof(batches))).ToAsyncEnumerable(), sizeOf) { }
 
-    /// <summary>The rule when ranks have unequally many batches. The same on every rank.</summary>
+    /// <summary>How an epoch ends when ranks have different numbers of batches. Must be the same on every rank.</summary>
     public UnevenEnds Ends { get; init; } = UnevenEnds.Join;
 
     internal Func<TBatch, int> SizeOf { get; }

@@ -3,8 +3,8 @@ using System.Globalization;
 namespace Skein.Training.Data;
 
 /// <summary>
-/// Shares of unequal size with the same mix of labels: their sizes are drawn from Dir(α, …, α) (Li et al. 2022, "Federated learning on
-/// non-IID data silos", quantity skew).
+/// Partitions data with quantity skew: the label distribution is the same everywhere, and sizes are drawn from Dir(α, …, α) (Li et al.
+/// 2022, "Federated learning on non-IID data silos").
 /// </summary>
 /// <param name="alpha">The concentration α, above 0: the smaller, the more the sizes differ.</param>
 public sealed class QuantityPartition(double alpha) : DataPartition

@@ -1,14 +1,17 @@
 namespace Skein.Training.Data;
 
 /// <summary>
-/// Few labels a share: the samples are sorted by class and cut into shards of equal size, of which each share gets the same number, drawn
-/// (McMahan et al. 2017, "Communication-efficient learning of deep networks from decentralized data", section 3).
+/// Partitions data so that each participant has only a few classes: samples are sorted by class and cut into equal shards, and each
+/// participant gets the same number of random shards (McMahan et al. 2017, "Communication-efficient learning of deep networks from
+/// decentralized data", section 3).
 /// </summary>
 public sealed class ShardPartition : DataPartition
 {
     private readonly int shards;
 
-    /// <summary>Makes a division with that many shards a share, 1 or more; with 2 most shares have two classes.</summary>
+    /// <summary>
+    /// Creates a partitioning with the given number of shards per participant, 1 or more. With 2, most participants have two classes.
+    /// </summary>
     public ShardPartition(int shards)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(shards, 1);

@@ -3,18 +3,15 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Data;
 
-/// <summary>
-/// Samples in a text file of numbers with commas between them (CSV): the first line names the columns, and each other line is a sample.
-/// </summary>
+/// <summary>Reads a numeric CSV file with a header line and one sample per row.</summary>
 public static class TableFile
 {
-    /// <summary>Reads the samples.</summary>
+    /// <summary>Reads a CSV file into an in-memory dataset.</summary>
     /// <param name="path">The file.</param>
-    /// <param name="label">The column that is to be learnt; all others are features, in their order.</param>
-    /// <param name="shape">The shape of a sample's features, such as 1, 28, 28 for images of which a line has all pixels. None: a
-    /// vector.</param>
-    /// <returns>Float32 features, and labels: int64 where all of them are whole numbers, as classes are, else float32.</returns>
-    /// <exception cref="InvalidDataException">The file holds something else; names the line.</exception>
+    /// <param name="label">The name of the target column; all other columns are features, in file order.</param>
+    /// <param name="shape">The shape of one sample's features, such as 1, 28, 28 for flattened images. Empty for a vector.</param>
+    /// <returns>Float32 features, with int64 labels if all labels are integers and float32 labels otherwise.</returns>
+    /// <exception cref="InvalidDataException">The file is malformed; the message names the line.</exception>
     public static InMemoryDataset Read(string path, string label = "label", params ReadOnlySpan<long> shape)
     {
         ArgumentNullException.ThrowIfNull(path);

@@ -6,14 +6,15 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Keeps only the inputs of a model's layers for the backward pass, which computes each layer again: memory for time (Chen et al.
-/// 2016, "Training deep nets with sublinear memory cost"). Gradients are bitwise the same, random numbers on the CPU included.
+/// Saves memory by keeping only the inputs of a model's layers and recomputing each layer in the backward pass (Chen et al. 2016, "Training
+/// deep nets with sublinear memory cost"). Gradients are bitwise unchanged, including with random operations on the CPU.
 /// </summary>
 /// <remarks>The layers must not change their input in place, nor depend on state that changes between forward and backward.</remarks>
 public static class ActivationCheckpointing
 {
     /// <summary>
-    /// Does so with every layer of <paramref name="model"/>. The names of its parameters stay. Before a strategy is attached.
+    /// Enables activation checkpointing for every layer of <paramref name="model"/>, keeping parameter names. Call it before attaching a
+    /// strategy.
     /// </summary>
     /// <exception cref="ArgumentException">The model is neither a <see cref="Sequential"/> nor an <see cref="ILayeredModel"/>.</exception>
     public static void Apply(nn.Module model)

@@ -1,9 +1,9 @@
 namespace Skein.Training;
 
 /// <summary>
-/// The size of an embedding table that a model asks for. A model gets its tables from a <c>Func&lt;EmbeddingSpec, nn.Module&lt;Tensor,
-/// Tensor&gt;&gt;</c>: <see cref="LocalEmbedding.Create"/> keeps them in the model, another factory may leave them elsewhere. The module
-/// maps indices (int64, any shape) to their rows: one dimension more, of <paramref name="Dimension"/>.
+/// Describes an embedding table that a model needs. The model creates its tables through a <c>Func&lt;EmbeddingSpec, nn.Module&lt;Tensor,
+/// Tensor&gt;&gt;</c>: <see cref="LocalEmbedding.Create"/> stores them in the model, and other factories may store them remotely. The
+/// module maps int64 indices of any shape to rows, adding a dimension of size <paramref name="Dimension"/>.
 /// </summary>
 /// <param name="Name">Unique within the model.</param>
 /// <param name="Rows">How many indices there are, 1 or more: from 0 to <paramref name="Rows"/> - 1.</param>

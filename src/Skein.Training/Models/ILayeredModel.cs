@@ -4,7 +4,7 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// A model that is the composition of its layers, in order. It can be cut into pipeline stages, and sharded or recomputed layer by layer.
+/// A model that applies a list of layers in order. It can be split into pipeline stages, and sharded or checkpointed layer by layer.
 /// </summary>
 public interface ILayeredModel
 {

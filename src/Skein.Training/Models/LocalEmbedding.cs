@@ -6,7 +6,7 @@ namespace Skein.Training;
 /// <summary>Makes embedding tables that are parameters of the model, with dense gradients.</summary>
 public static class LocalEmbedding
 {
-    /// <summary>Makes a table with rows drawn from LibTorch's generator.</summary>
+    /// <summary>Creates an embedding table, initialized from LibTorch's random generator.</summary>
     public static nn.Module<Tensor, Tensor> Create(EmbeddingSpec spec)
     {
         ArgumentNullException.ThrowIfNull(spec);

@@ -6,13 +6,13 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Normalises by the samples of all ranks. With <see cref="DataParallel"/> and others that share out the batch it computes what one process
-/// would of the whole batch, forward and backward, where <c>BatchNorm</c> normalises each rank's part by itself. The ranks exchange two
-/// sums a channel in each pass. Parameters, buffers and their names are those of <c>BatchNorm</c>.
+/// Batch normalization with statistics computed over all ranks, like PyTorch's <c>SyncBatchNorm</c>. With data-parallel strategies, its
+/// forward and backward passes match a single process on the global batch. Each pass exchanges two sums per channel. Parameter and buffer
+/// names are those of <c>BatchNorm</c>.
 /// </summary>
 /// <remarks>
-/// Every rank has to call it equally often in a step: batches have to give each rank as many micro-batches as the others, also the last
-/// batch of an epoch. In evaluation mode it takes the running statistics, and needs no other rank. Not thread-safe.
+/// Every rank must call it the same number of times per step, so every batch, including an epoch's last, must give all ranks the same
+/// number of micro-batches. In evaluation mode it uses the running statistics and does not communicate. Not thread-safe.
 /// </remarks>
 public sealed class SyncBatchNorm : nn.Module<Tensor, Tensor>, IRunsInBackward
 {
@@ -28,9 +28,10 @@ public sealed class SyncBatchNorm : nn.Module<Tensor, Tensor>, IRunsInBackward
     private readonly Tensor? running_var;
     private readonly Tensor? num_batches_tracked;
 
-    /// <summary>Makes a module that takes the place of <paramref name="norm"/>, with its parameters and buffers.</summary>
+    /// <summary>Creates a replacement for <paramref name="norm"/> that uses its parameters and buffers.</summary>
     /// <param name="group">
-    /// The ranks that share the batch; best a group of its own (<c>SplitAsync</c>), so that its sums are never between a strategy's.
+    /// The ranks that share the batch. Prefer a dedicated group (<c>SplitAsync</c>), so that its collectives never interleave with the
+    /// strategy's.
     /// </param>
     /// <param name="norm">A <c>BatchNorm1d</c>, <c>2d</c> or <c>3d</c>.</param>
     public SyncBatchNorm(ProcessGroup group, BatchNorm norm)
@@ -54,10 +55,10 @@ public sealed class SyncBatchNorm : nn.Module<Tensor, Tensor>, IRunsInBackward
     BackwardFailure IRunsInBackward.Failure => failure;
 
     /// <summary>
-    /// Puts a <see cref="SyncBatchNorm"/> in the place of every <c>BatchNorm</c> of a model. Call it before a strategy is attached and an
-    /// optimizer made.
+    /// Replaces every <c>BatchNorm</c> in a model with a <see cref="SyncBatchNorm"/>. Call it before attaching a strategy or creating an
+    /// optimizer.
     /// </summary>
-    /// <exception cref="ArgumentException">A module holds one in a way that allows no other in its place; names it.</exception>
+    /// <exception cref="ArgumentException">A <c>BatchNorm</c> cannot be replaced in its parent module; the message names it.</exception>
     public static void Convert(nn.Module model, ProcessGroup group)
     {
         ArgumentNullException.ThrowIfNull(model);
@@ -70,7 +71,7 @@ public sealed class SyncBatchNorm : nn.Module<Tensor, Tensor>, IRunsInBackward
 
     /// <inheritdoc cref="Convert(nn.Module, ProcessGroup)"/>
     /// <param name="model">The model.</param>
-    /// <param name="strategy">The one that is to train the model: its ranks share the batch.</param>
+    /// <param name="strategy">The strategy that will train the model; statistics are synchronized across its ranks.</param>
     public static void Convert(nn.Module model, GroupStrategy strategy)
     {
         ArgumentNullException.ThrowIfNull(strategy);

@@ -4,8 +4,8 @@ using Skein.Collectives.Simulation;
 namespace Skein.Training.Planning;
 
 /// <summary>
-/// The time that collectives take: a latency for each message that waits for another, and a time for each byte that a rank sends (Thakur et
-/// al. 2005, "Optimization of collective communication operations in MPICH", section 3). Immutable.
+/// A latency and bandwidth cost model for collectives (Thakur et al. 2005, "Optimization of collective communication operations in MPICH",
+/// section 3). Immutable.
 /// </summary>
 public sealed class CollectiveCosts
 {
@@ -19,10 +19,10 @@ public sealed class CollectiveCosts
 
     private CollectiveCosts(bool sharedMemory) => SharedMemory = sharedMemory;
 
-    /// <summary>True when the ranks share memory, which decides how many bytes they send.</summary>
+    /// <summary>Whether the ranks communicate through shared memory, which affects how many bytes they send.</summary>
     public bool SharedMemory { get; }
 
-    /// <summary>Returns the costs in a network over which a rank sends at a given rate. Short all-reduces are simulated.</summary>
+    /// <summary>Creates a cost model for a network with the given bandwidth and latency. Small all-reduces are simulated.</summary>
     /// <param name="bytesPerSecond">Of each rank, above 0.</param>
     /// <param name="latency">Seconds of each message, 0 or more.</param>
     public static CollectiveCosts OfLink(double bytesPerSecond, double latency)
@@ -32,7 +32,7 @@ public sealed class CollectiveCosts
         return all;
     }
 
-    /// <summary>Returns the costs that follow from measurements between a number of ranks, of two sizes of the whole buffer each.</summary>
+    /// <summary>Fits a cost model to timings of each collective at two buffer sizes.</summary>
     /// <param name="ranks">2 or more; 1 needs no measurements.</param>
     /// <param name="sharedMemory">Whether they share memory.</param>
     /// <param name="measurements">Bytes and seconds of a small and a large buffer.</param>
@@ -54,7 +54,7 @@ public sealed class CollectiveCosts
         return all;
     }
 
-    /// <summary>Returns the seconds of one collective between so many ranks; 0 for one alone.</summary>
+    /// <summary>Returns the predicted duration of one collective in seconds; 0 for a single rank.</summary>
     public double Seconds(CollectiveKind kind, int ranks, double bytes)
     {
         if (ranks == 1) return 0;

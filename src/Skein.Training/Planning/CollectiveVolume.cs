@@ -1,6 +1,6 @@
 namespace Skein.Training.Planning;
 
-/// <summary>A collective whose cost a plan counts.</summary>
+/// <summary>The communication operations that the planner models.</summary>
 public enum CollectiveKind
 {
     /// <summary>Every rank gets the sum.</summary>

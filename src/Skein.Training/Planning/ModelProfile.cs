@@ -71,7 +71,7 @@ internal sealed record LayerProfile
 }
 
 /// <summary>
-/// The costs of a model on one machine, as <see cref="ModelProfiler"/> measured them, from which plans are computed. Immutable.
+/// A model's per-layer time and memory costs on one machine, measured by <see cref="ModelProfiler"/> and used by the planner. Immutable.
 /// </summary>
 public sealed record ModelProfile
 {
@@ -87,7 +87,7 @@ public sealed record ModelProfile
     [JsonInclude]
     internal bool IsLayered { get; init; }
 
-    /// <summary>True when the model can be measured where no worker has the whole of it.</summary>
+    /// <summary>Whether the model can be evaluated while it is sharded, with no worker holding all of it.</summary>
     public bool MayBeDivided { get; init; } = true;
 
     /// <summary>The lengths that tensor-parallel ranks have to share; null: there is no plan for them.</summary>

@@ -8,8 +8,8 @@ using static TorchSharp.torch;
 namespace Skein.Training.Planning;
 
 /// <summary>
-/// Measures what a model costs, layer by layer, with two sizes of micro-batches. As many processes as a host has workers do so at the same
-/// time, up to its cores, since they share its memory and caches. Linux with the GNU C library. Not thread-safe.
+/// Profiles a model's time and memory per layer at two micro-batch sizes. One process per worker of a host (up to its core count) runs
+/// concurrently, to capture contention for memory and caches. Requires Linux with glibc. Not thread-safe.
 /// </summary>
 public sealed class ModelProfiler
 {
@@ -39,17 +39,16 @@ public sealed class ModelProfiler
     }
 
     /// <summary>
-    /// Measures a model. Every rank of <paramref name="group"/> calls it, and gets the mean over the ranks. It runs on one thread of its
-    /// own.
+    /// Profiles a model on a dedicated thread. Every rank of <paramref name="group"/> must call it, and receives the mean over the ranks.
     /// </summary>
     /// <param name="group">The processes that measure at the same time; one is enough.</param>
     /// <param name="model">In single precision on the CPU. Its parameters do not change.</param>
     /// <param name="loss">Maps outputs and labels to the mean loss.</param>
     /// <param name="data">What to take samples from.</param>
     /// <param name="createOptimizer">Makes the optimizer over copies of the parameters.</param>
-    /// <param name="plan">How tensor-parallel ranks would divide the model; null: not at all.</param>
+    /// <param name="plan">The model's tensor-parallel plan, or null if it has none.</param>
     /// <param name="largest">
-    /// The most samples that a worker has at once, 2 or more; fewer are measured where a pass would take longer than three seconds.
+    /// The largest micro-batch size to profile, 2 or more; reduced if a pass would take longer than three seconds.
     /// </param>
     /// <exception cref="PlatformNotSupportedException">Memory cannot be measured here.</exception>
     public static Task<ModelProfile> MeasureAsync(

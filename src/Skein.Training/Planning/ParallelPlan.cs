@@ -1,38 +1,38 @@
 
 namespace Skein.Training.Planning;
 
-/// <summary>A way for ranks to share the training of one model.</summary>
+/// <summary>A parallelization plan: the device mesh, ZeRO stage and pipeline schedule for training one model.</summary>
 /// <param name="Mesh">The ranks by axis.</param>
-/// <param name="Zero">What data-parallel ranks divide; null: nothing.</param>
+/// <param name="Zero">The ZeRO stage, or null for no sharding.</param>
 /// <param name="Schedule">A pipeline's schedule; null without one.</param>
-/// <param name="MicroBatches">Of a step.</param>
+/// <param name="MicroBatches">The number of micro-batches per step.</param>
 public sealed record ParallelPlan(MeshShape Mesh, ZeroStage? Zero = null, PipelineSchedule? Schedule = null, int MicroBatches = 1)
 {
-    /// <summary>The number of ranks, or of groups of ranks that divide a model, that share each batch.</summary>
+    /// <summary>The data-parallel degree.</summary>
     public int Data => Mesh[MeshShape.Data];
 
     /// <summary>The number of a pipeline's stages.</summary>
     public int Stages => Mesh[MeshShape.Pipeline];
 
-    /// <summary>The number of ranks that divide each layer.</summary>
+    /// <summary>The tensor-parallel degree.</summary>
     public int Tensor => Mesh[MeshShape.Tensor];
 
-    /// <summary>Returns the plan for people to read.</summary>
+    /// <summary>Returns a readable description of the plan.</summary>
     public override string ToString() =>
         $"{Mesh}{(Zero is { } stage ? $" zero {(int)stage}" : "")}{(Schedule is null ? "" : $" {Schedule}, {MicroBatches} micro-batches")}";
 }
 
-/// <summary>The predicted costs of a plan.</summary>
+/// <summary>The predicted memory use, traffic and speed of a parallelization plan.</summary>
 /// <param name="Plan">The plan.</param>
-/// <param name="MemoryBytes">The largest resident size of the rank that needs most.</param>
-/// <param name="BubbleFraction">The part of a pipeline's step in which a stage waits, on average; 0 without one.</param>
-/// <param name="BytesPerStep">What the rank that sends most sends in a step.</param>
+/// <param name="MemoryBytes">The largest peak resident memory of any rank.</param>
+/// <param name="BubbleFraction">The average fraction of a step that a pipeline stage is idle; 0 without a pipeline.</param>
+/// <param name="BytesPerStep">The most bytes that any rank sends per step.</param>
 /// <param name="StepSeconds">Of one optimizer step.</param>
 /// <param name="SamplesPerSecond">Over all ranks.</param>
 public sealed record PlanPrediction(
     ParallelPlan Plan, double MemoryBytes, double BubbleFraction, double BytesPerStep, double StepSeconds, double SamplesPerSecond);
 
-/// <summary>A way to share the training that is not possible.</summary>
-/// <param name="Plan">What would have been tried.</param>
-/// <param name="Reason">Why it cannot be.</param>
+/// <summary>A parallelization plan that cannot be used, with the reason.</summary>
+/// <param name="Plan">The rejected plan.</param>
+/// <param name="Reason">Why it was rejected.</param>
 public sealed record ImpossiblePlan(ParallelPlan Plan, string Reason);

@@ -1,7 +1,7 @@
 
 namespace Skein.Training.Planning;
 
-/// <summary>Lists the ways in which a number of ranks can share a model.</summary>
+/// <summary>Enumerates the parallelization plans for a model and a number of ranks.</summary>
 public static class PlanCandidates
 {
     // Fewer than stages leave some without work for most of the time, more than four for each stage gain little: with four,
@@ -9,7 +9,7 @@ public static class PlanCandidates
     private static readonly int[] MicroBatchesPerStage = [1, 2, 4];
 
     /// <summary>
-    /// Returns every mesh of a number of ranks with every ZeRO stage and schedule that the strategies accept, and what is not possible.
+    /// Returns every valid combination of mesh, ZeRO stage and pipeline schedule, and the rejected plans with their reasons.
     /// </summary>
     /// <param name="profile">The model.</param>
     /// <param name="workers">Ranks, 1 or more.</param>

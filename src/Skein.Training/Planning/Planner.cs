@@ -1,21 +1,18 @@
 namespace Skein.Training.Planning;
 
 /// <summary>
-/// Predicts the costs of the ways to share a model among ranks from a <see cref="ModelProfile"/>, without running them. It computes closed
-/// forms over measured layers, in the manner of Narayanan et al. 2021 ("Efficient large-scale language model training on GPU clusters using
-/// Megatron-LM", section 3) and Zheng et al. 2022 ("Alpa").
+/// Predicts the cost of parallelization plans from a <see cref="ModelProfile"/> without running them. It uses analytical formulas over
+/// measured layers, following Narayanan et al. 2021 ("Efficient large-scale language model training on GPU clusters using Megatron-LM",
+/// section 3) and Zheng et al. 2022 ("Alpa").
 /// </summary>
 public static class Planner
 {
-    /// <summary>
-    /// Predicts the costs of all plans. The fastest of those that fit into the memory come first, then those that do not, the smallest
-    /// first.
-    /// </summary>
+    /// <summary>Predicts and ranks plans: first those that fit in memory, fastest first, then the rest, smallest first.</summary>
     /// <param name="profile">The model, measured with the threads that a worker has.</param>
     /// <param name="collectives">Between the ranks.</param>
     /// <param name="plans">Of <see cref="PlanCandidates"/>.</param>
     /// <param name="batchSize">Samples in each step over all ranks.</param>
-    /// <param name="memoryBytes">What each rank may have.</param>
+    /// <param name="memoryBytes">The memory limit per rank.</param>
     public static IReadOnlyList<PlanPrediction> Rank(
         ModelProfile profile, CollectiveCosts collectives, IEnumerable<ParallelPlan> plans, int batchSize, double memoryBytes)
     {

@@ -1,7 +1,7 @@
 namespace Skein.Training;
 
 /// <summary>
-/// Draws random numbers in a fixed, documented sequence (Steele, Lea and Flood 2014, "Fast splittable pseudorandom number generators"). Not
+/// A deterministic pseudorandom number generator (Steele, Lea and Flood 2014, "Fast splittable pseudorandom number generators"). Not
 /// thread-safe.
 /// </summary>
 public struct SplitMix64
@@ -10,17 +10,17 @@ public struct SplitMix64
 
     private ulong state;
 
-    /// <summary>The state, on which alone depends what comes next.</summary>
+    /// <summary>The generator's state, which fully determines its future output.</summary>
     public ulong State
     {
         readonly get => state;
         set => state = value;
     }
 
-    /// <summary>Begins a stream for each pair of numbers; neighbouring pairs give unrelated streams.</summary>
+    /// <summary>Creates a generator for a seed and a stream number. Adjacent pairs give unrelated sequences.</summary>
     public SplitMix64(long seed, long stream) => state = Mix((ulong)seed + GoldenGamma) + (ulong)stream;
 
-    /// <summary>Draws a whole number, uniform over [0, bound), by multiplication with rejection (Lemire 2019), so without bias.</summary>
+    /// <summary>Returns an unbiased uniform integer in [0, bound), by multiplication with rejection (Lemire 2019).</summary>
     public int Next(int bound)
     {
         ulong product = (NextUInt64() >> 32) * (ulong)bound;
@@ -36,7 +36,7 @@ public struct SplitMix64
     /// <summary>Draws a number, uniform over [0, 1), in steps of 2⁻⁵³.</summary>
     public double NextDouble() => (NextUInt64() >> 11) * (1.0 / (1UL << 53));
 
-    /// <summary>Puts the values into an order that is drawn, each equally likely (Fisher and Yates 1938).</summary>
+    /// <summary>Shuffles the values uniformly in place (Fisher and Yates 1938).</summary>
     public void Shuffle<T>(Span<T> values)
     {
         for (int i = values.Length - 1; i > 0; i--)

@@ -3,14 +3,13 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Random numbers that all ranks have in common, for a while: to make a layer that is put into the model during training, or to choose what
-/// all do alike. <see cref="RankGenerator"/> gives each rank its own.
+/// Temporarily gives all ranks the same random numbers, for example to initialize a layer added during training. For per-rank random
+/// numbers, see <see cref="RankGenerator"/>.
 /// </summary>
 public static class CommonGenerator
 {
     /// <summary>
-    /// Seeds LibTorch's generator, which is one for the process, until the result is disposed; then it goes on where it was. What ranks
-    /// draw in between is the same on all of them.
+    /// Seeds LibTorch's process-wide generator so that all ranks draw the same numbers. Disposing the result restores the previous state.
     /// </summary>
     /// <param name="seed">The same on every rank, from 0.</param>
     public static IDisposable Use(long seed)

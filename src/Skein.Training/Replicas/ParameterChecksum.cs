@@ -6,10 +6,10 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>A model's fingerprint is the SHA-256 of its parameters as little-endian float32, in the order of <c>state_dict</c>.</summary>
+/// <summary>Computes a model's checksum: the SHA-256 of its parameters as little-endian float32, in <c>state_dict</c> order.</summary>
 public static class ParameterChecksum
 {
-    /// <summary>Returns the fingerprint of a model that is whole in this process.</summary>
+    /// <summary>Returns the checksum of an unsharded model in this process.</summary>
     /// <returns>64 lower-case hexadecimal digits.</returns>
     public static string Of(nn.Module model)
     {
@@ -19,10 +19,10 @@ public static class ParameterChecksum
         return Convert.ToHexStringLower(hash.GetHashAndReset());
     }
 
-    /// <summary>Returns the fingerprint, after a check that all ranks have the same. All ranks call it, at the same time.</summary>
+    /// <summary>Returns the model's checksum after verifying that it is the same on all ranks. All ranks must call it together.</summary>
     /// <param name="strategy">The strategy that trained the model, attached; its ranks have the model, or parts of it.</param>
     /// <param name="model">The trained model, the same module on every rank.</param>
-    /// <param name="file">The safetensors file that this rank writes the parameters and buffers into on the way; null: none.</param>
+    /// <param name="file">A safetensors file to which this rank also writes the parameters and buffers, or null.</param>
     /// <returns>64 lower-case hexadecimal digits.</returns>
     /// <exception cref="InvalidOperationException">The ranks' parameters differ; names the ranks.</exception>
     public static string Agree(Strategy strategy, nn.Module model, string? file = null)

@@ -7,14 +7,12 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Collectives of a process group on tensors, of any device, and on objects. Every rank calls the same ones in the same order, with tensors
-/// of the same type and shape.
+/// Collectives on tensors (of any device) and objects. Every rank must call the same collectives in the same order, with tensors of the
+/// same type and shape.
 /// </summary>
 public static class ProcessGroupExtensions
 {
-    /// <summary>
-    /// Replaces each element by the sum over the ranks, or what else <paramref name="operation"/> says; bitwise the same on all ranks.
-    /// </summary>
+    /// <summary>All-reduces a tensor in place, by default as a sum. The result is bitwise identical on all ranks.</summary>
     /// <exception cref="NotSupportedException">There is no such operation on elements of the tensor's type.</exception>
     public static void AllReduce(this ProcessGroup group, Tensor tensor, ReduceOperation operation = ReduceOperation.Sum)
     {
@@ -23,7 +21,7 @@ public static class ProcessGroupExtensions
         Replicas.Overwrite(tensor, piece => Reduce(group, piece, operation));
     }
 
-    /// <summary>Replaces the elements by those of rank <paramref name="root"/>.</summary>
+    /// <summary>Overwrites the tensor on every rank with that of rank <paramref name="root"/>.</summary>
     public static void Broadcast(this ProcessGroup group, Tensor tensor, int root = 0)
     {
         ArgumentNullException.ThrowIfNull(group);
@@ -31,7 +29,7 @@ public static class ProcessGroupExtensions
         Replicas.Broadcast(group, [tensor], root);
     }
 
-    /// <summary>Returns the ranks' tensors one after the other, [ranks, …]: the first rank's is at 0.</summary>
+    /// <summary>Returns the tensors of all ranks, stacked in rank order as [ranks, …].</summary>
     public static Tensor AllGather(this ProcessGroup group, Tensor tensor)
     {
         ArgumentNullException.ThrowIfNull(group);
@@ -43,9 +41,7 @@ public static class ProcessGroupExtensions
         return all.to(tensor.device).MoveToOuterDisposeScope();
     }
 
-    /// <summary>
-    /// Returns the ranks' values, in order of rank. They travel as JSON: whatever System.Text.Json writes and reads, up to 64 MiB each.
-    /// </summary>
+    /// <summary>Returns the values of all ranks in rank order. Values are serialized with System.Text.Json, up to 64 MiB each.</summary>
     public static T[] GatherObjects<T>(this ProcessGroup group, T value)
     {
         ArgumentNullException.ThrowIfNull(group);

@@ -4,14 +4,14 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Gives each rank random numbers of its own. LibTorch's generator is one for the process, and dropout draws from it: ranks that have
-/// seeded it alike, to begin with equal parameters, would drop the same places of their different samples.
+/// Gives each rank its own random numbers. Without this, ranks that seed LibTorch identically to get equal initial parameters would also
+/// draw identical dropout masks.
 /// </summary>
 public static class RankGenerator
 {
     /// <summary>
-    /// Seeds LibTorch's generator from the seed and this rank. Call it once the model is made. Ranks that divide a model draw the same
-    /// numbers, as they have to; the same seed and number of ranks give the same ones again.
+    /// Seeds LibTorch's generator from <paramref name="seed"/> and the rank. Call it after creating the model. Ranks that hold parts of one
+    /// model replica get the same sequence. The result is reproducible for the same seed and number of ranks.
     /// </summary>
     /// <param name="strategy">Says which rank this is: <see cref="Strategy.Rank"/>.</param>
     /// <param name="seed">The same on every rank.</param>

@@ -3,8 +3,8 @@ using Skein.Collectives;
 namespace Skein.Training;
 
 /// <summary>
-/// Ranks that ought to hold the same parameters and optimizer state do not (<see cref="Trainer{TBatch}.VerifyReplicas"/>): some memory or
-/// processor has erred without a word. All ranks throw it after the same step; their process group lives on.
+/// Thrown when <see cref="Trainer{TBatch}.VerifyReplicas"/> finds that replicas' parameters or optimizer state differ, which suggests
+/// silent data corruption. All ranks throw it after the same step, and their process group remains usable.
 /// </summary>
 public sealed class ReplicaMismatchException : SkeinException
 {
@@ -23,7 +23,7 @@ public sealed class ReplicaMismatchException : SkeinException
     /// <summary>The name of the first tensor that differs, as <see cref="Checkpointing.StateTensor.Name"/> has it.</summary>
     public string Tensor { get; }
 
-    /// <summary>The ranks of the job that differ from what most hold; none where there is no majority, as among two.</summary>
+    /// <summary>The ranks that differ from the majority; empty if there is no majority, as with two ranks.</summary>
     public IReadOnlyList<int> OddRanks { get; }
 
     private static int[] Odd(IReadOnlyList<(int Rank, ulong Hash)> copies)

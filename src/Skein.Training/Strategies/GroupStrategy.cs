@@ -5,15 +5,15 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// A strategy whose ranks are those of a process group, each with the whole model and its part of every global batch. What is left for one
-/// of one's own to say is what they do in a step.
+/// Base class for strategies in which every rank of a process group holds the whole model and a slice of each global batch. A custom
+/// strategy only needs to implement the training step.
 /// </summary>
 public abstract class GroupStrategy : Strategy
 {
     private nn.Module? model;
     private PeerLostException? loss;
 
-    /// <summary>Trains on the ranks of <paramref name="group"/>, which stays the caller's to dispose, after this.</summary>
+    /// <summary>Creates the strategy for the ranks of <paramref name="group"/>. The caller disposes the group after the strategy.</summary>
     protected GroupStrategy(ProcessGroup group)
     {
         ArgumentNullException.ThrowIfNull(group);
@@ -21,7 +21,7 @@ public abstract class GroupStrategy : Strategy
         Others = new RanksOfGroups([group]);
     }
 
-    /// <summary>The ranks.</summary>
+    /// <summary>The process group that the strategy trains on.</summary>
     protected ProcessGroup Group { get; }
 
     /// <inheritdoc/>
@@ -57,8 +57,7 @@ public abstract class GroupStrategy : Strategy
     private protected virtual bool IsTogether => true;
 
     /// <summary>
-    /// Checks that all ranks have the same model, and gives its parameters and buffers the values of rank 0. To be called by what overrides
-    /// it, first.
+    /// Checks that all ranks have the same model, and broadcasts rank 0's parameters and buffers. Overrides must call this first.
     /// </summary>
     /// <exception cref="InvalidOperationException">The ranks' models differ; names the first difference and the ranks.</exception>
     protected override void Prepare(nn.Module model, bool isChanged)
@@ -73,7 +72,7 @@ public abstract class GroupStrategy : Strategy
         this.model = model;
     }
 
-    /// <summary>The mean of what the ranks found, and whether any wants to stop. Collective.</summary>
+    /// <summary>Averages the ranks' step losses and combines their stop requests. All ranks must call it.</summary>
     protected StepOutcome Average(StepOutcome own)
     {
         if (WorldSize == 1) return own;

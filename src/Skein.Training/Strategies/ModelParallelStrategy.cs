@@ -5,8 +5,8 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// A strategy whose ranks divide the model. The one inside of it says what the ranks that hold the same part of other copies of the model
-/// do: to them, that part is the model.
+/// Base class for strategies that partition the model across ranks. An inner strategy synchronizes each partition with its data-parallel
+/// replicas, treating the partition as its model.
 /// </summary>
 public abstract class ModelParallelStrategy : Strategy
 {
@@ -24,7 +24,7 @@ public abstract class ModelParallelStrategy : Strategy
             nameof(inner));
     }
 
-    /// <summary>The strategy of the ranks that hold the same part of other copies of the model.</summary>
+    /// <summary>The strategy that synchronizes this rank's partition with its data-parallel replicas.</summary>
     public Strategy Inner { get; }
 
     /// <inheritdoc/>

@@ -6,8 +6,8 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// The parameters that this rank's optimizer is to update, each once: the model's parameters, copies in single precision of those in half
-/// precision (Micikevicius et al. 2018, "Mixed precision training", section 3.1), or this rank's shards of all of them.
+/// The distinct parameters that this rank's optimizer updates: the model's own parameters, FP32 master weights of half-precision parameters
+/// (Micikevicius et al. 2018, "Mixed precision training", section 3.1), or this rank's shards.
 /// </summary>
 public sealed class OptimizedParameters : IReadOnlyList<Parameter>
 {
@@ -29,9 +29,8 @@ public sealed class OptimizedParameters : IReadOnlyList<Parameter>
     public Parameter this[int index] => all[index];
 
     /// <summary>
-    /// Returns the same by the names that they have in the whole model, for an optimizer with groups: without decay for biases, or with a
-    /// learning rate for each layer. To be called before the optimizer is made: shards with parts of several parameters are taken to pieces
-    /// then, each of which belongs to one.
+    /// Returns the parameters with their names in the full model, for building optimizer parameter groups (such as no weight decay for
+    /// biases). Call it before creating the optimizer: it splits shards that span several parameters into one piece per parameter.
     /// </summary>
     public IReadOnlyList<OptimizedParameter> ByName()
     {
@@ -49,8 +48,8 @@ public sealed class OptimizedParameters : IReadOnlyList<Parameter>
     IEnumerator IEnumerable.GetEnumerator() => GetEnumerator();
 }
 
-/// <summary>The part that this rank's optimizer updates of one of the model's parameters.</summary>
-/// <param name="Name">The parameter's, in the whole model.</param>
-/// <param name="Parameter">For the optimizer.</param>
+/// <summary>A model parameter, or this rank's shard of it, as seen by the optimizer.</summary>
+/// <param name="Name">The parameter's name in the full model.</param>
+/// <param name="Parameter">The tensor to pass to the optimizer.</param>
 /// <param name="Placement">Which of the parameter's elements it has, and the shape of the whole.</param>
 public sealed record OptimizedParameter(string Name, Parameter Parameter, Placement Placement);

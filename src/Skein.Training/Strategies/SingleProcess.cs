@@ -2,7 +2,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>Training in one process, with nobody to talk to.</summary>
+/// <summary>Trains in a single process, without communication.</summary>
 public sealed class SingleProcess : Strategy
 {
     /// <inheritdoc/>

@@ -80,20 +80,20 @@ public abstract partial class Strategy
     internal void GiveParameters() => masters?.Give();
 
     /// <summary>
-    /// Until the result is disposed, backward passes only add to this rank's own gradients: for all but the last micro-batch of a step.
+    /// Disables gradient synchronization until the result is disposed, like PyTorch's <c>no_sync</c>. Use it for all but the last
+    /// micro-batch of a step.
     /// </summary>
     public IDisposable NoSync() => Pause();
 
     /// <summary>
-    /// Makes the attached model's buffers, which the optimizer does not touch (running statistics), the same on all ranks: those of rank 0.
-    /// Collective. <see cref="Complete"/> does so, and a <see cref="Trainer"/> before an evaluation; in a loop of one's own, call it before
-    /// the model is measured or saved.
+    /// Broadcasts rank 0's buffers, such as running statistics, to all ranks. All ranks must call it. <see cref="Complete"/> and a
+    /// <see cref="Trainer"/>'s evaluations do this automatically; in a custom training loop, call it before evaluating or saving the model.
     /// </summary>
     public void SynchronizeBuffers() => ShareBuffers();
 
     /// <summary>
-    /// The whole model's parameters by name, in the order of <c>state_dict</c>, each valid until the next one is asked for.
-    /// Collective: every rank goes through all of them, and gets the same.
+    /// Enumerates the full, unsharded parameters by name in <c>state_dict</c> order. Each tensor is valid only until the next one is
+    /// requested. Every rank must enumerate all of them, and gets the same values.
     /// </summary>
     public IEnumerable<(string Name, Tensor Value)> FullParameters(nn.Module model)
     {
@@ -102,14 +102,14 @@ public abstract partial class Strategy
     }
 
     /// <summary>
-    /// <see cref="FullParameters"/>, and after them the model's buffers that are part of its state, such as running statistics: what
-    /// <see cref="SafeTensors"/> is to write. Collective.
+    /// Enumerates <see cref="FullParameters"/> followed by the model's persistent buffers, such as running statistics, ready to save with
+    /// <see cref="SafeTensors"/>. All ranks must call it.
     /// </summary>
     public IEnumerable<(string Name, Tensor Value)> FullState(nn.Module model) => FullParameters(model).Concat(Layout.Buffers(model));
 
     /// <summary>
-    /// Every rank's <paramref name="values"/>, in order of rank, without ranks that were lost where the strategy outlives them. All ranks
-    /// call it, with equally many.
+    /// All-gathers <paramref name="values"/> in rank order, omitting failed ranks if the strategy tolerates failures. All ranks must call
+    /// it with the same number of values.
     /// </summary>
     public double[][] Gather(ReadOnlySpan<double> values) => CollectValues(values);
 

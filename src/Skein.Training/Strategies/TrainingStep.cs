@@ -5,9 +5,8 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// One step as a <see cref="Strategy"/> goes through it: the backward passes of this rank's samples, and the update. It is all the same to
-/// the strategy whether a <see cref="Trainer"/> runs the model or a loop of one's own has done so, and whether the model is a part of a
-/// larger one that other ranks have the rest of.
+/// One training step as seen by a <see cref="Strategy"/>: the backward passes over this rank's samples, then the optimizer update. It hides
+/// whether a <see cref="Trainer"/> or a custom training loop runs the model, and whether the model is one partition of a larger model.
 /// </summary>
 public class TrainingStep
 {
@@ -36,18 +35,20 @@ public class TrainingStep
     /// <summary>The optimizer that updates the parameters.</summary>
     internal optim.Optimizer Optimizer { get; }
 
-    /// <summary>The place of the step in a trainer's training; null in a loop of one's own, which counts by itself.</summary>
+    /// <summary>The step's position in a trainer's run; null in a custom training loop.</summary>
     public TrainingPosition? Position { get; internal init; }
 
     /// <summary>True if this rank wants the training to end after this step.</summary>
     public bool StopRequested { get; }
 
     /// <summary>
-    /// The parameters that <see cref="Backward(double)"/> leaves gradients in, each once; one that was not used has none.
+    /// The distinct parameters that receive gradients from <see cref="Backward(double)"/>. Unused parameters have no gradient.
     /// </summary>
     public IReadOnlyList<Parameter> Parameters => Owner.Trained;
 
-    /// <summary>The scale at which <see cref="Backward(double)"/> leaves the gradient of the mean over this rank's samples alone.</summary>
+    /// <summary>
+    /// The scale to pass to <see cref="Backward(double)"/> to get the gradient of the mean loss over this rank's samples only.
+    /// </summary>
     public double ScaleOfOwn => batch is null || batch.LocalSize == 0 ? 1 : (double)batch.GlobalSize / batch.LocalSize;
 
     /// <summary>True if this rank has a part of the global batch.</summary>
@@ -94,8 +95,9 @@ public class TrainingStep
     internal bool IsSum => batch?.IsSum ?? true;
 
     /// <summary>
-    /// Runs this rank's samples forward and backward. Gradients and what is returned are <paramref name="scale"/> times this rank's part of
-    /// the global batch's: at the number of ranks, their mean over the ranks is what <see cref="Update"/> takes.
+    /// Runs the forward and backward passes over this rank's samples. The gradients and the returned loss are <paramref name="scale"/>
+    /// times this rank's contribution to the global mean. Pass the world size if you then average them across ranks for
+    /// <see cref="Update"/>.
     /// </summary>
     public StepOutcome Backward(double scale) => Backward(scale, null);
 
@@ -153,8 +155,8 @@ public class TrainingStep
     /// </summary>
     internal virtual bool CanAll(bool own) => own;
 
-    /// <summary>Divides the gradients by their weight, clips them, and lets the optimizer update the parameters.</summary>
-    /// <param name="agreed">What belongs to the gradients that the parameters have: the ranks', or this rank's.</param>
+    /// <summary>Normalizes the gradients by the loss weight, clips them, and runs the optimizer step.</summary>
+    /// <param name="agreed">The outcome that matches the current gradients: averaged across ranks, or this rank's own.</param>
     /// <returns>The same, for <see cref="Strategy.Step(TrainingStep)"/> to return.</returns>
     public StepOutcome Update(StepOutcome agreed)
     {
@@ -208,7 +210,7 @@ public class TrainingStep
     }
 }
 
-/// <summary>The findings of a step.</summary>
+/// <summary>The result of a training step: its loss, the loss weight, and whether to stop.</summary>
 /// <param name="Loss">
 /// The mean loss over the global batch, before the update; with a <see cref="LossSum"/>, the sum divided by the number of samples.
 /// </param>

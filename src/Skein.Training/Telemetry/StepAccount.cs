@@ -4,34 +4,34 @@ using Skein.Training.Telemetry;
 namespace Skein.Training;
 
 /// <summary>
-/// Adds up where the time of one fit's steps has gone on this rank: by the trainer's phases, by a clock of its own, and by the system's
-/// counts for the training thread, which are 0 where the system does not tell (Linux does). It begins at the end of the first step that it
-/// is told of. For <see cref="Trainer{TBatch}.StepCompleted"/>; not thread-safe.
+/// Accumulates a breakdown of this rank's step time during one fit: by training phase, by wall clock, and by the operating system's
+/// counters for the training thread (0 where unavailable; Linux provides them). The first step is excluded. Call it from
+/// <see cref="Trainer{TBatch}.StepCompleted"/>. Not thread-safe.
 /// </summary>
 public sealed class StepAccount
 {
     private (long Time, ThreadUsage Usage)? first;
     private ThreadUsage usage;
 
-    /// <summary>The number of steps that count.</summary>
+    /// <summary>The number of steps measured.</summary>
     public long Steps { get; private set; }
 
-    /// <summary>The sums of their phases.</summary>
+    /// <summary>The total time in each phase over the measured steps.</summary>
     public StepPhases Phases { get; private set; }
 
-    /// <summary>The time that has passed meanwhile.</summary>
+    /// <summary>The wall-clock time of the measured steps.</summary>
     public TimeSpan WallTime { get; private set; }
 
-    /// <summary>The part of it in which the thread could have run, but had no core.</summary>
+    /// <summary>The time that the training thread was runnable but waiting for a CPU core.</summary>
     public TimeSpan CoreWait => usage.CoreWait;
 
-    /// <summary>The part of it in which the system worked for the thread: on page faults, sockets, files and yields.</summary>
+    /// <summary>The time that the training thread spent in the kernel: on page faults, sockets, files and yields.</summary>
     public TimeSpan KernelTime => usage.Kernel;
 
-    /// <summary>The number of times that the thread waited for a page of memory.</summary>
+    /// <summary>The number of page faults of the training thread.</summary>
     public long PageFaults => usage.PageFaults;
 
-    /// <summary>Adds a step, on the thread that has made it.</summary>
+    /// <summary>Records a step. Call it on the training thread.</summary>
     public void Add(StepInfo step)
     {
         if (first is not var (time, before))

@@ -5,9 +5,9 @@ using TorchSharp;
 namespace Skein.Training;
 
 /// <summary>
-/// Writes a line of JSON about each step: what it was, what this rank spent the time on, and what the process took. Each line is there
-/// when the step is over, whatever becomes of the process, unless <see cref="IsBatched"/>. <c>skein diagnose</c> reads those of all ranks,
-/// <c>rank-N.metrics.jsonl</c> in a run's folder. For <see cref="Trainer{TBatch}.StepCompleted"/>; not thread-safe.
+/// Writes one line of JSON per step, with its metrics, time breakdown and resource usage. Unless <see cref="IsBatched"/> is set, each line
+/// is written at the end of its step, so it survives a crash. <c>skein diagnose</c> reads these logs as <c>rank-N.metrics.jsonl</c> in the
+/// run directory. Call it from <see cref="Trainer{TBatch}.StepCompleted"/>. Not thread-safe.
 /// </summary>
 /// <param name="stream">Gets each line in one piece; its owner disposes it.</param>
 /// <param name="bytesSent">Returns how many bytes this rank has sent so far; null where that is not known.</param>
@@ -32,13 +32,12 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
     private bool isWatched;
 
     /// <summary>
-    /// True to write the lines of short steps together, about five times a second, and each within half a second: a line by itself takes
-    /// a hundredth of a step of 7 ms. A process that is killed then leaves no lines of its last moment, and <see cref="Flush"/> is to be
-    /// called after the last step.
+    /// Whether to buffer lines and write them about five times per second (at most half a second late), since a write costs about 1% of a 7
+    /// ms step. A killed process then loses its last lines. Call <see cref="Flush"/> after the last step.
     /// </summary>
     public bool IsBatched { get; init; }
 
-    /// <summary>Adds a step.</summary>
+    /// <summary>Logs a step.</summary>
     /// <exception cref="IOException">The line cannot be written.</exception>
     public void Add(StepInfo step)
     {
@@ -66,7 +65,7 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
     }
 
     /// <summary>
-    /// Lets the next step's line tell of an evaluation, which is of the same model as that step's loss. For
+    /// Includes an evaluation in the next step's line, whose loss refers to the same parameters. Call it from
     /// <see cref="Trainer{TBatch}.EvaluationCompleted"/>.
     /// </summary>
     public void Add(EvaluationInfo measured)
@@ -75,7 +74,7 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
         evaluation = measured.Report;
     }
 
-    /// <summary>Adds a step that this rank has not finished, since the loss of its samples was no number.</summary>
+    /// <summary>Logs a step that this rank abandoned because its loss was NaN or infinite.</summary>
     /// <param name="step">As <see cref="StepInfo.Step"/>.</param>
     /// <exception cref="IOException">The line cannot be written.</exception>
     public void AddUnfinished(long step)
@@ -91,7 +90,7 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
         }
     }
 
-    /// <summary>Writes the lines that wait, if <see cref="IsBatched"/>.</summary>
+    /// <summary>Writes any lines buffered by <see cref="IsBatched"/>.</summary>
     /// <exception cref="IOException">They cannot be written.</exception>
     public void Flush()
     {

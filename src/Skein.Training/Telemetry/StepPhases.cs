@@ -1,23 +1,20 @@
 namespace Skein.Training;
 
-/// <summary>
-/// The phases of a rank's time since the step before was over. All together it is the whole time: nothing is left out, and nothing is in
-/// two of them.
-/// </summary>
+/// <summary>A breakdown of one rank's time since the previous step ended. The phases are disjoint and add up to the whole time.</summary>
 /// <param name="Data">Waiting for samples, or reading them.</param>
 /// <param name="Forward">Running the model and its loss.</param>
 /// <param name="Backward">Computing gradients.</param>
-/// <param name="Communication">Waiting for other ranks; what goes on beside the computation costs nothing here.</param>
+/// <param name="Communication">Waiting for other ranks, excluding communication that overlaps with computation.</param>
 /// <param name="Optimizer">Clipping gradients and updating parameters.</param>
 /// <param name="Checkpoint">Waiting for checkpoints instead of training.</param>
 /// <param name="Other">All else, such as validation and callbacks.</param>
 public readonly record struct StepPhases(
     TimeSpan Data, TimeSpan Forward, TimeSpan Backward, TimeSpan Communication, TimeSpan Optimizer, TimeSpan Checkpoint, TimeSpan Other)
 {
-    /// <summary>The time from the end of the step before to that of this one.</summary>
+    /// <summary>The time from the end of the previous step to the end of this one.</summary>
     public TimeSpan Total => Data + Forward + Backward + Communication + Optimizer + Checkpoint + Other;
 
-    /// <summary>The time that collectives went on beside all this, which cost the rank nothing; in none of the phases.</summary>
+    /// <summary>The time during which collectives overlapped with computation. Not included in any phase.</summary>
     public TimeSpan Overlapped { get; init; }
 
     /// <summary>The part of <see cref="Other"/> in which <see cref="DataParallel"/> moved gradients into their buckets.</summary>

@@ -3,8 +3,7 @@ using System.Diagnostics;
 namespace Skein.Workloads.Fetching;
 
 /// <summary>
-/// The right to change a folder, which one process has at a time. It is a lock on a file, so that it ends with its holder, however
-/// that ends. One thread at a time may use it.
+/// An exclusive, cross-process lock on a directory. It is a file lock, so it is released however its holder exits. Not thread-safe.
 /// </summary>
 public sealed class Turn : IDisposable
 {
@@ -20,8 +19,11 @@ public sealed class Turn : IDisposable
 
     private Turn(FileStream file) => this.file = file;
 
-    /// <summary>Waits for the other process for as long as the folder grows or shrinks, and <paramref name="limit"/> longer.</summary>
-    /// <param name="folder">It has to be there.</param>
+    /// <summary>
+    /// Acquires the lock. Waits while another holder is changing the directory's size, and times out after <paramref name="limit"/> without
+    /// change.
+    /// </summary>
+    /// <param name="folder">The directory to lock; it must exist.</param>
     /// <param name="limit">For how long the other process may do nothing.</param>
     /// <param name="progress">Hears of a wait that takes longer than a second.</param>
     /// <param name="cancellationToken">Ends the wait.</param>
@@ -64,7 +66,7 @@ public sealed class Turn : IDisposable
         }
     }
 
-    /// <summary>Gives the turn to the next process.</summary>
+    /// <summary>Releases the lock.</summary>
     public void Dispose() => file.Dispose();
 
     private static long SizeOf(string folder)

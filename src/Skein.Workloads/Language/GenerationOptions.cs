@@ -1,31 +1,27 @@
 namespace Skein.Workloads.Language;
 
-/// <summary>The way in which a language model continues a text. Immutable.</summary>
+/// <summary>Sampling settings for text generation. Immutable.</summary>
 public sealed record GenerationOptions
 {
-    /// <summary>The most tokens at a time.</summary>
+    /// <summary>The maximum number of tokens that one call can generate.</summary>
     public const int MostTokens = 1_000_000;
 
     /// <summary>The number of tokens to add, from 1 to <see cref="MostTokens"/>. Default 200.</summary>
     public int Tokens { get; init; } = 200;
 
-    /// <summary>
-    /// The divisor of logits: below 1 likely tokens become likelier, above 1 all come closer. 0 always takes the likeliest.
-    /// Default 0.8.
-    /// </summary>
+    /// <summary>The sampling temperature, by which logits are divided. 0 is greedy decoding. Default 0.8.</summary>
     public double Temperature { get; init; } = 0.8;
 
-    /// <summary>Only so many of the likeliest tokens are drawn from, 1 or more. Null: all.</summary>
+    /// <summary>Samples only from this many most likely tokens, 1 or more. Null means all tokens.</summary>
     public int? TopK { get; init; }
 
     /// <summary>
-    /// Only the likeliest tokens are drawn from that together have this probability, above 0 to 1 (Holtzman et al. 2020, "The curious
-    /// case of
-    /// neural text degeneration"). Null: all. Applies to what <see cref="TopK"/> leaves.
+    /// Nucleus sampling: samples only from the most likely tokens whose probabilities add up to this value, in (0, 1] (Holtzman et al.
+    /// 2020, "The curious case of neural text degeneration"). Applied after <see cref="TopK"/>. Null means all tokens.
     /// </summary>
     public double? TopP { get; init; }
 
-    /// <summary>The same seed, model and prompt give the same text. 0 or more.</summary>
+    /// <summary>The sampling seed, 0 or more. The same seed, model and prompt give the same text.</summary>
     public long Seed { get; init; }
 
     /// <exception cref="ArgumentException">Something is out of range.</exception>

@@ -1,20 +1,20 @@
 namespace Skein.Workloads.Language;
 
-/// <summary>The text that a language model reads, and how. Immutable; a null leaves the choice to the model.</summary>
+/// <summary>The training text, tokenizer and context length of a language model. Null values use the model's defaults. Immutable.</summary>
 public sealed record LanguageOptions
 {
-    /// <summary>The largest text in bytes: every worker keeps all its tokens, eight bytes each.</summary>
+    /// <summary>The maximum size of the text in bytes. Every worker keeps all tokens in memory, at eight bytes each.</summary>
     public const long LongestText = 64 << 20;
 
     private const int LongestContext = 1 << 16;
 
-    /// <summary>A file of UTF-8 text. Null: the King James Bible, which is always at hand.</summary>
+    /// <summary>The path of a UTF-8 text file. Null uses the bundled King James Bible.</summary>
     public string? TextFile { get; init; }
 
-    /// <summary><c>bytes</c> or <c>gpt2</c> (<see cref="TextTokenizer.Create"/>). Null: as suits the model.</summary>
+    /// <summary>The tokenizer: <c>bytes</c> or <c>gpt2</c> (<see cref="TextTokenizer.Create"/>). Null uses the model's default.</summary>
     public string? Tokenizer { get; init; }
 
-    /// <summary>Tokens in a sample, from 1 to 65,536. Null: as suits the model.</summary>
+    /// <summary>The context length in tokens, from 1 to 65,536. Null uses the model's default.</summary>
     public int? Context { get; init; }
 
     /// <exception cref="ArgumentException">

@@ -4,13 +4,14 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Language;
 
 /// <summary>
-/// Continues texts with a trained language model, one token after the other. Skein's own models keep what they know of earlier tokens;
-/// others
-/// read all anew for each. Not thread-safe.
+/// Generates text with a trained language model, one token at a time. Skein's own models use a key-value cache; other models reprocess the
+/// whole context for each token. Not thread-safe.
 /// </summary>
 /// <param name="model">Token ids [n, t] to logits [n, t, vocabulary]; remains the caller's.</param>
 /// <param name="tokenizer">What it was trained with.</param>
-/// <param name="context">The most tokens that it reads, 1 or more; of a longer text the last ones, and at least half as many.</param>
+/// <param name="context">
+/// The model's context length, 1 or more. Of a longer text, the model sees the last tokens, filling at least half the context.
+/// </param>
 public sealed class TextGenerator(nn.Module<Tensor, Tensor> model, TextTokenizer tokenizer, int context)
 {
     /// <summary>Returns the continuation of <paramref name="prompt"/>, without it.</summary>

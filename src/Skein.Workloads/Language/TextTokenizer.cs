@@ -3,20 +3,20 @@ using Microsoft.ML.Tokenizers;
 
 namespace Skein.Workloads.Language;
 
-/// <summary>Text as numbers, and back. Immutable; thread-safe.</summary>
+/// <summary>Converts between text and token ids. Immutable and thread-safe.</summary>
 public abstract class TextTokenizer
 {
     private protected TextTokenizer() { }
 
-    /// <summary>The names that <see cref="Create"/> knows.</summary>
+    /// <summary>The tokenizer names that <see cref="Create"/> accepts.</summary>
     public static IReadOnlyList<string> Names { get; } = ["bytes", "gpt2"];
 
-    /// <summary>The number of different tokens: they are from 0 to one less.</summary>
+    /// <summary>The vocabulary size. Token ids range from 0 to this value minus 1.</summary>
     public abstract int Vocabulary { get; }
 
     /// <summary>
-    /// <c>bytes</c>: the 256 bytes of UTF-8. <c>gpt2</c>: byte-pair encoding (Sennrich, Haddow and Birch 2016) with the 50,257 tokens of
-    /// GPT-2; part of the program.
+    /// Creates a tokenizer by name: <c>bytes</c> (the 256 bytes of UTF-8) or <c>gpt2</c> (GPT-2's bundled 50,257-token byte-pair encoding;
+    /// Sennrich, Haddow and Birch 2016).
     /// </summary>
     /// <exception cref="ArgumentException">There is no such tokenizer; the message lists them.</exception>
     public static TextTokenizer Create(string name) => name switch
@@ -26,16 +26,14 @@ public abstract class TextTokenizer
         _ => throw new ArgumentException($"unknown tokenizer '{name}'; choose one of: {string.Join(", ", Names)}"),
     };
 
-    /// <summary>The name by which <see cref="Create"/> knows it.</summary>
+    /// <summary>The tokenizer's name, as accepted by <see cref="Create"/>.</summary>
     public abstract string Name { get; }
 
-    /// <summary>
-    /// The tokens of <paramref name="text"/>; joined and decoded they are the text again. Takes little more than linear time.
-    /// </summary>
+    /// <summary>Encodes <paramref name="text"/> losslessly as token ids, in nearly linear time.</summary>
     public abstract IReadOnlyList<int> Encode(string text);
 
-    /// <summary>The text of <paramref name="tokens"/>. Bytes that make no character become U+FFFD.</summary>
-    /// <exception cref="ArgumentException">A token is none of the vocabulary.</exception>
+    /// <summary>Decodes <paramref name="tokens"/> as text. Invalid UTF-8 sequences become U+FFFD.</summary>
+    /// <exception cref="ArgumentException">A token id is outside the vocabulary.</exception>
     public string Decode(IReadOnlyList<int> tokens)
     {
         ArgumentNullException.ThrowIfNull(tokens);

@@ -25,7 +25,7 @@ public sealed class MatrixFactorization : nn.Module<Tensor, Tensor>
     private readonly int services;
 
     /// <summary>
-    /// A model whose tables come from <paramref name="embedding"/>: users, items, user-biases, item-biases and context-biases.
+    /// Creates the model, using <paramref name="embedding"/> for its tables: users, items, user-biases, item-biases and context-biases.
     /// </summary>
     /// <param name="shape">The number of values of each feature.</param>
     /// <param name="dimension">The length of an embedding, 1 or more.</param>

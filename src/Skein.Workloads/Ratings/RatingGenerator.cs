@@ -5,14 +5,13 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Ratings;
 
 /// <summary>
-/// An endless sequence of made-up ratings, for tables of any size. Users and items come by Zipf's distribution, the most
-/// frequent with the lowest index. A rating is <see cref="Mean"/>, plus the bias of the user, plus that of the item, plus the
-/// product of their hidden vectors, plus normal noise. It is neither rounded nor limited to 1..5. So no model has a mean
-/// squared error below <see cref="Noise"/> squared, and one that knows all that is hidden has just that.
+/// Generates an infinite sequence of synthetic ratings for embedding tables of any size. Users and items follow a Zipf distribution, with
+/// the most frequent at the lowest index. A rating is <see cref="Mean"/> + user bias + item bias + the dot product of their latent vectors
+/// + Gaussian noise, without rounding or clamping. The best possible mean squared error is therefore <see cref="Noise"/> squared.
 /// </summary>
 /// <remarks>
-/// Rating i depends on the seed and i alone: ranks may take any parts in any order. Nothing is kept: what is hidden in a user or an item
-/// is computed from its index whenever it is needed. Thread-safe.
+/// Rating i depends only on the seed and i, so ranks may generate any ranges in any order. Latent values are computed from the index on
+/// demand rather than stored. Thread-safe.
 /// </remarks>
 public sealed class RatingGenerator
 {
@@ -31,7 +30,7 @@ public sealed class RatingGenerator
     private readonly ZipfDistribution users;
     private readonly ZipfDistribution items;
 
-    /// <summary>A generator of ratings by <see cref="RatingShape.Users"/> of <see cref="RatingShape.Items"/>.</summary>
+    /// <summary>Creates a generator for <see cref="RatingShape.Users"/> users and <see cref="RatingShape.Items"/> items.</summary>
     /// <param name="shape">How many of each there are.</param>
     /// <param name="userExponent">Zipf's exponent of users, 0 or more; 0 makes all equally frequent.</param>
     /// <param name="itemExponent">Zipf's exponent of items, 0 or more.</param>
@@ -54,12 +53,12 @@ public sealed class RatingGenerator
     /// <summary>The standard deviation of the noise.</summary>
     public double Noise { get; }
 
-    /// <summary>The seed.</summary>
+    /// <summary>The seed that determines all ratings.</summary>
     public long Seed { get; }
 
     /// <summary>
-    /// Ratings <paramref name="start"/> to <paramref name="start"/> + <paramref name="count"/> - 1, newly made; the caller's to
-    /// dispose.
+    /// Generates ratings <paramref name="start"/> to <paramref name="start"/> + <paramref name="count"/> - 1 as a dataset, which the caller
+    /// must dispose.
     /// </summary>
     /// <param name="start">The first, 0 or more.</param>
     /// <param name="count">How many, 1 or more.</param>

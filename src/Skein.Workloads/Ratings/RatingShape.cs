@@ -1,8 +1,8 @@
 namespace Skein.Workloads.Ratings;
 
 /// <summary>
-/// The number of different values that each feature of a rating has. Features are int64 [n, 6], a column for each parameter in
-/// this order, of indices from 0; ratings are float32 [n].
+/// The cardinality of each categorical feature of a rating. Features are int64 [n, 6], with one column of zero-based indices per parameter
+/// in this order; ratings are float32 [n].
 /// </summary>
 /// <param name="Users">Who rates: the students.</param>
 /// <param name="Items">What is rated: the lecturers.</param>

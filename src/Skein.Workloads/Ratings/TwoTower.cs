@@ -6,9 +6,9 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Ratings;
 
 /// <summary>
-/// Two towers (Covington, Adams and Sargin 2016, "Deep neural networks for YouTube recommendations"): a network over the
-/// embeddings of what belongs to the user, and another over those of the item and the lecture. A rating is the product of what
-/// they return, beside the mean and the biases of user and item. Maps features of a <see cref="RatingShape"/> to ratings [n].
+/// A two-tower recommender (Covington, Adams and Sargin 2016, "Deep neural networks for YouTube recommendations"): one network over the
+/// user's embeddings, and one over those of the item and lecture. A rating is the dot product of their outputs plus the mean and the user
+/// and item biases. Maps features of a <see cref="RatingShape"/> to ratings [n].
 /// </summary>
 public sealed class TwoTower : nn.Module<Tensor, Tensor>
 {
@@ -24,7 +24,7 @@ public sealed class TwoTower : nn.Module<Tensor, Tensor>
     private readonly nn.Module<Tensor, Tensor> itemTower;
 
     /// <summary>
-    /// A model whose tables come from <paramref name="embedding"/>: users, user-ages, items, departments, lecture-ages, services,
+    /// Creates the model, using <paramref name="embedding"/> for its tables: users, user-ages, items, departments, lecture-ages, services,
     /// user-biases and item-biases.
     /// </summary>
     /// <param name="shape">The number of values of each feature.</param>

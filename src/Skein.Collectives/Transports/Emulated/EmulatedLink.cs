@@ -5,8 +5,8 @@ using Skein.Collectives.Transports.Emulated;
 namespace Skein.Collectives;
 
 /// <summary>
-/// The one line by which a process's bytes leave, whatever their group and peer: a token bucket that is a clock, so that errors of timers
-/// do not add up. Thread-safe.
+/// An emulated outgoing link shared by all of a process's connections. It limits the rate with a clock-based token bucket, so timer errors
+/// do not accumulate. Thread-safe.
 /// </summary>
 public sealed class EmulatedLink(NetworkEmulation network)
 {
@@ -23,7 +23,9 @@ public sealed class EmulatedLink(NetworkEmulation network)
     private readonly Lock gate = new();
     private double free;
 
-    /// <summary>Lets what is sent over a connection leave by this line; what is received does as the other side says.</summary>
+    /// <summary>
+    /// Wraps a connection so that its outgoing data passes through this link. Incoming data is shaped by the sender's link.
+    /// </summary>
     /// <param name="connection">A stream, owned from now on.</param>
     /// <returns>What to use in its place; disposing it closes the connection.</returns>
     public Socket Carry(Socket connection) => EmulatedChannel.Start(connection, this);

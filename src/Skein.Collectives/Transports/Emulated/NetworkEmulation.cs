@@ -1,8 +1,7 @@
 namespace Skein.Collectives;
 
 /// <summary>
-/// A slower network than there is, for experiments that can be repeated anywhere and without privileges: what each rank
-/// sends leaves at a given rate, over all its peers together, and arrives a given time later. Immutable.
+/// Emulates a slow network without special privileges: it limits each rank's total outgoing bandwidth and adds a fixed latency. Immutable.
 /// </summary>
 /// <param name="BytesPerSecond">The rate at which a rank's bytes leave, above 0; infinity for no limit.</param>
 /// <param name="Latency">How long a byte is on its way after it has left, from 0 to a minute.</param>
@@ -20,7 +19,7 @@ public sealed record NetworkEmulation(double BytesPerSecond, TimeSpan Latency)
     /// of 1000.
     /// </param>
     /// <param name="latency">With a unit, as in <c>20ms</c>; <c>us</c>, <c>ms</c> or <c>s</c>.</param>
-    /// <exception cref="FormatException">One of them is none; says which, and what it should be.</exception>
+    /// <exception cref="FormatException">The text is malformed.</exception>
     public static NetworkEmulation? Parse(string? bandwidth, string? latency)
     {
         if (bandwidth is null && latency is null) return null;

@@ -15,8 +15,8 @@ using Microsoft.Extensions.Hosting;
 namespace Skein.Hosting.Observability;
 
 /// <summary>
-/// Shows runs in a browser, while they go on and afterwards. It reads their folders and writes nothing, and fetches nothing from elsewhere.
-/// Only who has <see cref="Address"/> sees anything.
+/// A web dashboard for live and finished runs. It only reads run directories and makes no external requests. Access requires the token in
+/// <see cref="Address"/>.
 /// </summary>
 public sealed class Dashboard : IAsyncDisposable
 {
@@ -33,16 +33,16 @@ public sealed class Dashboard : IAsyncDisposable
         Address = address;
     }
 
-    /// <summary>The address to open in a browser; holds the token that lets it in, anew for each dashboard.</summary>
+    /// <summary>The URL to open in a browser. It includes an access token that is generated for each dashboard.</summary>
     public Uri Address { get; }
 
-    /// <summary>The present number of runs.</summary>
+    /// <summary>The number of runs currently shown.</summary>
     public int Runs => library.Runs.Count;
 
-    /// <summary>Starts to serve.</summary>
-    /// <param name="folders">Runs, or folders in which there are runs or will be.</param>
-    /// <param name="listen">Where; port 0 lets the system choose. What goes over a network is not encrypted.</param>
-    /// <param name="cancellationToken">Gives up.</param>
+    /// <summary>Starts the dashboard's web server.</summary>
+    /// <param name="folders">Run directories, or directories that contain or will contain runs.</param>
+    /// <param name="listen">The address to listen on; port 0 picks a free port. Traffic is not encrypted.</param>
+    /// <param name="cancellationToken">Cancels the operation.</param>
     /// <exception cref="IOException">The address is in use, or cannot be listened at.</exception>
     public static async Task<Dashboard> StartAsync(
         IReadOnlyList<string> folders, IPEndPoint listen, CancellationToken cancellationToken = default)
@@ -92,7 +92,7 @@ public sealed class Dashboard : IAsyncDisposable
         return dashboard;
     }
 
-    /// <summary>Stops to serve.</summary>
+    /// <summary>Stops the web server.</summary>
     public async ValueTask DisposeAsync()
     {
         await application.StopAsync().ConfigureAwait(false);

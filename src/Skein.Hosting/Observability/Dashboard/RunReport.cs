@@ -8,17 +8,17 @@ using Skein.Collectives.Files;
 
 namespace Skein.Hosting.Observability;
 
-/// <summary>Puts what the dashboard shows of a run into one file that can be mailed: it needs no server, and fetches nothing.</summary>
+/// <summary>Exports a run's dashboard as one self-contained HTML file that works offline.</summary>
 public static class RunReport
 {
     private const int Points = 600;
     private const int RankPoints = 200;
 
-    /// <summary>Writes it, whole or not at all.</summary>
-    /// <param name="directory">The run's folder; the run may go on.</param>
+    /// <summary>Writes a run's report atomically.</summary>
+    /// <param name="directory">The directory of a live or finished run.</param>
     /// <param name="path">The file, in HTML.</param>
     /// <exception cref="DirectoryNotFoundException">There is no such folder.</exception>
-    /// <exception cref="InvalidDataException">It is no run's.</exception>
+    /// <exception cref="InvalidDataException">The directory is not a run directory.</exception>
     /// <exception cref="IOException">The run cannot be read, or the file not be written.</exception>
     public static void Write(string directory, string path)
     {

@@ -6,15 +6,13 @@ using Skein.Collectives.Recording;
 
 namespace Skein.Hosting.Observability;
 
-/// <summary>
-/// Makes one file of what all ranks of a run have done and when, in the format of Chrome's trace viewer, which Perfetto reads too.
-/// </summary>
+/// <summary>Merges the traces of all ranks into one timeline in Chrome's trace format, which Perfetto also reads.</summary>
 public static class ChromeTrace
 {
     /// <summary>The file's name in the run's folder.</summary>
     public const string FileName = "trace.json";
 
-    /// <summary>Writes the file, in the place of any before.</summary>
+    /// <summary>Writes the merged trace to the run directory, replacing any previous one.</summary>
     /// <param name="directory">The run's folder, with <c>rank-N.trace</c>.</param>
     /// <returns>Its path.</returns>
     /// <exception cref="InvalidDataException">No rank has left a trace.</exception>

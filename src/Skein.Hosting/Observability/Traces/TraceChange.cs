@@ -1,16 +1,16 @@
 namespace Skein.Hosting.Observability;
 
-/// <summary>Something that takes another time in one run than in another.</summary>
+/// <summary>The change in the duration of a phase or module between two runs.</summary>
 /// <param name="What">A phase, or a module with its pass.</param>
-/// <param name="Rank">Whose; null for the mean over all, as of modules and whole steps.</param>
-/// <param name="Before">Seconds a step in the first run.</param>
-/// <param name="After">And in the second.</param>
+/// <param name="Rank">The rank, or null for the mean over all ranks, as for modules and whole steps.</param>
+/// <param name="Before">Seconds per step in the first run.</param>
+/// <param name="After">Seconds per step in the second run.</param>
 public sealed record TraceChange(string What, int? Rank, double Before, double After)
 {
     // Less is noise.
     private const double LeastShare = 0.02;
 
-    /// <summary>Compares two runs: the whole step first, and then what has changed most.</summary>
+    /// <summary>Compares two traced runs. The whole step comes first, followed by the largest changes.</summary>
     /// <param name="before">The first run's traces.</param>
     /// <param name="after">The second's.</param>
     public static IReadOnlyList<TraceChange> Between(TraceSummary before, TraceSummary after)

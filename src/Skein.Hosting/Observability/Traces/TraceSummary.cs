@@ -2,9 +2,9 @@ using Skein.Collectives.Recording;
 
 namespace Skein.Hosting.Observability;
 
-/// <summary>The work that the traced steps of a rank went to, in seconds a step.</summary>
-/// <param name="Rank">The number that its process was started with.</param>
-/// <param name="Step">All of it.</param>
+/// <summary>A breakdown of one rank's traced steps by phase, in seconds per step.</summary>
+/// <param name="Rank">The rank's launch-time process number.</param>
+/// <param name="Step">The total step time.</param>
 /// <param name="Data">Waiting for samples, or reading them.</param>
 /// <param name="Forward">Running the model.</param>
 /// <param name="Backward">Computing gradients.</param>
@@ -12,38 +12,38 @@ namespace Skein.Hosting.Observability;
 /// <param name="Optimizer">Updating parameters.</param>
 /// <param name="Checkpoint">Waiting for checkpoints.</param>
 /// <param name="Other">All else.</param>
-/// <param name="Collectives">How long collectives were under way, beside the computation too.</param>
+/// <param name="Collectives">The time that collectives were running, including overlap with computation.</param>
 /// <param name="BytesReduced">The sizes of their buffers together.</param>
-/// <param name="ClockLeast">How much later it is by the first rank's clock, in seconds at least; null where nothing is known.</param>
-/// <param name="ClockMost">And at most.</param>
+/// <param name="ClockLeast">The lower bound of the first rank's clock minus this rank's, in seconds; null if unknown.</param>
+/// <param name="ClockMost">The upper bound of the same offset.</param>
 public sealed record RankSummary(
     int Rank, double Step, double Data, double Forward, double Backward, double Communication, double Optimizer, double Checkpoint,
     double Other, double Collectives, double BytesReduced, double? ClockLeast, double? ClockMost)
 {
-    /// <summary>The part of the collectives' time that cost nothing, since the rank computed meanwhile; 0 where there was none.</summary>
+    /// <summary>The fraction of the collectives' time that overlapped with computation; 0 without collectives.</summary>
     public double Overlap => Collectives > 0 ? Math.Clamp(1 - (Communication / Collectives), 0, 1) : 0;
 }
 
-/// <summary>A part of what the run's time depends on.</summary>
-/// <param name="Rank">Whose work it is; null for communication, which is of all.</param>
+/// <summary>One phase's share of a run's critical path.</summary>
+/// <param name="Rank">The rank that does the work; null for communication, which involves all ranks.</param>
 /// <param name="Phase">As in <see cref="Finding.Phase"/>.</param>
 /// <param name="Share">Of the time, from 0 to 1.</param>
 public sealed record PathPart(int? Rank, string Phase, double Share);
 
-/// <summary>The time that a module takes, in seconds a step, as a mean over the ranks.</summary>
+/// <summary>A module's forward and backward time in seconds per step, averaged over the ranks.</summary>
 /// <param name="Name">Its name in the model.</param>
-/// <param name="Forward">Without the modules in it.</param>
-/// <param name="Backward">With what the program computes before the next module.</param>
+/// <param name="Forward">The forward time, excluding submodules.</param>
+/// <param name="Backward">The backward time, including any computation before the next module.</param>
 public sealed record ModuleTime(string Name, double Forward, double Backward);
 
-/// <summary>The work that the traced steps of a run went to.</summary>
-/// <param name="Steps">How many of them all ranks have.</param>
-/// <param name="StepSeconds">How long one takes.</param>
+/// <summary>A breakdown of a run's traced steps by rank, phase and module.</summary>
+/// <param name="Steps">The number of steps traced on all ranks.</param>
+/// <param name="StepSeconds">The step time in seconds.</param>
 /// <param name="Ranks">What each rank did.</param>
 /// <param name="CriticalPath">
-/// What decides how long a step takes, most first: the work of the rank that has waited least for others, step by step.
+/// The phases that determine the step time, largest first: in each step, the work of the rank that waited least.
 /// </param>
-/// <param name="Modules">Those that take the most first; none where the program's model is not followed.</param>
+/// <param name="Modules">The modules, slowest first; empty if modules were not traced.</param>
 public sealed record TraceSummary(
     int Steps, double StepSeconds, IReadOnlyList<RankSummary> Ranks, IReadOnlyList<PathPart> CriticalPath,
     IReadOnlyList<ModuleTime> Modules)
@@ -54,7 +54,7 @@ public sealed record TraceSummary(
         TraceKind.Other,
     ];
 
-    /// <summary>Sums up a run's traces.</summary>
+    /// <summary>Summarizes a run's traces.</summary>
     /// <param name="directory">The run's folder, with <c>rank-N.trace</c>.</param>
     /// <exception cref="DirectoryNotFoundException">There is no such folder.</exception>
     /// <exception cref="InvalidDataException">No rank has left a trace with steps that all have made.</exception>

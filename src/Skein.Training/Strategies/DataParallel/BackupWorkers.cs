@@ -9,13 +9,12 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Data parallelism that waits for no straggler: a step takes the gradients of the ranks that are done first, and is their mean over the
-/// samples that they had (Chen et al. 2016, "Revisiting distributed synchronous SGD"). Who comes too late drops its gradient, and makes the
-/// same updates as the others, so that all ranks stay bitwise equal.
+/// Data parallelism that does not wait for stragglers: each step averages the gradients of the ranks that finish first (Chen et al. 2016,
+/// "Revisiting distributed synchronous SGD"). A late rank drops its gradient but applies the same update, so all ranks stay bitwise equal.
 /// </summary>
 /// <remarks>
-/// Which ranks are first depends on the machines: a run cannot be repeated to the bit, and a dropped gradient's samples do not count in
-/// that epoch. A rank that is frozen or cut off, rather than slow, is waited for. Not thread-safe.
+/// Runs are not bitwise reproducible, because timing decides which ranks finish first, and the samples of a dropped gradient do not count
+/// in that epoch. A frozen or unreachable rank, as opposed to a slow one, is still waited for. Not thread-safe.
 /// </remarks>
 public sealed class BackupWorkers : GroupStrategy
 {
@@ -48,12 +47,12 @@ public sealed class BackupWorkers : GroupStrategy
         meeting.Start();
     }
 
-    /// <summary>The number of this rank's gradients that came too late.</summary>
+    /// <summary>The number of this rank's gradients that were dropped because they arrived too late.</summary>
     public long Dropped { get; private set; }
 
-    /// <summary>Makes the strategy. Collective.</summary>
-    /// <param name="group">All ranks, those to spare included; stays the caller's to dispose, after the strategy.</param>
-    /// <param name="backups">How many gradients a step can do without, from 1 to one less than there are ranks.</param>
+    /// <summary>Creates the strategy. All ranks must call it.</summary>
+    /// <param name="group">All ranks, including the backups. The caller disposes the group after the strategy.</param>
+    /// <param name="backups">The number of gradients that each step may omit, from 1 to the world size minus 1.</param>
     public static async Task<BackupWorkers> CreateAsync(ProcessGroup group, int backups)
     {
         ArgumentNullException.ThrowIfNull(group);

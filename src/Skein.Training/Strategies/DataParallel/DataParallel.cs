@@ -9,13 +9,13 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Every rank holds the whole model and takes its slice of each global batch; gradients are averaged over the ranks in fused buckets, so
-/// that all ranks apply the same update and stay bitwise equal (Li et al. 2020, "PyTorch Distributed").
+/// Synchronous data parallelism, like PyTorch's DDP (Li et al. 2020, "PyTorch Distributed"). Every rank holds the whole model and trains on
+/// its slice of each global batch. Gradients are all-reduced in buckets, so all ranks apply the same update and stay bitwise equal.
 /// </summary>
 /// <remarks>
-/// A parameter that no rank used in a step keeps no gradient, as in one process; one that some used counts as zero on the others. Where
-/// communication overlaps the backward pass, the group must not be used for anything else between forward and the end of the step. What
-/// compression has kept begins anew when others of the model's parameters are trained. Not thread-safe.
+/// A parameter that no rank used in a step gets no gradient, as in a single process; if only some ranks used it, the others contribute
+/// zeros. When communication overlaps the backward pass, do not use the group for anything else between the forward pass and the end of the
+/// step. Compression state is reset when the set of trainable parameters changes. Not thread-safe.
 /// </remarks>
 public sealed class DataParallel : GroupStrategy
 {
@@ -31,7 +31,7 @@ public sealed class DataParallel : GroupStrategy
     private Exception? failure;
     private TimeSpan copyTime;
 
-    /// <summary>Averages over the ranks of <paramref name="group"/>, which stays the caller's to dispose, after this.</summary>
+    /// <summary>Creates the strategy for the ranks of <paramref name="group"/>. The caller disposes the group after the strategy.</summary>
     public DataParallel(ProcessGroup group, DataParallelOptions? options = null)
         : base(group)
     {
@@ -42,14 +42,13 @@ public sealed class DataParallel : GroupStrategy
     }
 
     /// <summary>
-    /// Steps in which some rank's gradients were not finite, so that all ranks left their parameters as they were. Counted
-    /// where gradients are compressed.
+    /// The number of steps skipped on all ranks because a rank had non-finite gradients. Counted only with gradient compression.
     /// </summary>
     public long SkippedSteps { get; private set; }
 
     /// <summary>
-    /// The rules that compress the gradients, once a model is attached; null for nothing. In the place of auto the method that it stands
-    /// for, which may be another one after a step.
+    /// The compression rules in use once a model is attached, or null without compression. <c>auto</c> is replaced by the currently
+    /// selected method, which may change between steps.
     /// </summary>
     public CompressionRules? Compression =>
         choice is null ? options.Compression?.Rules : options.Compression!.Rules.With(choice.Method);

@@ -2,10 +2,10 @@ using Skein.Training.Compression;
 
 namespace Skein.Training;
 
-/// <summary>The way in which <see cref="DataParallel"/> averages gradients. Immutable; the same on every rank.</summary>
+/// <summary>Settings for gradient averaging in <see cref="DataParallel"/>. Immutable; must be the same on every rank.</summary>
 public sealed record DataParallelOptions
 {
-    /// <summary>The most gradient bytes that one all-reduce carries. Default 25 MiB; a larger parameter gets a bucket of its own.</summary>
+    /// <summary>The maximum size of a gradient bucket in bytes. Default 25 MiB; a larger parameter gets its own bucket.</summary>
     public int BucketBytes { get; init; } = 25 << 20;
 
     /// <summary>
@@ -14,12 +14,12 @@ public sealed record DataParallelOptions
     public int FirstBucketBytes { get; init; } = 1 << 20;
 
     /// <summary>
-    /// True if all-reduces start during the backward pass. Null (the default): in a <see cref="Trainer"/>'s steps, unless all ranks are on
-    /// one host and keep its cores busy; not in a loop of one's own, which may run several backward passes, on any machine. True: there
-    /// too, and of a step all but the last backward pass have to be in <see cref="Strategy.NoSync"/>.
+    /// Whether all-reduces overlap with the backward pass. If null (the default), a <see cref="Trainer"/> overlaps them unless all ranks
+    /// are on one host and keep its cores busy, and a custom training loop does not. If true, a custom loop must run all but the last
+    /// backward pass of a step inside <see cref="Strategy.NoSync"/>.
     /// </summary>
     public bool? Overlap { get; init; }
 
-    /// <summary>The compression of the gradients, which have to be Float32 then. Null (the default): not at all.</summary>
+    /// <summary>The gradient compression, which requires Float32 gradients. Null (the default) disables compression.</summary>
     public CompressionOptions? Compression { get; init; }
 }

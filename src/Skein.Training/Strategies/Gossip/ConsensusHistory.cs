@@ -22,7 +22,7 @@ internal sealed class ConsensusHistory(int every)
     }
 }
 
-/// <summary>The distance between the peers' parameters: √(1/n Σ_i ‖x_i - x̄‖²).</summary>
+/// <summary>The root-mean-square distance of the peers' parameters from their mean at one step: √(1/n Σ_i ‖x_i - x̄‖²).</summary>
 /// <param name="Step">After how many steps.</param>
 /// <param name="Distance">The distance.</param>
 public readonly record struct ConsensusDistance(long Step, double Distance);

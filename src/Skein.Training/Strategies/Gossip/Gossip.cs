@@ -9,16 +9,15 @@ using TensorPrimitives = System.Numerics.Tensors.TensorPrimitives;
 namespace Skein.Training;
 
 /// <summary>
-/// Training without a centre: every rank has an optimizer of its own, and in each step moves towards the parameters of
-/// its neighbours in a graph. D-PSGD (Lian et al. 2017, algorithm 1): x_i ← Σ_j W_ij x_j - γ ∇F_i(x_i), with the
-/// optimizer's update in place of the plain gradient step. The exchange goes on while the gradients are computed. With
-/// compression CHOCO-SGD (Koloskova et al. 2019, algorithm 2), whose messages are compressed differences.
+/// Decentralized training: every rank runs its own optimizer and, in each step, averages its parameters with its neighbours in a graph.
+/// Implements D-PSGD (Lian et al. 2017, algorithm 1): x_i ← Σ_j W_ij x_j - γ ∇F_i(x_i), with the optimizer's update in place of the
+/// gradient step. The exchange overlaps with gradient computation. With compression it is CHOCO-SGD (Koloskova et al. 2019, algorithm 2),
+/// which sends compressed differences.
 /// </summary>
 /// <remarks>
-/// A step's loss is that of this rank's samples, before the update. A wish to stop spreads through the graph, and all
-/// ranks end after the same step, at most as many steps later as there are ranks. At the end of a fit the ranks average
-/// exactly, so that all have the same parameters. Bitwise deterministic. Loses a rank as the process group does: all end
-/// with an error that names it. Not thread-safe.
+/// A step's loss covers only this rank's samples, before the update. A stop request spreads through the graph, and all ranks stop after the
+/// same step, at most world-size steps later. At the end of a fit the ranks average exactly, so all have the same parameters. Bitwise
+/// deterministic. If a rank fails, all ranks fail with an error that names it. Not thread-safe.
 /// </remarks>
 public sealed class Gossip : GroupStrategy
 {
@@ -34,8 +33,8 @@ public sealed class Gossip : GroupStrategy
     private long steps;
     private bool apart;
 
-    /// <summary>Trains on the ranks of <paramref name="group"/>, which stays the caller's to dispose, after this.</summary>
-    /// <exception cref="ArgumentException">There is no such graph, or an option is out of range.</exception>
+    /// <summary>Creates the strategy for the ranks of <paramref name="group"/>. The caller disposes the group after the strategy.</summary>
+    /// <exception cref="ArgumentException">The topology is impossible for this number of ranks, or an option is out of range.</exception>
     public Gossip(ProcessGroup group, GossipOptions? options = null)
         : base(group)
     {
@@ -48,22 +47,22 @@ public sealed class Gossip : GroupStrategy
         history = new ConsensusHistory(this.options.MeasureEvery);
     }
 
-    /// <summary>The weights of the average.</summary>
+    /// <summary>The mixing weights used to average with neighbours.</summary>
     public MixingMatrix Mixing { get; }
 
-    /// <summary>The bytes of this rank's messages to its neighbours, which the group does not count among its collectives'.</summary>
+    /// <summary>The bytes this rank has sent to its neighbours. They are not included in the group's count for collectives.</summary>
     public long BytesSent => exchange?.BytesSent ?? 0;
 
-    /// <summary>The statistics of compression on this rank so far, against messages of float32.</summary>
+    /// <summary>Cumulative compression statistics of this rank, relative to uncompressed float32 messages.</summary>
     public CompressionStatistics CompressionStatistics => new(
         BytesSent, steps * neighbours.Count * own.Length * sizeof(float), copies?.ComputeTime ?? default, copies?.RelativeError ?? 0);
 
     /// <summary>
-    /// The distance between the ranks before they averaged at the end of the last fit: √(1/n Σ_i ‖x_i - x̄‖²). NaN before.
+    /// The RMS distance of the ranks' parameters from their mean, just before the last fit's final average; NaN until then.
     /// </summary>
     public double ConsensusDistance { get; private set; } = double.NaN;
 
-    /// <summary>The distances that were measured in between, as <see cref="GossipOptions.MeasureEvery"/> says.</summary>
+    /// <summary>The consensus distances measured during training, at the interval <see cref="GossipOptions.MeasureEvery"/>.</summary>
     public IReadOnlyList<ConsensusDistance> ConsensusHistory => history.Values;
 
     // Ranks may begin apart, if their program has attached the model by itself before.

@@ -2,36 +2,38 @@ using Skein.Training.Compression;
 
 namespace Skein.Training;
 
-/// <summary>With whom peers talk, and how often their distance is measured. Immutable; the same on every peer.</summary>
+/// <summary>
+/// Settings for gossip training: topology, compression and consensus measurement. Immutable; must be the same on every peer.
+/// </summary>
 public sealed record GossipOptions
 {
-    /// <summary>The graph over which peers talk. Default: a ring.</summary>
+    /// <summary>The communication graph. Default: a ring.</summary>
     public GossipTopology Topology { get; init; } = GossipTopology.Ring;
 
-    /// <summary>Draws the random topology, and what random compressors draw.</summary>
+    /// <summary>The seed for the random topology and for randomized compression.</summary>
     public long Seed { get; init; }
 
     /// <summary>
-    /// After how many steps the peers first measure how far they are apart, 1 or more; 0 only at the end. Each time costs
-    /// as much as a step of data parallel: an all-reduce of the model. When <see cref="HistoryLimit"/> values are there
-    /// every other one is dropped, and the distance between measurements doubled. Default 0.
+    /// The initial interval, in steps, between measurements of the consensus distance; 0 (the default) measures only at the end. Each
+    /// measurement costs one all-reduce of the model. When the history reaches <see cref="HistoryLimit"/> values, every second value is
+    /// dropped and the interval doubles.
     /// </summary>
     public int MeasureEvery { get; init; }
 
-    /// <summary>The compression of the peers' messages (CHOCO-SGD), one that has a codec. Default: none (D-PSGD).</summary>
+    /// <summary>The compression of messages between peers (CHOCO-SGD); the method must have a codec. Default: none (D-PSGD).</summary>
     public CompressionSpec Compression { get; init; } = CompressionSpec.None;
 
     /// <summary>
-    /// With compression, by what part of the way a peer moves to its neighbours in each step, above 0 to 1: smaller for
-    /// stronger compression, since too large a step keeps the peers apart. Default 0.1, which serves from top-k of one in ten on.
+    /// With compression, the step size towards the neighbours' parameters, in (0, 1]. Stronger compression needs a smaller value, or the
+    /// peers do not converge. The default, 0.1, works for top-k ratios of 0.1 and above.
     /// </summary>
     public double ConsensusStep { get; init; } = 0.1;
 
-    /// <summary>The most values of a history of consensus distances.</summary>
+    /// <summary>The maximum number of entries in the history of consensus distances.</summary>
     public const int HistoryLimit = 200;
 
-    /// <summary>Checks that the numbers are in range, and that there is such a graph of <paramref name="peers"/> peers.</summary>
-    /// <exception cref="ArgumentException">Something does not fit; says what, its value, and what to give.</exception>
+    /// <summary>Checks that the options are in range and that the topology is possible for <paramref name="peers"/> peers.</summary>
+    /// <exception cref="ArgumentException">The topology is impossible for this number of ranks, or an option is out of range.</exception>
     public void Validate(int peers)
     {
         Topology.Validate(peers);

@@ -3,45 +3,45 @@ using System.Numerics;
 
 namespace Skein.Training;
 
-/// <summary>The shape of the graph over which peers talk.</summary>
+/// <summary>The shape of the gossip communication graph.</summary>
 public enum GossipTopologyKind
 {
-    /// <summary>Each peer and its two neighbours on a circle.</summary>
+    /// <summary>A ring in which each peer has two neighbours.</summary>
     Ring,
 
     /// <summary>A torus, as square as the number of peers allows; for a prime number of peers a ring.</summary>
     Grid,
 
     /// <summary>
-    /// Each peer i and i ± 2^k (Ying et al. 2021, "Exponential graph is provably efficient for decentralized deep training").
+    /// Peer i is connected to peers i ± 2^k (Ying et al. 2021, "Exponential graph is provably efficient for decentralized deep training").
     /// </summary>
     Exponential,
 
     /// <summary>A connected random graph in which every peer has equally many neighbours.</summary>
     Random,
 
-    /// <summary>Everyone and everyone.</summary>
+    /// <summary>Every peer is connected to every other peer.</summary>
     Complete,
 }
 
-/// <summary>The graph over which peers talk. Immutable; the same on every peer.</summary>
+/// <summary>The communication graph for gossip training. Immutable; must be the same on every peer.</summary>
 public sealed record GossipTopology
 {
     private const string Choices = "ring, grid, exponential, random:DEGREE or complete";
 
     private GossipTopology(GossipTopologyKind kind, int degree = 0) => (Kind, Degree) = (kind, degree);
 
-    /// <summary>The default: the fewest links.</summary>
+    /// <summary>The ring topology: the default, with the fewest links.</summary>
     public static GossipTopology Ring { get; } = new(GossipTopologyKind.Ring);
 
-    /// <summary>The shape.</summary>
+    /// <summary>The shape of the graph.</summary>
     public GossipTopologyKind Kind { get; }
 
-    /// <summary>The neighbours of each peer of a random graph; 0 for other shapes, where it follows from the number of peers.</summary>
+    /// <summary>The number of neighbours per peer in a random graph; 0 for the other shapes.</summary>
     public int Degree { get; }
 
     /// <summary>Reads <c>ring</c>, <c>grid</c>, <c>exponential</c>, <c>random:DEGREE</c> or <c>complete</c>.</summary>
-    /// <exception cref="FormatException">It is none of these; names the value and the choices.</exception>
+    /// <exception cref="FormatException">The text is not a known topology.</exception>
     public static GossipTopology Parse(string text)
     {
         ArgumentNullException.ThrowIfNull(text);
@@ -63,13 +63,13 @@ public sealed record GossipTopology
         throw new FormatException($"unknown topology '{text}': expected {Choices}, with DEGREE a positive integer");
     }
 
-    /// <summary>As <see cref="Parse"/> reads it.</summary>
+    /// <summary>Formats this value in the syntax that <see cref="Parse"/> accepts.</summary>
     public override string ToString() => Kind == GossipTopologyKind.Random
         ? string.Create(CultureInfo.InvariantCulture, $"random:{Degree}")
         : Kind.ToString().ToLowerInvariant();
 
-    /// <summary>Checks that there is such a graph of <paramref name="peers"/> peers.</summary>
-    /// <exception cref="ArgumentException">There is none; says why.</exception>
+    /// <summary>Checks that this topology is possible for <paramref name="peers"/> peers.</summary>
+    /// <exception cref="ArgumentException">The topology is impossible for this number of peers.</exception>
     public void Validate(int peers)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(peers, 1);
@@ -97,12 +97,12 @@ public sealed record GossipTopology
     }
 
     /// <summary>
-    /// The neighbours of every peer, without itself: symmetric and connected. They are ordered by how far they are ahead
-    /// on the circle of ranks, so that in the regular shapes taking everyone's k-th neighbour reaches every peer once.
+    /// Returns each peer's neighbours in a symmetric, connected graph without self-loops. Neighbours are ordered by their offset on the
+    /// ring of ranks, so in the regular shapes the k-th neighbours of all peers form a permutation.
     /// </summary>
     /// <param name="peers">How many peers there are, 1 or more.</param>
     /// <param name="seed">Draws the random graph; the same on every peer.</param>
-    /// <exception cref="ArgumentException">There is no such graph.</exception>
+    /// <exception cref="ArgumentException">The topology is impossible for this number of peers.</exception>
     public IReadOnlyList<IReadOnlyList<int>> Neighbours(int peers, long seed)
     {
         Validate(peers);
@@ -112,13 +112,13 @@ public sealed record GossipTopology
     }
 
     /// <summary>
-    /// To whom <paramref name="peer"/> pushes at time <paramref name="step"/>: each to one other, another one each time.
-    /// On the exponential graph that is peer + 2^(t mod ⌈log₂ n⌉) (Assran et al. 2019, appendix A).
+    /// Returns the neighbour that <paramref name="peer"/> pushes to at <paramref name="step"/>; the target rotates from step to step. On
+    /// the exponential graph it is peer + 2^(t mod ⌈log₂ n⌉) (Assran et al. 2019, appendix A).
     /// </summary>
     /// <param name="peer">Who pushes.</param>
     /// <param name="step">The time, from 0.</param>
     /// <param name="peers">How many peers there are, 2 or more.</param>
-    /// <param name="neighbours">This peer's of <see cref="Neighbours"/>.</param>
+    /// <param name="neighbours">This peer's entry in <see cref="Neighbours"/>.</param>
     public int OutNeighbour(int peer, long step, int peers, IReadOnlyList<int> neighbours)
     {
         ArgumentNullException.ThrowIfNull(neighbours);

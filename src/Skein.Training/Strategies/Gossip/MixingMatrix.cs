@@ -9,7 +9,7 @@ public sealed class MixingMatrix
     private const double Tolerance = 1e-12;
     private readonly double[,] weights;
 
-    /// <summary>A matrix of these weights, checked.</summary>
+    /// <summary>Creates a mixing matrix and validates its weights.</summary>
     /// <exception cref="ArgumentException">It is not square, symmetric, without negative entries and doubly stochastic.</exception>
     public MixingMatrix(double[,] weights)
     {
@@ -25,8 +25,8 @@ public sealed class MixingMatrix
     public double this[int row, int column] => weights[row, column];
 
     /// <summary>
-    /// Metropolis-Hastings weights (Xiao and Boyd 2004, "Fast linear iterations for distributed averaging"):
-    /// W_ij = 1 / (1 + max(d_i, d_j)) for neighbours, and what is left for the peer itself.
+    /// Creates Metropolis-Hastings weights (Xiao and Boyd 2004, "Fast linear iterations for distributed averaging"): W_ij = 1 / (1 +
+    /// max(d_i, d_j)) for neighbours, and the remainder on the diagonal.
     /// </summary>
     /// <param name="neighbours">Of each peer, as <see cref="GossipTopology.Neighbours"/> gives them.</param>
     /// <exception cref="ArgumentException">The graph is not symmetric.</exception>
@@ -51,8 +51,8 @@ public sealed class MixingMatrix
     }
 
     /// <summary>
-    /// 1 - max(|λ₂|, |λ_n|): in each exchange the peers' distance to their mean falls at least to (1 - gap) of what it was.
-    /// 1 means agreement at once, 0 none ever.
+    /// Returns the spectral gap, 1 - max(|λ₂|, |λ_n|). Each exchange shrinks the peers' distance from their mean to at most (1 - gap) of
+    /// its value: 1 means immediate consensus, and 0 means no convergence.
     /// </summary>
     public double SpectralGap()
     {

@@ -7,14 +7,14 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Every rank trains by itself, with an optimizer of its own on its slice of each global batch, and the ranks meet every
-/// H steps only (Stich 2019, "Local SGD converges fast and communicates little"): H times fewer bytes than
-/// <see cref="DataParallel"/>. What they do when they meet is the options': average, or take an outer step (DiLoCo).
+/// Local SGD: every rank trains with its own optimizer on its slice of each global batch, and the ranks synchronize only every H steps
+/// (Stich 2019, "Local SGD converges fast and communicates little"). This sends H times fewer bytes than <see cref="DataParallel"/>.
+/// Synchronization either averages the parameters or takes an outer optimizer step (DiLoCo).
 /// </summary>
 /// <remarks>
-/// A step's loss is that of this rank's samples, before the update: the mean over ranks would cost a round trip in every
-/// step. A rank that asks to stop is heard when the ranks meet next. Parameters are equal on all ranks after each meeting
-/// of all fragments, and at the end of a fit. Not thread-safe.
+/// A step's loss covers only this rank's samples, before the update, because averaging it would cost a round trip per step. A stop request
+/// takes effect at the next synchronization. Parameters are equal on all ranks whenever all fragments have just synchronized, and at the
+/// end of a fit. Not thread-safe.
 /// </remarks>
 public sealed class LocalSgd : GroupStrategy
 {
@@ -25,7 +25,7 @@ public sealed class LocalSgd : GroupStrategy
     private bool stopAgreed;
     private long steps;
 
-    /// <summary>Trains on the ranks of <paramref name="group"/>, which stays the caller's to dispose, after this.</summary>
+    /// <summary>Creates the strategy for the ranks of <paramref name="group"/>. The caller disposes the group after the strategy.</summary>
     /// <exception cref="ArgumentException">An option is out of range.</exception>
     public LocalSgd(ProcessGroup group, LocalSgdOptions? options = null)
         : base(group)
@@ -43,8 +43,8 @@ public sealed class LocalSgd : GroupStrategy
         CompressedAverage.Sum([.. fragments.Select(static fragment => fragment.Compressed).OfType<CompressedAverage>()]);
 
     /// <summary>
-    /// Makes the parameters' values those from which the next meeting measures. Where others are trained than before, the outer optimizer
-    /// begins anew.
+    /// Records the current parameters as the baseline for the next synchronization. If the set of trainable parameters has changed, the
+    /// outer optimizer is reset.
     /// </summary>
     protected override void Prepare(nn.Module model, bool isChanged)
     {

@@ -2,24 +2,26 @@ using Skein.Training.Compression;
 
 namespace Skein.Training;
 
-/// <summary>The meetings of ranks that train by themselves: how often, and what they do then. Immutable; the same on every rank.</summary>
+/// <summary>
+/// Settings for local SGD: how often ranks synchronize, and with which outer optimizer. Immutable; must be the same on every rank.
+/// </summary>
 public sealed record LocalSgdOptions
 {
     // A step with it is still a number.
     private const double LargestLearningRate = 1e30;
 
-    /// <summary>H, the optimizer steps of each rank between two meetings, 1 or more. Default 16.</summary>
+    /// <summary>The number of local optimizer steps between synchronizations (H), 1 or more. Default 16.</summary>
     public int LocalSteps { get; init; } = 16;
 
     /// <summary>
-    /// The first steps of training, in which the ranks meet after every step (Lin et al. 2020, "Don't use large
-    /// mini-batches, use local SGD": post-local SGD). Default 0.
+    /// The number of initial steps that each end with a synchronization (post-local SGD; Lin et al. 2020, "Don't use large mini-batches,
+    /// use local SGD"). Default 0.
     /// </summary>
     public long SynchronousSteps { get; init; }
 
     /// <summary>
-    /// The outer optimizer's learning rate, above 0 and at most 1e30: what part of the ranks' mean difference is applied. Default
-    /// 1, which with <see cref="OuterMomentum"/> 0 is the average of the ranks' parameters.
+    /// The outer optimizer's learning rate, applied to the ranks' mean parameter change; in (0, 1e30]. The default, 1, is plain parameter
+    /// averaging when <see cref="OuterMomentum"/> is 0.
     /// </summary>
     public double OuterLearningRate { get; init; } = 1;
 
@@ -27,26 +29,27 @@ public sealed record LocalSgdOptions
     public double OuterMomentum { get; init; }
 
     /// <summary>
-    /// Into how many parts of about the same size the parameters are cut, each of which meets every
-    /// <see cref="LocalSteps"/> steps, at a step of its own: the most that is sent after one step falls by as much
-    /// (Douillard et al. 2025, "Streaming DiLoCo"). From 1 to <see cref="LocalSteps"/>. Default 1.
+    /// The number of roughly equal parameter fragments, from 1 to <see cref="LocalSteps"/>. Each synchronizes every
+    /// <see cref="LocalSteps"/> steps at its own offset, which divides the peak traffic by this number (Douillard et al. 2025, "Streaming
+    /// DiLoCo"). Default 1.
     /// </summary>
     public int Fragments { get; init; } = 1;
 
     /// <summary>
-    /// The compression of the ranks' differences when they meet, the same for all parameters; no momentum is applied before. Null (the
-    /// default): not at all.
+    /// The compression of parameter changes at synchronization: one method for all parameters, without momentum. Null (the default)
+    /// disables compression.
     /// </summary>
     public CompressionOptions? Compression { get; init; }
 
     /// <summary>
-    /// DiLoCo (Douillard et al. 2023): Nesterov momentum 0.9 and learning rate 0.7 outside; inside, the ranks run AdamW.
+    /// Returns DiLoCo's settings (Douillard et al. 2023): outer Nesterov momentum 0.9 and outer learning rate 0.7. The paper uses AdamW as
+    /// the inner optimizer.
     /// </summary>
-    /// <param name="localSteps">H.</param>
+    /// <param name="localSteps">The number of local steps between synchronizations.</param>
     public static LocalSgdOptions DiLoCo(int localSteps) => new() { LocalSteps = localSteps, OuterLearningRate = 0.7, OuterMomentum = 0.9 };
 
-    /// <summary>Checks that the numbers are in range.</summary>
-    /// <exception cref="ArgumentException">One is not; says which, its value, and the range.</exception>
+    /// <summary>Checks that all options are in range.</summary>
+    /// <exception cref="ArgumentException">An option is out of range.</exception>
     public void Validate()
     {
         if (LocalSteps < 1) throw new ArgumentException($"the number of local steps is {LocalSteps}: it must be at least 1");

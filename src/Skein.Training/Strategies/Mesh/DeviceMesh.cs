@@ -4,8 +4,8 @@ using Skein.Collectives;
 namespace Skein.Training;
 
 /// <summary>
-/// The ranks of a process group as a grid with named axes; for each axis this rank has a subgroup, of the ranks
-/// that differ from it in that coordinate only, or the group itself where those are all ranks. Not thread-safe.
+/// Arranges the ranks of a process group in a grid with named axes, like PyTorch's <c>DeviceMesh</c>. For each axis, this rank has a
+/// subgroup of the ranks that differ from it only in that coordinate (the whole group, if that is all ranks). Not thread-safe.
 /// </summary>
 public sealed class DeviceMesh : IAsyncDisposable
 {
@@ -22,14 +22,17 @@ public sealed class DeviceMesh : IAsyncDisposable
     /// <summary>Names and sizes of the axes.</summary>
     public MeshShape Shape { get; }
 
-    /// <summary>The subgroup along an axis; this rank's coordinate is its rank there.</summary>
+    /// <summary>This rank's subgroup along an axis. Its rank in the subgroup is its coordinate on that axis.</summary>
     /// <exception cref="ArgumentException">There is no such axis.</exception>
     public ProcessGroup this[string name] => groups[Shape.IndexOf(name)];
 
-    /// <summary>The bytes that this rank has sent in the mesh and in the group that it is made of.</summary>
+    /// <summary>The bytes this rank has sent in the mesh's subgroups and in the parent group.</summary>
     public long BytesSent => groups.Append(world).Distinct().Sum(static group => group.BytesSent);
 
-    /// <summary>Makes the subgroups. Collective over <paramref name="world"/>, which stays the caller's to dispose, after this.</summary>
+    /// <summary>
+    /// Creates the mesh and its subgroups. All ranks of <paramref name="world"/> must call it; the caller disposes <paramref name="world"/>
+    /// after the mesh.
+    /// </summary>
     /// <exception cref="ArgumentException">The axes do not multiply to the world size.</exception>
     public static async Task<DeviceMesh> CreateAsync(ProcessGroup world, MeshShape shape)
     {
@@ -59,7 +62,7 @@ public sealed class DeviceMesh : IAsyncDisposable
         }
     }
 
-    /// <summary>The grid for people: one line for each rank.</summary>
+    /// <summary>Returns a readable description of the grid, with one line per rank.</summary>
     public override string ToString()
     {
         var text = new StringBuilder($"mesh {Shape}");
@@ -72,7 +75,7 @@ public sealed class DeviceMesh : IAsyncDisposable
         return text.ToString();
     }
 
-    /// <summary>Leaves the subgroups.</summary>
+    /// <summary>Disposes the subgroups.</summary>
     public ValueTask DisposeAsync() => LeaveAsync(world, groups);
 
     private static async ValueTask LeaveAsync(ProcessGroup world, IEnumerable<ProcessGroup> groups)

@@ -3,8 +3,8 @@ using System.Globalization;
 namespace Skein.Training;
 
 /// <summary>
-/// The axes of a grid of ranks, along which they divide the work, outermost first: rank r has the coordinates of r written as a
-/// number whose digits have the axes' sizes, as in PyTorch's <c>DeviceMesh</c>. Immutable.
+/// The sizes of the data, pipeline and tensor axes of a device mesh, outermost first. Ranks are laid out in row-major order, as in
+/// PyTorch's <c>DeviceMesh</c>. Immutable.
 /// </summary>
 public sealed record MeshShape
 {
@@ -17,7 +17,7 @@ public sealed record MeshShape
     /// <summary>Tensor parallel: ranks that hold different parts of the same layers.</summary>
     public const string Tensor = "tp";
 
-    /// <summary>A mesh of these axes; all three are always there, those that are not given with size 1.</summary>
+    /// <summary>Creates a mesh shape. All three axes always exist; each defaults to size 1.</summary>
     /// <exception cref="ArgumentOutOfRangeException">A size is below 1.</exception>
     public MeshShape(int data = 1, int pipeline = 1, int tensor = 1)
     {
@@ -31,18 +31,18 @@ public sealed record MeshShape
         }
     }
 
-    /// <summary>Names and sizes, outermost first: neighbours in the last one are neighbouring ranks, since they talk most.</summary>
+    /// <summary>The axes' names and sizes, outermost first. The last axis communicates most, so it maps to adjacent ranks.</summary>
     public IReadOnlyList<(string Name, int Size)> Axes { get; }
 
     /// <summary>The number of ranks.</summary>
     public int WorldSize => Axes.Aggregate(1, static (product, axis) => checked(product * axis.Size));
 
     /// <summary>The size of the axis of that name.</summary>
-    /// <exception cref="ArgumentException">There is none.</exception>
+    /// <exception cref="ArgumentException">There is no such axis.</exception>
     public int this[string name] => Axes[IndexOf(name)].Size;
 
-    /// <summary>Reads <c>dp=2,pp=2,tp=1</c>, in any order; what is left out is 1.</summary>
-    /// <exception cref="FormatException">It is nothing of that kind; names the part that is wrong.</exception>
+    /// <summary>Parses a shape such as <c>dp=2,pp=2,tp=1</c>. Axes may be in any order and default to 1.</summary>
+    /// <exception cref="FormatException">The text is malformed.</exception>
     public static MeshShape Parse(string text)
     {
         ArgumentNullException.ThrowIfNull(text);
@@ -63,7 +63,7 @@ public sealed record MeshShape
     }
 
     /// <summary>Checks that the axes multiply to the number of ranks.</summary>
-    /// <exception cref="ArgumentException">They do not; shows the product.</exception>
+    /// <exception cref="ArgumentException">The product of the axes differs from the world size.</exception>
     public void Validate(int worldSize)
     {
         Int128 product = Axes.Aggregate(Int128.One, static (product, axis) => product * axis.Size);
@@ -73,7 +73,7 @@ public sealed record MeshShape
             + $"but the world size is {worldSize}: change the mesh, or start {product} workers");
     }
 
-    /// <summary>Returns a rank's place, in the order of <see cref="Axes"/>.</summary>
+    /// <summary>Returns a rank's coordinates, in the order of <see cref="Axes"/>.</summary>
     public int[] CoordinatesOf(int rank)
     {
         var coordinates = new int[Axes.Count];
@@ -81,7 +81,7 @@ public sealed record MeshShape
         return coordinates;
     }
 
-    /// <summary>Returns the text that <see cref="Parse"/> reads.</summary>
+    /// <summary>Formats this value in the syntax that <see cref="Parse"/> accepts.</summary>
     public override string ToString() => string.Join(",", Axes.Select(static axis => $"{axis.Name}={axis.Size}"));
 
     /// <inheritdoc/>

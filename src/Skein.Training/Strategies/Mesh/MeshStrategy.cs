@@ -3,47 +3,42 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>The way in which the ranks of a mesh share a model. The same on every rank.</summary>
+/// <summary>Settings for the parallelism along each axis of a device mesh. Must be the same on every rank.</summary>
 public sealed record MeshOptions
 {
     /// <summary>
-    /// The way in which ranks along <see cref="MeshShape.Data"/> average gradients, where nothing is <see cref="Sharded"/>.
+    /// The gradient averaging settings for the <see cref="MeshShape.Data"/> axis, used when <see cref="Sharded"/> is null.
     /// </summary>
     public DataParallelOptions Data { get; init; } = new();
 
-    /// <summary>
-    /// The parts that ranks along <see cref="MeshShape.Data"/> divide. Null (the default): nothing, each has whole gradients.
-    /// </summary>
+    /// <summary>The ZeRO sharding settings for the <see cref="MeshShape.Data"/> axis. Null (the default) disables sharding.</summary>
     public ShardedOptions? Sharded { get; init; }
 
     /// <summary>
-    /// The plan by which ranks along <see cref="MeshShape.Tensor"/> divide layers; needed where there are several. Null (the default):
-    /// layers stay whole.
+    /// The tensor-parallel plan, required if the <see cref="MeshShape.Tensor"/> axis has more than one rank. Default null.
     /// </summary>
     public TensorParallelPlan? Tensor { get; init; }
 
     /// <summary>
-    /// The settings of the pipeline along <see cref="MeshShape.Pipeline"/>. Null (the default): as <see cref="PipelineOptions"/> are from
-    /// the start, or without a pipeline where that axis has 1 rank.
+    /// The settings for the <see cref="MeshShape.Pipeline"/> axis. Null (the default) means default <see cref="PipelineOptions"/>, or no
+    /// pipeline if that axis has one rank.
     /// </summary>
     public PipelineOptions? Pipeline { get; init; }
 
-    /// <summary>
-    /// True if layers keep only their inputs, and run again in the backward pass (<see cref="Training.ActivationCheckpointing"/>).
-    /// </summary>
+    /// <summary>Whether to recompute activations in the backward pass (<see cref="Training.ActivationCheckpointing"/>).</summary>
     public bool ActivationCheckpointing { get; init; }
 }
 
-/// <summary>Puts the strategies of all axes of a mesh together as one.</summary>
+/// <summary>Combines data, pipeline and tensor parallelism on a device mesh into one strategy.</summary>
 public static class MeshStrategy
 {
     /// <summary>
-    /// Returns the strategy of <paramref name="mesh"/>, to be attached to <paramref name="model"/>. Seen from the model, it is cut into
-    /// stages, each stage's layers are divided, and what is left is replicated or sharded.
+    /// Creates the combined strategy for <paramref name="mesh"/>, to be attached to <paramref name="model"/>. The model is split into
+    /// pipeline stages, each stage's layers are tensor-parallelized, and the resulting parts are replicated or sharded along the data axis.
     /// </summary>
-    /// <param name="mesh">Says which rank does what; stays the caller's to dispose, after the strategy.</param>
+    /// <param name="mesh">The device mesh. The caller disposes it after the strategy.</param>
     /// <param name="model">The whole model, the same on every rank, to which no strategy is attached.</param>
-    /// <param name="options">How each axis works; null: as is usual.</param>
+    /// <param name="options">The settings for each axis, or null for the defaults.</param>
     /// <returns>One strategy; disposing it frees what it holds for every axis.</returns>
     /// <exception cref="ArgumentException">The options do not fit the mesh or each other; says which.</exception>
     public static Strategy Create(DeviceMesh mesh, nn.Module model, MeshOptions? options = null)

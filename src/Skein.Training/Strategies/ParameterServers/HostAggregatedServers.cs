@@ -11,14 +11,13 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Parameter servers that see hosts instead of workers: the ranks of a host add their gradients up in shared memory,
-/// and the first of them pushes the sum and pulls for all (as Cui et al. 2016, "GeePS", and BytePS do inside a
-/// machine). To the servers each host is one worker. A rank without a gradient for a parameter counts as zero there, and a parameter
-/// that no rank of a host has one for stays as it is.
+/// Parameter-server training with per-host gradient aggregation: the ranks of a host sum their gradients in shared memory, and its first
+/// rank pushes and pulls for all of them (as in Cui et al. 2016, "GeePS", and BytePS). The servers see each host as one worker. A rank
+/// without a gradient for a parameter contributes zeros; if no rank of a host has one, the host does not update that parameter.
 /// </summary>
 /// <remarks>
-/// Static jobs without <see cref="RemoteEmbedding"/>s only. Disposing leaves the job as <see cref="ParameterServerStrategy"/> does.
-/// Not thread-safe.
+/// Supports neither elastic jobs nor <see cref="RemoteEmbedding"/>. Disposing leaves the job, as with
+/// <see cref="ParameterServerStrategy"/>. Not thread-safe.
 /// </remarks>
 public sealed class HostAggregatedServers : Strategy, IServedModel
 {
@@ -48,17 +47,17 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
     /// <inheritdoc/>
     public override int WorldSize => world.WorldSize;
 
-    /// <summary>The settings that the job's members agree on.</summary>
+    /// <summary>The settings shared by all workers and servers of the job.</summary>
     public JobSettings Settings { get; }
 
-    /// <summary>The one who talks to the servers for its host; null on the other ranks.</summary>
+    /// <summary>The strategy that communicates with the servers, on the host's first rank; null on the other ranks.</summary>
     public ParameterServerStrategy? Leader => leader;
 
     /// <summary>Joins a job; every rank of <paramref name="world"/> calls it.</summary>
-    /// <param name="world">All ranks; stays the caller's to dispose, after this.</param>
+    /// <param name="world">All ranks. The caller disposes the group after the strategy.</param>
     /// <param name="ranksPerHost">How many consecutive ranks push as one; divides the world size.</param>
     /// <param name="options">The job; null for the one that the environment names.</param>
-    /// <param name="cancellationToken">Gives up.</param>
+    /// <param name="cancellationToken">Cancels the operation.</param>
     /// <exception cref="ParameterServerException">The job refused a host, or it is elastic.</exception>
     public static async Task<HostAggregatedServers> JoinAsync(
         ProcessGroup world, int ranksPerHost, ParameterServerOptions? options = null, CancellationToken cancellationToken = default)

@@ -7,12 +7,13 @@ using Adagrad = TorchSharp.Modules.Adagrad;
 namespace Skein.Training;
 
 /// <summary>
-/// The optimizer of a job's servers as one of torch: a <see cref="Trainer"/> is to have it too, so that its program means the same in
-/// one process. Of its settings the learning rate is taken from the trainer's, and what its parameter groups differ in.
+/// Creates the TorchSharp optimizer that matches a job's server optimizer. A <see cref="Trainer"/> must use a matching optimizer, so that
+/// the program behaves the same in a single process. The servers take the learning rate and per-group settings from the trainer's
+/// optimizer.
 /// </summary>
 public static class JobOptimizer
 {
-    /// <summary>Makes torch's optimizer of that kind and those settings.</summary>
+    /// <summary>Creates a TorchSharp optimizer with the same kind and settings as the server optimizer.</summary>
     /// <param name="job">What the servers run (<see cref="JobSettings.Optimizer"/>).</param>
     /// <param name="parameters">The model's parameters that require a gradient.</param>
     /// <param name="learningRate">The step size, at least 0.</param>

@@ -4,7 +4,7 @@ using Skein.ParameterServer.Control;
 
 namespace Skein.Training;
 
-/// <summary>The address of a worker's job, and the settings for taking part in it. Immutable.</summary>
+/// <summary>The settings with which a worker connects to a parameter-server job. Immutable.</summary>
 public sealed record ParameterServerOptions
 {
     /// <summary>The environment variable that names the coordinator, as HOST:PORT.</summary>
@@ -23,12 +23,14 @@ public sealed record ParameterServerOptions
     public int? Rank { get; init; }
 
     /// <summary>
-    /// True if gradients leave during the backward pass, in a <see cref="Trainer"/>'s steps. Null (the default): unless all servers are on
-    /// this host, and the job keeps its cores busy.
+    /// Whether a <see cref="Trainer"/> pushes gradients during the backward pass. If null (the default), it does unless all servers are on
+    /// this host and the job keeps its cores busy.
     /// </summary>
     public bool? Overlap { get; init; }
 
-    /// <summary>The options that the environment states: <c>SKEIN_COORDINATOR</c>, the job's secret, and the launcher's rank.</summary>
+    /// <summary>
+    /// Reads the options from the environment: <c>SKEIN_COORDINATOR</c>, the job secret, and the rank set by the launcher.
+    /// </summary>
     /// <exception cref="RendezvousException">Something is missing or malformed; names the variable.</exception>
     public static ParameterServerOptions FromEnvironment() => FromEnvironment(
         Environment.GetEnvironmentVariable(CoordinatorVariable) is { Length: > 0 } address
@@ -37,7 +39,7 @@ public sealed record ParameterServerOptions
                 $"{CoordinatorVariable} is not set: start the program with skein launch --servers S, "
                 + "or set it to the coordinator's HOST:PORT"));
 
-    /// <summary>As <see cref="FromEnvironment()"/>, with the coordinator at <paramref name="address"/>, HOST:PORT.</summary>
+    /// <summary>Reads the options from the environment, but uses the coordinator at <paramref name="address"/> (HOST:PORT).</summary>
     /// <exception cref="RendezvousException">Something is missing or malformed.</exception>
     public static ParameterServerOptions FromEnvironment(string address)
     {
@@ -54,8 +56,8 @@ public sealed record ParameterServerOptions
         };
     }
 
-    /// <summary>Splits HOST:PORT.</summary>
-    /// <exception cref="RendezvousException">It is not that.</exception>
+    /// <summary>Parses an address of the form HOST:PORT.</summary>
+    /// <exception cref="RendezvousException">The text is malformed.</exception>
     public static (string Host, int Port) ParseAddress(string address) => HostPort.Read(address)
         ?? throw new RendezvousException($"the coordinator's address is '{address}': expected HOST:PORT");
 }

@@ -8,11 +8,11 @@ namespace Skein.Training;
 public sealed partial class ParameterServerStrategy
 {
     /// <summary>
-    /// Opens the model in the servers. Worker 0's initial parameters and buffers count; <see cref="RemoteEmbedding"/>s of the model become
-    /// tables. Workers of a job that is not elastic wait here for one another, so that all begin with the same parameters. A later call
-    /// takes in which parameters are frozen then, and the values that worker 0's program has put into them since.
+    /// Registers the model with the servers, using worker 0's initial parameters and buffers; each <see cref="RemoteEmbedding"/> becomes a
+    /// server-side table. In a non-elastic job, workers wait for each other here so that all start from the same parameters. Later calls
+    /// pick up changes to which parameters are frozen, and values that worker 0 has loaded since.
     /// </summary>
-    /// <exception cref="InvalidOperationException">This model has other parameters than it had.</exception>
+    /// <exception cref="InvalidOperationException">Parameters were added, removed or replaced since the model was attached.</exception>
     /// <exception cref="ParameterServerException">The workers' models differ, or the job failed.</exception>
     protected override void Prepare(nn.Module model, bool isChanged)
     {

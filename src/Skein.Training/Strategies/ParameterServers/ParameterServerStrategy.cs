@@ -9,15 +9,15 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Parameters live on servers, which update them with the gradients that workers push (Li et al. 2014, "Scaling
-/// distributed machine learning with the parameter server"). How far workers may run apart is the job's consistency:
-/// bulk-synchronous equals <see cref="DataParallel"/>; bounded staleness (Ho et al. 2013) and asynchronous do not wait
-/// for slow workers, and each worker's step is then an update of its own, with the mean gradient over its own samples.
+/// Parameter-server training: servers hold the parameters and update them with the gradients that workers push (Li et al. 2014, "Scaling
+/// distributed machine learning with the parameter server"). With bulk-synchronous consistency the result equals
+/// <see cref="DataParallel"/>. With bounded staleness (Ho et al. 2013) or asynchronous consistency, workers do not wait for stragglers, and
+/// each worker's step is a separate update with the mean gradient of its own samples.
 /// </summary>
 /// <remarks>
-/// The servers' optimizer updates: the <see cref="Trainer"/>'s own has to be the same (<see cref="JobOptimizer"/>), and says the
-/// learning rate. Disposing leaves the job, unless a fit or another call failed or was cancelled: then this worker counts as lost.
-/// Not thread-safe.
+/// The optimizer runs on the servers. The <see cref="Trainer"/>'s optimizer must match it (see <see cref="JobOptimizer"/>) and supplies the
+/// learning rate. Disposing leaves the job cleanly, unless a fit or another call failed or was cancelled, in which case this worker counts
+/// as failed. Not thread-safe.
 /// </remarks>
 public sealed partial class ParameterServerStrategy : Strategy, IServedModel
 {
@@ -56,26 +56,26 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
     }
 
     /// <inheritdoc/>
-    /// <remarks>In an elastic job, this worker's place among those that were left when the fit ended; before, its id.</remarks>
+    /// <remarks>In an elastic job this is the worker's id during a fit, and its index among the remaining workers afterwards.</remarks>
     public override int Rank => member.Rank;
 
     /// <inheritdoc/>
     public override int WorldSize => member.WorldSize;
 
-    /// <summary>The settings that the job's members agree on.</summary>
+    /// <summary>The settings shared by all workers and servers of the job.</summary>
     public JobSettings Settings { get; }
 
     /// <summary>True if the servers add all workers' gradients up before they update.</summary>
     internal bool Synchronous { get; }
 
-    /// <summary>The map that says which server holds what; null before a model is attached.</summary>
+    /// <summary>The assignment of parameters to servers; null until a model is attached.</summary>
     public ServerPlacement? ServerPlacement => client?.Placement;
 
     /// <summary>Bytes sent to the servers so far.</summary>
     public long BytesSent => client?.BytesSent ?? 0;
 
-    /// <summary>Joins a job; by default the one that the environment names.</summary>
-    /// <exception cref="RendezvousException">The coordinator was not reached, or the environment says too little.</exception>
+    /// <summary>Joins a parameter-server job, by default the one specified in the environment.</summary>
+    /// <exception cref="RendezvousException">The coordinator is unreachable, or environment variables are missing.</exception>
     /// <exception cref="ParameterServerException">The job refused this worker, or has failed.</exception>
     public static async Task<ParameterServerStrategy> JoinAsync(
         ParameterServerOptions? options = null, CancellationToken cancellationToken = default)
@@ -89,17 +89,17 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
     }
 
     /// <summary>
-    /// Joins as <see cref="JoinAsync(ParameterServerOptions?, CancellationToken)"/> does, for a loop of one's own: also
-    /// <see cref="Strategy.Attach(nn.Module, optim.Optimizer)"/>es the model and its optimizer.
+    /// Joins a parameter-server job and attaches the model and optimizer (<see cref="Strategy.Attach(nn.Module, optim.Optimizer)"/>), for a
+    /// custom training loop.
     /// </summary>
-    /// <exception cref="RendezvousException">The coordinator was not reached, or the environment says too little.</exception>
+    /// <exception cref="RendezvousException">The coordinator is unreachable, or environment variables are missing.</exception>
     /// <exception cref="ParameterServerException">The job refused this worker or its model, or has failed.</exception>
     public static async Task<ParameterServerStrategy> JoinAsync(
         nn.Module model, optim.Optimizer optimizer, ParameterServerOptions? options = null,
         CancellationToken cancellationToken = default) =>
         await JoinedAsync(JoinAsync(options, cancellationToken), model, optimizer).ConfigureAwait(false);
 
-    /// <summary>Returns what each shard has seen so far.</summary>
+    /// <summary>Returns the cumulative statistics of each server shard.</summary>
     public async Task<IReadOnlyList<ShardStatistics>> GetStatisticsAsync(CancellationToken cancellationToken = default)
     {
         var statistics = new List<ShardStatistics>();

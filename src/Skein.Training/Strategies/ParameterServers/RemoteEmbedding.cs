@@ -5,13 +5,13 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// An embedding table whose rows live on the parameter servers: a forward pass pulls the rows that the batch names,
-/// each once, and the strategy pushes their gradients. The worker never holds the table, which may be larger than its
-/// memory. Usable once <see cref="ParameterServerStrategy"/> is attached to the model; one thread at a time.
+/// An embedding table stored on the parameter servers, so that it can be larger than a worker's memory. The forward pass pulls the distinct
+/// rows that the batch uses, and the strategy pushes their gradients. Usable once a <see cref="ParameterServerStrategy"/> is attached to
+/// the model. Not thread-safe.
 /// </summary>
 /// <remarks>
-/// In the steps of a <see cref="Trainer"/> the rows are there already, for indices that are a view of the batch, such as a column of it:
-/// they come with the answer to the push of the step before. Indices that the model computes take a round trip.
+/// With a <see cref="Trainer"/>, rows are prefetched with the previous step's push if the indices are a view of the batch, such as one of
+/// its columns. Indices computed by the model cost a round trip.
 /// </remarks>
 public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
 {
@@ -21,7 +21,7 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
     private int table;
     private ScalarType type = ScalarType.Float32;
 
-    /// <summary>A table of the shape and initial values that <paramref name="spec"/> asks for.</summary>
+    /// <summary>Creates a table with the shape and initialization given by <paramref name="spec"/>.</summary>
     public RemoteEmbedding(EmbeddingSpec spec)
         : base(nameof(RemoteEmbedding))
     {
@@ -29,16 +29,16 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
         Spec = spec;
     }
 
-    /// <summary>The table that the model asked for.</summary>
+    /// <summary>The table's name, shape and initialization.</summary>
     public EmbeddingSpec Spec { get; }
 
     /// <summary>The rows that come with the parameters of the step under way, each once, by ascending index; null for none.</summary>
     internal RowPull? Ahead { get; private set; }
 
     /// <inheritdoc/>
-    /// <param name="input">Indices (whole numbers of any type, any shape).</param>
+    /// <param name="input">Integer indices of any type and shape.</param>
     /// <returns>Their rows: one dimension more.</returns>
-    /// <exception cref="ArgumentException">The input is not of whole numbers.</exception>
+    /// <exception cref="ArgumentException">The input is not an integer tensor.</exception>
     public override Tensor forward(Tensor input)
     {
         ArgumentNullException.ThrowIfNull(input);

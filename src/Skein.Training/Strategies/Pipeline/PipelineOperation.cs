@@ -1,18 +1,18 @@
 namespace Skein.Training;
 
-/// <summary>The operations of a stage on one micro-batch in one of its chunks.</summary>
+/// <summary>The operations that a pipeline stage performs on one micro-batch and one model chunk.</summary>
 public enum PipelineOperationKind
 {
-    /// <summary>The chunk's layers forward.</summary>
+    /// <summary>The forward pass through the chunk's layers.</summary>
     Forward,
 
-    /// <summary>The gradients of the chunk's input and of its weights.</summary>
+    /// <summary>The full backward pass: the gradients of the chunk's input and weights.</summary>
     Backward,
 
-    /// <summary>The gradient of the chunk's input only, which the stage before waits for.</summary>
+    /// <summary>The input-gradient half of the backward pass, which the previous stage waits for.</summary>
     BackwardInput,
 
-    /// <summary>The gradients of the chunk's weights only, which nobody waits for.</summary>
+    /// <summary>The weight-gradient half of the backward pass, which can be deferred.</summary>
     BackwardWeight,
 }
 

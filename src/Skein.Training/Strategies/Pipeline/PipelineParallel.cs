@@ -6,15 +6,15 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Cuts a model into consecutive layers, one part (stage) on each rank. A step's micro-batches go from stage to stage, so that all work at
-/// once (Huang et al. 2019, "GPipe"; Narayanan et al. 2021). The result is that of one process, whatever the cut.
+/// Pipeline parallelism: splits a model into stages of consecutive layers, one per rank, and streams micro-batches through them (Huang et
+/// al. 2019, "GPipe"; Narayanan et al. 2021). The result equals single-process training for any split.
 /// </summary>
 /// <remarks>
-/// The number of micro-batches is <see cref="Trainer{TBatch}.GradientAccumulation"/>: at least as many as stages keeps all busy. The
-/// model is a <see cref="Sequential"/> or an <see cref="ILayeredModel"/>, built whole on every rank;
-/// <see cref="Strategy.Attach(nn.Module)"/> frees the parameters of other stages, and <see cref="Strategy.FullParameters"/> has all of them
-/// afterwards. The other strategy says what happens to a stage: <see cref="DataParallel"/> over the ranks that have the same stage of other
-/// pipelines, for example. The group must not be used for anything else meanwhile. Not thread-safe.
+/// The number of micro-batches is <see cref="Trainer{TBatch}.GradientAccumulation"/>; use at least one per stage to keep all stages busy.
+/// The model must be a <see cref="Sequential"/> or an <see cref="ILayeredModel"/>, built in full on every rank.
+/// <see cref="Strategy.Attach(nn.Module)"/> frees the parameters of other stages; use <see cref="Strategy.FullParameters"/> to read them
+/// afterwards. The inner strategy, such as <see cref="DataParallel"/>, synchronizes a stage with its replicas in other pipelines. Do not
+/// use the group for anything else during training. Not thread-safe.
 /// </remarks>
 public sealed partial class PipelineParallel : ModelParallelStrategy
 {
@@ -30,11 +30,11 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
     private bool isTiedComplete;
     private IReadOnlyList<NamedParameter>? attached;
 
-    /// <summary>A pipeline over the ranks of <paramref name="group"/>, which stays the caller's to dispose, after this.</summary>
+    /// <summary>Creates a pipeline over the ranks of <paramref name="group"/>. The caller disposes the group after the strategy.</summary>
     /// <param name="group">The ranks that divide the model, in the order of the stages.</param>
     /// <param name="options">Null: the defaults.</param>
     /// <param name="inner">
-    /// What the ranks that have the same stage do with it; this strategy disposes it. Null: there is one pipeline only.
+    /// The strategy that synchronizes a stage with its replicas, disposed by this strategy; null for a single pipeline.
     /// </param>
     public PipelineParallel(ProcessGroup group, PipelineOptions? options = null, Strategy? inner = null)
         : base(group, inner)
@@ -57,20 +57,19 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
     public IReadOnlyList<int> LayersPerChunk { get; private set; } = [];
 
     /// <summary>
-    /// The measured part of a step in which a stage waits for others, on average over the stages and all steps but the first; NaN before
-    /// there are any. The same on all stages.
+    /// The measured fraction of a step that a stage is idle, averaged over all stages and all steps but the first; NaN until measured. The
+    /// same on all stages.
     /// </summary>
     public double BubbleFraction => times.BubbleFraction;
 
     /// <summary>
-    /// The <see cref="BubbleFraction"/> that there would be if messages took no time and every pass took exactly its measured mean, by
-    /// <see cref="PipelineSimulation"/>; for equally expensive chunks, <see cref="PipelineSchedule.BubbleFraction"/>. NaN before steps were
-    /// measured.
+    /// The <see cref="BubbleFraction"/> simulated with zero communication time and each pass's measured mean duration; NaN until measured.
+    /// For chunks of equal cost it equals <see cref="PipelineSchedule.BubbleFraction"/>.
     /// </summary>
     public double SimulatedBubbleFraction =>
         PipelineSimulation.Run(options.Schedule, Group.WorldSize, microBatches, times.Costs).BubbleFraction;
 
-    /// <summary>At first cuts the model that rank 0 has, and frees the layers that are on other stages.</summary>
+    /// <summary>On the first call, splits rank 0's model into stages and frees the layers that belong to other stages.</summary>
     /// <exception cref="ArgumentException">The model cannot be cut into as many chunks as there are.</exception>
     protected override void Prepare(nn.Module model, bool isChanged)
     {

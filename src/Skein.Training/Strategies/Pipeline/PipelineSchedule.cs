@@ -3,13 +3,11 @@ using System.Globalization;
 namespace Skein.Training;
 
 /// <summary>
-/// In which order each stage of a pipeline computes its micro-batches forward and backward. Plain data: every rank makes the
-/// same lists. Immutable.
+/// The order in which each pipeline stage runs the forward and backward passes of its micro-batches. Deterministic and immutable.
 /// </summary>
 /// <remarks>
-/// The model is cut into stages · <see cref="Chunks"/> consecutive chunks; stage s has the chunks s, s + stages,
-/// s + 2 · stages, and so on. A list begins none of its operations before the operations that it needs, so that stages that
-/// work through their lists never wait for each other in a circle.
+/// The model is split into stages · <see cref="Chunks"/> consecutive chunks; stage s holds chunks s, s + stages, s + 2 · stages, and so on.
+/// Every operation is scheduled after its dependencies, so the stages cannot deadlock.
 /// </remarks>
 public sealed record PipelineSchedule
 {
@@ -44,12 +42,12 @@ public sealed record PipelineSchedule
     public static PipelineSchedule OneForwardOneBackward { get; } = new(Order.OneForwardOneBackward);
 
     /// <summary>
-    /// 1F1B whose weight gradients are computed apart, where a stage would otherwise wait: ZB-H1 (Qi et al. 2023, "Zero bubble
-    /// pipeline parallelism", section 2.3). Stage s keeps at most as many micro-batches as there are stages.
+    /// The ZB-H1 schedule: 1F1B with weight gradients deferred into idle time (Qi et al. 2023, "Zero bubble pipeline parallelism", section
+    /// 2.3). Each stage keeps at most as many micro-batches in flight as there are stages.
     /// </summary>
     public static PipelineSchedule ZeroBubble { get; } = new(Order.ZeroBubble);
 
-    /// <summary>The number of chunks of the model that each stage has.</summary>
+    /// <summary>The number of model chunks (virtual stages) per pipeline stage.</summary>
     public int Chunks { get; }
 
     /// <summary>
@@ -59,9 +57,9 @@ public sealed record PipelineSchedule
     public bool SplitsBackward => order == Order.ZeroBubble;
 
     /// <summary>
-    /// 1F1B over several chunks a stage, so that the pipeline fills and drains in steps of a chunk (Narayanan et al. 2021, "Efficient
-    /// large-scale language model training on GPU clusters using Megatron-LM", section 2.2.2). Micro-batches go through in groups of
-    /// as many as there are stages; the last one may be smaller.
+    /// Returns interleaved 1F1B with several model chunks per stage, which shrinks the pipeline bubble (Narayanan et al. 2021, "Efficient
+    /// large-scale language model training on GPU clusters using Megatron-LM", section 2.2.2). Micro-batches run in groups of one per
+    /// stage; the last group may be smaller.
     /// </summary>
     /// <param name="chunks">Chunks of each stage, from 1 to 1,024.</param>
     public static PipelineSchedule Interleaved(int chunks)
@@ -72,7 +70,7 @@ public sealed record PipelineSchedule
     }
 
     /// <summary>Reads <c>gpipe</c>, <c>1f1b</c>, <c>interleaved:V</c> or <c>zero-bubble</c>.</summary>
-    /// <exception cref="FormatException">It is none of them.</exception>
+    /// <exception cref="FormatException">The text is not a known schedule.</exception>
     public static PipelineSchedule Parse(string text)
     {
         ArgumentNullException.ThrowIfNull(text);
@@ -95,7 +93,7 @@ public sealed record PipelineSchedule
         };
     }
 
-    /// <summary>Returns what stage <paramref name="stage"/> does in one step, in order.</summary>
+    /// <summary>Returns the operations that <paramref name="stage"/> runs in one step, in order.</summary>
     /// <param name="stages">The number of stages, at least 1.</param>
     /// <param name="stage">From 0.</param>
     /// <param name="microBatches">The number of micro-batches, at least 0.</param>
@@ -143,10 +141,10 @@ public sealed record PipelineSchedule
     }
 
     /// <summary>
-    /// The part of a step in which a stage waits, on average: in closed form, where all chunks cost the same and communication
-    /// nothing. (P - 1) / (V · M + P - 1) for P stages, M micro-batches and V chunks a stage; for zero-bubble, where the forward pass and
-    /// both parts of the backward pass take equally long and M ≥ P, (P - 1) / (3 · M + P - 1). For interleaved with an M that P does not
-    /// divide it is a bound from below. NaN without micro-batches.
+    /// Returns the theoretical fraction of a step that a stage is idle, assuming equal chunk costs and free communication. It is (P - 1) /
+    /// (V · M + P - 1) for P stages, M micro-batches and V chunks per stage. For zero-bubble, with M ≥ P and equal times for the forward
+    /// pass and both backward halves, it is (P - 1) / (3 · M + P - 1). For interleaved schedules where P does not divide M, it is a lower
+    /// bound. NaN without micro-batches.
     /// </summary>
     public double BubbleFraction(int stages, int microBatches)
     {
@@ -157,7 +155,7 @@ public sealed record PipelineSchedule
         return (stages - 1) / (double)(work + stages - 1);
     }
 
-    /// <summary>As <see cref="Parse"/> reads it.</summary>
+    /// <summary>Formats this value in the syntax that <see cref="Parse"/> accepts.</summary>
     public override string ToString() => order switch
     {
         Order.GPipe => "gpipe",

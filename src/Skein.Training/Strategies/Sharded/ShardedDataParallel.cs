@@ -10,16 +10,16 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Data parallel with the optimizer's state, the gradients and the parameters divided among the ranks (Rajbhandari et al. 2020, "ZeRO:
-/// memory optimizations toward training trillion parameter models", stages 1 to 3; in units of modules as Zhao et al. 2023, "PyTorch
-/// FSDP"). Equal to a single process, as <see cref="DataParallel"/> is.
+/// Sharded data parallelism (ZeRO stages 1 to 3, FSDP): shards optimizer state, gradients and parameters across the ranks (Rajbhandari et
+/// al. 2020, "ZeRO: memory optimizations toward training trillion parameter models"; Zhao et al. 2023, "PyTorch FSDP"). The result equals
+/// single-process training, as with <see cref="DataParallel"/>.
 /// </summary>
 /// <remarks>
-/// The optimizer works on this rank's shards, of which there is one for each unit. Shards are in single precision whatever the model is in.
-/// A parameter that no rank has used in a step stays as it is, but counts as updated where an optimizer counts its steps. All ranks have to
-/// call modules in the same order. With stage 3 parameters have values only while their unit is computed. At other times they read as NaN;
-/// a loss that they went into is an error that names them, as is writing them, at once or when their unit is gathered next: use
-/// <see cref="Strategy.FullParameters"/> or <see cref="GatherParameters"/>, before the strategy is disposed. Not thread-safe.
+/// The optimizer updates this rank's shards, one per sharding unit. Shards are FP32 whatever the model's precision. A parameter that no
+/// rank used in a step is unchanged, but the optimizer's step count still advances for it. All ranks must call modules in the same order.
+/// With stage 3, parameters hold values only while their unit runs and read as NaN otherwise; using them in a loss or writing to them then
+/// raises an error that names them, immediately or at the unit's next gather. To access them, use <see cref="Strategy.FullParameters"/> or
+/// <see cref="GatherParameters"/> before disposing the strategy. Not thread-safe.
 /// </remarks>
 public sealed class ShardedDataParallel : GroupStrategy, IModelLayout
 {
@@ -35,7 +35,9 @@ public sealed class ShardedDataParallel : GroupStrategy, IModelLayout
     private IReadOnlyList<NamedParameter> attached = [];
     private bool returnsMemory;
 
-    /// <summary>Divides a model among the ranks of <paramref name="group"/>, which stays the caller's to dispose, after this.</summary>
+    /// <summary>
+    /// Creates a strategy that shards a model across <paramref name="group"/>. The caller disposes the group after the strategy.
+    /// </summary>
     public ShardedDataParallel(ProcessGroup group, ShardedOptions? options = null)
         : base(group)
     {
@@ -59,8 +61,8 @@ public sealed class ShardedDataParallel : GroupStrategy, IModelLayout
 
     private bool FreesParameters => options.Stage == ZeroStage.Parameters;
 
-    /// <summary>At first divides the model, and later takes in what has changed.</summary>
-    /// <exception cref="NotSupportedException">The model's type or device is none that can be divided.</exception>
+    /// <summary>Shards the model on the first call; later calls pick up changes to it.</summary>
+    /// <exception cref="NotSupportedException">The model's dtype or device does not support sharding.</exception>
     protected override void Prepare(nn.Module model, bool isChanged)
     {
         ArgumentNullException.ThrowIfNull(model);
@@ -103,9 +105,9 @@ public sealed class ShardedDataParallel : GroupStrategy, IModelLayout
     }
 
     /// <summary>
-    /// Gives the attached model's parameters their values until the result is disposed: to save the model, to look at it, or to run parts
-    /// of it by themselves. What rank 0 puts into the parameters meanwhile is kept. Collective, as is the end of it;
-    /// not while a step is under way. With stages 1 and 2 they have their values at any time.
+    /// Gathers the full parameters into the attached model until the result is disposed, for example to save or inspect it. Changes that
+    /// rank 0 makes meanwhile are kept. All ranks must call it and dispose the result, outside a training step. With stages 1 and 2 the
+    /// full parameters are always available.
     /// </summary>
     public IDisposable GatherParameters()
     {

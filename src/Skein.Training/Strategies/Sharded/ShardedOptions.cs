@@ -3,35 +3,36 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// The parts of a training that <see cref="ShardedDataParallel"/> divides among the ranks (Rajbhandari et al. 2020, "ZeRO", section 5).
+/// Specifies what <see cref="ShardedDataParallel"/> shards across the ranks (Rajbhandari et al. 2020, "ZeRO", section 5).
 /// </summary>
 public enum ZeroStage
 {
-    /// <summary>The optimizer's state.</summary>
+    /// <summary>Stage 1: shards the optimizer state.</summary>
     OptimizerState = 1,
 
-    /// <summary>Also the gradients.</summary>
+    /// <summary>Stage 2: shards the optimizer state and the gradients.</summary>
     Gradients = 2,
 
-    /// <summary>Also the parameters.</summary>
+    /// <summary>Stage 3: shards the optimizer state, the gradients and the parameters, like FSDP.</summary>
     Parameters = 3,
 }
 
-/// <summary>The way in which <see cref="ShardedDataParallel"/> divides a model. Immutable; the same on every rank.</summary>
+/// <summary>Settings for <see cref="ShardedDataParallel"/>. Immutable; must be the same on every rank.</summary>
 public sealed record ShardedOptions
 {
-    /// <summary>The parts that are divided. Default: everything.</summary>
+    /// <summary>The ZeRO stage. Default: stage 3.</summary>
     public ZeroStage Stage { get; init; } = ZeroStage.Parameters;
 
     /// <summary>
-    /// Selects the modules that are gathered and reduced as one, by the names they have in the model; their parameters may have no other
-    /// owner. Null: the layers of an <see cref="ILayeredModel"/> or <c>Sequential</c>, else the whole model.
+    /// Selects, by name and module, the sharding units that are gathered and reduced together, like FSDP's wrap policy. Their parameters
+    /// must not be shared with other modules. If null, the units are the layers of an <see cref="ILayeredModel"/> or <c>Sequential</c>, or
+    /// else the whole model.
     /// </summary>
     public Func<string, nn.Module, bool>? Units { get; init; }
 
     /// <summary>
-    /// True if the next unit is gathered, and the last one reduced, while this one is computed. Null (the default) decides by what it can
-    /// gain: yes, unless all ranks are on one host and keep its cores busy.
+    /// Whether gathering the next unit and reducing the previous one overlap with computation. If null (the default), they do unless all
+    /// ranks are on one host and keep its cores busy.
     /// </summary>
     public bool? Overlap { get; init; }
 

@@ -7,16 +7,15 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// The ranks divide the layers of one model: each holds a part of every large weight and computes that part of the layer's outputs or
-/// inputs, on the same samples as the others (Shoeybi et al. 2019, "Megatron-LM: Training multi-billion parameter language models using
-/// model parallelism"), with the layers between the divided ones shared out along the sequence if the plan says so (Korthikanti et al.
-/// 2022, "Reducing activation recomputation in large transformer models").
+/// Tensor parallelism: each rank holds a shard of every large weight and computes its part of the layer on the same samples (Shoeybi et al.
+/// 2019, "Megatron-LM: Training multi-billion parameter language models using model parallelism"). The plan can also enable sequence
+/// parallelism for the layers in between (Korthikanti et al. 2022, "Reducing activation recomputation in large transformer models").
 /// </summary>
 /// <remarks>
-/// The optimizer is made by the <see cref="Trainer"/>. Where the plan has a <see cref="TensorParallelKind.Head"/>, the loss has to be the
-/// cross-entropy over positions whose label is not -100, their mean or a <see cref="LossSum"/>: it is computed from the parts of the
-/// logits, and the function that the trainer was given is not called for them. All ranks of a tensor group have to draw the same random
-/// numbers if the model has dropout. Not thread-safe.
+/// The <see cref="Trainer"/> must create the optimizer. If the plan has a <see cref="TensorParallelKind.Head"/>, the loss must be the
+/// cross-entropy over positions whose label is not -100, as a mean or a <see cref="LossSum"/>: it is computed from the sharded logits,
+/// without calling the trainer's loss function on them. With dropout, all ranks of a tensor group must draw the same random numbers. Not
+/// thread-safe.
 /// </remarks>
 public sealed class TensorParallel : ModelParallelStrategy, IModelLayout
 {
@@ -29,12 +28,14 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout
     private IReadOnlyList<Parameter> optimized = [];
     private ReplicatedGradients? replicated;
 
-    /// <summary>Divides a model among the ranks of <paramref name="group"/>, which stays the caller's to dispose, after this.</summary>
+    /// <summary>
+    /// Creates a strategy that shards a model across <paramref name="group"/>. The caller disposes the group after the strategy.
+    /// </summary>
     /// <param name="group">The ranks that hold one copy of the model; they see the same samples.</param>
-    /// <param name="plan">What becomes of its modules.</param>
+    /// <param name="plan">Specifies how each module is sharded.</param>
     /// <param name="inner">
-    /// How copies of the model share the samples, among ranks that hold the same part: <see cref="DataParallel"/> or
-    /// <see cref="ShardedDataParallel"/> over the data axis of a mesh. This strategy's to dispose. Null: there is one copy.
+    /// The strategy across model replicas: <see cref="DataParallel"/> or <see cref="ShardedDataParallel"/> over a mesh's data axis,
+    /// disposed by this strategy. Null for a single replica.
     /// </param>
     public TensorParallel(ProcessGroup group, TensorParallelPlan plan, Strategy? inner = null)
         : base(group, inner)
@@ -53,7 +54,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout
 
     void IModelLayout.ExplainNonFinite(Func<bool> isFinite) => Inner.Layout.ExplainNonFinite(() => Agreement.All(Group, isFinite()));
 
-    /// <summary>At first makes the model that of the group's rank 0 on all of them, and leaves each rank its part of it.</summary>
+    /// <summary>On the first call, broadcasts the model from the group's rank 0 and keeps only this rank's shards.</summary>
     /// <exception cref="ArgumentException">The plan does not fit the model; says the module and the arithmetic.</exception>
     /// <exception cref="InvalidOperationException">The ranks' models or random generators differ.</exception>
     protected override void Prepare(nn.Module model, bool isChanged)

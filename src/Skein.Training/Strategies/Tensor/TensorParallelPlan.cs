@@ -3,25 +3,26 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>The division of a model among the ranks of a tensor group: what its modules become, by name. Immutable.</summary>
+/// <summary>Specifies, by module name, how tensor parallelism shards a model. Immutable.</summary>
 public sealed record TensorParallelPlan
 {
-    /// <summary>A plan of these rules; of those that match a module's name the first one counts.</summary>
+    /// <summary>Creates a plan from rules; the first rule that matches a module's name applies.</summary>
     public TensorParallelPlan(params ReadOnlySpan<TensorParallelRule> rules) => Rules = rules.ToArray();
 
     /// <summary>The rules, in order.</summary>
     public IReadOnlyList<TensorParallelRule> Rules { get; }
 
     /// <summary>
-    /// True if what lies between the divided layers works on slices of the sequence (Korthikanti et al. 2022): the same bytes travel, and
-    /// activations there take 1/T of the memory. Activations are then [n, t, w], and T divides t.
+    /// Whether the layers between sharded layers work on slices of the sequence (Korthikanti et al. 2022). Traffic is unchanged, and their
+    /// activation memory is divided by the number of ranks. Activations must be [batch, sequence, width], with a sequence length divisible
+    /// by the number of ranks.
     /// </summary>
     public bool SequenceParallel { get; init; }
 
     /// <summary>
-    /// For a transformer whose modules are named <c>tokens</c>, <c>positions</c>, <c>attention.query</c>, <c>.key</c>, <c>.value</c> and
-    /// <c>.output</c>, <c>mlp.up</c> and <c>.down</c>, <c>norm…</c>, <c>dropout</c> and <c>projection</c> (to logits), or a part of its
-    /// layers. The loss has to be the mean cross-entropy.
+    /// Returns a plan for a transformer (or some of its layers) whose modules are named <c>tokens</c>, <c>positions</c>,
+    /// <c>attention.query</c>, <c>.key</c>, <c>.value</c> and <c>.output</c>, <c>mlp.up</c> and <c>.down</c>, <c>norm…</c>, <c>dropout</c>
+    /// and <c>projection</c> (to logits). The loss must be the mean cross-entropy.
     /// </summary>
     /// <param name="heads">The attention heads of each layer; a multiple of the number of ranks.</param>
     public static TensorParallelPlan Transformer(int heads)
@@ -43,12 +44,12 @@ public sealed record TensorParallelPlan
     }
 
     /// <summary>
-    /// For linear layers with elementwise activations between them: the ranks divide the outputs of the first, the inputs of the second,
-    /// and so on by pairs; a last one without a partner has its outputs collected. For any loss.
+    /// Returns a plan for an MLP with elementwise activations: its linear layers alternate between column-parallel and row-parallel, and an
+    /// unpaired last layer gathers its output. Works with any loss.
     /// </summary>
     /// <param name="model">A <c>nn.Sequential</c>.</param>
     /// <exception cref="ArgumentException">
-    /// It is something else, or has something between a pair of layers that needs the whole vector.
+    /// The model is not a <c>Sequential</c>, or a module between two paired layers is not elementwise.
     /// </exception>
     public static TensorParallelPlan Mlp(nn.Module model)
     {

@@ -2,60 +2,61 @@ using System.Text.RegularExpressions;
 
 namespace Skein.Training;
 
-/// <summary>The part that a module becomes when the ranks of a tensor group divide a model.</summary>
+/// <summary>Specifies how tensor parallelism shards a module.</summary>
 public enum TensorParallelKind
 {
-    /// <summary>A linear layer of whose outputs each rank computes a part, from the whole input.</summary>
+    /// <summary>A column-parallel linear layer: each rank computes a slice of the outputs from the full input.</summary>
     Column,
 
-    /// <summary>The same, whose output is then collected on every rank; the parts need not be equal.</summary>
+    /// <summary>A column-parallel linear layer whose output is all-gathered; shards may be uneven.</summary>
     GatheredColumn,
 
-    /// <summary>A linear layer that takes a <see cref="Column"/> layer's divided outputs; the ranks' results are added up.</summary>
+    /// <summary>
+    /// A row-parallel linear layer: it takes the sharded output of a <see cref="Column"/> layer and all-reduces the results.
+    /// </summary>
     Row,
 
-    /// <summary>An embedding table of whose rows each rank has a part; the parts need not be equal.</summary>
+    /// <summary>An embedding table sharded by rows; shards may be uneven.</summary>
     Embedding,
 
     /// <summary>
-    /// The last linear layer, to logits, of which each rank keeps its part of the vocabulary: the loss is computed from the parts, and
-    /// has to be the mean cross-entropy over positions. The parts need not be equal.
+    /// The output projection, sharded by vocabulary; shards may be uneven. The loss is computed from the sharded logits and must be the
+    /// mean cross-entropy over positions.
     /// </summary>
     Head,
 
     /// <summary>
-    /// A module whose input several <see cref="Column"/> layers inside of it take, as attention's query, key and value do: then the ranks
-    /// communicate once for all of them.
+    /// A module whose input feeds several <see cref="Column"/> layers, like attention's query, key and value, so that the ranks communicate
+    /// once for all of them.
     /// </summary>
     Region,
 
     /// <summary>
-    /// A module between the divided ones that works on each position of a sequence by itself, as norms and dropout do. It stays whole; with
-    /// sequence parallelism it works on this rank's slice, and the ranks' gradients of its parameters are added up.
+    /// A replicated module that treats each position independently, such as a norm or dropout. With sequence parallelism it processes this
+    /// rank's slice, and its parameter gradients are summed across ranks.
     /// </summary>
     Sequence,
 
     /// <summary>
-    /// A table of positions, looked up by the numbers of all positions in their order. It stays whole; with sequence parallelism each rank
-    /// looks up its slice.
+    /// A replicated position embedding, indexed by all positions in order. With sequence parallelism each rank looks up only its slice.
     /// </summary>
     Positions,
 }
 
-/// <summary>Says which modules become what. Immutable.</summary>
+/// <summary>Assigns a tensor-parallel sharding style to the modules whose names match a pattern. Immutable.</summary>
 /// <param name="Pattern">
-/// The end of a module's name, from its beginning or from behind a dot; <c>*</c> stands for any characters but dots.
+/// Matches a module's whole name, or a suffix that starts after a dot; <c>*</c> matches any characters except dots.
 /// </param>
-/// <param name="Kind">What they become.</param>
+/// <param name="Kind">How the matching modules are sharded.</param>
 public sealed record TensorParallelRule(string Pattern, TensorParallelKind Kind)
 {
     /// <summary>
-    /// For attention's <see cref="TensorParallelKind.Column"/> layers, the number of heads that the outputs consist of: each rank gets
-    /// whole ones. Default 1 for no heads.
+    /// The number of attention heads in a <see cref="TensorParallelKind.Column"/> layer's output; heads are never split across ranks.
+    /// Default 1, for layers without heads.
     /// </summary>
     public int Heads { get; init; } = 1;
 
-    /// <summary>True if a model may have no such module.</summary>
+    /// <summary>Whether the rule is allowed to match no module.</summary>
     public bool Optional { get; init; }
 
     internal bool Matches(string name) => Regex.IsMatch(

@@ -13,17 +13,16 @@ using TensorPrimitives = System.Numerics.Tensors.TensorPrimitives;
 namespace Skein.Training;
 
 /// <summary>
-/// Asynchronous stochastic gradient push (Assran et al. 2019, algorithm 1, overlapping): every rank has an optimizer of its own, x and a
-/// weight w. After each step it sends half of both to one other rank, in the background, adds whatever has come, and computes the next
-/// gradients at x / w. No rank waits for another while it trains.
+/// Asynchronous stochastic gradient push (Assran et al. 2019, algorithm 1, with overlap). Every rank has its own optimizer, parameters x
+/// and push-sum weight w. After each step it sends half of both to one peer in the background, adds what it has received, and computes the
+/// next gradients at x / w. Ranks never wait for each other during training.
 /// </summary>
 /// <remarks>
-/// A rank that is lost takes its mass with it, and the others go on without it; rank 0, where all meet in the end, has to stay. A process
-/// that is started again for a lost rank comes into the first fit at rank 0's step, with rank 0's model and half of its x and w, so that
-/// the sums over the living stay what they were; its optimizer begins anew. After a fit <see cref="Rank"/> and <see cref="WorldSize"/>
-/// count those that finished, who have the same parameters. A step's loss is that of this rank's samples, before the update. One for each
-/// process. Nobody waits for a checkpoint either: it has rank 0's x / w, optimizer and step, from which all go on with w = 1.
-/// Not deterministic. Not thread-safe.
+/// Training survives the failure of any rank except rank 0, which coordinates the final average; a failed rank's x and w are lost. A
+/// restarted rank rejoins the first fit at rank 0's step, with rank 0's model and half of its x and w (which preserves the sums), and with
+/// a fresh optimizer. After a fit, <see cref="Rank"/> and <see cref="WorldSize"/> count only the ranks that finished, which all have the
+/// same parameters. A step's loss covers only this rank's samples, before the update. Use one instance per process. Checkpoints do not
+/// block: they hold rank 0's x / w, optimizer and step, and all ranks resume from them with w = 1. Not deterministic. Not thread-safe.
 /// </remarks>
 public sealed class GossipPush : Strategy
 {
@@ -74,21 +73,19 @@ public sealed class GossipPush : Strategy
     /// <summary>The bytes that this rank has pushed to others.</summary>
     public long BytesSent => sender?.BytesSent ?? 0;
 
-    /// <summary>
-    /// The distance of the ranks' x / w from the average at the end of the last fit: √(1/n Σ_i ‖x_i / w_i - x̄‖²). NaN before.
-    /// </summary>
+    /// <summary>The RMS distance of the ranks' parameters (x / w) from their mean at the end of the last fit; NaN until then.</summary>
     public double ConsensusDistance { get; private set; } = double.NaN;
 
-    /// <summary>Σ w at the end of the last fit: as many as there are ranks, as long as none was lost. NaN before.</summary>
+    /// <summary>
+    /// The sum of the push-sum weights at the end of the last fit, which equals the world size if no rank failed; NaN until then.
+    /// </summary>
     public double Weight { get; private set; } = double.NaN;
 
-    /// <summary>The number of times that a lost rank has come back, as rank 0 counts; 0 on the others.</summary>
+    /// <summary>The number of times a failed rank has rejoined. Counted on rank 0; always 0 on other ranks.</summary>
     public int Restarts => host?.Restarts ?? 0;
 
-    /// <summary>
-    /// Takes this process's place in a job whose store <paramref name="place"/> names. Does not wait for the other ranks.
-    /// </summary>
-    /// <exception cref="ArgumentException">There is no such graph, or an option does not fit.</exception>
+    /// <summary>Joins the job described by <paramref name="place"/>, without waiting for the other ranks.</summary>
+    /// <exception cref="ArgumentException">The topology is impossible for this number of ranks, or an option is out of range.</exception>
     /// <exception cref="SkeinException">The store was not reached, or this process cannot listen.</exception>
     public static async Task<GossipPush> JoinAsync(
         ProcessGroupOptions place, GossipOptions? options = null, CancellationToken cancellationToken = default)
@@ -106,8 +103,8 @@ public sealed class GossipPush : Strategy
     }
 
     /// <summary>
-    /// At first waits for all ranks, checks that they have the same model, and overwrites its parameters and buffers by those of rank 0.
-    /// For a rank that was lost and is back: waits until rank 0 lets it in, after its next step.
+    /// On the first call, waits for all ranks, checks that their models match, and broadcasts rank 0's parameters and buffers. A restarted
+    /// rank instead waits until rank 0 admits it after its next step.
     /// </summary>
     /// <exception cref="InvalidOperationException">The ranks' models differ.</exception>
     /// <exception cref="RendezvousException">This rank came back when training had ended.</exception>
