@@ -1,3 +1,4 @@
+using Skein.TestKit;
 using Skein.Training.Data;
 using TorchSharp;
 using TorchSharp.Modules;
@@ -32,7 +33,7 @@ public class UserModelTests
             : new Trainer(
                 model, optim.SGD([.. model.parameters(), .. loss.parameters()], 0.1), (output, labels) => loss.call(output, labels));
         var error = await Assert.ThrowsAsync<InvalidOperationException>(() => trainer.FitAsync(data));
-        Assert.Contains("a parameter [3] that is none of those", error.Message, StringComparison.Ordinal);
+        MessageAssert.Names("optimizer…[3]", error.Message);
     }
 
     [Theory]

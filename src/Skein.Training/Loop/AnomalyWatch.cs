@@ -51,7 +51,7 @@ internal sealed class AnomalyWatch : IDisposable
 
     /// <summary>The loss of a micro-batch is no number.</summary>
     /// <exception cref="NonFiniteValueException">Always.</exception>
-    public void EndByLoss() => throw first ?? Found(null, "the loss, of outputs that were numbers", null);
+    public void EndByLoss() => throw first ?? Found(null, "the loss, although the model's outputs were finite", null);
 
     /// <inheritdoc/>
     public void Dispose()
@@ -65,7 +65,7 @@ internal sealed class AnomalyWatch : IDisposable
         if (!is_grad_enabled()) return;
         if (name.Length == 0 && first is null && ModuleCalls.TensorsOf(inputs).FirstOrDefault(HasOther) is { } bad)
         {
-            first = Found(null, "the samples themselves", bad);
+            first = Found(null, "the input samples", bad);
         }
 
         // A module with children may change its input in place, which what tells of a backward pass does not allow.
@@ -80,14 +80,14 @@ internal sealed class AnomalyWatch : IDisposable
         if (ModuleCalls.TensorsOf(output).FirstOrDefault(HasOther) is not { } bad) return;
         string what = name.Length == 0 ? "the model" : $"module '{name}'";
         string? parameter = module.named_parameters(recurse: false).FirstOrDefault(static entry => HasOther(entry.parameter)).name;
-        first = Found(name, parameter is not null ? $"the parameter '{parameter}' of {what}, which the last update has spoilt"
-            : ModuleCalls.TensorsOf(inputs).Any(HasOther) ? $"what is computed before {what}"
-            : $"the output of {what} ({module.GetType().Name}), whose inputs and parameters were numbers", bad);
+        first = Found(name, parameter is not null ? $"the parameter '{parameter}' of {what}, which the last update made non-finite"
+            : ModuleCalls.TensorsOf(inputs).Any(HasOther) ? $"the computation before {what}"
+            : $"the output of {what} ({module.GetType().Name}), whose inputs and parameters were finite", bad);
     }
 
     private void Look(Tensor gradient, string name)
     {
-        if (HasOther(gradient)) throw first ?? Found(name, $"the backward pass of module '{name}', whose outputs were numbers", gradient);
+        if (HasOther(gradient)) throw first ?? Found(name, $"the backward pass of module '{name}', whose outputs were finite", gradient);
     }
 
     private NonFiniteValueException Found(string? layer, string place, Tensor? value) => new(rank, step, layer, place, SamplesOf(value));

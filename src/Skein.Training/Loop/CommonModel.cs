@@ -31,8 +31,8 @@ internal sealed class CommonModel : IDisposable
         if (strategy.SharesOutEpochs || (hasOwn && apart is null))
         {
             throw new NotSupportedException(
-                $"the ranks of this {strategy.GetType().Name} come and go, and do not meet before the end of a fit, so that they cannot " +
-                $"measure the model within one: leave out {nameof(Trainer.Validation)}, and evaluate between fits");
+                $"the ranks of this {strategy.GetType().Name} can join and leave, and synchronize only at the end of a fit, so they cannot "
+                + $"validate during one: do not set {nameof(Trainer.Validation)}, and evaluate between fits");
         }
     }
 

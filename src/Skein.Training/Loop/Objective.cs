@@ -38,8 +38,8 @@ internal sealed class BatchObjective<TBatch>(Func<TBatch, Tensor>? mean, Func<TB
     {
         if (!strategy.Layout.RunsModel) return;
         throw new NotSupportedException(
-            $"{strategy.GetType().Name} runs the model itself, and a loss of whole batches does so as well: use {nameof(Trainer)}, " +
-            "whose model maps features to outputs, and whose loss compares these with labels");
+            $"{strategy.GetType().Name} runs the model itself, so it cannot use a loss function that also runs the model: use the "
+            + $"non-generic {nameof(Trainer)}, whose loss takes the model's outputs and the labels");
     }
 
     public override LossTerm Run(TBatch batch) => mean is not null ? LossTerm.Of(mean(batch)) : LossTerm.Of(sum!(batch));
@@ -78,7 +78,7 @@ internal readonly record struct LossTerm(Tensor Loss, double? Weight, Tensor? La
     /// <exception cref="InvalidOperationException">The weight is none.</exception>
     public static LossTerm Of(LossSum loss) => loss.Weight >= 0 && double.IsFinite(loss.Weight)
         ? new LossTerm(Wide(loss.Sum), loss.Weight, null)
-        : throw new InvalidOperationException($"the loss has the weight {loss.Weight}: give a finite number from 0");
+        : throw new InvalidOperationException($"the loss has the weight {loss.Weight}: it must be finite and at least 0");
 
     /// <summary>The loss as a number.</summary>
     /// <exception cref="InvalidOperationException">It is a mean over labels of which none counts.</exception>
@@ -93,10 +93,9 @@ internal readonly record struct LossTerm(Tensor Loss, double? Weight, Tensor? La
             return any.ToBoolean()
                 ? value
                 : throw new InvalidOperationException(
-                    $"the mean loss is NaN, since none of these {Labels.numel()} labels counts (all are below 0): " +
-                    $"give the trainer a loss that returns a {nameof(LossSum)}, " +
-                    $"such as {nameof(LossSum)}.{nameof(LossSum.CrossEntropy)}, " +
-                    "whose mean is over all labels that count, on whichever rank and in whichever micro-batch they are");
+                    $"the mean loss is NaN, because all {Labels.numel()} labels are ignored (below 0): use a loss that returns a "
+                    + $"{nameof(LossSum)}, such as {nameof(LossSum)}.{nameof(LossSum.CrossEntropy)}, which averages over the non-ignored "
+                    + "labels of all ranks and micro-batches");
         }
     }
 

@@ -103,7 +103,7 @@ public partial class Trainer<TBatch>
         Parameter[] trained = ModelParameters.Trainable(model);
         if (trained.Length == 0 && !model.modules().OfType<RemoteEmbedding>().Any())
         {
-            throw new InvalidOperationException("the model has no parameter that requires a gradient, so that there is nothing to train");
+            throw new InvalidOperationException("the model has no parameter that requires a gradient, so there is nothing to train");
         }
 
         OptimizedParameters? given = createOptimizer is null ? null : Strategy.OptimizedParameters(model);
@@ -114,8 +114,8 @@ public partial class Trainer<TBatch>
         if (createOptimizer is null && OptimizerParameters.HasDisposed(Optimizer))
         {
             throw new InvalidOperationException(
-                "the optimizer has a parameter that was disposed, as when a layer gets another weight, which it then does not know: " +
-                "make the optimizer and the Trainer anew, or let the Trainer make the optimizer");
+                "the optimizer holds a disposed parameter, probably because a layer's weight was replaced: create a new optimizer and "
+                + "Trainer, or pass the Trainer an optimizer factory");
         }
 
         optimized = now;
@@ -124,8 +124,8 @@ public partial class Trainer<TBatch>
         if (updated.FirstOrDefault(parameter => !offered.Contains(parameter)) is { } foreign)
         {
             throw new InvalidOperationException(
-                $"the optimizer has a parameter [{string.Join(", ", foreign.shape)}] that is none of those that the strategy trains: " +
-                "give it the model's, and put parameters of the loss into the model");
+                $"the optimizer holds a parameter of shape [{string.Join(", ", foreign.shape)}] that the strategy does not train: create "
+                + "the optimizer from the model's parameters, and move any parameters of the loss into the model");
         }
 
         // Of one that was frozen since the last fit an old gradient would be applied in every step.

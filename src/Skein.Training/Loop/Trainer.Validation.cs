@@ -10,19 +10,19 @@ public partial class Trainer<TBatch>
     private CommonModel? common;
     private Schedules? schedules;
 
-    /// <summary>Measures the model in the course of each fit, and says what follows from it. Null: it is not measured.</summary>
+    /// <summary>The validation to run during each fit, with its early-stopping settings. Null disables validation.</summary>
     public Validation<TBatch>? Validation { get; init; }
 
     /// <summary>
-    /// Called on the training thread after every evaluation within a fit, while the model is the one that was measured: the best one can be
-    /// saved here, by a call on every rank.
+    /// Called on the training thread after every validation, while the model still has the evaluated parameters. To save the best model
+    /// here, make the call on every rank.
     /// </summary>
     public Action<EvaluationInfo>? EvaluationCompleted { get; init; }
 
-    /// <summary>Called on the training thread after every epoch, and after the evaluation that belongs to it.</summary>
+    /// <summary>Called on the training thread after every epoch, following that epoch's validation.</summary>
     public Action<EpochInfo>? EpochCompleted { get; init; }
 
-    /// <summary>Told of epochs, evaluations and the end of each fit, on the first rank only. Null: nothing is.</summary>
+    /// <summary>An optional logger for epochs, evaluations and the end of each fit. Only the main rank logs.</summary>
     public ILogger? Logger { get; init; }
 
     private Schedules Schedules => schedules ??= new Schedules(Scheduler, EpochScheduler);
@@ -39,8 +39,8 @@ public partial class Trainer<TBatch>
         if (validation.KeepBest && Strategy is IServedModel)
         {
             throw new NotSupportedException(
-                $"the parameters are on the servers of {Strategy.GetType().Name}, which go on from the last ones: leave out " +
-                $"{nameof(validation.KeepBest)}, and save the best model in {nameof(EvaluationCompleted)}");
+                $"{Strategy.GetType().Name} keeps the parameters on its servers, so the best model cannot be restored: do not set "
+                + $"{nameof(validation.KeepBest)}, and save the best model in {nameof(EvaluationCompleted)} instead");
         }
 
         TrainingAgreement.Check(

@@ -22,6 +22,6 @@ internal static class TrainingAgreement
             static setting => string.Create(CultureInfo.InvariantCulture, $"{setting.What}\t{setting.Value ?? "none"}"))];
         if (strategy.Others.Difference(facts) is not { } difference) return;
         throw new InvalidOperationException(
-            $"the ranks do not train alike: {difference}; give every rank the same data and the same settings");
+            $"the ranks' training setups differ: {difference}; use the same data and settings on every rank");
     }
 }

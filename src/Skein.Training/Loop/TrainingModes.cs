@@ -2,7 +2,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>Remembers the mode of each module of a model, training or evaluation, and puts every one back when it is disposed.</summary>
+/// <summary>Records whether each module of a model is in training or evaluation mode, and restores those modes when disposed.</summary>
 public sealed class TrainingModes : IDisposable
 {
     // Those that contain others come first, since a module's mode becomes that of its children.
@@ -12,8 +12,7 @@ public sealed class TrainingModes : IDisposable
         modes = [.. model.modules().Prepend(model).Select(static module => (module, module.training))];
 
     /// <summary>
-    /// Leaves modules as their user has set them if the model is in training mode, and puts all of them into it if the model is in
-    /// evaluation mode.
+    /// Switches all modules to training mode if the model is in evaluation mode; otherwise leaves each module's mode unchanged.
     /// </summary>
     public static TrainingModes Train(nn.Module model)
     {
@@ -30,7 +29,7 @@ public sealed class TrainingModes : IDisposable
         return modes;
     }
 
-    /// <summary>Puts every module back into its mode.</summary>
+    /// <summary>Restores every module's recorded mode.</summary>
     public void Dispose()
     {
         try

@@ -3,47 +3,47 @@ using Skein.Training.Data;
 namespace Skein.Training;
 
 /// <summary>
-/// The measurement of a model in the course of a fit (<see cref="Trainer{TBatch}.Validation"/>), and what follows from it: an end as soon
-/// as it gets no better, and the best model in place of the last one. Training itself is the same as without.
+/// Settings for validation during a fit (<see cref="Trainer{TBatch}.Validation"/>), including early stopping and restoring the best model.
+/// Validation does not otherwise affect training.
 /// </summary>
-/// <typeparam name="TBatch">As the trainer's.</typeparam>
-/// <param name="Data">What the model is measured on, the same on every rank.</param>
+/// <typeparam name="TBatch">The trainer's batch type.</typeparam>
+/// <param name="Data">The validation dataset, the same on every rank.</param>
 public sealed record Validation<TBatch>(Dataset<TBatch> Data)
 {
-    /// <summary>Measures after every so many steps, counted over all fits, 1 or more. Null (the default): after every epoch.</summary>
+    /// <summary>
+    /// The interval between validations in steps, counted across all fits; 1 or more. Null (the default) validates after every epoch.
+    /// </summary>
     public int? EverySteps
     {
         get;
-        init => field = value is null or > 0 ? value : throw new ArgumentOutOfRangeException(nameof(value), value, "give a number from 1");
+        init => field = value is null or > 0 ? value : throw new ArgumentOutOfRangeException(nameof(value), value, "must be at least 1");
     }
 
-    /// <summary>The number of an evaluation that is to get better; the first rank's number counts. Default: the loss.</summary>
+    /// <summary>Selects the metric to monitor; the first rank's value is used. Default: the loss.</summary>
     public Func<EvaluationReport, double> Value { get; init; } = static report => report.Loss;
 
-    /// <summary>True if a larger <see cref="Value"/> is better, as of an accuracy. Default: a smaller one.</summary>
+    /// <summary>Whether a larger <see cref="Value"/> is better, as for accuracy. Default false.</summary>
     public bool LargerIsBetter { get; init; }
 
     /// <summary>
-    /// Ends the fit when so many evaluations in a row have brought nothing better, 1 or more. Null (the default): it goes on.
+    /// Stops the fit after this many consecutive validations without improvement, 1 or more. Null (the default) disables early stopping.
     /// </summary>
     public int? Patience
     {
         get;
-        init => field = value is null or > 0 ? value : throw new ArgumentOutOfRangeException(nameof(value), value, "give a number from 1");
+        init => field = value is null or > 0 ? value : throw new ArgumentOutOfRangeException(nameof(value), value, "must be at least 1");
     }
 
-    /// <summary>
-    /// By more than this a value has to be better than the last one that counted, to count for <see cref="Patience"/>; 0 or more.
-    /// </summary>
+    /// <summary>The margin, 0 or more, by which the metric must beat its last improvement to reset <see cref="Patience"/>.</summary>
     public double MinimumChange
     {
         get;
-        init => field = value >= 0 ? value : throw new ArgumentOutOfRangeException(nameof(value), value, "give a number from 0");
+        init => field = value >= 0 ? value : throw new ArgumentOutOfRangeException(nameof(value), value, "must be at least 0");
     }
 
     /// <summary>
-    /// True if the model has, after the fit, the parameters and buffers of its best evaluation. A copy of this rank's part is kept in the
-    /// machine's memory. Not with parameter servers, which have the parameters.
+    /// Whether to restore the parameters and buffers of the best validation after the fit. A copy of this rank's part is kept in CPU
+    /// memory. Not supported with parameter servers.
     /// </summary>
     public bool KeepBest { get; init; }
 }

@@ -1,3 +1,4 @@
+using Skein.TestKit;
 using Skein.Training.Data;
 using TorchSharp;
 using static TorchSharp.torch;
@@ -167,7 +168,7 @@ public class LossSumTests
         foreach (Func<Task> call in new Func<Task>[] { () => trainer.FitAsync(data), () => trainer.EvaluateAsync(data) })
         {
             var error = await Assert.ThrowsAsync<InvalidOperationException>(call);
-            Assert.Contains("none of these 8 labels counts", error.Message);
+            MessageAssert.Names("NaN…8 labels…LossSum", error.Message);
             Assert.Contains("LossSum.CrossEntropy", error.Message);
         }
     }

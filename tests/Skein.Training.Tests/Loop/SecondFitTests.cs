@@ -1,3 +1,4 @@
+using Skein.TestKit;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using TorchSharp.Modules;
@@ -189,7 +190,7 @@ public class SecondFitTests
         await trainer.FitAsync(data);
         ((Linear)((Sequential)model)[4]).weight = new Parameter(zeros(5, 16));
         var error = await Assert.ThrowsAsync<InvalidOperationException>(() => trainer.FitAsync(data));
-        Assert.StartsWith("the optimizer has a parameter that was disposed", error.Message, StringComparison.Ordinal);
+        MessageAssert.Names("optimizer…disposed", error.Message);
     }
 
     [Fact]

@@ -1,5 +1,6 @@
 using Microsoft.Extensions.Logging;
 using Skein.ParameterServer;
+using Skein.TestKit;
 using Skein.Training.Data;
 using TorchSharp;
 using static TorchSharp.torch;
@@ -273,7 +274,7 @@ public sealed class ValidationTests
             await using ParameterServerStrategy strategy = await ParameterServerStrategy.JoinAsync(servers.Options(rank));
             var error = await Assert.ThrowsAsync<NotSupportedException>(
                 () => Make(model, strategy, new(others) { KeepBest = true }).FitAsync(data));
-            Assert.Contains("leave out KeepBest", error.Message, StringComparison.Ordinal);
+            Assert.Contains("KeepBest", error.Message, StringComparison.Ordinal);
             return await Make(model, strategy, new(others) { Patience = Patience }).FitAsync(data, Epochs);
         })));
         foreach (TrainingReport report in reports)
@@ -292,7 +293,7 @@ public sealed class ValidationTests
         using nn.Module<Tensor, Tensor> model = Models.Mlp();
         using GossipPush strategy = await GossipPush.JoinAsync(place);
         var error = await Assert.ThrowsAsync<NotSupportedException>(() => Make(model, strategy, new(data)).FitAsync(data));
-        Assert.StartsWith("the ranks of this GossipPush come and go", error.Message, StringComparison.Ordinal);
+        MessageAssert.Names("GossipPush…Validation", error.Message);
         return true;
     });
 

@@ -66,7 +66,7 @@ public sealed class ParameterServerJobTests
         Task<TrainingReport> goesOn = Train(first, 3, 24, 0);
         string error = (await Assert.ThrowsAsync<InvalidOperationException>(
             () => Train(second, what == "seed" ? 4 : 3, what == "batch size" ? 12 : 24, what == "data" ? 1 : 0))).Message;
-        Assert.StartsWith($"the ranks do not train alike: {message}", error, StringComparison.Ordinal);
+        MessageAssert.Names($"differ: {message}", error);
         second.Dispose();
         if (elastic)
         {
