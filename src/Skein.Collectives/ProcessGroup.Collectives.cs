@@ -58,9 +58,8 @@ public sealed unsafe partial class ProcessGroup
     /// <param name="input">This rank's part.</param>
     /// <param name="output">Receives all parts; the same length on every rank.</param>
     /// <param name="counts">
-    /// The elements of each rank's part, the same on every rank. Left out, the output is cut into one part per rank, where the first
-    /// ranks get
-    /// one element more if it does not divide.
+    /// The number of elements in each rank's part, the same on every rank. If omitted, the output is split evenly, with one extra element
+    /// for the first ranks if needed.
     /// </param>
     /// <param name="file">The caller's source file, supplied by the compiler for the flight recorder.</param>
     /// <param name="line">The caller's line number, supplied by the compiler.</param>
@@ -167,7 +166,7 @@ public sealed unsafe partial class ProcessGroup
     /// </param>
     /// <param name="output">Receives one part per rank; without counts <see cref="WorldSize"/> times as long as this rank's part.</param>
     /// <param name="sendCounts">The elements for each rank, where parts differ.</param>
-    /// <param name="receiveCounts">The elements from each rank: what that rank sends to this one.</param>
+    /// <param name="receiveCounts">The number of elements to receive from each rank.</param>
     /// <param name="file">The caller's source file, supplied by the compiler for the flight recorder.</param>
     /// <param name="line">The caller's line number, supplied by the compiler.</param>
     public void AllToAll<T>(

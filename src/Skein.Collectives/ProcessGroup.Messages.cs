@@ -10,7 +10,7 @@ public sealed unsafe partial class ProcessGroup
     private MessageQueue? messages;
 
     /// <summary>Sends a message to one rank. Returns when the buffer can be reused, which may be before the message is received.</summary>
-    /// <param name="buffer">What to send, 0 elements included.</param>
+    /// <param name="buffer">The elements to send; may be empty.</param>
     /// <param name="destination">The rank that receives; may be this one.</param>
     /// <param name="tag">Distinguishes messages from the same sender.</param>
     /// <param name="file">The caller's source file, supplied by the compiler for the flight recorder.</param>

@@ -10,11 +10,11 @@ public sealed partial class ProcessGroup
     /// <summary>Stores a value under a name in the job's key-value store, replacing any previous value.</summary>
     /// <param name="name">Whatever the ranks agree on, up to 900 bytes in UTF-8.</param>
     /// <param name="value">At most 1 MiB.</param>
-    /// <exception cref="InvalidOperationException">The job has one rank: nobody could read it.</exception>
+    /// <exception cref="InvalidOperationException">The job has a single rank, and so no key-value store.</exception>
     public Task PostAsync(string name, ReadOnlyMemory<byte> value) => Notes.SetAsync(KeyOf(name), value);
 
     /// <summary>Reads a value from the job's key-value store, waiting up to <see cref="Timeout"/> for it to be posted.</summary>
-    /// <param name="name">What it was left under.</param>
+    /// <param name="name">The name under which the value was posted.</param>
     /// <exception cref="SkeinException">The value was not posted in time, or the job has failed.</exception>
     /// <exception cref="InvalidOperationException">The job has one rank.</exception>
     public async Task<byte[]> ReadAsync(string name)

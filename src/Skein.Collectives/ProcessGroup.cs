@@ -11,8 +11,8 @@ namespace Skein.Collectives;
 /// <remarks>
 /// <para>All ranks have to make the same collective calls in the same order. Each call comes in a blocking form, which
 /// runs on the calling thread, and in an asynchronous form, which returns a handle; both run strictly in the order of
-/// the calls. Methods may be called from any thread, but the order of calls is the caller's to keep.</para>
-/// <para>After a failure the group is of no more use: every later call throws what ended the job.</para>
+/// the calls. Methods may be called from any thread, but the caller must keep the calls in order.</para>
+/// <para>After a failure the group is unusable: every later call throws the error that ended the job.</para>
 /// </remarks>
 public sealed partial class ProcessGroup : IAsyncDisposable
 {
@@ -131,9 +131,9 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// <summary>
     /// Joins the job started by the launcher, like <c>init_process_group</c> in PyTorch. Without a launcher, returns a single-rank group.
     /// </summary>
-    /// <param name="options">Null: from the environment that the launcher has set.</param>
+    /// <param name="options">The options, or null to read them from the launcher's environment variables.</param>
     /// <param name="cancellationToken">Gives up waiting for the other ranks.</param>
-    /// <exception cref="RendezvousException">The environment or the addresses are wrong; says which and what to do.</exception>
+    /// <exception cref="RendezvousException">The environment variables or addresses are invalid.</exception>
     /// <exception cref="JobAuthenticationException">The job's secret is missing or differs between ranks.</exception>
     /// <exception cref="CollectiveTimeoutException">A rank did not join in time; names it.</exception>
     public static Task<ProcessGroup> InitializeAsync(
@@ -190,7 +190,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// Allocates a buffer that collectives can use without a staging copy. Every rank must call it, in the same order and with the same
     /// length.
     /// </summary>
-    /// <param name="length">Elements.</param>
+    /// <param name="length">The number of elements.</param>
     public SharedBuffer<T> AllocateShared<T>(int length) where T : unmanaged
     {
         ArgumentOutOfRangeException.ThrowIfNegative(length);

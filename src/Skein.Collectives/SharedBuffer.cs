@@ -15,7 +15,7 @@ public sealed unsafe class SharedBuffer<T> : MemoryManager<T> where T : unmanage
     /// <summary>Wraps caller-supplied native memory for use in collectives.</summary>
     /// <param name="pointer">The address of the first element, which does not move.</param>
     /// <param name="length">The number of elements.</param>
-    /// <param name="release">Gets the address when this is disposed; null where the memory has another owner.</param>
+    /// <param name="release">Called with the address on disposal; null if the caller keeps ownership of the memory.</param>
     public SharedBuffer(nint pointer, int length, Action<nint>? release)
     {
         this.pointer = (T*)pointer;

@@ -10,7 +10,7 @@ namespace Skein.ParameterServer;
 public delegate ReadOnlyMemory<byte> GradientEncoder(int parameter, long start, ReadOnlySpan<float> gradient);
 
 /// <summary>Decompresses a payload produced by a <see cref="GradientEncoder"/>.</summary>
-/// <param name="payload">As another process has sent it.</param>
-/// <param name="gradient">Gets as many values as were encoded.</param>
+/// <param name="payload">The payload received from a worker.</param>
+/// <param name="gradient">Receives the decoded values.</param>
 /// <exception cref="InvalidDataException">The payload is not valid for this number of values.</exception>
 public delegate void GradientDecoder(ReadOnlySpan<byte> payload, Span<float> gradient);

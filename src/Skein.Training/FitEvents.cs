@@ -15,7 +15,7 @@ public readonly record struct EpochInfo(int Epoch, long Steps, double Loss);
 /// <param name="Epoch">The epoch of the last of them, from 0, counted over all fits of the trainer.</param>
 /// <param name="Report">The evaluation results.</param>
 /// <param name="Value">The monitored metric (<see cref="Validation{TBatch}.Value"/>), the same on every rank.</param>
-/// <param name="IsBest">Whether it is better than all before it in this fit.</param>
+/// <param name="IsBest">Whether this is the best evaluation of the fit so far.</param>
 public sealed record EvaluationInfo(long Step, int Epoch, EvaluationReport Report, double Value, bool IsBest);
 
 /// <summary>The reason why a fit ended.</summary>

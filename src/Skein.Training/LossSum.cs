@@ -40,7 +40,7 @@ public readonly record struct LossSum(Tensor Sum, double Weight)
     /// <param name="labels">
     /// Class indices, [n] or [n, …]. If both layouts of the logits fit, the class dimension is taken to be last.
     /// </param>
-    /// <param name="classWeights">How much each class counts, [classes]. Null: all alike.</param>
+    /// <param name="classWeights">The weight of each class, [classes]; null for equal weights.</param>
     /// <param name="ignoredLabel">The label value to ignore, like <c>ignore_index</c> in PyTorch.</param>
     public static LossSum CrossEntropy(Tensor output, Tensor labels, Tensor? classWeights = null, long ignoredLabel = -100)
     {

@@ -148,7 +148,7 @@ public partial class Trainer<TBatch>
     /// The interval, in steps (1 or more), at which ranks compare hashes of their replicated parameters and optimizer state. A mismatch
     /// ends the fit with a <see cref="ReplicaMismatchException"/>. Must be the same on every rank. Null disables the check.
     /// </summary>
-    /// <exception cref="ArgumentOutOfRangeException">It is below 1.</exception>
+    /// <exception cref="ArgumentOutOfRangeException">The value is less than 1.</exception>
     public long? VerifyReplicas
     {
         get;

@@ -24,7 +24,7 @@ public readonly record struct TrainingPosition
     public long TotalSamples { get; init; }
 
     /// <summary>Returns the position after the given number of steps from the start of training.</summary>
-    /// <param name="steps">From 0.</param>
+    /// <param name="steps">The number of completed steps, 0 or more.</param>
     /// <param name="samples">The number of samples of an epoch, 1 or more.</param>
     /// <param name="batchSize">The samples of a step, over all ranks, 1 or more.</param>
     public static TrainingPosition After(long steps, int samples, int batchSize)

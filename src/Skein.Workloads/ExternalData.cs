@@ -16,6 +16,6 @@ public sealed record ExternalData(
 
 /// <summary>The progress of a download.</summary>
 /// <param name="What">A description of the current activity.</param>
-/// <param name="Bytes">How much of it is there.</param>
-/// <param name="Total">How much it is in all; 0 where that is not known, or the activity is no transfer.</param>
+/// <param name="Bytes">The bytes downloaded so far.</param>
+/// <param name="Total">The total size in bytes; 0 if unknown, or if the activity is not a transfer.</param>
 public readonly record struct FetchProgress(string What, long Bytes = 0, long Total = 0);

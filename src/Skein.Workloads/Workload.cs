@@ -106,10 +106,8 @@ public sealed record Workload
 /// Makes the model with parameters drawn from LibTorch's generator, and its embedding tables, if it has any, by the given factory.
 /// </param>
 /// <param name="Defaults">Settings that train it well. Null: those of the workload.</param>
-/// <param name="FlopsPerToken">
-/// The floating-point operations that training takes for a token, forward and backward; null where nobody counted.
-/// </param>
-/// <param name="TensorPlan">How tensor-parallel ranks divide the model; null: they cannot.</param>
+/// <param name="FlopsPerToken">The floating-point operations per token for the forward and backward passes; null if unknown.</param>
+/// <param name="TensorPlan">The model's tensor-parallel plan, or null if it has none.</param>
 public sealed record ModelChoice(
     string Name,
     Func<Func<EmbeddingSpec, nn.Module<Tensor, Tensor>>, nn.Module<Tensor, Tensor>> Create,
@@ -123,8 +121,8 @@ public sealed record ModelChoice(
 /// <param name="Optimizer"><c>sgd</c>, <c>momentum</c>, <c>adam</c> or <c>adamw</c>.</param>
 /// <param name="LearningRate">The learning rate after the warm-up.</param>
 /// <param name="WarmupSteps">
-/// Steps over which the learning rate grows linearly to its value (Goyal et al. 2017, "Accurate, large minibatch SGD"). Where the
-/// first steps are unstable, they also blow up the rounding differences between numbers of workers.
+/// The number of steps of linear learning-rate warm-up (Goyal et al. 2017, "Accurate, large minibatch SGD"). Unstable first steps also
+/// amplify rounding differences between world sizes.
 /// </param>
 /// <param name="WeightDecay">The optimizer's weight decay, 0 or more. Null: 0.01 for <c>adamw</c>, 0 for the others.</param>
 public sealed record Hyperparameters(

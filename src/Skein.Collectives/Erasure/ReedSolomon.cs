@@ -41,7 +41,7 @@ public sealed class ReedSolomon
 
     /// <summary>Returns the coefficients that reconstruct <paramref name="block"/> from the blocks in <paramref name="from"/>.</summary>
     /// <param name="block">The block that is wanted: of data from 0, of parity from <see cref="DataBlocks"/>.</param>
-    /// <param name="from">The blocks that are there: as many as there are of data, each once.</param>
+    /// <param name="from">The indices of the available blocks: as many distinct blocks as there are data blocks.</param>
     public byte[] Factors(int block, ReadOnlySpan<int> from)
     {
         if (from.Length != DataBlocks || from.ToArray().Distinct().Count() != DataBlocks)

@@ -27,7 +27,7 @@ public static unsafe class DurableFile
     /// <param name="path">The file.</param>
     /// <param name="write">Writes the content, which it can read again.</param>
     /// <param name="ownerOnly">Whether only this user may read the file; else it has the rights of any new file.</param>
-    /// <exception cref="IOException">The file cannot be written; it is as before.</exception>
+    /// <exception cref="IOException">The file cannot be written; its previous content is kept.</exception>
     /// <exception cref="UnauthorizedAccessException">The folder cannot be written to; the file is as before.</exception>
     public static void Write(string path, Action<FileStream> write, bool ownerOnly = false)
     {
@@ -64,7 +64,7 @@ public static unsafe class DurableFile
     /// </summary>
     /// <param name="path">The file.</param>
     /// <param name="content">Read to its end.</param>
-    /// <exception cref="IOException">The file cannot be written; it is as before.</exception>
+    /// <exception cref="IOException">The file cannot be written; its previous content is kept.</exception>
     /// <exception cref="UnauthorizedAccessException">The folder cannot be written to; the file is as before.</exception>
     public static void Write(string path, Stream content)
     {

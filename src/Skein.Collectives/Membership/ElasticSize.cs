@@ -26,7 +26,7 @@ public sealed record ElasticSize
     /// The world size must be a multiple of this number, 1 or more, because that many ranks share one model replica. Leftover processes
     /// wait. Default 1.
     /// </summary>
-    /// <exception cref="ArgumentOutOfRangeException">It is below 1.</exception>
+    /// <exception cref="ArgumentOutOfRangeException">The value is less than 1.</exception>
     public int Multiple
     {
         get;

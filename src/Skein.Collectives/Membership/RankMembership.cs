@@ -61,7 +61,7 @@ public sealed class RankMembership : IAsyncDisposable
     /// </summary>
     /// <param name="options">This process's place in the job.</param>
     /// <param name="cancellationToken">Cancels the operation.</param>
-    /// <exception cref="SkeinException">The store was not reached, or this process cannot listen; says what to do.</exception>
+    /// <exception cref="SkeinException">The rendezvous store is unreachable, or this process cannot open a listening socket.</exception>
     public static async Task<RankMembership> JoinAsync(ProcessGroupOptions options, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(options);

@@ -16,7 +16,7 @@ public static class Roster
     /// <param name="store">The job's store.</param>
     /// <param name="jobId">The job's name.</param>
     /// <param name="rank">The rank that ended.</param>
-    /// <param name="reason">How it ended, to follow its name in a sentence.</param>
+    /// <param name="reason">How the process exited, phrased to follow its name in a message.</param>
     /// <param name="cancellationToken">Cancels the operation.</param>
     public static Task ReportGoneAsync(Store store, string jobId, int rank, string reason, CancellationToken cancellationToken = default)
     {
@@ -60,7 +60,7 @@ public static class Roster
     /// <param name="store">The job's store.</param>
     /// <param name="jobId">The job's name.</param>
     /// <param name="process">The number that it was started with.</param>
-    /// <param name="restarts">How many processes had that number before it.</param>
+    /// <param name="restarts">The process's restart count.</param>
     /// <param name="cancellationToken">Cancels the operation.</param>
     public static Task ReportEndedAsync(
         Store store, string jobId, int process, int restarts, CancellationToken cancellationToken = default)
@@ -75,7 +75,7 @@ public static class Roster
     /// <param name="jobId">The job's name.</param>
     /// <param name="process">The number that it is started with.</param>
     /// <param name="cancellationToken">Cancels the operation.</param>
-    /// <returns>How many processes had that number before it.</returns>
+    /// <returns>The process's restart count.</returns>
     public static async Task<int> CountStartAsync(Store store, string jobId, int process, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(store);

@@ -58,14 +58,14 @@ public sealed class SimulatedCluster
     /// <summary>The bandwidth of each rank within its host, in bytes per second. Default: 10 GB/s.</summary>
     public double LocalBytesPerSecond { get; init; } = 10e9;
 
-    /// <summary>As <see cref="Latency"/>, within a host. Default: 1 µs.</summary>
+    /// <summary>The one-way latency between ranks on the same host. Default: 1 µs.</summary>
     public TimeSpan LocalLatency { get; init; } = TimeSpan.FromMicroseconds(1);
 
     /// <summary>
     /// The packet loss rate between hosts, from 0 (the default) to 0.5. Lost packets are resent after a round trip, and throughput is
     /// limited as for TCP (Mathis et al. 1997, "The macroscopic behavior of the TCP congestion avoidance algorithm", equation 3).
     /// </summary>
-    /// <exception cref="ArgumentException">It is out of range.</exception>
+    /// <exception cref="ArgumentException">The value is out of range.</exception>
     public double Loss
     {
         get;
@@ -79,16 +79,15 @@ public sealed class SimulatedCluster
 
     /// <summary>Returns how long an all-reduce takes.</summary>
     /// <param name="bytes">The length of each rank's buffer, 0 or more; counted in whole floats.</param>
-    /// <param name="algorithm">What <see cref="AllReduceAlgorithm.Auto"/> takes depends on the cluster; <c>direct</c> cannot be
-    /// simulated.</param>
+    /// <param name="algorithm">The algorithm; <c>auto</c> chooses by the cluster's size, and <c>direct</c> cannot be simulated.</param>
     public SimulatedRun AllReduce(long bytes, AllReduceAlgorithm algorithm = AllReduceAlgorithm.Auto) =>
         Run([(0, bytes)], computing: 0, algorithm);
 
     /// <summary>Simulates one data-parallel step in which gradient averaging overlaps with the backward pass.</summary>
     /// <param name="computing">How long a rank computes for the step, of which the backward pass takes two thirds.</param>
     /// <param name="gradientBytes">The length of all gradients together, 0 or more.</param>
-    /// <param name="bucketBytes">The length of what is averaged at a time, 1 or more.</param>
-    /// <param name="algorithm">As for <see cref="AllReduce"/>.</param>
+    /// <param name="bucketBytes">The gradient bucket size in bytes, 1 or more.</param>
+    /// <param name="algorithm">The algorithm; <c>auto</c> chooses by the cluster's size, and <c>direct</c> cannot be simulated.</param>
     public SimulatedRun DataParallelStep(
         TimeSpan computing, long gradientBytes, long bucketBytes, AllReduceAlgorithm algorithm = AllReduceAlgorithm.Auto)
     {

@@ -39,10 +39,10 @@ public sealed class ControlHost : IAsyncDisposable
     public IPEndPoint Endpoint { get; }
 
     /// <summary>Starts hosting the gRPC service of a coordinator or server.</summary>
-    /// <param name="listen">Where; port 0 lets the system choose.</param>
+    /// <param name="listen">The address to listen on; port 0 picks a free port.</param>
     /// <param name="secret">The job's secret.</param>
-    /// <param name="service">What is served.</param>
-    /// <param name="logger">Where to log; null for nowhere.</param>
+    /// <param name="service">The service to host.</param>
+    /// <param name="logger">The logger, or null to disable logging.</param>
     /// <param name="cancellationToken">Cancels the operation.</param>
     /// <exception cref="Skein.Collectives.RendezvousException">The address cannot be listened at.</exception>
     public static async Task<ControlHost> StartAsync(

@@ -23,9 +23,9 @@ public sealed class CoordinatorHost : IAsyncDisposable
     public Task<string?> Finished => coordinator.Finished;
 
     /// <summary>Starts the coordinator, which then waits for workers and servers to register.</summary>
-    /// <param name="options">How the job is made up.</param>
+    /// <param name="options">The job's size, timeouts and settings.</param>
     /// <param name="secret">Proves that a member belongs to the job.</param>
-    /// <param name="listen">Where members register; port 0 lets the system choose. Null: loopback.</param>
+    /// <param name="listen">The address to listen on; port 0 picks a free port. Null means loopback.</param>
     /// <param name="cancellationToken">Cancels the operation.</param>
     /// <exception cref="Skein.Collectives.RendezvousException">The address cannot be listened at.</exception>
     public static async Task<CoordinatorHost> StartAsync(

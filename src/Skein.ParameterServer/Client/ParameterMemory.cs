@@ -25,7 +25,7 @@ public sealed record RowGradients(int Table, long[] Ids, float[] Gradients);
 
 /// <summary>A worker's request for rows of an embedding table.</summary>
 /// <param name="Table">The table's index in the list passed to Open.</param>
-/// <param name="Ids">Which rows; one may occur several times.</param>
+/// <param name="Ids">The row indices; duplicates are allowed.</param>
 /// <param name="Rows">Receives the rows, concatenated in the order of <paramref name="Ids"/>.</param>
 public sealed record RowPull(int Table, long[] Ids, float[] Rows);
 

@@ -84,7 +84,7 @@ public sealed partial class ParameterServerClient
     /// <summary>Overwrites rows of a table on the servers that hold them. Call it only while no worker is pushing.</summary>
     /// <param name="table">The table's index in the list passed to Open.</param>
     /// <param name="rows">With as many vectors of state as the servers' optimizer has; in all at most a million values.</param>
-    /// <exception cref="ParameterServerException">They do not fit the table.</exception>
+    /// <exception cref="ParameterServerException">The rows do not match the table.</exception>
     public void PushUpdatedRows(int table, UpdatedRows rows)
     {
         ArgumentNullException.ThrowIfNull(rows);

@@ -167,7 +167,7 @@ public sealed partial class ParameterServerClient : IDisposable
 
     /// <summary>Reads rows of a table; an id may occur several times.</summary>
     /// <param name="table">The table's index in the list passed to Open.</param>
-    /// <param name="ids">Which rows.</param>
+    /// <param name="ids">The row indices; duplicates are allowed.</param>
     /// <param name="rows">Receives the rows, concatenated in the order of <paramref name="ids"/>.</param>
     public void PullRows(int table, ReadOnlySpan<long> ids, Span<float> rows)
     {

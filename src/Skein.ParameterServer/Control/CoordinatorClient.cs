@@ -86,7 +86,7 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     /// <param name="cancellationToken">Cancels the operation.</param>
     /// <exception cref="JobAuthenticationException">The secrets differ.</exception>
     /// <exception cref="RendezvousException">The coordinator was not reached in time.</exception>
-    /// <exception cref="ParameterServerException">The job has no place for this process, or has ended.</exception>
+    /// <exception cref="ParameterServerException">The job has no free slot for this process, or has ended.</exception>
     public static async Task<CoordinatorClient> JoinAsync(
         string host, int port, JobSecret secret, Registration registration, TimeSpan timeout, CancellationToken cancellationToken = default)
     {
@@ -245,7 +245,7 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     }
 
     /// <summary>Waits for and returns the shared value that worker 0 stores under <paramref name="name"/>.</summary>
-    /// <exception cref="ParameterServerException">The job failed, or worker 0 did not say it in time.</exception>
+    /// <exception cref="ParameterServerException">The job failed, or worker 0 did not set the value in time.</exception>
     public async Task<ReadOnlyMemory<byte>> FetchAsync(string name, CancellationToken cancellationToken = default)
     {
         var request = new Protocol.FetchRequest { Worker = Id, Name = name };

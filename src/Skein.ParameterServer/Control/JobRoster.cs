@@ -22,7 +22,7 @@ public sealed class JobRoster(Store store, string jobId)
     /// Reports that a worker exited before joining, so that the job does not wait for it. Has no effect if it has joined.
     /// </summary>
     /// <param name="worker">Its number, from 0.</param>
-    /// <param name="how">How it ended, to follow its name in a sentence.</param>
+    /// <param name="how">How the process exited, phrased to follow its name in a message.</param>
     /// <param name="cancellationToken">Cancels the operation.</param>
     public Task ReportWorkerGoneAsync(int worker, string how, CancellationToken cancellationToken = default) =>
         Roster.ReportGoneAsync(store, Workers, worker, how, cancellationToken);
@@ -31,7 +31,7 @@ public sealed class JobRoster(Store store, string jobId)
     /// Reports that a server exited before joining, so that the job does not wait for it. Has no effect if it has joined.
     /// </summary>
     /// <param name="server">Its number, from 0.</param>
-    /// <param name="how">How it ended, to follow its name in a sentence.</param>
+    /// <param name="how">How the process exited, phrased to follow its name in a message.</param>
     /// <param name="cancellationToken">Cancels the operation.</param>
     public Task ReportServerGoneAsync(int server, string how, CancellationToken cancellationToken = default) =>
         Roster.ReportGoneAsync(store, Servers, server, how, cancellationToken);

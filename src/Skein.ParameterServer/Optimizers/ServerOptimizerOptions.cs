@@ -88,7 +88,7 @@ public sealed record ServerOptimizerOptions
     /// settings as in <c>adam,beta1=0.95,weight-decay=0.01</c>. The settings are <c>momentum</c>, <c>beta1</c>, <c>beta2</c>,
     /// <c>epsilon</c> and <c>weight-decay</c>, where the optimizer has them.
     /// </summary>
-    /// <exception cref="FormatException">It is none of these, or a setting is out of its range.</exception>
+    /// <exception cref="FormatException">The optimizer is unknown, or a setting is out of range.</exception>
     public static ServerOptimizerOptions Parse(string text)
     {
         ArgumentNullException.ThrowIfNull(text);

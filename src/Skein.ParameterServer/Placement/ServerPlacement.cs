@@ -40,7 +40,7 @@ public sealed class ServerPlacement
     /// <summary>Places parameters on servers.</summary>
     /// <param name="parameters">The parameters in layout order.</param>
     /// <param name="servers">The number of servers, at least 1.</param>
-    /// <param name="rule">Where the small ones go.</param>
+    /// <param name="rule">How parameters that are too small to split are assigned.</param>
     /// <param name="allowIdle">Whether a server may hold no parameter, as where it has rows of tables to serve.</param>
     /// <exception cref="ArgumentException">
     /// Two parameters have one name, a length is negative, there is no server, or a server would hold nothing.

@@ -8,7 +8,7 @@ namespace Skein.ParameterServer;
 /// <param name="Rows">The number of rows, at least 1.</param>
 /// <param name="Dimension">The elements of a row, from 1 to 65,536.</param>
 /// <param name="InitialDeviation">The standard deviation of the normal distribution that rows start from; finite, at least 0.</param>
-/// <param name="Seed">What makes two tables of one name start differently.</param>
+/// <param name="Seed">The seed for the initial rows.</param>
 /// <exception cref="ArgumentOutOfRangeException">A number is out of its range.</exception>
 public sealed record TableSpec(string Name, long Rows, int Dimension, float InitialDeviation, long Seed)
 {

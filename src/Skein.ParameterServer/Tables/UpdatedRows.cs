@@ -3,7 +3,7 @@ using System.Runtime.InteropServices;
 namespace Skein.ParameterServer;
 
 /// <summary>The updated rows of an embedding table, with their optimizer state.</summary>
-/// <param name="Ids">Which rows, each once.</param>
+/// <param name="Ids">The distinct row indices.</param>
 /// <param name="Updates">How many updates each has seen.</param>
 /// <param name="Values">For each row in turn, its values followed by its optimizer state vectors of the same length.</param>
 public sealed record UpdatedRows(long[] Ids, long[] Updates, float[] Values)

@@ -20,7 +20,7 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
     /// <param name="transform">
     /// Applied to each batch of features, for example to keep pixels as bytes and scale them when they are used.
     /// </param>
-    /// <exception cref="ArgumentException">They differ in the number of rows, or have none.</exception>
+    /// <exception cref="ArgumentException">The tensors have different numbers of rows, or no rows.</exception>
     public InMemoryDataset(Tensor features, Tensor labels, Func<Tensor, Tensor>? transform = null)
     {
         ArgumentNullException.ThrowIfNull(features);

@@ -1,6 +1,6 @@
 namespace Skein.Training.LibTorch;
 
-/// <summary>The way in which LibTorch came into this process.</summary>
+/// <summary>Describes which LibTorch libraries this process loaded, or why it could not load them.</summary>
 /// <param name="Version">LibTorch's version that TorchSharp was built for, such as <c>2.10.0</c>; null when it could not be loaded.</param>
 /// <param name="Directory">Folder of <c>libtorch_cpu</c>, or null when it was left to TorchSharp to find it.</param>
 /// <param name="Binding">Path of the loaded <c>libLibTorchSharp</c>, or null when it was left to TorchSharp to find it.</param>

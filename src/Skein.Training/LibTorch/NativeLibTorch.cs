@@ -30,12 +30,12 @@ public static class NativeLibTorch
     private static LibTorchStatus? status;
 
     /// <summary>
-    /// The folder of LibTorch's libraries that <see cref="Load"/> takes. Null where they are missing, and where TorchSharp finds them
-    /// itself: on other systems than Linux. Reading it loads nothing.
+    /// The directory that <see cref="Load"/> loads LibTorch from. Null if the libraries are missing, or on systems other than Linux, where
+    /// TorchSharp locates them. Reading this property loads nothing.
     /// </summary>
     public static string? Folder => OperatingSystem.IsLinux() ? FindFolderOf("libtorch_cpu.so") ?? LibTorchPackage.Find() : null;
 
-    /// <summary>Says what was loaded from where. Reading it loads LibTorch; it never throws.</summary>
+    /// <summary>Which libraries were loaded, and from where. Reading this property loads LibTorch, but never throws.</summary>
     public static LibTorchStatus Status
     {
         get
@@ -45,7 +45,7 @@ public static class NativeLibTorch
     }
 
     /// <summary>
-    /// Loads LibTorch unless that has happened already. What failed before is tried again: the package may have come since.
+    /// Loads LibTorch if it is not loaded yet. A failed attempt is retried, in case the package has been installed since.
     /// </summary>
     /// <exception cref="DllNotFoundException">LibTorch cannot be used here; the message says why and what to do.</exception>
     public static void Load()

@@ -23,7 +23,7 @@ public sealed class CollectiveCosts
     public bool SharedMemory { get; }
 
     /// <summary>Creates a cost model for a network with the given bandwidth and latency. Small all-reduces are simulated.</summary>
-    /// <param name="bytesPerSecond">Of each rank, above 0.</param>
+    /// <param name="bytesPerSecond">The bandwidth per rank, greater than 0.</param>
     /// <param name="latency">Seconds of each message, 0 or more.</param>
     public static CollectiveCosts OfLink(double bytesPerSecond, double latency)
     {

@@ -27,7 +27,7 @@ public sealed record ParallelPlan(MeshShape Mesh, ZeroStage? Zero = null, Pipeli
 /// <param name="MemoryBytes">The largest peak resident memory of any rank.</param>
 /// <param name="BubbleFraction">The average fraction of a step that a pipeline stage is idle; 0 without a pipeline.</param>
 /// <param name="BytesPerStep">The most bytes that any rank sends per step.</param>
-/// <param name="StepSeconds">Of one optimizer step.</param>
+/// <param name="StepSeconds">The duration of one optimizer step.</param>
 /// <param name="SamplesPerSecond">Over all ranks.</param>
 public sealed record PlanPrediction(
     ParallelPlan Plan, double MemoryBytes, double BubbleFraction, double BytesPerStep, double StepSeconds, double SamplesPerSecond);

@@ -10,7 +10,7 @@ public static class Planner
     /// <summary>Predicts and ranks plans: first those that fit in memory, fastest first, then the rest, smallest first.</summary>
     /// <param name="profile">The model, measured with the threads that a worker has.</param>
     /// <param name="collectives">Between the ranks.</param>
-    /// <param name="plans">Of <see cref="PlanCandidates"/>.</param>
+    /// <param name="plans">The plans to rank, usually from <see cref="PlanCandidates"/>.</param>
     /// <param name="batchSize">Samples in each step over all ranks.</param>
     /// <param name="memoryBytes">The memory limit per rank.</param>
     public static IReadOnlyList<PlanPrediction> Rank(

@@ -13,7 +13,7 @@ namespace Skein.Training;
 public static class ProcessGroupExtensions
 {
     /// <summary>All-reduces a tensor in place, by default as a sum. The result is bitwise identical on all ranks.</summary>
-    /// <exception cref="NotSupportedException">There is no such operation on elements of the tensor's type.</exception>
+    /// <exception cref="NotSupportedException">The operation does not support the tensor's type.</exception>
     public static void AllReduce(this ProcessGroup group, Tensor tensor, ReduceOperation operation = ReduceOperation.Sum)
     {
         ArgumentNullException.ThrowIfNull(group);

@@ -13,7 +13,7 @@ public static class RankGenerator
     /// Seeds LibTorch's generator from <paramref name="seed"/> and the rank. Call it after creating the model. Ranks that hold parts of one
     /// model replica get the same sequence. The result is reproducible for the same seed and number of ranks.
     /// </summary>
-    /// <param name="strategy">Says which rank this is: <see cref="Strategy.Rank"/>.</param>
+    /// <param name="strategy">The strategy that supplies the rank (<see cref="Strategy.Rank"/>).</param>
     /// <param name="seed">The same on every rank.</param>
     public static void Seed(Strategy strategy, long seed)
     {

@@ -51,5 +51,5 @@ public sealed class OptimizedParameters : IReadOnlyList<Parameter>
 /// <summary>A model parameter, or this rank's shard of it, as seen by the optimizer.</summary>
 /// <param name="Name">The parameter's name in the full model.</param>
 /// <param name="Parameter">The tensor to pass to the optimizer.</param>
-/// <param name="Placement">Which of the parameter's elements it has, and the shape of the whole.</param>
+/// <param name="Placement">The elements of the full parameter that it holds, and the full shape.</param>
 public sealed record OptimizedParameter(string Name, Parameter Parameter, Placement Placement);

@@ -157,7 +157,7 @@ public class TrainingStep
 
     /// <summary>Normalizes the gradients by the loss weight, clips them, and runs the optimizer step.</summary>
     /// <param name="agreed">The outcome that matches the current gradients: averaged across ranks, or this rank's own.</param>
-    /// <returns>The same, for <see cref="Strategy.Step(TrainingStep)"/> to return.</returns>
+    /// <returns>The given outcome, for <see cref="Strategy.Step(TrainingStep)"/> to return.</returns>
     public StepOutcome Update(StepOutcome agreed)
     {
         Owner.TakeGradients();

@@ -19,8 +19,8 @@ public sealed class TextGenerator(nn.Module<Tensor, Tensor> model, TextTokenizer
     public string Generate(string prompt, GenerationOptions options) => Generate(prompt, options, 1)[0];
 
     /// <summary>Returns several continuations of <paramref name="prompt"/>, which are computed together.</summary>
-    /// <param name="prompt">What is continued; the results do not contain it.</param>
-    /// <param name="options">The first continuation is the one that they give alone.</param>
+    /// <param name="prompt">The text to continue; it is not included in the results.</param>
+    /// <param name="options">The sampling settings. The first continuation equals the one generated without batching.</param>
     /// <param name="count">How many, 1 or more.</param>
     /// <exception cref="ArgumentException">The prompt is empty, or an option out of range.</exception>
     public IReadOnlyList<string> Generate(string prompt, GenerationOptions options, int count)

@@ -27,7 +27,7 @@ public sealed class EmulatedLink(NetworkEmulation network)
     /// Wraps a connection so that its outgoing data passes through this link. Incoming data is shaped by the sender's link.
     /// </summary>
     /// <param name="connection">A stream, owned from now on.</param>
-    /// <returns>What to use in its place; disposing it closes the connection.</returns>
+    /// <returns>The socket to use instead; disposing it closes the connection.</returns>
     public Socket Carry(Socket connection) => EmulatedChannel.Start(connection, this);
 
     /// <summary>Takes the line for <paramref name="bytes"/> bytes: when the last of them arrives, as a timestamp.</summary>

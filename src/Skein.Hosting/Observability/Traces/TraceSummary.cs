@@ -27,7 +27,7 @@ public sealed record RankSummary(
 /// <summary>One phase's share of a run's critical path.</summary>
 /// <param name="Rank">The rank that does the work; null for communication, which involves all ranks.</param>
 /// <param name="Phase">As in <see cref="Finding.Phase"/>.</param>
-/// <param name="Share">Of the time, from 0 to 1.</param>
+/// <param name="Share">The fraction of the step time, from 0 to 1.</param>
 public sealed record PathPart(int? Rank, string Phase, double Share);
 
 /// <summary>A module's forward and backward time in seconds per step, averaged over the ranks.</summary>
@@ -57,7 +57,7 @@ public sealed record TraceSummary(
     /// <summary>Summarizes a run's traces.</summary>
     /// <param name="directory">The run's folder, with <c>rank-N.trace</c>.</param>
     /// <exception cref="DirectoryNotFoundException">There is no such folder.</exception>
-    /// <exception cref="InvalidDataException">No rank has left a trace with steps that all have made.</exception>
+    /// <exception cref="InvalidDataException">No step was traced on all ranks.</exception>
     public static TraceSummary Of(string directory)
     {
         // Of a rank that was started again, the process that came furthest.

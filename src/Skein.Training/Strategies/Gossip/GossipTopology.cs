@@ -115,8 +115,8 @@ public sealed record GossipTopology
     /// Returns the neighbour that <paramref name="peer"/> pushes to at <paramref name="step"/>; the target rotates from step to step. On
     /// the exponential graph it is peer + 2^(t mod ⌈log₂ n⌉) (Assran et al. 2019, appendix A).
     /// </summary>
-    /// <param name="peer">Who pushes.</param>
-    /// <param name="step">The time, from 0.</param>
+    /// <param name="peer">The sending peer.</param>
+    /// <param name="step">The zero-based step.</param>
     /// <param name="peers">How many peers there are, 2 or more.</param>
     /// <param name="neighbours">This peer's entry in <see cref="Neighbours"/>.</param>
     public int OutNeighbour(int peer, long step, int peers, IReadOnlyList<int> neighbours)

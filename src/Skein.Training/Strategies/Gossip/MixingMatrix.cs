@@ -1,8 +1,8 @@
 namespace Skein.Training;
 
 /// <summary>
-/// The weights W of gossip averaging: peer i moves to Σ_j W_ij x_j. Symmetric and doubly stochastic, so that the peers'
-/// mean stays where it is. Immutable and thread-safe.
+/// The weights W of gossip averaging: peer i moves to Σ_j W_ij x_j. The matrix is symmetric and doubly stochastic, which preserves the
+/// peers' mean. Immutable and thread-safe.
 /// </summary>
 public sealed class MixingMatrix
 {
@@ -10,7 +10,7 @@ public sealed class MixingMatrix
     private readonly double[,] weights;
 
     /// <summary>Creates a mixing matrix and validates its weights.</summary>
-    /// <exception cref="ArgumentException">It is not square, symmetric, without negative entries and doubly stochastic.</exception>
+    /// <exception cref="ArgumentException">The matrix is not square, symmetric, non-negative and doubly stochastic.</exception>
     public MixingMatrix(double[,] weights)
     {
         ArgumentNullException.ThrowIfNull(weights);
@@ -28,7 +28,7 @@ public sealed class MixingMatrix
     /// Creates Metropolis-Hastings weights (Xiao and Boyd 2004, "Fast linear iterations for distributed averaging"): W_ij = 1 / (1 +
     /// max(d_i, d_j)) for neighbours, and the remainder on the diagonal.
     /// </summary>
-    /// <param name="neighbours">Of each peer, as <see cref="GossipTopology.Neighbours"/> gives them.</param>
+    /// <param name="neighbours">Each peer's neighbours, from <see cref="GossipTopology.Neighbours"/>.</param>
     /// <exception cref="ArgumentException">The graph is not symmetric.</exception>
     public static MixingMatrix MetropolisHastings(IReadOnlyList<IReadOnlyList<int>> neighbours)
     {

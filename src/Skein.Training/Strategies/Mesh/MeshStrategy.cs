@@ -40,7 +40,7 @@ public static class MeshStrategy
     /// <param name="model">The whole model, the same on every rank, to which no strategy is attached.</param>
     /// <param name="options">The settings for each axis, or null for the defaults.</param>
     /// <returns>One strategy; disposing it frees what it holds for every axis.</returns>
-    /// <exception cref="ArgumentException">The options do not fit the mesh or each other; says which.</exception>
+    /// <exception cref="ArgumentException">The options conflict with the mesh or with each other.</exception>
     public static Strategy Create(DeviceMesh mesh, nn.Module model, MeshOptions? options = null)
     {
         ArgumentNullException.ThrowIfNull(mesh);

@@ -17,7 +17,7 @@ public enum PipelineOperationKind
 }
 
 /// <summary>One entry of a stage's schedule.</summary>
-/// <param name="Kind">What is computed.</param>
-/// <param name="Chunk">Which of the stage's chunks, from 0.</param>
-/// <param name="MicroBatch">Of which micro-batch, from 0.</param>
+/// <param name="Kind">The operation to run.</param>
+/// <param name="Chunk">The zero-based index of the chunk within the stage.</param>
+/// <param name="MicroBatch">The zero-based micro-batch index.</param>
 public readonly record struct PipelineOperation(PipelineOperationKind Kind, int Chunk, int MicroBatch);

@@ -31,8 +31,8 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
     private IReadOnlyList<NamedParameter>? attached;
 
     /// <summary>Creates a pipeline over the ranks of <paramref name="group"/>. The caller disposes the group after the strategy.</summary>
-    /// <param name="group">The ranks that divide the model, in the order of the stages.</param>
-    /// <param name="options">Null: the defaults.</param>
+    /// <param name="group">The ranks of the pipeline, in stage order.</param>
+    /// <param name="options">The options, or null for the defaults.</param>
     /// <param name="inner">
     /// The strategy that synchronizes a stage with its replicas, disposed by this strategy; null for a single pipeline.
     /// </param>

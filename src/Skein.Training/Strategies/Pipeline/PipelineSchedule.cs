@@ -95,7 +95,7 @@ public sealed record PipelineSchedule
 
     /// <summary>Returns the operations that <paramref name="stage"/> runs in one step, in order.</summary>
     /// <param name="stages">The number of stages, at least 1.</param>
-    /// <param name="stage">From 0.</param>
+    /// <param name="stage">The zero-based stage.</param>
     /// <param name="microBatches">The number of micro-batches, at least 0.</param>
     public IReadOnlyList<PipelineOperation> Operations(int stages, int stage, int microBatches)
     {
