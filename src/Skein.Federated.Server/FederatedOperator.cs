@@ -21,6 +21,12 @@ public sealed class FederatedOperator : IDisposable
     /// <exception cref="FederatedException">There is none, or it cannot be read.</exception>
     public FederatedOperator(string state)
     {
+        ArgumentNullException.ThrowIfNull(state);
+        if (StateUrl.IsUrl(state))
+        {
+            throw new FederatedException("the state is a URL: give the server's run directory instead, which contains operator.json");
+        }
+
         this.state = state;
         try
         {

@@ -1,12 +1,12 @@
 using System.Collections.ObjectModel;
 using System.Diagnostics;
 using System.Net;
-using System.Net.Sockets;
 using System.Runtime.CompilerServices;
 using System.Security.Cryptography;
 using System.Security.Cryptography.X509Certificates;
 using System.Text;
 using Microsoft.Extensions.Logging;
+using Skein.Federated.Devices;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server.FrontEnd;
 using Skein.Federated.Server.Grains;
@@ -24,7 +24,7 @@ namespace Skein.Federated.Server;
 public sealed class FederatedServer : IAsyncDisposable
 {
     private const string TokenFile = "enrolment.token";
-    private static readonly TimeSpan TimeToPart = TimeSpan.FromSeconds(10);
+    private const string SignatureName = "model-signature";
     private static readonly TimeSpan Glance = TimeSpan.FromMilliseconds(20);
     private static readonly TimeSpan Pause = TimeSpan.FromSeconds(1);
 
@@ -32,11 +32,13 @@ public sealed class FederatedServer : IAsyncDisposable
     private readonly CoordinatorStore store;
     private readonly GlobalModel model;
     private readonly FederatedServerOptions options;
+    private readonly bool startedFinished;
 
     private FederatedServer(
         CoordinatorHost host, CoordinatorStore store, GlobalModel model, FederatedServerOptions options, X509Certificate2 certificate)
     {
         (this.host, this.store, this.model, this.options) = (host, store, model, options);
+        startedFinished = host.Watch.Current.IsFinished;
         Fingerprint = certificate.GetCertHashString(HashAlgorithmName.SHA256);
     }
 
@@ -45,6 +47,9 @@ public sealed class FederatedServer : IAsyncDisposable
 
     /// <summary>The address at which devices reach it, with the port that the system chose if none was asked for.</summary>
     public IPEndPoint Endpoint => host.Endpoint;
+
+    /// <summary>The endpoint at which the coordinator's other processes reach this one; null unless the state is in a database.</summary>
+    public IPEndPoint? SiloEndpoint => host.SiloEndpoint;
 
     /// <summary>The SHA-256 of its certificate, in hexadecimal.</summary>
     public string Fingerprint { get; }
@@ -57,9 +62,25 @@ public sealed class FederatedServer : IAsyncDisposable
         ReadOnlyDictionary<int, EvaluationReport>.Empty;
 
     /// <summary>
+    /// True if a device has joined with its own data, rather than a partition of a shared data set, which
+    /// <see cref="FederatedServerOptions.TestData"/> may not represent. <see cref="RoundsAsync"/> updates it before each round it yields.
+    /// </summary>
+    public bool DevicesHaveOwnData { get; private set; }
+
+    /// <summary>
     /// The folder with <c>server.crt</c> and <c>enrolment.token</c>, which devices need, and the <see cref="RoundLedger"/>.
     /// </summary>
     public string Folder => store.Folder;
+
+    /// <summary>Checks options as <see cref="StartAsync"/> does, without connecting to anything or writing a file.</summary>
+    /// <exception cref="ArgumentException">An option is out of range, or two options conflict.</exception>
+    /// <exception cref="FederatedException">The URL in <see cref="FederatedServerOptions.State"/> is invalid.</exception>
+    public static void Validate(FederatedServerOptions options)
+    {
+        ArgumentNullException.ThrowIfNull(options);
+        Check(options);
+        CoordinatorLimits.Check(options);
+    }
 
     /// <summary>Starts to wait for devices.</summary>
     /// <param name="model">The model, with the parameters that the first round begins with. The server takes it over.</param>
@@ -73,16 +94,27 @@ public sealed class FederatedServer : IAsyncDisposable
         nn.Module<Tensor, Tensor> model, Func<Tensor, Tensor, Tensor> loss, FederatedServerOptions options,
         CancellationToken cancellationToken = default)
     {
-        ArgumentNullException.ThrowIfNull(options);
-        Check(options);
+        Validate(options);
         var global = new GlobalModel(model, loss);
-        CoordinatorStore store = await OpenStoreAsync(options).ConfigureAwait(false);
+        CoordinatorLimits.CheckModel(model.parameters().Where(static one => one.requires_grad).Sum(static one => one.numel()), options);
+        if (options.TestData is { } test) DataCheck.Run(model, loss, test, Enumerable.Range(0, test.Count), "the test data");
+        var signature = new ModelSignature(model);
+        byte[] digest = Encoding.ASCII.GetBytes(signature.Digest);
+        CoordinatorStore store = await CoordinatorStore.OpenAsync(options).ConfigureAwait(false);
         CoordinatorHost? host = null;
         try
         {
             await store.CheckFormatAsync().ConfigureAwait(false);
+            if (await store.ReadAsync(SignatureName).ConfigureAwait(false) is { } known && !known.AsSpan().SequenceEqual(digest))
+            {
+                throw new FederatedException(
+                    "the state belongs to a model with other tensor names, shapes or frozen values: use the same model, or an empty state");
+            }
+
             X509Certificate2 certificate = await ServerCertificate.LoadAsync(store, options.Listen.Address).ConfigureAwait(false);
-            host = await CoordinatorHost.StartAsync(certificate, store, global, options, cancellationToken).ConfigureAwait(false);
+            host = await CoordinatorHost.StartAsync(certificate, store, global, signature, options, cancellationToken)
+                .ConfigureAwait(false);
+            await store.AddAsync(SignatureName, digest).ConfigureAwait(false);
             await WriteTokenAsync(store, host.Grains.GetGrain<IPopulationGrain>(0)).ConfigureAwait(false);
             return new FederatedServer(host, store, global, options, certificate);
         }
@@ -95,55 +127,52 @@ public sealed class FederatedServer : IAsyncDisposable
     }
 
     /// <summary>
-    /// Returns the rounds as they end, those first that ended before a restart, each once it is in the <see cref="RoundLedger"/>. After
-    /// the last
-    /// one the model has its parameters, and the devices know.
+    /// Yields each round once it is in the <see cref="RoundLedger"/>, beginning with those completed before a restart. After the last
+    /// round it loads the final parameters into <see cref="Model"/>, and waits for connected devices to fetch them.
     /// </summary>
+    /// <exception cref="FederatedException">The coordinator's other processes declared this one dead.</exception>
     public async IAsyncEnumerable<RoundRecord> RoundsAsync([EnumeratorCancellation] CancellationToken cancellationToken = default)
     {
         ITrainingGrain training = host.Grains.GetGrain<ITrainingGrain>(0);
         using var ledger = new RoundLedger(Path.Combine(Folder, RoundLedger.FileName));
+        HashSet<int> members = [];
         int seen = 0;
-        while (true)
+        for (TrainingView view = host.Watch.Current; !view.IsFinished || seen < view.Rounds; view = host.Watch.Current)
         {
-            TrainingView view = host.Watch.Current;
-            RoundRecord[] ended;
-            try
+            if (seen >= view.Rounds)
             {
-                ended = await training.RoundsAsync(seen).ConfigureAwait(false);
-            }
-            catch (Exception error) when (TrainingWatch.IsTakenOver(error))
-            {
-                await Task.Delay(Glance, cancellationToken).ConfigureAwait(false);
+                await UnlessFailedAsync(host.Watch.NextAsync(view, Timeout.InfiniteTimeSpan, cancellationToken)).ConfigureAwait(false);
                 continue;
             }
 
-            foreach (RoundRecord round in ended)
+            DevicesHaveOwnData = DevicesHaveOwnData
+                || await AskAsync(host.Grains.GetGrain<IPopulationGrain>(0).HasOwnDataAsync, cancellationToken).ConfigureAwait(false);
+            foreach (RoundRecord round in await AskAsync(() => training.RoundsAsync(seen), cancellationToken).ConfigureAwait(false))
             {
                 seen++;
+                if (startedFinished) members.UnionWith(round.Round.Members);
                 await WriteDownAsync(ledger, round, cancellationToken).ConfigureAwait(false);
                 yield return round;
             }
-
-            if (view.IsFinished) break;
-            await host.Watch.NextAsync(view, Timeout.InfiniteTimeSpan, cancellationToken).ConfigureAwait(false);
         }
 
-        model.Write(await store.ReadVectorAsync(host.Watch.Current.Model).ConfigureAwait(false));
-        for (var clock = Stopwatch.StartNew(); !host.Service.HaveAllLastModel && clock.Elapsed < TimeToPart;)
-        {
-            await Task.Delay(Glance, cancellationToken).ConfigureAwait(false);
-        }
-
+        model.Write(await AskAsync(() => store.ReadVectorAsync(host.Watch.Current.Model), cancellationToken).ConfigureAwait(false));
+        await DeliverFinalModelAsync([.. members], cancellationToken).ConfigureAwait(false);
         try
         {
-            ClientEvaluations = await training.EvaluationsAsync().ConfigureAwait(false);
+            ClientEvaluations = await UnlessFailedAsync(training.EvaluationsAsync()).ConfigureAwait(false);
         }
         catch (Exception error) when (TrainingWatch.IsTakenOver(error))
         {
-            // What devices have said is lost with the silo that they said it to.
+            // The devices' reports were lost with the silo that received them.
         }
     }
+
+    /// <summary>Returns the name and status of a device; null if no device has that number.</summary>
+    /// <exception cref="FederatedException">The coordinator's other processes declared this one dead.</exception>
+    public async Task<DeviceStatus?> FindDeviceAsync(int client, CancellationToken cancellationToken = default) =>
+        (await AskAsync(host.Grains.GetGrain<IDeviceGrain>(client).DescribeAsync, cancellationToken).ConfigureAwait(false))
+            ?.ToStatus(client);
 
     /// <summary>Stops listening, and frees the model. Devices go on trying to reach it.</summary>
     public async ValueTask DisposeAsync()
@@ -160,17 +189,47 @@ public sealed class FederatedServer : IAsyncDisposable
         store.Publish(TokenFile, Encoding.ASCII.GetBytes(token + "\n"), ownerOnly: true);
     }
 
-    private static async Task<CoordinatorStore> OpenStoreAsync(FederatedServerOptions options)
+    /// <summary>Retries a call while the database is down or another silo takes over.</summary>
+    private async Task<T> AskAsync<T>(Func<Task<T>> ask, CancellationToken cancellationToken)
     {
-        string state = options.State;
-        IPAddress address = AddressOf(options.Listen);
-        CoordinatorStore store = state == MemoryStore.Name ? new MemoryStore(options.Folder)
-            : state.StartsWith(RedisStore.Scheme, StringComparison.Ordinal)
-                ? await RedisStore.ConnectAsync(state, options.RedisPassword, options.Folder, address).ConfigureAwait(false)
-            : state.StartsWith(PostgresStore.Scheme, StringComparison.Ordinal)
-                ? await PostgresStore.ConnectAsync(state, options.Folder, address).ConfigureAwait(false)
-            : new FolderStore(state);
-        return options.Updates is { } updates ? new BucketStore(store, updates) : store;
+        while (true)
+        {
+            try
+            {
+                return await UnlessFailedAsync(ask().WaitAsync(cancellationToken)).ConfigureAwait(false);
+            }
+            catch (Exception error) when (TrainingWatch.IsTakenOver(error) && error is not FileNotFoundException)
+            {
+                await Task.Delay(Glance, cancellationToken).ConfigureAwait(false);
+            }
+        }
+    }
+
+    private async Task<T> UnlessFailedAsync<T>(Task<T> work)
+    {
+        await Task.WhenAny(work, host.Failure).ConfigureAwait(false);
+        return host.Failure.IsCompleted ? throw await host.Failure.ConfigureAwait(false) : await work.ConfigureAwait(false);
+    }
+
+    /// <summary>Waits for late devices, and for those <paramref name="members"/> of earlier rounds whose session is still open.</summary>
+    private async Task DeliverFinalModelAsync(int[] members, CancellationToken cancellationToken)
+    {
+        DeviceRecord?[] devices = await AskAsync(() => host.Grains.DescribeAsync(members), cancellationToken).ConfigureAwait(false);
+        FinalDelivery delivery = host.Delivery;
+        delivery.Begin([.. members.Where((_, index) => devices[index] is { Session: not null, IsRevoked: false })]);
+        bool isReported = false;
+        for (var clock = Stopwatch.StartNew(); !delivery.IsOver() && !host.Failure.IsCompleted;)
+        {
+            await Task.Delay(Glance, cancellationToken).ConfigureAwait(false);
+            if (isReported || clock.Elapsed < FinalDelivery.Grace / 2) continue;
+            isReported = true;
+            options.Logger.LogWarning("training is complete; waiting for {Clients} to fetch the final model", List(delivery.Pending));
+        }
+
+        if (delivery.Pending is not [_, ..] pending) return;
+        options.Logger.LogWarning("{Clients} did not fetch the final model: restart this server to offer it again", List(pending));
+
+        static string List(int[] clients) => clients.Length > 10 ? $"{clients.Length} clients" : $"client {string.Join(", ", clients)}";
     }
 
     private async Task WriteDownAsync(RoundLedger ledger, RoundRecord round, CancellationToken cancellationToken)
@@ -189,12 +248,6 @@ public sealed class FederatedServer : IAsyncDisposable
             }
         }
     }
-
-    // Where other silos reach this one: as devices do, or where that is everywhere, by this host's name.
-    private static IPAddress AddressOf(IPEndPoint listen) =>
-        listen.Address.Equals(IPAddress.Any) || listen.Address.Equals(IPAddress.IPv6Any)
-            ? Dns.GetHostAddresses(Dns.GetHostName(), AddressFamily.InterNetwork).FirstOrDefault() ?? IPAddress.Loopback
-            : listen.Address;
 
     private static void Check(FederatedServerOptions options)
     {

@@ -79,6 +79,12 @@ public sealed record FederatedServerOptions
     /// <summary>The compression of the model on its way to them: by a method that sends every value. Null: not at all.</summary>
     public CompressionSpec? ModelCompression { get; init; }
 
+    /// <summary>
+    /// The largest weight of one client's update, in samples, 1 or more. A client that reports more samples is weighted as if it had this
+    /// many. With <see cref="SecureAggregation"/> the devices apply the cap, and the coordinator cannot verify it. Default null: no cap.
+    /// </summary>
+    public int? MaxClientWeight { get; init; }
+
     /// <summary>The seed by which clients are drawn and samples put into order. Default 0.</summary>
     public long Seed { get; init; }
 
@@ -92,9 +98,9 @@ public sealed record FederatedServerOptions
     public Dataset<(Tensor Features, Tensor Labels)>? TestData { get; init; }
 
     /// <summary>
-    /// The place of everything that outlives the process: a folder, or for one coordinator of several processes
-    /// <c>redis://HOST:PORT/NAME</c> or <c>postgres://USER@HOST:PORT/DATABASE/NAME</c>. A server that is started again on it goes on where
-    /// the last one was. With <c>memory:</c> nothing outlives it.
+    /// Where the coordinator keeps its state; a server restarted on the same state resumes. Either a folder, <c>memory:</c> (nothing is
+    /// kept), or a database that several processes can share: <c>redis[s]://[USER@]HOST:PORT/NAME</c> or
+    /// <c>postgres[ql]://USER@HOST:PORT/DATABASE/NAME[?sslmode=MODE]</c>. Other URL schemes and passwords in the URL are refused.
     /// </summary>
     public required string State { get; init; }
 
@@ -113,6 +119,18 @@ public sealed record FederatedServerOptions
 
     /// <summary>The address at which devices reach it; port 0 lets the system choose. Default: loopback, port 7443.</summary>
     public IPEndPoint Listen { get; init; } = new(IPAddress.Loopback, DefaultPort);
+
+    /// <summary>
+    /// The port on which this process (an Orleans silo) talks to the coordinator's other processes, 0 to 65535. Default 0: a free port
+    /// from 20000 to 31999.
+    /// </summary>
+    public int SiloPort { get; init; }
+
+    /// <summary>
+    /// The address at which the coordinator's other processes reach this one. Default null: the address of <see cref="Listen"/>, or, if
+    /// that is a wildcard, a non-loopback address of this host.
+    /// </summary>
+    public IPAddress? SiloAddress { get; init; }
 
     /// <summary>Hears of what goes wrong. Default: nobody.</summary>
     public ILogger Logger { get; init; } = NullLogger.Instance;

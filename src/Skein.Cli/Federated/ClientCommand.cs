@@ -45,12 +45,14 @@ internal static class ClientCommand
         + "coordinator announces]");
     private static readonly Option<string?> State = NewOption.Text(
         "--state", "DIR", "Directory for the device's token and any undelivered update [default: in the user's cache]");
+    private static readonly Option<string?> Name = NewOption.Text(
+        "--name", "NAME", "Name of this device in the coordinator's log, device list and results [default: the machine's name]");
 
     public static Command Create()
     {
         var command = new Command("client", "Join a federated run as a device and train until the last round")
         {
-            Server, TokenFile, Certificate, ClientData.WorkloadName, TrainSyntax.Model, Folder, Part, Kind, Members, State,
+            Server, TokenFile, Certificate, ClientData.WorkloadName, TrainSyntax.Model, Folder, Part, Kind, Members, State, Name,
         };
         foreach (Option option in PrivacyPolicySyntax.Options) command.Add(option);
         command.SetAction(Read, static (asked, _) => RunAsync(asked));
@@ -90,6 +92,7 @@ internal static class ClientCommand
         var options = new FederatedClientOptions
         {
             Server = server,
+            Name = parsed.GetValue(Name),
             TokenFile = tokenFile,
             ServerCertificate = certificate,
             StateDirectory = parsed.GetValue(State) ?? UsualState(certificate ?? tokenFile, address, folder ?? part),
@@ -110,7 +113,8 @@ internal static class ClientCommand
         await LibTorchFetch.EnsureLoadedAsync();
         using DeviceData data = await LoadAsync(asked, interruption.Token);
         using var client = new FederatedClient(
-            workload.CreateModel(asked.Model, asked.Data.Seed), workload.Loss, data.Train, asked.Options, data.Samples)
+            workload.CreateModel(asked.Model, asked.Data.Seed), workload.Loss, data.Train, asked.Options,
+            asked.Folder is null ? data.Samples : null)
         {
             TestData = data.Test,
             TestSamples = data.TestSamples,

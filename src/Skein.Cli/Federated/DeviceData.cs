@@ -1,4 +1,3 @@
-using System.Runtime.InteropServices;
 using Skein.Training.Data;
 using Skein.Workloads;
 using static TorchSharp.torch;
@@ -19,21 +18,11 @@ internal sealed record DeviceData(
     {
         string train = Path.Combine(folder, "train.csv"), test = Path.Combine(folder, "test.csv");
         if (!File.Exists(train)) throw new UsageException($"{folder} has no train.csv: see docs/how-to/deploy-federation.md");
-        InMemoryDataset own = TableFile.Read(train, shape: [.. workload.SampleShape]);
-        try
-        {
-            using var noGradient = no_grad();
-            using var scope = NewDisposeScope();
-            (Tensor features, Tensor labels) = own.Gather([0], CPU);
-            workload.Loss(workload.CreateModel(model, seed: 0).call(features), labels);
-        }
-        catch (Exception error) when (error is ExternalException or ArgumentException)
-        {
-            throw new UsageException(
-                $"the model {model} of {workload.Name} does not take what is in {train}: {error.Message.Split('\n')[0]}");
-        }
-
-        InMemoryDataset? tested = File.Exists(test) ? TableFile.Read(test, shape: [.. workload.SampleShape]) : null;
+        using nn.Module<Tensor, Tensor> probe = workload.CreateModel(model, seed: 0);
+        probe.eval();
+        InMemoryDataset own = SampleFile.Read(train, workload, probe);
+        if (File.Exists(test)) SampleFile.CheckSameColumns(test, train);
+        InMemoryDataset? tested = File.Exists(test) ? SampleFile.Read(test, workload, probe) : null;
         return new DeviceData(own, [.. Enumerable.Range(0, own.Count)], tested, null);
     }
 

@@ -17,12 +17,12 @@ internal static class FederatedSummary
     /// <param name="local">What clients did in a round.</param>
     /// <param name="model">The last one.</param>
     /// <param name="rounds">One or more.</param>
-    /// <param name="evaluations">Of the model after each.</param>
+    /// <param name="evaluations">Of the model after each; null where it was not measured.</param>
     /// <param name="time">How long the rounds took.</param>
     /// <param name="directory">The run directory.</param>
     public static TrainSummary Of(
         string workload, string modelName, string strategy, long seed, LocalTraining local, nn.Module<Tensor, Tensor> model,
-        IReadOnlyList<FederatedRound> rounds, IReadOnlyList<EvaluationReport> evaluations, TimeSpan time, string directory)
+        IReadOnlyList<FederatedRound> rounds, IReadOnlyList<EvaluationReport?> evaluations, TimeSpan time, string directory)
     {
         using Process process = Process.GetCurrentProcess();
         return new TrainSummary
@@ -38,8 +38,8 @@ internal static class FederatedSummary
             GlobalBatchSize = local.BatchSize,
             ParameterCount = model.parameters().Sum(static parameter => parameter.numel()),
             TrainLoss = rounds[^1].Loss ?? double.NaN,
-            TestLoss = evaluations[^1].Loss,
-            TestAccuracy = evaluations[^1].Accuracy,
+            TestLoss = evaluations[^1]?.Loss ?? double.NaN,
+            TestAccuracy = evaluations[^1]?.Accuracy,
             LossHistory = [.. rounds.Select(static round => (float)(round.Loss ?? double.NaN))],
             SamplesPerSecond = rounds.Sum(static round => round.Samples) / time.TotalSeconds,
             WallSeconds = time.TotalSeconds,
@@ -52,7 +52,7 @@ internal static class FederatedSummary
             Algorithm = null,
             Rounds = rounds.Count,
             ClientsPerRound = rounds[^1].Selected,
-            AccuracyHistory = [.. evaluations.Select(static evaluation => evaluation.Accuracy)],
+            AccuracyHistory = [.. evaluations.Select(static evaluation => evaluation?.Accuracy)],
             BytesUp = rounds.Sum(static round => round.BytesUp),
             BytesDown = rounds.Sum(static round => round.BytesDown),
             UpdatesDropped = rounds.Sum(static round => (long)(round.Selected - round.Arrived)),

@@ -40,6 +40,7 @@ internal static class ServerCommand
                 asked.Workload.CreateModel(asked.Model, asked.Server.Seed), asked.Workload.Loss,
                 asked.Server with { TestData = data.Test, Folder = directory.FullPath, Logger = LauncherEnvironment.CreateLogger() },
                 interruption.Token);
+            if (server.SiloEndpoint is { } silo) await Console.Error.WriteLineAsync($"other servers of this run connect to {silo}");
             await Console.Error.WriteLineAsync(
                 $"coordinator at https://{server.Endpoint}, certificate {server.Fingerprint} (SHA-256); devices need server.crt and "
                 + $"enrolment.token of {server.Folder}");
@@ -59,8 +60,10 @@ internal static class ServerCommand
         var clock = Stopwatch.StartNew();
         var rounds = new List<RoundRecord>();
         using var events = new RunEvents(directory.FullPath, null);
-        await foreach (RoundRecord record in server.RoundsAsync(cancellationToken))
+        await foreach (RoundRecord measured in server.RoundsAsync(cancellationToken))
         {
+            // The workload's test data say nothing about a task that the devices bring.
+            RoundRecord record = server.DevicesHaveOwnData ? measured with { Evaluation = null } : measured;
             rounds.Add(record);
             events.Add(record.Round, record.Evaluation);
             PublishedResults.AddRound(
@@ -82,23 +85,26 @@ internal static class ServerCommand
                 + "training ends here");
         }
 
-        ClientEvaluation? clients = ClientEvaluation.Of([.. server.ClientEvaluations.Values]);
         server.Model.eval();
         TrainSummary summary = FederatedSummary.Of(
             asked.Workload.Name, asked.Model, asked.Strategy, asked.Server.Seed, asked.Server.Local, server.Model,
-            [.. rounds.Select(static record => record.Round)], [.. rounds.Select(static record => record.Evaluation!)], clock.Elapsed,
+            [.. rounds.Select(static record => record.Round)], DeviceResults.EvaluationsOf(server, rounds), clock.Elapsed,
             directory.FullPath) with
         {
-            Clients = asked.Server.Clients,
+            // Under differential privacy, the number of clients that were sampled is not public.
+            Clients = privacy is null
+                ? Math.Max(asked.Server.Clients, rounds.SelectMany(static record => record.Round.Members).Distinct().Count())
+                : asked.Server.Clients,
             Epsilon = privacy?.Epsilon,
             Delta = privacy?.Delta,
             NoiseMultiplier = privacy?.NoiseMultiplier,
-            ClientAccuracies = clients?.Accuracy is null
-                ? null
-                : [.. server.ClientEvaluations.OrderBy(static one => one.Key).Select(static one => one.Value.Accuracy!.Value)],
-            WorstDecileAccuracy = clients?.WorstDecile,
         };
-        using (no_grad()) summary = summary.WithMetrics(asked.Workload.Evaluate?.Invoke(server.Model, data));
+        summary = await DeviceResults.AddAsync(summary, server, cancellationToken);
+        if (!server.DevicesHaveOwnData)
+        {
+            using (no_grad()) summary = summary.WithMetrics(asked.Workload.Evaluate?.Invoke(server.Model, data));
+        }
+
         // An audit holds the two against each other.
         byte[] ledger = await File.ReadAllBytesAsync(Path.Combine(server.Folder, RoundLedger.FileName), cancellationToken);
         DurableFile.Write(Path.Combine(directory.FullPath, RoundLedger.FileName), file => file.Write(ledger));

@@ -19,19 +19,26 @@ internal sealed record ServerOptions
     private static readonly Option<double> RoundTime = NewOption.WithDefault(
         "--round-time", "SECONDS", "How long a round waits for updates; the timer restarts whenever part of an update arrives", 600.0);
     public static readonly Option<string> State = NewOption.WithDefault(
-        "--state", "DIR", "Directory for the coordinator's persistent state; restart with the same directory to resume", "federation");
+        "--state", "DIR",
+        "Directory for the coordinator's persistent state; restart with the same one to resume. The server also accepts redis://, "
+        + "rediss://, postgres:// and postgresql:// URLs",
+        "federation");
     private static readonly Option<string?> Updates = NewOption.Text(
         "--updates", "DIR", "Storage for models and updates: a directory or s3://BUCKET/PREFIX [default: in the state directory]");
     private static readonly Option<string> Listen = NewOption.WithDefault(
         "--listen", "ADDRESS:PORT", "Address that devices connect to; port 0 picks a free port",
         $"127.0.0.1:{FederatedServerOptions.DefaultPort}");
+    private static readonly Option<int> SiloPort = NewOption.WithDefault(
+        "--silo-port", "PORT", "Port for traffic between servers that share a database; 0 picks a free port", 0);
+    private static readonly Option<string?> SiloAddress = NewOption.Text(
+        "--silo-address", "IP", "Address that other servers connect to [default: that of --listen; for 0.0.0.0, this host's address]");
 
     public static IReadOnlyList<Option> All { get; } =
     [
         ClientData.WorkloadName, TrainSyntax.Model, SimulateOptions.StrategyName, SimulateOptions.RoundCount, MinimumClients, Clients,
         SimulateOptions.FractionOfClients, RoundTime, SimulateOptions.LocalEpochs, SimulateOptions.BatchSize, SimulateOptions.LearningRate,
         ClientConduct.Asked, ClientConduct.Up, ClientConduct.Down, .. Protection.Options, Protection.ChangeBudget, State, Updates,
-        CheckpointPlace.Endpoint, Listen, .. TelemetrySyntax.All,
+        CheckpointPlace.Endpoint, Listen, SiloPort, SiloAddress, SimulateOptions.WeightCap, .. TelemetrySyntax.All,
     ];
 
     public required Workload Workload { get; init; }
@@ -74,7 +81,7 @@ internal sealed record ServerOptions
         double fraction = Usage.Within(SimulateOptions.FractionOfClients.Name, parsed.GetValue(SimulateOptions.FractionOfClients), 0, 1);
         LocalTraining local = SimulateOptions.ReadLocal(parsed, workload, model);
         DifferentialPrivacy? privacy = CreatePrivacy();
-        return new ServerOptions
+        var options = new ServerOptions
         {
             Workload = workload,
             Model = model,
@@ -87,6 +94,7 @@ internal sealed record ServerOptions
                 CreateStrategy = () => AlgorithmChoice.Create(strategy, clients),
                 Local = local,
                 Fraction = fraction,
+                MaxClientWeight = SimulateOptions.ReadWeightCap(parsed),
                 OverSelection = ClientConduct.ReadOverSelection(parsed),
                 CreatePrivacy = privacy is null ? null : () => CreatePrivacy()!,
                 ChangesBudget = parsed.GetValue(Protection.ChangeBudget),
@@ -99,6 +107,8 @@ internal sealed record ServerOptions
                 RoundTime = TimeSpan.FromSeconds(Usage.Within(RoundTime.Name, parsed.GetValue(RoundTime), 0, 1e7)),
                 State = parsed.GetRequiredValue(State),
                 Updates = parsed.GetValue(Updates) is { } place ? CheckpointPlace.Open(place, parsed) : null,
+                SiloPort = parsed.GetValue(SiloPort),
+                SiloAddress = parsed.GetValue(SiloAddress) is { } address ? ParseSiloAddress(address) : null,
                 RedisPassword = Environment.GetEnvironmentVariable("SKEIN_REDIS_PASSWORD"),
                 Listen = ParseListen(parsed.GetRequiredValue(Listen)),
             },
@@ -107,10 +117,23 @@ internal sealed record ServerOptions
             RunDirectory = parsed.GetValue(CommonOptions.RunDirectory),
             Json = parsed.GetValue(CommonOptions.Json),
         };
+        try
+        {
+            FederatedServer.Validate(options.Server);
+            return options;
+        }
+        catch (FederatedException error)
+        {
+            throw new UsageException(error.Message);
+        }
 
         DifferentialPrivacy? CreatePrivacy() =>
             protection.CreateForDevices(rounds, fraction, parsed.GetValue(Clients), algorithm.Configure(local));
     }
+
+    private static IPAddress ParseSiloAddress(string text) => IPAddress.TryParse(text, out IPAddress? address)
+        ? address
+        : throw new UsageException($"{SiloAddress.Name} is '{text}': give an IP address without a port, as in 10.0.0.5");
 
     private static IPEndPoint ParseListen(string text) =>
         IPEndPoint.TryParse(text, out IPEndPoint? address) && text.Contains(':', StringComparison.Ordinal)

@@ -50,6 +50,7 @@ internal static class SimulateCommand
             Seed = asked.Data.Seed,
             Workers = asked.Workers,
             Profiles = asked.Conduct.ProfilesOf(clients, asked.Data.Seed),
+            MaxClientWeight = asked.MaxClientWeight,
             OverSelection = asked.Conduct.OverSelection,
             Compression = asked.Conduct.Compression,
             ModelCompression = asked.Conduct.ModelCompression,
@@ -138,6 +139,7 @@ internal static class SimulateCommand
             Epsilon = simulation.Privacy?.Epsilon,
             Delta = simulation.Privacy?.Delta,
             NoiseMultiplier = simulation.Privacy?.NoiseMultiplier,
+            ClientIds = accuracies is null ? null : simulation.MeasuredClients,
             ClientAccuracies = accuracies,
             WorstDecileAccuracy = accuracies is null ? null : ClientEvaluation.WorstDecileOf(accuracies),
         };

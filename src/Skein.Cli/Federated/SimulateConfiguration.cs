@@ -17,6 +17,8 @@ internal sealed record SimulateConfiguration(
     /// <summary>Each client's number of samples per label; null for too many clients, and under differential privacy.</summary>
     public int[][]? ClientLabels { get; init; }
 
+    public int? MaxClientWeight { get; init; }
+
     public static SimulateConfiguration Of(SimulateOptions asked, WorkloadData data, IReadOnlyList<IReadOnlyList<int>> clients) => new(
         asked.Data.Workload.Name, asked.Model, asked.Strategy, asked.Data.Partition, asked.Data.Clients, asked.Fraction,
         asked.Rounds, asked.Local.Epochs, asked.Local.BatchSize, asked.Local.LearningRate, asked.Dropout,
@@ -24,6 +26,7 @@ internal sealed record SimulateConfiguration(
         asked.Conduct.Compression?.ToString(), asked.Conduct.ModelCompression?.ToString(), asked.Data.Seed, asked.Workers)
     {
         Protection = asked.Protection,
+        MaxClientWeight = asked.MaxClientWeight,
         ClientLabels = clients.Count <= MostClientsShown && asked.Protection.Scope is null ? ClientData.CountLabels(data, clients) : null,
     };
 }

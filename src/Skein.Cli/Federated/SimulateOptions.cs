@@ -20,6 +20,8 @@ internal sealed record SimulateOptions
     public static readonly Option<int> BatchSize = NewOption.WithDefault("--batch-size", "B", "Batch size of local training", 16);
     public static readonly Option<double?> LearningRate = NewOption.Number<double?>(
         "--learning-rate", "LR", "Learning rate of the clients' local SGD [default: set by the workload]");
+    public static readonly Option<int?> WeightCap = NewOption.Number<int?>(
+        "--max-client-weight", "SAMPLES", "Weight a client's update as if it had at most this many samples [default: no cap]");
     private static readonly Option<double> DropoutRate = NewOption.WithDefault(
         "--dropout", "P", "Probability that a sampled client drops out without sending an update", 0.0);
     private static readonly Option<int> WorkerCount = NewOption.WithDefault(
@@ -32,7 +34,7 @@ internal sealed record SimulateOptions
     public static IReadOnlyList<Option> Own { get; } =
     [
         ClientData.Count, FractionOfClients, RoundCount, LocalEpochs, DropoutRate, .. Protection.Options, .. ClientConduct.Options,
-        Comparing,
+        WeightCap, Comparing,
     ];
 
     public static IEnumerable<Option> All =>
@@ -50,6 +52,7 @@ internal sealed record SimulateOptions
     public required int Rounds { get; init; }
     public required LocalTraining Local { get; init; }
     public required double Dropout { get; init; }
+    public required int? MaxClientWeight { get; init; }
     public required Protection Protection { get; init; }
     public required ClientConduct Conduct { get; init; }
 
@@ -77,6 +80,7 @@ internal sealed record SimulateOptions
             Local = ReadLocal(parsed, workload, model),
             Dropout = dropout == 0 ? 0 : Usage.Within(DropoutRate.Name, dropout, 0, 1),
             Protection = Protection.Read(parsed),
+            MaxClientWeight = ReadWeightCap(parsed),
             Conduct = ClientConduct.Read(parsed),
             Compares = parsed.GetValue(Comparing),
             Workers = Usage.AtLeast(parsed, WorkerCount, 1),
@@ -87,6 +91,10 @@ internal sealed record SimulateOptions
         };
         return data.Clients == 0 ? options : options.For(data.Clients);
     }
+
+    /// <summary>Returns the cap on one client's weight; null for none.</summary>
+    public static int? ReadWeightCap(ParseResult parsed) =>
+        parsed.GetValue(WeightCap) is { } cap ? (int)Usage.AtLeast(WeightCap.Name, cap, 1) : null;
 
     /// <summary>Returns what clients do in a round.</summary>
     public static LocalTraining ReadLocal(ParseResult parsed, Workload workload, string model)

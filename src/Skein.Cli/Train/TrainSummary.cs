@@ -94,6 +94,10 @@ internal sealed record TrainSummary
     public double? Delta { get; init; }
     public double? NoiseMultiplier { get; init; }
     public double? WorstDecileAccuracy { get; init; }
+    public string? TestData { get; init; }
+    public IReadOnlyList<int>? ClientIds { get; init; }
+    public IReadOnlyList<string>? ClientNames { get; init; }
+    public IReadOnlyList<double>? ClientLosses { get; init; }
     public IReadOnlyList<double>? ClientAccuracies { get; init; }
     public IReadOnlyList<double>? LocalAccuracies { get; init; }
     public IReadOnlyList<double>? PooledAccuracies { get; init; }
@@ -209,9 +213,12 @@ internal sealed record TrainSummary
     {
         string workers = $"{Workers} worker{(Workers == 1 ? "" : "s")}";
         string accuracy = TestAccuracy is { } right ? $", test accuracy {right:0.0000}" : "";
+        string test = Rounds is not null && double.IsNaN(TestLoss)
+            ? ", not tested"
+            : $", test loss {TestLoss:0.0000}{accuracy}{(TestData == "devices" ? " on the devices' test data" : "")}";
         return $"""
             {Workload} {Model}, {Strategy} on {workers}: {Steps} steps in {WallSeconds:0.00} s, {SamplesPerSecond:0} samples/s
-            train loss {TrainLoss:0.0000}, test loss {TestLoss:0.0000}{accuracy}{Recommendation}{Language}{Federation}
+            train loss {TrainLoss:0.0000}{test}{Recommendation}{Language}{Federation}
             results in {RunDirectory}
             """;
     }

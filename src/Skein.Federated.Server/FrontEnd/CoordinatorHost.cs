@@ -1,3 +1,4 @@
+using System.Diagnostics;
 using System.Net;
 using System.Net.Sockets;
 using System.Security.Cryptography.X509Certificates;
@@ -13,6 +14,7 @@ using Microsoft.Extensions.Logging;
 using Orleans.Configuration;
 using Orleans.Connections.Security;
 using Orleans.Serialization;
+using Skein.Federated.Devices;
 using Skein.Federated.Server.Grains;
 using Skein.Federated.Server.Storage;
 using Skein.Hosting;
@@ -23,23 +25,38 @@ namespace Skein.Federated.Server.FrontEnd;
 internal sealed class CoordinatorHost : IAsyncDisposable
 {
     private static readonly TimeSpan StopTimeout = TimeSpan.FromSeconds(5);
+    private static readonly TimeSpan QuietJoinTime = TimeSpan.FromSeconds(5);
 
     private readonly WebApplication application;
+    private readonly TaskCompletionSource disposed = new(TaskCreationOptions.RunContinuationsAsynchronously);
+    private readonly Task running;
 
-    private CoordinatorHost(WebApplication application, IPEndPoint endpoint) => (this.application, Endpoint) = (application, endpoint);
+    private CoordinatorHost(WebApplication application, IPEndPoint endpoint, IPEndPoint? siloEndpoint)
+    {
+        (this.application, Endpoint, SiloEndpoint) = (application, endpoint, siloEndpoint);
+        running = RunAsync();
+    }
 
     public IPEndPoint Endpoint { get; }
+
+    /// <summary>The endpoint that other silos use; null if the state is not shared.</summary>
+    public IPEndPoint? SiloEndpoint { get; }
+
+    /// <summary>Completes if the silo fails, which stops this host.</summary>
+    public Task<FederatedException> Failure => application.Services.GetRequiredService<SiloFailure>().Error;
 
     public IGrainFactory Grains => application.Services.GetRequiredService<IGrainFactory>();
 
     public TrainingWatch Watch => application.Services.GetRequiredService<TrainingWatch>();
 
-    public FederationService Service => application.Services.GetRequiredService<FederationService>();
+    public FinalDelivery Delivery => application.Services.GetRequiredService<FinalDelivery>();
 
     public static async Task<CoordinatorHost> StartAsync(
-        X509Certificate2 certificate, CoordinatorStore store, GlobalModel model, FederatedServerOptions options,
+        X509Certificate2 certificate, CoordinatorStore store, GlobalModel model, ModelSignature signature, FederatedServerOptions options,
         CancellationToken cancellationToken)
     {
+        bool isShared = StateUrl.IsUrl(options.State);
+        var siloEndpoint = Storage.SiloEndpoint.Choose(options, isShared);
         WebApplicationBuilder builder = WebApplication.CreateEmptyBuilder(new WebApplicationOptions());
         // What is worth a line says so itself.
         builder.Logging.SetMinimumLevel(LogLevel.Critical).AddProvider(new EmbeddedServer.GivenLogger(options.Logger));
@@ -60,7 +77,10 @@ internal sealed class CoordinatorHost : IAsyncDisposable
         builder.Services.Configure<HostOptions>(host => host.ShutdownTimeout = StopTimeout);
         builder.Services.AddSingleton<IHostLifetime, EmbeddedServer.NoSignals>().AddSingleton<IMemoryPoolFactory<byte>, LargeBlocks>();
         builder.Services.AddRouting();
-        builder.Services.AddGrpc(static grpc => grpc.MaxReceiveMessageSize = 1 << 20);
+        // Vectors travel in small parts, but a message of a secure sum may have an entry for each member.
+        builder.Services.AddGrpc(grpc => grpc.MaxReceiveMessageSize = (options.SecureAggregation ? 32 : 1) << 20);
+        builder.Services.AddSingleton(signature).AddSingleton<DeviceSessions>()
+            .AddSingleton(new FinalDelivery(options.RoundTime, static () => Stopwatch.GetElapsedTime(0)));
         var origin = TrainingOrigin.Of(model, options);
         builder.Services.AddSingleton(store).AddSingleton(model).AddSingleton(options).AddSingleton(origin).AddSingleton<TrainingMemory>()
             .AddSingleton<Aggregation>().AddSingleton<RoundPlanning>().AddSingleton<TrainingWatch>()
@@ -68,7 +88,9 @@ internal sealed class CoordinatorHost : IAsyncDisposable
             .AddSingleton(new Uploads(Path.Combine(store.Folder, "uploads"))).AddSingleton(new OperatorPages(store, options));
         builder.UseOrleans(silo =>
         {
-            store.Configure(silo);
+            store.Configure(silo, siloEndpoint);
+            var failure = new SiloFailure(options.Logger);
+            silo.Services.AddSingleton(failure).AddSingleton<IFatalErrorHandler>(failure);
             // Of a million devices few are there at once, and these ask every 20 seconds.
             silo.Configure<GrainCollectionOptions>(static idle =>
                 (idle.CollectionQuantum, idle.CollectionAge) = (TimeSpan.FromSeconds(5), TimeSpan.FromSeconds(30)));
@@ -81,7 +103,8 @@ internal sealed class CoordinatorHost : IAsyncDisposable
         application.Services.GetRequiredService<OperatorPages>().Map(application);
         try
         {
-            await application.StartAsync(cancellationToken).ConfigureAwait(false);
+            await (isShared ? JoinAsync(application, siloEndpoint, options, cancellationToken) : application.StartAsync(cancellationToken))
+                .ConfigureAwait(false);
             ITrainingGrain training = application.Services.GetRequiredService<IGrainFactory>().GetGrain<ITrainingGrain>(0);
             string? problem = await training.BeginAsync(origin).ConfigureAwait(false);
             if (problem is not null) throw new FederatedException(problem);
@@ -93,24 +116,51 @@ internal sealed class CoordinatorHost : IAsyncDisposable
             string address = application.Services.GetRequiredService<IServer>().Features.Get<IServerAddressesFeature>()!.Addresses.First();
             var endpoint = new IPEndPoint(options.Listen.Address, new Uri(address).Port);
             application.Services.GetRequiredService<OperatorPages>().Announce(endpoint);
-            return new CoordinatorHost(application, endpoint);
+            return new CoordinatorHost(application, endpoint, isShared ? siloEndpoint.Announced : null);
         }
         catch (Exception error)
         {
             await application.DisposeAsync().ConfigureAwait(false);
             if (error is not SocketException && error.InnerException is not AddressInUseException) throw;
             throw new FederatedException(
-                $"nobody can be heard at {options.Listen} ({error.GetBaseException().Message}): choose an address of this host, and a port "
-                + "that is free", error);
+                $"cannot listen at {options.Listen} ({error.GetBaseException().Message}): choose an address of this host and a free port",
+                error);
         }
     }
 
     /// <summary>Ends the calls that go on, and hands the grains over.</summary>
     public async ValueTask DisposeAsync()
     {
-        await Watch.DisposeAsync().ConfigureAwait(false);
-        await application.StopAsync().ConfigureAwait(false);
+        disposed.TrySetResult();
+        await running.ConfigureAwait(false);
         await application.DisposeAsync().ConfigureAwait(false);
+    }
+
+    private static async Task JoinAsync(
+        WebApplication application, SiloEndpoint endpoint, FederatedServerOptions options, CancellationToken cancellationToken)
+    {
+        await endpoint.EvictPredecessorsAsync(application.Services.GetRequiredService<IMembershipTable>(), cancellationToken)
+            .ConfigureAwait(false);
+        Task starting = application.StartAsync(cancellationToken);
+        await starting.WaitAsync(QuietJoinTime, cancellationToken).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+        if (!starting.IsCompleted && !cancellationToken.IsCancellationRequested)
+        {
+            options.Logger.LogWarning(
+                "joining as {Endpoint}: waiting until the coordinator's other processes answer or are declared dead", endpoint.Announced);
+        }
+
+        await starting.ConfigureAwait(false);
+    }
+
+    private async Task RunAsync()
+    {
+        Task monitor = application.Services.GetRequiredService<CoordinatorStore>().MonitorAsync(Watch.Ending);
+        await Task.WhenAny(disposed.Task, Failure).ConfigureAwait(false);
+        await Watch.DisposeAsync().ConfigureAwait(false);
+        await monitor.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+        // A dead silo has nothing to hand over, and may fail to stop cleanly.
+        await application.StopAsync()
+            .ConfigureAwait(Failure.IsCompleted ? ConfigureAwaitOptions.SuppressThrowing : ConfigureAwaitOptions.None);
     }
 
     // Silos know each other by the coordinator's key, which is nowhere but in its state: no other process gets a word in.

@@ -1,4 +1,3 @@
-using System.Collections.Concurrent;
 using System.Diagnostics;
 using Google.Protobuf;
 using Grpc.Core;
@@ -16,25 +15,18 @@ namespace Skein.Federated.Server.FrontEnd;
 /// </summary>
 internal sealed class FederationService(
     IGrainFactory grains, TrainingWatch watch, CoordinatorStore store, Reception reception, Aggregation aggregation,
-    FederatedServerOptions options)
+    DeviceSessions sessions, FinalDelivery delivery, FederatedServerOptions options)
     : Federation.FederationBase
 {
-    private const int LongestName = 255;
-
     // Devices ask again before anything on the way takes the connection for dead.
     private static readonly TimeSpan LongestWait = TimeSpan.FromSeconds(20);
     private static readonly TimeSpan TimeToReturn = TimeSpan.FromSeconds(10);
 
-    private readonly ConcurrentDictionary<int, bool> haveLastModel = new();
-
     private ITrainingGrain Training => grains.GetGrain<ITrainingGrain>(0);
-
-    /// <summary>True if all devices that were here have got the last model.</summary>
-    public bool HaveAllLastModel => haveLastModel.Values.All(static heard => heard);
 
     public override async Task<EnrolReply> Enrol(EnrolRequest request, ServerCallContext context)
     {
-        if (request.Secret.Length is < 32 or > LongestName || request.Name.Length > LongestName
+        if (request.Secret.Length is < 32 or > DeviceSessions.LongestName || request.Name.Length > DeviceSessions.LongestName
             || request.SigningKey.Length is not (0 or 32))
         {
             throw Reception.Refusal("a device enrols with a secret of 32 to 255 characters, a name of at most 255, and a key of 32 bytes");
@@ -44,7 +36,24 @@ internal sealed class FederationService(
             request.EnrolmentToken, request.HasClient ? request.Client : null, request.Secret, request.Name,
             request.SigningKey.ToByteArray()).ConfigureAwait(false);
         if (enrolment.Refusal is { } refusal) throw new RpcException(new Status(StatusCode.Unauthenticated, refusal));
+        // A device without sessions cannot say what it trains on, but one with a partition of shared data asks for that number.
+        if (!request.HasClient && context.RequestHeaders.Get(DeviceSessions.SessionHeader) is null)
+        {
+            await grains.GetGrain<IPopulationGrain>(0).NoteOwnDataAsync().ConfigureAwait(false);
+        }
+
         return new EnrolReply { Client = enrolment.Client };
+    }
+
+    public override Task<JoinReply> Join(JoinRequest request, ServerCallContext context) => sessions.JoinAsync(request, context);
+
+    public override async Task<Nothing> Withdraw(Nothing request, ServerCallContext context)
+    {
+        int client = await IdentifyAsync(context).ConfigureAwait(false);
+        await Training.RemoveAsync(client, isRevoked: false).ConfigureAwait(false);
+        await sessions.WarnAsync(client, "has stopped with an error; the device's own log has the reason").ConfigureAwait(false);
+        await sessions.EndAsync(client).ConfigureAwait(false);
+        return new Nothing();
     }
 
     public override async Task<TaskReply> NextTask(NextTaskRequest request, ServerCallContext context)
@@ -80,7 +89,7 @@ internal sealed class FederationService(
         }
         catch (OperationCanceledException) when (context.CancellationToken.IsCancellationRequested)
         {
-            haveLastModel.TryRemove(client, out _);
+            delivery.Forget(client);
             if (isWaiting) await Training.LeaveAsync(client, visit).ConfigureAwait(false);
             throw;
         }
@@ -95,7 +104,12 @@ internal sealed class FederationService(
         using (context.CancellationToken.Register(() => end.TrySetResult()))
         using (watch.Ending.Register(() => end.TrySetResult()))
         {
-            await end.Task.ConfigureAwait(false);
+            if (await Task.WhenAny(end.Task, watch.Finished).ConfigureAwait(false) != end.Task)
+            {
+                // Further training is wasted, and the device can fetch the final model.
+                await responseStream.WriteAsync(new Nothing()).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+                await end.Task.ConfigureAwait(false);
+            }
         }
 
         await Training.MissAsync(client, visit).ConfigureAwait(false);
@@ -114,6 +128,7 @@ internal sealed class FederationService(
             var part = new Part { Content = UnsafeByteOperations.UnsafeWrap(content.AsMemory((int)start, length)) };
             await responseStream.WriteAsync(part, context.CancellationToken).ConfigureAwait(false);
             await progress.ReportAsync(start + length).ConfigureAwait(false);
+            if (watch.Current is { IsFinished: true } view && view.Model == request.Hash) delivery.Advance(client, start + length);
         }
     }
 
@@ -128,16 +143,29 @@ internal sealed class FederationService(
     {
         int client = await IdentifyAsync(context).ConfigureAwait(false);
         if (Reception.ToReport(request.Evaluation) is { } evaluation) await Training.JudgeAsync(client, evaluation).ConfigureAwait(false);
-        haveLastModel[client] = true;
+        await sessions.EndAsync(client).ConfigureAwait(false);
         return new Nothing();
     }
 
-    public override async Task<UpdateReply> Announce(Update request, ServerCallContext context) =>
-        await reception.AnnounceAsync(await IdentifyAsync(context).ConfigureAwait(false), request).ConfigureAwait(false);
+    public override Task<UpdateReply> Announce(Update request, ServerCallContext context) =>
+        ReceiveAsync(context, client => reception.AnnounceAsync(client, request));
 
-    public override async Task<UpdateReply> Upload(IAsyncStreamReader<UploadPart> requestStream, ServerCallContext context) =>
-        await reception.ReceiveAsync(
-            await IdentifyAsync(context).ConfigureAwait(false), requestStream, context.CancellationToken).ConfigureAwait(false);
+    public override Task<UpdateReply> Upload(IAsyncStreamReader<UploadPart> requestStream, ServerCallContext context) =>
+        ReceiveAsync(context, client => reception.ReceiveAsync(client, requestStream, context.CancellationToken));
+
+    private async Task<UpdateReply> ReceiveAsync(ServerCallContext context, Func<int, Task<UpdateReply>> receive)
+    {
+        int client = await IdentifyAsync(context).ConfigureAwait(false);
+        try
+        {
+            return await receive(client).ConfigureAwait(false);
+        }
+        catch (RpcException error) when (error.StatusCode == StatusCode.InvalidArgument)
+        {
+            await sessions.WarnAsync(client, $"sent an update that was refused: {error.Status.Detail}").ConfigureAwait(false);
+            throw;
+        }
+    }
 
     private TrainingTask TaskOf(OpenRound round, int place)
     {
@@ -152,6 +180,7 @@ internal sealed class FederationService(
             Seed = options.Seed,
             Proximity = round.Proximity,
         };
+        if (options is { SecureAggregation: true, MaxClientWeight: { } cap }) task.MaxWeight = cap;
         if (options.Compression is { } compression) task.Compression = compression.ToString();
         if (options.ModelCompression is { } modelCompression) task.ModelCompression = modelCompression.ToString();
         if (round.Corrections is [_, ..] corrections && corrections[place] is { } correction) task.Correction = correction;
@@ -193,18 +222,5 @@ internal sealed class FederationService(
         return task;
     }
 
-    private async Task<int> IdentifyAsync(ServerCallContext context)
-    {
-        string[] words = context.RequestHeaders.GetValue("authorization")?.Split(' ', '.') ?? [];
-        if (words is ["Bearer", var number, var secret] && int.TryParse(number, out int client) && client >= 0
-            && await grains.GetGrain<IDeviceGrain>(client).IsWelcomeAsync(secret).ConfigureAwait(false))
-        {
-            haveLastModel.TryAdd(client, false);
-            return client;
-        }
-
-        throw new RpcException(new Status(
-            StatusCode.Unauthenticated,
-            "the device is not known here, or was revoked: enrol it anew, with the coordinator's enrolment.token and an empty folder"));
-    }
+    private Task<int> IdentifyAsync(ServerCallContext context) => sessions.IdentifyAsync(context);
 }

@@ -59,7 +59,7 @@ internal sealed class OperatorPages(CoordinatorStore store, FederatedServerOptio
         for (int client = 0; client < count; client++)
         {
             if (await grains.GetGrain<IDeviceGrain>(client).DescribeAsync().ConfigureAwait(false) is not { } device) continue;
-            devices.Add(new DeviceStatus(client, device.Name, device.Enrolled, device.IsRevoked, device.Update?.Round));
+            devices.Add(device.ToStatus(client));
         }
 
         return devices;
@@ -70,8 +70,11 @@ internal sealed class OperatorPages(CoordinatorStore store, FederatedServerOptio
         int client = int.Parse((string)context.GetRouteValue("client")!, CultureInfo.InvariantCulture);
         IPopulationGrain population = grains.GetGrain<IPopulationGrain>(0);
         if (!await population.RevokeAsync(client).ConfigureAwait(false)) return false;
+        context.RequestServices.GetRequiredService<FinalDelivery>().Release(client);
+        await grains.GetGrain<ITrainingGrain>(0).RemoveAsync(client, isRevoked: true).ConfigureAwait(false);
         await FederatedServer.WriteTokenAsync(store, population).ConfigureAwait(false);
-        options.Logger.LogWarning("client {Client} is revoked, and there is a new enrolment token", client);
+        options.Logger.LogWarning(
+            "{Client} is revoked, and there is a new enrolment token", await grains.LabelAsync(client).ConfigureAwait(false));
         return true;
     }
 }

@@ -123,7 +123,7 @@ internal sealed class Reception(
     private async Task<UpdateReply> AcceptAsync(int client, Update update, Stream file)
     {
         IDeviceGrain device = grains.GetGrain<IDeviceGrain>(client);
-        DeviceUpdate kept = ToDeviceUpdate(update);
+        DeviceUpdate kept = ToDeviceUpdate(update) with { MaxWeight = options.MaxClientWeight };
         ReadOnlyMemory<byte> content = await Uploads.ContentOfAsync(file).ConfigureAwait(false);
         uploads.Delete(client);
         string hash = CoordinatorStore.HashOf(content.Span);
@@ -153,7 +153,7 @@ internal sealed class Reception(
         Arrival arrival = await CountAsync(client, device, kept).ConfigureAwait(false);
         if (aggregation.NeedsSumAlone && arrival == Arrival.New)
         {
-            branch.Add(update.Round, client, MemoryMarshal.Cast<byte, float>(content.Span), update.Samples);
+            branch.Add(update.Round, client, MemoryMarshal.Cast<byte, float>(content.Span), kept.Weight);
         }
 
         return ReplyTo(arrival);
@@ -225,10 +225,11 @@ internal sealed class Reception(
 
         // So that no client can use up what all of a round may weigh together.
         long most = FixedPointSum.LargestWeight / Math.Max(1, watch.Current.Open?.Clients.Length ?? 1);
-        if (update.Samples > most)
+        if (Math.Min(update.Samples, options.MaxClientWeight ?? int.MaxValue) > most)
         {
             throw new ArgumentException(
-                $"client {client} has trained on {update.Samples} samples, and in a round of this size {most} count at most");
+                $"client {client} trained on {update.Samples} samples, but a round of this size allows a weight of at most {most}: "
+                + "set a lower --max-client-weight on the coordinator");
         }
     }
 

@@ -1,3 +1,4 @@
+using Orleans.Persistence.Redis;
 using Skein.Federated.Server.Grains;
 
 namespace Skein.Federated.Server.FrontEnd;
@@ -10,10 +11,14 @@ internal sealed class TrainingWatch(IGrainFactory grains) : IAsyncDisposable
     // Left to the collector: the host and its services both dispose this.
     private readonly CancellationTokenSource end = new();
     private volatile TaskCompletionSource<TrainingView> next = NewSignal();
+    private readonly TaskCompletionSource<TrainingView> finished = NewSignal();
     private Task? following;
 
     /// <summary>The progress of the training.</summary>
     public TrainingView Current { get; private set; } = null!;
+
+    /// <summary>Completes when the last round has ended.</summary>
+    public Task Finished => finished.Task;
 
     /// <summary>Cancelled when this process is about to end, so that nobody waits here any longer.</summary>
     public CancellationToken Ending => end.Token;
@@ -29,7 +34,7 @@ internal sealed class TrainingWatch(IGrainFactory grains) : IAsyncDisposable
     /// Tells whether a call of the training failed because its silo is gone: another one takes it over, and answers soon.
     /// </summary>
     public static bool IsTakenOver(Exception error) =>
-        error is OrleansException or TimeoutException or OperationCanceledException or IOException;
+        error is OrleansException or TimeoutException or OperationCanceledException or IOException or RedisStorageException;
 
     /// <summary>Waits for a change, and returns where the training is then, or when the time is over.</summary>
     public async Task<TrainingView> NextAsync(TrainingView seen, TimeSpan time, CancellationToken cancellationToken)
@@ -57,6 +62,7 @@ internal sealed class TrainingWatch(IGrainFactory grains) : IAsyncDisposable
     {
         while (!end.IsCancellationRequested)
         {
+            if (Current.IsFinished) finished.TrySetResult(Current);
             try
             {
                 Task<TrainingView> change = grains.GetGrain<ITrainingGrain>(0).FollowAsync(Current.Version);

@@ -155,7 +155,7 @@ internal sealed class Aggregation(
         if (await store.ReadAsync(update.NameFor(client)).ConfigureAwait(false) is { } change)
         {
             return Takes(update.Round, $"client {client}", () => receive(
-                new ClientUpdate(client, update.Samples, update.Steps, update.LearningRate, CoordinatorStore.ToVector(change))
+                new ClientUpdate(client, update.Weight, update.Steps, update.LearningRate, CoordinatorStore.ToVector(change))
                 {
                     Staleness = update.Staleness,
                 }));

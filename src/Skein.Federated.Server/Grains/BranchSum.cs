@@ -72,8 +72,8 @@ internal interface IBranchGrain : IGrainWithGuidKey
     /// <summary>Called in the process that has it, before anybody else does.</summary>
     Task BeginAsync();
 
-    /// <inheritdoc cref="BranchSum.SumAsync"/>
-    Task<long[]?> SumAsync(int round, int[] clients);
+    /// <summary>Returns the page of <see cref="BranchSum.SumAsync"/> that begins at that value. Pages are read in order.</summary>
+    Task<long[]?> SumAsync(int round, int[] clients, int start);
 }
 
 /// <inheritdoc cref="IBranchGrain"/>
@@ -81,8 +81,16 @@ internal interface IBranchGrain : IGrainWithGuidKey
 [PreferLocalPlacement]
 internal sealed class BranchGrain(BranchSum branch) : Grain, IBranchGrain
 {
+    private long[]? total;
+
     public Task BeginAsync() => Task.CompletedTask;
 
-    public Task<long[]?> SumAsync(int round, int[] clients) =>
-        this.GetPrimaryKey() == branch.Name ? branch.SumAsync(round, clients) : Task.FromResult<long[]?>(null);
+    public async Task<long[]?> SumAsync(int round, int[] clients, int start)
+    {
+        if (start == 0) total = this.GetPrimaryKey() == branch.Name ? await branch.SumAsync(round, clients) : null;
+        if (total is not { } whole) return null;
+        int end = Math.Min(whole.Length, start + BranchTotals.PageValues);
+        if (end == whole.Length) total = null;
+        return end - start == whole.Length ? whole : whole[start..end];
+    }
 }

@@ -11,8 +11,18 @@ internal interface IDeviceGrain : IGrainWithIntegerKey
     /// <returns>False when another device has it.</returns>
     Task<bool> EnrolAsync(string secret, string name, byte[] signingKey);
 
-    /// <summary>Says whether the device has that secret, and is welcome.</summary>
-    Task<bool> IsWelcomeAsync(string secret);
+    /// <summary>Checks the credentials of a call.</summary>
+    /// <param name="secret">The device's secret.</param>
+    /// <param name="session">The caller's session; null to check the secret only.</param>
+    Task<Credentials> AuthenticateAsync(string secret, string? session);
+
+    /// <summary>Makes this session the device's only one.</summary>
+    /// <param name="session">The session's ID.</param>
+    /// <param name="name">The device's new name; null to keep it.</param>
+    Task BeginSessionAsync(string session, string? name);
+
+    /// <summary>Notes that the device's process has ended, with the final model or with an error.</summary>
+    Task EndSessionAsync();
 
     /// <summary>Keeps the device's part in a round: durable when the call ends.</summary>
     Task KeepAsync(DeviceUpdate update);
@@ -25,6 +35,19 @@ internal interface IDeviceGrain : IGrainWithIntegerKey
 
     /// <summary>Returns what is known of the device; null when there is none with that number.</summary>
     Task<DeviceRecord?> DescribeAsync();
+}
+
+/// <summary>The result of checking a call's credentials.</summary>
+internal enum Credentials
+{
+    /// <summary>The device is unknown or revoked, or the secret is wrong.</summary>
+    Invalid,
+
+    /// <summary>Another process has since started a session with the same secret.</summary>
+    Superseded,
+
+    /// <summary>The call is allowed.</summary>
+    Valid,
 }
 
 /// <summary>The update that a device has sent in a round.</summary>
@@ -46,6 +69,12 @@ internal sealed record DeviceUpdate(
 
     /// <summary>The Euclidean norm of the change; 0 where that is hidden.</summary>
     public float Norm { get; init; }
+
+    /// <summary>The cap on its weight when it arrived; null for none.</summary>
+    public int? MaxWeight { get; init; }
+
+    /// <summary>Its weight in the round's average.</summary>
+    public int Weight => Math.Min(Samples, MaxWeight ?? int.MaxValue);
 
     /// <summary>The round whose model the device began with.</summary>
     public int Begun => Round - Staleness;
@@ -72,6 +101,28 @@ internal sealed record DeviceRecord
 
     /// <summary>The update that it has sent last.</summary>
     public DeviceUpdate? Update { get; init; }
+
+    /// <summary>The session of the process that joined last; null before the first, and after it has ended.</summary>
+    public string? Session { get; init; }
+
+    /// <summary>Returns the update that the device delivered or began in that round; null if there is none.</summary>
+    public DeviceUpdate? UpdateOf(int round) => Update is { } update && (update.Round == round || update.Begun == round) ? update : null;
+
+    /// <summary>Converts this record to what operators see.</summary>
+    public DeviceStatus ToStatus(int client) =>
+        new(client, string.Concat(Name.Select(static one => char.IsControl(one) ? '?' : one)), Enrolled, IsRevoked, Update?.Round);
+}
+
+/// <summary>Looks devices up.</summary>
+internal static class DeviceLookup
+{
+    /// <summary>Returns the records of these clients, with null for those that are not enrolled.</summary>
+    public static Task<DeviceRecord?[]> DescribeAsync(this IGrainFactory grains, IEnumerable<int> clients) =>
+        Task.WhenAll(clients.Select(client => grains.GetGrain<IDeviceGrain>(client).DescribeAsync()));
+
+    /// <summary>Returns a client's number and name for a log message, such as <c>client 3 (north clinic)</c>.</summary>
+    public static async Task<string> LabelAsync(this IGrainFactory grains, int client) =>
+        $"client {client} ({(await grains.GetGrain<IDeviceGrain>(client).DescribeAsync())?.ToStatus(client).Name})";
 }
 
 /// <inheritdoc cref="IDeviceGrain"/>
@@ -90,12 +141,20 @@ internal sealed class DeviceGrain([PersistentState("devices")] IPersistentState<
         return true;
     }
 
-    public Task<bool> IsWelcomeAsync(string secret) => Task.FromResult(Knows(secret));
+    public Task<Credentials> AuthenticateAsync(string secret, string? session) => Task.FromResult(
+        !Knows(secret) ? Credentials.Invalid
+        : session is not null && stored.State.Session is { } current && current != session ? Credentials.Superseded
+        : Credentials.Valid);
+
+    public Task BeginSessionAsync(string session, string? name) =>
+        stored.ReplaceAsync(stored.State with { Session = session, Name = name ?? stored.State.Name });
+
+    public Task EndSessionAsync() =>
+        stored.State.Session is null ? Task.CompletedTask : stored.ReplaceAsync(stored.State with { Session = null });
 
     public Task KeepAsync(DeviceUpdate update) => stored.ReplaceAsync(stored.State with { Update = update });
 
-    public Task<DeviceUpdate?> UpdateOfAsync(int round) =>
-        Task.FromResult(stored.State.Update is { } update && (update.Round == round || update.Begun == round) ? update : null);
+    public Task<DeviceUpdate?> UpdateOfAsync(int round) => Task.FromResult(stored.State.UpdateOf(round));
 
     public Task RevokeAsync() => stored.ReplaceAsync(stored.State with { IsRevoked = true });
 

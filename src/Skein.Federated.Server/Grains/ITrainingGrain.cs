@@ -16,7 +16,7 @@ internal interface ITrainingGrain : IGrainWithIntegerKey
     [AlwaysInterleave]
     Task<TrainingView> FollowAsync(long seen);
 
-    /// <summary>Returns the rounds that are over, but for as many as the caller has.</summary>
+    /// <summary>Returns the next page of completed rounds after the first <paramref name="seen"/>; empty if there are none.</summary>
     Task<RoundRecord[]> RoundsAsync(int seen);
 
     /// <summary>Returns where the training is, for people.</summary>
@@ -27,6 +27,9 @@ internal interface ITrainingGrain : IGrainWithIntegerKey
 
     /// <summary>Says that the client is gone, if it has not checked in anew.</summary>
     Task LeaveAsync(int client, Guid visit);
+
+    /// <summary>Stops waiting for a client that has withdrawn or was revoked.</summary>
+    Task RemoveAsync(int client, bool isRevoked);
 
     /// <summary>Says that the client works for its round.</summary>
     Task AttendAsync(int client, Guid visit);

@@ -23,6 +23,12 @@ internal interface IPopulationGrain : IGrainWithIntegerKey
 
     /// <summary>Returns the number above which there are no devices.</summary>
     Task<int> CountAsync();
+
+    /// <summary>Records that a device trains on its own data.</summary>
+    Task NoteOwnDataAsync();
+
+    /// <summary>Returns <see cref="Population.HasOwnData"/>.</summary>
+    Task<bool> HasOwnDataAsync();
 }
 
 /// <summary>The answer to a device that wants to take part: its number, or why not.</summary>
@@ -35,6 +41,9 @@ internal sealed record Population
 
     /// <summary>The next number that is free.</summary>
     public int Next { get; init; }
+
+    /// <summary>True once any device has had its own data. It does not depend on who is sampled, which must stay secret.</summary>
+    public bool HasOwnData { get; init; }
 }
 
 /// <inheritdoc cref="IPopulationGrain"/>
@@ -81,6 +90,11 @@ internal sealed class PopulationGrain([PersistentState("population")] IPersisten
     }
 
     public Task<int> CountAsync() => Task.FromResult(stored.State.Next);
+
+    public Task NoteOwnDataAsync() =>
+        stored.State.HasOwnData ? Task.CompletedTask : stored.ReplaceAsync(stored.State with { HasOwnData = true });
+
+    public Task<bool> HasOwnDataAsync() => Task.FromResult(stored.State.HasOwnData);
 
     private static string NewToken() => Convert.ToHexStringLower(RandomNumberGenerator.GetBytes(32));
 }

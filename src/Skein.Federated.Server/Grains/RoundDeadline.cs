@@ -8,11 +8,15 @@ internal sealed class RoundDeadline(TimeSpan roundTime, Func<TimeSpan> now)
     /// <summary>The size of the parts that vectors travel in.</summary>
     public const int PartBytes = 64 << 10;
 
-    // Whose process ends may start it again; a line that breaks for longer has its update wait for the next round.
-    private static readonly TimeSpan LongestAbsence = TimeSpan.FromSeconds(30);
+    /// <summary>The time that a disconnected client has to come back, for example by restarting its process.</summary>
+    public static readonly TimeSpan LongestAbsence = TimeSpan.FromSeconds(30);
+
+    /// <summary>The time that clients have to find a restarted coordinator; they pause for up to 45 s between attempts.</summary>
+    public static readonly TimeSpan LongestReconnect = TimeSpan.FromSeconds(90);
 
     private readonly Dictionary<int, (Guid Visit, TimeSpan? MissedSince)> attending = [];
     private readonly Dictionary<Transfer, long> furthest = [];
+    private readonly HashSet<int> revoked = [];
     private TimeSpan end;
 
     /// <summary>Begins a round, and forgets all clients but those that still work for an earlier one.</summary>
@@ -25,6 +29,22 @@ internal sealed class RoundDeadline(TimeSpan roundTime, Func<TimeSpan> now)
 
     /// <summary>Gives the round all of its time again.</summary>
     public void Extend() => end = now() + roundTime;
+
+    /// <summary>Treats members as disconnected until they attend, since one may die before it learns of the round.</summary>
+    /// <param name="members">The round's clients.</param>
+    /// <param name="isResumed">True if another process opened the round, so that they have to reconnect first.</param>
+    public void Expect(IEnumerable<int> members, bool isResumed)
+    {
+        TimeSpan since = now() + (isResumed ? LongestReconnect - LongestAbsence : TimeSpan.Zero);
+        foreach (int client in members) attending.TryAdd(client, (default, since));
+    }
+
+    /// <summary>Stops waiting for a client. One that is not revoked is still awaited while the round has too few updates.</summary>
+    public void Remove(int client, bool isRevoked)
+    {
+        if (isRevoked) revoked.Add(client);
+        else attending[client] = (default, now() - LongestReconnect);
+    }
 
     /// <summary>Notes that the client works.</summary>
     public void Attend(int client, Guid visit) => attending[client] = (visit, null);
@@ -50,11 +70,11 @@ internal sealed class RoundDeadline(TimeSpan roundTime, Func<TimeSpan> now)
     /// <summary>Tells whether the wait for these clients is over, of whom so many are needed.</summary>
     public bool IsOver(IReadOnlyCollection<int> clients, Func<int, bool> hasCome, int minimum)
     {
-        int missing = clients.Count(client => !hasCome(client));
-        if (missing == 0 || now() >= end) return true;
+        int[] missing = [.. clients.Where(client => !hasCome(client))];
+        if (missing.All(revoked.Contains) || now() >= end) return true;
         // As long as the round could not be applied, everybody may still come back.
-        return clients.Count - missing >= minimum
-            && clients.All(client => hasCome(client) || now() - attending.GetValueOrDefault(client).MissedSince > LongestAbsence);
+        return clients.Count - missing.Length >= minimum
+            && missing.All(client => revoked.Contains(client) || now() - attending.GetValueOrDefault(client).MissedSince > LongestAbsence);
     }
 }
 

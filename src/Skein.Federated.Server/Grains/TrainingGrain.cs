@@ -3,7 +3,6 @@ using Microsoft.Extensions.Hosting;
 using Microsoft.Extensions.Logging;
 using Orleans.Concurrency;
 using Orleans.Storage;
-using Skein.Federated.Server.FrontEnd;
 using Skein.Federated.Server.Storage;
 using Skein.Training;
 
@@ -28,10 +27,12 @@ internal sealed class TrainingGrain(
     // A client that has delivered comes back at once.
     private static readonly TimeSpan TimeToReturn = TimeSpan.FromSeconds(10);
 
-    private readonly Stopwatch clock = Stopwatch.StartNew();
+    // Keeps a page of rounds far below the 100 MB that a message between silos may have.
+    private const int MembersPerPage = 1_000_000;
+
     // Whoever waits here when the process ends would keep it from ending.
     private readonly CancellationTokenSource end = CancellationTokenSource.CreateLinkedTokenSource(host.ApplicationStopping);
-    private readonly Dictionary<int, (TimeSpan Until, Guid Visit)> present = [];
+    private readonly Attendance attendance = new(options.RoundTime, static () => Stopwatch.GetElapsedTime(0));
     private readonly Dictionary<int, DeviceUpdate> arrived = [];
     private readonly HashSet<int> keeping = [];
     private readonly Dictionary<int, Guid> branches = [];
@@ -94,27 +95,40 @@ internal sealed class TrainingGrain(
         return View;
     }
 
-    public Task<RoundRecord[]> RoundsAsync(int seen) => Task.FromResult(state.Rounds[Math.Min(seen, state.Rounds.Length)..]);
+    public Task<RoundRecord[]> RoundsAsync(int seen)
+    {
+        long members = 0;
+        return Task.FromResult(state.Rounds.Skip(seen)
+            .TakeWhile((one, index) => (members += one.Round.Selected + 100) < MembersPerPage || index == 0).ToArray());
+    }
 
     public Task<CoordinatorStatus> DescribeAsync() => Task.FromResult(new CoordinatorStatus(
-        state.Rounds.Length, options.Rounds, state.Open?.Number, state.Open?.Clients.Length ?? 0, arrived.Count,
-        present.Count(entry => entry.Value.Until > clock.Elapsed)));
+        state.Rounds.Length, options.Rounds, state.Open?.Number, state.Open?.Clients.Length ?? 0, arrived.Count, attendance.Waiting));
 
     public Task CheckInAsync(int client, TimeSpan time, Guid visit)
     {
-        present[client] = (clock.Elapsed + time, visit);
+        attendance.CheckIn(client, time, visit);
         Signal(ref arrival);
         return Task.CompletedTask;
     }
 
     public Task LeaveAsync(int client, Guid visit)
     {
-        if (present.TryGetValue(client, out var entry) && entry.Visit == visit) present.Remove(client);
+        attendance.Leave(client, visit);
+        return Task.CompletedTask;
+    }
+
+    public Task RemoveAsync(int client, bool isRevoked)
+    {
+        attendance.Remove(client, isRevoked);
+        deadline.Remove(client, isRevoked);
+        Signal(ref arrival);
         return Task.CompletedTask;
     }
 
     public Task AttendAsync(int client, Guid visit)
     {
+        attendance.Rejoin(client);
         deadline.Attend(client, visit);
         return Task.CompletedTask;
     }
@@ -192,7 +206,7 @@ internal sealed class TrainingGrain(
             // Not before it has a place: whoever goes on with the round counts all that devices have kept.
             await GrainFactory.GetGrain<IDeviceGrain>(client).KeepAsync(update);
             (arrived[client], branches[client], counted[client]) = (update, branch, update.Begun);
-            if (comesBack) present[client] = (clock.Elapsed + TimeToReturn, default);
+            if (comesBack) attendance.CheckIn(client, TimeToReturn, default);
             return Arrival.New;
         }
         finally
@@ -214,13 +228,13 @@ internal sealed class TrainingGrain(
     {
         if (state.Open is { } round)
         {
-            DeviceUpdate?[] updates = await Task.WhenAll(
-                round.Clients.Select(client => GrainFactory.GetGrain<IDeviceGrain>(client).UpdateOfAsync(round.Number)));
-            foreach ((int client, DeviceUpdate? update) in round.Clients.Zip(updates))
+            foreach ((int client, DeviceRecord? device) in round.Clients.Zip(await GrainFactory.DescribeAsync(round.Clients)))
             {
-                if (update is not null) (arrived[client], counted[client]) = (update, update.Begun);
+                if (device?.UpdateOf(round.Number) is { } update) (arrived[client], counted[client]) = (update, update.Begun);
+                if (device is { IsRevoked: true }) await RemoveAsync(client, isRevoked: true);
             }
 
+            deadline.Expect(round.Clients, isResumed: true);
             deadline.Extend();
         }
 
@@ -268,40 +282,34 @@ internal sealed class TrainingGrain(
 
         if (options.SecureAggregation && round.Clients.Length > 0)
         {
-            round = round with { Sum = new SumMembers(Guid.NewGuid(), await KeysOfAsync(round.Clients)) };
+            DeviceRecord?[] devices = await GrainFactory.DescribeAsync(round.Clients);
+            round = round with { Sum = new SumMembers(Guid.NewGuid(), [.. devices.Select(static device => device?.SigningKey ?? [])]) };
         }
 
         arrived.Clear();
         branches.Clear();
         deadline.Begin(state.Working);
         await ReplaceAsync(state with { Open = round });
-        foreach (int client in round.Clients) present.Remove(client);
+        attendance.Open(clients, round.Clients);
+        deadline.Expect(round.Clients, isResumed: false);
         Signal(ref change);
     }
 
-    private async Task<byte[][]> KeysOfAsync(int[] clients)
-    {
-        DeviceRecord?[] devices = await Task.WhenAll(
-            clients.Select(client => GrainFactory.GetGrain<IDeviceGrain>(client).DescribeAsync()));
-        return [.. devices.Select(static device => device?.SigningKey ?? [])];
-    }
-
-    /// <summary>Waits for as many clients as there were, and after a round's time for as many as it takes.</summary>
+    /// <summary>Waits for the expected number of clients, and after a while only for the minimum.</summary>
     private async Task<int[]> GatherAsync()
     {
-        TimeSpan patience = clock.Elapsed + options.RoundTime;
-        while (true)
+        attendance.BeginWait();
+        for (int reported = -1; ; await WaitAsync(arrival, Pause))
         {
-            int[] clients =
-            [
-                .. present.Where(entry => entry.Value.Until > clock.Elapsed).Select(static entry => entry.Key)
-                    .Union(state.Working).Order(),
-            ];
+            int[] clients = attendance.Available(state.Working);
             bool areEnough = clients.Length > 0
                 && FederatedSimulation.ClientsOf(clients.Length, options.Fraction) >= options.MinimumClients;
-            int expected = state.Expected ?? options.Clients;
-            if (areEnough && (clients.Length >= expected || clock.Elapsed >= patience)) return clients;
-            await WaitAsync(arrival, Pause);
+            if (areEnough && attendance.IsComplete(clients.Length, state.Expected, options.Clients)) return clients;
+            if (state.Expected is null || attendance.Waited < TimeToReturn || clients.Length == reported) continue;
+            reported = clients.Length;
+            options.Logger.LogWarning(
+                "round {Round} is waiting for clients: {Connected} connected, {Expected} expected, at least {Minimum} updates needed",
+                state.Rounds.Length + 1, reported, state.Expected, options.MinimumClients);
         }
     }
 
@@ -315,12 +323,11 @@ internal sealed class TrainingGrain(
             while (keeping.Count > 0) await WaitAsync(arrival, Pause);
             TrainingState before = state;
             TrainingState after = await aggregation.CloseAsync(
-                before, round, arrived, sum, await SumBranchesAsync(round.Number));
+                before, round, arrived, sum, aggregation.NeedsSumAlone ? await SumBranchesAsync(round.Number) : []);
+            int[] dropped = [.. round.Clients.Where(client => arrived.GetValueOrDefault(client)?.Hash is null)];
+            attendance.Close(dropped);
             after = aggregation.BufferSize is null
-                ? after with
-                {
-                    Expected = round.Present - (round.Clients.Length - arrived.Values.Count(static one => one.Hash is not null)),
-                }
+                ? after with { Expected = round.Present - dropped.Length }
                 : after with { Expected = 0, Working = [.. round.Clients.Where(client => !arrived.ContainsKey(client))] };
             after.Rounds[^1] = after.Rounds[^1] with { Round = after.Rounds[^1].Round with { Late = late } };
             await ReplaceAsync(after);
@@ -335,26 +342,8 @@ internal sealed class TrainingGrain(
     }
 
     /// <summary>Returns what the silos have summed already; what one of them has lost is read from the state instead.</summary>
-    private async Task<(int[] Clients, long[] Total)[]> SumBranchesAsync(int round)
-    {
-        if (!aggregation.NeedsSumAlone) return [];
-        (int[] Clients, long[]? Total)[] sums = await Task.WhenAll(
-            branches.Where(one => arrived[one.Key].Hash is not null).GroupBy(static one => one.Value, static one => one.Key)
-                .Select(branch => SumAsync(branch.Key, [.. branch])));
-        return [.. sums.Where(static one => one.Total is not null).Select(static one => (one.Clients, one.Total!))];
-
-        async Task<(int[] Clients, long[]? Total)> SumAsync(Guid branch, int[] clients)
-        {
-            try
-            {
-                return (clients, await GrainFactory.GetGrain<IBranchGrain>(branch).SumAsync(round, clients));
-            }
-            catch (Exception error) when (TrainingWatch.IsTakenOver(error))
-            {
-                return (clients, null);
-            }
-        }
-    }
+    private Task<(int[] Clients, long[] Total)[]> SumBranchesAsync(int round) => BranchTotals.CollectAsync(
+        GrainFactory, round, branches.Where(one => arrived[one.Key].Hash is not null), aggregation.FirstModel.Length);
 
     /// <summary>Leads the clients through a secure sum, as far as it comes.</summary>
     private async Task SumAsync(OpenRound round)

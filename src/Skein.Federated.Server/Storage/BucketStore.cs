@@ -28,7 +28,9 @@ internal sealed class BucketStore(CoordinatorStore small, CheckpointStorage larg
     public override Task DeleteAsync(string name) =>
         IsLarge(name) ? Task.Run(() => large.Delete(FolderOf(name), [File])) : small.DeleteAsync(name);
 
-    public override void Configure(ISiloBuilder silo) => small.Configure(silo);
+    public override void Configure(ISiloBuilder silo, SiloEndpoint endpoint) => small.Configure(silo, endpoint);
+
+    public override Task MonitorAsync(CancellationToken cancellationToken) => small.MonitorAsync(cancellationToken);
 
     public override void Dispose() => small.Dispose();
 

@@ -1,10 +1,7 @@
-using System.Net;
-using System.Net.Sockets;
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 using System.Text.Json;
 using System.Text.Json.Serialization;
-using Orleans.Configuration;
 using Orleans.Providers;
 using Orleans.Runtime.Hosting;
 using Skein.Collectives.Files;
@@ -63,7 +60,23 @@ internal abstract class CoordinatorStore : IDisposable
     }
 
     /// <summary>Tells a silo where grains' states are, and how it finds others.</summary>
-    public abstract void Configure(ISiloBuilder silo);
+    public abstract void Configure(ISiloBuilder silo, SiloEndpoint endpoint);
+
+    /// <summary>Watches a remote store for outages until cancelled.</summary>
+    public virtual Task MonitorAsync(CancellationToken cancellationToken) => Task.CompletedTask;
+
+    /// <summary>Opens the store that the options name.</summary>
+    /// <exception cref="FederatedException">It is invalid, unreachable, or in use by another coordinator.</exception>
+    public static async Task<CoordinatorStore> OpenAsync(FederatedServerOptions options)
+    {
+        CoordinatorStore store = StateUrl.Parse(options.State) switch
+        {
+            { IsRedis: true } url => await RedisStore.ConnectAsync(url, options).ConfigureAwait(false),
+            { } url => await PostgresStore.ConnectAsync(url, options).ConfigureAwait(false),
+            _ => options.State == MemoryStore.Name ? new MemoryStore(options.Folder) : new FolderStore(options.State),
+        };
+        return options.Updates is { } updates ? new BucketStore(store, updates) : store;
+    }
 
     /// <summary>Writes a file into <see cref="Folder"/>.</summary>
     public void Publish(string name, byte[] content, bool ownerOnly) =>
@@ -99,37 +112,9 @@ internal abstract class CoordinatorStore : IDisposable
     public abstract void Dispose();
 
     /// <summary>Configures a silo that is alone: nobody but itself reaches its port, and no client does.</summary>
-    protected void ConfigureAlone(ISiloBuilder silo)
+    protected void ConfigureAlone(ISiloBuilder silo, SiloEndpoint endpoint)
     {
-        silo.UseLocalhostClustering(FreePort(IPAddress.Loopback), gatewayPort: 0);
+        silo.UseLocalhostClustering(endpoint.Announced.Port, gatewayPort: 0);
         silo.Services.AddGrainStorage(ProviderConstants.DEFAULT_STORAGE_PROVIDER_NAME, (_, _) => new GrainStates(this));
-    }
-
-    /// <summary>Configures where others reach a silo, and that those that are lost are noticed within seconds, not the usual half
-    /// minute.</summary>
-    protected static void ConfigureOneOfSeveral(ISiloBuilder silo, IPAddress address)
-    {
-        silo.Configure<ClusterMembershipOptions>(static membership => membership.ProbeTimeout = TimeSpan.FromSeconds(2));
-        silo.ConfigureEndpoints(address, FreePort(address), gatewayPort: 0);
-    }
-
-    // A silo cannot let the system choose, and listens only a moment later. Connections take their ports from a range above these, so that
-    // none of them comes first.
-    private static int FreePort(IPAddress address)
-    {
-        while (true)
-        {
-            int port = Random.Shared.Next(20_000, 32_000);
-            using var probe = new TcpListener(address, port);
-            try
-            {
-                probe.Start();
-                return port;
-            }
-            catch (SocketException error) when (error.SocketErrorCode == SocketError.AddressAlreadyInUse)
-            {
-                // Another one then.
-            }
-        }
     }
 }

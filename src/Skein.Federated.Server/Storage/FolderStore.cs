@@ -54,7 +54,7 @@ internal sealed class FolderStore : CoordinatorStore
         return Task.CompletedTask;
     }
 
-    public override void Configure(ISiloBuilder silo) => ConfigureAlone(silo);
+    public override void Configure(ISiloBuilder silo, SiloEndpoint endpoint) => ConfigureAlone(silo, endpoint);
 
     public override void Dispose() => held.Dispose();
 }

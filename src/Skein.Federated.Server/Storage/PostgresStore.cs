@@ -1,102 +1,120 @@
-using System.Net;
 using Microsoft.Extensions.DependencyInjection;
 using Npgsql;
-using Orleans.Configuration;
 using Orleans.Providers;
 using Orleans.Runtime.Hosting;
 
 namespace Skein.Federated.Server.Storage;
 
-/// <summary>A table in PostgreSQL, for a coordinator of several processes.</summary>
-internal sealed class PostgresStore : CoordinatorStore
+/// <summary>Keeps the state in one PostgreSQL table.</summary>
+internal sealed class PostgresStore : DatabaseStore
 {
-    /// <summary>The beginning of a state's address in PostgreSQL.</summary>
-    public const string Scheme = "postgres://";
+    /// <summary>The size limit of one value. PostgreSQL allows 1 GiB for a whole message.</summary>
+    public const long LargestValue = 1_000_000_000;
+
+    private static readonly Dictionary<string, SslMode> SslModes = new()
+    {
+        ["disable"] = SslMode.Disable,
+        ["allow"] = SslMode.Allow,
+        ["prefer"] = SslMode.Prefer,
+        ["require"] = SslMode.Require,
+        ["verify-ca"] = SslMode.VerifyCA,
+        ["verify-full"] = SslMode.VerifyFull,
+    };
 
     private readonly NpgsqlDataSource database;
     private readonly string training;
-    private readonly IPAddress address;
 
-    private PostgresStore(NpgsqlDataSource database, string training, string folder, IPAddress address)
+    private PostgresStore(StateUrl url, FederatedServerOptions options) : base(url, options)
     {
-        (this.database, this.training, this.address) = (database, training, address);
-        Folder = Path.GetFullPath(folder);
+        NpgsqlConnectionStringBuilder settings = SettingsOf(url);
+        database = NpgsqlDataSource.Create(settings);
+        training = url.Path.Split('/', 2) is [_, { Length: > 0 } name] ? name : "training";
+        if (settings.SslMode < SslMode.Require) WarnOfPlainText("add ?sslmode=verify-full to the URL");
     }
 
-    public override string Folder { get; }
-
-    /// <summary>Connects, and makes the table if there is none.</summary>
-    /// <param name="state">As <c>postgres://user@host:5432/database/name</c>; the name keeps trainings apart that share the table.</param>
-    /// <param name="folder">For what people and devices read.</param>
-    /// <param name="address">Where other silos reach this one.</param>
-    /// <exception cref="FederatedException">The server was not reached, or has refused.</exception>
-    public static async Task<PostgresStore> ConnectAsync(string state, string folder, IPAddress address)
+    /// <summary>Converts a URL to connection settings. As in libpq, a parameter overrides its environment variable.</summary>
+    /// <exception cref="FederatedException">The database is missing, or a parameter is unsupported or invalid.</exception>
+    public static NpgsqlConnectionStringBuilder SettingsOf(StateUrl url)
     {
-        if (!Uri.TryCreate(state, UriKind.Absolute, out Uri? server) || server.Host.Length == 0
-            || server.UserInfo.Contains(':', StringComparison.Ordinal)
-            || server.AbsolutePath.Trim('/').Split('/', 2) is not [{ Length: > 0 } name, .. var rest])
+        url.AllowOnly("sslmode", "sslrootcert", "sslcert", "sslkey", "channel_binding", "application_name");
+        if (url.Path.Length == 0)
         {
-            throw new FederatedException(
-                "the state in PostgreSQL has no address that can be read: give postgres://USER@HOST:PORT/DATABASE/NAME, and the password "
-                + "in PGPASSWORD or ~/.pgpass");
+            throw new FederatedException($"the URL of the coordinator's state names no database: use {StateUrl.Forms}");
         }
 
-        var settings = new NpgsqlConnectionStringBuilder
+        string? authority = Setting("sslrootcert", "PGSSLROOTCERT");
+        bool usesSystemRoots = authority == "system";
+        SslMode mode = Choose("sslmode", "PGSSLMODE", SslModes, usesSystemRoots ? SslMode.VerifyFull : SslMode.Prefer);
+        return new NpgsqlConnectionStringBuilder
         {
-            Host = server.Host,
-            Port = server.IsDefaultPort ? 5432 : server.Port,
-            Username = server.UserInfo.Length > 0 ? Uri.UnescapeDataString(server.UserInfo) : Environment.UserName,
-            Database = name,
+            Host = url.Host,
+            Port = url.Port,
+            Username = url.User ?? Environment.UserName,
+            Database = Uri.UnescapeDataString(url.Path.Split('/')[0]),
+            // libpq verifies the issuer under "require" if a root certificate is given, and Npgsql does not.
+            SslMode = mode == SslMode.Require && authority is not null ? SslMode.VerifyCA : mode,
+            RootCertificate = usesSystemRoots ? null : authority,
+            SslCertificate = url["sslcert"],
+            SslKey = url["sslkey"],
+            ChannelBinding = Choose(
+                "channel_binding", "PGCHANNELBINDING",
+                Enum.GetValues<ChannelBinding>().ToDictionary(static one => one.ToString().ToLowerInvariant()), ChannelBinding.Prefer),
+            ApplicationName = url["application_name"],
         };
-        var database = NpgsqlDataSource.Create(settings);
+
+        string? Setting(string parameter, string variable) =>
+            url[parameter] ?? (Environment.GetEnvironmentVariable(variable) is { Length: > 0 } value ? value : null);
+
+        T Choose<T>(string parameter, string variable, Dictionary<string, T> choices, T usual) =>
+            Setting(parameter, variable) is not { } text ? usual
+            : choices.TryGetValue(text, out T? choice) ? choice
+            : throw new FederatedException(
+                $"{(url[parameter] is null ? variable : parameter)} is '{text}'; choose one of: {string.Join(", ", choices.Keys)}");
+    }
+
+    /// <summary>Connects, and creates the table if it is missing. The path's second part keeps training runs apart.</summary>
+    /// <exception cref="FederatedException">The server is unreachable or untrusted, or it refused the credentials.</exception>
+    public static async Task<PostgresStore> ConnectAsync(StateUrl url, FederatedServerOptions options)
+    {
+        var store = new PostgresStore(url, options);
         try
         {
-            // Two that begin at once would both see none.
-            await using NpgsqlCommand create = database.CreateCommand(
+            // Without the lock, two processes that start at once would both try to create it.
+            await using NpgsqlCommand create = store.database.CreateCommand(
                 """
                 SELECT pg_advisory_xact_lock(hashtext('skein_federated'));
                 CREATE TABLE IF NOT EXISTS skein_federated
                     (training text, name text, content bytea NOT NULL, version bigint NOT NULL, PRIMARY KEY (training, name));
                 """);
             await create.ExecuteNonQueryAsync().ConfigureAwait(false);
-            return new PostgresStore(database, rest is [{ Length: > 0 } given] ? given : "training", folder, address);
+            return store;
         }
-        catch (NpgsqlException error)
+        catch (Exception error) when (IsFailure(error))
         {
-            await database.DisposeAsync().ConfigureAwait(false);
-            throw new FederatedException($"the PostgreSQL server at {server.Host}:{settings.Port} cannot be used: {error.Message}", error);
+            store.Dispose();
+            string cause = error.InnerException is null ? "" : $" ({error.GetBaseException().Message})";
+            throw new FederatedException($"cannot use {url.Server}: {error.Message}{cause}", error);
         }
     }
 
     public override async Task<byte[]?> ReadAsync(string name) => (await ReadVersionAsync(name).ConfigureAwait(false))?.Content;
 
-    public override async Task<(byte[] Content, long Version)?> ReadVersionAsync(string name)
-    {
-        await using NpgsqlCommand command = Command("SELECT content, version FROM skein_federated WHERE training = $1 AND name = $2", name);
-        await using NpgsqlDataReader reader = await command.ExecuteReaderAsync().ConfigureAwait(false);
-        return await reader.ReadAsync().ConfigureAwait(false) ? (reader.GetFieldValue<byte[]>(0), reader.GetInt64(1)) : null;
-    }
+    public override Task<(byte[] Content, long Version)?> ReadVersionAsync(string name) => QueryAsync<(byte[], long)>(
+        "SELECT content, version FROM skein_federated WHERE training = $1 AND name = $2", [name],
+        static row => (row.GetFieldValue<byte[]>(0), row.GetInt64(1)));
 
-    public override async Task<long?> ReplaceAsync(string name, byte[] content, long? version)
-    {
-        await using NpgsqlCommand command = version is { } known
-            ? Command(
-                "UPDATE skein_federated SET content = $3, version = version + 1 WHERE training = $1 AND name = $2 AND version = $4 "
-                + "RETURNING version",
-                name, content, known)
-            : Command(
-                "INSERT INTO skein_federated VALUES ($1, $2, $3, 1) ON CONFLICT DO NOTHING RETURNING version", name, content);
-        return (long?)await command.ExecuteScalarAsync().ConfigureAwait(false);
-    }
+    public override Task<long?> ReplaceAsync(string name, byte[] content, long? version) => version is { } known
+        ? ChangeAsync(
+            "UPDATE skein_federated SET content = $3, version = version + 1 WHERE training = $1 AND name = $2 AND version = $4",
+            name, content, known)
+        : ChangeAsync("INSERT INTO skein_federated VALUES ($1, $2, $3, 1) ON CONFLICT DO NOTHING", name, content);
 
-    public override async Task WriteAsync(string name, ReadOnlyMemory<byte> content)
-    {
-        await using NpgsqlCommand command = Command(
+    public override Task WriteAsync(string name, ReadOnlyMemory<byte> content) => content.Length > LargestValue
+        ? throw new IOException($"{name} has {content.Length} bytes, above PostgreSQL's limit of 1 GB per value: use --updates")
+        : ChangeAsync(
             "INSERT INTO skein_federated VALUES ($1, $2, $3, 1) ON CONFLICT (training, name) "
             + "DO UPDATE SET content = EXCLUDED.content, version = skein_federated.version + 1",
             name, content);
-        await command.ExecuteNonQueryAsync().ConfigureAwait(false);
-    }
 
     public override async Task<byte[]> AddAsync(string name, byte[] content)
     {
@@ -104,26 +122,42 @@ internal sealed class PostgresStore : CoordinatorStore
         return (await ReadAsync(name).ConfigureAwait(false))!;
     }
 
-    public override async Task DeleteAsync(string name)
-    {
-        await using NpgsqlCommand command = Command("DELETE FROM skein_federated WHERE training = $1 AND name = $2", name);
-        await command.ExecuteNonQueryAsync().ConfigureAwait(false);
-    }
+    public override Task DeleteAsync(string name) => ChangeAsync("DELETE FROM skein_federated WHERE training = $1 AND name = $2", name);
 
-    public override void Configure(ISiloBuilder silo)
+    public override void Configure(ISiloBuilder silo, SiloEndpoint endpoint)
     {
-        silo.Configure<ClusterOptions>(cluster => cluster.ClusterId = cluster.ServiceId = $"skein-federated/{training}");
-        ConfigureOneOfSeveral(silo, address);
+        ConfigureCluster(silo, $"skein-federated/{training}");
+        endpoint.Configure(silo);
         silo.Services.AddSingleton<IMembershipTable>(new StoredMembership(this));
         silo.Services.AddGrainStorage(ProviderConstants.DEFAULT_STORAGE_PROVIDER_NAME, (_, _) => new GrainStates(this));
     }
 
     public override void Dispose() => database.Dispose();
 
-    private NpgsqlCommand Command(string text, string name, params ReadOnlySpan<object> values)
+    private static bool IsFailure(Exception error) =>
+        error is NpgsqlException or IOException or System.Net.Sockets.SocketException or TimeoutException;
+
+    /// <summary>Changes one row, and returns its version; null if no row was changed.</summary>
+    private Task<long?> ChangeAsync(string statement, params object[] values) =>
+        QueryAsync($"{statement} RETURNING version", values, static row => row.GetInt64(0));
+
+    private async Task<T?> QueryAsync<T>(string text, object[] values, Func<NpgsqlDataReader, T> read)
+        where T : struct
     {
-        NpgsqlCommand command = database.CreateCommand(text);
-        foreach (object value in (object[])[training, name, .. values]) command.Parameters.Add(new NpgsqlParameter { Value = value });
-        return command;
+        try
+        {
+            await using NpgsqlCommand command = database.CreateCommand(text);
+            foreach (object value in values.Prepend(training)) command.Parameters.Add(new NpgsqlParameter { Value = value });
+            await using NpgsqlDataReader reader = await command.ExecuteReaderAsync().ConfigureAwait(false);
+            T? result = await reader.ReadAsync().ConfigureAwait(false) ? read(reader) : null;
+            // The row arrives before the commit, which can still fail.
+            await reader.NextResultAsync().ConfigureAwait(false);
+            return result;
+        }
+        catch (Exception error) when (IsFailure(error))
+        {
+            // Without the inner error, whose type Orleans cannot send to another silo.
+            throw new IOException($"a request to {Server} failed: {error.GetBaseException().Message}");
+        }
     }
 }

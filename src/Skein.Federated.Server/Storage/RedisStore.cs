@@ -1,98 +1,178 @@
-using System.Net;
+using System.Security.Cryptography;
 using System.Text.Json;
 using Microsoft.Extensions.Hosting;
-using Orleans.Configuration;
 using Orleans.Storage;
 using StackExchange.Redis;
 
 namespace Skein.Federated.Server.Storage;
 
 /// <summary>
-/// A Redis server, for a coordinator of several processes. What is written there is as durable as its configuration makes it
-/// (<c>appendfsync always</c>).
+/// Keeps the state in Redis. Writes are as durable as the server's configuration makes them (<c>appendfsync always</c>).
 /// </summary>
-internal sealed class RedisStore : CoordinatorStore
+internal sealed class RedisStore : DatabaseStore
 {
-    /// <summary>The beginning of a state's address in Redis.</summary>
-    public const string Scheme = "redis://";
+    // A Redis string holds at most 512 MB, and one long command delays all others. Larger values are lists of such parts.
+    private const int PartBytes = 8 << 20;
 
-    private readonly ConfigurationOptions options;
+    private static readonly TimeSpan CommandTimeout = TimeSpan.FromSeconds(25);
+    private static readonly TimeSpan AbandonedUploadLifetime = TimeSpan.FromHours(1);
+
+    private readonly ConfigurationOptions settings;
     private readonly ConnectionMultiplexer connection;
-    private readonly string name;
-    private readonly IPAddress address;
+    private readonly string training;
 
-    private RedisStore(ConfigurationOptions options, ConnectionMultiplexer connection, string name, string folder, IPAddress address)
+    private RedisStore(StateUrl url, FederatedServerOptions options, ConfigurationOptions settings, ConnectionMultiplexer connection)
+        : base(url, options)
     {
-        (this.options, this.connection, this.name, this.address) = (options, connection, name, address);
-        Folder = Path.GetFullPath(folder);
+        (this.settings, this.connection) = (settings, connection);
+        training = $"skein-federated/{(url.Path.Length > 0 ? url.Path : "training")}";
+        if (!settings.Ssl) WarnOfPlainText("use rediss://");
     }
 
-    public override string Folder { get; }
+    private IDatabase Database => connection.GetDatabase();
 
-    /// <summary>Connects.</summary>
-    /// <param name="state">As <c>redis://host:6379/name</c>; the name keeps trainings apart that share the server.</param>
-    /// <param name="password">The server's; null for none.</param>
-    /// <param name="folder">For what people and devices read.</param>
-    /// <param name="address">Where other silos reach this one.</param>
-    /// <exception cref="FederatedException">The server was not reached, or refused the password.</exception>
-    public static async Task<RedisStore> ConnectAsync(string state, string? password, string folder, IPAddress address)
+    /// <summary>Converts a URL to connection settings. The TLS parameters have the names that redis-py gives them.</summary>
+    /// <exception cref="FederatedException">A parameter is unsupported, or a certificate cannot be read.</exception>
+    public static ConfigurationOptions SettingsOf(StateUrl url, string? password)
     {
-        if (!Uri.TryCreate(state, UriKind.Absolute, out Uri? server) || server.Host.Length == 0 || server.UserInfo.Length > 0)
+        var settings = new ConfigurationOptions
         {
-            throw new FederatedException(
-                "the state in Redis has no address that can be read: give redis://HOST:PORT/NAME, and a password in SKEIN_REDIS_PASSWORD");
-        }
-
-        var options = new ConfigurationOptions
-        {
-            EndPoints = { { server.Host, server.IsDefaultPort ? 6379 : server.Port } },
+            EndPoints = { { url.Host, url.Port } },
+            User = url.User,
             Password = password,
             AbortOnConnectFail = true,
+            AsyncTimeout = (int)CommandTimeout.TotalMilliseconds,
+            IncludeDetailInExceptions = false,
         };
-        string name = server.AbsolutePath.Trim('/') is { Length: > 0 } given ? given : "training";
+        if (url.Scheme == "redis")
+        {
+            url.AllowOnly();
+            return settings;
+        }
+
+        url.AllowOnly("ssl_ca_certs", "ssl_certfile", "ssl_keyfile");
+        (settings.Ssl, settings.SslHost, settings.CheckCertificateRevocation) = (true, url.Host, false);
         try
         {
-            ConnectionMultiplexer connection = await ConnectionMultiplexer.ConnectAsync(options).ConfigureAwait(false);
-            return new RedisStore(options, connection, $"skein-federated/{name}", folder, address);
+            if (url["ssl_ca_certs"] is { } authority) settings.TrustIssuer(authority);
+            if (url["ssl_certfile"] is { } certificate) settings.SetUserPemCertificate(certificate, url["ssl_keyfile"]);
+            return settings;
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException or CryptographicException)
+        {
+            throw new FederatedException($"cannot read ssl_ca_certs, ssl_certfile or ssl_keyfile for {url.Server}: {error.Message}", error);
+        }
+    }
+
+    /// <summary>Connects. The URL's path keeps apart training runs that share the server.</summary>
+    /// <exception cref="FederatedException">The server is unreachable or untrusted, or it refused the credentials.</exception>
+    public static async Task<RedisStore> ConnectAsync(StateUrl url, FederatedServerOptions options)
+    {
+        ConfigurationOptions settings = SettingsOf(url, options.RedisPassword);
+        try
+        {
+            return new RedisStore(url, options, settings, await ConnectionMultiplexer.ConnectAsync(settings).ConfigureAwait(false));
         }
         catch (RedisConnectionException error)
         {
-            // Without the inner error, which may quote the configuration.
+            // The inner error is left out because it may quote the configuration.
             throw new FederatedException(
-                $"the Redis server at {server.Host}:{server.Port} was not reached ({error.FailureType}): "
-                + "check that it runs, and SKEIN_REDIS_PASSWORD");
+                $"cannot connect to {url.Server} ({error.FailureType}): check that it is running, the user and SKEIN_REDIS_PASSWORD"
+                + (settings.Ssl ? ", and that its certificate is trusted (ssl_ca_certs=FILE) and issued for that host" : ""));
         }
     }
 
-    public override async Task<byte[]?> ReadAsync(string name) => await Database.StringGetAsync(KeyOf(name)).ConfigureAwait(false);
+    public override Task<byte[]?> ReadAsync(string name) => RunAsync(async () =>
+    {
+        try
+        {
+            return (byte[]?)await Database.StringGetAsync(KeyOf(name)).ConfigureAwait(false);
+        }
+        catch (RedisServerException error) when (error.Message.StartsWith("WRONGTYPE", StringComparison.Ordinal))
+        {
+            return await ReadPartsAsync(KeyOf(name)).ConfigureAwait(false);
+        }
+    });
 
-    public override Task WriteAsync(string name, ReadOnlyMemory<byte> content) => Database.StringSetAsync(KeyOf(name), content);
+    public override Task WriteAsync(string name, ReadOnlyMemory<byte> content) =>
+        RunAsync(() => content.Length <= PartBytes ? Database.StringSetAsync(KeyOf(name), content) : WritePartsAsync(KeyOf(name), content));
 
     public override async Task<byte[]> AddAsync(string name, byte[] content)
     {
-        await Database.StringSetAsync(KeyOf(name), content, when: When.NotExists).ConfigureAwait(false);
+        await RunAsync(() => Database.StringSetAsync(KeyOf(name), content, when: When.NotExists)).ConfigureAwait(false);
         return (await ReadAsync(name).ConfigureAwait(false))!;
     }
 
-    public override Task DeleteAsync(string name) => Database.KeyDeleteAsync(KeyOf(name));
+    public override Task DeleteAsync(string name) => RunAsync(() => Database.KeyDeleteAsync(KeyOf(name)));
 
-    public override void Configure(ISiloBuilder silo)
+    public override void Configure(ISiloBuilder silo, SiloEndpoint endpoint)
     {
-        silo.Configure<ClusterOptions>(cluster => cluster.ClusterId = cluster.ServiceId = name);
-        ConfigureOneOfSeveral(silo, address);
-        silo.UseRedisClustering(redis => redis.ConfigurationOptions = options);
+        ConfigureCluster(silo, training);
+        endpoint.Configure(silo);
+        silo.UseRedisClustering(redis =>
+        {
+            redis.ConfigurationOptions = settings;
+            redis.CreateMultiplexer = _ => Task.FromResult<(IConnectionMultiplexer, bool)>((connection, true));
+        });
         silo.AddRedisGrainStorageAsDefault(redis =>
         {
-            redis.ConfigurationOptions = options;
+            redis.ConfigurationOptions = settings;
             redis.GrainStorageSerializer = new JsonStates();
         });
     }
 
     public override void Dispose() => connection.Dispose();
 
-    private IDatabase Database => connection.GetDatabase();
+    private async Task<byte[]?> ReadPartsAsync(string key)
+    {
+        long count = await Database.ListLengthAsync(key).ConfigureAwait(false);
+        byte[]? content = null;
+        // The last part gives the length. A part is missing only if the value was deleted meanwhile.
+        for (long index = count - 1; index >= 0; index--)
+        {
+            if ((byte[]?)await Database.ListGetByIndexAsync(key, index).ConfigureAwait(false) is not { } part) return null;
+            content ??= new byte[(index * PartBytes) + part.Length];
+            part.CopyTo(content, index * PartBytes);
+        }
 
-    private string KeyOf(string part) => $"{name}/{part}";
+        return content;
+    }
+
+    private async Task<bool> WritePartsAsync(string key, ReadOnlyMemory<byte> content)
+    {
+        // The braces put both keys into one slot of a Redis Cluster, which RENAME requires.
+        string upload = $"{{{key}}}/{Guid.NewGuid():N}";
+        for (long start = 0; start < content.Length; start += PartBytes)
+        {
+            ReadOnlyMemory<byte> part = content.Slice((int)start, (int)Math.Min(PartBytes, content.Length - start));
+            await Database.ListRightPushAsync(upload, part, start == 0 ? When.Always : When.Exists).ConfigureAwait(false);
+            await Database.KeyExpireAsync(upload, AbandonedUploadLifetime).ConfigureAwait(false);
+        }
+
+        await Database.ScriptEvaluateAsync("redis.call('RENAME', KEYS[1], KEYS[2]); redis.call('PERSIST', KEYS[2])", [upload, key])
+            .ConfigureAwait(false);
+        return true;
+    }
+
+    private async Task<T> RunAsync<T>(Func<Task<T>> command)
+    {
+        try
+        {
+            return await command().ConfigureAwait(false);
+        }
+        catch (Exception error) when (error is RedisException or RedisTimeoutException)
+        {
+            string reason = error switch
+            {
+                RedisConnectionException lost => lost.FailureType.ToString(),
+                RedisTimeoutException => "timeout",
+                _ => error.Message,
+            };
+            throw new IOException($"a request to {Server} failed: {reason}");
+        }
+    }
+
+    private string KeyOf(string part) => $"{training}/{part}";
 
     private sealed class JsonStates : IGrainStorageSerializer
     {

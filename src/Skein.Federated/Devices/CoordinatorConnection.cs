@@ -21,6 +21,11 @@ namespace Skein.Federated.Devices;
 internal sealed class CoordinatorConnection : IDisposable
 {
     private const int PartBytes = 64 << 10;
+
+    // gRPC's default of 4 MB holds the keys of only 30,000 members of a secure sum.
+    private const int LargestMessageBytes = 64 << 20;
+
+    private static readonly TimeSpan WithdrawalTimeout = TimeSpan.FromSeconds(5);
     private static readonly TimeSpan FirstPause = TimeSpan.FromMilliseconds(100);
     private static readonly TimeSpan LongestPause = TimeSpan.FromSeconds(30);
 
@@ -35,6 +40,7 @@ internal sealed class CoordinatorConnection : IDisposable
     private readonly GrpcChannel channel;
     private readonly Federation.FederationClient calls;
     private readonly Stopwatch sinceAnswer = Stopwatch.StartNew();
+    private readonly string session = Guid.NewGuid().ToString("N");
 
     public CoordinatorConnection(FederatedClientOptions options, DeviceState state)
     {
@@ -58,7 +64,9 @@ internal sealed class CoordinatorConnection : IDisposable
                 (_, presented, _, _) => presented is not null && presented.GetRawCertData().AsSpan().SequenceEqual(expected);
         }
 
-        channel = GrpcChannel.ForAddress(options.Server, new GrpcChannelOptions { HttpHandler = handler, DisposeHttpClient = true });
+        channel = GrpcChannel.ForAddress(
+            options.Server,
+            new GrpcChannelOptions { HttpHandler = handler, DisposeHttpClient = true, MaxReceiveMessageSize = LargestMessageBytes });
         calls = new Federation.FederationClient(channel);
     }
 
@@ -71,15 +79,44 @@ internal sealed class CoordinatorConnection : IDisposable
         {
             EnrolmentToken = ReadFile(options.TokenFile, "enrolment token").Trim(),
             Secret = state.Identity.Secret,
-            Name = Environment.MachineName,
+            Name = options.Name ?? Environment.MachineName,
             SigningKey = ByteString.CopyFrom(signer.PublicKey.Span),
         };
         if (options.Client is { } client) request.Client = client;
         EnrolReply reply = await AskAsync(
-            limit => calls.EnrolAsync(request, deadline: Deadline, cancellationToken: limit).ResponseAsync, cancellationToken)
+            limit => calls.EnrolAsync(request, Headers, Deadline, limit).ResponseAsync, cancellationToken)
             .ConfigureAwait(false);
         state.Publish(reply.Client, signer);
         state.Identity = state.Identity with { Client = reply.Client };
+    }
+
+    /// <summary>Starts this process's session, which ends any other with the same identity.</summary>
+    /// <exception cref="FederatedException">The coordinator's model differs; the message names the tensor.</exception>
+    public async Task JoinAsync(ModelSignature model, bool hasOwnData, CancellationToken cancellationToken)
+    {
+        var request = new JoinRequest { Model = model.Digest, HasOwnData = hasOwnData };
+        if (options.Name is { } name) request.Name = name;
+        try
+        {
+            JoinReply reply = await AskAsync(limit => calls.JoinAsync(request, Headers, Deadline, limit).ResponseAsync, cancellationToken)
+                .ConfigureAwait(false);
+            if (reply.Expected is not { } expected) return;
+            throw new FederatedException(
+                $"this device's model differs from that of the coordinator at {options.Server}: {model.DifferenceFrom(expected)}; "
+                + "use the same architecture and the same frozen weights on both");
+        }
+        catch (FederatedException error) when (error.InnerException is RpcException { StatusCode: StatusCode.Unimplemented })
+        {
+            options.Logger.LogWarning(
+                "the coordinator at {Server} runs an older version of Skein, which compares only the size of the model", options.Server);
+        }
+    }
+
+    /// <summary>Tells the coordinator, if it answers promptly, not to wait for this device.</summary>
+    public async Task WithdrawAsync()
+    {
+        using var call = calls.WithdrawAsync(new Nothing(), Headers, TimeProvider.System.GetUtcNow().UtcDateTime + WithdrawalTimeout);
+        await ((Task)call.ResponseAsync).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
     }
 
     /// <summary>Waits for something to do.</summary>
@@ -98,15 +135,24 @@ internal sealed class CoordinatorConnection : IDisposable
     }
 
     /// <summary>Lets the coordinator notice when this process ends, until the work has ended in whatever way.</summary>
-    public async Task AttendAsync(Task work)
+    /// <param name="work">The device's work for a round.</param>
+    /// <param name="finished">Cancelled if the last round ends meanwhile.</param>
+    public async Task AttendAsync(Task work, CancellationTokenSource? finished = null)
     {
         while (!work.IsCompleted)
         {
             using AsyncServerStreamingCall<Nothing> call = calls.Attend(new AttendRequest(), Headers);
-            await Task.WhenAny(work, PauseAfterAsync(call.ResponseStream.MoveNext())).ConfigureAwait(false);
+            Task<bool> notice = call.ResponseStream.MoveNext();
+            await Task.WhenAny(work, notice).ConfigureAwait(false);
+            if (finished is not null && notice.IsCompletedSuccessfully && await notice.ConfigureAwait(false))
+            {
+                await finished.CancelAsync().ConfigureAwait(false);
+            }
+
+            await Task.WhenAny(work, PauseAfterAsync(notice)).ConfigureAwait(false);
         }
 
-        // The work's own calls tell why the line has broken.
+        // The work's own calls report why the connection broke.
         static async Task PauseAfterAsync(Task broken)
         {
             await broken.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
@@ -205,7 +251,7 @@ internal sealed class CoordinatorConnection : IDisposable
 
     private static DateTime Deadline => TimeProvider.System.GetUtcNow().UtcDateTime + Silence;
 
-    private Metadata Headers => new() { { "authorization", $"Bearer {state.Identity.Token}" } };
+    private Metadata Headers => new() { { "authorization", $"Bearer {state.Identity.Token}" }, { "skein-session", session } };
 
     private async Task<UpdateReply> UploadAsync(Update update, long offset, FileStream change, CancellationToken cancellationToken)
     {
@@ -277,6 +323,12 @@ internal sealed class CoordinatorConnection : IDisposable
             return options.ServerCertificate is { } path
                 ? $"{options.Server} does not have the certificate in {path}: copy server.crt again, if it is the right one"
                 : $"the certificate of {options.Server} is not trusted here ({cause.Message}): give the coordinator's server.crt";
+        }
+
+        // Proxies use the same status for rate limits, which do pass.
+        if (error.StatusCode == StatusCode.ResourceExhausted && error.Status.Detail.Contains("message size", StringComparison.Ordinal))
+        {
+            return $"a message to or from {options.Server} exceeds gRPC's size limit: use fewer clients per round";
         }
 
         return error.StatusCode is StatusCode.InvalidArgument or StatusCode.FailedPrecondition or StatusCode.Unauthenticated

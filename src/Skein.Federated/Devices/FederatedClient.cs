@@ -23,12 +23,17 @@ public sealed class FederatedClient : IDisposable
 {
     private readonly Dataset<(Tensor Features, Tensor Labels)> data;
     private readonly IReadOnlyList<int> samples;
+    private readonly bool hasOwnData;
+    private readonly Func<Tensor, Tensor, Tensor> loss;
     private readonly FederatedClientOptions options;
     private readonly ClientModel global;
     private readonly WorkerThreads thread;
 
     /// <summary>A client; it takes the model over, and the data stay the caller's.</summary>
-    /// <param name="model">The coordinator's model, on the CPU and in float32; whatever its parameters are.</param>
+    /// <param name="model">
+    /// The coordinator's architecture, on the CPU and in float32. Trainable parameters are overwritten; frozen parameters and buffers must
+    /// equal the coordinator's.
+    /// </param>
     /// <param name="loss">Maps outputs and labels to the mean loss over the batch's samples.</param>
     /// <param name="data">The device's own samples.</param>
     /// <param name="options">How it reaches the coordinator.</param>
@@ -42,7 +47,7 @@ public sealed class FederatedClient : IDisposable
         ArgumentNullException.ThrowIfNull(loss);
         ArgumentNullException.ThrowIfNull(data);
         ArgumentNullException.ThrowIfNull(options);
-        (Model, this.data, this.options) = (model, data, options);
+        (Model, this.loss, this.data, this.options, hasOwnData) = (model, loss, data, options, samples is null);
         this.samples = samples ?? [.. Enumerable.Range(0, data.Count)];
         global = new ClientModel(model, loss);
         global.CheckLayers();
@@ -69,15 +74,43 @@ public sealed class FederatedClient : IDisposable
 
     /// <summary>Takes part until the coordinator has no more rounds.</summary>
     /// <returns>In how many rounds its update has counted.</returns>
-    /// <exception cref="FederatedException">The coordinator refuses the device or its update, or was away for too long.</exception>
+    /// <exception cref="FederatedException">
+    /// The data do not fit the model, the model differs from the coordinator's, another process has joined with this device's identity, or
+    /// the coordinator refuses the device or its update or stays unreachable.
+    /// </exception>
     public async Task<int> RunAsync(CancellationToken cancellationToken = default)
     {
+        await thread.RunAsync(1, (_, _) => CheckData(), cancellationToken).ConfigureAwait(false);
         using var state = new DeviceState(options.StateDirectory);
         var policy = new PolicyGuard(options, state);
         Epsilon = policy.Epsilon;
         using var coordinator = new CoordinatorConnection(options, state);
         await coordinator.EnrolAsync(cancellationToken).ConfigureAwait(false);
         Client = state.Identity.Client;
+        await coordinator.JoinAsync(new ModelSignature(Model), hasOwnData, cancellationToken).ConfigureAwait(false);
+        try
+        {
+            return await RunRoundsAsync(coordinator, state, policy, cancellationToken).ConfigureAwait(false);
+        }
+        catch (Exception error) when (error is not OperationCanceledException)
+        {
+            await coordinator.WithdrawAsync().ConfigureAwait(false);
+            throw;
+        }
+    }
+
+    /// <summary>Frees the model.</summary>
+    public void Dispose() => thread.Dispose();
+
+    private void CheckData()
+    {
+        DataCheck.Run(Model, loss, data, samples, "the training data");
+        if (TestData is { } test) DataCheck.Run(Model, loss, test, TestSamples ?? Enumerable.Range(0, test.Count), "the test data");
+    }
+
+    private async Task<int> RunRoundsAsync(
+        CoordinatorConnection coordinator, DeviceState state, PolicyGuard policy, CancellationToken cancellationToken)
+    {
         // From before this process began.
         int accepted = await DeliverAsync(coordinator, state, cancellationToken).ConfigureAwait(false) ? 1 : 0;
         int left = 0;
@@ -102,27 +135,34 @@ public sealed class FederatedClient : IDisposable
             policy.Approve(task.Training);
             Epsilon = policy.Epsilon;
             isHidden = task.Training.Protection is not null;
-            Task<bool> work = TakePartAsync(task.Training, coordinator, state, cancellationToken);
-            await coordinator.AttendAsync(work).ConfigureAwait(false);
+            using var training = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
+            Task<bool> work = TakePartAsync(task.Training, coordinator, state, training.Token, cancellationToken);
+            await coordinator.AttendAsync(work, training).ConfigureAwait(false);
             if (await work.ConfigureAwait(false)) accepted++;
             else left = task.Training.Round;
         }
     }
 
-    /// <summary>Frees the model.</summary>
-    public void Dispose() => thread.Dispose();
-
-    /// <summary>Does the device's part in a round.</summary>
+    /// <summary>Does the device's part in a round. The token <c>finished</c> stops the training, but not a delivery.</summary>
     /// <returns>Whether its update counts.</returns>
     private async Task<bool> TakePartAsync(
-        TrainingTask task, CoordinatorConnection coordinator, DeviceState state, CancellationToken cancellationToken)
+        TrainingTask task, CoordinatorConnection coordinator, DeviceState state, CancellationToken finished,
+        CancellationToken cancellationToken)
     {
-        if (await TrainAsync(task, coordinator, state.Identity.Client!.Value, cancellationToken).ConfigureAwait(false) is not { } trained)
+        (ClientUpdate, Update)? trained;
+        try
         {
+            trained = await TrainAsync(task, coordinator, state.Identity.Client!.Value, finished).ConfigureAwait(false);
+        }
+        catch (OperationCanceledException) when (!cancellationToken.IsCancellationRequested && finished.IsCancellationRequested)
+        {
+            options.Logger.LogWarning("the last round ended before this client finished training for round {Round}", task.Round);
             return false;
         }
 
-        (ClientUpdate update, Update message) = trained;
+        if (trained is null) return false;
+        (ClientUpdate update, Update message) = trained.Value;
+        if (task.HasMaxWeight) update = update with { Samples = Math.Min(update.Samples, task.MaxWeight) };
         UpdateNoise? noise = task.Protection?.Noise is { } asked ? new UpdateNoise(asked.Clip, asked.Multiplier, asked.IsLocal) : null;
         if (task.Protection?.Sum is null)
         {

@@ -37,6 +37,18 @@ public sealed record FederatedClientOptions
     /// <summary>The number of the client of the training that it is to be, from 0; null for the next that is free.</summary>
     public int? Client { get; init; }
 
+    /// <summary>
+    /// The device's name in the coordinator's log, device list and results: 1 to 255 characters, without control characters. Default
+    /// null: the name it last used, or the machine's name at first.
+    /// </summary>
+    public string? Name
+    {
+        get;
+        init => field = value is null || (value.Length is >= 1 and <= 255 && !value.Any(char.IsControl))
+            ? value
+            : throw new ArgumentException("a device's name must have 1 to 255 characters and no control characters", nameof(value));
+    }
+
     /// <summary>The time for which the device goes on trying to reach a coordinator that does not answer. Default: a day.</summary>
     public TimeSpan Patience { get; init; } = TimeSpan.FromDays(1);
 

@@ -137,10 +137,15 @@ internal sealed partial class ClientModel : IDisposable
             (Tensor features, Tensor labels) = data.Gather(batch, CPU);
             Tensor output = model.call(features);
             sum += new Measurement(loss(output, labels).ReadNumber() * batch.Length, batch.Length, 0, 0);
-            // Where labels are no classes there is no accuracy.
-            if (labels.dtype != ScalarType.Int64 || labels.dim() != 1 || output.dim() != 2) continue;
-            bool[] right = output.argmax(1).eq(labels).data<bool>().ToArray();
-            sum += new Measurement(0, 0, right.Count(static one => one), batch.Length);
+            if (Predictions.Of(output, labels, loss) is not { } predicted)
+            {
+                sum += new Measurement(0, 0, 0, 0) { HasOtherLabels = true };
+                continue;
+            }
+
+            // A negative label marks a sample that does not count, like PyTorch's ignore_index.
+            bool[] right = predicted.eq(labels).data<bool>().ToArray();
+            sum += new Measurement(0, 0, right.Count(static one => one), labels.ge(0).sum().item<long>());
             if (!isRight.IsEmpty) right.CopyTo(isRight[start..]);
         }
 

@@ -9,7 +9,10 @@ namespace Skein.Federated;
 public sealed partial class FederatedSimulation
 {
     // The last measurement of the global model, so that measuring it for clients takes no second pass.
-    private (object? Test, int Round, bool[] IsRight) judged;
+    private (object? Test, int Round, bool[]? IsRight) judged;
+
+    /// <summary>The clients that <see cref="MeasureClientsAsync"/> measures, in the order of its results.</summary>
+    public IReadOnlyList<int> MeasuredClients => [.. Spread(clients.Count, personal is null ? 10_000 : 100)];
 
     /// <summary>Measures the global model on data that no client has.</summary>
     public async Task<EvaluationReport> EvaluateAsync(
@@ -35,8 +38,7 @@ public sealed partial class FederatedSimulation
         InMemoryDataset test, IReadOnlyList<IReadOnlyList<int>>? samples = null, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(test);
-        int[] measured = [.. Spread(clients.Count, personal is null ? 10_000 : 100)];
-        return await AccuraciesOfAsync(measured, test, samples, cancellationToken).ConfigureAwait(false);
+        return await AccuraciesOfAsync([.. MeasuredClients], test, samples, cancellationToken).ConfigureAwait(false);
     }
 
     /// <summary>
@@ -74,8 +76,9 @@ public sealed partial class FederatedSimulation
         await Threads.RunAsync(
             pieces.Length, (model, piece) => found[piece] = model.Measure(parameters, test, pieces[piece], isRight.AsSpan(piece * Piece)),
             cancellationToken).ConfigureAwait(false);
-        judged = (test, Rounds, isRight);
-        return found.Aggregate(static (left, right) => left + right);
+        Measurement sum = found.Aggregate(static (left, right) => left + right);
+        judged = (test, Rounds, sum.Accuracy is null ? null : isRight);
+        return sum;
     }
 
     private async Task<double[]?> AccuraciesOfAsync(
@@ -84,13 +87,9 @@ public sealed partial class FederatedSimulation
         if (test.Labels.dtype != ScalarType.Int64 || test.Labels.dim() != 1) return null;
         long[] all = [.. Enumerable.Range(0, test.Count).Select(static sample => (long)sample)];
         long[] classes = test.Labels.data<long>().ToArray();
-        Verdicts? common = null;
-        if (personal is null)
-        {
-            if (judged.Test != test || judged.Round != Rounds) await JudgeAsync(test, cancellationToken).ConfigureAwait(false);
-            common = new Verdicts(judged.IsRight, classes);
-        }
-
+        if (judged.Test != test || judged.Round != Rounds) await JudgeAsync(test, cancellationToken).ConfigureAwait(false);
+        if (judged.IsRight is null) return null;
+        Verdicts? common = personal is null ? new Verdicts(judged.IsRight, classes) : null;
         var accuracies = new double[measured.Length];
         await Threads.RunAsync(accuracies.Length, Measure, cancellationToken).ConfigureAwait(false);
         return accuracies;

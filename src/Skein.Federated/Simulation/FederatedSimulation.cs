@@ -155,6 +155,18 @@ public sealed partial class FederatedSimulation : IDisposable
     /// <summary>The compression of the model sent to the clients, by a method that keeps every value. Null: none.</summary>
     public CompressionSpec? ModelCompression { get; init; }
 
+    /// <summary>
+    /// The largest weight of one client's update, in samples, 1 or more. A client with more samples trains on all of them but is weighted
+    /// as if it had this many. Default null: no cap.
+    /// </summary>
+    public int? MaxClientWeight
+    {
+        get;
+        init => field = value is null or >= 1
+            ? value
+            : throw new ArgumentOutOfRangeException(nameof(value), $"{nameof(MaxClientWeight)} must be at least 1, but is {value}");
+    }
+
     /// <summary>The seed of client selection and sample order. Default 0.</summary>
     public long Seed { get; init; }
 
@@ -255,7 +267,8 @@ public sealed partial class FederatedSimulation : IDisposable
             (int client, float[] begin, int staleness) = arrivals[index];
             ClientUpdate update = personal?.Train(client, begin, Strategy, Learn) ?? Learn(begin, begin, Strategy);
             double weight = Profiles?.Invoke(client).Weight ?? 1;
-            update = update with { Samples = (int)Math.Round(CountOf(client) / weight), Staleness = staleness };
+            double capped = Math.Min(CountOf(client), MaxClientWeight ?? int.MaxValue);
+            update = update with { Samples = (int)Math.Round(capped / weight), Staleness = staleness };
             // What is no number is not compressed, so that the strategy refuses it.
             if (uplink is not null && Math.Abs(TensorPrimitives.MaxMagnitude(update.Change.Span)) < FixedPointSum.Limit)
             {

@@ -5,11 +5,13 @@ namespace Skein.Federated;
 /// <param name="classes">For each its class.</param>
 internal sealed class Verdicts(bool[] isRight, long[] classes)
 {
-    private readonly Dictionary<long, double> shares = classes.Zip(isRight).GroupBy(static sample => sample.First)
+    private readonly Dictionary<long, double> shares = classes.Zip(isRight).Where(static sample => sample.First >= 0)
+        .GroupBy(static sample => sample.First)
         .ToDictionary(static one => one.Key, static one => one.Average(static sample => sample.Second ? 1.0 : 0));
 
     /// <summary>Returns the share of some of the samples, one or more, about which it was right.</summary>
-    public double AccuracyOf(IReadOnlyList<int> samples) => samples.Average(sample => isRight[sample] ? 1.0 : 0);
+    public double AccuracyOf(IReadOnlyList<int> samples) =>
+        samples.Where(sample => classes[sample] >= 0).Select(sample => isRight[sample] ? 1.0 : 0).DefaultIfEmpty(double.NaN).Average();
 
     /// <summary>
     /// Returns the accuracy to be expected where classes are as frequent as among these; NaN where the test samples have none of them.

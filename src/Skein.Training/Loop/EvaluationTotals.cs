@@ -45,7 +45,8 @@ internal sealed class EvaluationTotals
     /// </summary>
     public void Classify(Tensor output, Tensor labels)
     {
-        if (labels.dtype != ScalarType.Int64 || labels.dim() != 1 || output.dim() != 2)
+        // The largest of one output would always be class 0.
+        if (labels.dtype != ScalarType.Int64 || labels.dim() != 1 || output.shape is not [_, > 1])
         {
             hasOthers = true;
             return;

@@ -1,0 +1,44 @@
+using Skein.Federated.Server.Storage;
+
+namespace Skein.Federated.Server;
+
+/// <summary>Checks a coordinator's options against what its network and its store can handle.</summary>
+internal static class CoordinatorLimits
+{
+    // A round's roster takes up to 200 bytes per client in one message, between silos (100 MB) and to devices (64 MB).
+    private const int MostClientsPerRound = 250_000;
+
+    /// <exception cref="ArgumentException">A number is out of range.</exception>
+    /// <exception cref="FederatedException">The state's URL is invalid.</exception>
+    public static void Check(FederatedServerOptions options)
+    {
+        double perRound = Math.Max(options.MinimumClients, options.Clients * Math.Min(1, options.Fraction * options.OverSelection));
+        string? problem = options switch
+        {
+            { MaxClientWeight: < 1 } => $"the maximum client weight must be at least 1, but is {options.MaxClientWeight}",
+            { SiloPort: < 0 or > ushort.MaxValue } => $"the silo port must be from 0 to {ushort.MaxValue}, but is {options.SiloPort}",
+            { SiloAddress: { } address } when SiloEndpoint.IsWildcard(address) =>
+                $"the silo address is {address}, which other processes cannot connect to: give one address of this host",
+            _ when perRound > MostClientsPerRound =>
+                $"a round would have {perRound:0} clients, and the limit is {MostClientsPerRound}: lower the fraction of clients per round",
+            _ => null,
+        };
+        if (problem is not null) throw new ArgumentException(problem, nameof(options));
+        if (StateUrl.Parse(options.State) is not { } url) return;
+        if (url.IsRedis) RedisStore.SettingsOf(url, options.RedisPassword);
+        else PostgresStore.SettingsOf(url);
+    }
+
+    /// <exception cref="FederatedException">One update of a model with that many trainable parameters is too large.</exception>
+    public static void CheckModel(long parameters, FederatedServerOptions options)
+    {
+        long bytes = options.SecureAggregation ? sizeof(long) * (parameters + 1) : sizeof(float) * parameters;
+        string size = $"an update of this model ({parameters} trainable parameters) has {bytes} bytes";
+        if (bytes > Array.MaxLength) throw new FederatedException($"{size}, and the limit is 2 GiB: freeze some parameters");
+        if (bytes > PostgresStore.LargestValue && options.Updates is null && StateUrl.Parse(options.State) is { IsRedis: false })
+        {
+            throw new FederatedException(
+                $"{size}, above PostgreSQL's limit of 1 GB per value: keep updates in a folder or bucket (--updates)");
+        }
+    }
+}

@@ -1,0 +1,109 @@
+using Grpc.Core;
+using Microsoft.AspNetCore.Connections.Features;
+using Microsoft.Extensions.Logging;
+using Skein.Federated.Devices;
+using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Server.Grains;
+
+namespace Skein.Federated.Server.FrontEnd;
+
+/// <summary>Authenticates devices, and admits one process per identity whose model matches the coordinator's. Thread-safe.</summary>
+internal sealed class DeviceSessions(IGrainFactory grains, ModelSignature model, FinalDelivery delivery, FederatedServerOptions options)
+{
+    /// <summary>The length limit of a device's name and secret.</summary>
+    public const int LongestName = 255;
+
+    /// <summary>The header with the ID of a session.</summary>
+    public const string SessionHeader = "skein-session";
+
+    private int hasReportedOldDevice;
+
+    /// <summary>Returns the client that made a call.</summary>
+    /// <exception cref="RpcException">The device is unknown, revoked, superseded, or too old for this training run.</exception>
+    public async Task<int> IdentifyAsync(ServerCallContext context)
+    {
+        string? session = context.RequestHeaders.GetValue(SessionHeader);
+        int client = await AuthenticateAsync(context, session).ConfigureAwait(false);
+        if (session is null) await AdmitOldDeviceAsync(client).ConfigureAwait(false);
+        delivery.See(client, ConnectionOf(context));
+        return client;
+    }
+
+    /// <summary>Starts a device's session, or replies with the model that it should have.</summary>
+    public async Task<JoinReply> JoinAsync(JoinRequest request, ServerCallContext context)
+    {
+        int client = await AuthenticateAsync(context, session: null).ConfigureAwait(false);
+        if (context.RequestHeaders.GetValue(SessionHeader) is not { Length: > 0 and <= LongestName } session
+            || request.Name.Length > LongestName)
+        {
+            throw Reception.Refusal($"joining needs a '{SessionHeader}' header and a name of at most {LongestName} characters");
+        }
+
+        if (request.Model != model.Digest)
+        {
+            await WarnAsync(client, "was refused: its model has other tensor names, shapes or frozen values").ConfigureAwait(false);
+            return new JoinReply { Expected = model.Tensors };
+        }
+
+        if (request.HasOwnData) await grains.GetGrain<IPopulationGrain>(0).NoteOwnDataAsync().ConfigureAwait(false);
+        await grains.GetGrain<IDeviceGrain>(client).BeginSessionAsync(session, request.HasName ? request.Name : null).ConfigureAwait(false);
+        delivery.Join(client, ConnectionOf(context));
+        return new JoinReply();
+    }
+
+    /// <summary>Ends a device's session.</summary>
+    public async Task EndAsync(int client)
+    {
+        await grains.GetGrain<IDeviceGrain>(client).EndSessionAsync().ConfigureAwait(false);
+        delivery.Release(client);
+    }
+
+    /// <summary>Logs a warning that begins with the client's number and name.</summary>
+    public async Task WarnAsync(int client, string text) =>
+        options.Logger.LogWarning("{Client} {Event}", await grains.LabelAsync(client).ConfigureAwait(false), text);
+
+    private async Task<int> AuthenticateAsync(ServerCallContext context, string? session)
+    {
+        string[] words = context.RequestHeaders.GetValue("authorization")?.Split(' ', '.') ?? [];
+        if (words is ["Bearer", var number, var secret] && int.TryParse(number, out int client) && client >= 0)
+        {
+            Credentials credentials = await grains.GetGrain<IDeviceGrain>(client).AuthenticateAsync(secret, session).ConfigureAwait(false);
+            if (credentials == Credentials.Valid) return client;
+            if (credentials == Credentials.Superseded)
+            {
+                await WarnAsync(client, "is a duplicate: two processes use the same identity, and the earlier one was refused")
+                    .ConfigureAwait(false);
+                throw new RpcException(new Status(
+                    StatusCode.FailedPrecondition,
+                    $"another process has joined with the same identity (client {client}), probably from a copy of this device's state "
+                    + "folder: start each device with its own, initially empty folder"));
+            }
+        }
+
+        throw new RpcException(new Status(
+            StatusCode.Unauthenticated,
+            "the device is not known here, or was revoked: enrol it again with the coordinator's enrolment.token and an empty folder"));
+    }
+
+    // Releases without sessions neither prove their frozen values nor cap their own weight.
+    private async Task AdmitOldDeviceAsync(int client)
+    {
+        string? need = model.HasFrozenParameters ? "compare the model's frozen parameters"
+            : options is { SecureAggregation: true, MaxClientWeight: not null } ? "cap its weight in a secure sum"
+            : null;
+        if (need is not null)
+        {
+            string problem = $"runs an older version of Skein, which cannot {need}: upgrade it";
+            await WarnAsync(client, problem).ConfigureAwait(false);
+            throw new RpcException(new Status(StatusCode.FailedPrecondition, $"this device {problem}"));
+        }
+
+        if (Interlocked.Exchange(ref hasReportedOldDevice, 1) != 0) return;
+        await WarnAsync(
+            client, "runs an older version of Skein: for such devices only the model's size is compared, and duplicates are not detected")
+            .ConfigureAwait(false);
+    }
+
+    private static CancellationToken ConnectionOf(ServerCallContext context) =>
+        context.GetHttpContext().Features.Get<IConnectionLifetimeFeature>()!.ConnectionClosed;
+}

@@ -1,0 +1,25 @@
+using Microsoft.Extensions.Logging;
+
+namespace Skein.Federated.Server.FrontEnd;
+
+/// <summary>Turns a fatal error of the silo into an exception. Orleans' own handler would end the whole program. Thread-safe.</summary>
+internal sealed class SiloFailure(ILogger logger) : IFatalErrorHandler
+{
+    private readonly TaskCompletionSource<FederatedException> failure = new(TaskCreationOptions.RunContinuationsAsynchronously);
+
+    /// <summary>Completes with the error once the silo has failed.</summary>
+    public Task<FederatedException> Error => failure.Task;
+
+    public bool IsUnexpected(Exception exception) => true;
+
+    public void OnFatalException(object? sender = null, string? context = null, Exception? exception = null)
+    {
+        var error = new FederatedException(
+            exception is null
+                ? "this coordinator process was declared dead by the others, for example after a pause or a network outage, and has "
+                    + "stopped serving; no state is lost: restart it to rejoin"
+                : $"this coordinator process has failed in {context} ({exception.Message}); no state is lost: restart it",
+            exception);
+        if (failure.TrySetResult(error)) logger.LogError("{Error}", error.Message);
+    }
+}
