@@ -8,7 +8,7 @@ using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server;
 
-/// <summary>Asks a running coordinator about its training and its devices, as the user who runs it. Thread-safe.</summary>
+/// <summary>Queries and administers a running coordinator, as the user who runs it. Thread-safe.</summary>
 public sealed class FederatedOperator : IDisposable
 {
     private static readonly TimeSpan Timeout = TimeSpan.FromSeconds(30);
@@ -16,9 +16,9 @@ public sealed class FederatedOperator : IDisposable
     private readonly string state;
     private readonly HttpClient client;
 
-    /// <summary>Reads how the coordinator with that state is reached.</summary>
+    /// <summary>Reads the coordinator's address and operator key from its folder.</summary>
     /// <param name="state">The folder of <see cref="FederatedServerOptions.State"/>.</param>
-    /// <exception cref="FederatedException">There is none, or it cannot be read.</exception>
+    /// <exception cref="FederatedException">The folder does not contain them, or cannot be read.</exception>
     public FederatedOperator(string state)
     {
         ArgumentNullException.ThrowIfNull(state);
@@ -51,11 +51,11 @@ public sealed class FederatedOperator : IDisposable
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
-            throw new FederatedException($"no coordinator's state is in {state}, or it belongs to another user: {error.Message}", error);
+            throw new FederatedException($"{state} holds no coordinator state, or belongs to another user: {error.Message}", error);
         }
     }
 
-    /// <summary>Returns where the training is.</summary>
+    /// <summary>Returns the progress of the run.</summary>
     /// <exception cref="FederatedException">No coordinator runs on that state.</exception>
     public Task<CoordinatorStatus> ReadStatusAsync(CancellationToken cancellationToken = default) =>
         AskAsync<CoordinatorStatus>(HttpMethod.Get, "/status", cancellationToken);
@@ -66,7 +66,7 @@ public sealed class FederatedOperator : IDisposable
         await AskAsync<List<DeviceStatus>>(HttpMethod.Get, "/devices", cancellationToken).ConfigureAwait(false);
 
     /// <summary>
-    /// Lets a device in no more. There is a new enrolment token then: whoever enrols from now on needs it, and no other device notices.
+    /// Revokes a device and rotates the enrolment token. Enrolled devices are unaffected, and rounds stop waiting for the revoked one.
     /// </summary>
     /// <exception cref="FederatedException">There is no such device, or no coordinator runs on that state.</exception>
     public async Task RevokeAsync(int device, CancellationToken cancellationToken = default)

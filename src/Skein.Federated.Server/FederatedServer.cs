@@ -17,9 +17,8 @@ using static TorchSharp.torch;
 namespace Skein.Federated.Server;
 
 /// <summary>
-/// The coordinator of federated learning: devices enrol, train in rounds, and send updates, of which it makes the next model. It may end
-/// at any
-/// moment; started again on the same state, it goes on, and ends with the same bits.
+/// The coordinator of federated learning: it enrols devices, runs rounds and aggregates their updates. After a crash, a server started on
+/// the same state resumes and produces an identical model.
 /// </summary>
 public sealed class FederatedServer : IAsyncDisposable
 {
@@ -42,10 +41,10 @@ public sealed class FederatedServer : IAsyncDisposable
         Fingerprint = certificate.GetCertHashString(HashAlgorithmName.SHA256);
     }
 
-    /// <summary>The model: after the last of <see cref="RoundsAsync"/> the trained one. Until then it is the server's alone.</summary>
+    /// <summary>The model. Do not use it until <see cref="RoundsAsync"/> has finished; it then holds the trained parameters.</summary>
     public nn.Module<Tensor, Tensor> Model => model.Module;
 
-    /// <summary>The address at which devices reach it, with the port that the system chose if none was asked for.</summary>
+    /// <summary>The address that devices connect to, with the actual port.</summary>
     public IPEndPoint Endpoint => host.Endpoint;
 
     /// <summary>The endpoint at which the coordinator's other processes reach this one; null unless the state is in a database.</summary>
@@ -55,8 +54,8 @@ public sealed class FederatedServer : IAsyncDisposable
     public string Fingerprint { get; }
 
     /// <summary>
-    /// The quality of the last model for each device that was still there and has test data, by its number; empty before the end of
-    /// <see cref="RoundsAsync"/>.
+    /// The evaluation of the final model by each device that reported one, keyed by client number. Empty until <see cref="RoundsAsync"/>
+    /// has finished.
     /// </summary>
     public IReadOnlyDictionary<int, EvaluationReport> ClientEvaluations { get; private set; } =
         ReadOnlyDictionary<int, EvaluationReport>.Empty;
@@ -82,13 +81,14 @@ public sealed class FederatedServer : IAsyncDisposable
         CoordinatorLimits.Check(options);
     }
 
-    /// <summary>Starts to wait for devices.</summary>
-    /// <param name="model">The model, with the parameters that the first round begins with. The server takes it over.</param>
+    /// <summary>Starts the coordinator and listens for devices.</summary>
+    /// <param name="model">The model with its initial parameters. The server takes ownership.</param>
     /// <param name="loss">Maps outputs and labels to the mean loss over the batch's samples.</param>
-    /// <param name="options">What it does, and where.</param>
-    /// <param name="cancellationToken">Gives up.</param>
+    /// <param name="options">The coordinator's settings.</param>
+    /// <param name="cancellationToken">Cancels the start.</param>
     /// <exception cref="FederatedException">
-    /// The state is another training's, or another coordinator has it, or the address cannot be listened at.
+    /// The state is invalid, unreachable, in use or from another run; the model is too large or cannot use the test data; or the address is
+    /// unavailable.
     /// </exception>
     public static async Task<FederatedServer> StartAsync(
         nn.Module<Tensor, Tensor> model, Func<Tensor, Tensor, Tensor> loss, FederatedServerOptions options,
@@ -174,7 +174,7 @@ public sealed class FederatedServer : IAsyncDisposable
         (await AskAsync(host.Grains.GetGrain<IDeviceGrain>(client).DescribeAsync, cancellationToken).ConfigureAwait(false))
             ?.ToStatus(client);
 
-    /// <summary>Stops listening, and frees the model. Devices go on trying to reach it.</summary>
+    /// <summary>Stops listening and disposes the model. Devices keep trying to reconnect.</summary>
     public async ValueTask DisposeAsync()
     {
         await host.DisposeAsync().ConfigureAwait(false);
@@ -242,7 +242,7 @@ public sealed class FederatedServer : IAsyncDisposable
             }
             catch (IOException error)
             {
-                if (!isKnown) options.Logger.LogError("the ledger waits until this is over: {Reason}", error.Message);
+                if (!isKnown) options.Logger.LogError("cannot write the ledger, and will retry: {Reason}", error.Message);
                 isKnown = true;
                 await Task.Delay(Pause, cancellationToken).ConfigureAwait(false);
             }
@@ -253,14 +253,14 @@ public sealed class FederatedServer : IAsyncDisposable
     {
         string? problem = options switch
         {
-            { Rounds: < 1 } => $"{options.Rounds} rounds were asked for: give 1 or more",
-            { MinimumClients: < 1 } => $"rounds are to need {options.MinimumClients} clients: give 1 or more",
-            { Fraction: not (> 0 and <= 1) } => $"a round is to have {options.Fraction} of the clients: give a number above 0 to 1",
+            { Rounds: < 1 } => $"Rounds must be at least 1, but is {options.Rounds}",
+            { MinimumClients: < 1 } => $"MinimumClients must be at least 1, but is {options.MinimumClients}",
+            { Fraction: not (> 0 and <= 1) } => $"Fraction must be in (0, 1], but is {options.Fraction}",
             { OverSelection: not (>= 1 and < double.PositiveInfinity) } =>
-                $"{options.OverSelection} times as many clients are to be asked as a round has: give a number from 1",
+                $"OverSelection must be finite and at least 1, but is {options.OverSelection}",
             { Local: not { Epochs: >= 1, BatchSize: >= 1, LearningRate: > 0 and < double.PositiveInfinity } } =>
-                $"{options.Local} makes no sense: all of its numbers are positive",
-            _ when options.RoundTime <= TimeSpan.Zero => $"a round is to wait for {options.RoundTime}: give a time above 0",
+                $"all settings of {options.Local} must be positive",
+            _ when options.RoundTime <= TimeSpan.Zero => $"RoundTime must be positive, but is {options.RoundTime}",
             _ => null,
         };
         if (problem is not null) throw new ArgumentException(problem, nameof(options));
@@ -275,32 +275,33 @@ public sealed class FederatedServer : IAsyncDisposable
         if (needsAll && strategy.NeedsSingleUpdates is { } need)
         {
             throw new ArgumentException(
-                $"{strategy.GetType().Name} goes with no protection that leaves the sum of updates alone: {need}", nameof(options));
+                $"{strategy.GetType().Name} cannot be used with secure aggregation or client-level privacy: {need}", nameof(options));
         }
 
         if (options.OverSelection > 1 && needsAll)
         {
             throw new ArgumentException(
-                "over-selection goes neither with secure sums nor with noise that hides clients: leave it out", nameof(options));
+                "over-selection cannot be used with secure aggregation or client-level privacy", nameof(options));
         }
 
         if (options is { SecureAggregation: true, Compression: not null })
         {
             throw new ArgumentException(
-                "secure aggregation sends every value, hidden: leave the compression of updates out", nameof(options));
+                "compression of updates cannot be used with secure aggregation, which masks every value", nameof(options));
         }
 
         if (strategy.BufferSize is not null && (options.Fraction < 1 || options.OverSelection > 1))
         {
             throw new ArgumentException(
-                $"{strategy.GetType().Name} has devices train whenever they can: ask for all of them, and leave over-selection out",
+                $"{strategy.GetType().Name} is asynchronous and uses all devices: set the fraction and over-selection to 1",
                 nameof(options));
         }
 
         if (privacy is SamplePrivacy && options.SamplesPerClient is not >= 1)
         {
             throw new ArgumentException(
-                $"noise that hides samples is for a number of them: set {nameof(options.SamplesPerClient)}", nameof(options));
+                $"sample-level privacy needs the expected number of samples per device: set {nameof(options.SamplesPerClient)}",
+                nameof(options));
         }
 
         if (privacy is ClientPrivacy { AdaptiveClip: not null })
@@ -314,7 +315,7 @@ public sealed class FederatedServer : IAsyncDisposable
         {
             throw new ArgumentException(
                 $"with a noise multiplier of {privacy!.NoiseMultiplier} one round alone costs more than an epsilon of {privacy.Budget}: "
-                + "give more noise", nameof(options));
+                + "raise the noise multiplier or the budget", nameof(options));
         }
     }
 }

@@ -13,14 +13,13 @@ namespace Skein.Federated.Server;
 /// <summary>The settings of a coordinator.</summary>
 public sealed record FederatedServerOptions
 {
-    /// <summary>The port that is listened at where no other is asked for.</summary>
+    /// <summary>The default port for devices.</summary>
     public const int DefaultPort = 7443;
 
-    /// <summary>The number of rounds, 1 or more; those that were done before a restart count.</summary>
+    /// <summary>The total number of rounds, 1 or more, including those completed before a restart.</summary>
     public required int Rounds { get; init; }
 
-    /// <summary>The fewest updates that a round is applied with, 1 or more. No round begins before so many clients could take
-    /// part.</summary>
+    /// <summary>The minimum number of updates needed to apply a round, 1 or more. No round starts with fewer clients.</summary>
     public required int MinimumClients { get; init; }
 
     /// <summary>
@@ -28,20 +27,22 @@ public sealed record FederatedServerOptions
     /// </summary>
     public int Clients { get; init; }
 
-    /// <summary>Makes the algorithm; called for each round, and given what it remembers. Default: <see cref="FedAvg"/>.</summary>
+    /// <summary>
+    /// Creates the algorithm. Called for each round; the saved state is then restored into it. Default: <see cref="FedAvg"/>.
+    /// </summary>
     public Func<FederatedStrategy> CreateStrategy { get; init; } = static () => new FedAvg();
 
     /// <summary>
-    /// The work of clients in a round, if the strategy agrees. Default: one epoch in batches of 16 with a learning rate of 0.1.
+    /// The local training settings, which the strategy may override. Default: one epoch, batch size 16, learning rate 0.1.
     /// </summary>
     public LocalTraining Local { get; init; } = new(Epochs: 1, BatchSize: 16, LearningRate: 0.1);
 
-    /// <summary>The share of the present clients that take part in a round, above 0 to 1, drawn anew each time. Default 1.</summary>
+    /// <summary>The fraction of connected clients sampled in each round, in (0, 1]. Default 1.</summary>
     public double Fraction { get; init; } = 1;
 
     /// <summary>
-    /// The number of clients that are asked, over the number that a round has, 1 or more: it ends with the updates of those who are done
-    /// first, so that nobody waits for the slowest (Bonawitz et al. 2019, "Towards federated learning at scale"). Default 1.
+    /// How many times more clients to invite than a round needs, 1 or more. The round uses the first updates to arrive (Bonawitz et al.
+    /// 2019, "Towards federated learning at scale"). Default 1.
     /// </summary>
     public double OverSelection { get; init; } = 1;
 
@@ -56,8 +57,8 @@ public sealed record FederatedServerOptions
     public bool ChangesBudget { get; init; }
 
     /// <summary>
-    /// The number of samples that a device has on average, which <see cref="SamplePrivacy"/> has to know: each is drawn so often that a
-    /// step has as many as <see cref="Local"/> says. Null: unknown.
+    /// A public estimate of the samples per device, from which <see cref="SamplePrivacy"/> derives the sampling rate for the batch size in
+    /// <see cref="Local"/>. Null: unknown.
     /// </summary>
     public double? SamplesPerClient { get; init; }
 
@@ -70,13 +71,10 @@ public sealed record FederatedServerOptions
     /// <summary>The kind of server that secure aggregation withstands. Default: <see cref="ThreatModel.Active"/>.</summary>
     public ThreatModel ThreatModel { get; init; }
 
-    /// <summary>
-    /// The compression of the devices' updates; what that loses they add to the next one. Not with <see cref="SecureAggregation"/>, which
-    /// hides every value. Null: not at all.
-    /// </summary>
+    /// <summary>The compression of updates, with error feedback. Incompatible with <see cref="SecureAggregation"/>. Null: none.</summary>
     public CompressionSpec? Compression { get; init; }
 
-    /// <summary>The compression of the model on its way to them: by a method that sends every value. Null: not at all.</summary>
+    /// <summary>The compression of the model sent to devices, by a method that keeps every value. Null: none.</summary>
     public CompressionSpec? ModelCompression { get; init; }
 
     /// <summary>
@@ -85,16 +83,13 @@ public sealed record FederatedServerOptions
     /// </summary>
     public int? MaxClientWeight { get; init; }
 
-    /// <summary>The seed by which clients are drawn and samples put into order. Default 0.</summary>
+    /// <summary>The seed of client selection and sample order. Default 0.</summary>
     public long Seed { get; init; }
 
-    /// <summary>
-    /// The time for which a round waits for updates; whenever a new part of one or of the model is through, it waits as long again.
-    /// Default: 10 minutes.
-    /// </summary>
+    /// <summary>How long a round waits for updates. Progress on any transfer restarts the timer. Default: 10 minutes.</summary>
     public TimeSpan RoundTime { get; init; } = TimeSpan.FromMinutes(10);
 
-    /// <summary>The data that each new model is measured on. Null: nothing.</summary>
+    /// <summary>The data on which each new model is evaluated. Null: no evaluation.</summary>
     public Dataset<(Tensor Features, Tensor Labels)>? TestData { get; init; }
 
     /// <summary>
@@ -113,11 +108,11 @@ public sealed record FederatedServerOptions
     public string? RedisPassword { get; init; }
 
     /// <summary>
-    /// The folder for what people and devices read, when the state is no folder; each process has its own.
+    /// The folder for the certificate, enrolment token and ledger if the state is not a folder. Each process needs its own.
     /// </summary>
     public string Folder { get; init; } = "federation";
 
-    /// <summary>The address at which devices reach it; port 0 lets the system choose. Default: loopback, port 7443.</summary>
+    /// <summary>The address that devices connect to; port 0 picks a free port. Default: loopback, port 7443.</summary>
     public IPEndPoint Listen { get; init; } = new(IPAddress.Loopback, DefaultPort);
 
     /// <summary>
@@ -132,7 +127,7 @@ public sealed record FederatedServerOptions
     /// </summary>
     public IPAddress? SiloAddress { get; init; }
 
-    /// <summary>Hears of what goes wrong. Default: nobody.</summary>
+    /// <summary>Receives warnings and errors, such as refused updates and database outages. Default: none.</summary>
     public ILogger Logger { get; init; } = NullLogger.Instance;
 
     /// <summary>Tells whether another round stays within the budget of what has spent so much.</summary>

@@ -2,15 +2,15 @@ using Skein.Training;
 
 namespace Skein.Federated;
 
-/// <summary>The quality of a model for clients that each measure it on test data of their own.</summary>
-/// <param name="Clients">How many have.</param>
+/// <summary>A summary of a model's results on each client's own test data.</summary>
+/// <param name="Clients">The number of clients that evaluated the model.</param>
 /// <param name="Loss">The mean loss, each client weighted by its samples; null in simulations.</param>
-/// <param name="Accuracy">The same of the accuracy; null where labels are no classes.</param>
-/// <param name="Variance">That of the clients' accuracies, with each client counted once.</param>
-/// <param name="WorstDecile">The mean accuracy for the tenth of the clients that are served worst.</param>
+/// <param name="Accuracy">The mean accuracy, weighted by samples; null if the task is not classification.</param>
+/// <param name="Variance">The unweighted variance of the clients' accuracies.</param>
+/// <param name="WorstDecile">The mean accuracy of the worst 10% of the clients.</param>
 public sealed record ClientEvaluation(int Clients, double? Loss, double? Accuracy, double? Variance, double? WorstDecile)
 {
-    /// <summary>Puts clients' measurements together; null when there are none.</summary>
+    /// <summary>Summarizes the clients' reports; returns null if there are none.</summary>
     public static ClientEvaluation? Of(IReadOnlyCollection<EvaluationReport> reports)
     {
         ArgumentNullException.ThrowIfNull(reports);
@@ -25,7 +25,7 @@ public sealed record ClientEvaluation(int Clients, double? Loss, double? Accurac
             accuracies.Average(accuracy => (accuracy - mean) * (accuracy - mean)), WorstDecileOf(accuracies));
     }
 
-    /// <summary>Returns the mean over the tenth of the clients that are served worst, one at least.</summary>
+    /// <summary>Returns the mean of the lowest 10% of the accuracies, using at least one.</summary>
     public static double WorstDecileOf(IReadOnlyCollection<double> accuracies)
     {
         ArgumentNullException.ThrowIfNull(accuracies);

@@ -3,16 +3,16 @@ using Skein.Training.Compression;
 
 namespace Skein.Federated;
 
-/// <summary>A vector in fewer bytes, the same in simulations and over devices.</summary>
+/// <summary>Compresses vectors identically in simulations and on devices.</summary>
 public static class CompressedVector
 {
-    /// <summary>Returns what is sent of a vector.</summary>
+    /// <summary>Compresses a vector into its payload.</summary>
     /// <param name="method">The method.</param>
-    /// <param name="seed">Where its random choices come from, with the next two.</param>
-    /// <param name="sender">A number for who sends.</param>
+    /// <param name="seed">Seeds the method's random choices, together with the sender and the round.</param>
+    /// <param name="sender">The sender's number.</param>
     /// <param name="round">The round; a sender sends once in each.</param>
     /// <param name="values">The vector, all finite.</param>
-    /// <param name="arrived">What <see cref="Decode"/> makes of it.</param>
+    /// <param name="arrived">The vector that <see cref="Decode"/> will return.</param>
     public static byte[] Encode(
         CompressionSpec method, long seed, int sender, int round, ReadOnlySpan<float> values, out float[] arrived)
     {
@@ -32,8 +32,8 @@ public static class CompressedVector
         }
     }
 
-    /// <summary>Returns the vector that arrives.</summary>
-    /// <exception cref="InvalidDataException">The method encodes no vector of that length so.</exception>
+    /// <summary>Decompresses a payload.</summary>
+    /// <exception cref="InvalidDataException">The payload is invalid for this method and length.</exception>
     public static float[] Decode(CompressionSpec method, ReadOnlySpan<byte> payload, int length)
     {
         ArgumentNullException.ThrowIfNull(method);
@@ -42,7 +42,7 @@ public static class CompressedVector
         return values;
     }
 
-    /// <summary>Returns the most bytes that a vector of that length takes.</summary>
+    /// <summary>Returns the maximum payload size, in bytes, of a vector of that length.</summary>
     public static int LargestLength(CompressionSpec method, int length)
     {
         ArgumentNullException.ThrowIfNull(method);

@@ -2,9 +2,9 @@ using Skein.Collectives;
 
 namespace Skein.Federated;
 
-/// <summary>A device and its coordinator do not come together; the message says what to do.</summary>
+/// <summary>A device or coordinator cannot start or continue; the message gives the cause and the remedy.</summary>
 public sealed class FederatedException : SkeinException
 {
-    /// <summary>Says why.</summary>
+    /// <summary>Creates the exception with a message and an optional cause.</summary>
     public FederatedException(string message, Exception? inner = null) : base(message, inner) { }
 }

@@ -10,17 +10,17 @@ internal static class FederatedInstruments
     private static readonly Meter Meter = new("Skein.Federated");
 
     private static readonly Gauge<int> Round = Meter.CreateGauge<int>(
-        "skein.federated.round", "{round}", "The last round that has ended");
+        "skein.federated.round", "{round}", "The last completed round");
     private static readonly Counter<int> Arrived = Meter.CreateCounter<int>(
-        "skein.federated.updates", "{update}", "Updates of clients that have come in time");
+        "skein.federated.updates", "{update}", "Client updates received in time");
     private static readonly Counter<int> Dropped = Meter.CreateCounter<int>(
-        "skein.federated.dropped", "{client}", "Clients that were asked and sent none");
+        "skein.federated.dropped", "{client}", "Selected clients that sent no update");
     private static readonly Gauge<double> Epsilon = Meter.CreateGauge<double>(
-        "skein.federated.epsilon", "1", "What all rounds have spent of the privacy budget");
+        "skein.federated.epsilon", "1", "Privacy budget spent so far");
     private static readonly Gauge<double> Loss = Meter.CreateGauge<double>(
         "skein.federated.evaluation.loss", "1", "Mean loss of the global model when it was last measured");
     private static readonly Gauge<double> Accuracy = Meter.CreateGauge<double>(
-        "skein.federated.evaluation.accuracy", "1", "Part of the samples that it classified rightly");
+        "skein.federated.evaluation.accuracy", "1", "Accuracy of the global model when it was last measured");
 
     /// <summary>Tells of a round.</summary>
     public static void Record(LedgerEntry round)

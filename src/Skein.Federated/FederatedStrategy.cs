@@ -3,21 +3,14 @@ using System.Numerics.Tensors;
 namespace Skein.Federated;
 
 /// <summary>
-/// An algorithm of federated learning: what clients do besides gradient descent, and what the server makes of their updates. Derive from
-/// the one that comes closest: <see cref="FedAvg"/> where the server needs the mean of the updates, <see cref="RobustStrategy"/> where it
-/// compares them.
+/// A federated learning algorithm: how clients modify local SGD, and how the server aggregates their updates. Derive from
+/// <see cref="FedAvg"/> if the server needs only the mean update, or from <see cref="RobustStrategy"/> if it compares updates.
 /// </summary>
 /// <remarks>
-/// <para>
-/// It works on plain memory: a model is the vector of its parameters. In each round the clients get the model, train as
-/// <see cref="Configure"/> says, with gradients that <see cref="TermOf"/> is added to, and their updates come to
-/// <see cref="Receive"/>; then <see cref="Complete(Span{float})"/> makes the new model.
-/// </para>
-/// <para>
-/// That model depends on which updates were accepted, and not on the order in which they came: sums are exact
-/// (<see cref="FixedPointSum"/>), and whatever else looks at several updates takes them in the order of their clients. Strategies of one's
-/// own do the same.
-/// </para>
+/// A model is the flat vector of its parameters. In each round, clients train as <see cref="Configure"/> specifies and add
+/// <see cref="TermOf"/> to their gradients. Their updates go to <see cref="Receive"/>, and <see cref="Complete(Span{float})"/> computes the
+/// new model. The result must not depend on the order in which updates arrive: sum them with <see cref="FixedPointSum"/>, or process them
+/// in client order.
 /// </remarks>
 public abstract class FederatedStrategy
 {
@@ -25,49 +18,46 @@ public abstract class FederatedStrategy
     private readonly Lock receiving = new();
     private int length;
 
-    /// <summary>The fewest updates that a new model can be made of.</summary>
+    /// <summary>The minimum number of updates needed to compute a new model.</summary>
     public virtual int MinimumUpdates => 1;
 
-    /// <summary>The number of vectors as long as the model that each client of a round is sent.</summary>
+    /// <summary>The number of model-sized vectors sent to each client per round.</summary>
     public virtual int VectorsSent => 1;
 
     /// <summary>
-    /// Why the mean of the clients' changes is not all that the strategy needs, so that it goes neither with secure aggregation nor with
-    /// noise on the sum; null if it is.
+    /// The reason that the strategy needs individual updates, which rules out secure aggregation and noise on the sum; null if their mean
+    /// is enough.
     /// </summary>
-    public virtual string? NeedsSingleUpdates => "it looks at the updates of single clients";
+    public virtual string? NeedsSingleUpdates => "it needs each client's individual update";
 
     /// <summary>
-    /// After how many updates a new model is made while other clients still train, each from the newest model when it begins. Null: the
-    /// clients of a round begin together, and the new model is made when all are done.
+    /// The number of updates after which an asynchronous strategy computes a new model while other clients keep training. Null for
+    /// synchronous rounds.
     /// </summary>
     public virtual int? BufferSize => null;
 
     /// <summary>
-    /// Why it works in simulations only; null when devices can do their part, who get its <see cref="TermOf"/> and no code. By default that
-    /// depends on whether <see cref="AdjustGradient"/> is overridden.
+    /// The reason that the strategy works only in simulations; null if it works on devices, which receive <see cref="TermOf"/> but no code.
+    /// By default, non-null if <see cref="AdjustGradient"/> is overridden.
     /// </summary>
     public virtual string? NeedsSimulation => AdjustsGradients
-        ? $"it changes the clients' gradients by code of its own, which devices do not have (override {nameof(TermOf)} instead)"
+        ? $"it changes the clients' gradients with custom code, which devices do not have (override {nameof(TermOf)} instead)"
         : null;
 
-    /// <summary>
-    /// The numbers that it was made with, so that a coordinator refuses to go on with others. None by default: a strategy that has some
-    /// overrides it.
-    /// </summary>
+    /// <summary>The strategy's hyperparameters. A coordinator refuses to resume with different values. Default: none.</summary>
     public virtual IReadOnlyList<float> Settings => [];
 
-    /// <summary>Returns what clients do in a round.</summary>
-    /// <param name="asked">What the user has asked for.</param>
+    /// <summary>Returns the local training settings for a round.</summary>
+    /// <param name="asked">The settings that the user requested.</param>
     public virtual LocalTraining Configure(LocalTraining asked) => asked;
 
-    /// <summary>Returns what a client adds to its gradients in a round; null for nothing. Called for several clients at once.</summary>
+    /// <summary>Returns the term that a client adds to its gradients in this round, or null. May be called concurrently.</summary>
     /// <param name="client">The client, from 0.</param>
     public virtual GradientTerm? TermOf(int client) => null;
 
     /// <summary>
-    /// Changes the gradient of a client's step before it is made, in any way. Called for several clients at once, and in simulations only:
-    /// devices do not have the strategy's code, but get its <see cref="TermOf"/>.
+    /// Modifies the gradient before each local step. Called concurrently, and only in simulations: devices receive <see cref="TermOf"/>
+    /// instead.
     /// </summary>
     /// <param name="client">The client, from 0.</param>
     /// <param name="gradient">The mean gradient over the step's samples, to be changed in place.</param>
@@ -79,8 +69,7 @@ public abstract class FederatedStrategy
     }
 
     /// <summary>
-    /// The memory that it has between rounds, so that a coordinator that is started again goes on with the same bits. Nothing by default: a
-    /// strategy with a memory overrides it.
+    /// The state kept between rounds, which a coordinator stores so that it resumes with identical results. Default: none.
     /// </summary>
     public virtual IReadOnlyList<float[]> Memory
     {
@@ -91,9 +80,9 @@ public abstract class FederatedStrategy
     /// <summary>True if <see cref="AdjustGradient"/> does anything, so that a client has to put its gradient together for it.</summary>
     internal bool AdjustsGradients => GetType().GetMethod(nameof(AdjustGradient))!.DeclaringType != typeof(FederatedStrategy);
 
-    /// <summary>Takes a client's update into the round. Thread-safe.</summary>
-    /// <returns>False when this client's is in the round already: it counts once.</returns>
-    /// <exception cref="ArgumentException">The update is none, or has a value that no sum can hold; it is left out.</exception>
+    /// <summary>Adds a client's update to the round. Thread-safe.</summary>
+    /// <returns>False if the round already has this client's update, which is not counted twice.</returns>
+    /// <exception cref="ArgumentException">The update is invalid or has a NaN, infinite or too large value; it is not added.</exception>
     public bool Receive(ClientUpdate update)
     {
         Check(update);
@@ -102,8 +91,8 @@ public abstract class FederatedStrategy
             if (arrived.Count > 0 && update.Change.Length != length)
             {
                 throw new ArgumentException(
-                    $"the update of client {update.Client} has {update.Change.Length} values, others of the round {length}: "
-                    + "it is of another model", nameof(update));
+                    $"the update of client {update.Client} has {update.Change.Length} values, but the round's others have {length}: "
+                    + "it belongs to another model", nameof(update));
             }
 
             if (arrived.Contains(update.Client)) return false;
@@ -113,10 +102,10 @@ public abstract class FederatedStrategy
         }
     }
 
-    /// <summary>Ends the round: makes the new model of its updates.</summary>
+    /// <summary>Ends the round and computes the new model from its updates.</summary>
     /// <param name="model">The parameters that the clients began with; afterwards the new ones.</param>
     /// <exception cref="InvalidOperationException">
-    /// Fewer than <see cref="MinimumUpdates"/> have come. The model is as it was, and more can come.
+    /// Fewer than <see cref="MinimumUpdates"/> updates have arrived. The model is unchanged and the round stays open.
     /// </exception>
     public void Complete(Span<float> model)
     {
@@ -125,7 +114,7 @@ public abstract class FederatedStrategy
             if (arrived.Count < MinimumUpdates)
             {
                 throw new InvalidOperationException(
-                    $"{arrived.Count} updates have come, and {GetType().Name} needs {MinimumUpdates}: wait for more, or ask more clients");
+                    $"{arrived.Count} updates have arrived, but {GetType().Name} needs {MinimumUpdates}: wait, or select more clients");
             }
 
             if (model.Length != length)
@@ -138,21 +127,21 @@ public abstract class FederatedStrategy
         }
     }
 
-    /// <summary>Makes the new model where the updates were summed elsewhere, so that nobody sees them one by one.</summary>
+    /// <summary>Computes the new model from a mean that was aggregated elsewhere, as in secure aggregation.</summary>
     /// <param name="model">The parameters that the clients began with; afterwards the new ones.</param>
     /// <param name="change">The mean of the clients' changes; may be overwritten.</param>
-    /// <exception cref="NotSupportedException">It is not enough: see <see cref="NeedsSingleUpdates"/>.</exception>
+    /// <exception cref="NotSupportedException">The strategy needs individual updates; see <see cref="NeedsSingleUpdates"/>.</exception>
     public virtual void Complete(Span<float> model, Span<float> change) =>
-        throw new NotSupportedException($"{GetType().Name} cannot make a model of the clients' mean change: {NeedsSingleUpdates}");
+        throw new NotSupportedException($"{GetType().Name} cannot work from the clients' mean change alone: {NeedsSingleUpdates}");
 
     /// <summary>Adds an update to the round. Never called twice at once, nor twice for a client.</summary>
     protected abstract void Add(ClientUpdate update);
 
-    /// <summary>Changes the model by the round's updates, and forgets them.</summary>
+    /// <summary>Applies the round's updates to the model and clears them.</summary>
     protected abstract void Aggregate(Span<float> model);
 
     /// <summary>Checks an update, as <see cref="Receive"/> does.</summary>
-    /// <exception cref="ArgumentException">The update is none, or has a value that no sum can hold.</exception>
+    /// <exception cref="ArgumentException">The update is invalid or has a NaN, infinite or too large value.</exception>
     public static void Check(ClientUpdate update)
     {
         ArgumentNullException.ThrowIfNull(update);
@@ -161,13 +150,13 @@ public abstract class FederatedStrategy
         {
             throw new ArgumentException(
                 $"an update of client {update.Client} after {update.Steps} steps of size {update.LearningRate} on {update.Samples} "
-                + $"samples, with {update.Change.Length} values, is none: all of these are positive", nameof(update));
+                + $"samples, with {update.Change.Length} values, is invalid: all of these must be positive", nameof(update));
         }
 
         float largest = TensorPrimitives.MaxMagnitude(update.Change.Span);
         if (Math.Abs(largest) < FixedPointSum.Limit) return;
         throw new ArgumentException(
-            $"the update of client {update.Client} changes a parameter by {largest}, and less than {FixedPointSum.Limit} is accepted: "
-            + "its training has diverged (a smaller learning rate helps), or it means ill", nameof(update));
+            $"the update of client {update.Client} changes a parameter by {largest}, and the limit is {FixedPointSum.Limit}: "
+            + "its training has diverged (scale the features or lower the learning rate), or it is malicious", nameof(update));
     }
 }

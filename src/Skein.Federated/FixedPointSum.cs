@@ -4,12 +4,12 @@ using System.Numerics.Tensors;
 namespace Skein.Federated;
 
 /// <summary>
-/// The weighted mean of vectors, the same to the last bit in whatever order they are added: values are rounded to whole multiples of 2⁻³²
-/// (2.3·10⁻¹⁰), whose sums in 64 bits are exact. Not thread-safe.
+/// A weighted mean of vectors that is bitwise independent of their order. Values are rounded to multiples of 2⁻³² (2.3·10⁻¹⁰) and summed
+/// exactly in 64 bits. Not thread-safe.
 /// </summary>
 public sealed class FixedPointSum
 {
-    /// <summary>The bound that every value has to stay below, in magnitude.</summary>
+    /// <summary>The exclusive limit on a value's magnitude.</summary>
     public const float Limit = 128;
 
     /// <summary>The largest sum of weights: with it, the largest values still fit into 64 bits.</summary>
@@ -35,7 +35,7 @@ public sealed class FixedPointSum
     /// <param name="values">As many as in the first vector after <see cref="TakeMean"/>.</param>
     /// <param name="weight">1 or more.</param>
     /// <param name="factor">Any finite number.</param>
-    /// <exception cref="ArgumentException">A value is too large or no number, or the weights are; nothing is added then.</exception>
+    /// <exception cref="ArgumentException">A value is NaN or too large, or the total weight is too large; nothing is added.</exception>
     public void Add(ReadOnlySpan<float> values, int weight, double factor = 1)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(weight, 1);
@@ -64,18 +64,18 @@ public sealed class FixedPointSum
         Weight += weight;
     }
 
-    /// <summary>Returns the sums in units of 2⁻³², and behind them the weight, for who adds up what others have summed.</summary>
+    /// <summary>Returns the sums in units of 2⁻³², followed by the total weight.</summary>
     public long[] ToArray() => [.. sums, Weight];
 
-    /// <summary>Writes the weighted mean, and begins anew.</summary>
+    /// <summary>Writes the weighted mean and resets the sum.</summary>
     /// <exception cref="InvalidOperationException">Nothing has been added.</exception>
     public void TakeMean(Span<float> mean)
     {
-        if (Weight == 0) throw new InvalidOperationException("a mean of nothing was asked for: add a vector first");
+        if (Weight == 0) throw new InvalidOperationException("the sum is empty: add a vector first");
         TakeSum(mean, 1.0 / Weight);
     }
 
-    /// <summary>Writes the weighted sum times <paramref name="factor"/>, and begins anew.</summary>
+    /// <summary>Writes the weighted sum times <paramref name="factor"/> and resets the sum.</summary>
     public void TakeSum(Span<float> sum, double factor)
     {
         ArgumentOutOfRangeException.ThrowIfNotEqual(sum.Length, sums.Length);
@@ -112,7 +112,7 @@ public sealed class FixedPointSum
     {
         if (Weight + weight <= LargestWeight) return;
         throw new ArgumentException(
-            $"the weights add up to {Weight + weight}, and at most {LargestWeight} can be summed exactly: take fewer clients a round",
+            $"the weights add up to {Weight + weight}, and at most {LargestWeight} can be summed exactly: use fewer clients per round",
             nameof(weight));
     }
 }

@@ -4,15 +4,17 @@ using static TorchSharp.torch;
 
 namespace Skein.Federated;
 
-/// <summary>The global model where nobody trains it, as at a coordinator: its trained parameters as one vector. Not thread-safe.</summary>
+/// <summary>A coordinator's copy of the model, whose trainable parameters are read and written as one vector. Not thread-safe.</summary>
 public sealed class GlobalModel : IDisposable
 {
     private readonly ClientModel model;
 
-    /// <summary>Takes the model over.</summary>
+    /// <summary>Takes ownership of the model.</summary>
     /// <param name="model">On the CPU and in float32.</param>
     /// <param name="loss">Maps outputs and labels to the mean loss over the batch's samples.</param>
-    /// <exception cref="NotSupportedException">The model has something that clients do not send, such as batch normalization.</exception>
+    /// <exception cref="NotSupportedException">
+    /// The model has a layer that clients cannot train, such as batch normalization that updates its statistics.
+    /// </exception>
     public GlobalModel(nn.Module<Tensor, Tensor> model, Func<Tensor, Tensor, Tensor> loss)
     {
         ArgumentNullException.ThrowIfNull(model);
@@ -33,11 +35,11 @@ public sealed class GlobalModel : IDisposable
         return vector;
     }
 
-    /// <summary>Puts parameters into the model.</summary>
+    /// <summary>Loads the parameters into the model.</summary>
     /// <param name="parameters">As many as <see cref="Read"/> returns.</param>
     public void Write(ReadOnlySpan<float> parameters) => model.Write(parameters);
 
-    /// <summary>Puts parameters into the model, and measures it on some data.</summary>
+    /// <summary>Loads the parameters into the model and evaluates it.</summary>
     /// <param name="parameters">As many as <see cref="Read"/> returns.</param>
     /// <param name="data">All of it is used.</param>
     public EvaluationReport Evaluate(ReadOnlySpan<float> parameters, Dataset<(Tensor Features, Tensor Labels)> data)

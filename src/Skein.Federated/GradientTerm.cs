@@ -1,8 +1,8 @@
 namespace Skein.Federated;
 
 /// <summary>
-/// The term that a client adds to each gradient of a round. Devices are sent it, and so need to know nothing of the strategy. The gradient
-/// becomes g + c + μ (w - w_t), with the client's parameters w and the global model w_t.
+/// A term that a client adds to every gradient in a round, which lets devices follow a strategy without its code. The gradient becomes g +
+/// c + μ (w - w_t), where w is the client's parameters and w_t the global model.
 /// </summary>
 /// <param name="Proximity">The weight μ of the pull towards the global model; 0 for none.</param>
 /// <param name="Correction">The vector c, as long as the model; empty for none.</param>

@@ -1,11 +1,11 @@
 namespace Skein.Federated;
 
-/// <summary>The work of a client in a round: stochastic gradient descent on its own data.</summary>
-/// <param name="Epochs">Passes over them, 1 or more.</param>
-/// <param name="BatchSize">Samples a step, 1 or more; a client that has fewer takes all of them.</param>
-/// <param name="LearningRate">The size of a step, above 0.</param>
+/// <summary>The settings of a client's local SGD in one round.</summary>
+/// <param name="Epochs">The number of local epochs, 1 or more.</param>
+/// <param name="BatchSize">The batch size, 1 or more. A client with fewer samples uses all of them.</param>
+/// <param name="LearningRate">The learning rate, above 0.</param>
 public sealed record LocalTraining(int Epochs, int BatchSize, double LearningRate)
 {
-    /// <summary>The most steps, 1 or more, after which the client ends wherever it is. Default: as many as the epochs have.</summary>
+    /// <summary>The maximum number of local steps, 1 or more. Default: no limit.</summary>
     public int MaxSteps { get; init; } = int.MaxValue;
 }

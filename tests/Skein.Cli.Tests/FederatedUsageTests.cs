@@ -14,7 +14,7 @@ public sealed class FederatedUsageTests
     [InlineData(
         "the strategy is 'fedprox:x': give fedprox, or fedprox:MU with a number, as in fedprox:0.01", "--strategy", "fedprox:x")]
     [InlineData("the proximal term's weight is -1: give a number from 0", "--strategy", "fedprox:-1")]
-    [InlineData("1.5 hostile clients are to be borne: give a whole number", "--strategy", "krum:1.5")]
+    [InlineData("the number of hostile clients is 1.5: give a whole number", "--strategy", "krum:1.5")]
     [InlineData(
         "--strategy krum:2 needs 7 updates per round, but only 5 of 10 clients are selected: raise --clients or --fraction",
         "--strategy", "krum:2", "--fraction", "0.5")]
@@ -23,12 +23,12 @@ public sealed class FederatedUsageTests
     [InlineData("--rounds is 0: … 1", "--rounds", "0")]
     [InlineData("unknown partition 'drawn:0': … iid, …natural…drawn:K…", "--partition", "drawn:0")]
     [InlineData(
-        "the data of digits come from one place, so that natural divides nothing: it is for hospitals, lecture-ratings, …",
+        "the data of digits have a single source, so the natural partition is not available; it works for hospitals, lecture-ratings, …",
         "--partition", "natural")]
     [InlineData(
-        "the data know how many clients --partition natural has: leave --clients out",
+        "--partition natural takes the number of clients from the data: omit --clients",
         "--workload", "hospitals", "--partition", "natural", "--clients", "3")]
-    [InlineData("--selection capability needs --speeds: all clients are as fast", "--selection", "capability")]
+    [InlineData("--selection capability needs --speeds: by default all clients have the same speed", "--selection", "capability")]
     [InlineData("unknown method of --model-compression 'topk'; choose one of: …", "--model-compression", "topk:0.1")]
     [InlineData("compression powersgd:2 …fp16…", "--compression", "powersgd:2")]
     [InlineData("--compare trains a model for each client, and there are 101: use at most 100", "--compare", "--clients", "101")]
@@ -43,14 +43,14 @@ public sealed class FederatedUsageTests
     [InlineData("--device-samples requires --privacy samples", "--device-samples 50")]
     [InlineData("--clip adaptive works only in skein federated simulate: …", "--noise-multiplier 1 --clip adaptive")]
     [InlineData("--strategy median cannot be used with --secure-aggregation …", "--strategy median --secure-aggregation")]
-    [InlineData("--strategy ditto is for skein federated simulate: each client has a model of its own too", "--strategy ditto")]
+    [InlineData("--strategy ditto works only in skein federated simulate: each client also has a personal model", "--strategy ditto")]
     [InlineData("--strategy krum:1 needs 5 updates a round, and --min-clients is 2: give 5 or more", "--strategy krum:1")]
     [InlineData("'s3://' is no place in S3: give s3://BUCKET/PREFIX", "--updates s3://")]
     public Task What_a_coordinator_cannot_do_is_refused_before_it_starts(string message, string options) =>
         InProcess.RefusesAsync(message, ["federated", "server", .. options.Split(' ')]);
 
     [Theory]
-    [InlineData("--partition divides the workload's data, and --data names others: leave one out", "--data own --partition 0/2")]
+    [InlineData("--partition partitions the workload's data and cannot be used with --data", "--data own --partition 0/2")]
     [InlineData("own has no train.csv: see docs/how-to/deploy-federation.md", "--data own")]
     [InlineData("--partition is '3/2': give I/N, as in 0/10 for the first of ten clients", "--partition 3/2")]
     public Task What_a_device_cannot_do_is_refused(string message, string options) => InProcess.RefusesAsync(

@@ -45,7 +45,7 @@ public sealed class HostileDeviceTests : IAsyncDisposable
         }
 
         await AssertRefusedAsync(StatusCode.InvalidArgument, "was announced", hostile.SendAsync(update, [.. change.Reverse()]));
-        await AssertRefusedAsync(StatusCode.InvalidArgument, "more has come", hostile.SendAsync(update, [.. change, 1]));
+        await AssertRefusedAsync(StatusCode.InvalidArgument, "longer than announced", hostile.SendAsync(update, [.. change, 1]));
 
         // Nobody has arrived by saying that it has an update of another model, member or not.
         foreach (BareDevice device in (BareDevice[])[hostile, await Connect(2).EnrolAsync(token)])
@@ -110,7 +110,7 @@ public sealed class HostileDeviceTests : IAsyncDisposable
         File.Delete(obstacle);
         Directory.CreateDirectory(obstacle);
         Task<TrainingTask> asking = NextRoundAsync(devices);
-        Task failed = server.WaitForLinesAsync(1, static line => line.Contains("the round waits until", StringComparison.Ordinal));
+        Task failed = server.WaitForLinesAsync(1, static line => line.Contains("the round is paused", StringComparison.Ordinal));
         while (!failed.IsCompleted) Assert.Null((await coordinator.ReadStatusAsync()).Open);
         await failed;
         Directory.Delete(obstacle);

@@ -73,7 +73,7 @@ public sealed class ArrivalTests
         strategy.Receive(Of(0, 1));
         Assert.Throws<ArgumentException>(() => strategy.Receive(new ClientUpdate(1, 1, 1, 1, new float[2])));
         Assert.Equal(
-            "1 updates have come, and Krum needs 5: wait for more, or ask more clients",
+            "1 updates have arrived, but Krum needs 5: wait, or select more clients",
             Assert.Throws<InvalidOperationException>(() => strategy.Complete(new float[1])).Message);
         Assert.Equal(1, Complete());
 

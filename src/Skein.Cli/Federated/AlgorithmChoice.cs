@@ -5,7 +5,7 @@ namespace Skein.Cli.Federated;
 /// <summary>Makes the algorithms of <c>--strategy</c> in federated commands: a name, for some with a number after a colon.</summary>
 internal static class AlgorithmChoice
 {
-    private const string Hostile = "hostile clients are to be borne";
+    private const string Hostile = "hostile clients";
 
     private static readonly Algorithm[] All =
     [
@@ -19,8 +19,8 @@ internal static class AlgorithmChoice
         new("fedyogi", static (rate, _) => new FedYogi(rate), "RATE", 0.01),
         new("fednova", static (_, _) => new FedNova()),
         new("feddyn", static (weight, clients) => new FedDyn(weight, clients), "ALPHA", 0.1),
-        new("fedbuff", static (updates, _) => new FedBuff(Whole(updates, "updates make a model")), "UPDATES", 5),
-        new("fedper", static (layers, _) => new FedPer(Whole(layers, "layers are the clients' own")), "LAYERS", 1),
+        new("fedbuff", static (updates, _) => new FedBuff(Whole(updates, "buffered updates")), "UPDATES", 5),
+        new("fedper", static (layers, _) => new FedPer(Whole(layers, "personal layers")), "LAYERS", 1),
         new("ditto", static (weight, _) => new Ditto(weight), "LAMBDA", 0.1),
         new("krum", static (hostile, _) => new Krum(Whole(hostile, Hostile)), "HOSTILE", 1),
         new("multi-krum", static (hostile, _) => new MultiKrum(Whole(hostile, Hostile)), "HOSTILE", 1),
@@ -49,7 +49,7 @@ internal static class AlgorithmChoice
 
     private static int Whole(double number, string what) => number == (int)number
         ? (int)number
-        : throw new ArgumentException($"{number} {what}: give a whole number");
+        : throw new ArgumentException($"the number of {what} is {number}: give a whole number");
 
     /// <param name="Name">The name on the command line.</param>
     /// <param name="Create">Makes it of its number and the number of clients.</param>

@@ -81,7 +81,7 @@ internal static class ClientCommand
         string? folder = parsed.GetValue(Folder);
         if (folder is not null && Array.Find((Option[])[Part, Kind], parsed.IsWritten) is { } useless)
         {
-            throw new UsageException($"{useless.Name} divides the workload's data, and {Folder.Name} names others: leave one out");
+            throw new UsageException($"{useless.Name} partitions the workload's data and cannot be used with {Folder.Name}");
         }
 
         ClientData.Check(workload, parsed.GetRequiredValue(Kind));
@@ -124,8 +124,8 @@ internal static class ClientCommand
         var result = new { client.Client, Samples = data.Samples.Count, Rounds = rounds, ParameterChecksum = checksum, client.Epsilon };
         Console.WriteLine(asked.Json
             ? JsonSerializer.Serialize(result, TrainSummary.Json)
-            : $"client {client.Client} has taken part in {rounds} rounds with {data.Samples.Count} samples; "
-                + $"the last model is {checksum[..12]}");
+            : $"client {client.Client} took part in {rounds} rounds with {data.Samples.Count} samples; "
+                + $"the final model is {checksum[..12]}");
         return 0;
     }
 

@@ -48,7 +48,7 @@ internal sealed record ClientConduct
         double speeds = Usage.Within(Times.Name, parsed.GetValue(Times), 1, MostTimes);
         if (selection == "capability" && speeds == 1)
         {
-            throw new UsageException($"{Rule.Name} capability needs {Times.Name}: all clients are as fast");
+            throw new UsageException($"{Rule.Name} capability needs {Times.Name}: by default all clients have the same speed");
         }
 
         return new ClientConduct

@@ -40,7 +40,7 @@ internal sealed record ClientData(Workload Workload, int Clients, string Partiti
         {
             if (parsed.IsWritten(Count))
             {
-                throw new UsageException($"the data know how many clients --partition natural has: leave {Count.Name} out");
+                throw new UsageException($"--partition natural takes the number of clients from the data: omit {Count.Name}");
             }
 
             clients = 0;
@@ -97,7 +97,7 @@ internal sealed record ClientData(Workload Workload, int Clients, string Partiti
             if (workload.NaturalClients is not null) return;
             IEnumerable<Workload> divided = Workload.All.Where(static one => one.NaturalClients is not null);
             throw new UsageException(
-                $"the data of {workload.Name} come from one place, so that {Natural} divides nothing: it is for "
+                $"the data of {workload.Name} have a single source, so the {Natural} partition is not available; it works for "
                 + string.Join(", ", divided.Select(static one => one.Name)));
         }
 

@@ -47,7 +47,7 @@ internal sealed record Comparison(IReadOnlyList<double> Local, IReadOnlyList<dou
 
         async Task<IReadOnlyList<double>> MeasureAsync(FederatedSimulation simulation) =>
             await simulation.MeasureClientsAsync(data.Test, asked.Data.DivideTest(data), cancellationToken)
-            ?? throw new UsageException($"the labels of {workload.Name} are no classes: --compare shows accuracies");
+            ?? throw new UsageException($"the labels of {workload.Name} are not classes, and --compare needs accuracies");
     }
 
     /// <summary>Returns a table with a line for each client.</summary>

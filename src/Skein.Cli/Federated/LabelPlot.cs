@@ -25,7 +25,7 @@ internal static class LabelPlot
     {
         if (SkiaSharp.SKFontManager.Default.FontFamilyCount == 0)
         {
-            throw new InvalidOperationException("a plot needs letters, and this machine has no fonts: apt-get install fonts-dejavu-core");
+            throw new InvalidOperationException("plots need a font, and none is installed: apt-get install fonts-dejavu-core");
         }
 
         using var plot = new Plot { ScaleFactor = 1.6 };

@@ -39,7 +39,7 @@ internal static class PartitionCommand
         IReadOnlyList<IReadOnlyList<int>> clients = asked.Divide(data);
         int[][] histograms = ClientData.CountLabels(data, clients)
             ?? throw new UsageException(
-                $"the labels of {asked.Workload.Name} are no classes that could be counted: choose another workload");
+                $"the labels of {asked.Workload.Name} are not classes and cannot be counted: choose another workload");
         if (plot is not null) LabelPlot.Save(plot, $"{asked.Workload.Name}, {asked.Partition}", histograms);
         if (json)
         {

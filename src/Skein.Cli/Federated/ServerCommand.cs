@@ -73,7 +73,7 @@ internal static class ServerCommand
                 $"round {record.Round.Round}/{asked.Server.Rounds}  {record.Round.Arrived} of {record.Round.Selected} clients"
                 + (record.Round.IsApplied
                     ? record.Round.Loss is { } loss ? $"  loss {loss:0.0000}" : ""
-                    : $", {record.Round.Minimum} are needed: the model stays")
+                    : $", {record.Round.Minimum} are needed, so the model is unchanged")
                 + FederatedSummary.Describe(record.Evaluation));
         }
 

@@ -65,7 +65,7 @@ internal sealed record ServerOptions
         FederatedStrategy algorithm = AlgorithmChoice.Create(strategy, clients);
         if (algorithm.NeedsSimulation is { } reason)
         {
-            throw new UsageException($"--strategy {strategy} is for skein federated simulate: {reason}");
+            throw new UsageException($"--strategy {strategy} works only in skein federated simulate: {reason}");
         }
 
         int needed = algorithm.MinimumUpdates;

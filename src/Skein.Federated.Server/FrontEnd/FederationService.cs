@@ -84,7 +84,7 @@ internal sealed class FederationService(
                 if (left <= TimeSpan.Zero) return new TaskReply { Nothing = new Nothing() };
                 view = await watch.NextAsync(view, left, context.CancellationToken).ConfigureAwait(false);
                 if (!watch.Ending.IsCancellationRequested) continue;
-                throw new RpcException(new Status(StatusCode.Unavailable, "the coordinator ends"));
+                throw new RpcException(new Status(StatusCode.Unavailable, "the coordinator is shutting down"));
             }
         }
         catch (OperationCanceledException) when (context.CancellationToken.IsCancellationRequested)
@@ -118,7 +118,7 @@ internal sealed class FederationService(
     public override async Task Download(DownloadRequest request, IServerStreamWriter<Part> responseStream, ServerCallContext context)
     {
         int client = await IdentifyAsync(context).ConfigureAwait(false);
-        if (!Reception.IsHash(request.Hash)) throw Reception.Refusal("a vector is asked for by its hash, of 64 hexadecimal digits");
+        if (!Reception.IsHash(request.Hash)) throw Reception.Refusal("a vector's hash must have 64 hexadecimal digits");
         byte[] content = await store.ReadAsync(CoordinatorStore.VectorName(request.Hash)).ConfigureAwait(false)
             ?? throw new RpcException(new Status(StatusCode.NotFound, "the round with that vector is over"));
         var progress = new TransferProgress(Training, new Transfer(client, request.Hash, IsUpload: false));

@@ -33,10 +33,10 @@ internal sealed class Reception(
             : sizeof(float) * (long)length;
         if (update.Bytes != bytes && !(options.Compression is not null && update.Bytes > 0 && update.Bytes < bytes))
         {
-            throw Refusal($"an update of {update.Bytes} bytes was announced, and one of this model has {bytes}");
+            throw Refusal($"an update of {update.Bytes} bytes was announced, but an update of this model has {bytes}");
         }
 
-        if (!IsHash(update.Hash)) throw Refusal("the update's hash is none: it has 64 hexadecimal digits");
+        if (!IsHash(update.Hash)) throw Refusal("the update's hash must have 64 hexadecimal digits");
         IDeviceGrain device = grains.GetGrain<IDeviceGrain>(client);
         if (await device.UpdateOfAsync(update.Round).ConfigureAwait(false) is { } before
             && await CountAgainAsync(client, device, before).ConfigureAwait(false) is { } again)
@@ -71,7 +71,7 @@ internal sealed class Reception(
         }
         catch (IOException error) when (!cancellationToken.IsCancellationRequested)
         {
-            if (error.Message != problem) options.Logger.LogError("updates cannot be stored until this is over: {Reason}", error.Message);
+            if (error.Message != problem) options.Logger.LogError("cannot store updates, and devices will retry: {Reason}", error.Message);
             problem = error.Message;
             throw new RpcException(new Status(StatusCode.Unavailable, "the coordinator cannot store the update now"));
         }
@@ -94,7 +94,7 @@ internal sealed class Reception(
         bool isEmpty = !await parts.MoveNext(cancellationToken).ConfigureAwait(false);
         if (isEmpty || parts.Current.Update is not { } update)
         {
-            throw Refusal("an upload begins with the update that it is of");
+            throw Refusal("the first part of an upload must describe the update");
         }
 
         UpdateReply reply = await AnnounceAsync(client, update).ConfigureAwait(false);
@@ -103,14 +103,14 @@ internal sealed class Reception(
         if (file.Length != parts.Current.Offset)
         {
             throw new RpcException(new Status(
-                StatusCode.Aborted, $"the update goes on at {file.Length}, not at {parts.Current.Offset}"));
+                StatusCode.Aborted, $"the upload resumes at offset {file.Length}, not at {parts.Current.Offset}"));
         }
 
         var progress = new TransferProgress(Training, new Transfer(client, update.Model, IsUpload: true));
         do
         {
             ReadOnlyMemory<byte> content = parts.Current.Content.Memory;
-            if (content.Length > update.Bytes - file.Length) throw Refusal("more has come than was announced");
+            if (content.Length > update.Bytes - file.Length) throw Refusal("the upload is longer than announced");
             await file.WriteAsync(content, cancellationToken).ConfigureAwait(false);
             await progress.ReportAsync(file.Length).ConfigureAwait(false);
         }
@@ -127,7 +127,7 @@ internal sealed class Reception(
         ReadOnlyMemory<byte> content = await Uploads.ContentOfAsync(file).ConfigureAwait(false);
         uploads.Delete(client);
         string hash = CoordinatorStore.HashOf(content.Span);
-        if (hash != update.Hash) throw Refusal($"what has come has the hash {hash}, and {update.Hash} was announced");
+        if (hash != update.Hash) throw Refusal($"the upload has the hash {hash}, but {update.Hash} was announced");
         try
         {
             if (options.Compression is { } method)

@@ -64,12 +64,12 @@ internal sealed class PopulationGrain([PersistentState("population")] IPersisten
         if (!CryptographicOperations.FixedTimeEquals(Encoding.UTF8.GetBytes(expected), Encoding.UTF8.GetBytes(token)))
         {
             return new Enrolment(
-                0, "the enrolment token is not, or no more, the right one: copy enrolment.token from the coordinator again");
+                0, "the enrolment token is wrong or was rotated: copy enrolment.token from the coordinator again");
         }
 
         if (client is < 0 or >= LargestChosen)
         {
-            return new Enrolment(0, $"the device wants to be client {client}: give a number from 0 to {LargestChosen - 1}");
+            return new Enrolment(0, $"client number {client} is out of range: give a number from 0 to {LargestChosen - 1}");
         }
 
         // The number is taken before it is given: a crash in between costs one.
@@ -77,7 +77,7 @@ internal sealed class PopulationGrain([PersistentState("population")] IPersisten
         if (number >= stored.State.Next) await stored.ReplaceAsync(stored.State with { Next = number + 1 });
         return await GrainFactory.GetGrain<IDeviceGrain>(number).EnrolAsync(secret, name, signingKey)
             ? new Enrolment(number, null)
-            : new Enrolment(0, $"client {number} is another device: start that one's program in its folder, or take another number");
+            : new Enrolment(0, $"client {number} is another device: use that device's state folder, or another number");
     }
 
     public async Task<bool> RevokeAsync(int client)

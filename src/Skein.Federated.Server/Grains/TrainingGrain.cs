@@ -263,7 +263,7 @@ internal sealed class TrainingGrain(
             catch (Exception error)
             {
                 // A full disk, as a rule. Nothing is lost, and the round waits until there is room.
-                if (error.Message != problem) options.Logger.LogError("the round waits until this is over: {Reason}", error.Message);
+                if (error.Message != problem) options.Logger.LogError("the round is paused and will be retried: {Reason}", error.Message);
                 problem = error.Message;
                 await Task.Delay(Pause);
             }

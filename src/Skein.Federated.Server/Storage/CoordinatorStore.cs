@@ -86,7 +86,7 @@ internal abstract class CoordinatorStore : IDisposable
     /// <exception cref="FileNotFoundException">It is not there.</exception>
     public async Task<float[]> ReadVectorAsync(string hash) => ToVector(
         await ReadAsync(VectorName(hash)).ConfigureAwait(false)
-        ?? throw new FileNotFoundException($"the coordinator's state has lost the vector {hash}: start anew with an empty one"));
+        ?? throw new FileNotFoundException($"the coordinator's state lacks the vector {hash}: restore it, or use an empty state"));
 
     /// <summary>Writes a vector.</summary>
     /// <returns>Its hash, by which devices ask for it.</returns>

@@ -19,7 +19,7 @@ internal sealed class FolderStore : CoordinatorStore
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
             throw new FederatedException(
-                $"the coordinator's folder {Folder} is in use by another one, or cannot be written to: give this one a folder of its own",
+                $"the coordinator's folder {Folder} is in use by another coordinator, or cannot be written to: choose another folder",
                 error);
         }
     }

@@ -46,7 +46,7 @@ internal sealed class CoordinatorConnection : IDisposable
     {
         if (options.Server.Scheme != Uri.UriSchemeHttps)
         {
-            throw new FederatedException($"the coordinator is to be reached at {options.Server}: give its address as https://HOST:PORT");
+            throw new FederatedException($"the coordinator's address is {options.Server}: give it as https://HOST:PORT");
         }
 
         (this.options, this.state) = (options, state);
@@ -199,7 +199,7 @@ internal sealed class CoordinatorConnection : IDisposable
         ReadOnlySpan<byte> whole = content.AsSpan(0, received);
         if (HashOf(whole) != hash)
         {
-            throw new FederatedException($"the coordinator at {options.Server} has sent something else than the vector {hash}");
+            throw new FederatedException($"the coordinator at {options.Server} sent a vector that does not match the hash {hash}");
         }
 
         return compression is null
@@ -303,7 +303,7 @@ internal sealed class CoordinatorConnection : IDisposable
                 if (pause == FirstPause)
                 {
                     options.Logger.LogWarning(
-                        "the coordinator at {Server} is away ({Reason}): trying again until it answers", options.Server,
+                        "the coordinator at {Server} is unreachable ({Reason}); retrying", options.Server,
                         ReasonOf(error));
                 }
 
@@ -321,7 +321,7 @@ internal sealed class CoordinatorConnection : IDisposable
         {
             if (cause is not AuthenticationException) continue;
             return options.ServerCertificate is { } path
-                ? $"{options.Server} does not have the certificate in {path}: copy server.crt again, if it is the right one"
+                ? $"{options.Server} presented a certificate other than {path}: check the address, or copy server.crt again"
                 : $"the certificate of {options.Server} is not trusted here ({cause.Message}): give the coordinator's server.crt";
         }
 

@@ -34,7 +34,7 @@ internal sealed class DeviceState : IDisposable
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
             throw new FederatedException(
-                $"the device's folder {folder} is in use by another client, or cannot be written to: give this one a folder of its own",
+                $"the device's folder {folder} is in use by another client, or cannot be written to: choose another folder",
                 error);
         }
 

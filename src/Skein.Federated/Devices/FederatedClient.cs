@@ -11,13 +11,11 @@ using static TorchSharp.torch;
 namespace Skein.Federated;
 
 /// <summary>
-/// A device that takes part in federated learning: in each round for which the coordinator wants it, it trains the global model on its own
-/// data and sends back how that has changed. The data never leave it. Not thread-safe.
+/// A device in federated learning. In each round for which it is selected, it trains the global model on local data and sends back only the
+/// change. Not thread-safe.
 /// </summary>
 /// <remarks>
-/// It outlives everything but a refusal: while the coordinator is away it goes on trying, and an update that could not be delivered waits
-/// on
-/// disk, also for the next process.
+/// The client retries while the coordinator is unreachable. An undelivered update is kept on disk and survives a restart.
 /// </remarks>
 public sealed class FederatedClient : IDisposable
 {
@@ -29,16 +27,18 @@ public sealed class FederatedClient : IDisposable
     private readonly ClientModel global;
     private readonly WorkerThreads thread;
 
-    /// <summary>A client; it takes the model over, and the data stay the caller's.</summary>
+    /// <summary>Creates a client, which takes ownership of the model but not of the data.</summary>
     /// <param name="model">
     /// The coordinator's architecture, on the CPU and in float32. Trainable parameters are overwritten; frozen parameters and buffers must
     /// equal the coordinator's.
     /// </param>
     /// <param name="loss">Maps outputs and labels to the mean loss over the batch's samples.</param>
     /// <param name="data">The device's own samples.</param>
-    /// <param name="options">How it reaches the coordinator.</param>
-    /// <param name="samples">Which of the data are its own, for experiments. Null: all.</param>
-    /// <exception cref="NotSupportedException">The model has something that clients do not send, such as batch normalization.</exception>
+    /// <param name="options">The connection settings.</param>
+    /// <param name="samples">The indices of its partition of a shared data set, for experiments. Null: it uses all samples.</param>
+    /// <exception cref="NotSupportedException">
+    /// The model has a layer that clients cannot train, such as batch normalization that updates its statistics.
+    /// </exception>
     public FederatedClient(
         nn.Module<Tensor, Tensor> model, Func<Tensor, Tensor, Tensor> loss, Dataset<(Tensor Features, Tensor Labels)> data,
         FederatedClientOptions options, IReadOnlyList<int>? samples = null)
@@ -54,26 +54,26 @@ public sealed class FederatedClient : IDisposable
         thread = new WorkerThreads([global]);
     }
 
-    /// <summary>The model: after <see cref="RunAsync"/> the global one of the last round.</summary>
+    /// <summary>The model. After <see cref="RunAsync"/> it holds the final global parameters.</summary>
     public nn.Module<Tensor, Tensor> Model { get; }
 
-    /// <summary>The number of this client in the training; null before it is enrolled.</summary>
+    /// <summary>The client's number; null before enrolment.</summary>
     public int? Client { get; private set; }
 
     /// <summary>The ε that this device has spent by its own account; null without a <see cref="DevicePolicy.MaximumEpsilon"/>.</summary>
     public double? Epsilon { get; private set; }
 
     /// <summary>
-    /// Samples that the device does not train on. Each model that it gets is measured on them, and the coordinator told how good it is,
-    /// unless updates are hidden from it. Null: nothing is measured.
+    /// Held-out data. The device evaluates each model on it and reports the loss and accuracy, unless its updates are protected. Null: no
+    /// evaluation.
     /// </summary>
     public Dataset<(Tensor Features, Tensor Labels)>? TestData { get; init; }
 
-    /// <summary>The indices of those of <see cref="TestData"/> that are its own, for experiments. Null: all are.</summary>
+    /// <summary>The indices into <see cref="TestData"/> to use, for experiments. Null: all.</summary>
     public IReadOnlyList<int>? TestSamples { get; init; }
 
-    /// <summary>Takes part until the coordinator has no more rounds.</summary>
-    /// <returns>In how many rounds its update has counted.</returns>
+    /// <summary>Participates until the last round has ended.</summary>
+    /// <returns>The number of rounds that accepted its update.</returns>
     /// <exception cref="FederatedException">
     /// The data do not fit the model, the model differs from the coordinator's, another process has joined with this device's identity, or
     /// the coordinator refuses the device or its update or stays unreachable.
@@ -190,7 +190,7 @@ public sealed class FederatedClient : IDisposable
         catch (Exception error) when (error is InvalidOperationException or InvalidDataException)
         {
             // Nothing of this device is known then but what looks like random numbers.
-            options.Logger.LogWarning("round {Round} goes on without this client: {Reason}", task.Round, error.Message);
+            options.Logger.LogWarning("round {Round} continues without this client: {Reason}", task.Round, error.Message);
             return false;
         }
 
@@ -209,7 +209,7 @@ public sealed class FederatedClient : IDisposable
         try
         {
             bool accepted = await coordinator.DeliverAsync(update, change, cancellationToken).ConfigureAwait(false);
-            if (!accepted) options.Logger.LogWarning("round {Round} was over before this client's update came", update.Round);
+            if (!accepted) options.Logger.LogWarning("round {Round} ended before this client's update arrived", update.Round);
             state.Forget();
             return accepted;
         }

@@ -4,37 +4,34 @@ using Skein.Federated.Privacy;
 
 namespace Skein.Federated;
 
-/// <summary>The settings by which a device reaches its coordinator.</summary>
+/// <summary>A device's settings.</summary>
 public sealed record FederatedClientOptions
 {
     /// <summary>The coordinator, as <c>https://host:7443</c>.</summary>
     public required Uri Server { get; init; }
 
-    /// <summary>
-    /// The file with the enrolment token, which the coordinator has written. It is read once, until the device has a token of its own.
-    /// </summary>
+    /// <summary>The path of the coordinator's enrolment token. It is needed only until the device has enrolled.</summary>
     public required string TokenFile { get; init; }
 
-    /// <summary>
-    /// The folder where the device keeps its own token, and an update that has not been delivered. It is this client's alone.
-    /// </summary>
+    /// <summary>The folder for the device's identity and any undelivered update. Each device needs its own.</summary>
     public required string StateDirectory { get; init; }
 
     /// <summary>
-    /// The file with the coordinator's certificate (PEM): no other is accepted. Null: one that this system trusts, for the server's name.
+    /// The path of the only certificate (PEM) to accept from the coordinator. Null: any that the system trusts for the server's name.
     /// </summary>
     public string? ServerCertificate { get; init; }
 
     /// <summary>
-    /// The file with the members of secure sums, a line for each, as the file <c>member</c> in its <see cref="StateDirectory"/> has it:
-    /// with others the device takes no part. Null: it believes the coordinator who the others are.
+    /// The path of the trusted peers for secure aggregation, with the line from each device's <c>member</c> file in its
+    /// <see cref="StateDirectory"/>. The device joins no sum that has other members. Null: it trusts the peers that the coordinator
+    /// announces.
     /// </summary>
     public string? Members { get; init; }
 
     /// <summary>The protection that the device insists on, whatever the coordinator asks for. Default: none.</summary>
     public DevicePolicy Policy { get; init; } = new();
 
-    /// <summary>The number of the client of the training that it is to be, from 0; null for the next that is free.</summary>
+    /// <summary>The client number to request, from 0. Null: the next free number.</summary>
     public int? Client { get; init; }
 
     /// <summary>
@@ -49,9 +46,9 @@ public sealed record FederatedClientOptions
             : throw new ArgumentException("a device's name must have 1 to 255 characters and no control characters", nameof(value));
     }
 
-    /// <summary>The time for which the device goes on trying to reach a coordinator that does not answer. Default: a day.</summary>
+    /// <summary>How long the device retries an unreachable coordinator. Default: one day.</summary>
     public TimeSpan Patience { get; init; } = TimeSpan.FromDays(1);
 
-    /// <summary>Hears of each round (information), and when the coordinator is away (warning). Default: nobody.</summary>
+    /// <summary>Receives a message for each round, and warnings about the connection. Default: none.</summary>
     public ILogger Logger { get; init; } = NullLogger.Instance;
 }

@@ -1,8 +1,8 @@
 namespace Skein.Federated;
 
 /// <summary>
-/// Federated averaging, beside which each client trains a model of its own, held near the global one by λ/2 ‖v - w‖² in its loss (Li et al.
-/// 2021, "Ditto: fair and robust federated learning through personalization"). That takes twice the steps, and no more communication.
+/// Federated averaging in which each client also trains a personal model, regularized towards the global one by λ/2 ‖v - w‖² (Li et al.
+/// 2021, "Ditto: fair and robust federated learning through personalization"). It doubles the local steps but not the communication.
 /// </summary>
 /// <param name="weight">λ, 0 or more: with 0 clients learn alone.</param>
 public sealed class Ditto(double weight) : FedAvg
@@ -11,5 +11,5 @@ public sealed class Ditto(double weight) : FedAvg
     internal FedProx Pull { get; } = new(weight);
 
     /// <inheritdoc/>
-    public override string? NeedsSimulation => "each client has a model of its own too";
+    public override string? NeedsSimulation => "each client also has a personal model";
 }

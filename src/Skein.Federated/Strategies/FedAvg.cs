@@ -12,7 +12,9 @@ public class FedAvg : FederatedStrategy
     private float[] mean = [];
 
     /// <inheritdoc/>
-    /// <remarks>Null unless <see cref="Add(ClientUpdate)"/> is overridden, which a sum that is made elsewhere would pass by.</remarks>
+    /// <remarks>
+    /// Null unless <see cref="Add(ClientUpdate)"/> is overridden, because aggregation elsewhere would bypass the override.
+    /// </remarks>
     public override string? NeedsSingleUpdates =>
         new Action<ClientUpdate>(Add).Method.DeclaringType == typeof(FedAvg) ? null : base.NeedsSingleUpdates;
 
@@ -26,7 +28,7 @@ public class FedAvg : FederatedStrategy
         Add(update, update.Samples);
     }
 
-    /// <summary>Adds an update with another weight than its samples, or on another scale.</summary>
+    /// <summary>Adds an update with a custom weight or scale.</summary>
     private protected void Add(ClientUpdate update, int weight, double factor = 1) => sum.Add(update.Change.Span, weight, factor);
 
     /// <inheritdoc/>
@@ -37,7 +39,7 @@ public class FedAvg : FederatedStrategy
         Step(model, mean);
     }
 
-    /// <summary>Moves the model, by the mean of the clients' changes or by what an optimizer of the server makes of it.</summary>
+    /// <summary>Applies the clients' mean change to the model. Override it to add a server optimizer.</summary>
     /// <param name="model">The parameters that the clients began with; afterwards the new ones.</param>
     /// <param name="change">The weighted mean of the clients' changes; may be overwritten.</param>
     protected virtual void Step(Span<float> model, Span<float> change) => TensorPrimitives.Add(model, change, model);

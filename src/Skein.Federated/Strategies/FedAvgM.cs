@@ -9,9 +9,7 @@ public sealed class FedAvgM : FedAvg
     private readonly float momentum;
     private float[] velocity = [];
 
-    /// <summary>
-    /// Makes the strategy with a momentum from 0 to below 1. In the long run the model goes 1 / (1 - momentum) times as far.
-    /// </summary>
+    /// <summary>Creates the strategy with a momentum in [0, 1). The effective step size is 1 / (1 - momentum) times as large.</summary>
     public FedAvgM(double momentum)
     {
         if (!(momentum is >= 0 and < 1))

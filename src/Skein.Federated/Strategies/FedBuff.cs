@@ -1,18 +1,17 @@
 namespace Skein.Federated;
 
 /// <summary>
-/// Buffered asynchronous averaging: clients never wait for each other, and of every few updates the server makes the next model. An update
-/// that τ models have overtaken counts 1/√(1 + τ) (Nguyen et al. 2022, "Federated learning with buffered asynchronous aggregation").
+/// Buffered asynchronous averaging: clients never wait for each other, and the server computes a new model whenever its buffer is full. An
+/// update with staleness τ is scaled by 1/√(1 + τ) (Nguyen et al. 2022, "Federated learning with buffered asynchronous aggregation").
 /// </summary>
 public sealed class FedBuff : FedAvg
 {
     private readonly int updates;
 
-    /// <summary>Makes the strategy that takes so many updates for a new model, 1 or more; all of them count equally but for their
-    /// age.</summary>
+    /// <summary>Creates the strategy with a buffer of 1 or more updates, which are weighted only by staleness.</summary>
     public FedBuff(int updates)
     {
-        if (updates < 1) throw new ArgumentOutOfRangeException(nameof(updates), $"a model is made of {updates} updates: give 1 or more");
+        if (updates < 1) throw new ArgumentOutOfRangeException(nameof(updates), $"the buffer size is {updates}: give 1 or more");
         this.updates = updates;
     }
 
@@ -23,7 +22,7 @@ public sealed class FedBuff : FedAvg
     public override int? BufferSize => updates;
 
     /// <inheritdoc/>
-    public override string? NeedsSingleUpdates => "it weighs each update by its age";
+    public override string? NeedsSingleUpdates => "it weights each update by its staleness";
 
     /// <inheritdoc/>
     protected override void Add(ClientUpdate update)

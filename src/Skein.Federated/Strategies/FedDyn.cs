@@ -3,9 +3,8 @@ using System.Numerics.Tensors;
 namespace Skein.Federated;
 
 /// <summary>
-/// Dynamic regularization: a term in each client's loss that changes with its former updates, so that what is best for the client's loss
-/// and
-/// for that of all becomes the same (Acar et al. 2021, "Federated learning based on dynamic regularization").
+/// Dynamic regularization: each client's loss gains a term based on its earlier updates, which aligns the local optimum with the global one
+/// (Acar et al. 2021, "Federated learning based on dynamic regularization").
 /// </summary>
 /// <remarks>
 /// All clients of a round count equally, as in the paper, and have to come back over many rounds: each keeps the sum of its changes, in a
@@ -35,7 +34,7 @@ public sealed class FedDyn : FedAvg
     public override IReadOnlyList<float> Settings => [weight, clients];
 
     /// <inheritdoc/>
-    public override string? NeedsSingleUpdates => "it keeps for each client how far it has moved";
+    public override string? NeedsSingleUpdates => "it tracks each client's drift";
 
     /// <summary>The global model, and how far the client has moved.</summary>
     public override int VectorsSent => 2;

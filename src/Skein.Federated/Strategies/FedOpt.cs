@@ -1,8 +1,8 @@
 namespace Skein.Federated;
 
 /// <summary>
-/// The adaptive optimizers of a server, which takes the mean of the clients' changes for a gradient (Reddi et al. 2021, "Adaptive federated
-/// optimization", algorithm 2). They differ in how they follow its square.
+/// The base of adaptive server optimizers, which treat the clients' mean change as a gradient and differ in their second-moment estimate
+/// (Reddi et al. 2021, "Adaptive federated optimization", algorithm 2).
 /// </summary>
 public abstract class FedOpt : FedAvg
 {

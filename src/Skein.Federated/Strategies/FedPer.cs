@@ -6,17 +6,15 @@ namespace Skein.Federated;
 /// </summary>
 public sealed class FedPer : FedAvg
 {
-    /// <summary>
-    /// Makes the strategy in which so many layers are the client's own, 1 or more. What counts as one is each module that has parameters.
-    /// </summary>
+    /// <summary>Creates the strategy with 1 or more personal layers. Each module that has parameters counts as a layer.</summary>
     public FedPer(int layers)
     {
-        if (layers < 1) throw new ArgumentOutOfRangeException(nameof(layers), $"{layers} layers are the clients' own: give 1 or more");
+        if (layers < 1) throw new ArgumentOutOfRangeException(nameof(layers), $"there are {layers} personal layers: give 1 or more");
         Layers = layers;
     }
 
     internal int Layers { get; }
 
     /// <inheritdoc/>
-    public override string? NeedsSimulation => "clients keep layers for themselves";
+    public override string? NeedsSimulation => "clients keep personal layers";
 }

@@ -10,7 +10,8 @@ public class MultiKrum : RobustStrategy
     private readonly int? selected;
 
     /// <summary>
-    /// Makes the strategy against at most that many hostile clients a round, 0 or more. It averages the n - f - 2 best of n updates, or 1.
+    /// Creates the strategy to tolerate up to f Byzantine clients per round, 0 or more. It averages the best n - f - 2 of n updates, and at
+    /// least one.
     /// </summary>
     public MultiKrum(int hostile)
         : this(hostile, null) { }
@@ -19,7 +20,7 @@ public class MultiKrum : RobustStrategy
     {
         if (hostile is < 0 or > 1_000_000)
         {
-            throw new ArgumentOutOfRangeException(nameof(hostile), $"{hostile} hostile clients are to be borne: give a number from 0");
+            throw new ArgumentOutOfRangeException(nameof(hostile), $"the number of hostile clients is {hostile}: give a number from 0");
         }
 
         (this.hostile, this.selected) = (hostile, selected);

@@ -3,8 +3,8 @@ using System.Numerics.Tensors;
 namespace Skein.Federated;
 
 /// <summary>
-/// A strategy that looks at all updates of a round together, in the order of their clients, for example to leave out what does not fit. It
-/// keeps them until the round ends: memory grows with the clients of a round.
+/// The base of strategies that compare all of a round's updates, in client order, for example to discard outliers. Memory grows with the
+/// number of clients per round.
 /// </summary>
 public abstract class RobustStrategy : FederatedStrategy
 {
@@ -26,10 +26,10 @@ public abstract class RobustStrategy : FederatedStrategy
         TensorPrimitives.Add(model, combined, model);
     }
 
-    /// <summary>Makes one change of the model out of those of the clients.</summary>
+    /// <summary>Combines the clients' changes into one.</summary>
     /// <param name="changes">
     /// Of each client, in the order of their numbers; at least <see cref="FederatedStrategy.MinimumUpdates"/>.
     /// </param>
-    /// <param name="combined">As long as each of them, and 0 everywhere.</param>
+    /// <param name="combined">Receives the result; initially zero.</param>
     protected abstract void Combine(IReadOnlyList<float[]> changes, Span<float> combined);
 }

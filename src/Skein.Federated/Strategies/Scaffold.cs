@@ -7,9 +7,8 @@ namespace Skein.Federated;
 /// al. 2020, "SCAFFOLD: stochastic controlled averaging for federated learning", option II).
 /// </summary>
 /// <remarks>
-/// All clients of a round count equally, as in the paper, whatever number of samples they have. They have to be the same ones over many
-/// rounds, since each keeps a variate of the model's length. In a simulation all of these are in this object: memory grows with the number
-/// of clients that have taken part. The variate of all is after each round the mean over all clients'.
+/// As in the paper, clients are weighted equally. They must return over many rounds, because each has a model-sized control variate. This
+/// object stores them all, so memory grows with the number of participants. The global variate is the mean of the clients' variates.
 /// </remarks>
 public sealed class Scaffold : FedAvg
 {
@@ -19,7 +18,7 @@ public sealed class Scaffold : FedAvg
     private float[] common = [];
     private float[] change = [];
 
-    /// <summary>Makes the strategy for that many clients, of which a round may have any.</summary>
+    /// <summary>Creates the strategy for the given total number of clients.</summary>
     public Scaffold(int clients)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(clients, 1);
@@ -33,7 +32,7 @@ public sealed class Scaffold : FedAvg
     public override IReadOnlyList<float> Settings => [clients];
 
     /// <inheritdoc/>
-    public override string? NeedsSingleUpdates => "it keeps for each client how its gradients differ from those of all";
+    public override string? NeedsSingleUpdates => "it keeps a control variate for each client";
 
     /// <summary>The control variate of all clients; empty before the first round.</summary>
     public ReadOnlySpan<float> CommonVariate => common;
