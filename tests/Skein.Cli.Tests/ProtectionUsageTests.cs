@@ -1,3 +1,8 @@
+using System.CommandLine;
+using Skein.Cli.Federated;
+using Skein.Federated.Privacy;
+using Skein.Federated.Privacy.SecureAggregation;
+
 namespace Skein.Cli.Tests;
 
 /// <summary>Kinds of protection that do not go together, or make no sense.</summary>
@@ -21,6 +26,32 @@ public sealed class ProtectionUsageTests
         "--noise-multiplier 1 --target-epsilon 0.5")]
     public Task What_does_not_go_together_is_refused_with_the_reason(string message, string options) =>
         InProcess.RefusesAsync(message, ["federated", "simulate", .. options.Split(' ')]);
+
+    [Fact]
+    public void A_device_reads_its_policy_from_its_options()
+    {
+        ParseResult parsed = SkeinCommand.Create().Parse(
+            "federated client --require-secure-aggregation --min-sum-clients 7 --threat-model honest-but-curious --privacy samples "
+            + "--min-noise-multiplier 2 --max-epsilon 3 --delta 1e-6");
+        var expected = new DevicePolicy
+        {
+            RequiresSecureAggregation = true,
+            MinimumSumClients = 7,
+            ThreatModel = ThreatModel.HonestButCurious,
+            Scope = PrivacyScope.Samples,
+            MinimumNoiseMultiplier = 2,
+            MaximumEpsilon = 3,
+            Delta = 1e-6,
+        };
+        Assert.Equal(expected, PrivacyPolicySyntax.Read(parsed));
+    }
+
+    [Theory]
+    [InlineData("the maximum epsilon is 0: …", "--max-epsilon", "0")]
+    [InlineData("the minimum size of a secure sum is 2: …", "--min-sum-clients", "2")]
+    [InlineData("delta is 1: …", "--delta", "1")]
+    public Task A_device_policy_out_of_range_is_refused(string message, params string[] options) =>
+        InProcess.RefusesAsync(message, ["federated", "client", "--server", "https://127.0.0.1:1", "--token-file", "none", .. options]);
 
     [Fact]
     public Task A_directory_without_a_ledger_is_refused() =>
