@@ -18,7 +18,7 @@ public sealed class PrivateFederationTests : IDisposable
     private readonly string folder = Directory.CreateTempSubdirectory("skein-private-").FullName;
     private readonly InMemoryDataset data = new(ones(41, 4), zeros(41, int64));
 
-    private string State => Path.Combine(folder, "state");
+    private string StateFolder => Path.Combine(folder, "state");
 
     public void Dispose()
     {
@@ -38,7 +38,7 @@ public sealed class PrivateFederationTests : IDisposable
 
         rounds = (await TrainAsync(Options(50, () => Local(10, budget: 2.5)) with { ChangesBudget = true })).Rounds;
         Assert.InRange(rounds[^1].Round.Privacy!.Epsilon, 2.3, 2.5);
-        Assert.Equal(rounds.Length, RoundLedger.Verify(Path.Combine(State, RoundLedger.FileName), out _).Count);
+        Assert.Equal(rounds.Length, RoundLedger.Verify(Path.Combine(StateFolder, RoundLedger.FileName), out _).Count);
     }
 
     [Fact]
@@ -46,7 +46,7 @@ public sealed class PrivateFederationTests : IDisposable
     {
         await TrainAsync(Options(1, () => Local(5)));
         // As older versions stored it, with the noise that they derived from the budget.
-        string path = Path.Combine(State, "training", "0.json");
+        string path = Path.Combine(StateFolder, "training", "0.json");
         JsonNode stored = JsonNode.Parse(await File.ReadAllTextAsync(path))!;
         (stored["State"] ?? stored)["Rounds"]![0]!["Round"]!["Privacy"]!["Epsilon"] = 0.8;
         await File.WriteAllTextAsync(path, stored.ToJsonString());
@@ -76,7 +76,7 @@ public sealed class PrivateFederationTests : IDisposable
 
         FederatedRound round = Assert.Single(rounds).Round;
         Assert.Equal((3, 0, null, null, 0), (round.Arrived, round.Samples, round.Loss, rounds[0].ClientsBefore, evaluations));
-        string[] files = [.. Directory.GetFiles(State, "*.json", SearchOption.AllDirectories).Select(File.ReadAllText)];
+        string[] files = [.. Directory.GetFiles(StateFolder, "*.json", SearchOption.AllDirectories).Select(File.ReadAllText)];
         Assert.Equal(3, files.Count(static text => text.Contains("\"Samples\":1,", StringComparison.Ordinal)));
         Assert.DoesNotContain(files, static text => text.Contains("\"Samples\":41", StringComparison.Ordinal));
     }
@@ -123,7 +123,7 @@ public sealed class PrivateFederationTests : IDisposable
         Rounds = rounds,
         MinimumClients = clients,
         CreatePrivacy = privacy,
-        State = State,
+        State = StateFolder,
         Listen = new IPEndPoint(IPAddress.Loopback, 0),
     };
 
@@ -150,8 +150,8 @@ public sealed class PrivateFederationTests : IDisposable
         new(Model(), Loss, data, new FederatedClientOptions
         {
             Server = new Uri($"https://{server.Endpoint}"),
-            TokenFile = Path.Combine(State, "enrolment.token"),
-            ServerCertificate = Path.Combine(State, "server.crt"),
+            TokenFile = Path.Combine(StateFolder, "enrolment.token"),
+            ServerCertificate = Path.Combine(StateFolder, "server.crt"),
             StateDirectory = Path.Combine(folder, $"device-{client}"),
             Policy = policy ?? new DevicePolicy(),
             Members = members,

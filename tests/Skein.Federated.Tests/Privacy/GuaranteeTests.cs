@@ -3,7 +3,6 @@ using Skein.Federated.Privacy;
 using Skein.Federated.Privacy.Accounting;
 using Skein.Training;
 using Skein.Training.Data;
-using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 using Tensor = TorchSharp.torch.Tensor;
