@@ -1,6 +1,5 @@
 using System.CommandLine;
 using System.Diagnostics;
-using System.Text.Json;
 using Skein.Cli.LibTorch;
 using Skein.Cli.Train;
 using Skein.Collectives.Files;
