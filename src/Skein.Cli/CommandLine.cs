@@ -1,6 +1,7 @@
 using System.CommandLine;
 using System.CommandLine.Invocation;
 using System.CommandLine.Parsing;
+using Skein.Collectives.Files;
 
 namespace Skein.Cli;
 
@@ -35,6 +36,7 @@ internal static class CommandLine
 
         try
         {
+            PathOptions.Check(parsed);
             return await parsed.InvokeAsync(
                 new InvocationConfiguration { EnableDefaultExceptionHandler = false, ProcessTerminationTimeout = null });
         }
@@ -45,7 +47,7 @@ internal static class CommandLine
         catch (Exception error)
         {
             Report(Describe(error));
-            if (parsed.GetValue(CommonOptions.Verbose)) Console.Error.WriteLine(error);
+            if (parsed.GetValue(CommonOptions.Verbose)) Console.Error.WriteLine(LocalPath.HidePasswords(error.ToString()));
             return error is UsageException ? BadUsage : Failed;
         }
     }
@@ -75,6 +77,6 @@ internal static class CommandLine
     public static void Report(string message)
     {
         var lines = message.Split('\n', StringSplitOptions.RemoveEmptyEntries | StringSplitOptions.TrimEntries);
-        Console.Error.WriteLine($"{Prefix}{string.Join(' ', lines)}");
+        Console.Error.WriteLine($"{Prefix}{LocalPath.HidePasswords(string.Join(' ', lines))}");
     }
 }

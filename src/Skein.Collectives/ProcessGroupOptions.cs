@@ -1,5 +1,7 @@
+using System.Text;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
+using Skein.Collectives.Files;
 using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives;
@@ -87,7 +89,7 @@ public sealed record ProcessGroupOptions
     /// <summary>Whether the launcher, rather than rank 0, hosts the rendezvous store.</summary>
     public bool StoreHostedByLauncher { get; init; }
 
-    /// <summary>A Redis connection string to use as the store instead of the TCP store, or null.</summary>
+    /// <summary>A Redis URL or connection string to use as the rendezvous store instead of the TCP store, or null.</summary>
     public string? RedisStore { get; init; }
 
     /// <summary>The job's name, which separates jobs that share a Redis store.</summary>
@@ -124,8 +126,21 @@ public sealed record ProcessGroupOptions
     /// The directory for each rank's flight recorder, <c>rank-N.recorder</c>. If null, the recorder is written to the temporary directory
     /// on failure and on SIGQUIT.
     /// </summary>
-    public string? FlightRecorderDirectory { get; init; }
+    /// <exception cref="ArgumentException">The value is a URL.</exception>
+    public string? FlightRecorderDirectory
+    {
+        get;
+        init => field = value is null ? null : LocalPath.Checked(value, nameof(FlightRecorderDirectory));
+    }
 
     /// <summary>The logger for warnings and failures.</summary>
     public ILogger Logger { get; init; } = NullLogger.Instance;
+
+    /// <summary>Lists the settings, with <see cref="RedisStore"/> masked because it may contain a password.</summary>
+    public override string ToString()
+    {
+        var members = new StringBuilder();
+        (this with { RedisStore = RedisStore is null ? null : "***" }).PrintMembers(members);
+        return $"{nameof(ProcessGroupOptions)} {{ {members} }}";
+    }
 }

@@ -4,14 +4,14 @@ using System.Globalization;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// Keeps other jobs from writing to the same place, as long as this process gives signs of life: an object that it writes again and again.
-/// The storage's clock alone counts, and only what every storage can do is needed. Of two jobs that begin in the same moment, both may be
-/// refused. Thread-safe.
+/// Keeps other jobs from writing under the same prefix while this process sends heartbeats, by rewriting one object. It relies only on the
+/// server's clock and on requests that every S3-compatible service supports. Two jobs that start at the same moment may both be refused.
+/// Thread-safe.
 /// </summary>
 internal sealed class S3Lock : IDisposable
 {
     private const string Beginning = "checkpoints.lock.";
-    // Without a sign of life for so many beats a job has ended.
+    // A job that misses this many heartbeats counts as dead.
     private const int BeatsToDeath = 4;
 
     private readonly S3Storage storage;
@@ -24,16 +24,16 @@ internal sealed class S3Lock : IDisposable
 
     private S3Lock(S3Storage storage, TimeSpan beat) => (this.storage, this.beat) = (storage, beat);
 
-    /// <summary>Takes the place, if need be after it has been seen whether the one that had it still lives.</summary>
-    /// <returns>Null where another job has it.</returns>
+    /// <summary>Takes the lock. If another job holds it, first waits to see whether that job still sends heartbeats.</summary>
+    /// <returns>Null if a live job holds the lock.</returns>
     public static S3Lock? TryTake(S3Storage storage, TimeSpan beat)
     {
         var own = new S3Lock(storage, beat);
-        own.Sign();
+        own.Sign(storage.Timeouts);
         Dictionary<string, DateTime> others = own.Others();
         while (others.Count > 0)
         {
-            // Not in step with another that waits as well.
+            // Random, so that two waiting jobs do not act in lockstep.
             Thread.Sleep(beat * (0.5 + Random.Shared.NextDouble()));
             Dictionary<string, DateTime> now = own.Others();
             if (now.Any(other => !others.TryGetValue(other.Key, out DateTime before) || other.Value > before))
@@ -42,7 +42,7 @@ internal sealed class S3Lock : IDisposable
                 return null;
             }
 
-            own.Sign();
+            own.Sign(storage.Timeouts);
             others = now;
         }
 
@@ -50,8 +50,8 @@ internal sealed class S3Lock : IDisposable
         return own;
     }
 
-    /// <summary>Makes sure that no other job has taken this one for dead, as after a long silence.</summary>
-    /// <exception cref="IOException">One has.</exception>
+    /// <summary>Checks, after missed heartbeats, that no other job has taken over the lock.</summary>
+    /// <exception cref="IOException">The lock is lost, or the server is unavailable.</exception>
     public void Confirm()
     {
         lock (gate)
@@ -62,10 +62,11 @@ internal sealed class S3Lock : IDisposable
                 double silence = Stopwatch.GetElapsedTime(lastSign).TotalSeconds;
                 throw new IOException(string.Create(
                     CultureInfo.InvariantCulture,
-                    $"{storage.Name} has not heard of this job for {silence:0} s, and another job writes there now"));
+                    $"this job lost its lock on {storage.Name} after {silence:0} s without a heartbeat; another job writes there now"));
             }
 
-            Sign();
+            // Briefly: a heartbeat that arrives much later could revive a lock that has been taken over meanwhile.
+            Sign(storage.Timeouts.Brief);
         }
     }
 
@@ -79,7 +80,7 @@ internal sealed class S3Lock : IDisposable
             timer?.Dispose();
         }
 
-        Quietly(() => storage.Delete("", [file]));
+        Quietly(() => storage.Delete("", [file], storage.Timeouts.Brief));
     }
 
     private void Beat()
@@ -87,27 +88,27 @@ internal sealed class S3Lock : IDisposable
         lock (gate)
         {
             if (isDone) return;
-            // What is wrong will be said when something is to be written.
+            // The next write reports a failure.
             Quietly(() =>
             {
-                if (storage.Files("").ContainsKey(file)) Sign();
+                if (storage.Objects(file, null, storage.Timeouts.Brief).Any()) Sign(storage.Timeouts.Brief);
             });
             // One at a time: beats that waited for a slow one would take the threads by which its answer comes.
             timer!.Change(beat, Timeout.InfiniteTimeSpan);
         }
     }
 
-    private void Sign()
+    private void Sign(S3Timeouts limits)
     {
         long now = Stopwatch.GetTimestamp();
-        storage.Put(file, $"{Environment.MachineName} {Environment.ProcessId}");
+        storage.Put(file, $"{Environment.MachineName} {Environment.ProcessId}", limits);
         lastSign = now;
     }
 
-    /// <summary>The other jobs that live, and when the storage has last heard of each; what the dead have left is deleted.</summary>
+    /// <summary>Returns the locks of other live jobs with their last heartbeats, and deletes those of dead jobs.</summary>
     private Dictionary<string, DateTime> Others()
     {
-        Dictionary<string, DateTime> all = storage.Objects(Beginning).ToDictionary(
+        Dictionary<string, DateTime> all = storage.Objects(Beginning, null, storage.Timeouts).ToDictionary(
             static found => found.Key[(found.Key.LastIndexOf('/') + 1)..], static found => found.LastModified ?? default);
         all.Remove(file, out DateTime now);
         string[] dead = [.. all.Where(other => now - other.Value > beat * BeatsToDeath).Select(static other => other.Key)];
@@ -122,9 +123,9 @@ internal sealed class S3Lock : IDisposable
         {
             action();
         }
-        catch (IOException)
+        catch (Exception)
         {
-            // It is seen to be dead soon.
+            // An exception on the timer's thread would abort the process, and a lock that is not renewed or removed expires anyway.
         }
     }
 }

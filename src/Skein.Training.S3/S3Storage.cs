@@ -1,89 +1,117 @@
 using System.Collections.Concurrent;
-using System.Net;
 using System.Text;
+using System.Text.RegularExpressions;
 using Amazon.Runtime;
 using Amazon.S3;
 using Amazon.S3.Model;
+using Microsoft.Extensions.Logging;
+using Microsoft.Extensions.Logging.Abstractions;
 using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
 
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// Checkpoints in a bucket of S3, or of another storage that speaks its protocol and lists an object as soon as it is written, as all of
-/// today do. Thread-safe.
+/// Stores checkpoints in Amazon S3 or in an S3-compatible service with strongly consistent listings. Throttled, failed and stalled requests
+/// are retried until a time limit, and interrupted downloads resume. Every failure is an <see cref="IOException"/>. Thread-safe.
 /// </summary>
-/// <param name="client">Reaches it; who made it disposes it, after the last use of this.</param>
-/// <param name="bucket">The bucket, which exists.</param>
-/// <param name="prefix">What the names of all objects begin with, like a folder's path; empty for the bucket itself.</param>
-public sealed class S3Storage(IAmazonS3 client, string bucket, string prefix = "") : CheckpointStorage
+public sealed partial class S3Storage : CheckpointStorage
 {
     private const string Scheme = "s3://";
-    private const long SmallestPart = 32 << 20;
-    private const int MostParts = 10_000;
-    private const int PartsAtOnce = 4;
-    private const int Requests = 3;
+    private const int DeletesAtOnce = 16;
 
-    // Small tensors are read one by one, each from where the one before ended: one request brings many.
+    // Small tensors are read one after another, so one request prefetches many.
     private const int Ahead = 1 << 20;
     private const int MostAhead = 64;
     private readonly ConcurrentDictionary<string, (long Offset, byte[] Bytes)> ahead = new();
 
-    private readonly string root = prefix.Trim('/') is { Length: > 0 } path ? $"{path}/" : "";
+    private readonly S3Bucket bucket;
+    private readonly S3Uploads uploads;
+    private readonly string root;
     private S3Lock? held;
 
-    /// <inheritdoc/>
-    public override string Name => $"{Scheme}{bucket}/{root}".TrimEnd('/');
+    /// <summary>Uses a client that the caller has configured. Requests are retried for up to 5 minutes.</summary>
+    /// <param name="client">The S3 client. The caller disposes it after the last use of this storage.</param>
+    /// <param name="bucket">The name of an existing bucket.</param>
+    /// <param name="prefix">The key prefix, like the path of a folder; empty for the root of the bucket.</param>
+    public S3Storage(IAmazonS3 client, string bucket, string prefix = "")
+        : this(client, bucket, prefix, new S3Timeouts(TimeSpan.FromMinutes(5)), NullLogger.Instance) { }
 
-    /// <summary>The time between two signs of life of the job that has the lock.</summary>
+    internal S3Storage(IAmazonS3 client, string bucket, string prefix, S3Timeouts timeouts, ILogger logger)
+    {
+        root = prefix.Trim('/') is { Length: > 0 } path ? $"{path}/" : "";
+        this.bucket = new S3Bucket(client, bucket, $"{Scheme}{bucket}/{root}".TrimEnd('/'), timeouts, logger);
+        uploads = new S3Uploads(this.bucket);
+    }
+
+    /// <inheritdoc/>
+    public override string Name => bucket.Address;
+
+    /// <summary>The interval between the heartbeats of the job that holds the lock.</summary>
     internal TimeSpan LockBeat { get; init; } = TimeSpan.FromSeconds(5);
 
+    internal S3Timeouts Timeouts => bucket.Timeouts;
+
     /// <summary>
-    /// Opens the storage of an address such as <c>s3://bucket/prefix</c>. The credentials, and for Amazon's own the region, are found where
-    /// its SDK looks: in <c>AWS_ACCESS_KEY_ID</c> and <c>AWS_SECRET_ACCESS_KEY</c>, the profile, or the machine's role.
+    /// Opens a URL such as <c>s3://bucket/prefix</c>. Credentials and region come from the AWS SDK's usual sources:
+    /// <c>AWS_ACCESS_KEY_ID</c> and <c>AWS_SECRET_ACCESS_KEY</c>, the profile, or the machine's role. Outages are logged to standard error.
     /// </summary>
-    /// <param name="address">The bucket, and what the names begin with.</param>
-    /// <param name="endpoint">Where another storage than Amazon's answers, such as <c>https://minio:9000</c>.</param>
-    /// <param name="timeout">The longest that anything asked of it may take, of which each try has its part.</param>
-    /// <exception cref="ArgumentException">The address is no such one.</exception>
+    /// <param name="address">The bucket and key prefix.</param>
+    /// <param name="endpoint">The URL of an S3-compatible service, such as <c>https://minio:9000</c>; null for Amazon S3.</param>
+    /// <param name="timeout">
+    /// How long a failing request is retried; above 0. An attempt that transfers nothing for a third of this time is abandoned.
+    /// </param>
+    /// <exception cref="ArgumentException">
+    /// The address is not an <c>s3://</c> URL, the address or endpoint contains credentials, or no region is configured.
+    /// </exception>
     public static S3Storage Open(string address, Uri? endpoint, TimeSpan timeout)
     {
         ArgumentNullException.ThrowIfNull(address);
-        if (!address.StartsWith(Scheme, StringComparison.Ordinal)
-            || address[Scheme.Length..].Split('/', 2) is not [{ Length: > 0 } bucket, .. var rest])
+        ArgumentOutOfRangeException.ThrowIfLessThanOrEqual(timeout, TimeSpan.Zero);
+        // The address is not quoted: an invalid one may contain a secret key.
+        const string Credentials = "credentials belong in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+        if (Address().Match(address) is not { Success: true } url)
         {
-            throw new ArgumentException($"'{address}' is no place in S3: give s3://BUCKET/PREFIX", nameof(address));
+            throw new ArgumentException($"an S3 address must have the form s3://BUCKET/PREFIX; {Credentials}", nameof(address));
+        }
+
+        if (endpoint is { UserInfo.Length: > 0 })
+        {
+            throw new ArgumentException($"the S3 endpoint must not contain a user or password; {Credentials}", nameof(endpoint));
         }
 
         var settings = new AmazonS3Config
         {
-            Timeout = timeout / Requests,
-            MaxErrorRetry = Requests - 1,
-            // Checkpoints have checksums of their own, and not every storage knows Amazon's newer ones.
+            // S3Retry does the waiting; the SDK needs one retry to correct clock skew.
+            MaxErrorRetry = 1,
+            // Checkpoints have their own checksums, and not every service supports Amazon's newer ones.
             RequestChecksumCalculation = RequestChecksumCalculation.WHEN_REQUIRED,
             ResponseChecksumValidation = ResponseChecksumValidation.WHEN_REQUIRED,
         };
         if (endpoint is not null) (settings.ServiceURL, settings.ForcePathStyle) = (endpoint.AbsoluteUri, true);
         try
         {
-            return new S3Storage(new AmazonS3Client(settings), bucket, rest is [var prefix] ? prefix : "");
+            return new S3Storage(
+                new AmazonS3Client(settings), url.Groups["bucket"].Value, url.Groups["prefix"].Value, new S3Timeouts(timeout),
+                LauncherEnvironment.CreateLogger());
         }
         catch (AmazonClientException error)
         {
             throw new ArgumentException(
-                $"{address}: {error.Message}: set AWS_REGION, or give another storage's endpoint", nameof(address), error);
+                $"{address}: {error.Message}: set AWS_REGION, or give the endpoint of an S3-compatible service", nameof(address), error);
         }
     }
 
     /// <inheritdoc/>
     public override IReadOnlyList<string> Folders() =>
-        [.. List("", "/").SelectMany(static page => page.CommonPrefixes ?? []).Select(folder => folder[root.Length..].TrimEnd('/'))];
+        [.. List("", "/", Timeouts).SelectMany(static page => page.CommonPrefixes ?? []).Select(key => key[root.Length..].TrimEnd('/'))];
 
     /// <inheritdoc/>
     public override IReadOnlyDictionary<string, long> Files(string folder)
     {
         string path = PathOf(folder, "");
         // Some programs make an object for the folder itself.
-        return Objects(path[root.Length..], "/").Where(found => found.Key.Length > path.Length)
+        return Objects(path[root.Length..], "/", Timeouts).Where(found => found.Key.Length > path.Length)
             .ToDictionary(found => found.Key[path.Length..], static found => found.Size ?? 0);
     }
 
@@ -92,7 +120,7 @@ public sealed class S3Storage(IAmazonS3 client, string bucket, string prefix = "
     {
         ArgumentNullException.ThrowIfNull(content);
         held?.Confirm();
-        Put(PathOf(folder, file), content);
+        uploads.WriteAsync(PathOf(folder, file), content).Block();
     }
 
     /// <inheritdoc/>
@@ -100,20 +128,14 @@ public sealed class S3Storage(IAmazonS3 client, string bucket, string prefix = "
     {
         if (length == 0) return Stream.Null;
         string key = PathOf(folder, file);
-        // What begins anew may have been written anew.
+        // A read from the start bypasses the cache, because the object may have been replaced.
         if (offset > 0 && ahead.TryGetValue(key, out var known)
             && offset >= known.Offset && offset + length <= known.Offset + known.Bytes.Length)
         {
             return new MemoryStream(known.Bytes, (int)(offset - known.Offset), (int)length);
         }
 
-        var request = new GetObjectRequest
-        {
-            BucketName = bucket,
-            Key = key,
-            ByteRange = new ByteRange(offset, offset + Math.Max(length, Ahead) - 1),
-        };
-        Stream content = Ask(() => client.GetObjectAsync(request)).ResponseStream;
+        var content = new S3Download(bucket, key, offset, Math.Max(length, Ahead));
         if (length >= Ahead) return content;
         using (content)
         {
@@ -130,126 +152,72 @@ public sealed class S3Storage(IAmazonS3 client, string bucket, string prefix = "
     public override void Delete(string folder, IReadOnlyCollection<string> files)
     {
         ArgumentNullException.ThrowIfNull(files);
-        // One by one, since not every storage takes several in one request.
-        Ask(() => Task.WhenAll(files.Select(file => client.DeleteObjectAsync(bucket, PathOf(folder, file)))));
+        Delete(folder, files, Timeouts);
+        // Services with real directories, such as SeaweedFS, would keep listing the empty folder.
+        if (folder.Length > 0 && !Objects($"{folder}/", null, Timeouts).Any(found => found.Key != PathOf(folder, "")))
+        {
+            Delete(folder, [""], Timeouts);
+        }
     }
 
     /// <inheritdoc/>
-    public override IDisposable? TryLock() => S3Lock.TryTake(this, LockBeat) is { } taken ? held = taken : null;
-
-    /// <summary>Writes a small text, whoever has the lock.</summary>
-    internal void Put(string file, string text) => Put(PathOf("", file), new MemoryStream(Encoding.UTF8.GetBytes(text)));
-
-    /// <summary>The objects whose names begin so, after the prefix of all.</summary>
-    internal IEnumerable<S3Object> Objects(string beginning, string? delimiter = null) =>
-        List(beginning, delimiter).SelectMany(static page => page.S3Objects ?? []);
-
-    /// <summary>Asks, and turns whatever goes wrong into an <see cref="IOException"/>.</summary>
-    internal T Ask<T>(Func<Task<T>> request)
+    /// <remarks>Taking the lock also aborts the multipart uploads that killed jobs left in this prefix's checkpoint folders.</remarks>
+    public override IDisposable? TryLock()
     {
-        try
-        {
-            // Whoever trains may have a context that waits for this thread.
-            return Task.Run(request).Block();
-        }
-        catch (AmazonS3Exception error) when (error.StatusCode is HttpStatusCode.Forbidden or HttpStatusCode.Unauthorized)
-        {
-            throw new IOException(
-                $"{Name} does not let this user in ({error.ErrorCode}): check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, " +
-                "and the user's rights",
-                error);
-        }
-        catch (Exception error) when (error is AmazonServiceException or AmazonClientException or HttpRequestException
-            or OperationCanceledException)
-        {
-            throw new IOException($"{Name} cannot be used: {error.Message}", error);
-        }
+        // Listed first: this job's other ranks may begin uploads while a dead job's lock expires.
+        List<MultipartUpload> abandoned = uploads.UnfinishedAsync(root, IsCheckpointFile).Block();
+        if (S3Lock.TryTake(this, LockBeat) is not { } taken) return null;
+        uploads.AbortAsync(abandoned).Block();
+        return held = taken;
+
+        // Other programs and jobs may upload elsewhere under the same prefix.
+        bool IsCheckpointFile(string key) => key.StartsWith(root, StringComparison.Ordinal) && StepFile().IsMatch(key.AsSpan(root.Length));
     }
 
-    private void Put(string key, Stream content) => Ask(async () =>
-    {
-        await UploadAsync(key, content).ConfigureAwait(false);
-        return true;
-    });
+    /// <summary>Writes a short text without checking the lock.</summary>
+    internal void Put(string file, string text, S3Timeouts limits) =>
+        uploads.PutAsync(PathOf("", file), Encoding.UTF8.GetBytes(text), limits).Block();
 
-    private List<ListObjectsV2Response> List(string beginning, string? delimiter)
-    {
-        var request = new ListObjectsV2Request { BucketName = bucket, Prefix = root + beginning, Delimiter = delimiter };
-        return Ask(async () =>
+    /// <summary>Lists the objects whose keys continue the storage's prefix with <paramref name="beginning"/>.</summary>
+    internal IEnumerable<S3Object> Objects(string beginning, string? delimiter, S3Timeouts limits) =>
+        List(beginning, delimiter, limits).SelectMany(static page => page.S3Objects ?? []);
+
+    // One request per file, since not every service supports bulk deletion.
+    internal void Delete(string folder, IReadOnlyCollection<string> files, S3Timeouts limits) => Parallel.ForEachAsync(
+        files, new ParallelOptions { MaxDegreeOfParallelism = DeletesAtOnce }, async (file, _) =>
         {
-            var pages = new List<ListObjectsV2Response>();
-            do
+            try
             {
-                pages.Add(await client.ListObjectsV2Async(request).ConfigureAwait(false));
-                request.ContinuationToken = pages[^1].NextContinuationToken;
+                await bucket.SendAsync(attempt => bucket.Client.DeleteObjectAsync(bucket.Name, PathOf(folder, file), attempt.Token), limits)
+                    .ConfigureAwait(false);
             }
-            while (pages[^1].IsTruncated == true);
-            return pages;
-        });
-    }
+            catch (IOException error) when (S3Retry.IsNotFound(error))
+            {
+                // For an object that is already gone, Amazon answers 204 and Google 404.
+            }
+        }).Block();
 
-    private async Task UploadAsync(string key, Stream content)
+    private IEnumerable<ListObjectsV2Response> List(string beginning, string? delimiter, S3Timeouts limits)
     {
-        if (content.Length <= SmallestPart)
+        ListObjectsV2Response? page = null;
+        do
         {
-            await client.PutObjectAsync(new PutObjectRequest
-            {
-                BucketName = bucket,
-                Key = key,
-                InputStream = content,
-                AutoCloseStream = false,
-                UseChunkEncoding = false,
-            }).ConfigureAwait(false);
-            return;
+            string? next = page?.NextContinuationToken;
+            yield return page = bucket.SendAsync(
+                attempt => bucket.Client.ListObjectsV2Async(
+                    new() { BucketName = bucket.Name, Prefix = root + beginning, Delimiter = delimiter, ContinuationToken = next },
+                    attempt.Token),
+                limits).Block();
         }
-
-        string upload = (await client.InitiateMultipartUploadAsync(bucket, key).ConfigureAwait(false)).UploadId;
-        try
-        {
-            var parts = new ConcurrentBag<PartETag>();
-            var several = new ParallelOptions { MaxDegreeOfParallelism = PartsAtOnce };
-            await Parallel.ForEachAsync(Parts(content), several, async (part, cancellation) =>
-            {
-                UploadPartResponse response = await client.UploadPartAsync(
-                    new UploadPartRequest
-                    {
-                        BucketName = bucket,
-                        Key = key,
-                        UploadId = upload,
-                        PartNumber = part.Number,
-                        PartSize = part.Bytes.Length,
-                        InputStream = new MemoryStream(part.Bytes),
-                        UseChunkEncoding = false,
-                    },
-                    cancellation).ConfigureAwait(false);
-                parts.Add(new PartETag(part.Number, response.ETag));
-            }).ConfigureAwait(false);
-            await client.CompleteMultipartUploadAsync(new CompleteMultipartUploadRequest
-            {
-                BucketName = bucket,
-                Key = key,
-                UploadId = upload,
-                PartETags = [.. parts.OrderBy(static part => part.PartNumber)],
-            }).ConfigureAwait(false);
-        }
-        catch
-        {
-            // Parts that belong to nothing would be paid for.
-            await client.AbortMultipartUploadAsync(bucket, key, upload).ConfigureAwait(false);
-            throw;
-        }
-    }
-
-    private static IEnumerable<(int Number, byte[] Bytes)> Parts(Stream content)
-    {
-        long size = Math.Max(SmallestPart, (content.Length / MostParts) + 1);
-        for (int number = 1; content.Position < content.Length; number++)
-        {
-            var bytes = new byte[Math.Min(size, content.Length - content.Position)];
-            content.ReadExactly(bytes);
-            yield return (number, bytes);
-        }
+        while (page.IsTruncated == true);
     }
 
     private string PathOf(string folder, string file) => folder.Length == 0 ? root + file : $"{root}{folder}/{file}";
+
+    // A bucket is a name or an ARN.
+    [GeneratedRegex(@"^s3://(?<bucket>[\w.-]+|arn:[\w:.-]+)(/(?<prefix>.*))?$", RegexOptions.IgnoreCase)]
+    private static partial Regex Address();
+
+    [GeneratedRegex(@"^step-\d+/[^/]+$")]
+    private static partial Regex StepFile();
 }

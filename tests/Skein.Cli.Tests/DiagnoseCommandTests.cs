@@ -34,7 +34,7 @@ public sealed class DiagnoseCommandTests : IDisposable
         using (FileStream file = File.OpenWrite(Path.Combine(directory, "rank-1.recorder"))) file.SetLength(40_000);
         (int code, _, string[] errors) = await InProcess.RunAsync("diagnose", directory);
         Assert.Equal(0, code);
-        Assert.Contains("rank-1.recorder is cut after 40000 of", Assert.Single(errors), StringComparison.Ordinal);
+        Assert.Contains("rank-1.recorder is truncated after 40000 of", Assert.Single(errors), StringComparison.Ordinal);
     }
 
     [Theory]

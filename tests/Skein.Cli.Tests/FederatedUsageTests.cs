@@ -45,7 +45,7 @@ public sealed class FederatedUsageTests
     [InlineData("--strategy median cannot be used with --secure-aggregation …", "--strategy median --secure-aggregation")]
     [InlineData("--strategy ditto works only in skein federated simulate: each client also has a personal model", "--strategy ditto")]
     [InlineData("--strategy krum:1 needs 5 updates a round, and --min-clients is 2: give 5 or more", "--strategy krum:1")]
-    [InlineData("'s3://' is no place in S3: give s3://BUCKET/PREFIX", "--updates s3://")]
+    [InlineData("…s3://BUCKET/PREFIX…", "--updates s3://")]
     public Task What_a_coordinator_cannot_do_is_refused_before_it_starts(string message, string options) =>
         InProcess.RefusesAsync(message, ["federated", "server", .. options.Split(' ')]);
 

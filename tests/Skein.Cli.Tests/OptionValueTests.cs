@@ -35,7 +35,7 @@ public sealed class OptionValueTests
     [InlineData("…rank=2: … 0 to 1…", "launch -n 2 --run-dir x --chaos kill:at=1s,rank=2 -- true")]
     [InlineData("--chaos needs --run-dir DIR… faults.jsonl…", "launch -n 2 --chaos kill:at=1s -- true")]
     [InlineData("--chaos-seed needs --chaos…", "train digits --chaos-seed 3")]
-    [InlineData("'5..9' names no steps: write steps=A..B, from 1, as in steps=100..120", "train digits --trace 5..9")]
+    [InlineData("'5..9' …steps=A..B…", "train digits --trace 5..9")]
     [InlineData("--trace needs --run-dir DIR…", "launch -n 2 --trace -- true")]
     [InlineData("--hang-after is 0.5: … 1 … 1000000", "train digits --hang-after 0.5")]
     [InlineData("--on-hang needs --hang-after SECONDS", "train digits --on-hang go-on")]

@@ -10,7 +10,7 @@ public sealed class BucketTests
     public async Task A_training_goes_on_from_a_bucket_with_other_workers()
     {
         await using S3Server? server = await S3Server.StartAsync();
-        Assert.SkipWhen(server is null, "s3rver is not installed (npm install --global s3rver)");
+        Assert.SkipWhen(server is null, S3Server.Missing);
         string directory = Directory.CreateTempSubdirectory("skein-bucket-").FullName;
         string[] place = [$"s3://{S3Server.Bucket}/digits", "--s3-endpoint", server.Endpoint.OriginalString];
         string[] train = ["train", "--run-dir", directory, "--checkpoint-dir", .. place];

@@ -152,7 +152,7 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
         await using PostgresServer? postgres = await PostgresServer.StartAsync();
         Assert.SkipWhen(postgres is null, "PostgreSQL is not installed (Debian: apt-get install postgresql)");
         await using S3Server? bucket = await S3Server.StartAsync();
-        Assert.SkipWhen(bucket is null, "s3rver is not installed (npm install --global s3rver)");
+        Assert.SkipWhen(bucket is null, S3Server.Missing);
         await LoseOneOfTwoAsync(
             [("PGPASSWORD", postgres.Password), .. S3Server.Credentials], "--state", $"postgres://{postgres.Address}/postgres/test",
             "--updates", $"s3://{S3Server.Bucket}/training", "--s3-endpoint", bucket.Endpoint.OriginalString);

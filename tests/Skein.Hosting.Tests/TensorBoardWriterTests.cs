@@ -45,10 +45,10 @@ public sealed class TensorBoardWriterTests : IDisposable
         Message histogram = events[2].Inner(5).Inner(1).Inner(5);
         Assert.Equal([-1, 1, 4, 1, 3], Enumerable.Range(1, 5).Select(histogram.Double));
         double[] limits = histogram.Doubles(6);
-        Assert.Equal([1, 1, 2], histogram.Doubles(7));
+        Assert.Equal([1, 0, 1, 0, 2], histogram.Doubles(7));
         Assert.Equal(limits.Order(), limits);
         Assert.InRange(limits[0], -1, -0.9);
-        Assert.InRange(limits[2], 1, 1.11);
+        Assert.InRange(limits[4], 1, 1.11);
 
         Message text = events[3].Inner(5).Inner(1);
         Assert.Equal(("text", 7, "skein train"), (text.Inner(9).Inner(1).Text(1), text.Inner(8).Number(1), text.Inner(8).Text(8)));
@@ -61,6 +61,32 @@ public sealed class TensorBoardWriterTests : IDisposable
         Message[] settings = plugin.Inner(2).Inner(3).All(1);
         Assert.Equal(["model", "seed"], settings.Select(static setting => setting.Text(1)).Order());
         Assert.Equal(7, settings.Single(static setting => setting.Text(1) == "seed").Inner(2).Double(2));
+    }
+
+    [Fact]
+    public void Histogram_buckets_are_narrow_where_they_have_values_and_empty_in_between()
+    {
+        var random = new Random(5);
+        float[] values = [0, 1e-20f, 1e30f, .. Enumerable.Range(0, 999).Select(i => (5 * ((i % 3) - 1)) + random.NextSingle() - 0.5f)];
+        using (var writer = new TensorBoardWriter(directory)) writer.AddHistogram(0, "weights", values);
+        Message histogram = Records(File.ReadAllBytes(Assert.Single(Directory.GetFiles(directory)))).Last().Inner(5).Inner(1).Inner(5);
+
+        // TensorBoard draws a bucket from the previous limit to its own, and the first from the minimum.
+        double[] right = histogram.Doubles(6), left = [histogram.Double(1), .. right[..^1]], counts = histogram.Doubles(7);
+        Assert.Equal(values.Length, counts.Sum());
+        Assert.All(counts, (count, i) =>
+        {
+            Assert.Equal(values.Count(value => value >= left[i] && value < right[i]), count);
+            if (count > 0) Assert.InRange(right[i] - left[i], 0, 2e-12 + (0.1 * Math.Max(Math.Abs(left[i]), Math.Abs(right[i]))));
+        });
+    }
+
+    [Fact]
+    public void Run_folders_cannot_be_URLs()
+    {
+        Assert.Throws<ArgumentException>(static () => new TensorBoardWriter("gs://bucket/run"));
+        Assert.Throws<ArgumentException>(static () => RunDirectoryLock.Take("gs://bucket/run"));
+        Assert.False(Directory.Exists("gs:"));
     }
 
     [Fact]

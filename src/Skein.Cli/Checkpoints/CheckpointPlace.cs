@@ -2,6 +2,7 @@ using System.CommandLine;
 using System.Globalization;
 using Skein.Cli.Servers;
 using Skein.Cli.Train;
+using Skein.Collectives.Files;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Cli.Checkpoints;
@@ -23,7 +24,6 @@ internal sealed record CheckpointPlace(CheckpointStorage Storage, long? Step)
     public static readonly Option<long?> Any = NewOption.Number<long?>(
         "--step", "N", "Use only the checkpoint saved after step N [default: all]");
 
-    private const string Bucket = "s3://";
     private const string Folder = "step-";
 
     /// <summary>Makes the argument that names a place.</summary>
@@ -38,7 +38,14 @@ internal sealed record CheckpointPlace(CheckpointStorage Storage, long? Step)
     /// <exception cref="UsageException">It cannot be one.</exception>
     public static CheckpointStorage Open(string place, ParseResult parsed)
     {
-        if (!place.StartsWith(Bucket, StringComparison.Ordinal)) return new FolderStorage(place);
+        if (LocalPath.SchemeOf(place) is not { } scheme) return new FolderStorage(place);
+        if (scheme != "s3")
+        {
+            throw new UsageException(
+                $"{scheme}:// storage is not supported: give a local folder or s3://BUCKET/PREFIX, "
+                + $"with {Endpoint.Name} for an S3-compatible service");
+        }
+
         string? endpoint = parsed.GetValue(Endpoint);
         Uri? address = null;
         if (endpoint is not null && !(Uri.TryCreate(endpoint, UriKind.Absolute, out address) && address.Scheme is "http" or "https"))
@@ -54,7 +61,7 @@ internal sealed record CheckpointPlace(CheckpointStorage Storage, long? Step)
     public static CheckpointPlace Read(ParseResult parsed, Argument<string> argument, Option<long?>? option = null)
     {
         string place = parsed.GetRequiredValue(argument).TrimEnd('/');
-        bool isFolder = !place.StartsWith(Bucket, StringComparison.Ordinal);
+        bool isFolder = LocalPath.SchemeOf(place) is null;
         if (isFolder)
         {
             place = Path.GetFullPath(place);

@@ -45,26 +45,41 @@ internal static class TransportChecks
     public static Finding Redis()
     {
         const string Name = "redis";
-        var address = (Environment.GetEnvironmentVariable("SKEIN_REDIS_STORE") ?? "127.0.0.1:6379").Split(',')[0];
+        const string Address = "127.0.0.1:6379";
+        if (Environment.GetEnvironmentVariable("SKEIN_REDIS_STORE") is { Length: > 0 } configured) return ConfiguredRedis(Name, configured);
         try
         {
-            using var client = Connect(IPEndPoint.TryParse(address, out var endpoint) ? endpoint : Resolve(address));
+            using var client = Connect(IPEndPoint.Parse(Address));
             client.GetStream().Write("PING\r\n"u8);
             client.GetStream().ReadTimeout = (int)Patience.TotalMilliseconds;
             var reply = new byte[64];
             var count = client.GetStream().Read(reply);
             // A server that wants a password answers too, with an error.
             return count > 0 && reply[0] is (byte)'+' or (byte)'-'
-                ? Finding.Ok(Name, $"answers at {address}")
+                ? Finding.Ok(Name, $"answers at {Address}")
                 : Finding.Absent(
-                    Name, $"what answers at {address} is not Redis: {Encoding.ASCII.GetString(reply, 0, count)}",
+                    Name, $"what answers at {Address} is not Redis: {Encoding.ASCII.GetString(reply, 0, count)}",
                     "set SKEIN_REDIS_STORE=HOST:PORT");
         }
         catch (Exception error) when (error is SocketException or IOException or TimeoutException)
         {
             return Finding.Absent(
-                Name, $"none at {address}",
+                Name, $"none at {Address}",
                 "only for a store that outlives rank 0: apt-get install redis-server, then SKEIN_REDIS_STORE=HOST:PORT");
+        }
+    }
+
+    // Connects as a job would, so that TLS and the credentials are checked too.
+    private static Finding ConfiguredRedis(string name, string configuration)
+    {
+        try
+        {
+            RedisStore.ConnectAsync(configuration, "doctor", Patience).Block().DisposeAsync().AsTask().Block();
+            return Finding.Ok(name, "the server in SKEIN_REDIS_STORE accepts connections");
+        }
+        catch (RendezvousException error)
+        {
+            return Finding.Absent(name, error.Message, "start the server, or correct or unset SKEIN_REDIS_STORE");
         }
     }
 
@@ -97,9 +112,6 @@ internal static class TransportChecks
         })));
         return correct.All(each => each);
     }
-
-    private static DnsEndPoint Resolve(string address) =>
-        HostPort.Read(address) is var (host, port) ? new DnsEndPoint(host, port) : new DnsEndPoint(address, 6379);
 
     private static TcpClient Connect(EndPoint endpoint)
     {

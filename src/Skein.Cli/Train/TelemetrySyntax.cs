@@ -23,6 +23,12 @@ internal static class TelemetrySyntax
     {
         int? port = parsed.GetValue(MetricsPort) is { } asked ? (int)Usage.Within(MetricsPort.Name, asked, 1, LargestPort) : null;
         if (parsed.GetValue(Collector) is not { } text) return new TelemetrySettings(port, null);
+        // The command line is stored in the run directory and shown in process lists.
+        if (text.Contains('@', StringComparison.Ordinal))
+        {
+            throw new UsageException($"{Collector.Name} must not contain credentials: set them in OTEL_EXPORTER_OTLP_HEADERS");
+        }
+
         return Uri.TryCreate(text, UriKind.Absolute, out Uri? url) && url.Scheme is "http" or "https"
             ? new TelemetrySettings(port, url)
             : throw new UsageException($"{Collector.Name} is '{text}': expected an http or https URL, for example http://localhost:4317");

@@ -94,7 +94,7 @@ internal struct CallSignature : IEquatable<CallSignature>
             arguments += ", " + Operation.ToString().ToLowerInvariant();
         }
 
-        if (Code is CollectiveCode.AllReduce) arguments += ", " + OptionNames.Of(Algorithm);
+        if (Code is CollectiveCode.AllReduce) arguments += ", " + (Enum.IsDefined(Algorithm) ? OptionNames.Of(Algorithm) : $"{Algorithm}");
         if (Code is CollectiveCode.Broadcast or CollectiveCode.Reduce or CollectiveCode.Gather or CollectiveCode.Scatter)
         {
             arguments += string.Create(culture, $", root {Root}");

@@ -32,7 +32,7 @@ public static unsafe class DurableFile
     public static void Write(string path, Action<FileStream> write, bool ownerOnly = false)
     {
         ArgumentNullException.ThrowIfNull(write);
-        string folder = Path.GetDirectoryName(Path.GetFullPath(path))!;
+        string folder = Path.GetDirectoryName(Path.GetFullPath(LocalPath.Checked(path)))!;
         Directory.CreateDirectory(folder);
         // Not by the process's number: containers that share the folder may have the same ones.
         string temporary = $"{path}.{Random.Shared.NextInt64()}.tmp";
@@ -94,6 +94,7 @@ public static unsafe class DurableFile
     /// <exception cref="IOException">The file cannot be written.</exception>
     public static void AppendLine(string path, string line)
     {
+        LocalPath.Checked(path);
         byte[] bytes = Encoding.UTF8.GetBytes(line + '\n');
         if (!OperatingSystem.IsLinux())
         {

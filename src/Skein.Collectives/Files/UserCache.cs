@@ -40,7 +40,11 @@ public static class UserCache
 
     internal static string? Usual()
     {
-        if (Environment.GetEnvironmentVariable("XDG_CACHE_HOME") is { Length: > 0 } given) return Path.Combine(given, "skein");
+        if (Environment.GetEnvironmentVariable("XDG_CACHE_HOME") is { Length: > 0 } given)
+        {
+            return Path.Combine(LocalPath.Checked(given, "XDG_CACHE_HOME"), "skein");
+        }
+
         string home = Environment.GetFolderPath(Environment.SpecialFolder.UserProfile);
         return home.Length == 0 ? null : Path.Combine(home, ".cache", "skein");
     }

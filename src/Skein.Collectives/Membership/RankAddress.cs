@@ -26,7 +26,7 @@ public sealed record RankAddress(string HostId, string Host, int Port)
     public static RankAddress Decode(byte[] bytes)
     {
         string[] parts = Encoding.UTF8.GetString(bytes).Split('|');
-        return parts.Length == 3 && int.TryParse(parts[2], out int port)
+        return parts.Length == 3 && int.TryParse(parts[2], out int port) && port is >= 0 and <= ushort.MaxValue
             ? new RankAddress(parts[0], parts[1], port)
             : throw new RendezvousException(
                 "the rendezvous store contains a malformed rank address; check that all ranks run the same version of Skein");

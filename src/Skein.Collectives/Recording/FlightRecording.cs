@@ -1,59 +1,62 @@
 using System.Diagnostics;
-using System.Globalization;
 using System.Runtime.InteropServices;
 using System.Text.Json;
+using Skein.Collectives.Files;
 
 namespace Skein.Collectives.Recording;
 
 /// <summary>
-/// The record that a rank's flight recorder has kept: its last collectives, and how it ended. It is there however the process ended, and
-/// while it runs.
+/// The contents of a rank's flight recorder: its most recent collectives and its exit reason. The file is readable after a crash and
+/// while the rank is running.
 /// </summary>
 public sealed record FlightRecording
 {
+    private const int LongestPath = 1024;
+    private const long MostCalls = long.MaxValue / 2;
+
     private FlightRecording()
     {
     }
 
-    /// <summary>The number that the rank's process was started with.</summary>
+    /// <summary>The rank that the launcher assigned to the process.</summary>
     public required int Rank { get; init; }
 
-    /// <summary>The ranks of the job when it last met.</summary>
+    /// <summary>The world size at the last rendezvous.</summary>
     public required int WorldSize { get; init; }
 
-    /// <summary>The machine that it ran on.</summary>
+    /// <summary>The name of the host that ran the process.</summary>
     public required string Host { get; init; }
 
-    /// <summary>The process there.</summary>
+    /// <summary>The process id on that host.</summary>
     public required int ProcessId { get; init; }
 
     /// <summary>
-    /// The time at which the rank last ran, in nanoseconds since 1970: a frozen process does not run, and a lost one did until then.
+    /// The time of the rank's last heartbeat, in nanoseconds since 1970. It stops advancing when the process is frozen or dead.
     /// </summary>
     public required long Alive { get; init; }
 
-    /// <summary>The beginning of the longest time in which none of its threads ran, in nanoseconds since 1970.</summary>
+    /// <summary>The start of the longest gap between two heartbeats, in nanoseconds since 1970.</summary>
     public required long PauseBegan { get; init; }
 
-    /// <summary>The length of that pause in seconds; a quarter of a second is usual.</summary>
+    /// <summary>The length of the longest gap between two heartbeats in seconds; normally 0.25.</summary>
     public required double PauseSeconds { get; init; }
 
-    /// <summary>Why it left; null where it has not said so, as when it was killed, and while it runs.</summary>
+    /// <summary>The reason why the rank exited; null if it is still running or was killed.</summary>
     public required string? Ending { get; init; }
 
-    /// <summary>The number of collectives that it has begun.</summary>
+    /// <summary>The number of collectives that the rank has started.</summary>
     public required long Calls { get; init; }
 
-    /// <summary>The number of those that are no longer here.</summary>
+    /// <summary>The number of old collectives that the ring buffer has overwritten.</summary>
     public required long Dropped { get; init; }
 
-    /// <summary>The last of them, in the order in which they began.</summary>
+    /// <summary>The most recent collectives, at most 2,048, in start order.</summary>
     public required IReadOnlyList<RecordedCall> Entries { get; init; }
 
-    /// <summary>Its last sends and receives, in the order in which they began.</summary>
+    /// <summary>The most recent sends and receives, at most 512, in start order.</summary>
     public required IReadOnlyList<RecordedCall> Messages { get; init; }
 
-    /// <summary>The bytes that it has sent to others over TCP, and their time: a row of the job's bandwidth matrix.</summary>
+    /// <summary>The rank's TCP traffic to each peer: one row of the job's bandwidth matrix.</summary>
     public required IReadOnlyList<RecordedLink> Links { get; init; }
 
     /// <summary>The number of its calls that another process in its place had begun.</summary>
@@ -62,7 +65,7 @@ public sealed record FlightRecording
     /// <summary>The time at which the process first joined a job, in nanoseconds since 1970.</summary>
     public required long Started { get; init; }
 
-    /// <summary>True if its process still runs, or is stopped; false on other machines.</summary>
+    /// <summary>True if the process still exists, even if stopped. Always false when read on another host.</summary>
     public bool IsRunning
     {
         get
@@ -81,33 +84,34 @@ public sealed record FlightRecording
         }
     }
 
-    /// <summary>Its end in words: <c>left the job</c>, or that it still runs.</summary>
-    public string Fate => Ending is not null ? $"ended: {Ending}" : IsRunning ? "runs" : "ended without a word, as when it is killed";
+    /// <summary>Describes how the rank ended, or that it is still running.</summary>
+    public string Fate => Ending is not null ? $"ended: {Ending}" : IsRunning ? "runs" : "ended abruptly (probably killed)";
 
-    /// <summary>Reads a recorder's file, also while its rank writes to it.</summary>
-    /// <exception cref="InvalidDataException">It is none, of another version, or cut.</exception>
-    /// <exception cref="IOException">It cannot be read.</exception>
-    /// <exception cref="UnauthorizedAccessException">It is somebody else's.</exception>
+    /// <summary>Reads a recorder file, even while its rank is writing to it.</summary>
+    /// <exception cref="InvalidDataException">The file is not a flight recorder, has another version, or is damaged.</exception>
+    /// <exception cref="IOException">The file cannot be read.</exception>
+    /// <exception cref="UnauthorizedAccessException">The user may not read the file.</exception>
     public static FlightRecording Read(string path)
     {
         byte[] bytes = new byte[RecordLayout.Length];
+        LocalPath.Checked(path);
         using (var file = new FileStream(path, FileMode.Open, FileAccess.Read, FileShare.ReadWrite | FileShare.Delete, 0))
         {
             int length = file.ReadAtLeast(bytes, bytes.Length, throwOnEndOfStream: false);
             JsonElement description = Describe(path, bytes.AsSpan(0, length));
-            if (length < bytes.Length) throw new InvalidDataException($"{path} is cut after {length} of {bytes.Length} bytes");
-            return Read(description, bytes);
+            if (length < bytes.Length) throw new InvalidDataException($"{path} is truncated after {length} of {bytes.Length} bytes");
+            return Read(path, description, bytes);
         }
     }
 
-    /// <summary>Reads the recorders of a run, in order of rank. Those that cannot be read are left out.</summary>
+    /// <summary>Reads all recorders of a run in rank order, skipping unreadable files.</summary>
     /// <param name="directory">The run's folder.</param>
-    /// <param name="unreadable">Told of each of these.</param>
+    /// <param name="unreadable">Receives the error message for each skipped file.</param>
     /// <exception cref="DirectoryNotFoundException">There is no such folder.</exception>
     public static IReadOnlyList<FlightRecording> ReadAll(string directory, Action<string>? unreadable = null)
     {
         var all = new List<FlightRecording>();
-        foreach (string path in Directory.EnumerateFiles(directory, "rank-*.recorder"))
+        foreach (string path in Directory.EnumerateFiles(LocalPath.Checked(directory), "rank-*.recorder"))
         {
             try
             {
@@ -133,7 +137,8 @@ public sealed record FlightRecording
         var links = new List<RecordedLink>();
         foreach (LinkRecord link in MemoryMarshal.Cast<byte, LinkRecord>(bytes.AsSpan(RecordLayout.LinksOffset)))
         {
-            if (link.Peer > 0) links.Add(new RecordedLink((int)link.Peer - 1, link.Bytes, link.BusyNanoseconds / 1e9));
+            if (link.Peer is <= 0 or > GroupTable.MostProcesses) continue;
+            links.Add(new RecordedLink((int)link.Peer - 1, link.Bytes, link.BusyNanoseconds / 1e9));
         }
 
         return links;
@@ -163,39 +168,39 @@ public sealed record FlightRecording
             // Falls through: it is something else.
         }
 
-        throw new InvalidDataException($"{path} is no flight recorder");
+        throw new InvalidDataException($"{path} is not a flight recorder file");
     }
 
-    private static List<RecordedCall> ReadRing(byte[] bytes, Range ring, long begun, long inherited)
+    private static List<RecordedCall> ReadRing(byte[] bytes, Range ring, long begun, long inherited, GroupTable groups)
     {
-        var groups = new Dictionary<int, RecordedGroup>();
         var entries = new List<RecordedCall>();
         foreach (CallRecord record in MemoryMarshal.Cast<byte, CallRecord>(bytes.AsSpan(ring)))
         {
             if (record.Number <= 0 || record.Number > begun || !Enum.IsDefined(record.Signature.Algorithm)) continue;
-            if (!groups.TryGetValue(record.Group, out RecordedGroup? group))
-            {
-                groups.Add(record.Group, group = RecordedGroup.Parse(RecordLayout.NameAt(bytes, record.Group)));
-            }
-
-            entries.Add(RecordedCall.Of(record, group, RecordLayout.NameAt(bytes, record.File), inherited));
+            RecordedGroup group = groups.Find(record.Group, offset => RecordLayout.NameAt(bytes, offset));
+            entries.Add(RecordedCall.Of(record, group, RecordLayout.NameAt(bytes, record.File, LongestPath), inherited));
         }
 
         entries.Sort(static (one, other) => one.Number.CompareTo(other.Number));
         return entries;
     }
 
-    private static FlightRecording Read(JsonElement description, byte[] bytes)
+    private static FlightRecording Read(string path, JsonElement description, byte[] bytes)
     {
         RankRecord own = MemoryMarshal.Read<RankRecord>(bytes.AsSpan(RecordLayout.RankOffset));
+        // A restarted rank maps the file, and uses these as offsets into it.
+        Check("calls", own.Calls, 0, MostCalls);
+        Check("messages", own.Messages, 0, MostCalls);
+        Check("names", own.Names, 0, RecordLayout.NamesBytes);
         string ending = RecordLayout.NameAt(bytes, own.Ending);
+        var groups = new GroupTable();
         return new FlightRecording
         {
-            Rank = description.GetProperty("rank").GetInt32(),
-            WorldSize = description.GetProperty("world_size").GetInt32(),
-            Host = description.GetProperty("host").GetString() ?? "",
-            ProcessId = description.GetProperty("process_id").GetInt32(),
-            Started = description.GetProperty("started").GetInt64(),
+            Rank = (int)Number("rank", 0, GroupTable.MostProcesses - 1),
+            WorldSize = (int)Number("world_size", 1, GroupTable.MostProcesses),
+            Host = Field("host", static field => field.GetString() ?? ""),
+            ProcessId = (int)Number("process_id", 0, int.MaxValue),
+            Started = Number("started", long.MinValue, long.MaxValue),
             Inherited = own.Inherited,
             Alive = own.Alive,
             PauseBegan = own.PauseBegan,
@@ -203,20 +208,38 @@ public sealed record FlightRecording
             Ending = ending.Length > 0 ? ending : null,
             Calls = own.Calls,
             Dropped = Math.Max(0, own.Calls - RecordLayout.Capacity),
-            Entries = ReadRing(bytes, RecordLayout.CallsOffset..RecordLayout.MessagesOffset, own.Calls, own.Inherited),
-            Messages = ReadRing(bytes, RecordLayout.MessagesOffset..RecordLayout.LinksOffset, own.Messages, 0),
+            Entries = ReadRing(bytes, RecordLayout.CallsOffset..RecordLayout.MessagesOffset, own.Calls, own.Inherited, groups),
+            Messages = ReadRing(bytes, RecordLayout.MessagesOffset..RecordLayout.LinksOffset, own.Messages, 0, groups),
             Links = ReadLinks(bytes),
         };
+
+        long Number(string name, long least, long most) => Check(name, Field(name, static field => field.GetInt64()), least, most);
+
+        long Check(string name, long value, long least, long most) => value >= least && value <= most
+            ? value
+            : throw new InvalidDataException($"{path} is damaged: '{name}' is {value}, but must be from {least} to {most}");
+
+        T Field<T>(string name, Func<JsonElement, T> read)
+        {
+            try
+            {
+                return read(description.GetProperty(name));
+            }
+            catch (Exception error) when (error is KeyNotFoundException or InvalidOperationException or FormatException)
+            {
+                throw new InvalidDataException($"{path} is damaged: its header lacks a valid '{name}' field", error);
+            }
+        }
     }
 }
 
-/// <summary>The bytes that a rank has sent to another one over TCP, and their time.</summary>
-/// <param name="To">The number that the other's process was started with.</param>
-/// <param name="Bytes">That have arrived.</param>
-/// <param name="Seconds">In which there was something to send that the other was ready to take.</param>
+/// <summary>The TCP traffic from one rank to a peer.</summary>
+/// <param name="To">The rank that the launcher assigned to the peer.</param>
+/// <param name="Bytes">The number of bytes delivered.</param>
+/// <param name="Seconds">The time spent sending, without the time in which the peer was not ready to receive.</param>
 public sealed record RecordedLink(int To, long Bytes, double Seconds)
 {
-    /// <summary>The speed of the network: 0 where nothing was sent.</summary>
+    /// <summary>The measured bandwidth; 0 if nothing was sent.</summary>
     public double BytesPerSecond => Seconds > 0 ? Bytes / Seconds : 0;
 }
 
@@ -226,22 +249,11 @@ public sealed record RecordedLink(int To, long Bytes, double Seconds)
 /// <param name="Processes">As <see cref="ProcessGroup.Processes"/>.</param>
 public sealed record RecordedGroup(string Name, long Generation, IReadOnlyList<int> Processes)
 {
-    /// <summary>The same for equal groups, whose processes follow from the rest.</summary>
+    /// <summary>Hashes the name and generation, which identify a group.</summary>
     public override int GetHashCode() => HashCode.Combine(Name, Generation);
 
     /// <summary>Tells whether it is the same group of the same job.</summary>
     public bool Equals(RecordedGroup? other) => other is not null && Name == other.Name && Generation == other.Generation;
-
-    internal static RecordedGroup Parse(string text)
-    {
-        string[] parts = text.Split('\t');
-        if (parts.Length != 3 || !long.TryParse(parts[1], NumberStyles.None, CultureInfo.InvariantCulture, out long generation))
-        {
-            return new RecordedGroup(text, 0, []);
-        }
-
-        return new RecordedGroup(parts[0], generation, [.. parts[2].Split(',').SelectMany(ParseRange)]);
-    }
 
     /// <summary>The group as files have it, with processes that follow each other as a range: <c>0-511,513</c>.</summary>
     internal string ToText()
@@ -255,13 +267,5 @@ public sealed record RecordedGroup(string Name, long Generation, IReadOnlyList<i
         }
 
         return $"{Name}\t{Generation}\t{string.Join(',', ranges)}";
-    }
-
-    private static IEnumerable<int> ParseRange(string text)
-    {
-        // A damaged file is not to fill the memory.
-        const int MostProcesses = 1 << 20;
-        int[] ends = [.. text.Split('-').Select(static end => int.TryParse(end, CultureInfo.InvariantCulture, out int at) ? at : -1)];
-        return ends is [var first, var last and < MostProcesses] && first < last ? Enumerable.Range(first, last - first + 1) : ends;
     }
 }

@@ -5,39 +5,39 @@ using Skein.Collectives.Files;
 
 namespace Skein.Collectives.Recording;
 
-/// <summary>A stretch of time of a rank.</summary>
-/// <param name="Kind">What it went to.</param>
-/// <param name="Name">What it was: a module, a collective, a phase.</param>
-/// <param name="Thread">The thread that it was on.</param>
-/// <param name="Began">In nanoseconds since 1970, by the rank's clock.</param>
-/// <param name="Ended">At least as late.</param>
+/// <summary>One timed span in a rank's trace.</summary>
+/// <param name="Kind">The category of the work.</param>
+/// <param name="Name">The name of the module, collective or phase.</param>
+/// <param name="Thread">The thread that did the work.</param>
+/// <param name="Began">The start in nanoseconds since 1970, by the rank's clock.</param>
+/// <param name="Ended">The end, not before the start.</param>
 /// <param name="Number">
-/// The number of a step, or of a collective in its group, the same on all ranks; of a counter, its value.
+/// The step number, the sequence number of a collective (the same on all ranks), or the value of a counter.
 /// </param>
 /// <param name="Bytes">The size of the buffer that a collective's ranks agree on.</param>
-/// <param name="Group">The ranks that a collective is of; else null.</param>
+/// <param name="Group">The process group of a collective; null for other events.</param>
 public readonly record struct TraceEvent(
     TraceKind Kind, string Name, string Thread, long Began, long Ended, long Number, long Bytes, RecordedGroup? Group)
 {
-    /// <summary>Its length in seconds.</summary>
+    /// <summary>The duration in seconds.</summary>
     public double Seconds => (Ended - Began) / 1e9;
 }
 
 /// <summary>The trace of one process of a job, as <see cref="TraceLog"/> has written it.</summary>
-/// <param name="Rank">The number that the process was started with; one that took its place has the same.</param>
-/// <param name="Host">Where it ran.</param>
-/// <param name="ProcessId">Its number there.</param>
-/// <param name="Events">In the order of their ends.</param>
+/// <param name="Rank">The rank that the launcher assigned; a restarted process keeps it.</param>
+/// <param name="Host">The name of the host.</param>
+/// <param name="ProcessId">The process id on that host.</param>
+/// <param name="Events">The events, ordered by end time.</param>
 public sealed record RankTrace(int Rank, string Host, int ProcessId, IReadOnlyList<TraceEvent> Events)
 {
-    /// <summary>Reads the traces of a run, in order of rank, also while they are written. Those that cannot be read are left out.</summary>
+    /// <summary>Reads all traces of a run in rank order, even while they are being written. Skips unreadable files.</summary>
     /// <param name="directory">The run's folder.</param>
-    /// <param name="unreadable">Told of each of these.</param>
+    /// <param name="unreadable">Receives the error message for each skipped file.</param>
     /// <exception cref="DirectoryNotFoundException">There is no such folder.</exception>
     public static IReadOnlyList<RankTrace> ReadAll(string directory, Action<string>? unreadable = null)
     {
         var all = new List<RankTrace>();
-        foreach (string path in Directory.EnumerateFiles(directory, "rank-*.trace"))
+        foreach (string path in Directory.EnumerateFiles(LocalPath.Checked(directory), "rank-*.trace"))
         {
             try
             {
@@ -52,47 +52,55 @@ public sealed record RankTrace(int Rank, string Host, int ProcessId, IReadOnlyLi
         return [.. all.OrderBy(static trace => trace.Rank)];
     }
 
-    /// <summary>Reads a file: one for each process that was the rank.</summary>
-    /// <exception cref="InvalidDataException">It is no trace, or of another version.</exception>
-    /// <exception cref="IOException">It cannot be read.</exception>
+    /// <summary>Reads a trace file of at most 256 MiB. Returns one trace for each start or restart of the rank.</summary>
+    /// <exception cref="InvalidDataException">The file is not a trace, has another version, or is damaged or too large.</exception>
+    /// <exception cref="IOException">The file cannot be read.</exception>
     public static IReadOnlyList<RankTrace> Read(string path)
     {
+        LocalPath.Checked(path);
         using var file = new FileStream(path, FileMode.Open, FileAccess.Read, FileShare.ReadWrite | FileShare.Delete, 1 << 16);
+        if (file.Length > TraceFile.MostBytes)
+        {
+            throw new InvalidDataException($"{path} has {file.Length} bytes, but a trace file may have at most {TraceFile.MostBytes}");
+        }
+
         var processes = new List<RankTrace>();
         var (events, names) = (new List<TraceEvent>(), new List<string>());
-        var groups = new Dictionary<int, RecordedGroup>();
-        while (Next(file) is (var kind, var content))
+        var groups = new GroupTable();
+        while (Next(path, file) is (var kind, var content))
         {
             switch (kind)
             {
                 case TraceBlock.Process:
                     // Each process has names of its own.
-                    (events, names, groups) = ([], [""], []);
+                    (events, names) = ([], [""]);
+                    groups.Clear();
                     processes.Add(Describe(path, content, events));
                     break;
                 case TraceBlock.Name when processes.Count > 0:
                     names.Add(Encoding.UTF8.GetString(content));
                     break;
                 case TraceBlock.Records when processes.Count > 0:
-                    foreach (TraceRecord record in MemoryMarshal.Cast<byte, TraceRecord>(content.AsSpan())) Add(record);
+                    AddAll(MemoryMarshal.Cast<byte, TraceRecord>(content.AsSpan()));
                     break;
                 default:
-                    throw new InvalidDataException($"{path} is no trace of a rank");
+                    throw new InvalidDataException($"{path} is not a rank's trace file");
             }
         }
 
-        return processes.Count > 0 ? processes : throw new InvalidDataException($"{path} is no trace of a rank");
+        return processes.Count > 0 ? processes : throw new InvalidDataException($"{path} is not a rank's trace file");
 
-        void Add(TraceRecord record)
+        void AddAll(ReadOnlySpan<TraceRecord> records)
         {
-            RecordedGroup? group = null;
-            if (record.Group > 0 && !groups.TryGetValue(record.Group, out group))
+            Func<int, string> nameOf = NameOf;
+            foreach (TraceRecord record in records)
             {
-                groups.Add(record.Group, group = RecordedGroup.Parse(NameOf(record.Group)));
+                // Left by damage, or by a process that appended to a block which its predecessor had not finished.
+                if (!Enum.IsDefined(record.Kind) || record.Ended < record.Began) continue;
+                events.Add(new TraceEvent(
+                    record.Kind, NameOf(record.Name), NameOf(record.Thread), record.Began, record.Ended, record.Number, record.Bytes,
+                    record.Group > 0 && record.Group < names.Count ? groups.Find(record.Group, nameOf) : null));
             }
-
-            events.Add(new TraceEvent(
-                record.Kind, NameOf(record.Name), NameOf(record.Thread), record.Began, record.Ended, record.Number, record.Bytes, group));
         }
 
         string NameOf(int number) => number >= 0 && number < names.Count ? names[number] : "";
@@ -107,9 +115,10 @@ public sealed record RankTrace(int Rank, string Host, int ProcessId, IReadOnlyLi
             JsonElement root = document.RootElement;
             if (root.GetProperty("format").GetString() == TraceFile.Format && root.GetProperty("version").GetInt32() == TraceFile.Version)
             {
-                return new RankTrace(
+                var trace = new RankTrace(
                     root.GetProperty("rank").GetInt32(), root.GetProperty("host").GetString() ?? "",
                     root.GetProperty("process_id").GetInt32(), events);
+                if (trace.Rank is >= 0 and < GroupTable.MostProcesses) return trace;
             }
         }
         catch (Exception error) when (error is JsonException or KeyNotFoundException or InvalidOperationException or FormatException)
@@ -117,16 +126,21 @@ public sealed record RankTrace(int Rank, string Host, int ProcessId, IReadOnlyLi
             // Falls through: it is something else.
         }
 
-        throw new InvalidDataException($"{path} is no trace of version {TraceFile.Version}");
+        throw new InvalidDataException($"{path} lacks a valid header of trace version {TraceFile.Version}");
     }
 
     /// <summary>Returns the next piece; null at the end, and where one is cut.</summary>
-    private static (TraceBlock Kind, byte[] Content)? Next(FileStream file)
+    private static (TraceBlock Kind, byte[] Content)? Next(string path, FileStream file)
     {
         Span<int> head = stackalloc int[2];
         Span<byte> bytes = MemoryMarshal.AsBytes(head);
         if (file.ReadAtLeast(bytes, bytes.Length, throwOnEndOfStream: false) < bytes.Length) return null;
         if (head[1] < 0 || head[1] > file.Length - file.Position) return null;
+        if (head[1] > TraceFile.MostBlockBytes)
+        {
+            throw new InvalidDataException($"{path} is damaged: a block has {head[1]} bytes, but the limit is {TraceFile.MostBlockBytes}");
+        }
+
         byte[] content = new byte[head[1]];
         bool isWhole = file.ReadAtLeast(content, content.Length, throwOnEndOfStream: false) == content.Length;
         return isWhole ? ((TraceBlock)head[0], content) : null;

@@ -5,28 +5,28 @@ namespace Skein.Collectives.Recording;
 /// <summary>The progress of a collective.</summary>
 public enum CallState
 {
-    /// <summary>It goes on, or did when the process ended.</summary>
+    /// <summary>The call is in progress, or was when the process exited.</summary>
     Running,
 
-    /// <summary>It has ended.</summary>
+    /// <summary>The call completed.</summary>
     Done,
 
-    /// <summary>It has ended by an error.</summary>
+    /// <summary>The call failed.</summary>
     Failed,
 }
 
-/// <summary>A collective that a rank has called, or a message: these are counted apart, and have no sequence.</summary>
-/// <param name="Number">How many collectives the rank had begun with it.</param>
-/// <param name="Group">The ranks that it is of.</param>
-/// <param name="Sequence">How many the group had begun with it: the same number is the same call, on all its ranks.</param>
+/// <summary>A recorded collective, send or receive. Sends and receives are numbered separately and have no sequence number.</summary>
+/// <param name="Number">The position among the rank's calls, from 1.</param>
+/// <param name="Group">The process group of the call.</param>
+/// <param name="Sequence">The position among the group's collectives, which identifies the call on all its ranks.</param>
 /// <param name="Collective">For example <c>AllReduce</c>.</param>
-/// <param name="Description">With its arguments: <c>AllReduce #17 (float32 × 1,024, sum, ring)</c>.</param>
+/// <param name="Description">The call with its arguments: <c>AllReduce #17 (float32 × 1,024, sum, ring)</c>.</param>
 /// <param name="Bytes">The size of the buffer that the ranks agree on.</param>
-/// <param name="File">The source file that has called it, as it was compiled; empty where that is not known.</param>
-/// <param name="Line">The line there.</param>
-/// <param name="State">How far it had come.</param>
-/// <param name="Began">In nanoseconds since 1970.</param>
-/// <param name="Ended">In nanoseconds since 1970; null if it has not.</param>
+/// <param name="File">The caller's source file at compile time; empty if unknown.</param>
+/// <param name="Line">The line in that file.</param>
+/// <param name="State">Whether the call is running, done or failed.</param>
+/// <param name="Began">The start in nanoseconds since 1970.</param>
+/// <param name="Ended">The end in nanoseconds since 1970; null while the call is running.</param>
 public sealed record RecordedCall(
     long Number, RecordedGroup Group, long Sequence, string Collective, string Description, long Bytes, string File, int Line,
     CallState State, long Began, long? Ended)
@@ -34,11 +34,11 @@ public sealed record RecordedCall(
     // Enough to tell files of one name apart.
     private const int FoldersShown = 1;
 
-    /// <summary>The line that has called it, with the last folder of its path: <c>Training/Loop.cs:40</c>.</summary>
+    /// <summary>The call site, with the last folder of its path: <c>Training/Loop.cs:40</c>.</summary>
     public string Site =>
         File.Length == 0 ? "an unknown place" : string.Create(CultureInfo.InvariantCulture, $"{ShortFile}:{Line}");
 
-    /// <summary>The process that a message goes to or comes from; null for any, and for a collective.</summary>
+    /// <summary>The peer of a send or receive; null for a receive from any rank and for a collective.</summary>
     public int? Peer { get; init; }
 
     private string ShortFile => string.Join('/', File.Split('/', '\\').TakeLast(1 + FoldersShown));

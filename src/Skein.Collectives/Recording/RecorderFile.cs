@@ -220,7 +220,7 @@ internal sealed unsafe class RecorderFile
         bool isOwn = before.ProcessId == Environment.ProcessId && before.Started == Started;
         if (isOwn || isSuccessor) return (true, before.Calls);
         return before.Ending is null && Now - before.Alive < Silence.TotalNanoseconds && before.IsRunning
-            ? throw new IOException($"{path} is that of a job that still runs")
+            ? throw new IOException($"{path} belongs to a job that is still running")
             : (false, 0);
     }
 

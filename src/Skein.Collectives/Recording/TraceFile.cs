@@ -1,6 +1,7 @@
 using System.Runtime.InteropServices;
 using System.Text;
 using System.Text.Json;
+using Skein.Collectives.Files;
 
 namespace Skein.Collectives.Recording;
 
@@ -43,6 +44,15 @@ internal sealed class TraceFile : IDisposable
     public const string Format = "skein-trace";
     public const int Version = 1;
 
+    /// <summary>The largest file that is read: five million events, which take about twice as much memory.</summary>
+    public const int MostBytes = 256 << 20;
+
+    /// <summary>The largest block that is read. The longest that are written are the names of huge groups.</summary>
+    public const int MostBlockBytes = 8 << 20;
+
+    // A record in a block of its own.
+    private const int MostBytesPerRecord = 56;
+
     // Of all ranks together: a picture of about 300 MB, which viewers still open.
     private const int Capacity = 2_000_000;
 
@@ -60,9 +70,10 @@ internal sealed class TraceFile : IDisposable
     /// <exception cref="UnauthorizedAccessException">It is somebody else's.</exception>
     public TraceFile(string path, int rank, int worldSize)
     {
-        most = Capacity / worldSize;
-        Directory.CreateDirectory(Path.GetDirectoryName(Path.GetFullPath(path))!);
+        Directory.CreateDirectory(Path.GetDirectoryName(Path.GetFullPath(LocalPath.Checked(path)))!);
         file = new FileStream(path, FileMode.Append, FileAccess.Write, FileShare.ReadWrite | FileShare.Delete);
+        // A rank that restarts often must not grow its file beyond what is read; one block is reserved for names.
+        most = (int)Math.Clamp((MostBytes - MostBlockBytes - file.Length) / MostBytesPerRecord, 0, Capacity / worldSize);
         Write(TraceBlock.Process, JsonSerializer.SerializeToUtf8Bytes(new
         {
             format = Format,

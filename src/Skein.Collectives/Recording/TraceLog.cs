@@ -6,10 +6,10 @@ using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives.Recording;
 
-/// <summary>The work that a stretch of time in a trace went to.</summary>
+/// <summary>The category of a span in a trace.</summary>
 public enum TraceKind
 {
-    /// <summary>Something that the program has named.</summary>
+    /// <summary>A span that the program defines.</summary>
     Other,
 
     /// <summary>A whole step, from the end of the one before.</summary>
@@ -30,22 +30,22 @@ public enum TraceKind
     /// <summary>Waiting for a checkpoint, or writing it.</summary>
     Checkpoint,
 
-    /// <summary>A collective, waiting for others included.</summary>
+    /// <summary>A collective, including the wait for other ranks.</summary>
     Communication,
 
-    /// <summary>Waiting for other ranks, or for what another thread communicates.</summary>
+    /// <summary>Waiting for other ranks, or for communication on another thread.</summary>
     Wait,
 
-    /// <summary>A number at a moment.</summary>
+    /// <summary>A sample of a counter.</summary>
     Counter,
 
-    /// <summary>A piece of a collective, until it has arrived from another rank.</summary>
+    /// <summary>The transfer of one chunk of a collective from another rank.</summary>
     Chunk,
 }
 
 /// <summary>
-/// Writes down what this process does and when, if its launcher wants it so (<c>--trace</c>): <c>rank-N.trace</c> in the run's folder, of
-/// which all ranks' together become <c>trace.json</c>. Otherwise it costs a comparison. Thread-safe.
+/// Records a timeline of this process to <c>rank-N.trace</c> in the run directory when the job is launched with <c>--trace</c>. The
+/// launcher merges the files into <c>trace.json</c>. With tracing off, a call costs one comparison. Thread-safe.
 /// </summary>
 [SuppressMessage("Design", "CA1001", Justification = "It lives as long as the process.")]
 public sealed class TraceLog
@@ -74,7 +74,7 @@ public sealed class TraceLog
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException or FormatException)
         {
-            LauncherEnvironment.CreateLogger().LogWarning("rank {Rank} leaves no trace: {Message}", rank, error.Message);
+            LauncherEnvironment.CreateLogger().LogWarning("rank {Rank} cannot write a trace: {Message}", rank, error.Message);
             return;
         }
 
@@ -88,20 +88,20 @@ public sealed class TraceLog
         };
     }
 
-    /// <summary>That of this process.</summary>
+    /// <summary>The trace log of this process.</summary>
     public static TraceLog OfThisProcess { get; } = new(Environment.GetEnvironmentVariable);
 
-    /// <summary>True if there is a trace, of this step or of others.</summary>
+    /// <summary>True if tracing was requested for any step.</summary>
     public bool IsAsked => file is not null;
 
-    /// <summary>True if it wants to know what happens now.</summary>
+    /// <summary>True if the current step is being traced.</summary>
     public bool IsOn => isOn;
 
-    /// <summary>Adds a stretch of time of this thread. Those of one thread lie within each other, or apart.</summary>
-    /// <param name="kind">What it went to.</param>
-    /// <param name="name">What it was, one of few.</param>
-    /// <param name="began">When, as <see cref="Stopwatch.GetTimestamp"/> tells.</param>
-    /// <param name="ended">When; 0 for now.</param>
+    /// <summary>Records a span on this thread. Spans of one thread must be nested or disjoint.</summary>
+    /// <param name="kind">The category of the work.</param>
+    /// <param name="name">The span's name. Use few distinct names, since each is stored.</param>
+    /// <param name="began">The start, from <see cref="Stopwatch.GetTimestamp"/>.</param>
+    /// <param name="ended">The end, from the same clock; 0 for now.</param>
     public void Add(TraceKind kind, string name, long began, long ended = 0)
     {
         ArgumentNullException.ThrowIfNull(name);
@@ -111,9 +111,9 @@ public sealed class TraceLog
         Write(kind, name, RecorderFile.At(began), RecorderFile.At(ended == 0 ? Stopwatch.GetTimestamp() : ended));
     }
 
-    /// <summary>Adds a number that changes.</summary>
-    /// <param name="name">What it counts, one of few.</param>
-    /// <param name="value">What it is now.</param>
+    /// <summary>Records a sample of a counter.</summary>
+    /// <param name="name">The counter's name. Use few distinct names, since each is stored.</param>
+    /// <param name="value">The current value.</param>
     public void Count(string name, long value)
     {
         ArgumentNullException.ThrowIfNull(name);
@@ -121,7 +121,7 @@ public sealed class TraceLog
         if (isOn) Write(TraceKind.Counter, name, now, now, value);
     }
 
-    /// <summary>A step of the training is over. A <c>Trainer</c> and <c>strategy.Step</c> say so.</summary>
+    /// <summary>Marks the end of a training step. <c>Trainer</c> and <c>strategy.Step</c> call it.</summary>
     public void EndStep()
     {
         if (file is null) return;
@@ -131,7 +131,7 @@ public sealed class TraceLog
         if (isOn && file.IsFull)
         {
             LauncherEnvironment.CreateLogger().LogWarning(
-                "the trace ends in step {Step}: it has as much as one picture shows, or the disk is full; choose with --trace steps=A..B",
+                "tracing stopped at step {Step}: the event limit is reached or the disk is full; select steps with --trace steps=A..B",
                 step);
         }
 

@@ -2,32 +2,32 @@ using System.Globalization;
 
 namespace Skein.Collectives.Recording;
 
-/// <summary>The steps that a trace is of.</summary>
-/// <param name="First">From 1, counted by each process.</param>
-/// <param name="Last">At least as large.</param>
+/// <summary>The range of steps to trace.</summary>
+/// <param name="First">The first step. Each process counts its steps from 1.</param>
+/// <param name="Last">The last step, inclusive.</param>
 public readonly record struct TraceSteps(long First, long Last)
 {
     private const string Prefix = "steps=";
     private const string Between = "..";
 
-    /// <summary>All of them.</summary>
+    /// <summary>All steps.</summary>
     public static TraceSteps All { get; } = new(1, long.MaxValue);
 
-    /// <summary>Reads what a person writes: <c>steps=100..120</c>.</summary>
-    /// <exception cref="FormatException">It is something else; says what to write.</exception>
+    /// <summary>Parses a range such as <c>steps=100..120</c>.</summary>
+    /// <exception cref="FormatException">The text is not a step range.</exception>
     public static TraceSteps Parse(string text)
     {
         ArgumentNullException.ThrowIfNull(text);
         string[] ends = text.StartsWith(Prefix, StringComparison.Ordinal) ? text[Prefix.Length..].Split(Between) : [];
         return ends.Length == 2 && Read(ends[0]) is { } first and >= 1 && Read(ends[1]) is { } last && last >= first
             ? new TraceSteps(first, last)
-            : throw new FormatException($"'{text}' names no steps: write steps=A..B, from 1, as in steps=100..120");
+            : throw new FormatException($"'{text}' is not a step range: write steps=A..B, counting from 1, as in steps=100..120");
     }
 
-    /// <summary>Tells whether a step is one of them.</summary>
+    /// <summary>Tells whether a step is in the range.</summary>
     public bool Contains(long step) => step >= First && step <= Last;
 
-    /// <summary>As <see cref="Parse"/> reads it.</summary>
+    /// <summary>Formats the range as <see cref="Parse"/> expects it.</summary>
     public override string ToString() => string.Create(CultureInfo.InvariantCulture, $"{Prefix}{First}{Between}{Last}");
 
     private static long? Read(string number) =>

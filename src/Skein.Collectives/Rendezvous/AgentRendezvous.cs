@@ -50,8 +50,8 @@ internal static class AgentRendezvous
             catch (OperationCanceledException) when (!cancellationToken.IsCancellationRequested)
             {
                 throw new CollectiveTimeoutException(
-                    $"rank {options.Rank} waited {options.Timeout.TotalSeconds:0.###} s for rank 0 of torchrun's job to leave "
-                    + $"its port in {path}; was it started?");
+                    $"rank {options.Rank} waited {options.Timeout.TotalSeconds:0.###} s for rank 0 of the torchrun job to write "
+                    + $"its port to {path}; check that rank 0 was started");
             }
         }
     }
@@ -79,8 +79,8 @@ internal static class AgentRendezvous
         if (home.Length == 0)
         {
             throw new RendezvousException(
-                "torchrun's own store holds MASTER_PORT, and without a home directory the ranks have no private folder to "
-                + "leave another port in: set HOME, or start the job with 'skein launch'");
+                "torchrun's store occupies MASTER_PORT, and the ranks need a home directory to "
+                + "exchange another port: set HOME, or start the job with 'skein launch'");
         }
 
         // A home may be shared by many hosts.
@@ -99,8 +99,8 @@ internal static class AgentRendezvous
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
             throw new RendezvousException(
-                $"torchrun's own store holds MASTER_PORT, and another port cannot be left in {path}: {error.Message}; "
-                + "let HOME be a folder of yours, or start the job with 'skein launch'", error);
+                $"torchrun's store occupies MASTER_PORT, and another port cannot be written to {path}: {error.Message}; "
+                + "set HOME to a writable folder, or start the job with 'skein launch'", error);
         }
     }
 

@@ -28,9 +28,9 @@ public static class AuthenticatedConnection
     /// <param name="hello">What the listener's handler gets, at most 1,024 bytes.</param>
     /// <param name="timeout">How long to keep trying.</param>
     /// <param name="cancellationToken">Ends the attempts.</param>
-    /// <returns>A connected socket without delay (Nagle), which the caller owns.</returns>
+    /// <returns>A connected socket with Nagle's algorithm disabled. The caller owns it.</returns>
     /// <exception cref="JobAuthenticationException">The secrets differ.</exception>
-    /// <exception cref="RendezvousException">Nobody was reached in time, or it is not a Skein job.</exception>
+    /// <exception cref="RendezvousException">The listener was not reached in time, or is not part of a Skein job.</exception>
     public static Task<Socket> ConnectAsync(
         string host, int port, JobSecret secret, byte purpose, ReadOnlyMemory<byte> hello, TimeSpan timeout,
         CancellationToken cancellationToken = default) =>
@@ -140,7 +140,7 @@ public static class AuthenticatedConnection
                 return secret.Encrypts ? EncryptedChannel.Start(socket, keys.ToListener, keys.ToClient) : socket;
             }
 
-            throw new IOException($"it serves the job, but not (yet) connections of purpose {purpose}");
+            throw new IOException($"the peer belongs to the job, but does not yet accept connections of purpose {purpose}");
         }
         catch (OperationCanceledException error)
         {

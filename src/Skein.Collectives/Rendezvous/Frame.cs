@@ -1,5 +1,6 @@
 using System.Buffers;
 using System.Buffers.Binary;
+using System.Runtime.CompilerServices;
 using System.Text;
 
 namespace Skein.Collectives.Rendezvous;
@@ -97,6 +98,14 @@ public ref struct FrameReader
     /// It has more than <paramref name="maximumLength"/> bytes, or the frame ends before.
     /// </exception>
     public string ReadText(int maximumLength) => Encoding.UTF8.GetString(ReadBytes(maximumLength));
+
+    /// <summary>Reads a byte that stands for a member of an enumeration of bytes.</summary>
+    /// <exception cref="InvalidDataException">There is no such member, or the frame ends before.</exception>
+    internal T ReadEnum<T>() where T : struct, Enum
+    {
+        T value = Unsafe.BitCast<byte, T>(ReadByte());
+        return Enum.IsDefined(value) ? value : throw new InvalidDataException($"unknown {typeof(T).Name} {value}");
+    }
 
     /// <summary>Checks that everything was read.</summary>
     /// <exception cref="InvalidDataException">Something is left over.</exception>

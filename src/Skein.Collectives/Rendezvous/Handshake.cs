@@ -104,8 +104,8 @@ internal static class Handshake
         if (answer[0] == (byte)Answer.EncryptionDiffers)
         {
             throw new JobAuthenticationException(
-                $"the client {(encrypts ? "encrypts" : "does not encrypt")} and this process does {(encrypts ? "not" : "so")}: "
-                + "set SKEIN_ENCRYPTION alike");
+                $"the client {(encrypts ? "encrypts" : "does not encrypt")} and this process {(encrypts ? "does not" : "does")}: "
+                + "set SKEIN_ENCRYPTION to the same value on every process of the job");
         }
 
         var hello = new byte[length];
@@ -147,7 +147,7 @@ internal static class Handshake
         if (!CryptographicOperations.FixedTimeEquals(expected, answer.AsSpan(1)))
         {
             throw new JobAuthenticationException(
-                $"what listens at {address} was refused: it does not know the job's secret; check the address, "
+                $"the listener at {address} was refused: it does not know the job's secret; check the address, "
                 + "and set the same SKEIN_JOB_SECRET on every process of the job");
         }
 
@@ -174,7 +174,7 @@ internal static class Handshake
             throw new IOException("it closed the connection after the handshake, before it admitted this process");
         }
 
-        if (!Admitted.Span.SequenceEqual(word)) throw new InvalidDataException("what it said after the handshake is no admission");
+        if (!Admitted.Span.SequenceEqual(word)) throw new InvalidDataException("it sent an invalid reply after the handshake");
     }
 
     internal static byte[] NewChallenge()

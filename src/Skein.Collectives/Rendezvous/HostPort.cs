@@ -2,11 +2,11 @@ using System.Globalization;
 
 namespace Skein.Collectives.Rendezvous;
 
-/// <summary>The place of a listener, written as HOST:PORT: a name, an IPv4 address, or an IPv6 address in brackets.</summary>
+/// <summary>Parses HOST:PORT addresses, whose host is a name, an IPv4 address, or an IPv6 address in brackets.</summary>
 public static class HostPort
 {
     /// <summary>Splits HOST:PORT.</summary>
-    /// <returns>The host without brackets, and the port from 1 to 65535; null where the text is nothing of that kind.</returns>
+    /// <returns>The host without brackets, and the port from 1 to 65535; null if the text is not a valid address.</returns>
     public static (string Host, int Port)? Read(string text)
     {
         ArgumentNullException.ThrowIfNull(text);

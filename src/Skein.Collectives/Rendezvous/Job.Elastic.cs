@@ -51,7 +51,7 @@ internal sealed partial class Job
                 foreach (int other in await meeting.MissingAsync(others, limit.Token).ConfigureAwait(false))
                 {
                     if (StateOf(other) == PeerState.Left) continue;
-                    Abandon($"rank {other} was lost: it has ended, or gives no sign of life");
+                    Abandon($"rank {other} was lost: its process has exited or stopped sending heartbeats");
                     return;
                 }
 

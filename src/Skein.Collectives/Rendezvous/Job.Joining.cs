@@ -14,7 +14,7 @@ internal sealed partial class Job
             if (options.Transport is not (TransportKind.Auto or TransportKind.Tcp))
             {
                 throw new RendezvousException(
-                    "a slower network, or one that is cut, is emulated over tcp only, "
+                    "emulating a slow or partitioned network needs the tcp transport, "
                     + $"and the transport is {options.Transport}: use auto or tcp");
             }
 

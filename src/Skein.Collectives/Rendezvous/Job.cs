@@ -234,7 +234,7 @@ internal sealed partial class Job : IAsyncDisposable
             {
                 // Of a rank that is frozen or cut off, it is no news.
                 LogLevel level = endsWell ? LogLevel.Warning : LogLevel.Information;
-                Options.Logger.Log(level, "rank {Rank} left the job without its peers' goodbye: {Message}", Rank, error.Message);
+                Options.Logger.Log(level, "rank {Rank} left the job without a clean shutdown of its peers: {Message}", Rank, error.Message);
             }
 
             await lifeline.DisposeAsync().ConfigureAwait(false);

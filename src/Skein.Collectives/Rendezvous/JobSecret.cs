@@ -29,7 +29,7 @@ public sealed class JobSecret
     public bool Encrypts { get; }
 
     /// <summary>A new secret of 32 random bytes.</summary>
-    /// <param name="encrypts">Whether the job's connections are to be encrypted, on all its processes alike.</param>
+    /// <param name="encrypts">Whether to encrypt the job's connections. Must be the same on all processes.</param>
     public static JobSecret Generate(bool encrypts = false) => new(RandomNumberGenerator.GetBytes(32), encrypts);
 
     /// <summary>The same secret, with the job's connections encrypted or not.</summary>
@@ -37,7 +37,7 @@ public sealed class JobSecret
 
     /// <summary>Reads a secret written in hexadecimal.</summary>
     /// <exception cref="FormatException">
-    /// Not hexadecimal, shorter than <see cref="MinimumLength"/> bytes, or a few bytes over and over.
+    /// Not hexadecimal, shorter than <see cref="MinimumLength"/> bytes, or a repetition of a few bytes.
     /// </exception>
     public static JobSecret FromHex(string hex)
     {
@@ -99,7 +99,7 @@ public sealed class JobSecret
     /// <summary>The secret in hexadecimal, to hand to a worker through its environment.</summary>
     public string ToHex() => Convert.ToHexStringLower(key);
 
-    /// <summary>Never the secret.</summary>
+    /// <summary>Returns a placeholder, never the secret.</summary>
     public override string ToString() => "JobSecret(redacted)";
 
     internal ReadOnlySpan<byte> Key => key;

@@ -1,10 +1,11 @@
 using System.Globalization;
 using Microsoft.Extensions.Logging;
+using Skein.Collectives.Files;
 
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>
-/// Reads a process's place in its job from the environment that a launcher gave it: Skein's own and torchrun's
+/// Reads the rank, world size and job settings from a launcher's environment variables: Skein's and torchrun's
 /// (<c>RANK</c>), Open MPI's (<c>OMPI_COMM_WORLD_RANK</c>), MPICH's (<c>PMI_RANK</c>) or Slurm's
 /// (<c>SLURM_PROCID</c>), in this order.
 /// </summary>
@@ -17,7 +18,7 @@ public static class LauncherEnvironment
     /// <param name="variable">Looks up a variable; null for this process's environment.</param>
     public static bool HasRank(Func<string, string?>? variable = null) => FindLauncher(Wrap(variable)) is not Launcher.None;
 
-    /// <summary>The options that the environment states; one rank alone when no launcher started this process.</summary>
+    /// <summary>Reads the process group options. Without a launcher, the result describes a single rank.</summary>
     /// <param name="variable">Looks up a variable; null for this process's environment.</param>
     /// <exception cref="RendezvousException">A variable is missing, malformed or contradicts another; names it and its value.</exception>
     public static ProcessGroupOptions Read(Func<string, string?>? variable = null)
@@ -124,11 +125,11 @@ public static class LauncherEnvironment
                 Transport = read("SKEIN_TRANSPORT") is { } transport ? OptionNames.ParseTransport(transport) : options.Transport,
                 Algorithm = read("SKEIN_ALGORITHM") is { } algorithm ? OptionNames.ParseAlgorithm(algorithm) : options.Algorithm,
                 Emulation = NetworkEmulation.Parse(read("SKEIN_EMULATE_BANDWIDTH"), read("SKEIN_EMULATE_LATENCY")),
-                FlightRecorderDirectory = read("SKEIN_RUN_DIR"),
+                FlightRecorderDirectory = read("SKEIN_RUN_DIR") is { } run ? LocalPath.Checked(run, "SKEIN_RUN_DIR") : null,
                 Logger = CreateLogger(read),
             };
         }
-        catch (FormatException error)
+        catch (Exception error) when (error is FormatException or ArgumentException)
         {
             throw new RendezvousException($"in the environment: {error.Message}", error);
         }
@@ -140,7 +141,7 @@ public static class LauncherEnvironment
     /// <c>none</c>. Thread-safe.
     /// </summary>
     /// <param name="variable">Looks up a variable; null for this process's environment.</param>
-    /// <exception cref="RendezvousException">There is no such level.</exception>
+    /// <exception cref="RendezvousException"><c>SKEIN_LOG_LEVEL</c> is not a known level.</exception>
     public static ILogger CreateLogger(Func<string, string?>? variable = null) => new StandardErrorLogger(ReadLogLevel(Wrap(variable)));
 
     private static LogLevel ReadLogLevel(Func<string, string?> read)

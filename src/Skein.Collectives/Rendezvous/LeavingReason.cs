@@ -1,9 +1,9 @@
 namespace Skein.Collectives.Rendezvous;
 
-/// <summary>The reason why a rank is about to leave, as the other ranks read it: one short line, whoever wrote it.</summary>
+/// <summary>Formats the reason for a rank's exit as one short line, which the other ranks show in their errors.</summary>
 public static class LeavingReason
 {
-    /// <summary>The most characters; what is longer is cut.</summary>
+    /// <summary>The length in characters at which a reason is truncated.</summary>
     public const int MaximumLength = 300;
 
     /// <summary>The error's type and the first line of its message, without the job's secret.</summary>
@@ -14,7 +14,7 @@ public static class LeavingReason
         return Clean($"{error.GetType().Name}: {line}");
     }
 
-    /// <summary>The same for a text that has come from another rank.</summary>
+    /// <summary>Reduces text received from another rank to one short line.</summary>
     public static string Clean(string text)
     {
         string line = string.Concat(text.Select(static letter => char.IsControl(letter) ? ' ' : letter)).Trim();

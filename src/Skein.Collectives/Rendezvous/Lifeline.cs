@@ -89,7 +89,7 @@ internal sealed class Lifeline : IAsyncDisposable
             await uplink.DisposeAsync().ConfigureAwait(false);
             if (error is not (TimeoutException or InvalidDataException)) throw;
             throw new RendezvousException(
-                $"rank 0 at {AuthenticatedConnection.Name(host, port)} did not welcome rank {rank} within "
+                $"rank 0 at {AuthenticatedConnection.Name(host, port)} did not admit rank {rank} within "
                 + $"{timeout.TotalSeconds:0.###} s: {error.Message}", error);
         }
     }
@@ -179,9 +179,9 @@ internal sealed class Lifeline : IAsyncDisposable
             catch (OperationCanceledException)
             {
                 throw new CollectiveTimeoutException(hub is not null
-                    ? $"rank 0 waited {timeout.TotalSeconds:0.###} s at the end of the job for the goodbye of rank "
+                    ? $"rank 0 waited {timeout.TotalSeconds:0.###} s at the end of the job for the shutdown of rank "
                         + $"{string.Join(", ", awaited)}"
-                    : $"rank {rank} waited {timeout.TotalSeconds:0.###} s at the end of the job for rank 0 to answer its goodbye");
+                    : $"rank {rank} waited {timeout.TotalSeconds:0.###} s at the end of the job for rank 0 to confirm the shutdown");
             }
         }
     }

@@ -90,7 +90,7 @@ internal sealed class LifelineHub(int worldSize, Action<LifelineMessage> deliver
                     ChangeState(rank, PeerState.Left);
                     break;
                 default:
-                    throw new InvalidDataException($"a rank cannot say {message.GetType().Name}");
+                    throw new InvalidDataException($"a rank must not send a {message.GetType().Name} message");
             }
         }
     }
@@ -121,7 +121,7 @@ internal sealed class LifelineHub(int worldSize, Action<LifelineMessage> deliver
             string? objection =
                 itsWorldSize != worldSize
                     ? $"rank {rank} was started with WORLD_SIZE={itsWorldSize}, but rank 0 with WORLD_SIZE={worldSize}; "
-                        + "start all ranks with the same"
+                        + "start all ranks with the same value"
                 : rank <= 0 || rank >= worldSize
                     ? $"rank {rank} cannot join: the ranks of this job are 1 to {worldSize - 1}, besides rank 0 itself"
                 : links[rank] is not null

@@ -109,7 +109,7 @@ internal abstract record LifelineMessage
             Tag.Welcome => new Welcome(),
             Tag.Rejected => new Rejected(reader.ReadText(MaximumTextLength)),
             Tag.Failed => new Failed(new JobFailure(
-                (FailureKind)reader.ReadByte(), ReadRank(ref reader, worldSize), reader.ReadText(MaximumTextLength))),
+                reader.ReadEnum<FailureKind>(), ReadRank(ref reader, worldSize), reader.ReadText(MaximumTextLength))),
             Tag.Waiting => new Waiting(new WaitReport(
                 ReadRank(ref reader, worldSize), reader.ReadInt32(), reader.ReadInt64(),
                 reader.ReadBytes(WaitReport.MaximumSignatureLength).ToArray(), reader.ReadText(MaximumTextLength))),
@@ -117,7 +117,7 @@ internal abstract record LifelineMessage
             Tag.Leaving => new Leaving(ReadRank(ref reader, worldSize), LeavingReason.Clean(reader.ReadText(MaximumTextLength))),
             Tag.Ping => new Ping(),
             Tag.Pong => new Pong(),
-            Tag.StateChanged => new StateChanged(ReadRank(ref reader, worldSize), (PeerState)reader.ReadByte()),
+            Tag.StateChanged => new StateChanged(ReadRank(ref reader, worldSize), reader.ReadEnum<PeerState>()),
             _ => throw new InvalidDataException($"unknown lifeline message {tag}"),
         };
         reader.End();
@@ -127,7 +127,7 @@ internal abstract record LifelineMessage
     private static int ReadRank(ref FrameReader reader, int worldSize)
     {
         int rank = reader.ReadInt32();
-        if (rank < 0 || rank >= worldSize) throw new InvalidDataException($"rank {rank} in a job of {worldSize}");
+        if (rank < 0 || rank >= worldSize) throw new InvalidDataException($"rank {rank} is outside a world size of {worldSize}");
         return rank;
     }
 

@@ -48,8 +48,8 @@ public sealed record ListenAddress(IPAddress Address, string Master)
         if (reachable.Length == 0)
         {
             IPAddress outward = Outward(
-                $"{setting} names '{name}', which this host takes for itself alone ({found[0]}, see /etc/hosts), "
-                + "and no network interface stands out");
+                $"{setting} names '{name}', which resolves to a loopback address on this host ({found[0]}, see /etc/hosts), "
+                + "and no network interface is the obvious choice");
             return new ListenAddress(outward, master == name ? outward.ToString() : $"{outward}{master[name.Length..]}");
         }
 
@@ -67,7 +67,7 @@ public sealed record ListenAddress(IPAddress Address, string Master)
         }
 
         throw new RendezvousException(
-            $"{setting} names '{name}' ({reachable[^1]}), to which this host knows no way: {last!.Message}", last);
+            $"{setting} names '{name}' ({reachable[^1]}), to which this host has no route: {last!.Message}", last);
     }
 
     /// <summary>This host's address in the network that leads out of it, or in the only one it has.</summary>

@@ -1,13 +1,11 @@
 using System.Collections.Concurrent;
-using System.Net;
 using StackExchange.Redis;
 
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>
-/// A store in a Redis server, for jobs that must outlive rank 0. Keys are prefixed with the job's id, and expire 30 days
-/// after they were last written. A server that is away for under 10 s is not lost. A waiting <see cref="GetAsync"/> asks again
-/// every 5 to 100 ms.
+/// A rendezvous store in a Redis server or Redis Cluster, for jobs that must outlive rank 0. Keys are prefixed with the job id and expire
+/// 30 days after their last write. Outages shorter than 10 s are tolerated. <see cref="GetAsync"/> polls every 5 to 100 ms.
 /// </summary>
 public sealed class RedisStore : Store
 {
@@ -53,13 +51,16 @@ public sealed class RedisStore : Store
         this.name = name;
     }
 
-    /// <summary>Connects to a Redis server, trying again until <paramref name="timeout"/> while it is not there.</summary>
-    /// <param name="configuration">As StackExchange.Redis reads it, for example <c>host:6379,password=…,ssl=true</c>. Never logged.</param>
-    /// <param name="jobId">What keeps the keys of jobs apart that share the server.</param>
-    /// <param name="timeout">For connecting; over 0, at most 24 days.</param>
-    /// <param name="cancellationToken">Ends the attempts early.</param>
+    /// <summary>Connects to a Redis server, retrying for up to <paramref name="timeout"/> while it is unreachable.</summary>
+    /// <param name="configuration">
+    /// A URL, <c>redis://[USER[:PASSWORD]@]HOST[:PORT][/DATABASE]</c> or <c>rediss://…[?ssl_ca_certs=FILE]</c> for TLS, whose password
+    /// defaults to <c>SKEIN_REDIS_PASSWORD</c>; or a StackExchange.Redis connection string such as <c>host:6379,ssl=true</c>. Never logged.
+    /// </param>
+    /// <param name="jobId">Separates the keys of jobs that share the server.</param>
+    /// <param name="timeout">The time limit for connecting: above 0, at most 24 days.</param>
+    /// <param name="cancellationToken">Cancels the attempts.</param>
     /// <exception cref="RendezvousException">
-    /// The configuration is not valid, or the server was not reached or refused the password.
+    /// The configuration is invalid, the server is unreachable, or it rejected the credentials.
     /// </exception>
     public static async Task<RedisStore> ConnectAsync(
         string configuration, string jobId, TimeSpan timeout, CancellationToken cancellationToken = default)
@@ -67,8 +68,8 @@ public sealed class RedisStore : Store
         ArgumentException.ThrowIfNullOrEmpty(jobId);
         ArgumentOutOfRangeException.ThrowIfLessThanOrEqual(timeout, TimeSpan.Zero);
         CheckTimeout(timeout);
-        ConfigurationOptions options = Parse(configuration);
-        string name = $"the Redis store at {string.Join(", ", options.EndPoints.Select(NameOf))}";
+        ConfigurationOptions options = RedisAddress.Parse(configuration);
+        string name = $"the Redis store at {RedisAddress.NameOf(options)}";
         TimeSpan patience = timeout < AnswerTimeout ? timeout : AnswerTimeout;
         options.ConnectTimeout = options.SyncTimeout = options.AsyncTimeout = (int)Math.Ceiling(patience.TotalMilliseconds);
         options.ConnectRetry = 0;
@@ -98,8 +99,8 @@ public sealed class RedisStore : Store
                 // Without the library's message and inner error, which may quote the configuration.
                 throw new RendezvousException(
                     $"could not connect to {name} within {timeout.TotalSeconds:0.###} s: {failure}; "
-                    + "check that the server is running there, and in SKEIN_REDIS_STORE the user, the password, the database "
-                    + "and, with ssl=true, that its certificate is trusted");
+                    + "check that the server is running, that the user, password and database in SKEIN_REDIS_STORE are right "
+                    + "and, with TLS, that the server's certificate is trusted");
             }
 
             await Task.WhenAny(Task.Delay(LongestDelay, deadline.Token)).ConfigureAwait(false);
@@ -192,13 +193,13 @@ public sealed class RedisStore : Store
         (await AskAsync(Task.WhenAll(keys.Select(key => database.StringGetAsync(prefix + key))), cancellationToken).ConfigureAwait(false))
             .ToStringArray();
 
-    /// <summary>Deletes what was written through this object, once a job has ended; for at most the time of one answer.</summary>
+    /// <summary>Deletes the keys written through this object when a job has ended. Waits for one round trip at most.</summary>
     internal async Task RemoveOwnKeysAsync()
     {
-        RedisKey[] own = [.. written.Keys.Select(key => (RedisKey)(prefix + key))];
         try
         {
-            await AskAsync(database.KeyDeleteAsync(own), CancellationToken.None).ConfigureAwait(false);
+            // One DEL per key, pipelined: a cluster refuses a DEL whose keys are in different hash slots.
+            await Task.WhenAll(written.Keys.Select(key => DeleteAsync(key))).ConfigureAwait(false);
         }
         catch (SkeinException)
         {
@@ -223,7 +224,7 @@ public sealed class RedisStore : Store
         catch (Exception error) when (error is RedisServerException or RedisCommandException && !IsNotAnInteger(error))
         {
             throw new RendezvousException(
-                $"{name} refused a request: {error.Message}; check the user's rights, "
+                $"{name} refused a request: {error.Message}; check the user's permissions, "
                 + "the database and the server's memory limit, and SKEIN_REDIS_STORE",
                 error);
         }
@@ -242,33 +243,4 @@ public sealed class RedisStore : Store
             // The connection had not come about, so there is none to close.
         }
     }
-
-    private static ConfigurationOptions Parse(string configuration)
-    {
-        ArgumentException.ThrowIfNullOrEmpty(configuration);
-        const string Expected = "expected host:port, then options such as password=… or ssl=true, separated by commas";
-
-        // The library would take a URL for a host name, and the password in it would end up in messages.
-        if (configuration.Contains("://"))
-        {
-            throw new RendezvousException($"SKEIN_REDIS_STORE is a URL; {Expected}");
-        }
-
-        try
-        {
-            var options = ConfigurationOptions.Parse(configuration);
-            return options.EndPoints.Count > 0 ? options : throw new RendezvousException($"SKEIN_REDIS_STORE names no server; {Expected}");
-        }
-        catch (ArgumentException)
-        {
-            throw new RendezvousException($"SKEIN_REDIS_STORE is not a valid configuration; {Expected}");
-        }
-    }
-
-    private static string NameOf(EndPoint endpoint) => endpoint switch
-    {
-        DnsEndPoint dns => AuthenticatedConnection.Name(dns.Host, dns.Port == 0 ? 6379 : dns.Port),
-        IPEndPoint ip => AuthenticatedConnection.Name(ip.Address.ToString(), ip.Port == 0 ? 6379 : ip.Port),
-        _ => "an unknown address",
-    };
 }

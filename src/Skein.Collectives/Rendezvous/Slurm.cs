@@ -54,7 +54,7 @@ internal static class Slurm
                 var ends = range.Split('-');
                 if (!Number(ends[0], out var first) || !Number(ends[^1], out var last))
                 {
-                    throw Malformed($"'{range}' is no range of numbers");
+                    throw Malformed($"'{range}' is not a numeric range");
                 }
 
                 for (var number = first; number <= last; number++)

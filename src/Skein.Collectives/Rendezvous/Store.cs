@@ -3,7 +3,7 @@ using System.Text;
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>
-/// The key-value store through which the ranks of a job find each other. Keys have 1 to 1024 bytes in UTF-8, values at
+/// The key-value store for the rendezvous of a job, like <c>torch.distributed.Store</c>. Keys have 1 to 1024 bytes in UTF-8, values at
 /// most 1 MiB; anything else is an <see cref="ArgumentException"/>. Every operation is atomic. Thread-safe.
 /// </summary>
 public abstract class Store : IAsyncDisposable
@@ -11,14 +11,14 @@ public abstract class Store : IAsyncDisposable
     internal const int MaximumKeyLength = 1024;
     internal const int MaximumValueLength = 1 << 20;
 
-    /// <summary>Sets <paramref name="key"/>, replacing any value, and wakes those who wait for it.</summary>
+    /// <summary>Sets <paramref name="key"/>, replacing any value, and wakes the callers that are waiting for it.</summary>
     public abstract Task SetAsync(string key, ReadOnlyMemory<byte> value, CancellationToken cancellationToken = default);
 
-    /// <summary>The value of <paramref name="key"/>, waiting until somebody sets it.</summary>
+    /// <summary>Returns the value of <paramref name="key"/>, waiting until it is set.</summary>
     /// <param name="key">The key to wait for.</param>
     /// <param name="timeout">0 to 24 days; 0 asks once without waiting.</param>
     /// <param name="cancellationToken">Ends the wait early.</param>
-    /// <exception cref="CollectiveTimeoutException">Nobody set it within <paramref name="timeout"/>; names the key.</exception>
+    /// <exception cref="CollectiveTimeoutException">The key was not set within <paramref name="timeout"/>.</exception>
     public abstract Task<byte[]> GetAsync(string key, TimeSpan timeout, CancellationToken cancellationToken = default);
 
     /// <summary>Adds to the decimal integer at <paramref name="key"/> (0 when absent) and returns the new value.</summary>
@@ -50,7 +50,7 @@ public abstract class Store : IAsyncDisposable
         int length = Encoding.UTF8.GetByteCount(key);
         if (length > MaximumKeyLength)
         {
-            throw new ArgumentException($"a key of {length} bytes in UTF-8; at most {MaximumKeyLength} are allowed", nameof(key));
+            throw new ArgumentException($"the key has {length} bytes in UTF-8; at most {MaximumKeyLength} are allowed", nameof(key));
         }
     }
 

@@ -116,7 +116,8 @@ internal sealed record StoreReply(int Id, StoreStatus Status, long Number = 0, R
     {
         var reader = new FrameReader(content);
         var reply = new StoreReply(
-            reader.ReadInt32(), (StoreStatus)reader.ReadByte(), reader.ReadInt64(), reader.ReadBytes(Store.MaximumValueLength).ToArray());
+            reader.ReadInt32(), reader.ReadEnum<StoreStatus>(), reader.ReadInt64(),
+            reader.ReadBytes(Store.MaximumValueLength).ToArray());
         reader.End();
         return reply;
     }

@@ -23,7 +23,7 @@ internal sealed class DeviceState : IDisposable
     /// <exception cref="FederatedException">Another client has the folder, or it cannot be written to.</exception>
     public DeviceState(string folder)
     {
-        this.folder = folder;
+        this.folder = LocalPath.Checked(folder, nameof(FederatedClientOptions.StateDirectory));
         try
         {
             Format.CheckFolder(folder);

@@ -2,6 +2,7 @@ using System.Security.Cryptography;
 using System.Text.RegularExpressions;
 using Microsoft.Extensions.Logging;
 using Skein.Collectives.Chaos;
+using Skein.Collectives.Files;
 using Skein.Collectives.Rendezvous;
 using Skein.Hosting.Observability;
 using Skein.Hosting.ParameterServers;
@@ -119,6 +120,7 @@ public static partial class Launcher
         ArgumentOutOfRangeException.ThrowIfGreaterThanOrEqual(options.NodeRank, options.Nodes);
         ArgumentOutOfRangeException.ThrowIfNegative(options.RendezvousPort);
         ArgumentOutOfRangeException.ThrowIfGreaterThan(options.RendezvousPort, 65535);
+        if (options.RunDirectory is not null) LocalPath.Checked(options.RunDirectory);
         if (options is { Faults: not null, RunDirectory: null })
         {
             throw new LaunchException($"a job with faults needs a run directory, where {FaultPlan.LogName} says what happened");

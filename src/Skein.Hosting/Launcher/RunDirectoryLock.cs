@@ -22,6 +22,7 @@ public sealed class RunDirectoryLock : IDisposable
     public static RunDirectoryLock Take(string directory)
     {
         ArgumentException.ThrowIfNullOrEmpty(directory);
+        LocalPath.Checked(directory);
         try
         {
             StoredFormat.RunDirectory.CheckFolder(directory);
@@ -46,6 +47,7 @@ public sealed class RunDirectoryLock : IDisposable
     public static bool TryMake(string directory)
     {
         ArgumentException.ThrowIfNullOrEmpty(directory);
+        LocalPath.Checked(directory);
         try
         {
             Directory.CreateDirectory(directory);

@@ -1,45 +1,73 @@
-using System.Globalization;
+using Microsoft.Extensions.Logging;
 using OpenTelemetry;
 using OpenTelemetry.Metrics;
 using OpenTelemetry.Resources;
 using OpenTelemetry.Trace;
+using Skein.Collectives.Rendezvous;
 
 namespace Skein.Hosting.Observability;
 
 /// <summary>
-/// Hands on what a process measures, as OpenTelemetry: to Prometheus, which asks for it, or to a collector, which gets it. The
-/// instruments are those of Skein's parts and the runtime's own.
+/// Exports the metrics and traces of Skein and the .NET runtime with OpenTelemetry: serves a Prometheus endpoint, pushes to an OTLP
+/// collector, or both. A failed export is logged to standard error and never stops training.
 /// </summary>
 public sealed class TelemetryExport : IDisposable
 {
     private const string Endpoint = "OTEL_EXPORTER_OTLP_ENDPOINT";
+    private const int FinalExportMilliseconds = 5000;
     private static readonly string[] Names = ["Skein.*", "System.Runtime"];
 
     private readonly MeterProvider metrics;
     private readonly TracerProvider? traces;
+    private readonly OtlpFailures? failures;
+    private bool isDisposed;
 
-    private TelemetryExport(MeterProvider metrics, TracerProvider? traces) => (this.metrics, this.traces) = (metrics, traces);
+    private TelemetryExport(MeterProvider metrics, TracerProvider? traces, OtlpFailures? failures) =>
+        (this.metrics, this.traces, this.failures) = (metrics, traces, failures);
 
-    /// <summary>Begins; null where there is nobody to hand it to.</summary>
-    /// <param name="rank">This process's; null where it is none, as a server.</param>
-    /// <param name="prometheusPort">The port of this machine at which Prometheus finds <c>/metrics</c>; null for none.</param>
+    /// <summary>Starts exporting. Returns null if neither a port nor a collector is given.</summary>
+    /// <param name="rank">This process's rank, exported as <c>skein.rank</c>; null for a process without one, such as a server.</param>
+    /// <param name="prometheusPort">The port that serves <c>/metrics</c> at <c>localhost</c> and <c>127.0.0.1</c>; null for none.</param>
     /// <param name="collector">
-    /// The address of an OTLP collector; null for none. OpenTelemetry's own variables, such as <c>OTEL_EXPORTER_OTLP_PROTOCOL</c>, say
-    /// the rest.
+    /// The URL of an OTLP collector; null for none. The standard variables apply, such as <c>OTEL_EXPORTER_OTLP_PROTOCOL</c>,
+    /// <c>OTEL_SERVICE_NAME</c> (default <c>skein</c>) and <c>OTEL_RESOURCE_ATTRIBUTES</c>.
     /// </param>
     /// <exception cref="IOException">The port is in use.</exception>
-    public static TelemetryExport? Start(int? rank, int? prometheusPort, Uri? collector)
+    public static TelemetryExport? Start(int? rank, int? prometheusPort, Uri? collector) =>
+        prometheusPort is null && collector is null ? null : Start(rank, prometheusPort, collector, LauncherEnvironment.CreateLogger());
+
+    /// <summary>Exports the remaining data, waiting up to 5 s each for metrics and traces, and stops.</summary>
+    public void Dispose()
     {
-        if (prometheusPort is null && collector is null) return null;
-        ResourceBuilder resource = ResourceBuilder.CreateDefault()
-            .AddService("skein", serviceInstanceId: rank?.ToString(CultureInfo.InvariantCulture));
-        if (rank is { } number) resource.AddAttributes([new KeyValuePair<string, object>("skein.rank", number)]);
+        if (isDisposed) return;
+        isDisposed = true;
+        bool isComplete = metrics.Shutdown(FinalExportMilliseconds) & (traces?.Shutdown(FinalExportMilliseconds) ?? true);
+        if (!isComplete) failures?.Report($"the final export did not succeed within {FinalExportMilliseconds / 1000} s");
+        metrics.Dispose();
+        traces?.Dispose();
+        failures?.Dispose();
+    }
+
+    internal static TelemetryExport Start(int? rank, int? prometheusPort, Uri? collector, ILogger logger)
+    {
+        ResourceBuilder resource = DescribeProcess(rank);
         MeterProviderBuilder metrics = Sdk.CreateMeterProviderBuilder().SetResourceBuilder(resource).AddMeter(Names);
-        if (prometheusPort is { } port) metrics.AddPrometheusHttpListener(options => options.Port = port);
+        if (prometheusPort is { } port)
+        {
+            metrics.AddPrometheusHttpListener(options =>
+            {
+                (options.Host, options.Port) = ("localhost", port);
+                // HttpListener matches the Host header, and answers 404 to a name that it was not given.
+                options.ConfigureHttpListener = (_, listener) => listener.Prefixes.Add($"http://127.0.0.1:{port}/metrics/");
+            });
+        }
+
         TracerProvider? traces = null;
+        OtlpFailures? failures = null;
         if (collector is not null)
         {
-            // By this way, and no other, each signal gets its own path there.
+            failures = new OtlpFailures(collector, logger);
+            // Only an endpoint from this variable gets the path of each signal appended.
             Environment.SetEnvironmentVariable(Endpoint, collector.ToString());
             metrics.AddOtlpExporter();
             traces = Sdk.CreateTracerProviderBuilder().SetResourceBuilder(resource).AddSource(Names).AddOtlpExporter().Build();
@@ -47,19 +75,26 @@ public sealed class TelemetryExport : IDisposable
 
         try
         {
-            return new TelemetryExport(metrics.Build(), traces);
+            return new TelemetryExport(metrics.Build(), traces, failures);
         }
         catch (InvalidOperationException error) when (prometheusPort is not null)
         {
             traces?.Dispose();
-            throw new IOException($"port {prometheusPort}, where Prometheus would read, is in use: choose another (--metrics-port)", error);
+            failures?.Dispose();
+            throw new IOException($"port {prometheusPort} for Prometheus metrics is in use: choose another with --metrics-port", error);
         }
     }
 
-    /// <summary>Sends what is left, and ends.</summary>
-    public void Dispose()
+    // Later sources override earlier ones, so the user's variables come last.
+    private static ResourceBuilder DescribeProcess(int? rank)
     {
-        metrics.Dispose();
-        traces?.Dispose();
+        var attributes = new Dictionary<string, object> { ["host.name"] = Environment.MachineName };
+        if (rank is { } number) attributes["skein.rank"] = number;
+        if (Environment.GetEnvironmentVariable("SKEIN_JOB_ID") is { Length: > 0 } job) attributes["skein.job.id"] = job;
+        return ResourceBuilder.CreateEmpty()
+            .AddService("skein", serviceInstanceId: Guid.NewGuid().ToString())
+            .AddAttributes(attributes)
+            .AddTelemetrySdk()
+            .AddEnvironmentVariableDetector();
     }
 }

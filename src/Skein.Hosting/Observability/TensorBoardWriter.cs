@@ -3,13 +3,14 @@ using System.Globalization;
 using System.Numerics;
 using Google.Protobuf;
 using Google.Protobuf.WellKnownTypes;
+using Skein.Collectives.Files;
 using Skein.Hosting.Observability.Events;
 
 namespace Skein.Hosting.Observability;
 
 /// <summary>
-/// Writes an event file for TensorBoard: scalars, histograms, texts, images and hyper-parameters. Events are in the file a second later,
-/// or when this is disposed: a write for each would take longer than all else about it. Not thread-safe.
+/// Writes a TensorBoard event file with scalars, histograms, text, images and hyperparameters, like PyTorch's <c>SummaryWriter</c>. Events
+/// are buffered, and flushed every second and on disposal. Not thread-safe.
 /// </summary>
 public sealed class TensorBoardWriter : IDisposable
 {
@@ -30,12 +31,13 @@ public sealed class TensorBoardWriter : IDisposable
     private readonly Queue<(DateTime Time, long Step, (string Tag, double Value)[] Values)> scalars = new(ScalarsAtOnce);
     private byte[] record = new byte[1024];
 
-    /// <summary>Begins a file in a folder, beside those that are there.</summary>
-    /// <param name="directory">The folder, which TensorBoard takes for a run.</param>
+    /// <summary>Creates a new event file in a folder. Existing event files are kept.</summary>
+    /// <param name="directory">The local folder, created if needed. TensorBoard shows each folder as one run.</param>
     /// <exception cref="IOException">The file cannot be written.</exception>
+    /// <exception cref="ArgumentException">The folder is a URL.</exception>
     public TensorBoardWriter(string directory)
     {
-        Directory.CreateDirectory(directory);
+        Directory.CreateDirectory(LocalPath.Checked(directory));
         string name = string.Create(
             CultureInfo.InvariantCulture,
             $"events.out.tfevents.{Seconds:F0}.{System.Environment.MachineName}.{System.Environment.ProcessId}");
@@ -48,9 +50,9 @@ public sealed class TensorBoardWriter : IDisposable
 
     private static double Seconds => SecondsOf(DateTime.UtcNow);
 
-    /// <summary>Adds a number to each of some curves.</summary>
-    /// <param name="step">From 0.</param>
-    /// <param name="values">The curves' names, in which <c>/</c> makes groups, with the numbers.</param>
+    /// <summary>Logs one value for each of several scalar tags.</summary>
+    /// <param name="step">The global step, from 0.</param>
+    /// <param name="values">The tags and their values. A <c>/</c> in a tag groups charts.</param>
     public void AddScalars(long step, params ReadOnlySpan<(string Tag, double Value)> values)
     {
         foreach ((string tag, _) in values) ArgumentNullException.ThrowIfNull(tag, nameof(values));
@@ -61,11 +63,11 @@ public sealed class TensorBoardWriter : IDisposable
         }
     }
 
-    /// <summary>Adds the distribution of some numbers; those that are not finite are left out.</summary>
+    /// <summary>Logs a histogram with exponentially growing buckets. NaN and infinite values are ignored.</summary>
     public void AddHistogram(long step, string tag, ReadOnlySpan<float> values)
     {
         var histogram = new Histogram { Min = double.MaxValue, Max = double.MinValue };
-        var counts = new SortedDictionary<double, double>();
+        var counts = new SortedDictionary<int, double>();
         foreach (float value in values)
         {
             if (!float.IsFinite(value)) continue;
@@ -74,21 +76,28 @@ public sealed class TensorBoardWriter : IDisposable
             histogram.Num++;
             histogram.Sum += value;
             histogram.SumSquares += (double)value * value;
-            double limit = LimitOf(value);
-            counts[limit] = counts.GetValueOrDefault(limit) + 1;
+            int bucket = BucketOf(value);
+            counts[bucket] = counts.GetValueOrDefault(bucket) + 1;
         }
 
         if (histogram.Num == 0) return;
-        foreach ((double limit, double count) in counts)
+        foreach ((int bucket, double count) in counts)
         {
-            histogram.BucketLimit.Add(limit);
+            // TensorBoard starts a bucket at the previous limit, so a gap needs an empty bucket, or the count is spread over it.
+            if (histogram.Bucket.Count > 0 && !counts.ContainsKey(bucket - 1))
+            {
+                histogram.BucketLimit.Add(UpperEdgeOf(bucket - 1));
+                histogram.Bucket.Add(0);
+            }
+
+            histogram.BucketLimit.Add(UpperEdgeOf(bucket));
             histogram.Bucket.Add(count);
         }
 
         Write(step, new Summary { Value = { new Summary.Types.Value { Tag = tag, Histogram = histogram } } });
     }
 
-    /// <summary>Adds a text, which is shown as Markdown.</summary>
+    /// <summary>Logs text, which TensorBoard renders as Markdown.</summary>
     public void AddText(long step, string tag, string text) => Write(step, new Summary
     {
         Value =
@@ -107,12 +116,12 @@ public sealed class TensorBoardWriter : IDisposable
         },
     });
 
-    /// <summary>Adds a picture.</summary>
-    /// <param name="step">From 0.</param>
-    /// <param name="tag">Its name.</param>
-    /// <param name="png">The file's content.</param>
-    /// <param name="width">In pixels.</param>
-    /// <param name="height">In pixels.</param>
+    /// <summary>Logs a PNG image.</summary>
+    /// <param name="step">The global step, from 0.</param>
+    /// <param name="tag">The image's tag.</param>
+    /// <param name="png">The bytes of the PNG file.</param>
+    /// <param name="width">The width in pixels.</param>
+    /// <param name="height">The height in pixels.</param>
     public void AddImage(long step, string tag, ReadOnlySpan<byte> png, int width, int height) => Write(step, new Summary
     {
         Value =
@@ -131,8 +140,8 @@ public sealed class TensorBoardWriter : IDisposable
         },
     });
 
-    /// <summary>Says what the run was started with, by which TensorBoard then compares runs.</summary>
-    /// <param name="settings">Numbers, texts and truth values, by name; others are left out.</param>
+    /// <summary>Logs the run's hyperparameters, which TensorBoard's HParams tab compares across runs.</summary>
+    /// <param name="settings">Numbers, strings and booleans by name. Values of other types are ignored.</param>
     public void AddHyperparameters(IEnumerable<KeyValuePair<string, object?>> settings)
     {
         var session = new Hyperparameters.Types.Session { StartTimeSecs = Seconds };
@@ -191,16 +200,13 @@ public sealed class TensorBoardWriter : IDisposable
     private static Metadata Plugin(string name, ByteString content) =>
         new() { PluginData = new Metadata.Types.Plugin { PluginName = name, Content = content } };
 
-    // The end of the bucket that a value is in: a tenth more than its beginning.
-    private static double LimitOf(double value)
-    {
-        double size = Math.Abs(value);
-        if (size < FirstBucket) return FirstBucket;
-        double exponent = Math.Log(size / FirstBucket) / Math.Log(BucketGrowth);
-        return value > 0
-            ? FirstBucket * Math.Pow(BucketGrowth, Math.Floor(exponent) + 1)
-            : -FirstBucket * Math.Pow(BucketGrowth, Math.Ceiling(exponent) - 1);
-    }
+    // Bucket 0 holds the values around zero; each bucket further out is a tenth wider than its neighbour.
+    private static int BucketOf(double value) => Math.Abs(value) < FirstBucket
+        ? 0
+        : Math.Sign(value) * (1 + (int)Math.Log(Math.Abs(value) / FirstBucket, BucketGrowth));
+
+    private static double UpperEdgeOf(int bucket) =>
+        bucket >= 0 ? FirstBucket * Math.Pow(BucketGrowth, bucket) : -FirstBucket * Math.Pow(BucketGrowth, -bucket - 1);
 
     private void Write(long step, Summary summary)
     {

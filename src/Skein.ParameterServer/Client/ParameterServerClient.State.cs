@@ -25,6 +25,11 @@ public sealed partial class ParameterServerClient
         foreach ((ShardChannel channel, int parameter, MessageHeader piece, long start, int length) in Pieces(vector))
         {
             byte[] state = Ask(channel, piece with { Kind = MessageKind.PullState }, []);
+            if (state.Length != sizeof(long) + (length * sizeof(float)))
+            {
+                throw new InvalidDataException($"server shard {channel.Index} sent {state.Length} bytes of state for {length} values");
+            }
+
             updates[parameter] = Math.Max(updates[parameter], BitConverter.ToInt64(state));
             MemoryMarshal.Cast<byte, float>(state.AsSpan(sizeof(long))).CopyTo(destination[parameter].Slice(start, length));
         }
@@ -129,8 +134,7 @@ public sealed partial class ParameterServerClient
             channel =>
             {
                 MessageHeader answer = channel.Receive(MessageKind.State, MessageKind.Acknowledged);
-                content = new byte[answer.PayloadBytes];
-                channel.Stream.Read(content);
+                content = channel.Stream.ReadPayload(answer, ShardConnection.MaximumStateBytes);
             });
         return content;
     }

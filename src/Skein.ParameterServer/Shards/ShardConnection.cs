@@ -12,8 +12,10 @@ namespace Skein.ParameterServer.Shards;
 /// </summary>
 internal sealed unsafe class ShardConnection : IDisposable
 {
+    /// <summary>The largest piece of optimizer or table state, in either direction.</summary>
+    public const int MaximumStateBytes = 32 << 20;
+
     private const int MaximumLayoutBytes = 16 << 20;
-    private const int MaximumStateBytes = 32 << 20;
     private const int MaximumRows = 1 << 22;
     private const int MostOverhead = 64;
     private const int MaximumRowValues = int.MaxValue / sizeof(float);

@@ -70,6 +70,21 @@ internal sealed class DataConnection : IDisposable
         return header;
     }
 
+    /// <summary>Reads the whole payload that follows a header, after checking its length.</summary>
+    /// <exception cref="InvalidDataException">The length is negative or above <paramref name="limit"/>.</exception>
+    /// <exception cref="IOException">The connection is lost.</exception>
+    public byte[] ReadPayload(in MessageHeader header, int limit)
+    {
+        if (header.PayloadBytes < 0 || header.PayloadBytes > limit)
+        {
+            throw new InvalidDataException($"a {header.Kind} message announces {header.PayloadBytes} bytes; at most {limit} are allowed");
+        }
+
+        var payload = new byte[header.PayloadBytes];
+        Read(payload);
+        return payload;
+    }
+
     /// <summary>Fills <paramref name="destination"/>.</summary>
     /// <exception cref="IOException">The connection is lost.</exception>
     public void Read(Span<byte> destination)

@@ -4,12 +4,13 @@ namespace Skein.Training.Checkpointing;
 
 /// <summary>Checkpoints in a folder of a file system, which all ranks see.</summary>
 /// <param name="path">Made where there is none, once something is written.</param>
+/// <exception cref="ArgumentException">The path is a URL. For <c>s3://</c>, use <c>S3Storage</c> from Skein.Training.S3.</exception>
 public sealed class FolderStorage(string path) : CheckpointStorage
 {
     private const string LockFile = "checkpoints.lock";
     private const int ReadOnlyFileSystem = 30;
 
-    private readonly string root = Path.GetFullPath(path);
+    private readonly string root = Path.GetFullPath(LocalPath.Checked(path));
 
     /// <inheritdoc/>
     public override string Name => root;

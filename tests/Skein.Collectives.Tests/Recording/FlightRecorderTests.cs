@@ -152,9 +152,9 @@ public sealed class FlightRecorderTests : IDisposable
     }
 
     [Theory]
-    [InlineData(0, "is no flight recorder")]
-    [InlineData(100, "is no flight recorder")]
-    [InlineData(40_000, "is cut after 40000 of")]
+    [InlineData(0, "is not a flight recorder")]
+    [InlineData(100, "is not a flight recorder")]
+    [InlineData(40_000, "is truncated after 40000 of")]
     public void What_is_cut_or_foreign_is_named(int length, string error)
     {
         Open(isSuccessor: false).Leave();

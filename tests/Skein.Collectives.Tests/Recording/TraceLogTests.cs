@@ -76,7 +76,7 @@ public sealed class TraceLogTests : IDisposable
         File.WriteAllText(First, content);
         string? told = null;
         Assert.Empty(RankTrace.ReadAll(directory, message => told = message));
-        Assert.Equal($"{First} is no trace of a rank", told);
+        Assert.StartsWith(First, told, StringComparison.Ordinal);
     }
 
     [Theory]

@@ -2,6 +2,7 @@ using System.Diagnostics;
 using System.Net;
 using System.Net.Sockets;
 using Skein.Collectives.Rendezvous;
+using Skein.TestKit;
 
 namespace Skein.Collectives.Tests.Rendezvous;
 

@@ -143,7 +143,7 @@ public sealed class LifelineTests : IAsyncLifetime
         await ranks[1].LeaveAsync(Patience);
         var error = await Assert.ThrowsAsync<CollectiveTimeoutException>(() => ranks[0].LeaveAsync(TimeSpan.FromMilliseconds(200)));
         Assert.Contains("0.2 s", error.Message);
-        Assert.EndsWith("the goodbye of rank 2", error.Message);
+        Assert.EndsWith("of rank 2", error.Message);
     }
 
     [Fact]

@@ -10,9 +10,13 @@ public sealed class RedisServer : IAsyncLifetime
 {
     private readonly string folder = Directory.CreateTempSubdirectory("skein-redis-").FullName;
     private Process? process;
-    private bool missing;
 
-    public string Password { get; } = Guid.NewGuid().ToString("N");
+    public string Password { get; init; } = Guid.NewGuid().ToString("N");
+
+    /// <summary>Returns the lines of redis.conf that make it listen on a port.</summary>
+    public Func<int, string> Settings { get; init; } = static port => $"port {port}\n";
+
+    public bool IsMissing { get; private set; }
 
     public string Address { get; private set; } = "";
 
@@ -32,13 +36,13 @@ public sealed class RedisServer : IAsyncLifetime
             }
             catch (System.ComponentModel.Win32Exception)
             {
-                missing = true;
+                IsMissing = true;
                 return;
             }
 
             await process.StandardInput.WriteAsync(string.Create(
                 CultureInfo.InvariantCulture,
-                $"port {port}\nbind 127.0.0.1\nrequirepass {Password}\nsave \"\"\nappendonly no\ndir {folder}\n"));
+                $"{Settings(port)}bind 127.0.0.1\nrequirepass {Password}\nsave \"\"\nappendonly no\ndir {folder}\n"));
             process.StandardInput.Close();
             Address = string.Create(CultureInfo.InvariantCulture, $"127.0.0.1:{port}");
             using var limit = new CancellationTokenSource(TimeSpan.FromSeconds(20));
@@ -53,7 +57,7 @@ public sealed class RedisServer : IAsyncLifetime
         throw new InvalidOperationException("redis-server did not start");
     }
 
-    public void SkipIfMissing() => Assert.SkipWhen(missing, "redis-server is not installed (Debian: apt-get install redis-server)");
+    public void SkipIfMissing() => Assert.SkipWhen(IsMissing, "redis-server is not installed (Debian: apt-get install redis-server)");
 
     public void Kill() => process?.Kill();
 

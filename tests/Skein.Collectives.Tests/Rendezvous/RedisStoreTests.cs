@@ -157,7 +157,7 @@ public sealed class RedisStoreTests(RedisServer server) : StoreContract, IClassF
     }
 
     [Theory]
-    [InlineData("redis://user:hunter2@example.com:6379")]
+    [InlineData("memcached://user:hunter2@127.0.0.1:1")]
     [InlineData("example.com,nonsense=hunter2")]
     [InlineData("password=hunter2")]
     public async Task A_bad_configuration_is_an_error_that_does_not_show_it(string configuration)

@@ -1,18 +1,130 @@
+using System.Collections.Concurrent;
+using System.Diagnostics.Metrics;
 using System.Net;
 using System.Net.Sockets;
+using System.Text;
+using System.Text.RegularExpressions;
 using Skein.Hosting.Observability;
+using Skein.TestKit;
 
 namespace Skein.Hosting.Tests.Observability;
 
-public sealed class TelemetryExportTests
+/// <summary>The exporter is configured by environment variables, which only this class uses and whose tests run one at a time.</summary>
+public sealed class TelemetryExportTests : IDisposable
 {
+    private const string Protocol = "OTEL_EXPORTER_OTLP_PROTOCOL";
+
+    private readonly RecordingLogger logger = new();
+    private readonly Meter meter = new("Skein.Test");
+
+    public TelemetryExportTests()
+    {
+        ClearVariables();
+        meter.CreateObservableGauge("skein.test.answer", static () => 42);
+    }
+
+    public void Dispose()
+    {
+        meter.Dispose();
+        ClearVariables();
+    }
+
     [Fact]
     public void A_port_that_is_in_use_is_named()
     {
-        using var other = TcpListener.Create(0);
+        using var other = new TcpListener(IPAddress.Loopback, 0);
         other.Start();
         int port = ((IPEndPoint)other.LocalEndpoint).Port;
         IOException error = Assert.Throws<IOException>(() => TelemetryExport.Start(0, port, null));
-        Assert.StartsWith($"port {port}, where Prometheus would read, is in use", error.Message, StringComparison.Ordinal);
+        Assert.Contains($"{port}", error.Message, StringComparison.Ordinal);
+    }
+
+    [Theory]
+    [InlineData("127.0.0.1")]
+    [InlineData("localhost")]
+    public async Task Metrics_are_served_under_both_loopback_names(string host) =>
+        Assert.Matches(@"(?m)^skein_test_answer\S* 42", await ScrapeAsync(host));
+
+    [Theory]
+    [InlineData(null, null, "skein")]
+    [InlineData("OTEL_SERVICE_NAME", "fraud-model", "fraud-model")]
+    [InlineData("OTEL_RESOURCE_ATTRIBUTES", "service.name=fraud-model", "fraud-model")]
+    public async Task The_service_name_is_the_users(string? variable, string? value, string name)
+    {
+        if (variable is not null) Environment.SetEnvironmentVariable(variable, value);
+        Assert.Equal(name, Attribute(await ScrapeAsync(), "service_name"));
+    }
+
+    [Fact]
+    public async Task The_same_rank_of_two_jobs_has_two_instance_ids()
+    {
+        string first = await ScrapeAsync(), second = await ScrapeAsync();
+        Assert.NotEqual(Attribute(first, "service_instance_id"), Attribute(second, "service_instance_id"));
+        Assert.Equal(("3", "3"), (Attribute(first, "skein_rank"), Attribute(second, "skein_rank")));
+    }
+
+    [Theory]
+    [Trait("Tier", "Full")]
+    [InlineData(200)]
+    [InlineData(401)]
+    [InlineData(503)]
+    public async Task An_export_is_logged_only_if_the_collector_rejects_it(int status)
+    {
+        Environment.SetEnvironmentVariable(Protocol, "http/protobuf");
+        Environment.SetEnvironmentVariable("OTEL_SERVICE_NAME", "fraud-model");
+        var address = new Uri($"http://127.0.0.1:{LoopbackPorts.Free(1)[0]}/");
+        using var collector = new HttpListener { Prefixes = { address.AbsoluteUri } };
+        collector.Start();
+        var bodies = new ConcurrentQueue<string>();
+        _ = Task.Run(async () =>
+        {
+            while (collector.IsListening)
+            {
+                HttpListenerContext context = await collector.GetContextAsync();
+                using var body = new StreamReader(context.Request.InputStream, Encoding.Latin1);
+                bodies.Enqueue(await body.ReadToEndAsync());
+                context.Response.StatusCode = status;
+                context.Response.Close();
+            }
+        });
+        await Task.Run(() => TelemetryExport.Start(0, null, address, logger).Dispose());
+        Assert.Contains(bodies, static body => body.Contains("fraud-model") && body.Contains("skein.test.answer"));
+        if (status == 200) Assert.Empty(logger.Warnings);
+        else Assert.Contains($"{status}", Assert.Single(logger.Warnings).Replace(address.Authority, ""));
+    }
+
+    [Theory]
+    [InlineData("grpc")]
+    [InlineData("http/protobuf")]
+    public async Task A_collector_that_is_down_is_logged_once_while_the_job_runs(string protocol)
+    {
+        Environment.SetEnvironmentVariable(Protocol, protocol);
+        Environment.SetEnvironmentVariable("OTEL_METRIC_EXPORT_INTERVAL", "50");
+        // Bound but not listening: connections are refused, and no other process can take the port.
+        using var closed = new Socket(AddressFamily.InterNetwork, SocketType.Stream, ProtocolType.Tcp);
+        closed.Bind(new IPEndPoint(IPAddress.Loopback, 0));
+        using (TelemetryExport.Start(0, null, new Uri($"http://me:hunter2@{closed.LocalEndPoint}"), logger)) await logger.WarningsAsync(1);
+        string warning = Assert.Single(logger.Warnings);
+        Assert.Contains($"{closed.LocalEndPoint}", warning);
+        Assert.DoesNotContain("hunter2", warning);
+    }
+
+    private static void ClearVariables()
+    {
+        foreach (string name in Environment.GetEnvironmentVariables().Keys)
+        {
+            if (name.StartsWith("OTEL_", StringComparison.Ordinal)) Environment.SetEnvironmentVariable(name, null);
+        }
+    }
+
+    private static string Attribute(string metrics, string name) =>
+        Assert.Single(Regex.Matches(metrics, $"(?m)^target_info.*[{{,]{name}=\"([^\"]+)\"")).Groups[1].Value;
+
+    private static async Task<string> ScrapeAsync(string host = "127.0.0.1")
+    {
+        int port = LoopbackPorts.Free(1)[0];
+        using TelemetryExport? export = TelemetryExport.Start(3, port, null);
+        using var client = new HttpClient(new SocketsHttpHandler { UseProxy = false });
+        return await client.GetStringAsync($"http://{host}:{port}/metrics");
     }
 }

@@ -1,36 +1,23 @@
-using Amazon.Runtime;
 using Amazon.S3;
 using Skein.TestKit;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Training.Tests;
 
-/// <summary>Checkpoints in a real server of S3's protocol.</summary>
-public sealed class S3StorageTests : IAsyncLifetime
+/// <summary>Checkpoints in a real S3 server that checks signatures.</summary>
+[Trait("Tier", "Full")]
+public sealed class S3StorageTests(S3Fixture s3) : IClassFixture<S3Fixture>, IDisposable
 {
-    private S3Server? server;
+    private readonly string prefix = $"runs/{Guid.NewGuid():N}";
     private AmazonS3Client? client;
 
-    public async ValueTask InitializeAsync()
-    {
-        server = await S3Server.StartAsync();
-        if (server is null) return;
-        client = new AmazonS3Client(
-            new BasicAWSCredentials(S3Server.Credentials[0].Value, S3Server.Credentials[1].Value),
-            new AmazonS3Config { ServiceURL = server.Endpoint.AbsoluteUri, ForcePathStyle = true });
-    }
-
-    public async ValueTask DisposeAsync()
-    {
-        client?.Dispose();
-        if (server is not null) await server.DisposeAsync();
-    }
+    public void Dispose() => client?.Dispose();
 
     [Fact]
     public void Files_are_as_in_a_folder()
     {
         S3Storage storage = Open();
-        Assert.Equal("s3://checkpoints/runs/a", storage.Name);
+        Assert.Equal($"s3://checkpoints/{prefix}", storage.Name);
         Assert.Empty(storage.Folders());
         var random = new Random(3);
         // The last takes several parts.
@@ -80,7 +67,7 @@ public sealed class S3StorageTests : IAsyncLifetime
         held.Dispose();
 
         // One that gives no more signs of life, as after a kill.
-        second.Put($"checkpoints.lock.{Guid.NewGuid():N}", "");
+        second.Put($"checkpoints.lock.{Guid.NewGuid():N}", "", second.Timeouts);
         using IDisposable? next = third.TryLock();
         Assert.NotNull(next);
 
@@ -92,19 +79,15 @@ public sealed class S3StorageTests : IAsyncLifetime
     }
 
     [Fact]
-    public void Who_may_not_in_is_told_so()
+    public void A_wrong_secret_key_is_refused_and_not_shown()
     {
-        Open();
-        using var stranger = new AmazonS3Client(
-            new BasicAWSCredentials("nobody", "nothing"),
-            new AmazonS3Config { ServiceURL = server!.Endpoint.AbsoluteUri, ForcePathStyle = true });
+        using AmazonS3Client stranger = S3Fixture.Client(s3.Server.Endpoint, "hunter2");
         var error = Assert.Throws<IOException>(() => new S3Storage(stranger, S3Server.Bucket).Folders());
-        Assert.StartsWith("s3://checkpoints does not let this user in", error.Message, StringComparison.Ordinal);
+        Assert.Equal("SignatureDoesNotMatch", Assert.IsType<AmazonS3Exception>(error.InnerException).ErrorCode);
+        Assert.Contains("s3://checkpoints", error.Message, StringComparison.Ordinal);
+        Assert.DoesNotContain("hunter2", error.ToString(), StringComparison.Ordinal);
     }
 
-    private S3Storage Open()
-    {
-        Assert.SkipWhen(server is null, "s3rver is not installed (npm install --global s3rver)");
-        return new S3Storage(client!, S3Server.Bucket, "runs/a") { LockBeat = TimeSpan.FromMilliseconds(300) };
-    }
+    private S3Storage Open() =>
+        new(client ??= S3Fixture.Client(s3.Server.Endpoint), S3Server.Bucket, prefix) { LockBeat = TimeSpan.FromSeconds(1) };
 }

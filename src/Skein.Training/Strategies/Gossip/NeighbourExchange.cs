@@ -73,14 +73,16 @@ internal sealed class NeighbourExchange
 
     /// <summary>Returns what came from neighbour number <paramref name="index"/>.</summary>
     /// <exception cref="InvalidDataException">It announced more than it may send.</exception>
-    public ReadOnlySpan<byte> Received(int index)
+    public ReadOnlySpan<byte> Received(int index) => PayloadOf(neighbours[index], incoming[index]);
+
+    /// <summary>Returns the payload in a receive buffer, which holds at least a header.</summary>
+    internal static ReadOnlySpan<byte> PayloadOf(int sender, ReadOnlySpan<byte> message)
     {
-        int length = MemoryMarshal.Read<int>(incoming[index]);
-        return length >= 0 && length <= incoming[index].Length - HeaderLength
-            ? incoming[index].AsSpan(HeaderLength, length)
+        int length = MemoryMarshal.Read<int>(message), capacity = message.Length - HeaderLength;
+        return length >= 0 && length <= capacity
+            ? message.Slice(HeaderLength, length)
             : throw new InvalidDataException(
-                $"rank {neighbours[index]} announced a gossip message of {length} bytes, which exceeds the maximum of "
-                + $"{incoming[index].Length - HeaderLength}");
+                $"rank {sender} announced a gossip message of {length} bytes, which exceeds the maximum of {capacity}");
     }
 
     private static byte[] NewMessage(int capacity) => GC.AllocateArray<byte>(checked(HeaderLength + capacity), pinned: true);

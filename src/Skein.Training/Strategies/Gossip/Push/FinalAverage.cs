@@ -61,9 +61,17 @@ internal sealed record FinalAverage(float[] Mean, double Weight, double Distance
         static ReadOnlySpan<float> Vector(byte[] bytes) => MemoryMarshal.Cast<byte, float>(bytes.AsSpan(sizeof(double)));
     }
 
-    public static FinalAverage Decode(byte[] answer, int parameters)
+    /// <exception cref="InvalidDataException">The answer does not fit the model or the number of peers.</exception>
+    public static FinalAverage Decode(byte[] answer, int parameters, int peers)
     {
         int end = HeaderLength + (parameters * sizeof(float));
+        if (answer.Length <= end || (answer.Length - end) % sizeof(int) != 0
+            || MemoryMarshal.Cast<byte, int>(answer.AsSpan(end)).ContainsAnyExceptInRange(0, peers - 1))
+        {
+            throw new InvalidDataException(
+                $"rank 0 sent a final average of {answer.Length} bytes that does not fit {parameters} parameters and {peers} ranks");
+        }
+
         ReadOnlySpan<double> header = MemoryMarshal.Cast<byte, double>(answer.AsSpan(0, HeaderLength));
         return new FinalAverage(
             MemoryMarshal.Cast<byte, float>(answer.AsSpan(HeaderLength..end)).ToArray(), header[0], header[1],

@@ -208,7 +208,7 @@ public sealed class GossipPush : Strategy
         meeting!.ForgetStop();
         double weight = sum!.TakeAll(own);
         byte[] answer = meeting.Round("the final average", FinalAverage.Encode(own, weight), all => FinalAverage.Answer(all, own.Length));
-        FinalAverage average = FinalAverage.Decode(answer, own.Length);
+        FinalAverage average = FinalAverage.Decode(answer, own.Length, network.WorldSize);
         training = false;
         (ConsensusDistance, Weight, finished) = (average.Distance, average.Weight, average.Finished);
         average.Mean.CopyTo(own, 0);
@@ -361,8 +361,8 @@ public sealed class GossipPush : Strategy
 
         // Who comes back into a fit has missed this round, and needs no checkpoint.
         public long OfFirst(long own) =>
-            push.comesBack ? own : BitConverter.ToInt64(push.meeting!.Round(
-                "a broadcast from rank 0", [], _ => BitConverter.GetBytes(own)));
+            push.comesBack ? own : new FrameReader(push.meeting!.Round(
+                "a broadcast from rank 0", [], _ => BitConverter.GetBytes(own))).ReadInt64();
 
         public Wishes OfAny(Wishes own)
         {

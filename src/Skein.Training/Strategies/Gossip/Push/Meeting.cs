@@ -81,7 +81,7 @@ internal abstract class Meeting : IAsyncDisposable
     /// <param name="number">Of the round, or of the rank that is lost or alive; or the wishes.</param>
     /// <param name="incarnation">Which process of that rank.</param>
     /// <param name="content">What is brought, or answered.</param>
-    private protected static byte[] Frame(byte kind, long number, long incarnation = 0, ReadOnlySpan<byte> content = default)
+    internal static byte[] Frame(byte kind, long number, long incarnation = 0, ReadOnlySpan<byte> content = default)
     {
         var frame = new FrameWriter();
         frame.WriteByte(kind);
@@ -92,7 +92,7 @@ internal abstract class Meeting : IAsyncDisposable
     }
 
     /// <exception cref="InvalidDataException">It is no such frame.</exception>
-    private protected static (byte Kind, long Number, long Incarnation, byte[] Content) Read(byte[] frame)
+    internal static (byte Kind, long Number, long Incarnation, byte[] Content) Read(byte[] frame)
     {
         var reader = new FrameReader(frame);
         var read = (reader.ReadByte(), reader.ReadInt64(), reader.ReadInt64(), reader.ReadBytes(frame.Length).ToArray());

@@ -36,12 +36,22 @@ internal static class ModelState
                 [.. Enumerable.Range(0, all.Length).Where(peer => all[peer] is { } print && !print.AsSpan().SequenceEqual(all[0]))];
             return others.Length == 0 ? Admit(model, new Admission(0, 1)) : AreDifferent(others);
         });
-        ReadOnlySpan<byte> content = answer.AsSpan(1);
-        if (answer[0] == Different) throw new InvalidOperationException(Encoding.UTF8.GetString(content));
-        if (answer[0] == Ended) throw new RendezvousException(Encoding.UTF8.GetString(content));
-        TensorBytes.Write(Of(model), content[Unsafe.SizeOf<Admission>()..]);
-        return MemoryMarshal.Read<Admission>(content);
+        Tensor[] tensors = Of(model);
+        Admission admission = ReadAdmission(answer, TensorBytes.Length(tensors));
+        TensorBytes.Write(tensors, answer.AsSpan(1 + Unsafe.SizeOf<Admission>()));
+        return admission;
     }
+
+    /// <summary>Checks rank 0's answer, which ends with <paramref name="modelBytes"/> bytes of tensors if this peer is admitted.</summary>
+    /// <exception cref="InvalidDataException">The answer is malformed.</exception>
+    public static Admission ReadAdmission(ReadOnlySpan<byte> answer, int modelBytes) => answer switch
+    {
+        [Different, .. var reason] => throw new InvalidOperationException(Encoding.UTF8.GetString(reason)),
+        [Ended, .. var reason] => throw new RendezvousException(Encoding.UTF8.GetString(reason)),
+        [Admitted, .. var content] when content.Length == Unsafe.SizeOf<Admission>() + modelBytes
+            && MemoryMarshal.Read<Admission>(content) is { Step: >= 0, Weight: >= 0 and < double.PositiveInfinity } admission => admission,
+        _ => throw new InvalidDataException($"rank 0 sent a malformed admission of {answer.Length} bytes for a model of {modelBytes}"),
+    };
 
     /// <summary>Rank 0's answer to a peer that has come back and brings a fingerprint.</summary>
     /// <param name="model">Rank 0's.</param>

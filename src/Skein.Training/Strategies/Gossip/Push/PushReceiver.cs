@@ -87,15 +87,17 @@ internal sealed class PushReceiver : IDisposable
         }
     }
 
+    /// <summary>Reads the push-sum weight at the start of a message, whose length the model fixes.</summary>
+    /// <exception cref="InvalidDataException">The weight is not a positive finite number.</exception>
+    internal static double ReadWeight(int peer, ReadOnlySpan<byte> message) =>
+        MemoryMarshal.Read<double>(message) is var weight && weight > 0 && double.IsFinite(weight)
+            ? weight
+            : throw new InvalidDataException($"rank {peer} sent the invalid push-sum weight {weight}; it must be greater than 0");
+
     /// <returns>Whether more is wanted of this connection.</returns>
     private bool Take(int peer, long incarnation, Socket socket, byte[] message)
     {
-        double weight = MemoryMarshal.Read<double>(message);
-        if (!(weight > 0 && double.IsFinite(weight)))
-        {
-            throw new InvalidDataException($"rank {peer} sent the invalid push-sum weight {weight}; it must be greater than 0");
-        }
-
+        double weight = ReadWeight(peer, message);
         lock (gate)
         {
             if (links[peer] != socket || network.IncarnationOf(peer) != incarnation) return false;

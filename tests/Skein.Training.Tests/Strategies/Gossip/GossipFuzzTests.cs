@@ -1,0 +1,55 @@
+using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
+using Skein.TestKit;
+
+namespace Skein.Training.Tests;
+
+/// <summary>Seeded fuzzing of the messages that gossiping peers exchange.</summary>
+public sealed class GossipFuzzTests
+{
+    private const int Mutants = 1000;
+
+    private static readonly byte[] Share = FinalAverage.Encode([1, 2, 3], 0.5);
+
+    [Fact]
+    public void Meeting_frames() => Fuzz.Run([Meeting.Frame(1, 2, 3, [4, 5, 6])[FrameWriter.PrefixLength..]], Mutants, static bytes =>
+    {
+        (byte kind, long number, long incarnation, byte[] content) = Meeting.Read(bytes);
+        Assert.Equal(bytes, Meeting.Frame(kind, number, incarnation, content)[FrameWriter.PrefixLength..]);
+    });
+
+    [Fact]
+    public void Admissions() => Fuzz.Run(
+        [[0, .. BitConverter.GetBytes(7L), .. BitConverter.GetBytes(0.5), .. new byte[12]]], Mutants, static bytes =>
+        {
+            Admission admission = ModelState.ReadAdmission(bytes, modelBytes: 12);
+            Assert.True(bytes.Length == 29 && admission is { Step: >= 0, Weight: >= 0 } && double.IsFinite(admission.Weight));
+        },
+        static error => error is InvalidDataException or RendezvousException or InvalidOperationException);
+
+    [Fact]
+    public void Shares_of_the_final_average() => Fuzz.Run([Share], Mutants, static bytes =>
+        Assert.Equal([0, 2], FinalAverage.Decode(FinalAverage.Answer([Share, null, bytes], 3), 3, 3).Finished));
+
+    [Fact]
+    public void Final_averages() => Fuzz.Run([FinalAverage.Answer([Share, Share], 3)], Mutants, static bytes =>
+    {
+        FinalAverage average = FinalAverage.Decode(bytes, parameters: 3, peers: 2);
+        Assert.Equal(3, average.Mean.Length);
+        Assert.All(average.Finished, static rank => Assert.InRange(rank, 0, 1));
+    });
+
+    // These two are read into buffers of a fixed length.
+    [Fact]
+    public void Pushed_weights() => Fuzz.Run([Share], Mutants, static bytes =>
+        Assert.InRange(PushReceiver.ReadWeight(1, Fit(bytes, Share.Length)), double.Epsilon, double.MaxValue));
+
+    [Fact]
+    public void Messages_of_neighbours() => Fuzz.Run([[4, 0, 0, 0, 0, 0, 0, 0, 1, 2, 3, 4]], Mutants, static bytes =>
+    {
+        byte[] buffer = Fit(bytes, 16), payload = NeighbourExchange.PayloadOf(1, buffer).ToArray();
+        Assert.Equal(buffer[8..(8 + BitConverter.ToInt32(buffer))], payload);
+    });
+
+    private static byte[] Fit(byte[] bytes, int length) => [.. bytes.Concat(new byte[length]).Take(length)];
+}
