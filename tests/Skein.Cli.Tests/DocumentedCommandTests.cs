@@ -28,7 +28,7 @@ public sealed class DocumentedCommandTests
             {
                 foreach (string[] words in ShellCommand.Read(block.Code))
                 {
-                    if (words.Any(Names.Contains)) commands.Add(block.Place, words);
+                    if (words.Any(Names.Contains) && !IsInstall(words)) commands.Add(block.Place, words);
                 }
             }
 
@@ -45,7 +45,10 @@ public sealed class DocumentedCommandTests
             foreach (Document document in Document.All)
             {
                 IEnumerable<string> commands = document.InlineCode.Where(static code => Names.Contains(code.Split(' ')[0]));
-                foreach (string command in commands.Distinct()) mentions.Add(document.Path, command);
+                foreach (string command in commands.Distinct().Where(static command => !IsInstall(command.Split(' '))))
+                {
+                    mentions.Add(document.Path, command);
+                }
             }
 
             return mentions;
@@ -109,6 +112,9 @@ public sealed class DocumentedCommandTests
 
         return null;
     }
+
+    // The checkout's script handles this one itself; the package tests run it.
+    private static bool IsInstall(string[] words) => words is ["./skein", "install", ..];
 
     private static IEnumerable<string> NamesOf(Command command) =>
         command.Options.SelectMany(static option => option.Aliases.Append(option.Name));

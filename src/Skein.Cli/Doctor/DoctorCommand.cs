@@ -5,7 +5,7 @@ using Skein.Cli.LibTorch;
 
 namespace Skein.Cli.Doctor;
 
-/// <summary>Runs <c>skein doctor</c>: it finds out what works on this machine, and how to get what does not.</summary>
+/// <summary>Runs <c>skein doctor</c>: checks this machine and shows how to fix each problem.</summary>
 internal static class DoctorCommand
 {
     private static readonly Func<Finding?>[] Checks =

@@ -8,16 +8,16 @@ internal static class ImageChecks
     public static Finding Images()
     {
         const string Name = "images";
-        const string Remedy = "only for fashion-mnist, whose first training fetches them: skein train fashion-mnist --max-steps 1";
+        const string Remedy = "only fashion-mnist needs it, and downloads it on first use: skein train fashion-mnist --max-steps 1";
         try
         {
             return Workload.Find("fashion-mnist")!.External!.Find() is { } folder
                 ? Finding.Ok(Name, $"Fashion-MNIST is in {folder}")
-                : Finding.Absent(Name, "Fashion-MNIST is not on this machine", Remedy);
+                : Finding.Absent(Name, "Fashion-MNIST has not been downloaded", Remedy);
         }
         catch (FileNotFoundException error)
         {
-            return Finding.Absent(Name, error.Message, "only for fashion-mnist: unset SKEIN_DATA_DIR, and its first training fetches them");
+            return Finding.Absent(Name, error.Message, "only fashion-mnist needs it: unset SKEIN_DATA_DIR to download it on first use");
         }
     }
 }

@@ -15,24 +15,24 @@ internal static class LibraryChecks
         if (status is { Problem: not null, Directory: null } && LibTorchPackage.Name is not null)
         {
             return Finding.Failed(
-                Name, $"{LibTorchPackage.Version} is not here", "skein doctor --fix brings it (128 MB), and so does the first training");
+                Name, $"{LibTorchPackage.Version} was not found", "run skein doctor --fix (128 MB); skein train also downloads it");
         }
 
         if (status.Problem is { } problem) return Finding.Failed(Name, "cannot be loaded", problem);
-        var way = status.Rewritten ? "with a rewritten binding, since this system's libstdc++ is older than GCC 13's" : "as shipped";
+        var way = status.Rewritten ? "with TorchSharp's binding patched for a libstdc++ older than GCC 13" : "unmodified";
         return Finding.Ok(Name, $"{status.Version}, {way} ({status.Directory ?? "found by TorchSharp"})");
     }
 
     public static Finding Gpu() =>
         NativeLibrary.TryLoad("libcuda.so.1", out _)
-            ? Finding.Ok("gpu", "NVIDIA's driver is present; training on it needs the CUDA package of LibTorch")
-            : Finding.Absent("gpu", "no NVIDIA driver", "training uses the CPU; for --device cuda install NVIDIA's driver");
+            ? Finding.Ok("gpu", "NVIDIA driver found; GPU training also needs a CUDA package of LibTorch")
+            : Finding.Absent("gpu", "no NVIDIA driver", "training uses the CPU; --device cuda needs the NVIDIA driver");
 
     public static Finding Mpi()
     {
         const string Name = "mpi";
         return Array.Find(MpiNames, name => NativeLibrary.TryLoad(name, out _)) is { } loaded
             ? Finding.Ok(Name, $"{loaded} can be loaded")
-            : Finding.Absent(Name, "libmpi.so cannot be loaded", "only for --transport mpi: apt-get install openmpi-bin libopenmpi-dev");
+            : Finding.Absent(Name, "libmpi.so cannot be loaded", "needed by --transport mpi: apt-get install openmpi-bin libopenmpi-dev");
     }
 }

@@ -21,15 +21,15 @@ internal static class MachineChecks
             ("NEON", System.Runtime.Intrinsics.Arm.AdvSimd.IsSupported),
         ];
         var present = string.Join(", ", features.Where(feature => feature.Has).Select(feature => feature.Name));
-        return Finding.Ok("cpu", $"{Environment.ProcessorCount} cores; {(present.Length > 0 ? present : "no SIMD known to this check")}");
+        return Finding.Ok("cpu", $"{Environment.ProcessorCount} cores; {(present.Length > 0 ? present : "no SIMD extensions detected")}");
     }
 
     public static Finding HugePages()
     {
         const string Name = "huge pages";
-        var text = File.Exists(HugePagesFile) ? File.ReadAllText(HugePagesFile).Trim() : "not known to this kernel";
+        var text = File.Exists(HugePagesFile) ? File.ReadAllText(HugePagesFile).Trim() : "not supported by this kernel";
         return text.Contains("[always]", StringComparison.Ordinal) || text.Contains("[madvise]", StringComparison.Ordinal)
             ? Finding.Ok(Name, text)
-            : Finding.Absent(Name, text, $"faster first use of memory: echo madvise > {HugePagesFile}");
+            : Finding.Absent(Name, text, $"to reduce page faults, run as root: echo madvise > {HugePagesFile}");
     }
 }

@@ -23,7 +23,7 @@ internal static class MeshChecks
         return shape.WorldSize <= MostRanks
             ? shape
             : throw new UsageException(
-                $"{Mesh.Name} {shape} has {shape.WorldSize} ranks, but at most {MostRanks} are tried in one process");
+                $"{Mesh.Name} {shape} has {shape.WorldSize} ranks, but doctor can test at most {MostRanks}");
     }
 
     public static Finding Try(MeshShape shape)
@@ -35,7 +35,7 @@ internal static class MeshChecks
         }
         catch (Exception error) when (error is SkeinException or IOException or InvalidOperationException)
         {
-            return Finding.Failed(Name, $"the ranks of {shape} could not exchange data: {error.Message}", "see the transports above");
+            return Finding.Failed(Name, $"mesh {shape} could not exchange data: {error.Message}", "see the tcp and shm checks");
         }
     }
 
@@ -51,7 +51,7 @@ internal static class MeshChecks
             {
                 int[] sum = [mesh[axis].Rank];
                 mesh[axis].AllReduce<int>(sum);
-                if (sum[0] != size * (size - 1) / 2) throw new InvalidOperationException($"the ranks along {axis} added up to {sum[0]}");
+                if (sum[0] != size * (size - 1) / 2) throw new InvalidOperationException($"wrong sum {sum[0]} on axis {axis}");
             }
 
             return mesh.ToString();

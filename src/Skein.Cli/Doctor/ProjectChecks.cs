@@ -20,7 +20,7 @@ internal static class ProjectChecks
         if (projects is not [var project]) return null;
         string name = Path.GetFileName(project);
         if (AssetsFile(project) is not { } assets) return null;
-        if (!File.Exists(assets)) return Finding.Absent(Name, $"{name} is not restored", "dotnet restore");
+        if (!File.Exists(assets)) return Finding.Absent(Name, $"{name} has not been restored", "dotnet restore");
         return Judge(name, Packages(assets));
     }
 
@@ -30,7 +30,7 @@ internal static class ProjectChecks
         (string Id, string Version)[] found = [.. packages
             .Where(static package => package.Key.StartsWith("libtorch-", StringComparison.OrdinalIgnoreCase))
             .Select(static package => (package.Key, package.Value))];
-        if (found.Length == 0) return Finding.Failed(Name, $"{project} has no LibTorch", LibTorchPackage.Remedy);
+        if (found.Length == 0) return Finding.Failed(Name, $"{project} references no LibTorch package", LibTorchPackage.Remedy);
         foreach ((string id, string version) in found)
         {
             if (version == LibTorchPackage.Version) continue;
@@ -39,7 +39,7 @@ internal static class ProjectChecks
                 $"dotnet add package {id} --version {LibTorchPackage.Version}");
         }
 
-        return Finding.Ok(Name, $"{project} has {string.Join(", ", found.Select(static package => $"{package.Id} {package.Version}"))}");
+        return Finding.Ok(Name, $"{project} uses {string.Join(", ", found.Select(static package => $"{package.Id} {package.Version}"))}");
     }
 
     private static Dictionary<string, string> Packages(string assets)

@@ -34,11 +34,11 @@ internal static class TransportChecks
         {
             using var listener = new TcpListener(IPAddress.Any, 0);
             listener.Start();
-            return Finding.Ok(Name, $"the system hands out {range}; several hosts must let each other's through");
+            return Finding.Ok(Name, $"ephemeral range {range}; multi-node jobs need it open between the nodes");
         }
         catch (SocketException error)
         {
-            return Finding.Failed(Name, $"cannot listen on a port of {range}: {error.Message}", "free some ports (ss -ltn lists them)");
+            return Finding.Failed(Name, $"cannot listen on any port in {range}: {error.Message}", "free some ports (ss -ltn lists them)");
         }
     }
 
@@ -56,16 +56,16 @@ internal static class TransportChecks
             var count = client.GetStream().Read(reply);
             // A server that wants a password answers too, with an error.
             return count > 0 && reply[0] is (byte)'+' or (byte)'-'
-                ? Finding.Ok(Name, $"answers at {Address}")
+                ? Finding.Ok(Name, $"server found at {Address}")
                 : Finding.Absent(
-                    Name, $"what answers at {Address} is not Redis: {Encoding.ASCII.GetString(reply, 0, count)}",
+                    Name, $"the server at {Address} is not Redis: {Encoding.ASCII.GetString(reply, 0, count)}",
                     "set SKEIN_REDIS_STORE=HOST:PORT");
         }
         catch (Exception error) when (error is SocketException or IOException or TimeoutException)
         {
             return Finding.Absent(
-                Name, $"none at {Address}",
-                "only for a store that outlives rank 0: apt-get install redis-server, then SKEIN_REDIS_STORE=HOST:PORT");
+                Name, $"no server at {Address}",
+                "for a rendezvous store that survives rank 0: apt-get install redis-server, and set SKEIN_REDIS_STORE=HOST:PORT");
         }
     }
 
@@ -89,7 +89,7 @@ internal static class TransportChecks
         {
             return Task.Run(() => AddUpAsync(transport)).Block()
                 ? Finding.Ok(name, detail())
-                : Finding.Failed(name, "two ranks added numbers and got a wrong sum", remedy);
+                : Finding.Failed(name, "an all-reduce between two ranks gave the wrong sum", remedy);
         }
         catch (Exception error) when (error is SkeinException or IOException or SocketException)
         {

@@ -1,46 +1,73 @@
 using System.IO.Compression;
 using System.Xml.Linq;
 using Skein.TestKit;
+using Skein.Training.LibTorch;
 
 namespace Skein.EndToEnd.Packages;
 
-/// <summary>The packages of this checkout, and folders of users who have nothing else of it. Made once for all tests.</summary>
+/// <summary>
+/// A user who has run <c>./skein install</c>: a temporary home with the feed, the tool and the template, shared by all package tests.
+/// </summary>
 [CollectionDefinition(nameof(PackageFeed))]
 public sealed class PackageFeed : IAsyncLifetime, ICollectionFixture<PackageFeed>
 {
-    // Other than any published one, so that none of those is taken for it.
+    // Differs from every version that the real package cache may have.
     public const string Version = "0.1.0-tested";
 
-    private static readonly string Cache =
-        Environment.GetEnvironmentVariable("NUGET_PACKAGES")
-        ?? Path.Combine(Environment.GetFolderPath(Environment.SpecialFolder.UserProfile), ".nuget", "packages");
-
     private readonly string root = Directory.CreateTempSubdirectory("skein-packages-").FullName;
-
     private readonly Lazy<Task<string>> programs;
 
-    public PackageFeed() => programs = new(BuildProgramsAsync);
+    public PackageFeed()
+    {
+        programs = new(BuildProgramsAsync);
+        Home = MakeFolder("home");
+        Scenarios = new(this);
+    }
 
-    /// <summary>Where the packages are.</summary>
-    public string Folder => Path.Combine(root, "feed");
+    /// <summary>The checkout's <c>./skein</c>.</summary>
+    public static string Script => Repository.PathOf("skein");
+
+    /// <summary>The real package folder that has LibTorch.</summary>
+    public static string LibTorchCache => Caches.First(static cache => LibTorchPackage.FindIn(cache) is not null);
+
+    public string Home { get; }
+
+    /// <summary>The feed's folder.</summary>
+    public string Folder => Path.Combine(Home, ".local", "share", "skein", "feed");
+
+    /// <summary>The installed <c>skein</c> program.</summary>
+    public string Tool => Path.Combine(Home, ".dotnet", "tools", "skein");
+
+    internal ToolScenarios Scenarios { get; }
+
+    // The real user's package folders, which the temporary home only reads.
+    private static string[] Caches =>
+        $"{LibTorchPackage.Cache};{Environment.GetEnvironmentVariable("NUGET_FALLBACK_PACKAGES")}"
+            .Split(';', StringSplitOptions.RemoveEmptyEntries);
+
+    private IEnumerable<(string Name, string? Value)> UserEnvironment =>
+    [
+        // The variables that dotnet test sets for its own processes would misdirect another build.
+        .. Environment.GetEnvironmentVariables().Keys.Cast<string>()
+            .Where(static name => name.StartsWith("MSBuild", StringComparison.OrdinalIgnoreCase))
+            .Select(static name => (name, (string?)null)),
+        ("HOME", Home), ("DOTNET_CLI_HOME", null), ("XDG_CACHE_HOME", null), ("XDG_DATA_HOME", null), ("NUGET_PACKAGES", null),
+        ("NUGET_FALLBACK_PACKAGES", string.Join(';', Caches)),
+        ("DOTNET_CLI_TELEMETRY_OPTOUT", "1"), ("DOTNET_NOLOGO", "1"), ("DOTNET_GENERATE_ASPNET_CERTIFICATE", "false"),
+        ("MSBUILDDISABLENODEREUSE", "1"),
+        // Properties of every build. Without the links, each program would copy LibTorch's 500 MB.
+        ("CreateHardLinksForCopyLocalIfPossible", "true"), ("RunAnalyzers", "false"), ("NuGetAudit", "false"),
+    ];
 
     public async ValueTask InitializeAsync()
     {
-        // The tests' own build is packed; it has the version in its files' names only.
-        await DotnetAsync(
-            Repository.Root, [], "pack", "-c", "Release", "--no-build", "-v", "q", "-o", Folder, $"-p:PackageVersion={Version}");
-        await File.WriteAllTextAsync(Path.Combine(root, "nuget.config"), $"""
-            <configuration><packageSources><add key="tested" value="{Folder}" /></packageSources></configuration>
-            """);
-        // Skein's packages are unpacked for these tests alone; those of others are taken from where they are.
-        await File.WriteAllTextAsync(Path.Combine(root, "Directory.Build.props"), $"""
+        await InstallAsync([], "--no-build");
+        await File.WriteAllTextAsync(Path.Combine(root, "Directory.Build.props"), """
             <Project>
               <PropertyGroup>
                 <TargetFramework>net10.0</TargetFramework>
                 <OutputType>Exe</OutputType>
                 <ImplicitUsings>enable</ImplicitUsings>
-                <RestorePackagesPath>{Path.Combine(root, "packages")}</RestorePackagesPath>
-                <RestoreFallbackFolders>{Cache}</RestoreFallbackFolders>
               </PropertyGroup>
             </Project>
             """);
@@ -94,17 +121,8 @@ public sealed class PackageFeed : IAsyncLifetime, ICollectionFixture<PackageFeed
         return solution;
     }
 
-    /// <summary>An empty folder that knows of the packages.</summary>
+    /// <summary>Creates a folder outside the checkout.</summary>
     public string MakeFolder(string name) => Directory.CreateDirectory(Path.Combine(root, name)).FullName;
-
-    /// <summary>A source of packages with LibTorch's as it was downloaded, so that bringing it needs no network.</summary>
-    public async Task OfferLibTorchAsync()
-    {
-        string name = "libtorch-cpu-linux-x64", file = $"{name}.2.10.0.nupkg";
-        await using var from = File.OpenRead(Path.Combine(Cache, name, "2.10.0", file));
-        await using var to = File.Create(Path.Combine(Folder, file));
-        await from.CopyToAsync(to);
-    }
 
     /// <summary>A package like LibTorch's in that version, without its content.</summary>
     public void OfferOtherLibTorch(string version)
@@ -122,20 +140,32 @@ public sealed class PackageFeed : IAsyncLifetime, ICollectionFixture<PackageFeed
         library.WriteByte(0);
     }
 
-    /// <summary>The output of a successful dotnet command.</summary>
-    public static async Task<string[]> DotnetAsync(string folder, (string Name, string? Value)[] environment, params string[] arguments)
+    /// <summary>Runs <c>./skein install</c>, which must succeed.</summary>
+    public async Task InstallAsync((string Name, string? Value)[] environment, string option)
+    {
+        (int code, string[] output, string[] errors) =
+            await RunAsync(Script, root, [("PackageVersion", Version), .. environment], "install", option);
+        Assert.True(code == 0, string.Join('\n', output.Concat(errors)));
+    }
+
+    /// <summary>Returns the output of a dotnet command, which must succeed.</summary>
+    public async Task<string[]> DotnetAsync(string folder, (string Name, string? Value)[] environment, params string[] arguments)
     {
         (int code, string[] output, string[] errors) = await RunAsync("dotnet", folder, environment, arguments);
         Assert.True(code == 0, $"dotnet {string.Join(' ', arguments)}: {code}\n{string.Join('\n', output.Concat(errors))}");
         return output;
     }
 
-    public static async Task<(int ExitCode, string[] Output, string[] Errors)> RunAsync(
+    /// <summary>Runs a program as this user, to its end.</summary>
+    public async Task<(int ExitCode, string[] Output, string[] Errors)> RunAsync(
         string program, string folder, (string Name, string? Value)[] environment, params string[] arguments)
     {
-        await using var process = SkeinProcess.StartIn(folder, program, [.. Clean, .. environment], arguments);
-        return (await process.ExitAsync(TimeSpan.FromMinutes(5)), process.Output, process.Errors);
+        await using SkeinProcess process = Start(program, folder, environment, arguments);
+        return (await process.ExitAsync(TimeSpan.FromMinutes(10)), process.Output, process.Errors);
     }
+
+    internal SkeinProcess Start(string program, string folder, (string Name, string? Value)[] environment, params string[] arguments) =>
+        SkeinProcess.StartIn(folder, program, [.. UserEnvironment, .. environment], arguments);
 
     private async Task<string> BuildProgramsAsync()
     {
@@ -148,14 +178,7 @@ public sealed class PackageFeed : IAsyncLifetime, ICollectionFixture<PackageFeed
         ]);
         string artifacts = Path.GetDirectoryName(solution)!;
         await DotnetAsync(
-            artifacts, [], "build", solution, "-c", "Release", "-v", "q", $"-p:SkeinVersion={Version}", $"-p:ArtifactsPath={artifacts}",
-            $"-p:RestoreAdditionalProjectSources={Folder}", $"-p:RestorePackagesPath={Path.Combine(root, "packages")}",
-            $"-p:RestoreFallbackFolders={Cache}", "-p:RunAnalyzers=false");
+            artifacts, [], "build", solution, "-c", "Release", "-v", "q", $"-p:SkeinVersion={Version}", $"-p:ArtifactsPath={artifacts}");
         return artifacts;
     }
-
-    // What dotnet test tells its own processes is not meant for another build.
-    private static IEnumerable<(string Name, string? Value)> Clean => Environment.GetEnvironmentVariables().Keys.Cast<string>()
-        .Where(name => name.StartsWith("MSBuild", StringComparison.OrdinalIgnoreCase) && name != "MSBUILDDISABLENODEREUSE")
-        .Select(name => (name, (string?)null));
 }

@@ -80,6 +80,24 @@ public sealed class PackageTests(PackageFeed feed)
         }
     }
 
+    // A dependency raises that package in every program, but not the packages that must match it, such as SkiaSharp's native assets.
+    [Fact]
+    public void Libraries_leave_the_versions_of_TorchSharps_dependencies_alone()
+    {
+        string torchSharp = Path.Combine(PackageFeed.LibTorchCache, "torchsharp", "0.107.0", "torchsharp.0.107.0.nupkg");
+        // Skein's own gRPC code needs a newer Protobuf, which is compatible and has no native part.
+        string[] owned = [.. Dependencies(torchSharp).Except(["Google.Protobuf"])];
+        Assert.Contains("SkiaSharp", owned);
+        Assert.Empty(
+            from path in Directory.GetFiles(feed.Folder, "Skein.*.nupkg")
+            from id in Dependencies(path)
+            where owned.Any(name => id.StartsWith(name, StringComparison.Ordinal))
+            select $"{Path.GetFileName(path)}: {id}");
+
+        static IEnumerable<string> Dependencies(string path) => PackageFeed.Metadata(path).Descendants()
+            .Where(static element => element.Name.LocalName == "dependency").Select(static element => element.Attribute("id")!.Value);
+    }
+
     private static string Value(XElement metadata, string name) =>
         metadata.Elements().SingleOrDefault(element => element.Name.LocalName == name)?.Value ?? "";
 

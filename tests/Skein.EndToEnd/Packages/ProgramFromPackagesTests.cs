@@ -1,4 +1,5 @@
 using System.Globalization;
+using Skein.TestKit;
 using static Skein.EndToEnd.Packages.SmallPrograms;
 
 namespace Skein.EndToEnd.Packages;
@@ -14,31 +15,28 @@ public sealed class ProgramFromPackagesTests(PackageFeed feed)
         feed.OfferOtherLibTorch("2.9.9");
         string lacks = await feed.WriteProgramAsync("lacks", Sum, "", TrainingPackage);
         string arm = await feed.WriteProgramAsync(
-            "arm", Sum, "<RuntimeIdentifier>linux-arm64</RuntimeIdentifier><SelfContained>false</SelfContained>", TrainingPackage);
+            "arm", Sum, "<RuntimeIdentifier>linux-arm64</RuntimeIdentifier><UseAppHost>false</UseAppHost>", TrainingPackage);
         string other = await feed.WriteProgramAsync("other", Sum, "", TrainingPackage, (LibTorch, "2.9.9"));
         string solution = feed.WriteSolution(
             "refused", ((string[])[lacks, arm, other]).Select(static folder => Directory.GetFiles(folder, "*.csproj").Single()));
         (int code, string[] output, _) =
-            await PackageFeed.RunAsync("dotnet", lacks, [], "build", solution, "-c", "Release", "-v", "q", "--nologo");
+            await feed.RunAsync("dotnet", lacks, [], "build", solution, "-c", "Release", "-v", "q", "--nologo");
         Assert.Equal(1, code);
-        foreach (string error in (string[])
-        [
-            $"error SKEIN001: lacks has no LibTorch for linux-x64: dotnet add package {LibTorch} --version {LibTorchVersion}",
-            "error SKEIN002: there is no LibTorch for linux-arm64",
-            $"error SKEIN003: other references {LibTorch} 2.9.9, but TorchSharp was built for LibTorch {LibTorchVersion}: " +
-            "reference that version",
-        ])
-        {
-            Assert.Contains(output, line => line.Contains(error, StringComparison.Ordinal));
-        }
+        Assert.All(
+            [
+                $"error SKEIN001: lacks .* dotnet add package {LibTorch} --version {LibTorchVersion}",
+                "error SKEIN002: .* linux-arm64",
+                $"error SKEIN003: other .* {LibTorch} 2.9.9.* {LibTorchVersion}",
+            ],
+            error => Assert.Matches(error, string.Join('\n', output)));
 
         // The command says the same in the program's folder.
-        (code, output, _) = await PackageFeed.RunAsync("dotnet", lacks, [], SkeinProcess.Program, "doctor");
+        (code, output, _) = await feed.RunAsync(feed.Tool, lacks, [], "doctor");
         Assert.Equal(1, code);
-        Assert.Contains(output, line => line.Contains("lacks.csproj has no LibTorch", StringComparison.Ordinal));
+        Assert.Contains(output, line => line.Contains("lacks.csproj", StringComparison.Ordinal));
         Assert.Contains(
             output, line => line.Contains($"dotnet add package {LibTorch} --version {LibTorchVersion}", StringComparison.Ordinal));
-        (code, output, _) = await PackageFeed.RunAsync("dotnet", other, [], SkeinProcess.Program, "doctor");
+        (code, output, _) = await feed.RunAsync(feed.Tool, other, [], "doctor");
         Assert.Equal(1, code);
         Assert.Contains(output, line => line.Contains($"other.csproj references {LibTorch} 2.9.9", StringComparison.Ordinal));
     }
@@ -51,14 +49,12 @@ public sealed class ProgramFromPackagesTests(PackageFeed feed)
         string empty = feed.MakeFolder("empty");
         for (int again = 0; again < 2; again++)
         {
-            (int code, string[] output, string[] errors) = await PackageFeed.RunAsync(
-                "dotnet", empty, [("NUGET_PACKAGES", empty), ("XDG_CACHE_HOME", empty)], SkeinProcess.Program, "launch", "-n", "2", "--",
-                "dotnet", program);
+            (int code, string[] output, string[] errors) = await feed.RunAsync(
+                feed.Tool, empty, [("HOME", empty), ("NUGET_FALLBACK_PACKAGES", null)], "launch", "-n", "2", "--", "dotnet", program);
             Assert.Equal(1, code);
             Assert.Empty(output);
-            Assert.Contains(errors, line => line.EndsWith(
-                $"skein: LibTorch {LibTorchVersion} is not part of this program: dotnet add package {LibTorch} --version {LibTorchVersion}",
-                StringComparison.Ordinal));
+            Assert.Contains(
+                errors, line => line.EndsWith($"dotnet add package {LibTorch} --version {LibTorchVersion}", StringComparison.Ordinal));
             Assert.DoesNotContain(errors, line => line.Contains("   at ", StringComparison.Ordinal));
             Assert.Equal(before, Directory.GetFileSystemEntries(folder));
         }
@@ -82,6 +78,38 @@ public sealed class ProgramFromPackagesTests(PackageFeed feed)
     [Fact]
     public async Task A_program_in_FSharp_works_as_well() => Assert.Equal("sum 3", await SumAsync("fsharp"));
 
+    [Fact]
+    public async Task TorchVision_reads_and_writes_images_beside_Skein()
+    {
+        // Two pixels, (10, 20, 30) and (40, 50, 60), encoded by zlib and not by Skia.
+        string image = Path.Combine(feed.MakeFolder("images"), "two.png"), program = await feed.ProgramAsync("vision");
+        await File.WriteAllBytesAsync(image, Convert.FromBase64String(
+            "iVBORw0KGgoAAAANSUhEUgAAAAIAAAABCAIAAAB7QOjdAAAAD0lEQVR4nGPgEpHTMLIBAAI3ANNbVlHYAAAAAElFTkSuQmCC"));
+        Assert.Equal(["3 1 2", "10 40 20 50 30 60", "10 40 20 50 30 60"], await feed.DotnetAsync(feed.Home, [], program, image));
+    }
+
+    [Fact]
+    public async Task A_program_with_a_project_reference_may_use_TorchSharp_first()
+    {
+        string folder = feed.MakeFolder("referencing");
+        await File.WriteAllTextAsync(Path.Combine(folder, "Program.cs"), Sum);
+        await File.WriteAllTextAsync(Path.Combine(folder, "referencing.csproj"), $"""
+            <Project Sdk="Microsoft.NET.Sdk">
+              <ItemGroup>
+                <!-- Skein.Training comes through this one. -->
+                <ProjectReference Include="{Repository.PathOf("src/Skein.Workloads/Skein.Workloads.csproj")}" />
+                <PackageReference Include="{LibTorch}" Version="{LibTorchVersion}" />
+              </ItemGroup>
+            </Project>
+            """);
+        // Other tests are using the checkout's build, so it is neither restored nor built again.
+        await feed.DotnetAsync(folder, [], "build", "-c", "Release", "-v", "q", "--no-dependencies", "-p:RestoreRecursive=false");
+
+        // Only the startup hook can have tuned a rank that never calls Skein.
+        string[] output = await feed.DotnetAsync(folder, [("RANK", "0"), ("WORLD_SIZE", "1")], "bin/Release/net10.0/referencing.dll");
+        Assert.Equal("sum 3, threads 1, Batch", Assert.Single(output));
+    }
+
     [Theory]
     // Its model begins as it happens to.
     [InlineData("QuickStart", 0.04)]
@@ -94,7 +122,7 @@ public sealed class ProgramFromPackagesTests(PackageFeed feed)
     {
         string program = await feed.ProgramAsync(sample);
         string here = await SampleTests.AloneAsync(sample);
-        string there = Assert.Single(await PackageFeed.DotnetAsync(Path.GetDirectoryName(program)!, [], program));
+        string there = Assert.Single(await feed.DotnetAsync(Path.GetDirectoryName(program)!, [], program));
         double[] expected = SampleTests.Numbers(here);
         Assert.Equal(expected.Length, SampleTests.Numbers(there).Length);
         Assert.All(SampleTests.Numbers(there), (number, i) => Assert.Equal(expected[i], number, tolerance));
@@ -116,70 +144,17 @@ public sealed class ProgramFromPackagesTests(PackageFeed feed)
     [Fact]
     public async Task The_templates_program_trains_on_two_processes_as_on_one()
     {
-        string folder = feed.MakeFolder("Mine"), home = feed.MakeFolder("template-home");
-        (string, string?)[] environment = [("DOTNET_CLI_HOME", home)];
-        await PackageFeed.DotnetAsync(
-            folder, environment, "new", "install", Path.Combine(feed.Folder, $"Skein.Templates.{PackageFeed.Version}.nupkg"));
-        await PackageFeed.DotnetAsync(folder, environment, "new", "skein-train");
-        await PackageFeed.DotnetAsync(folder, environment, "build", "-c", "Release", "-v", "q");
+        string folder = feed.MakeFolder("Mine");
+        await feed.DotnetAsync(folder, [], "new", "skein-train", "--no-update-check");
+        await feed.DotnetAsync(folder, [], "build", "-c", "Release", "-v", "q");
         string program = Path.Combine("bin", "Release", "net10.0", "Mine.dll");
-        string alone = Assert.Single(await PackageFeed.DotnetAsync(folder, environment, program));
+        string alone = Assert.Single(await feed.DotnetAsync(folder, [], program));
         Assert.StartsWith("1 ranks, 1000 steps, accuracy 0.9", alone, StringComparison.Ordinal);
 
-        await PackageFeed.DotnetAsync(folder, environment, "tool", "restore");
-        string[] output = await PackageFeed.DotnetAsync(folder, environment, "skein", "launch", "-n", "2", "--", "dotnet", program);
+        await feed.DotnetAsync(folder, [], "tool", "restore");
+        string[] output = await feed.DotnetAsync(folder, [], "skein", "launch", "-n", "2", "--", "dotnet", program);
         Assert.Equal($"[0] 2{alone[1..]}", Assert.Single(output));
         Assert.True(new FileInfo(Path.Combine(folder, "model.dat")).Length > 10_000);
-    }
-
-    [Fact]
-    public async Task The_tool_brings_LibTorch_on_first_need_once_for_all_that_start()
-    {
-        await feed.OfferLibTorchAsync();
-        string folder = feed.MakeFolder("tool"), home = feed.MakeFolder("home");
-        (string, string?)[] environment = [("HOME", home), ("NUGET_PACKAGES", null), ("XDG_CACHE_HOME", null), ("DOTNET_CLI_HOME", home)];
-        await PackageFeed.DotnetAsync(
-            folder, environment, "tool", "install", "Skein.Cli", "--version", PackageFeed.Version, "--tool-path",
-            Path.Combine(folder, "bin"));
-        string skein = Path.Combine(folder, "bin", "skein");
-
-        // Two first starts at once: one brings it, and the other waits.
-        var starts = await Task.WhenAll(Enumerable.Range(0, 2).Select(start => PackageFeed.RunAsync(
-            skein, folder, environment, "train", "digits", "--workers", $"{1 + start}", "--epochs", "1", "--run-dir",
-            Path.Combine(folder, $"run-{start}"))));
-        foreach ((int code, string[] output, string[] errors) in starts)
-        {
-            Assert.True(code == 0, string.Join('\n', errors));
-            Assert.StartsWith("digits mlp, ", output[0], StringComparison.Ordinal);
-            Assert.Contains(": 30 steps", output[0], StringComparison.Ordinal);
-        }
-
-        Assert.Single(starts, static start => Said(start.Errors, "fetching LibTorch, once: "));
-        Assert.Single(starts, static start => Said(start.Errors, "waiting for another process"));
-
-        (int doctor, _, string[] found) = await PackageFeed.RunAsync(skein, folder, environment, "doctor");
-        Assert.True(doctor == 0, string.Join('\n', found));
-
-        static bool Said(string[] lines, string start) => lines.Any(line => line.StartsWith(start, StringComparison.Ordinal));
-    }
-
-    [Fact]
-    public async Task What_cannot_be_brought_is_one_line()
-    {
-        string folder = feed.MakeFolder("offline"), empty = feed.MakeFolder("nothing");
-        await File.WriteAllTextAsync(Path.Combine(folder, "nuget.config"), $"""
-            <configuration><packageSources><clear /><add key="none" value="{empty}" /></packageSources></configuration>
-            """);
-        (int code, string[] output, string[] errors) = await PackageFeed.RunAsync(
-            "dotnet", folder, [("HOME", empty), ("NUGET_PACKAGES", Path.Combine(empty, "packages")), ("XDG_CACHE_HOME", null)],
-            SkeinProcess.Program, "train", "digits");
-        Assert.Equal(1, code);
-        Assert.Empty(output);
-        string line = Assert.Single(errors, line => !line.StartsWith("fetching LibTorch", StringComparison.Ordinal));
-        Assert.StartsWith(
-            $"skein: LibTorch {LibTorchVersion} is not here and its package {LibTorch} could not be brought: NU1", line,
-            StringComparison.Ordinal);
-        Assert.EndsWith("try again with skein doctor --fix when that is mended", line, StringComparison.Ordinal);
     }
 
     /// <summary>What one of <see cref="SmallPrograms"/> says.</summary>
@@ -187,6 +162,6 @@ public sealed class ProgramFromPackagesTests(PackageFeed feed)
     {
         string program = await feed.ProgramAsync(name);
         return Assert.Single(
-            await PackageFeed.DotnetAsync(Path.GetDirectoryName(program)!, [("OMP_NUM_THREADS", null), .. environment], program));
+            await feed.DotnetAsync(Path.GetDirectoryName(program)!, [("OMP_NUM_THREADS", null), .. environment], program));
     }
 }

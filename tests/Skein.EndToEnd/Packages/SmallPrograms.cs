@@ -29,6 +29,17 @@ internal static class SmallPrograms
             0
         """;
 
+    private const string ReadImage = """
+        using TorchSharp;
+
+        torchvision.io.DefaultImager = new torchvision.io.SkiaImager();
+        var image = torchvision.io.read_image(args[0], torchvision.io.ImageReadMode.RGB);
+        Console.WriteLine(string.Join(' ', image.shape));
+        Console.WriteLine(string.Join(' ', image.data<byte>()));
+        torchvision.io.write_png(image, args[0] + ".copy");
+        Console.WriteLine(string.Join(' ', torchvision.io.read_image(args[0] + ".copy", torchvision.io.ImageReadMode.RGB).data<byte>()));
+        """;
+
     private static readonly (string, string)[] Both = [TrainingPackage, (LibTorch, LibTorchVersion)];
 
     public static (string Id, string Version) TrainingPackage => ("Skein.Training", PackageFeed.Version);
@@ -39,6 +50,7 @@ internal static class SmallPrograms
         ("sums", Sum, "", Both),
         ("service", Sum, "<SkeinTunesProcess>false</SkeinTunesProcess>", Both),
         ("nowhere", Sum, "<SkeinChecksLibTorch>false</SkeinChecksLibTorch>", [TrainingPackage]),
+        ("vision", ReadImage, "", [.. Both, ("Skein.Workloads", PackageFeed.Version), ("TorchVision", "0.107.0")]),
         ("fsharp", SumInFSharp, "", Both),
     ];
 }

@@ -1,24 +1,24 @@
-// Alone:             dotnet run -c Release
-// As two processes:  dotnet tool restore, dotnet build -c Release, then
-//                    dotnet skein launch -n 2 -- dotnet bin/Release/net10.0/SkeinTrain.dll
-// Both see the same samples in every step and end with the same model.
+// One process:    dotnet run -c Release
+// Two processes:  dotnet tool restore && dotnet build -c Release
+//                 dotnet skein launch -n 2 -- dotnet bin/Release/net10.0/SkeinTrain.dll
+// Both commands use the same global batches, so they train the same model.
 using Skein.Collectives;
 using Skein.Training;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
-await using var group = await ProcessGroup.InitializeAsync();   // from the environment of any launcher
+await using var group = await ProcessGroup.InitializeAsync();   // reads the rank and world size that the launcher set
 random.manual_seed(1);                                          // the same data and initial parameters on every rank
 using var train = Spirals(3000);
 using var test = Spirals(600);
 using var model = nn.Sequential(nn.Linear(2, 64), nn.Tanh(), nn.Linear(64, 64), nn.Tanh(), nn.Linear(64, 3));
 using var optimizer = optim.Adam(model.parameters(), 0.01);
-using var strategy = new DataParallel(group);                   // the only line that knows of other processes
+using var strategy = new DataParallel(group);                   // averages gradients across ranks, like PyTorch's DDP
 
 var trainer = new Trainer(model, optimizer, (output, labels) => nn.functional.cross_entropy(output, labels))
 {
     Strategy = strategy,
-    BatchSize = 60,   // over all ranks
+    BatchSize = 60,   // the global batch, split across ranks
 };
 var report = await trainer.FitAsync(train, epochs: 20);
 var result = await trainer.EvaluateAsync(test);
@@ -28,7 +28,7 @@ if (group.Rank == 0)
     model.save("model.dat");
 }
 
-// Points on three arms of a spiral, and the arm of each.
+// Points on three spiral arms, labelled by arm.
 static InMemoryDataset Spirals(int count)
 {
     using var scope = NewDisposeScope();
