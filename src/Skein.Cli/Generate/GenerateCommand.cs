@@ -3,6 +3,7 @@ using System.Diagnostics;
 using System.Text.Json;
 using Skein.Cli.LibTorch;
 using Skein.Cli.Train;
+using Skein.Collectives.Files;
 using Skein.Training.Checkpointing;
 using Skein.Workloads;
 using Skein.Workloads.Language;
@@ -106,7 +107,7 @@ internal static class GenerateCommand
 
         try
         {
-            Configuration run = JsonSerializer.Deserialize<Configuration>(File.ReadAllBytes(path), TrainSummary.Json)
+            Configuration run = JsonSerializer.Deserialize<Configuration>(BoundedFile.ReadAllBytes(path), TrainSummary.Json)
                 ?? throw new JsonException("the file is empty");
             Workload workload = Workload.Find(run.Workload) is { Language: not null } known && run.Language is not null
                 ? known

@@ -102,7 +102,8 @@ public sealed class FaultPlan
     internal static bool IsLogged(string directory, Fault fault, int rank)
     {
         string path = Path.Combine(directory, LogName);
-        return File.Exists(path) && File.ReadLines(path).Select(static line => JsonSerializer.Deserialize<FaultLine>(line, FaultLine.Json)!)
+        return File.Exists(path) && BoundedFile.ReadLines(path)
+            .Select(static line => JsonSerializer.Deserialize<FaultLine>(line, FaultLine.Json)!)
             .Any(line => line.Fault == FaultRule.NameOf(fault.Kind) && line.Rank == rank && line.Step == fault.Step);
     }
 

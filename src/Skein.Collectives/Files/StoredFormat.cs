@@ -68,7 +68,7 @@ public sealed class StoredFormat(string name, int version)
     public void CheckFolder(string folder)
     {
         string path = Path.Combine(folder, MarkerName);
-        if (File.Exists(path)) Check(path, File.ReadAllBytes(path));
+        if (File.Exists(path)) Check(path, BoundedFile.ReadAllBytes(path));
     }
 
     /// <summary>Writes a folder's <see cref="MarkerName"/> file, unless it has one.</summary>

@@ -61,7 +61,7 @@ internal sealed record RunRecord(
         {
             if (File.Exists(path))
             {
-                using var document = JsonDocument.Parse(File.ReadAllBytes(path));
+                using var document = JsonDocument.Parse(BoundedFile.ReadAllBytes(path));
                 if (document.RootElement.ValueKind == JsonValueKind.Object) return document.RootElement.Clone();
             }
         }

@@ -1,6 +1,7 @@
 using System.Text.Json;
 using System.Text.Json.Serialization;
 using Skein.Collectives.Chaos;
+using Skein.Collectives.Files;
 
 namespace Skein.Hosting.Observability;
 
@@ -49,8 +50,7 @@ internal static class RunTimeline
     {
         var lines = new List<T>();
         if (!File.Exists(path)) return lines;
-        using var file = new StreamReader(new FileStream(path, FileMode.Open, FileAccess.Read, FileShare.ReadWrite | FileShare.Delete));
-        while (file.ReadLine() is { } line)
+        foreach (string line in BoundedFile.ReadLines(path))
         {
             try
             {

@@ -1,4 +1,5 @@
 using System.Text.Json;
+using Skein.Collectives.Files;
 
 namespace Skein.Hosting.Observability;
 
@@ -21,8 +22,7 @@ public static class StepSeries
         string path = StepLine.Files(directory).Values.FirstOrDefault()
             ?? throw new FileNotFoundException(
                 $"{directory} has no metrics.jsonl; check that it is a run directory and that training has started");
-        using var file = new StreamReader(new FileStream(path, FileMode.Open, FileAccess.Read, FileShare.ReadWrite | FileShare.Delete));
-        while (file.ReadLine() is { } line)
+        foreach (string line in BoundedFile.ReadLines(path))
         {
             if (Parse(line) is not (var step, var name)) continue;
             axis = name;

@@ -1,4 +1,5 @@
 using System.Globalization;
+using Skein.Collectives.Files;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Data;
@@ -15,8 +16,8 @@ public static class TableFile
     public static InMemoryDataset Read(string path, string label = "label", params ReadOnlySpan<long> shape)
     {
         ArgumentNullException.ThrowIfNull(path);
-        using var reader = new StreamReader(path);
-        string[] names = reader.ReadLine()?.Split(',', StringSplitOptions.TrimEntries) ?? [];
+        using IEnumerator<string> lines = BoundedFile.ReadLines(path).GetEnumerator();
+        string[] names = lines.MoveNext() ? lines.Current.Split(',', StringSplitOptions.TrimEntries) : [];
         int place = Array.IndexOf(names, label), number = 1;
         if (place < 0)
         {
@@ -25,8 +26,9 @@ public static class TableFile
 
         var features = new List<float>();
         var labels = new List<double>();
-        while (reader.ReadLine() is { } line)
+        while (lines.MoveNext())
         {
+            string line = lines.Current;
             number++;
             if (line.Length == 0) continue;
             int column = 0;

@@ -1,5 +1,6 @@
 using System.IO.Compression;
 using System.Text;
+using Skein.Collectives.Files;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
@@ -12,6 +13,9 @@ namespace Skein.Workloads.Language;
 internal static class TextWindows
 {
     private const int TestEvery = 10;
+
+    // The text becomes one string, which holds at most 2^30 characters.
+    private const int MaxTextBytes = 1_000_000_000;
     private static readonly UTF8Encoding Strict = new(encoderShouldEmitUTF8Identifier: false, throwOnInvalidBytes: true);
 
     /// <exception cref="InvalidDataException">The file is no UTF-8, or too short.</exception>
@@ -63,7 +67,7 @@ internal static class TextWindows
     private static string Read(string file)
     {
         // Read as bytes: ReadAllText would follow the byte order mark of another encoding.
-        ReadOnlySpan<byte> bytes = File.ReadAllBytes(file);
+        ReadOnlySpan<byte> bytes = BoundedFile.ReadAllBytes(file, MaxTextBytes);
         if (bytes.StartsWith(Encoding.UTF8.Preamble)) bytes = bytes[Encoding.UTF8.Preamble.Length..];
         if (bytes.StartsWith(Encoding.Unicode.Preamble) || bytes.StartsWith(Encoding.BigEndianUnicode.Preamble))
         {
