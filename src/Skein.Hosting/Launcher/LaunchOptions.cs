@@ -51,12 +51,11 @@ public sealed record LaunchOptions
     /// <summary>The longest wait for the other nodes' launchers. Default 300 seconds.</summary>
     public TimeSpan Timeout { get; init; } = TimeSpan.FromSeconds(300);
 
-    /// <summary>The longest that ranks may go on after this process has got a SIGTERM, as when they save. Default: 1 second.</summary>
+    /// <summary>The time that ranks have to save and exit after the launcher gets SIGTERM. Default: 1 second.</summary>
     public TimeSpan Grace { get; init; } = TimeSpan.FromSeconds(1);
 
     /// <summary>
-    /// The folder where each rank's output is kept as <c>rank-N.log</c>; null keeps none. Node 0's launcher keeps the folder
-    /// for this job alone.
+    /// The directory for each rank's log, <c>rank-N.log</c>; null keeps no logs. Node 0's launcher locks it for this job.
     /// </summary>
     public string? RunDirectory { get; init; }
 
@@ -69,8 +68,7 @@ public sealed record LaunchOptions
     public Action<string>? Show { get; init; }
 
     /// <summary>
-    /// Processes of this node that serve the ranks: started before them, and ended after them. The job does not fail
-    /// with one of these.
+    /// Helper processes on this node, started before the ranks and stopped after them. Their failure does not fail the job.
     /// </summary>
     public IReadOnlyList<CompanionProcess> Companions { get; init; } = [];
 
@@ -78,33 +76,30 @@ public sealed record LaunchOptions
     public ServerLaunch? Servers { get; init; }
 
     /// <summary>
-    /// The number of ranks that the job may have, where it goes on with whoever is left: those who were killed are started again, and those
-    /// who fail by themselves as often as <see cref="Restarts"/> says. Null: always as many, but for <see cref="SurvivesLossOf"/>.
+    /// The range of world sizes of an elastic job. Killed workers are restarted; crashed ones (error code, unhandled exception or fault)
+    /// up to <see cref="Restarts"/> times, with exponential back-off. Null: a fixed size, except for <see cref="SurvivesLossOf"/>.
     /// </summary>
     public ElasticSize? Elastic { get; init; }
 
-    /// <summary>Tells whether the job goes on when that rank fails. Default: with none.</summary>
+    /// <summary>Tells whether the job continues when a rank fails. Default: never.</summary>
     public Func<int, bool> SurvivesLossOf { get; init; } = static _ => false;
 
     /// <summary>
-    /// The number of times in all that this launcher starts a rank again that failed and whose loss the job survives. It does
-    /// so as long as some rank of this node runs that the job cannot do without, if it has one. Default: 0.
+    /// The total number of times that this launcher restarts failed ranks whose loss the job survives. Outside elastic jobs, it does so
+    /// only while an indispensable rank of this node, if there is one, still runs. Default: 0.
     /// </summary>
     public int Restarts { get; init; }
 
     /// <summary>
-    /// The faults that are to happen, for experiments, the same on all nodes; null for nothing. What happened is written into
-    /// <c>faults.jsonl</c> in <see cref="RunDirectory"/>, which it needs.
+    /// Faults to inject, the same on all nodes; null for none. They are logged to <c>faults.jsonl</c>, so <see cref="RunDirectory"/> is
+    /// required.
     /// </summary>
     public FaultPlan? Faults { get; init; }
 
-    /// <summary>
-    /// The steps of which ranks write down what they do, for <c>trace.json</c> in <see cref="RunDirectory"/>, which it needs; null for
-    /// none.
-    /// </summary>
+    /// <summary>The steps to trace into <c>trace.json</c>, which requires <see cref="RunDirectory"/>; null for none.</summary>
     public TraceSteps? Trace { get; init; }
 
-    /// <summary>The reaction when no rank makes progress any more, which needs <see cref="RunDirectory"/>; null: nothing.</summary>
+    /// <summary>Hang detection, which requires <see cref="RunDirectory"/>; null turns it off.</summary>
     public HangOptions? Hangs { get; init; }
 
     /// <summary>
@@ -112,10 +107,7 @@ public sealed record LaunchOptions
     /// </summary>
     public Action<string> LossSurvived { get; init; } = static _ => { };
 
-    /// <summary>
-    /// The log of the clients that the launcher refuses, and of the members that a job with parameter servers lost and goes on
-    /// without.
-    /// </summary>
+    /// <summary>Logs refused clients, and the failed members that a parameter-server job continues without.</summary>
     public ILogger Logger { get; init; } = NullLogger.Instance;
 
     /// <summary>Variables that the workers get in addition to this process's environment.</summary>
@@ -131,7 +123,7 @@ public sealed record CompanionProcess(string Name, IReadOnlyList<string> Argumen
     public string? Program { get; init; }
 }
 
-/// <summary>The way in which a launched job ended.</summary>
+/// <summary>The result of a launched job.</summary>
 /// <param name="ExitCode">0 when every rank succeeded, 130 when interrupted, else the first failing rank's (128 + n for signal n).</param>
 /// <param name="FailedRank">The first rank that failed on this node, or null.</param>
 /// <param name="Failure">What happened, in words and without a full stop; null when the job succeeded.</param>
@@ -140,7 +132,7 @@ public sealed record LaunchOutcome(int ExitCode, int? FailedRank, string? Failur
     /// <summary>The last lines that each rank of this node wrote.</summary>
     public IReadOnlyDictionary<int, IReadOnlyList<string>> LastLines { get; init; } = new Dictionary<int, IReadOnlyList<string>>();
 
-    /// <summary>True when this launcher itself was interrupted, by a signal or by its token: its user knows why the job ended.</summary>
+    /// <summary>Whether a signal or the cancellation token interrupted the launcher itself.</summary>
     public bool IsInterrupted { get; private init; }
 
     internal static LaunchOutcome Interrupted { get; } = new(130, null, "interrupted") { IsInterrupted = true };

@@ -107,7 +107,7 @@ public static partial class Launcher
         }
         catch (Exception error) when (error is IOException or InvalidDataException or UnauthorizedAccessException)
         {
-            options.Logger.LogWarning("there is no trace of all ranks: {Message}", error.Message);
+            options.Logger.LogWarning("could not merge the ranks' traces: {Message}", error.Message);
         }
     }
 
@@ -123,12 +123,12 @@ public static partial class Launcher
         if (options.RunDirectory is not null) LocalPath.Checked(options.RunDirectory);
         if (options is { Faults: not null, RunDirectory: null })
         {
-            throw new LaunchException($"a job with faults needs a run directory, where {FaultPlan.LogName} says what happened");
+            throw new LaunchException($"fault injection needs a run directory for its log, {FaultPlan.LogName}");
         }
 
         if (options is { Trace: not null, RunDirectory: null } or { Hangs: not null, RunDirectory: null })
         {
-            throw new LaunchException("a trace, and a watch for hangs, need a run directory, where ranks write what they do");
+            throw new LaunchException("tracing and hang detection need a run directory for the ranks' recordings");
         }
 
         if (options.Nodes == 1) return;
@@ -148,7 +148,7 @@ public static partial class Launcher
         if (options.Elastic is not null && IsSet("SKEIN_REDIS_STORE") && !IsSet("SKEIN_JOB_ID"))
         {
             throw new LaunchException(
-                $"an elastic job of {options.Nodes} nodes that meets in Redis needs a name: set SKEIN_JOB_ID to the same on each node, and "
+                $"an elastic job of {options.Nodes} nodes with a Redis store needs a name: set SKEIN_JOB_ID to the same on each node, and "
                 + "to another one for each job");
         }
 
@@ -165,7 +165,7 @@ public static partial class Launcher
 
         return SafeName().IsMatch(given)
             ? given
-            : throw new LaunchException($"SKEIN_JOB_ID is '{given}': give 1 to 64 letters, digits, dots, dashes or underscores");
+            : throw new LaunchException($"SKEIN_JOB_ID is '{given}': use 1 to 64 letters, digits, dots, dashes or underscores");
     }
 
     [GeneratedRegex("^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$")]

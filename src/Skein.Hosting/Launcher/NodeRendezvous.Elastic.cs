@@ -66,7 +66,7 @@ internal sealed partial class NodeRendezvous
         var failed = await TryReadAsync(store, FailureKey, cancellationToken).ConfigureAwait(false);
         if (failed is not null || await TryReadAsync(store, DoneKey, cancellationToken).ConfigureAwait(false) is not null)
         {
-            var advice = Redis is null ? "" : $": to start it again, give SKEIN_JOB_ID another name than '{JobId}'";
+            var advice = Redis is null ? "" : $": to start it again, set SKEIN_JOB_ID to a name other than '{JobId}'";
             throw new LaunchException($"the job has ended already{advice}");
         }
 
@@ -151,7 +151,7 @@ internal sealed partial class NodeRendezvous
         {
             if (finished || done.Task.IsCompleted) break;
             options.LossSurvived(
-                $"node {silent} has not been heard of for {silenceLimit.TotalSeconds:0} s, and the job goes on without it");
+                $"node {silent} has sent no heartbeat for {silenceLimit.TotalSeconds:0} s, and the job continues without it");
         }
 
         return true;

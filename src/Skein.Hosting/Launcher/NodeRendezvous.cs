@@ -242,7 +242,7 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
             var withServers = $"{mine} {theirs}".Contains("servers", StringComparison.Ordinal);
             var same = withServers ? "--nodes, -n, --servers and --replicas" : "--nodes and -n";
             throw new LaunchException(
-                $"node {options.NodeRank} was started for {mine}, node 0 for {theirs}: give the same {same} on every node");
+                $"node {options.NodeRank} was started for {mine}, node 0 for {theirs}: pass the same {same} on every node");
         }
 
         return id;

@@ -34,11 +34,11 @@ public sealed class RunDirectoryLock : IDisposable
         catch (IOException) when (File.Exists(Path.Combine(directory, FileName)))
         {
             throw new LaunchException(
-                $"the run directory {directory} is in use by a job that still runs: give another --run-dir, or wait for its end");
+                $"the run directory {directory} is in use by a running job: choose another --run-dir, or wait until that job ends");
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
-            throw new LaunchException($"the run directory {directory} cannot be written to ({error.Message}): give another --run-dir");
+            throw new LaunchException($"the run directory {directory} cannot be written to ({error.Message}): choose another --run-dir");
         }
     }
 

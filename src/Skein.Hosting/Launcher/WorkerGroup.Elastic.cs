@@ -7,11 +7,13 @@ internal sealed partial class WorkerGroup
         NodeRendezvous nodes, LaunchOptions options, Func<int, int, WorkerProcess> startAgain, Interruption interruption)
     {
         List<WorkerProcess> running = [.. workers.Where(static worker => worker.Rank is not null)];
-        var failures = 0;
+        // Waited for alongside the workers, so that one rank's back-off does not hide another's exit.
+        List<(WorkerProcess Lost, Task Delay)> backingOff = [];
+        var policy = new RestartPolicy(options);
         var isDone = false;
-        while (running.Count > 0)
+        while (running.Count + backingOff.Count > 0)
         {
-            List<Task> news = [.. running.Select(static worker => worker.Exited)];
+            List<Task> news = [.. running.Select(static worker => worker.Exited), .. backingOff.Select(static entry => entry.Delay)];
             if (!isDone) news.Add(nodes.Done);
             await UntilAsync(Task.WhenAny(news)).ConfigureAwait(false);
             if (Ended(nodes, interruption) is { } outcome) return outcome;
@@ -23,21 +25,26 @@ internal sealed partial class WorkerGroup
                 isDone |= code == 0;
                 if (isDone) continue;
 
-                // Before anything else: the others wait for whoever may still live.
+                // Report it first: the other ranks wait for every process that might still be alive.
                 nodes.ReportEnded(worker.Rank!.Value, worker.Restarts);
-                var isKilled = code > Signals.Death;
-                if (code is Signals.TryAgain or BadUsage || (!isKilled && ++failures > options.Restarts))
+                if (policy.Decide(worker.Rank.Value, code, worker.Lifetime) is not { } restart)
                 {
                     return new LaunchOutcome(code, worker.Rank, Describe(worker));
                 }
 
-                var count = isKilled ? "" : $" ({failures} of {options.Restarts})";
-                options.LossSurvived($"{Describe(worker)}, and is started again{count}");
-                // Where this node is cut off, nobody can join from here.
-                var restarts = nodes.CountStartAsync(worker.Rank.Value);
+                options.LossSurvived($"{Describe(worker)}, {restart}");
+                backingOff.Add((worker, Task.Delay(restart.Delay)));
+            }
+
+            if (isDone) backingOff.Clear();
+            foreach (var entry in backingOff.Where(static entry => entry.Delay.IsCompleted).ToArray())
+            {
+                backingOff.Remove(entry);
+                // While this node is cut off from the store, no worker could join from here.
+                var restarts = nodes.CountStartAsync(entry.Lost.Rank!.Value);
                 await UntilAsync(restarts).ConfigureAwait(false);
                 if (Ended(nodes, interruption) is { } end) return end;
-                running.Add(await ReplaceAsync(worker, await restarts.ConfigureAwait(false), startAgain).ConfigureAwait(false));
+                running.Add(await ReplaceAsync(entry.Lost, await restarts.ConfigureAwait(false), startAgain).ConfigureAwait(false));
             }
 
             if (isDone) await UntilAsync(EndWaitingAsync(nodes, running)).ConfigureAwait(false);

@@ -13,9 +13,6 @@ internal sealed partial class WorkerGroup : IDisposable
     private static readonly TimeSpan ToEnd = TimeSpan.FromSeconds(2);
     private static readonly TimeSpan ToDie = TimeSpan.FromSeconds(1);
 
-    // As the commands of this project end when they cannot read their arguments: another try would not help.
-    private const int BadUsage = 2;
-
     private readonly List<WorkerProcess> workers = [];
     private readonly Lock gate = new();
 
@@ -98,9 +95,8 @@ internal sealed partial class WorkerGroup : IDisposable
         // At the same time, so that a store which does not answer keeps no worker alive.
         var left = isAlone ? Task.CompletedTask : nodes.LeaveAsync(outcome, endsJob: true);
         await StopAsync(interruption, terminated ? options.Grace : ToSpeak).ConfigureAwait(false);
-        // In an elastic job some may only have waited to become ranks.
-        var ranks = workers.Where(static worker => worker.Rank is not null);
-        bool isSaved = terminated && (options.Elastic is null ? ranks.All(HasSaved) : ranks.Any(HasSaved));
+        // One is enough: a survivor saves for ranks that have died, and elastic workers may not have joined yet.
+        bool isSaved = terminated && workers.Exists(static worker => worker.Rank is not null && HasSaved(worker));
         if (isSaved) outcome = LaunchOutcome.Saved;
         if (isAlone) left = LeaveOthersAsync(nodes, outcome, isSaved);
         await Task.WhenAny(left, interruption.Second).ConfigureAwait(false);

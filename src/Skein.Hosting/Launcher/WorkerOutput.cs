@@ -125,7 +125,7 @@ internal sealed class WorkerOutput : IDisposable
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
-            Show(StandardError, Encoding.UTF8.GetBytes($"skein: the log of [{label}] ends here: {error.Message}; the job goes on\n"));
+            Show(StandardError, Encoding.UTF8.GetBytes($"skein: the log of [{label}] ends here: {error.Message}; the job continues\n"));
             log.Dispose();
             log = null;
         }

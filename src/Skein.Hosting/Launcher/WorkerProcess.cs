@@ -10,6 +10,7 @@ internal sealed class WorkerProcess : IDisposable
     private readonly Process process;
     private readonly WorkerOutput output;
     private readonly Task carried;
+    private readonly long started = Stopwatch.GetTimestamp();
 
     private WorkerProcess(int? rank, string name, Process process, WorkerOutput output)
     {
@@ -35,6 +36,9 @@ internal sealed class WorkerProcess : IDisposable
 
     /// <summary>The exit code; 128 + n when signal n ended it.</summary>
     public Task<int> Exited { get; }
+
+    /// <summary>How long the process ran; known once it has exited.</summary>
+    public TimeSpan Lifetime { get; private set; }
 
     public IReadOnlyList<string> LastLines => output.LastLines;
 
@@ -118,6 +122,7 @@ internal sealed class WorkerProcess : IDisposable
     private async Task<int> WaitAsync()
     {
         await process.WaitForExitAsync().ConfigureAwait(false);
+        Lifetime = Stopwatch.GetElapsedTime(started);
         // What a finished worker left running belongs to the job, and would keep its output open.
         Signal(Signals.Kill);
         return process.ExitCode;

@@ -3,22 +3,21 @@ using Skein.Hosting.Observability;
 namespace Skein.Hosting;
 
 /// <summary>
-/// The reaction of a launcher when its ranks make no progress any more: no collective, no step and, where they tell of neither, no output.
+/// Configures hang detection. A job hangs when no rank completes a collective or step or, if ranks record neither, writes output.
 /// </summary>
-/// <param name="After">How long that has to be so: longer than the longest step, evaluation or checkpoint.</param>
-/// <param name="EndsJob">Whether the job then ends with an error, or goes on if it can.</param>
-/// <param name="Found">Gets what all ranks of this node were doing.</param>
+/// <param name="After">The time without progress; choose more than the longest step, evaluation or checkpoint.</param>
+/// <param name="EndsJob">Whether a hang fails the job.</param>
+/// <param name="Found">Receives the report.</param>
 public sealed record HangOptions(TimeSpan After, bool EndsJob, Action<HangReport> Found);
 
-/// <summary>The state of all ranks when nothing moved.</summary>
-/// <param name="Silence">How long that was so.</param>
+/// <summary>The state of this node's ranks during a hang.</summary>
+/// <param name="Silence">The time without progress.</param>
 /// <param name="Findings">What <see cref="Diagnosis"/> says.</param>
 /// <param name="Ranks">Each rank of this node, in order.</param>
 public sealed record HangReport(TimeSpan Silence, IReadOnlyList<Finding> Findings, IReadOnlyList<HungRank> Ranks);
 
 /// <summary>A rank that made no progress.</summary>
 /// <param name="Rank">Its number.</param>
-/// <param name="At">The calls that its training thread was in, the innermost first, or why they cannot be told.</param>
-/// <param name="StacksFile">Where the calls of all its threads are: <c>rank-N.stacks</c> in the run's folder; null where there are
-/// none.</param>
+/// <param name="At">Its training thread's stack, innermost frame first, or why that is unavailable.</param>
+/// <param name="StacksFile">The file with all its stacks, <c>rank-N.stacks</c> in the run directory; null if there is none.</param>
 public sealed record HungRank(int Rank, IReadOnlyList<string> At, string? StacksFile);

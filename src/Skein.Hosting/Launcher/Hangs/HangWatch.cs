@@ -64,7 +64,7 @@ internal sealed class HangWatch : IAsyncDisposable
             }
             catch (Exception error) when (error is IOException or InvalidDataException or UnauthorizedAccessException)
             {
-                logger.LogWarning("the ranks make no progress, and nothing is known of why: {Message}", error.Message);
+                logger.LogWarning("the ranks make no progress, and the cause could not be diagnosed: {Message}", error.Message);
             }
 
             if (options.EndsJob) end($"the ranks have made no progress for {silence.TotalSeconds:0} s");
@@ -116,7 +116,7 @@ internal sealed class HangWatch : IAsyncDisposable
         }
         catch (Exception error) when (error is InvalidOperationException or IOException or UnauthorizedAccessException)
         {
-            logger.LogWarning("nothing is known of what rank {Rank} is in: {Message}", rank, error.Message);
+            logger.LogWarning("cannot read the stack of rank {Rank}: {Message}", rank, error.Message);
             return new HungRank(rank, [error.Message], null);
         }
     }

@@ -49,7 +49,7 @@ internal static unsafe partial class ManagedStacks
         }
         catch (Exception error) when (error is ClrDiagnosticsException or IOException or UnauthorizedAccessException or ArgumentException)
         {
-            throw new InvalidOperationException($"process {processId} cannot be looked into: {error.Message}", error);
+            throw new InvalidOperationException($"cannot attach to process {processId}: {error.Message}", error);
         }
     }
 

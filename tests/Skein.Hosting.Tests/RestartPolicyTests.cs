@@ -1,0 +1,88 @@
+using Skein.Collectives;
+
+namespace Skein.Hosting.Tests;
+
+public sealed class RestartPolicyTests
+{
+    private const int Killed = 137;
+
+    private static readonly TimeSpan Brief = TimeSpan.FromSeconds(1);
+
+    [Theory]
+    [InlineData(1)]
+    [InlineData(132)] // SIGILL
+    [InlineData(134)] // SIGABRT, as after an unhandled exception
+    [InlineData(135)] // SIGBUS
+    [InlineData(139)] // SIGSEGV
+    [InlineData(255)]
+    public void Crashes_count_and_back_off_up_to_a_limit(int code)
+    {
+        var policy = new RestartPolicy(Job("", restarts: 8));
+        Assert.Equal([0.5, 1, 2, 4, 8, 16, 30, 30, null], Delays(policy, code, Brief, 9));
+    }
+
+    [Fact]
+    public void A_long_life_resets_the_delay_but_not_the_count()
+    {
+        var policy = new RestartPolicy(Job("", restarts: 4));
+        Assert.Equal([0.5, 1, 0.5, 0.5, null], [.. Delays(policy, 1, Brief, 2), .. Delays(policy, 1, TimeSpan.FromHours(1), 3)]);
+    }
+
+    [Fact]
+    public void Kills_are_free_unless_they_keep_following_the_start()
+    {
+        var policy = new RestartPolicy(Job("", restarts: 1));
+        Assert.All(Delays(policy, Killed, TimeSpan.FromMinutes(1), 100), static delay => Assert.Equal(0, delay));
+        Assert.Equal([0, 0, 0.5, 1, 2, 4, 8, 16, 30, 30, null], Delays(policy, Killed, Brief, 11));
+    }
+
+    [Fact]
+    public void The_delay_stays_well_below_the_timeout_of_the_waiting_ranks()
+    {
+        var policy = new RestartPolicy(Job("", restarts: 9) with { Timeout = TimeSpan.FromSeconds(8) });
+        Assert.Equal([0.5, 1, 2, 2], Delays(policy, 1, Brief, 4));
+    }
+
+    [Theory]
+    [InlineData("ABRT", 134)]
+    [InlineData("SEGV", 139)]
+    public async Task A_worker_that_always_crashes_ends_the_job_after_its_restarts(string signal, int code)
+    {
+        var losses = new List<string>();
+        LaunchOutcome outcome = await Launcher.RunAsync(Job($"ulimit -c 0; kill -{signal} $$", 1) with { LossSurvived = losses.Add });
+        Assert.Equal((code, 0, 1), (outcome.ExitCode, outcome.FailedRank, losses.Count));
+    }
+
+    [Fact]
+    public async Task A_job_that_finishes_during_a_back_off_does_not_restart_the_worker()
+    {
+        string folder = Directory.CreateTempSubdirectory("skein-restart-").FullName, flag = Path.Combine(folder, "crashed");
+        try
+        {
+            LaunchOptions job = Job($"[ $RANK = 1 ] && exit 1; until [ -e {flag} ]; do sleep 0.02; done", restarts: 20);
+            LaunchOutcome outcome = await Launcher.RunAsync(job with
+            {
+                ProcessesPerNode = 2,
+                LossSurvived = _ => File.WriteAllText(flag, ""),
+            });
+            Assert.Equal(0, outcome.ExitCode);
+        }
+        finally
+        {
+            Directory.Delete(folder, recursive: true);
+        }
+    }
+
+    private static double?[] Delays(RestartPolicy policy, int code, TimeSpan lifetime, int count) =>
+        [.. Enumerable.Range(0, count).Select(_ => policy.Decide(0, code, lifetime)?.Delay.TotalSeconds)];
+
+    private static LaunchOptions Job(string script, int restarts) => new()
+    {
+        Program = "sh",
+        Arguments = ["-c", script],
+        ProcessesPerNode = 1,
+        Elastic = new ElasticSize(1, 2),
+        Restarts = restarts,
+        Output = LaunchOutput.None,
+    };
+}
