@@ -66,6 +66,12 @@ public sealed record ProcessGroupOptions
     /// </summary>
     public ElasticSize? Elastic { get; init; }
 
+    /// <summary>
+    /// Once cancelled, an elastic rendezvous completes with the survivors, even if they are fewer than <see cref="Elastic"/> allows: for a
+    /// job that only has to save before it stops. The other ranks must be prepared for such a group. Default: never.
+    /// </summary>
+    public CancellationToken AcceptFewerRanks { get; init; }
+
     /// <summary>The number of times this process's slot has been restarted after a failure.</summary>
     public int Restarts { get; init; }
 

@@ -187,7 +187,7 @@ public partial class Trainer<TBatch>
     {
         ArgumentNullException.ThrowIfNull(trainingData);
         ArgumentOutOfRangeException.ThrowIfLessThan(epochs, 1);
-        return Run("train", () => Fit(trainingData, epochs, cancellationToken));
+        return Run("train", () => Fit(trainingData, epochs, cancellationToken), cancellationToken);
     }
 
     /// <summary>
@@ -196,11 +196,14 @@ public partial class Trainer<TBatch>
     public Task<EvaluationReport> EvaluateAsync(Dataset<TBatch> data, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(data);
-        return Run("evaluate", () => Evaluate(data, cancellationToken));
+        return Run("evaluate", () => Evaluate(data, cancellationToken), cancellationToken);
     }
 
     // The others may only see that this rank is gone.
-    private Task<T> Run<T>(string name, Func<T> body) => TrainingThread.Run($"skein-{name}-{Strategy.Rank}", () =>
+    private Task<T> Run<T>(string name, Func<T> body, CancellationToken cancellationToken) =>
+        TrainingThread.Run($"skein-{name}-{Strategy.Rank}", () => Guarded(body, cancellationToken));
+
+    private T Guarded<T>(Func<T> body, CancellationToken cancellationToken)
     {
         if (hasExplained) Strategy.Others.ExplainLeaving(null);
         hasExplained = false;
@@ -208,13 +211,18 @@ public partial class Trainer<TBatch>
         {
             return body();
         }
+        catch (PeerLostException)
+        {
+            if (SaveAlone(cancellationToken) is { } saved) throw saved;
+            throw;
+        }
         catch (Exception error) when (error is not (SkeinException or OperationCanceledException))
         {
             Strategy.Others.ExplainLeaving(error);
             hasExplained = true;
             throw;
         }
-    });
+    }
 
     private protected static T Checked<T>(T argument, [CallerArgumentExpression(nameof(argument))] string? name = null) where T : class =>
         argument ?? throw new ArgumentNullException(name);

@@ -36,6 +36,16 @@ public sealed class CheckpointCommandTests : IDisposable
         }
     }
 
+    [Theory]
+    [InlineData("--resume-from", "run/checkpoints/step-00000007")]
+    [InlineData("--resume", "--checkpoint-dir", "run")]
+    [InlineData("--resume", "--checkpoint-dir", "run/checkpoints/step-00000000")]
+    public async Task A_resume_that_would_find_nothing_is_refused_before_the_run_starts(params string[] words)
+    {
+        await InProcess.RefusesAsync($"…{Here(words[^1])}…", ["train", "--run-dir", Here("new"), .. words[..^1], Here(words[^1])]);
+        Assert.False(Directory.Exists(Here("new")));
+    }
+
     [Fact]
     public async Task A_model_comes_out_as_one_file_and_back_in()
     {
@@ -88,7 +98,7 @@ public sealed class CheckpointCommandTests : IDisposable
 
     [Theory]
     [InlineData("there is no folder …absent", "inspect", "absent")]
-    [InlineData("--step is 3, but …step-00000000 is the checkpoint after…", "inspect", "run/checkpoints/step-00000000", "--step", "3")]
+    [InlineData("--step is 3, but …step-00000000 is the checkpoint of…", "inspect", "run/checkpoints/step-00000000", "--step", "3")]
     [InlineData("give DIR --to FILE to write a checkpoint's model, or --from FILE --output DIR…", "convert", "run")]
     [InlineData("there is no file …absent", "convert", "--from", "absent", "--output", "new")]
     [InlineData("--ranks is 0: … 1", "reshard", "run", "--ranks", "0", "--output", "new")]
@@ -98,10 +108,10 @@ public sealed class CheckpointCommandTests : IDisposable
         InProcess.RefusesAsync(message, ["checkpoint", words[0], .. words[1..].Select(Placed)]);
 
     [Theory]
-    [InlineData("no complete checkpoint of step 7; there is something of steps 0", "inspect", "run", "--step", "7")]
+    [InlineData("no complete checkpoint of step 7; it has folders for steps 0", "inspect", "run", "--step", "7")]
     [InlineData("has no complete checkpoint", "inspect", ".")]
-    [InlineData("is no safetensors file, or damaged", "convert", "--from", "text", "--output", "new")]
-    [InlineData("is no file of plain tensors", "convert", "--from", "zip", "--output", "new")]
+    [InlineData("not a safetensors file", "convert", "--from", "text", "--output", "new")]
+    [InlineData("as a state_dict", "convert", "--from", "zip", "--output", "new")]
     [InlineData("there is a step-00000000 in", "reshard", "run", "--ranks", "2", "--output", "run/checkpoints")]
     public async Task What_is_not_there_or_something_else_is_one_line(string message, params string[] words)
     {

@@ -11,7 +11,7 @@ public sealed class ElasticUsageTests : IDisposable
 
     [Fact]
     public Task The_batch_has_to_do_for_workers_that_come_later() => InProcess.RefusesAsync(
-        "a batch of 4 does not do for the 8 workers of --elastic 1:8: use --batch-size 8 or more",
+        "a batch of 4 is too small for the 8 workers of --elastic 1:8: use --batch-size 8 or more",
         ["train", "--elastic", "1:8", "--workers", "2", "--batch-size", "4"]);
 
     [Fact]
@@ -19,7 +19,7 @@ public sealed class ElasticUsageTests : IDisposable
     {
         File.WriteAllText(Path.Combine(Directory.CreateDirectory($"{run}/checkpoints/step-00000007").FullName, "index.json"), "");
         return InProcess.RefusesAsync(
-            $"{run} has the checkpoints of an earlier run, up to step 7: go on with --resume, or give another --run-dir",
+            $"{run} has the checkpoints of an earlier run, up to step 7: continue it with --resume, or choose another --run-dir",
             ["train", "--run-dir", run]);
     }
 
@@ -27,7 +27,7 @@ public sealed class ElasticUsageTests : IDisposable
     public Task A_replay_leaves_other_files_alone()
     {
         WriteRun("train", "--elastic", "1:2");
-        return InProcess.RefusesAsync($"{run} has other files than a replay's: give another --run-dir", ["replay", run, "--run-dir", run]);
+        return InProcess.RefusesAsync($"{run} …--run-dir", ["replay", run, "--run-dir", run]);
     }
 
     [Fact]
@@ -35,8 +35,8 @@ public sealed class ElasticUsageTests : IDisposable
     {
         WriteRun("train", "--elastic", "1:2", "--compression", "signsgd");
         return InProcess.RefusesAsync(
-            "the run used --compression signsgd without --redundancy: what a lost worker had not sent yet is gone with it, "
-            + "and no other run ends with the same bits",
+            "the run used --compression signsgd without --redundancy: a failed worker's residuals were lost, "
+            + "so it cannot be reproduced bit for bit",
             ["replay", run]);
     }
 

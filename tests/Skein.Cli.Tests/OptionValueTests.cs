@@ -45,7 +45,7 @@ public sealed class OptionValueTests
         "train digits --workers 2 --compression int8 --precision bf16")]
     [InlineData("--backup-workers is 2, … 2 workers … 0 … 1", "train digits --workers 2 --backup-workers 2")]
     [InlineData(
-        "--resume needs --run-dir DIR, the folder of the run that is to go on, or --checkpoint-dir DIR, that of its checkpoints",
+        "--resume needs --run-dir DIR (the run to resume) or --checkpoint-dir DIR (its checkpoints)",
         "train digits --resume")]
     [InlineData("--keep-every needs --keep N: without it all checkpoints are kept", "train digits --keep-every 5")]
     [InlineData("--checkpoint-every is 0: … 1", "train digits --checkpoint-every 0")]

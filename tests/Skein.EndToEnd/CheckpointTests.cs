@@ -44,6 +44,19 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    public async Task A_named_checkpoint_resumes_in_another_run_to_the_same_bits()
+    {
+        string[] training = ["digits", "--workers", "2", "--max-steps", "30"];
+        var whole = await TrainingResult.RunAsync([.. training, "--checkpoint-every", "10", "--run-dir", directory]);
+        string named = Path.Combine(Checkpoints, "step-00000010");
+        await using SkeinProcess job =
+            SkeinProcess.Start(["train", .. training, "--resume-from", named, "--run-dir", Path.Combine(directory, "branch"), "--json"]);
+        JsonElement resumed = await TrainingResult.OfAsync(job);
+        Assert.Equal((10, whole.Checksum()), (resumed.GetProperty("resumed_from_step").GetInt32(), resumed.Checksum()));
+        Assert.Single(job.Errors, line => line.Contains(named, StringComparison.Ordinal));
+    }
+
+    [Fact]
     public async Task A_job_that_cannot_save_within_its_grace_ends_all_the_same_and_claims_nothing()
     {
         const int Stop = 19;

@@ -52,7 +52,7 @@ public sealed class ElasticLaunchTests(RedisServer redis) : IClassFixture<RedisS
         await using SkeinProcess late = NodeOnRedis(0, "true");
         Assert.Equal(1, await late.ExitAsync(Soon));
         Assert.Equal(
-            $"skein: the job has ended already: to start it again, give SKEIN_JOB_ID another name than '{name}'",
+            $"skein: the job has ended already: to start it again, set SKEIN_JOB_ID to a name other than '{name}'",
             Assert.Single(late.Errors));
     }
 
@@ -62,7 +62,7 @@ public sealed class ElasticLaunchTests(RedisServer redis) : IClassFixture<RedisS
         await using SkeinProcess node = Node(0, "true", ("SKEIN_REDIS_STORE", "127.0.0.1:1"));
         Assert.Equal(1, await node.ExitAsync(Soon));
         Assert.StartsWith(
-            "skein: an elastic job of 2 nodes that meets in Redis needs a name: set SKEIN_JOB_ID", Assert.Single(node.Errors),
+            "skein: an elastic job of 2 nodes with a Redis store needs a name: set SKEIN_JOB_ID", Assert.Single(node.Errors),
             StringComparison.Ordinal);
     }
 

@@ -47,7 +47,7 @@ public sealed partial class ElasticTrainerTests : IDisposable
         Assert.All(outcomes, static rank => Assert.Equal(1, rank.ExitCode));
         Assert.All(outcomes, static rank =>
             Assert.Contains(
-                "InvalidDataException: what is to go on does not fit this model: it has no", rank.Output, StringComparison.Ordinal));
+                "InvalidDataException: the saved state does not match this model: it has no", rank.Output, StringComparison.Ordinal));
     }
 
     private RankProcesses Start(string strategy, int worldSize, TimeSpan? timeout = null) =>

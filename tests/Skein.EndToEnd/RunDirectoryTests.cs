@@ -41,7 +41,7 @@ public sealed class RunDirectoryTests : IDisposable
         await TrainingResult.FirstStepAsync(run);
         (int code, _, string[] errors) = await SkeinProcess.RunAsync([.. OneStep, "--run-dir", run]);
         Assert.Equal(1, code);
-        string expected = $"skein: the run directory {run} is in use by a job that still runs: give another --run-dir";
+        string expected = $"skein: the run directory {run} is in use by a running job: choose another --run-dir";
         Assert.StartsWith(expected, Assert.Single(errors), StringComparison.Ordinal);
 
         first.Signal(SkeinProcess.Kill);

@@ -58,7 +58,7 @@ public sealed class SeveralNodesTests
         Assert.Equal(1, await second.ExitAsync(Soon));
         var error = Assert.Single(second.Errors);
         Assert.Equal(
-            "skein: node 1 was started for 2 nodes of 3 processes, node 0 for 2 nodes of 1 processes: give the same --nodes and -n " +
+            "skein: node 1 was started for 2 nodes of 3 processes, node 0 for 2 nodes of 1 processes: pass the same --nodes and -n " +
             "on every node", error);
     }
 

@@ -83,7 +83,7 @@ public sealed class TraceTests : IDisposable
         Assert.Contains(
             job.Errors, static line => line.StartsWith("  missing-collective: rank 0 called AllReduce #12 ", StringComparison.Ordinal));
         string all = string.Join('\n', job.Errors);
-        Assert.False(all.Contains("nothing is known of what rank ", StringComparison.Ordinal), all);
+        Assert.False(all.Contains("cannot read the stack of rank ", StringComparison.Ordinal), all);
         Assert.Contains("no rank has made progress for ", all, StringComparison.Ordinal);
         Assert.Contains("skein: the ranks have made no progress for ", all, StringComparison.Ordinal);
         for (int rank = 0; rank < 2; rank++)

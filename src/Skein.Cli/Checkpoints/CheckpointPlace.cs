@@ -56,6 +56,15 @@ internal sealed record CheckpointPlace(CheckpointStorage Storage, long? Step)
         return Usage.Of(() => S3Storage.Open(place, address, ServerSyntax.ReadTimeout()));
     }
 
+    /// <summary>Returns the one checkpoint that a path or URL names, without opening it.</summary>
+    /// <exception cref="UsageException">The text cannot name a checkpoint.</exception>
+    public static CheckpointSource Source(string place, ParseResult parsed)
+    {
+        if (!place.Contains("://", StringComparison.Ordinal)) return new CheckpointSource(place);
+        (string storage, long? step) = Split(place.TrimEnd('/'));
+        return new CheckpointSource(Open(storage, parsed), step);
+    }
+
     /// <summary>Returns the place that an argument names, and the step that it or an option does.</summary>
     /// <exception cref="UsageException">There is no such folder, or the two name different steps.</exception>
     public static CheckpointPlace Read(ParseResult parsed, Argument<string> argument, Option<long?>? option = null)
@@ -71,18 +80,21 @@ internal sealed record CheckpointPlace(CheckpointStorage Storage, long? Step)
         }
 
         long? asked = option is null ? null : parsed.GetValue(option);
-        int name = place.LastIndexOf('/') + 1;
-        if (!place[name..].StartsWith(Folder, StringComparison.Ordinal)
-            || !long.TryParse(place[(name + Folder.Length)..], NumberStyles.None, CultureInfo.InvariantCulture, out long step))
-        {
-            return new CheckpointPlace(Open(place, parsed), asked);
-        }
-
-        return asked is null || asked == step
-            ? new CheckpointPlace(Open(place[..(name - 1)], parsed), step)
-            : throw new UsageException($"{option!.Name} is {asked}, but {place} is the checkpoint after step {step}");
+        (string storage, long? step) = Split(place);
+        return asked is null || step is null || asked == step
+            ? new CheckpointPlace(Open(storage, parsed), step ?? asked)
+            : throw new UsageException($"{option!.Name} is {asked}, but {place} is the checkpoint of step {step}");
     }
 
     /// <summary>Opens the one that is meant, or else the latest.</summary>
     public Checkpoint Open() => Checkpoint.Open(Storage, Step);
+
+    private static (string Storage, long? Step) Split(string place)
+    {
+        int name = place.LastIndexOf('/') + 1;
+        return name > 0 && place[name..].StartsWith(Folder, StringComparison.Ordinal)
+            && long.TryParse(place[(name + Folder.Length)..], NumberStyles.None, CultureInfo.InvariantCulture, out long step)
+                ? (place[..(name - 1)], step)
+                : (place, null);
+    }
 }

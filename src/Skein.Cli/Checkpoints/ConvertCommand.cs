@@ -10,7 +10,8 @@ internal static class ConvertCommand
     private static readonly Option<string?> To = NewOption.Text(
         "--to", "FILE", "Export the checkpoint's model to this safetensors file");
     private static readonly Option<string?> From = NewOption.Text(
-        "--from", "FILE", "Create a checkpoint from a safetensors file or a PyTorch state_dict saved with torch.save");
+        "--from", "FILE",
+        "Create a checkpoint from safetensors (a file, a shard index or their directory) or a state_dict saved with torch.save");
 
     private static readonly Option<string?> Output = NewOption.Text(
         "--output", "DIR", "Destination of the checkpoint created with --from: a directory or s3://BUCKET/PREFIX");
@@ -39,10 +40,10 @@ internal static class ConvertCommand
         if (hasPlace || to is not null || from is null || output is null)
         {
             throw new UsageException(
-                $"give DIR {To.Name} FILE to write a checkpoint's model, or {From.Name} FILE {Output.Name} DIR to make a checkpoint");
+                $"pass DIR {To.Name} FILE to export a checkpoint's model, or {From.Name} FILE {Output.Name} DIR to create a checkpoint");
         }
 
-        return File.Exists(from)
+        return Path.Exists(from)
             ? new Asked(from, null, CheckpointPlace.Open(output, parsed))
             : throw new UsageException($"there is no file {from}");
     }
@@ -73,6 +74,7 @@ internal static class ConvertCommand
     // format a pickle.
     private static bool IsPickled(string path)
     {
+        if (Directory.Exists(path)) return false;
         using FileStream file = File.OpenRead(path);
         Span<byte> begin = stackalloc byte[9];
         return file.ReadAtLeast(begin, begin.Length, throwOnEndOfStream: false) == begin.Length

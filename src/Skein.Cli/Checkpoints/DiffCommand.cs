@@ -30,7 +30,7 @@ internal static class DiffCommand
         CheckpointCommand.Print(
             parsed, new { First = first.Name, Second = second.Name, Equal = rows.Length == 0, Differences = rows },
             rows.Length == 0
-                ? [$"{first.Name} and {second.Name} hold the same"]
+                ? [$"{first.Name} and {second.Name} are identical"]
                 : CheckpointCommand.Columns([.. rows.Select(static row => (string[])[row.Name, row.Difference])]));
         return 0;
     }

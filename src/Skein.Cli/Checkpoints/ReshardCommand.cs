@@ -35,7 +35,7 @@ internal static class ReshardCommand
         await LibTorchFetch.EnsureLoadedAsync();
         Checkpoint before = asked.Place.Open(), after = before.Reshard(asked.Output, asked.Ranks);
         string[] dropped = [.. NamesOf(before).Except(NamesOf(after))];
-        string without = dropped.Length == 0 ? "" : $", without {string.Join(", ", dropped)}, of which others take nothing";
+        string without = dropped.Length == 0 ? "" : $", without {string.Join(", ", dropped)} (valid only for the old world size)";
         CheckpointCommand.Print(
             parsed, new { Checkpoint = after.Name, before.Index.Step, Ranks = asked.Ranks, Dropped = dropped },
             [$"{before.Name} for {asked.Ranks} ranks: {after.Name}{without}"]);

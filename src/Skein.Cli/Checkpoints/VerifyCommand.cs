@@ -34,7 +34,7 @@ internal static class VerifyCommand
         if (rows.Count == 0) throw new InvalidDataException($"{place.Storage.Name} has no complete checkpoint");
         CheckpointCommand.Print(
             parsed, new { Directory = place.Storage.Name, Checkpoints = rows },
-            rows.Where(static row => row.Sound).Select(static row => $"step {row.Step}: as it was written"));
+            rows.Where(static row => row.Sound).Select(static row => $"step {row.Step}: intact"));
         return rows.TrueForAll(static row => row.Sound) ? 0 : CommandLine.Failed;
     }
 

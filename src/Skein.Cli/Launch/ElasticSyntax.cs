@@ -78,7 +78,7 @@ internal static class ElasticSyntax
     public static (double Batch, double LearningRate) ReadGrowth(ParseResult parsed, ElasticSize? size, int workers)
     {
         if (parsed.GetValue(Growth) is not { } rule) return (1, 1);
-        if (size is null) throw new UsageException($"{Growth.Name} needs {Size.Name} MIN:MAX: without it there are always as many workers");
+        if (size is null) throw new UsageException($"{Growth.Name} needs {Size.Name} MIN:MAX: without it the number of workers is fixed");
         double part = (double)workers / size.Most;
         return Usage.OneOf("rule", rule, Rules) switch
         {
@@ -90,7 +90,7 @@ internal static class ElasticSyntax
 
     /// <summary>Returns what is said of a strategy whose workers cannot come and go.</summary>
     public static string Refusal(ElasticSize? size, string strategy) =>
-        $"{Size.Name} is {size}, but the workers of --strategy {strategy} cannot come and go so: use {StrategyTable.TakersOf(Size)}";
+        $"{Size.Name} is {size}, but --strategy {strategy} does not support elastic training: use {StrategyTable.TakersOf(Size)}";
 
     /// <summary>Returns the training, if its workers can come and go as they are to.</summary>
     /// <exception cref="UsageException">They cannot.</exception>
@@ -100,7 +100,7 @@ internal static class ElasticSyntax
         {
             return options.Redundancy is null
                 ? options
-                : throw new UsageException($"{Mirrored.Name} needs a launcher with {Size.Name} MIN:MAX: else the first loss ends the job");
+                : throw new UsageException($"{Mirrored.Name} needs a launcher with {Size.Name} MIN:MAX, or a failure ends the job");
         }
 
         if (!options.Strategy.IsElastic) throw new UsageException(Refusal(size, options.Strategy.Name));
@@ -108,7 +108,7 @@ internal static class ElasticSyntax
         // A batch that grows with the workers is that of the present ones here.
         return options.BatchSize >= (parsed.GetValue(Growth) is null ? size.Most : options.WorldSize)
             ? options
-            : throw new UsageException($"a batch of {options.BatchSize} does not do for the {size.Most} workers of {Size.Name} {size}: "
+            : throw new UsageException($"a batch of {options.BatchSize} is too small for the {size.Most} workers of {Size.Name} {size}: "
                 + $"use --batch-size {size.Most} or more");
     }
 }

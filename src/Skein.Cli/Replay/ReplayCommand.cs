@@ -7,6 +7,7 @@ using System.Text.Json.Nodes;
 using Skein.Cli.Launch;
 using Skein.Cli.Train;
 using Skein.Cli.Train.Strategies;
+using Skein.Collectives.Files;
 using Skein.Training.Elastic;
 
 namespace Skein.Cli.Replay;
@@ -53,7 +54,7 @@ internal static class ReplayCommand
         ParseResult training = SkeinCommand.Create().Parse(arguments, new ParserConfiguration { ResponseFileTokenReplacer = null });
         if (training.Errors.Count > 0)
         {
-            throw new UsageException($"the command of {run} is not one of this version: {training.Errors[0].Message}");
+            throw new UsageException($"the command of {run} is not valid in this version: {training.Errors[0].Message}");
         }
 
         TrainingGeneration[] generations = ReadMembers(Path.Combine(run, RunDirectory.Membership));
@@ -62,22 +63,22 @@ internal static class ReplayCommand
         TrainStrategy strategy = options.Strategy;
         if (strategy.WhyNotRepeatable is { } reason)
         {
-            throw new UsageException($"the run used --strategy {strategy.Name}, {reason}, and no other run ends with the same bits");
+            throw new UsageException($"the run used --strategy {strategy.Name}, {reason}, so it cannot be reproduced bit for bit");
         }
 
         if (options.Compression is { Rules: var rules } && rules.Specs.Any(static spec => spec.HasErrorFeedback)
             && options.Redundancy is null && !strategy.DividesState && generations.Any(static generation => generation.Lost > 0))
         {
             throw new UsageException(
-                $"the run used --compression {rules} without {ElasticSyntax.Mirrored.Name}: what a lost worker had not sent yet is gone "
-                + "with it, and no other run ends with the same bits");
+                $"the run used --compression {rules} without {ElasticSyntax.Mirrored.Name}: a failed worker's residuals were lost, "
+                + "so it cannot be reproduced bit for bit");
         }
 
         string directory = parsed.GetValue(CommonOptions.RunDirectory) ?? Path.Combine(run, "replay");
         if (Directory.Exists(directory) && Directory.EnumerateFileSystemEntries(directory).Any()
             && !File.Exists(Path.Combine(directory, Mark)))
         {
-            throw new UsageException($"{directory} has other files than a replay's: give another {folder}");
+            throw new UsageException($"{directory} has files that are not from a replay: choose another {folder}");
         }
 
         bool grows = training.IsWritten(ElasticSyntax.Growth);
@@ -115,7 +116,7 @@ internal static class ReplayCommand
     {
         try
         {
-            using JsonDocument configuration = JsonDocument.Parse(File.ReadAllText(path));
+            using JsonDocument configuration = JsonDocument.Parse(BoundedFile.ReadAllBytes(path));
             JsonElement run = configuration.RootElement;
             return (
                 [.. run.GetProperty("command").EnumerateArray().Select(static word => word.GetString()!)],
@@ -123,7 +124,7 @@ internal static class ReplayCommand
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException or JsonException or KeyNotFoundException)
         {
-            throw new UsageException($"{path} does not tell what was trained ({error.Message}): give the folder of a run of skein train");
+            throw new UsageException($"{path} is not a valid run configuration ({error.Message}): pass a run directory of skein train");
         }
     }
 
@@ -131,12 +132,12 @@ internal static class ReplayCommand
     {
         try
         {
-            return [.. File.ReadLines(path).Select(static line =>
+            return [.. BoundedFile.ReadLines(path).Select(static line =>
                 JsonSerializer.Deserialize<TrainingGeneration>(line, RunDirectory.MembershipJson)!)];
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException or JsonException)
         {
-            throw new UsageException($"{path} does not tell who took part ({error.Message}): give the folder of a run of skein train");
+            throw new UsageException($"{path} is not a valid membership log ({error.Message}): pass a run directory of skein train");
         }
     }
 
@@ -154,7 +155,7 @@ internal static class ReplayCommand
         return stretches is [{ From: 0 }, ..]
             ? stretches
             : throw new UsageException(
-                $"the run's {RunDirectory.Membership} does not begin with its first step: give the folder of the whole run");
+                $"the run's {RunDirectory.Membership} does not start at step 0: only a whole run can be replayed");
     }
 
     private static async Task<int> RunAsync(Plan plan, CancellationToken cancellationToken)
@@ -176,9 +177,9 @@ internal static class ReplayCommand
         (string? first, string? second) = (ChecksumIn(plan.Run), ChecksumIn(plan.Directory));
         if (first is null || first == second) return 0;
         string advice = plan.Stretches.Any(static stretch => stretch.Transport == "shm+tcp")
-            ? "hosts with several workers each add up in another order than one host, unless --transport tcp --algorithm ring is given"
+            ? "several hosts sum gradients in another order than one host, unless the run uses --transport tcp --algorithm ring"
             : "compare their metrics.jsonl";
-        CommandLine.Report($"the replay has ended with the parameters {second}, but the run with {first}: {advice}");
+        CommandLine.Report($"the replay's parameter checksum is {second}, but the run's is {first}: {advice}");
         return CommandLine.Failed;
     }
 
@@ -186,7 +187,7 @@ internal static class ReplayCommand
     private static string? ChecksumIn(string run)
     {
         string path = Path.Combine(run, "summary.json");
-        return File.Exists(path) ? (string?)JsonNode.Parse(File.ReadAllText(path))?["parameter_checksum"] : null;
+        return File.Exists(path) ? (string?)JsonNode.Parse(BoundedFile.ReadAllBytes(path))?["parameter_checksum"] : null;
     }
 
     /// <summary>Trains until that step, from where the stretch before has saved.</summary>

@@ -5,7 +5,7 @@ using Skein.Training.Checkpointing;
 
 namespace Skein.Cli.Train;
 
-/// <summary>The options that say when a training is saved and whether it goes on from there.</summary>
+/// <summary>The options for saving and resuming a run.</summary>
 internal static class CheckpointSyntax
 {
     private const double UsualGrace = 30;
@@ -20,6 +20,10 @@ internal static class CheckpointSyntax
     private static readonly Option<bool> Resume = NewOption.Flag(
         "--resume", "Resume from the latest checkpoint, if there is one");
 
+    private static readonly Option<string?> ResumeFrom = NewOption.Text(
+        "--resume-from", "CHECKPOINT",
+        "Resume from this checkpoint: a step-N directory, or a run or checkpoint directory for its latest; may be on s3://");
+
     private static readonly Option<bool> Synchronous = NewOption.Flag(
         "--checkpoint-sync", "Block training while a checkpoint is written, instead of writing it in the background");
     private static readonly Option<int?> Keep = NewOption.Number<int?>("--keep", "N", "Keep only the latest N checkpoints [default: all]");
@@ -32,7 +36,7 @@ internal static class CheckpointSyntax
 
     /// <summary>The options of strategies whose workers save what they have learned.</summary>
     public static IReadOnlyList<Option> All { get; } =
-        [Directory, CheckpointPlace.Endpoint, Every, Resume, Synchronous, Keep, KeepEvery, Grace];
+        [Directory, CheckpointPlace.Endpoint, Every, Resume, ResumeFrom, Synchronous, Keep, KeepEvery, Grace];
 
     /// <summary>Reads the options.</summary>
     /// <exception cref="UsageException">Something does not fit.</exception>
@@ -44,8 +48,12 @@ internal static class CheckpointSyntax
             parsed.GetValue(Resume), parsed.GetValue(Synchronous),
             parsed.GetValue(Keep) is { } keep ? (int)Usage.AtLeast(Keep.Name, keep, 1) : null,
             parsed.GetValue(KeepEvery) is { } keepEvery ? Usage.AtLeast(KeepEvery.Name, keepEvery, 1) : null,
-            ReadGrace(parsed));
-        if (parsed.GetValue(CheckpointPlace.Endpoint) is not null && settings.Storage is null or FolderStorage)
+            ReadGrace(parsed))
+        {
+            ResumeFrom = parsed.GetValue(ResumeFrom) is { } source ? CheckpointPlace.Source(source, parsed) : null,
+        };
+        if (parsed.GetValue(CheckpointPlace.Endpoint) is not null && settings.Storage is null or FolderStorage
+            && settings.ResumeFrom?.Storage is null or FolderStorage)
         {
             throw new UsageException($"{CheckpointPlace.Endpoint.Name} needs {Directory.Name} s3://BUCKET/PREFIX");
         }
@@ -67,16 +75,28 @@ internal static class CheckpointSyntax
         string? run = options.RunDirectory ?? Environment.GetEnvironmentVariable("SKEIN_RUN_DIR");
         return options.Checkpoints is { Resume: true, Storage: null } && string.IsNullOrEmpty(run)
             ? throw new UsageException(
-                $"{Resume.Name} needs {CommonOptions.RunDirectory.Name} DIR, the folder of the run that is to go on, "
-                + $"or {Directory.Name} DIR, that of its checkpoints")
+                $"{Resume.Name} needs {CommonOptions.RunDirectory.Name} DIR (the run to resume) "
+                + $"or {Directory.Name} DIR (its checkpoints)")
             : options;
     }
 
     /// <summary>Refuses what the workers' trainers would refuse, before they have replaced the other files of an earlier run.</summary>
-    /// <exception cref="UsageException">The run's folder has checkpoints, and the training is not to go on from them.</exception>
+    /// <exception cref="UsageException">The run would overwrite checkpoints, or cannot resume from where it is told to.</exception>
     public static void CheckUnused(TrainOptions options)
     {
-        if (options is not { Checkpoints: { Resume: false, Storage: null }, RunDirectory: { } run }) return;
+        CheckpointSettings settings = options.Checkpoints;
+        try
+        {
+            // Without a run directory there will be a new one, which has no checkpoints.
+            if (settings.Storage is null && options.RunDirectory is null) settings.ResumeFrom?.Open();
+            else settings.ToOptions(options.RunDirectory ?? "", options).CheckResume();
+        }
+        catch (InvalidDataException error)
+        {
+            throw new UsageException(error.Message);
+        }
+
+        if (options is not { Checkpoints.Storage: null, RunDirectory: { } run } || settings.Continues(run)) return;
         if (Checkpoint.CompletedSteps(new FolderStorage(Path.Combine(run, CheckpointSettings.FolderName))) is not [> 0 and var last, ..])
         {
             return;
@@ -85,8 +105,8 @@ internal static class CheckpointSyntax
         // Of a job that still runs, that is what there is to say.
         RunDirectoryLock.Take(run).Dispose();
         throw new UsageException(
-            $"{run} has the checkpoints of an earlier run, up to step {last}: go on with {Resume.Name}, "
-            + $"or give another {CommonOptions.RunDirectory.Name}");
+            $"{run} has the checkpoints of an earlier run, up to step {last}: continue it with {Resume.Name}, "
+            + $"or choose another {CommonOptions.RunDirectory.Name}");
     }
 }
 
@@ -104,14 +124,27 @@ internal sealed record CheckpointSettings(
     /// <summary>The name of the folder in a run directory.</summary>
     public const string FolderName = "checkpoints";
 
-    /// <summary>Returns what the library takes.</summary>
+    /// <summary>The one checkpoint to resume from; null for none.</summary>
+    public CheckpointSource? ResumeFrom { get; init; }
+
+    /// <summary>Returns the storage of a run's checkpoints.</summary>
+    public CheckpointStorage StorageOf(string runDirectory) => Storage ?? new FolderStorage(Path.Combine(runDirectory, FolderName));
+
+    /// <summary>Tells whether the run continues the one whose files are in its directory, so that their lines are kept.</summary>
+    /// <param name="runDirectory">The directory that was asked for; null for the launcher's, or a new one.</param>
+    public bool Continues(string? runDirectory) => Resume
+        || ((runDirectory ?? Environment.GetEnvironmentVariable("SKEIN_RUN_DIR")) is { Length: > 0 } run
+            && ResumeFrom?.IsIn(StorageOf(run)) == true);
+
+    /// <summary>Converts these settings to <see cref="CheckpointOptions"/>.</summary>
     /// <param name="runDirectory">The run's, the same for all workers.</param>
     /// <param name="options">The training's.</param>
     public CheckpointOptions ToOptions(string runDirectory, TrainOptions options) =>
-        new(Storage ?? new FolderStorage(Path.Combine(runDirectory, FolderName)))
+        new(StorageOf(runDirectory))
         {
             EverySteps = Every,
             Resume = Resume,
+            ResumeFrom = ResumeFrom,
             IsSynchronous = IsSynchronous,
             Keep = Keep,
             KeepEvery = KeepEvery,
@@ -119,6 +152,8 @@ internal sealed record CheckpointSettings(
                 options.Workload.Name, options.Model, string.Join(' ', ThisCommand.Read().Arguments[ThisCommand.HostArguments..]),
                 options.Strategy.Name, TrainConfiguration.Of(options).Mesh),
             Warned = CommandLine.Report,
+            // A resume is progress; finding nothing may be a mistake.
+            Resumed = static result => Console.Error.WriteLine(result.Step is null ? $"{CommandLine.Prefix}{result}" : $"{result}"),
             Completed = index => RunDirectory.AddCheckpoint(runDirectory, index, Storage?.Name),
         };
 }

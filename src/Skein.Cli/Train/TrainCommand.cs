@@ -114,8 +114,10 @@ internal static class TrainCommand
 
         // Rank 0's words have been passed on as they came. They may name the worker that said the same; with parameter
         // servers they name who died, and what to do.
-        string? said = LastError(outcome.LastLines[failed]);
-        string? passedOn = LastError(outcome.LastLines[0]);
+        // The last line of a rank that a signal has killed is an earlier warning, not the reason.
+        bool isKilled = outcome.ExitCode > 128;
+        string? said = isKilled ? null : LastError(outcome.LastLines[failed]);
+        string? passedOn = isKilled && failed == 0 ? null : LastError(outcome.LastLines[0]);
         if (passedOn is not null && (said is null ? hasServers : passedOn.Contains(said, StringComparison.Ordinal))) return;
         string reason = said is null ? "" : $": {said}";
         CommandLine.Report($"{outcome.Failure}{reason}; its output is in {Path.Combine(directory, $"rank-{failed}.log")}");

@@ -37,10 +37,11 @@ internal sealed class WorkerTraining : IAsyncDisposable
         int rank = group?.Rank ?? job.Strategy.Rank;
         if (rank == 0 && !goesOn && job.Notice is { } notice) Console.Error.WriteLine(notice);
 
+        bool keepsFiles = goesOn || options.Checkpoints.Continues(options.RunDirectory);
         parameterCount = worker.Model.parameters().Sum(static parameter => parameter.numel());
         directory = rank == 0
             ? RunDirectory.Create(
-                options.RunDirectory, options.Workload.Name, goesOn || options.Checkpoints.Resume,
+                options.RunDirectory, options.Workload.Name, keepsFiles,
                 group?.Processes ?? (options.WorldSize > 1 ? Enumerable.Range(0, options.WorldSize) : []))
             : null;
         if (!goesOn) directory?.Write("config.json", TrainConfiguration.Of(options) with { TrainSamples = data.Train.Count });
@@ -61,7 +62,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         run ??= options.RunDirectory ?? Environment.GetEnvironmentVariable("SKEIN_RUN_DIR") ?? "";
         if (directory is null && run.Length > 0)
         {
-            metrics = RunDirectory.OpenMetrics(run, $"rank-{worker.Place.Rank}.metrics.jsonl", goesOn || options.Checkpoints.Resume);
+            metrics = RunDirectory.OpenMetrics(run, $"rank-{worker.Place.Rank}.metrics.jsonl", keepsFiles);
         }
 
         // A job that outlives a killed worker would have a gap where that one's last lines belong.
@@ -182,6 +183,8 @@ internal sealed class WorkerTraining : IAsyncDisposable
         RankUsage[] usage = RankUsage.Gather(job.Strategy, report, bytesSent);
         string? table = account is null ? null : AccountTable.Gather(job.Strategy, account);
         int restarts = elastic is null ? 0 : worker.Group!.GatherObjects(worker.Place.Restarts).Sum();
+        // The last moment at which all ranks can still save after a SIGTERM.
+        await Trainer.ThrowIfCanceledAsync(cancellationToken);
         if (directory is null) return;
 
         foreach (RankUsage cost in usage) directory.AddMetrics(cost);

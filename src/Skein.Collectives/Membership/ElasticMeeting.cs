@@ -103,7 +103,9 @@ internal sealed class ElasticMeeting(RankMembership member, Pulse pulse)
             bool isLate = Stopwatch.GetElapsedTime(start) > member.Options.Timeout;
             // Whoever is only silent may come back with all that has been learned, and must not meet another job then.
             bool isDecidable = awaited.Length == 0 ? !onlyNew || silent.Length == 0 : isLate;
-            int count = isDecidable ? size.RanksOf(there.Count) : 0;
+            int count = !isDecidable ? 0
+                : member.Options.AcceptFewerRanks.IsCancellationRequested ? Math.Min(there.Count, size.Most)
+                : size.RanksOf(there.Count);
             if (count > 0)
             {
                 // Copies of a divided model have their parts in the same order: no part may be left out with all who have it.

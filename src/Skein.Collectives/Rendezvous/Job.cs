@@ -228,7 +228,9 @@ internal sealed partial class Job : IAsyncDisposable
             bool endsWell = failure is null && lifeline.Failure is null && (Options.Elastic is null || ReasonOf(Rank).Length == 0);
             try
             {
-                await lifeline.LeaveAsync(endsWell ? Options.Timeout : TimeSpan.FromSeconds(2)).ConfigureAwait(false);
+                // An exception in a custom loop looks like a normal end, until the peers report that they still needed this rank.
+                TimeSpan limit = endsWell ? Options.Timeout : TimeSpan.FromSeconds(2);
+                await lifeline.LeaveAsync(limit, endsOnFailure: endsWell && Options.Elastic is not null).ConfigureAwait(false);
             }
             catch (SkeinException error)
             {

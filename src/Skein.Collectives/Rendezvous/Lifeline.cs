@@ -155,7 +155,7 @@ internal sealed class Lifeline : IAsyncDisposable
     /// lost, since all of them depend on it; the others until rank 0 has heard them.
     /// </summary>
     /// <exception cref="CollectiveTimeoutException">Names the ranks that did not say goodbye in time.</exception>
-    public async Task LeaveAsync(TimeSpan timeout)
+    public async Task LeaveAsync(TimeSpan timeout, bool endsOnFailure = false)
     {
         Send(new LifelineMessage.Goodbye());
         using var limit = new CancellationTokenSource(timeout);
@@ -171,7 +171,7 @@ internal sealed class Lifeline : IAsyncDisposable
                     : states[rank] == PeerState.Alive && states[0] != PeerState.Lost ? [0] : [];
             }
 
-            if (awaited.Length == 0) return;
+            if (awaited.Length == 0 || (endsOnFailure && failure is not null)) return;
             try
             {
                 await next.WaitAsync(limit.Token).ConfigureAwait(false);

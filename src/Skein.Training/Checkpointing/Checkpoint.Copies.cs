@@ -2,15 +2,15 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
 
-/// <content>Checkpoints that no training has written.</content>
+/// <content>Checkpoints written outside of training.</content>
 public sealed partial class Checkpoint
 {
     /// <summary>
-    /// Writes the same as other ranks would have: in as many files, with what each of them would take (<see cref="SavedTensor.Rule"/>). A
-    /// training goes on from any number of files; this is for what reads them by itself, and for storage that is to have fewer or more.
+    /// Rewrites the checkpoint as another number of ranks would have saved it, by each tensor's <see cref="SavedTensor.Rule"/>. Resuming
+    /// does not need this; it is for tools that read the parts directly.
     /// </summary>
-    /// <param name="storage">Where to, which has none of the same step yet.</param>
-    /// <param name="ranks">How many, 1 or more.</param>
+    /// <param name="storage">The destination, which must not have a checkpoint of this step.</param>
+    /// <param name="ranks">The new world size, 1 or more.</param>
     /// <exception cref="IOException">It cannot be written, or there is one already.</exception>
     /// <exception cref="InvalidDataException">A tensor is damaged; names it.</exception>
     public Checkpoint Reshard(CheckpointStorage storage, int ranks)
@@ -49,16 +49,13 @@ public sealed partial class Checkpoint
             tensor.Name, tensor.Type, new Placement(box, tensor.StateRule, copy, copies));
     }
 
-    /// <summary>
-    /// Writes a model that was trained elsewhere as a checkpoint of step 0: a training that resumes begins with its parameters and buffers.
-    /// </summary>
-    /// <param name="storage">Where to, which has none of that step yet.</param>
+    /// <summary>Writes a model trained elsewhere as a checkpoint of step 0, from which a run can resume.</summary>
+    /// <param name="storage">The destination, which must not have a checkpoint of step 0.</param>
     /// <param name="model">
-    /// The tensors by their names in the model, as <see cref="SafeTensors.Read"/> and <see cref="PyTorchFile.Read"/> give them. They are
-    /// disposed.
+    /// The tensors by their names in the model, as <see cref="SafeTensors"/> and <see cref="PyTorchFile"/> read them. They are disposed.
     /// </param>
     /// <exception cref="IOException">It cannot be written, or there is one already.</exception>
-    /// <exception cref="ArgumentException">There is none, or two have one name.</exception>
+    /// <exception cref="ArgumentException">There are no tensors, or two have the same name.</exception>
     public static Checkpoint Create(CheckpointStorage storage, IEnumerable<(string Name, Tensor Value)> model)
     {
         ArgumentNullException.ThrowIfNull(storage);
@@ -68,7 +65,7 @@ public sealed partial class Checkpoint
         {
             foreach ((string name, Tensor value) in model)
             {
-                if (!values.TryAdd(Model + name, value)) throw new ArgumentException($"two tensors are called '{name}'", nameof(model));
+                if (!values.TryAdd(Model + name, value)) throw new ArgumentException($"duplicate tensor name '{name}'", nameof(model));
             }
 
             if (values.Count == 0) throw new ArgumentException("there are no tensors", nameof(model));
@@ -99,25 +96,15 @@ public sealed partial class Checkpoint
         CheckpointStorage storage, CheckpointIndex about, IReadOnlyList<HeldPart>[] ranks, Func<HeldPart, Tensor> valueOf)
     {
         using IDisposable held = storage.TryLock()
-            ?? throw new IOException($"a job writes its checkpoints to {storage.Name}: give another place");
+            ?? throw new IOException($"a running job writes its checkpoints to {storage.Name}: choose another output");
         var folder = new CheckpointFolder(storage);
         string name = CheckpointFolder.NameOf(about.Step);
         if (folder.CompletedSteps().Contains(about.Step))
         {
-            throw new IOException($"there is a {name} in {storage.Name} already: give another place");
+            throw new IOException($"there is a {name} in {storage.Name} already: choose another output");
         }
 
-        CheckpointPlan plan = CheckpointPlan.Make(ranks);
-        var files = new List<WrittenFile>();
-        foreach ((int rank, IReadOnlyList<PlannedSlice> slices) in plan.Ranks.Index())
-        {
-            using var image = new PartImage(slices);
-            image.Take(part => valueOf(ranks[rank][part]));
-            storage.Write(name, plan.FileOf(rank), image.Open());
-            files.Add(new WrittenFile(image.Length, image.Checksums()));
-        }
-
-        folder.Write(plan.Describe(about, files));
+        folder.WriteAll(about, ranks, (rank, part) => valueOf(ranks[rank][part]));
         return Open(storage, about.Step);
     }
 }

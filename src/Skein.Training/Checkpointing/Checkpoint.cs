@@ -3,10 +3,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>
-/// A checkpoint that is there, for whatever is not the training itself: whole tensors, however many ranks have written them in parts.
-/// Thread-safe.
-/// </summary>
+/// <summary>Reads a stored checkpoint outside of training: whole tensors, however many ranks wrote their shards. Thread-safe.</summary>
 public sealed partial class Checkpoint
 {
     private const string Model = "model.";
@@ -14,30 +11,37 @@ public sealed partial class Checkpoint
     private readonly CheckpointReader reader;
     private readonly TrainingState state;
 
-    private Checkpoint(CheckpointStorage storage, CheckpointIndex index)
+    /// <param name="storage">Holds the checkpoint.</param>
+    /// <param name="index">Its validated index.</param>
+    /// <param name="folder">Its folder; null for the usual name.</param>
+    internal Checkpoint(CheckpointStorage storage, CheckpointIndex index, string? folder = null)
     {
+        folder ??= CheckpointFolder.NameOf(index.Step);
         Index = index;
-        Name = $"{storage.Name}/{CheckpointFolder.NameOf(index.Step)}";
-        reader = new CheckpointReader(storage, index);
+        Name = $"{storage.Name}/{folder}";
+        reader = new CheckpointReader(storage, index, folder);
         state = reader.State();
     }
 
-    /// <summary>The checkpoint's place, for messages.</summary>
+    /// <summary>The checkpoint's path or URL.</summary>
     public string Name { get; }
 
-    /// <summary>The checkpoint's index: the ranks that trained, how far they had come, and the tensors.</summary>
+    /// <summary>The checkpoint's index: world size, training position and tensors.</summary>
     public CheckpointIndex Index { get; }
 
-    /// <summary>The steps of which there is something, the latest first; what a crash has cut short among them.</summary>
+    /// <summary>The saved state, whose values are read on demand.</summary>
+    internal TrainingState State => state;
+
+    /// <summary>Returns the steps that have a folder, latest first, including incomplete ones.</summary>
     public static IReadOnlyList<long> Steps(CheckpointStorage storage) => new CheckpointFolder(storage).Steps();
 
-    /// <summary>Those of them that have been completed, whatever has become of their files since; the latest first.</summary>
+    /// <summary>Returns the steps whose index was written, latest first, even if their files were damaged since.</summary>
     public static IReadOnlyList<long> CompletedSteps(CheckpointStorage storage) => [.. new CheckpointFolder(storage).CompletedSteps()];
 
-    /// <summary>Opens a checkpoint whose files are all there, and as long as they were.</summary>
-    /// <param name="storage">Where checkpoints are.</param>
-    /// <param name="step">After how many steps it was written. Null: the latest that was completed.</param>
-    /// <exception cref="InvalidDataException">There is none, or it is damaged; says what is missing or wrong.</exception>
+    /// <summary>Opens a checkpoint, and checks that all its files have their recorded lengths.</summary>
+    /// <param name="storage">The storage that holds it.</param>
+    /// <param name="step">Its step; null for the latest complete one.</param>
+    /// <exception cref="InvalidDataException">It is missing or damaged; the message names the file.</exception>
     public static Checkpoint Open(CheckpointStorage storage, long? step = null)
     {
         ArgumentNullException.ThrowIfNull(storage);
@@ -45,20 +49,24 @@ public sealed partial class Checkpoint
         long[] latest = step is { } asked ? [asked] : [.. folder.CompletedSteps().Take(1)];
         if (latest is [var found] && storage.Files(CheckpointFolder.NameOf(found)).Count > 0)
         {
-            return new Checkpoint(storage, folder.Read(found));
+            return OpenFolder(storage, CheckpointFolder.NameOf(found));
         }
 
-        string others = folder.Steps() is [_, ..] steps ? $"; there is something of steps {string.Join(", ", steps.Order())}" : "";
+        string others = folder.Steps() is [_, ..] steps ? $"; it has folders for steps {string.Join(", ", steps.Order())}" : "";
         throw new InvalidDataException($"{storage.Name} has no complete checkpoint{(step is null ? "" : $" of step {step}")}{others}");
     }
 
-    /// <summary>Reads a whole tensor into this machine's memory. The caller owns it.</summary>
+    /// <summary>Opens the checkpoint in a folder of any name.</summary>
+    internal static Checkpoint OpenFolder(CheckpointStorage storage, string folder) =>
+        new(storage, new CheckpointFolder(storage).Read(folder), folder);
+
+    /// <summary>Reads a whole tensor into CPU memory. The caller owns it.</summary>
     /// <param name="name">The name of one of <see cref="CheckpointIndex.Tensors"/>.</param>
     /// <param name="copy">
-    /// Whose, from 0, where ranks had values of their own (<see cref="SavedTensor.Copies"/>). Null: what a process alone would go on with,
-    /// such as their mean.
+    /// The rank whose copy to read, for per-rank state (<see cref="SavedTensor.Copies"/>). Null reads what a single process would resume
+    /// with, such as the mean of the copies.
     /// </param>
-    /// <returns>Null where a process alone would begin anew.</returns>
+    /// <returns>Null for state that a single process would reset.</returns>
     /// <exception cref="ArgumentException">There is no such tensor, or copy.</exception>
     /// <exception cref="InvalidDataException">It is damaged; names the file and the tensor.</exception>
     public Tensor? Read(string name, int? copy = null)
@@ -67,17 +75,17 @@ public sealed partial class Checkpoint
             ?? throw new ArgumentException($"{Name} has no tensor '{name}'", nameof(name));
         return copy is null or >= 0 && !(copy >= tensor.Copies)
             ? Read(tensor, TensorSlice.Whole(tensor.Shape), copy)
-            : throw new ArgumentException($"'{name}' has {tensor.Copies} copies, and none of number {copy}", nameof(copy));
+            : throw new ArgumentException($"'{name}' has {tensor.Copies} copies (from 0), and no copy {copy}", nameof(copy));
     }
 
-    /// <summary>The names in the model of its parameters and buffers.</summary>
+    /// <summary>The names of the model's parameters and buffers, as in its <c>state_dict</c>.</summary>
     public IEnumerable<string> ModelNames =>
         Index.Tensors.Where(static tensor => tensor.Name.StartsWith(Model, StringComparison.Ordinal))
             .Select(static tensor => tensor.Name[Model.Length..]);
 
     /// <summary>
-    /// The model's parameters and buffers by their names in it, as <see cref="SafeTensors.Write"/> and other frameworks take them. Each is
-    /// read when it is asked for, and is the caller's.
+    /// Enumerates the model's parameters and buffers by name, as <see cref="SafeTensors.Write"/> takes them. Each is read on demand and
+    /// belongs to the caller.
     /// </summary>
     public IEnumerable<(string Name, Tensor Value)> ReadModel()
     {
@@ -87,8 +95,8 @@ public sealed partial class Checkpoint
         }
     }
 
-    /// <summary>Reads every byte, and compares it with what was written.</summary>
-    /// <returns>A sentence for each damage, which names the file and the tensor; none if there is no damage.</returns>
+    /// <summary>Reads every byte and verifies the checksums.</summary>
+    /// <returns>One message for each corrupt file or tensor; empty if the checkpoint is intact.</returns>
     public IEnumerable<string> Verify()
     {
         var damaged = new HashSet<string>();
@@ -121,8 +129,8 @@ public sealed partial class Checkpoint
         }
     }
 
-    /// <summary>Compares all that was saved with another checkpoint's, value by value.</summary>
-    /// <returns>What is not the same, by name.</returns>
+    /// <summary>Compares every tensor with that of another checkpoint, element by element.</summary>
+    /// <returns>The tensors that differ.</returns>
     public IEnumerable<TensorDifference> DifferencesFrom(Checkpoint other)
     {
         ArgumentNullException.ThrowIfNull(other);
@@ -167,9 +175,9 @@ public sealed partial class Checkpoint
     }
 }
 
-/// <summary>A tensor that two checkpoints do not have alike.</summary>
+/// <summary>A tensor that differs between two checkpoints.</summary>
 /// <param name="Name">Its name.</param>
-/// <param name="Here">That of the first; null if only the second has it.</param>
-/// <param name="There">That of the second; null if only the first has it.</param>
-/// <param name="Largest">The largest difference between two elements; NaN if one of them is. Null where they cannot be compared.</param>
+/// <param name="Here">The tensor in the first checkpoint; null if only the second has it.</param>
+/// <param name="There">The tensor in the second checkpoint; null if only the first has it.</param>
+/// <param name="Largest">The largest absolute difference, which may be NaN; null if the tensors cannot be compared.</param>
 public sealed record TensorDifference(string Name, SavedTensor? Here, SavedTensor? There, double? Largest);

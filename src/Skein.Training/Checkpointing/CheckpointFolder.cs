@@ -1,136 +1,264 @@
 using System.Globalization;
 using System.Text;
-using System.Text.RegularExpressions;
 using Skein.Collectives.Files;
+using Skein.Training.Telemetry;
+using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>The checkpoints of one training by their steps: which are whole, which to go on from, and which to keep. Thread-safe.</summary>
-/// <param name="storage">Where they are.</param>
-internal sealed partial class CheckpointFolder(CheckpointStorage storage)
+/// <summary>The checkpoints of one run by step: which are intact, which to resume from, and which to keep. Thread-safe.</summary>
+/// <param name="storage">Holds them.</param>
+internal sealed class CheckpointFolder(CheckpointStorage storage)
 {
-    // A training that began here and ended in a crash twice before it had written another one is not to try a third time.
-    private const int MostAttempts = 2;
-    private const string Attempts = "attempts";
+    /// <summary>The name of the checkpoint folder in a run directory.</summary>
+    public const string InRunDirectory = "checkpoints";
 
-    /// <summary>The storage that they are in.</summary>
+    private const string Prefix = "step-";
+    private const string LatestFile = "latest";
+
+    // Marker files in a checkpoint's folder; writing the step again removes them.
+    private const string Attempts = "attempts";
+    private const string Superseded = "superseded";
+
+    // After this many jobs have crashed before writing a further checkpoint, the one they resumed from is the suspect.
+    private const int MostAttempts = 2;
+
+    /// <summary>The storage that holds the checkpoints.</summary>
     public CheckpointStorage Storage => storage;
 
-    /// <summary>The steps of which there is something, the latest first; not all are whole.</summary>
-    public IReadOnlyList<long> Steps() =>
-    [
-        .. storage.Folders().Select(static folder => FolderName().Match(folder)).Where(static match => match.Success)
-            .Select(static match => long.Parse(match.Groups[1].Value, CultureInfo.InvariantCulture)).OrderDescending(),
-    ];
+    /// <summary>The steps that have a folder, latest first; some may be incomplete.</summary>
+    public IReadOnlyList<long> Steps() => [.. storage.Folders().Select(StepOf).OfType<long>().OrderDescending()];
 
-    /// <summary>Those of them that have been completed, whatever has become of their files since; the latest first.</summary>
+    /// <summary>The steps whose index was written, even if files were damaged since; latest first.</summary>
     public IEnumerable<long> CompletedSteps() => Steps().Where(step => storage.Files(NameOf(step)).ContainsKey(CheckpointIndex.FileName));
 
     /// <summary>The name of a checkpoint's folder.</summary>
-    public static string NameOf(long step) => string.Create(CultureInfo.InvariantCulture, $"step-{step:D8}");
+    public static string NameOf(long step) => string.Create(CultureInfo.InvariantCulture, $"{Prefix}{step:D8}");
 
-    /// <summary>Reads the index of a checkpoint that is whole, as far as can be seen without reading its values.</summary>
-    /// <exception cref="InvalidDataException">It is not; says what is missing or wrong.</exception>
-    public CheckpointIndex Read(long step)
+    /// <summary>The inverse of <see cref="NameOf"/>; null for any other name.</summary>
+    public static long? StepOf(string name) =>
+        name.StartsWith(Prefix, StringComparison.Ordinal)
+        && long.TryParse(name.AsSpan(Prefix.Length), NumberStyles.None, CultureInfo.InvariantCulture, out long step) && NameOf(step) == name
+            ? step
+            : null;
+
+    /// <inheritdoc cref="Read(string)"/>
+    public CheckpointIndex Read(long step) => Read(NameOf(step));
+
+    /// <summary>Reads a checkpoint's index, and checks that every file has the recorded length. Tensor values are not read.</summary>
+    /// <exception cref="InvalidDataException">The checkpoint is incomplete or damaged; the message names the file.</exception>
+    public CheckpointIndex Read(string folder)
     {
-        string folder = NameOf(step), name = $"{storage.Name}/{folder}";
+        string name = $"{storage.Name}/{folder}", path = $"{name}/{CheckpointIndex.FileName}";
         IReadOnlyDictionary<string, long> files = storage.Files(folder);
         if (!files.TryGetValue(CheckpointIndex.FileName, out long length))
         {
-            throw new InvalidDataException(
-                $"{name} is no complete checkpoint: it has no {CheckpointIndex.FileName}, which is written last");
+            throw new InvalidDataException(files.Count == 0
+                ? $"there is no checkpoint {name}"
+                : $"{name} is an incomplete checkpoint: it has no {CheckpointIndex.FileName}, which is written last");
         }
 
-        CheckpointIndex index =
-            CheckpointIndex.Read(storage.ReadAll(folder, CheckpointIndex.FileName, length), $"{name}/{CheckpointIndex.FileName}");
-        if (index.Step != step)
+        if (length == 0) throw new InvalidDataException($"{path} is empty or a broken link: the checkpoint is damaged");
+        if (length > CheckpointIndex.MaxBytes)
         {
-            throw new InvalidDataException($"{name} holds the checkpoint after step {index.Step}: give the folder that name");
+            throw new InvalidDataException($"{path} has {length} bytes, and the limit is {CheckpointIndex.MaxBytes}: it is damaged");
+        }
+
+        CheckpointIndex index = CheckpointIndex.Read(storage.ReadAll(folder, CheckpointIndex.FileName, length), path);
+        if (StepOf(folder) is { } step && step != index.Step)
+        {
+            throw new InvalidDataException($"{name} holds the checkpoint of step {index.Step}: rename the folder to {NameOf(index.Step)}");
         }
 
         foreach ((string file, long expected) in index.Files)
         {
             if (files.TryGetValue(file, out long there) && there == expected) continue;
-            string what = there == 0 ? "is missing" : $"has {there} bytes";
-            throw new InvalidDataException($"{name}/{file} {what}, and was written with {expected}: the checkpoint is damaged");
+            string what = there == 0 ? "is missing or empty" : $"has {there} bytes";
+            throw new InvalidDataException($"{name}/{file} {what}, but was written with {expected} bytes: the checkpoint is damaged");
         }
 
         return index;
     }
 
-    /// <summary>Finds the latest checkpoint that is whole.</summary>
-    /// <param name="passedOver">Told of each later one why it is not taken.</param>
-    /// <returns>Null where there is none.</returns>
-    public CheckpointIndex? Latest(Action<string> passedOver)
+    /// <summary>Finds the latest intact checkpoint.</summary>
+    /// <param name="skipped">Receives the reason for each later one that is skipped.</param>
+    /// <returns>Null if there is none.</returns>
+    public CheckpointIndex? Latest(Action<string> skipped)
     {
         CheckpointIndex? suspect = null;
-        foreach (long step in Steps())
+        // A checkpoint that a crash left without its index is not worth a warning.
+        foreach (long step in CompletedSteps().Where(step => !IsSuperseded(step)))
         {
             try
             {
                 CheckpointIndex index = Read(step);
                 if (AttemptsOf(step) < MostAttempts) return index;
                 suspect ??= index;
-                passedOver($"{storage.Name}/{NameOf(step)} is passed over: the last {MostAttempts} jobs that went on from it have crashed");
+                skipped($"{storage.Name}/{NameOf(step)} is skipped: the last {MostAttempts} jobs that resumed from it crashed");
             }
             catch (InvalidDataException error) when (!StoredFormat.IsNewer(error))
             {
-                // What a crash has cut short is nothing to speak of.
-                if (storage.Files(NameOf(step)).ContainsKey(CheckpointIndex.FileName)) passedOver(error.Message);
+                skipped(error.Message);
             }
         }
 
-        // Better than to begin anew.
+        // Still better than starting from step 0.
         return suspect;
     }
 
-    /// <summary>Makes files that are there a checkpoint, and deletes what another one of the same step has left.</summary>
+    /// <summary>Tells whether a step has an intact checkpoint that belongs to the current run.</summary>
+    public bool IsUsable(long step)
+    {
+        try
+        {
+            Read(step);
+            return !IsSuperseded(step);
+        }
+        catch (InvalidDataException)
+        {
+            return false;
+        }
+    }
+
+    /// <summary>Refuses storage that has no checkpoints only because it is one folder level off.</summary>
+    /// <exception cref="InvalidDataException">It is; the message names the right folder.</exception>
+    public void CheckLevel()
+    {
+        if (CompletedSteps().Any()) return;
+        string name = storage.Name.TrimEnd('/');
+        string? parent = storage is FolderStorage && Path.GetFileName(name) == InRunDirectory ? Path.GetDirectoryName(name) : null;
+        if ((IsCheckpoint(storage) ? name : parent is not null && IsCheckpoint(new FolderStorage(parent)) ? parent : null) is { } single)
+        {
+            throw new InvalidDataException(
+                $"{single} is a single checkpoint, not a folder of checkpoints: pass it as --resume-from (CheckpointOptions.ResumeFrom)");
+        }
+
+        string child = $"{name}/{InRunDirectory}";
+        bool isBelow = storage is FolderStorage ? HasCheckpoints(child) : storage.Files(InRunDirectory).ContainsKey(LatestFile);
+        if ((isBelow ? child : parent is not null && HasCheckpoints(parent) ? parent : null) is { } right)
+        {
+            throw new InvalidDataException($"{name} has no checkpoints, but {right} does: use that as the checkpoint directory");
+        }
+
+        static bool HasCheckpoints(string path) => new CheckpointFolder(new FolderStorage(path)).CompletedSteps().Any();
+
+        static bool IsCheckpoint(CheckpointStorage place) => place.Files("") is var files && files.ContainsKey(CheckpointIndex.FileName)
+            && files.Keys.Any(static file => file.StartsWith("part-", StringComparison.Ordinal));
+    }
+
+    /// <summary>Writes one rank's file of a checkpoint.</summary>
+    public void WritePart(long step, string file, Stream content)
+    {
+        // The checkpoint replaces a link of its name, and leaves the link's target alone.
+        storage.Unlink(NameOf(step));
+        storage.Write(NameOf(step), file, content);
+    }
+
+    /// <summary>Completes a checkpoint whose parts are written, and deletes the files of an earlier one of the same step.</summary>
     public void Write(CheckpointIndex index)
     {
         string folder = NameOf(index.Step);
         storage.Write(folder, CheckpointIndex.FileName, new MemoryStream(index.Write()));
         storage.Delete(
             folder, [.. storage.Files(folder).Keys.Where(file => file != CheckpointIndex.FileName && !index.Files.ContainsKey(file))]);
-        storage.Write("", "latest", new MemoryStream(Encoding.UTF8.GetBytes($"{folder}\n")));
+        storage.Write("", LatestFile, new MemoryStream(Encoding.UTF8.GetBytes($"{folder}\n")));
     }
 
-    /// <summary>Deletes what is neither among the latest nor to be kept for good, and what a crash has left before them.</summary>
-    /// <param name="keep">How many of the latest stay, 1 or more; null: all.</param>
-    /// <param name="keepEvery">Those of multiples of these steps stay; null: none of them for that.</param>
-    public void Prune(int? keep, long? keepEvery)
+    /// <summary>Writes a whole checkpoint from this process.</summary>
+    /// <param name="about">The index without files and tensors.</param>
+    /// <param name="ranks">The parts for each rank's file.</param>
+    /// <param name="valueOf">Returns the values of a part, by rank and position in that rank's list.</param>
+    public CheckpointIndex WriteAll(CheckpointIndex about, IReadOnlyList<HeldPart>[] ranks, Func<int, int, Tensor> valueOf)
     {
-        if (keep is not { } count) return;
-        // Each is a request to a bucket, and those that are kept for good may be thousands.
-        long[] whole = [.. CompletedSteps().Take(count + 1)];
-        if (whole.Length <= count) return;
-        foreach (long step in Steps().Where(step => step < whole[count - 1] && (keepEvery is not { } every || step % every != 0)))
+        CheckpointPlan plan = CheckpointPlan.Make(ranks);
+        var files = new List<WrittenFile>();
+        foreach ((int rank, IReadOnlyList<PlannedSlice> slices) in plan.Ranks.Index())
         {
-            Delete(step);
+            using var image = new PartImage(slices);
+            image.Take(part => valueOf(rank, part));
+            WritePart(about.Step, plan.FileOf(rank), image.Open());
+            files.Add(new WrittenFile(image.Length, image.Checksums()));
         }
+
+        CheckpointIndex index = plan.Describe(about, files);
+        Write(index);
+        return index;
     }
 
-    /// <summary>Counts that a job goes on from a checkpoint.</summary>
-    public void Begin(long step) =>
-        storage.Write(NameOf(step), Attempts, new MemoryStream(Encoding.UTF8.GetBytes($"{AttemptsOf(step) + 1}")));
+    /// <summary>Rotates old checkpoints after a run has completed a new one, and reports that one.</summary>
+    public void Finish(CheckpointIndex index, CheckpointOptions options)
+    {
+        TrainingInstruments.RecordCheckpoint();
+        try
+        {
+            if (options.Keep is { } keep) Prune(index.Step, keep, options.KeepEvery);
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+        {
+            options.Warn($"the checkpoint of step {index.Step} is complete, but older ones could not be deleted: {error.Message}");
+        }
 
-    /// <summary>The job that went on from a checkpoint has got further, or has ended as it was to.</summary>
-    public void Succeeded(long step) => storage.Delete(NameOf(step), [Attempts]);
+        options.Completed?.Invoke(index);
+    }
+
+    /// <summary>Records that a job resumes from a checkpoint.</summary>
+    public void Begin(long step) => Mark(step, Attempts, $"{AttemptsOf(step) + 1}");
+
+    /// <summary>Records that the job which resumed from a checkpoint ended without a crash.</summary>
+    public void Succeeded(long step) => Unmark(step, Attempts);
+
+    /// <summary>Makes a checkpoint the latest for <see cref="Latest"/>, without deleting the later ones.</summary>
+    /// <returns>The later steps.</returns>
+    public long[] RollBackTo(long step)
+    {
+        long[] later = [.. CompletedSteps().Where(other => other > step).Order()];
+        foreach (long other in later) Mark(other, Superseded, $"{NameOf(step)}\n");
+        Unmark(step, Superseded);
+        return later;
+    }
+
+    // Steps after the one just written are damaged or left over from before a rollback: they neither count nor are deleted.
+    private void Prune(long written, int keep, long? keepEvery)
+    {
+        long[] steps = [.. Steps().Where(step => step <= written)];
+        // Each check reads an index, possibly from a bucket, and those kept for good may be thousands.
+        if (steps.Length <= keep || steps.Where(IsUsable).Take(keep).ToArray() is not [.., long oldest] kept || kept.Length < keep) return;
+        foreach (long step in steps.Where(step => step < oldest && (keepEvery is not { } every || step % every != 0))) Delete(step);
+    }
+
+    private bool IsSuperseded(long step) => storage.Files(NameOf(step)).ContainsKey(Superseded);
 
     private int AttemptsOf(long step) =>
-        storage.Files(NameOf(step)).TryGetValue(Attempts, out long length)
+        storage.Files(NameOf(step)).TryGetValue(Attempts, out long length) && length > 0
         && int.TryParse(
             Encoding.UTF8.GetString(storage.ReadAll(NameOf(step), Attempts, Math.Min(length, 9))), CultureInfo.InvariantCulture,
             out int count)
             ? count
             : 0;
 
+    private void Mark(long step, string marker, string content)
+    {
+        if (storage.IsLink(NameOf(step))) return;
+        try
+        {
+            storage.Write(NameOf(step), marker, new MemoryStream(Encoding.UTF8.GetBytes(content)));
+        }
+        catch (UnauthorizedAccessException)
+        {
+            // A write-protected checkpoint can still be resumed from.
+        }
+    }
+
+    private void Unmark(long step, string marker)
+    {
+        if (!storage.IsLink(NameOf(step)) && storage.Files(NameOf(step)).ContainsKey(marker)) storage.Delete(NameOf(step), [marker]);
+    }
+
     private void Delete(long step)
     {
-        // Without its index it is none, whatever of the rest a crash leaves.
+        storage.Unlink(NameOf(step));
+        // The index goes first, so that a crash cannot leave something that looks complete.
         storage.Delete(NameOf(step), [CheckpointIndex.FileName]);
         storage.Delete(NameOf(step), [.. storage.Files(NameOf(step)).Keys]);
     }
-
-    [GeneratedRegex(@"^step-(\d{8,18})$")]
-    private static partial Regex FolderName();
 }

@@ -7,8 +7,8 @@ using static TorchSharp.torch;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// The file that makes a folder a checkpoint: <c>index.json</c>, which is written last. It says what was trained, where that was, and which
-/// part of which tensor is where. Immutable.
+/// The content of <c>index.json</c>, which is written last and so completes a checkpoint: the run's position and the location of every
+/// tensor slice. Immutable.
 /// </summary>
 public sealed partial record CheckpointIndex
 {
@@ -20,6 +20,9 @@ public sealed partial record CheckpointIndex
 
     /// <summary>The only value of <see cref="Version"/> that is read.</summary>
     internal const int PresentVersion = 1;
+
+    /// <summary>The largest file that is written or read: some two million slices.</summary>
+    internal const int MaxBytes = 512 << 20;
 
     private static ReadOnlySpan<byte> Checksum => ",\"crc32c\":"u8;
 
@@ -34,22 +37,22 @@ public sealed partial record CheckpointIndex
     /// <summary>The version of the format.</summary>
     public required int Version { get; init; }
 
-    /// <summary>The number of steps after which it was written.</summary>
+    /// <summary>The number of optimizer steps done.</summary>
     public required long Step { get; init; }
 
-    /// <summary>The place in its data that the training had come to.</summary>
+    /// <summary>The position in the training data.</summary>
     public required TrainingPosition Position { get; init; }
 
-    /// <summary>The ranks that trained.</summary>
+    /// <summary>The ranks that wrote the checkpoint.</summary>
     public required CheckpointWorld World { get; init; }
 
-    /// <summary>The data set that was trained on, where the program has said so.</summary>
+    /// <summary>The dataset's name, from <see cref="CheckpointNote"/>.</summary>
     public string? Workload { get; init; }
 
-    /// <summary>The model's name, where the program has said so.</summary>
+    /// <summary>The model's name, from <see cref="CheckpointNote"/>.</summary>
     public string? Model { get; init; }
 
-    /// <summary>The command line that began the training, where the program has said so.</summary>
+    /// <summary>The run's command line, from <see cref="CheckpointNote"/>.</summary>
     public string? Command { get; init; }
 
     /// <summary>The version of Skein that wrote it.</summary>
@@ -66,11 +69,18 @@ public sealed partial record CheckpointIndex
     /// <summary>The tensors that were saved.</summary>
     public required IReadOnlyList<SavedTensor> Tensors { get; init; }
 
+    /// <summary>The inputs of the order of samples; null for streams, custom loops and checkpoints that do not record them.</summary>
+    [JsonInclude]
+    [JsonPropertyName("sample_order")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    internal SampleOrder? Order { get; init; }
+
     /// <summary>The bytes of the file. Its last member is the checksum of all that is before.</summary>
     internal byte[] Write()
     {
         ReadOnlySpan<byte> members = JsonSerializer.SerializeToUtf8Bytes(this, Json).AsSpan()[..^1];
-        return [.. members, .. Checksum, .. Encoding.UTF8.GetBytes($"{Crc32C.Of(members)}}}")];
+        byte[] file = [.. members, .. Checksum, .. Encoding.UTF8.GetBytes($"{Crc32C.Of(members)}}}")];
+        return file.Length <= MaxBytes ? file : throw new IOException($"its index has {file.Length} bytes, and the limit is {MaxBytes}");
     }
 
     /// <summary>Reads and checks what <see cref="Write"/> gave, or whatever else is there.</summary>
@@ -83,16 +93,16 @@ public sealed partial record CheckpointIndex
         try
         {
             CheckpointIndex index = JsonSerializer.Deserialize<CheckpointIndex>(json, Json)
-                ?? throw new InvalidDataException("it holds nothing");
+                ?? throw new InvalidDataException("it is null");
             index.Check();
             int members = json.LastIndexOf(Checksum);
             return members >= 0 && Encoding.UTF8.GetString(json[(members + Checksum.Length)..]) == $"{Crc32C.Of(json[..members])}}}"
                 ? index
-                : throw new InvalidDataException("it is not what was written (another checksum)");
+                : throw new InvalidDataException("its checksum does not match");
         }
         catch (Exception error) when (error is JsonException or InvalidDataException or OverflowException)
         {
-            throw new InvalidDataException($"{name} is no index of a checkpoint, or damaged: {error.Message}", error);
+            throw new InvalidDataException($"{name} is damaged or not a checkpoint index: {error.Message}", error);
         }
     }
 
@@ -105,16 +115,21 @@ public sealed partial record CheckpointIndex
                 $"its version is {Version}, and {PresentVersion} is read: use the version of Skein that wrote it");
         }
 
-        if (World is null || Files is null || Tensors is null || Tensors.Contains(null!))
+        if (World is not { Size: > 0, Strategy: not null } || Files is null || Tensors is null || Tensors.Contains(null!) || Random is null)
         {
-            throw new InvalidDataException("it does not say who trained, or what there is");
+            throw new InvalidDataException("it lacks a valid 'world', 'files', 'random' or 'tensors' field");
+        }
+
+        if (Step < 0 || Position.ToNumbers().Any(static number => number < 0))
+        {
+            throw new InvalidDataException("its 'step' or 'position' is negative");
         }
 
         foreach ((string file, long length) in Files)
         {
             if (file.Length == 0 || file != Path.GetFileName(file) || file is "." or ".." || file.Contains('\\', StringComparison.Ordinal))
             {
-                throw new InvalidDataException($"'{file}' is no name of a file beside it");
+                throw new InvalidDataException($"'{file}' is not the name of a file in the same folder");
             }
 
             if (length < 0) throw new InvalidDataException($"{file} has {length} bytes");
@@ -123,29 +138,32 @@ public sealed partial record CheckpointIndex
         foreach (SavedTensor tensor in Tensors) tensor.Check(Files);
         if (Tensors.Select(static tensor => tensor.Name).Distinct().Count() != Tensors.Count)
         {
-            throw new InvalidDataException("two tensors have one name");
+            throw new InvalidDataException("two tensors have the same name");
         }
     }
 }
 
 /// <summary>The ranks that trained when a checkpoint was written.</summary>
 /// <param name="Size">The number of ranks.</param>
-/// <param name="Strategy">How they shared the work.</param>
-/// <param name="Mesh">Their arrangement, as in <c>dp=2,pp=2</c>; null where there is none.</param>
+/// <param name="Strategy">The strategy's name.</param>
+/// <param name="Mesh">The device mesh, as in <c>dp=2,pp=2</c>; null without one.</param>
 public sealed record CheckpointWorld(int Size, string Strategy, string? Mesh = null);
 
 /// <summary>A tensor of a checkpoint.</summary>
 /// <param name="Name">As <see cref="StateTensor.Name"/>.</param>
 /// <param name="Dtype">The element type as safetensors names it: <c>F32</c>, <c>I64</c>, ….</param>
-/// <param name="Shape">That of the whole tensor.</param>
+/// <param name="Shape">The shape of the whole tensor.</param>
 /// <param name="Rule">
-/// What another number of ranks takes: <c>sharded</c>, <c>replicated</c>, <c>averaged</c>, <c>per-rank</c> or <c>dropped</c>.
+/// The resharding rule: <c>sharded</c>, <c>replicated</c>, <c>averaged</c>, <c>per-rank</c> or <c>dropped</c>.
 /// </param>
-/// <param name="Slices">Its parts; of the last three rules those of each copy.</param>
-/// <param name="Copies">How many ranks had values of their own; 1 where they held one tensor together.</param>
+/// <param name="Slices">Its slices; for the last three rules, those of every copy.</param>
+/// <param name="Copies">The number of per-rank copies; 1 for a sharded or replicated tensor.</param>
 public sealed record SavedTensor(
     string Name, string Dtype, IReadOnlyList<long> Shape, string Rule, IReadOnlyList<SavedSlice> Slices, int Copies = 1)
 {
+    // One for each rank.
+    private const int MaxCopies = 1 << 20;
+
     private static readonly Dictionary<string, StateRule> Rules = new()
     {
         ["sharded"] = StateRule.Placed,
@@ -160,7 +178,7 @@ public sealed record SavedTensor(
     public ScalarType Type =>
         SafeTensorsHeader.TypeOf(Dtype) ?? throw new InvalidDataException($"{Name} has elements of the unknown type {Dtype}");
 
-    /// <summary>The length of the whole in bytes.</summary>
+    /// <summary>The size of the whole tensor in bytes.</summary>
     [JsonIgnore]
     public long Bytes => SafeTensorsHeader.Bytes(Shape, Type)!.Value;
 
@@ -187,11 +205,12 @@ public sealed record SavedTensor(
     internal void Check(IReadOnlyDictionary<string, long> files)
     {
         if (string.IsNullOrEmpty(Name) || Shape is null || Slices is null || Rule is null || !Rules.ContainsKey(Rule)
-            || Slices.Contains(null!))
+            || Slices.Count == 0 || Slices.Contains(null!) || Copies is < 1 or > MaxCopies)
         {
-            throw new InvalidDataException($"the tensor '{Name}' lacks something, or has the unknown rule '{Rule}'");
+            throw new InvalidDataException($"the tensor '{Name}' lacks a valid 'name', 'shape', 'rule', 'slices' or 'copies' field");
         }
 
+        if (Shape.Count > TensorStream.MaxDimensions) throw new InvalidDataException($"{Name} has {Shape.Count} dimensions");
         if (Shape.Any(static length => length < 0) || SafeTensorsHeader.Bytes(Shape, Type) is null)
         {
             throw new InvalidDataException($"{Name} has the shape [{string.Join(", ", Shape)}]");
@@ -204,24 +223,25 @@ public sealed record SavedTensor(
                 && slice.Copy >= 0 && slice.Copy < Copies && files.ContainsKey(slice.File)
                 && slice.Offset.Zip(slice.Shape, Shape).All(static range =>
                     range.First >= 0 && range.Second >= 0 && range.Second <= range.Third - range.First)
+                && SafeTensorsHeader.Bytes(slice.Shape, Type) <= files[slice.File]
                 && (slice.Crc32cOfBlocks is not { } sums || sums.Count == BlockSums.Count(SafeTensorsHeader.Bytes(slice.Shape, Type) ?? 0));
 
             if (!fits)
             {
                 throw new InvalidDataException(
-                    $"a slice of {Name} does not lie within [{string.Join(", ", Shape)}], or in none of the files");
+                    $"a slice of {Name} does not lie within [{string.Join(", ", Shape)}], or not within one of the files");
             }
         }
     }
 }
 
-/// <summary>A part of a tensor in a file.</summary>
+/// <summary>A rectangular part of a tensor, stored in one file.</summary>
 /// <param name="File">The file beside the index, in the format safetensors.</param>
 /// <param name="Key">The part's name in it.</param>
 /// <param name="Offset">Where it begins in each dimension of the whole.</param>
 /// <param name="Shape">How long it is in each dimension.</param>
 /// <param name="Crc32c">The checksum of its bytes (Castagnoli's polynomial, RFC 3720).</param>
-/// <param name="Copy">Whose it is, where ranks had values of their own.</param>
+/// <param name="Copy">The per-rank copy that it belongs to.</param>
 public sealed record SavedSlice(string File, string Key, IReadOnlyList<long> Offset, IReadOnlyList<long> Shape, uint Crc32c, int Copy = 0)
 {
     /// <summary>The checksums by which a part of it is verified (<see cref="BlockSums"/>); null where it is one block.</summary>

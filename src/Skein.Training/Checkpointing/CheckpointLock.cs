@@ -25,7 +25,7 @@ internal sealed class CheckpointLock(CheckpointStorage storage) : IDisposable
     {
         if (Task.WaitAny([asking!], time) < 0) return false;
         if (asking!.Block() is not null) return true;
-        throw new IOException($"another job writes its checkpoints to {storage.Name}: give another folder, or wait for its end");
+        throw new IOException($"another job writes its checkpoints to {storage.Name}: choose another folder, or wait until that job ends");
     }
 
     /// <summary>Lets go of it: now, or as soon as the answer has come.</summary>

@@ -1,60 +1,96 @@
 namespace Skein.Training.Checkpointing;
 
-/// <summary>
-/// The settings by which a <see cref="Trainer{TBatch}"/> saves all that it has learned: when, and where. Immutable; the same on every rank.
-/// </summary>
-/// <param name="Storage">
-/// Where all ranks see the same, such as a <see cref="FolderStorage"/>. One training at a time may write there.
-/// </param>
+/// <summary>Configures when and where a <see cref="Trainer{TBatch}"/> saves and resumes. Immutable; the same on every rank.</summary>
+/// <param name="Storage">Storage that all ranks share, such as a <see cref="FolderStorage"/>. One job at a time may write to it.</param>
 public sealed record CheckpointOptions(CheckpointStorage Storage)
 {
-    /// <summary>Checkpoints in a folder that all ranks see.</summary>
-    /// <param name="directory">Made where there is none.</param>
+    /// <summary>Stores checkpoints in a directory that all ranks share.</summary>
+    /// <param name="directory">Created if missing.</param>
     public CheckpointOptions(string directory) : this(new FolderStorage(directory)) { }
 
     /// <summary>
-    /// The number of steps between two checkpoints, 1 or more; the last step of a fit has one too. Null: there is one where it is asked for
-    /// (<see cref="Trainer{TBatch}.RequestCheckpoint"/>) only.
+    /// The number of steps between checkpoints, 1 or more; the last step of a fit is saved too. Null (the default) saves only on
+    /// <see cref="Trainer{TBatch}.RequestCheckpoint"/>.
     /// </summary>
     public long? EverySteps { get; init; }
 
-    /// <summary>The number of the latest that are kept, 1 or more. Null: all.</summary>
+    /// <summary>
+    /// The number of most recent intact checkpoints to keep, 1 or more. Damaged ones do not count, and the one just written is never
+    /// deleted. Null (the default) keeps all.
+    /// </summary>
     public int? Keep { get; init; }
 
-    /// <summary>Those after a multiple of so many steps are kept for good. Null: <see cref="Keep"/> alone decides.</summary>
+    /// <summary>Checkpoints at multiples of this step are kept in addition to <see cref="Keep"/>. Default null: none.</summary>
     public long? KeepEvery { get; init; }
 
     /// <summary>
-    /// True if training waits until a checkpoint is on the disk. By default it waits until this machine's memory has a copy, and for one
-    /// that is still being written when the next is due.
+    /// Whether training waits until each checkpoint is on disk. By default it waits only for a copy in host memory, and for the previous
+    /// checkpoint if that is still being written.
     /// </summary>
     public bool IsSynchronous { get; init; }
 
     /// <summary>
-    /// True if the first fit goes on from the latest checkpoint, if there is one: with any number of ranks, and as if it had never stopped.
-    /// So the program's epochs and steps count from the beginning. One from which two jobs have gone on that crashed is passed over for the
-    /// one before. Without it a trainer refuses a place that has checkpoints already.
+    /// Whether the first fit resumes from the latest intact checkpoint in <see cref="Storage"/>, if there is one, with any number of ranks.
+    /// Epochs and steps still count from the start of the run. A checkpoint is skipped once two jobs have crashed after resuming from it.
+    /// Without this, a trainer refuses storage that has checkpoints of another run.
     /// </summary>
     public bool Resume { get; init; }
 
-    /// <summary>The note that the index is to have of who trains what; its tensors, files and position are not looked at.</summary>
+    /// <summary>
+    /// One checkpoint to resume from; it is an error if it is missing or damaged. New checkpoints still go to <see cref="Storage"/>. If
+    /// the checkpoint is in that storage, later ones there are kept but marked as superseded. With <see cref="Resume"/>, it is used only
+    /// while <see cref="Storage"/> has no checkpoint, so that a preempted job can be restarted unchanged. Default null: none.
+    /// </summary>
+    public CheckpointSource? ResumeFrom { get; init; }
+
+    /// <summary>Descriptive metadata for each checkpoint's index.</summary>
     public CheckpointNote Note { get; init; } = new();
 
     /// <summary>
-    /// Told of what the program's user should know, in a sentence: that a checkpoint could not be written, was passed over, or is taken
-    /// in part by other ranks than wrote it. The training goes on. On the first rank only, from any thread.
+    /// Receives warnings: a checkpoint could not be written, was skipped or only partly restored, or the seed or data changed since it was
+    /// written. Training continues. Called on one rank, from any thread. Null (the default) writes them to standard error.
     /// </summary>
     public Action<string>? Warned { get; init; }
 
-    /// <summary>Told of each checkpoint once all of it is there. On the first rank only, from any thread; it is not to throw.</summary>
+    /// <summary>
+    /// Receives the checkpoint that was resumed, or the fact that none was found. Called on the first rank. Null (the default) writes one
+    /// line to standard error.
+    /// </summary>
+    public Action<ResumeResult>? Resumed { get; init; }
+
+    /// <summary>Called for each completed checkpoint, on one rank and from any thread. It must not throw.</summary>
     public Action<CheckpointIndex>? Completed { get; init; }
+
+    /// <summary>Whether the first fit looks for a checkpoint.</summary>
+    internal bool Resumes => Resume || ResumeFrom is not null;
+
+    /// <summary>Checks the resume settings against the storage without changing anything, for use before a job is launched.</summary>
+    /// <exception cref="InvalidDataException">
+    /// <see cref="Storage"/> is one folder level above or below existing checkpoints, or <see cref="ResumeFrom"/> cannot be opened.
+    /// </exception>
+    public void CheckResume()
+    {
+        var folder = new CheckpointFolder(Storage);
+        if (Resume) folder.CheckLevel();
+        if (!Resume || !folder.CompletedSteps().Any()) ResumeFrom?.Open();
+    }
+
+    internal void Warn(string message) => (Warned ?? WriteError)(message);
+
+    internal void Report(ResumeResult result)
+    {
+        if (Resumed is null) WriteError(result.ToString());
+        else Resumed(result);
+    }
+
+    private static void WriteError(string message) => Console.Error.WriteLine($"checkpoint: {message}");
 }
 
-/// <summary>The note of a checkpoint on who trains what. All of it may be null.</summary>
-/// <param name="Workload">The data set.</param>
-/// <param name="Model">The model.</param>
+/// <summary>Descriptive metadata of a checkpoint. Every field may be null.</summary>
+/// <param name="Workload">The dataset's name.</param>
+/// <param name="Model">The model's name.</param>
 /// <param name="Command">The command line.</param>
-/// <param name="Strategy">The strategy's name; null for that of its class.</param>
-/// <param name="Mesh">The arrangement of the ranks.</param>
+/// <param name="Strategy">The strategy's name; null for its class name.</param>
+/// <param name="Mesh">The device mesh, as in <c>dp=2,pp=2</c>.</param>
 public sealed record CheckpointNote(
     string? Workload = null, string? Model = null, string? Command = null, string? Strategy = null, string? Mesh = null);

@@ -9,13 +9,14 @@ namespace Skein.Training.Checkpointing;
 /// <summary>Reads of a checkpoint's files the blocks that are asked for, and verifies them. Thread-safe.</summary>
 /// <param name="storage">Where the checkpoint is.</param>
 /// <param name="index">Its index.</param>
-internal sealed unsafe class CheckpointReader(CheckpointStorage storage, CheckpointIndex index)
+/// <param name="folder">Its folder; null for the usual name.</param>
+internal sealed unsafe class CheckpointReader(CheckpointStorage storage, CheckpointIndex index, string? folder = null)
 {
     // A bucket is asked again for all of a request that fails.
     private const long LongestRequest = 16 << 20;
     private const int LongestPiece = 512 << 10;
 
-    private readonly string folder = CheckpointFolder.NameOf(index.Step);
+    private readonly string folder = folder ?? CheckpointFolder.NameOf(index.Step);
     private readonly Dictionary<string, Dictionary<string, (long Begin, long Bytes)>> headers = [];
 
     /// <summary>Returns what was saved, whose values are read when a rank takes its part of them.</summary>
@@ -37,7 +38,7 @@ internal sealed unsafe class CheckpointReader(CheckpointStorage storage, Checkpo
         (byte[] header, IReadOnlyList<SafeTensor> tensors) = ReadHeader(file);
         if (!SafeTensorsHeader.Write(tensors).AsSpan().SequenceEqual(header))
         {
-            throw new InvalidDataException($"{storage.Name}/{folder}/{file} is damaged: its header is not what was written");
+            throw new InvalidDataException($"{storage.Name}/{folder}/{file} is damaged: its header has changed");
         }
     }
 
@@ -54,7 +55,7 @@ internal sealed unsafe class CheckpointReader(CheckpointStorage storage, Checkpo
         long bytes = SafeTensorsHeader.Bytes(slice.Shape, tensor.Type)!.Value;
         return header.TryGetValue(slice.Key, out (long Begin, long Bytes) place) && place.Bytes == bytes
             ? place.Begin
-            : throw new InvalidDataException($"{NameOf(tensor, slice)} is not there as the index says: the checkpoint is damaged");
+            : throw new InvalidDataException($"{NameOf(tensor, slice)} is missing or has the wrong size: the checkpoint is damaged");
     }
 
     private Dictionary<string, (long Begin, long Bytes)> FindAll(string file)
@@ -70,18 +71,13 @@ internal sealed unsafe class CheckpointReader(CheckpointStorage storage, Checkpo
         {
             long rest = index.Files[file] - sizeof(ulong);
             ulong length = rest < 0 ? 0 : BinaryPrimitives.ReadUInt64LittleEndian(storage.ReadAll(folder, file, sizeof(ulong)));
-            if (rest < 0 || length > SafeTensorsHeader.Longest || (long)length > rest)
-            {
-                throw new InvalidDataException($"a header of {length} bytes");
-            }
-
-            var header = new byte[length];
+            byte[] header = SafeTensorsHeader.Allocate(length, rest);
             storage.Read(folder, file, sizeof(ulong), header);
             return (header, SafeTensorsHeader.Read(header, rest - (long)length));
         }
         catch (Exception error) when (error is InvalidDataException or JsonException or InvalidOperationException)
         {
-            throw new InvalidDataException($"{storage.Name}/{folder}/{file} is no safetensors file, or damaged: {error.Message}", error);
+            throw new InvalidDataException($"{storage.Name}/{folder}/{file} is damaged or not a safetensors file: {error.Message}", error);
         }
     }
 
@@ -149,7 +145,7 @@ internal sealed unsafe class CheckpointReader(CheckpointStorage storage, Checkpo
                 if (reader.Read(slice.File, begin, stretch, rest[..count], to, first == 0 ? 0 : sums[first - 1]) != sums[last])
                 {
                     throw new InvalidDataException(
-                        $"{reader.NameOf(tensor, slice)} is damaged: its values are not what was written (another checksum)");
+                        $"{reader.NameOf(tensor, slice)} is damaged: its checksum does not match");
                 }
 
                 rest = rest[count..];

@@ -1,15 +1,14 @@
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// The place where checkpoints are kept: files by name, in folders one deep. What is there survives the machine, and all ranks see the
-/// same. Thread-safe.
+/// Durable storage for checkpoints that all ranks share: named files in one level of folders. Implementations must be thread-safe.
 /// </summary>
 public abstract class CheckpointStorage
 {
-    /// <summary>The name of the whole place for messages, such as its path.</summary>
+    /// <summary>The storage's path or URL, for messages.</summary>
     public abstract string Name { get; }
 
-    /// <summary>The number of files, or parts of them, that are best read at the same time: many where each request costs time.</summary>
+    /// <summary>The number of concurrent reads to use; high for storage with high latency.</summary>
     public virtual int ReadsAtOnce => 4;
 
     /// <summary>The names of the folders.</summary>
@@ -18,31 +17,29 @@ public abstract class CheckpointStorage
     /// <summary>The files of a folder with their lengths in bytes; none where there is no such folder.</summary>
     public abstract IReadOnlyDictionary<string, long> Files(string folder);
 
-    /// <summary>
-    /// Writes a file. It is there with all of its content, and will be after a crash, once this returns; until then it is as before.
-    /// </summary>
-    /// <param name="folder">Made where there is none; empty for the place itself.</param>
+    /// <summary>Writes a file atomically and durably: until this returns, readers and crashes see the previous content.</summary>
+    /// <param name="folder">Created if missing; empty for the top level.</param>
     /// <param name="file">The file's name.</param>
     /// <param name="content">Read from its beginning to its end.</param>
     /// <exception cref="IOException">It cannot be written; says why.</exception>
     public abstract void Write(string folder, string file, Stream content);
 
-    /// <summary>Opens a part of a file, which is read from its beginning to its end.</summary>
+    /// <summary>Opens a byte range of a file for sequential reading.</summary>
     /// <param name="folder">The file's folder.</param>
     /// <param name="file">Its name.</param>
     /// <param name="offset">Where the part begins.</param>
-    /// <param name="length">How many bytes are needed of what comes, which may be more; less where the file is shorter.</param>
+    /// <param name="length">The bytes needed. The stream may have more, or fewer if the file ends.</param>
     /// <exception cref="IOException">It cannot be read.</exception>
     public abstract Stream OpenRead(string folder, string file, long offset, long length);
 
-    /// <summary>Deletes files, where they are there, and the folder if nothing is left in it.</summary>
+    /// <summary>Deletes the files that exist, and the folder if it is then empty.</summary>
     public abstract void Delete(string folder, IReadOnlyCollection<string> files);
 
-    /// <summary>Keeps other jobs from writing here until it is disposed, or this process ends in whatever way.</summary>
-    /// <returns>Null where another job has it.</returns>
+    /// <summary>Takes the storage's write lock, which is released on disposal or when the process dies.</summary>
+    /// <returns>Null if another job holds the lock.</returns>
     public abstract IDisposable? TryLock();
 
-    /// <summary>Reads some bytes of a file.</summary>
+    /// <summary>Reads a byte range of a file.</summary>
     /// <param name="folder">Its folder.</param>
     /// <param name="file">Its name.</param>
     /// <param name="offset">Where they begin.</param>
@@ -53,6 +50,12 @@ public abstract class CheckpointStorage
         using Stream part = OpenRead(folder, file, offset, to.Length);
         Fill(to, part, folder, file);
     }
+
+    /// <summary>Tells whether a folder is a link to one elsewhere, whose content must not be changed.</summary>
+    internal virtual bool IsLink(string folder) => false;
+
+    /// <summary>Removes a folder that is a link, but not its target. Does nothing to a real folder.</summary>
+    internal virtual void Unlink(string folder) { }
 
     /// <summary>All of a file.</summary>
     internal byte[] ReadAll(string folder, string file, long length)
@@ -67,6 +70,6 @@ public abstract class CheckpointStorage
     internal void Fill(Span<byte> to, Stream part, string folder, string file)
     {
         if (part.ReadAtLeast(to, to.Length, throwOnEndOfStream: false) == to.Length) return;
-        throw new EndOfStreamException($"{Name}/{folder}/{file} is shorter than it was");
+        throw new EndOfStreamException($"{Name}/{folder}/{file} ends earlier than its index says");
     }
 }

@@ -75,14 +75,13 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
 
     private async Task WriteAsync(CheckpointPlan plan, PartImage image, CheckpointIndex index, Action<CheckpointIndex> written)
     {
-        string name = CheckpointFolder.NameOf(index.Step);
         byte[] own;
         try
         {
             // While the disk writes.
             Task<uint[]> checksums = Task.Run(image.Checksums);
             long began = Stopwatch.GetTimestamp();
-            folder.Storage.Write(name, plan.FileOf(plan.Rank), image.Open());
+            folder.WritePart(index.Step, plan.FileOf(plan.Rank), image.Open());
             TraceLog.OfThisProcess.Add(TraceKind.Checkpoint, "write checkpoint", began);
             own = [1, .. BitConverter.GetBytes(image.Length), .. MemoryMarshal.AsBytes<uint>(await checksums.ConfigureAwait(false))];
         }

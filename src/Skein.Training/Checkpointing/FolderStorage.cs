@@ -1,9 +1,12 @@
+using Microsoft.Win32.SafeHandles;
 using Skein.Collectives.Files;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>Checkpoints in a folder of a file system, which all ranks see.</summary>
-/// <param name="path">Made where there is none, once something is written.</param>
+/// <summary>
+/// Stores checkpoints in a directory that all ranks share. Symbolic links are read through; their targets are never changed.
+/// </summary>
+/// <param name="path">Created on the first write.</param>
 /// <exception cref="ArgumentException">The path is a URL. For <c>s3://</c>, use <c>S3Storage</c> from Skein.Training.S3.</exception>
 public sealed class FolderStorage(string path) : CheckpointStorage
 {
@@ -16,7 +19,7 @@ public sealed class FolderStorage(string path) : CheckpointStorage
     public override string Name => root;
 
     /// <inheritdoc/>
-    /// <remarks>The system reads ahead of each, and with more they are in each other's way.</remarks>
+    /// <remarks>The kernel reads ahead for each stream, and more streams compete for the disk.</remarks>
     public override int ReadsAtOnce => 2;
 
     /// <inheritdoc/>
@@ -32,7 +35,8 @@ public sealed class FolderStorage(string path) : CheckpointStorage
         {
             try
             {
-                lengths.Add(file.Name, file.Length);
+                // A link's own length is that of its target's path. A broken one is listed as empty, so that rotation removes it.
+                lengths.Add(file.Name, file.LinkTarget is null ? file.Length : TargetLength(file));
             }
             catch (FileNotFoundException)
             {
@@ -85,7 +89,35 @@ public sealed class FolderStorage(string path) : CheckpointStorage
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
-            throw new IOException($"checkpoints cannot be written to {root} ({error.Message}): make it writable, or give another", error);
+            throw new IOException($"checkpoints cannot be written to {root} ({error.Message}): make it writable, or choose another", error);
+        }
+    }
+
+    internal override bool IsLink(string folder) => new DirectoryInfo(Path.Combine(root, folder)).LinkTarget is not null;
+
+    internal override void Unlink(string folder)
+    {
+        try
+        {
+            if (IsLink(folder)) File.Delete(Path.Combine(root, folder));
+        }
+        catch (UnauthorizedAccessException) when (!IsLink(folder))
+        {
+            // Another rank has already replaced the link by a real folder.
+        }
+    }
+
+    // Opened rather than resolved by name: a relative target is relative to the real folder, which may itself be behind a link.
+    private static long TargetLength(FileInfo link)
+    {
+        try
+        {
+            using SafeFileHandle target = File.OpenHandle(link.FullName, share: FileShare.ReadWrite | FileShare.Delete);
+            return RandomAccess.GetLength(target);
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException or NotSupportedException)
+        {
+            return 0;
         }
     }
 }

@@ -41,6 +41,7 @@ internal static class LearnedState
     public static IReadOnlySet<string> Take(
         TrainingState saved, IReadOnlyList<StateTensor> parts, Strategy strategy, nn.Module model, Action? fits = null)
     {
+        saved = saved.WithTiedNames(model);
         string[] differences =
         [
             .. parts.Where(static part => part.Kind == "model").Select(saved.DifferenceFrom).OfType<string>(),
@@ -50,7 +51,7 @@ internal static class LearnedState
         {
             string more = differences.Length > MostDifferences ? $", and {differences.Length - MostDifferences} more" : "";
             throw new InvalidDataException(
-                $"what is to go on does not fit this model: {string.Join("; ", differences.Take(MostDifferences))}{more}");
+                $"the saved state does not match this model: {string.Join("; ", differences.Take(MostDifferences))}{more}");
         }
 
         fits?.Invoke();

@@ -4,12 +4,12 @@ using static TorchSharp.torch;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// A tensor that holds this rank's values of one or more of the model's parameters: one of them, its copy in single precision, or a shard
-/// with pieces of several. An optimizer's state for it is placed as they are.
+/// A tensor with this rank's values of one or more model parameters: the parameter itself, its FP32 master weights, or a flat shard.
+/// Optimizer state for it has the same layout.
 /// </summary>
-/// <param name="Parameter">What an optimizer updates, where the parameters are trained.</param>
-/// <param name="IsTrained">Whether they are.</param>
-/// <param name="Pieces">What lies where in it; what lies between, is padding.</param>
+/// <param name="Parameter">The tensor that the optimizer updates.</param>
+/// <param name="IsTrained">Whether the parameters are trained.</param>
+/// <param name="Pieces">The location of each parameter in it; gaps are padding.</param>
 public sealed record ParameterHolder(Parameter Parameter, bool IsTrained, IReadOnlyList<ParameterPiece> Pieces)
 {
     /// <summary>The holder of one parameter, and nothing else.</summary>

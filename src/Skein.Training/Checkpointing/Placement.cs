@@ -1,29 +1,26 @@
 namespace Skein.Training.Checkpointing;
 
-/// <summary>The rules for a tensor of a training's state when it goes on with another number of ranks.</summary>
+/// <summary>How a state tensor is resharded when a run resumes with another world size.</summary>
 public enum StateRule
 {
-    /// <summary>Each rank takes its slice of the whole, which the ranks hold together: in parts, or every rank all of it.</summary>
+    /// <summary>The ranks hold one tensor together, sharded or replicated; each new rank takes its slice.</summary>
     Placed,
 
-    /// <summary>
-    /// Ranks have values of their own, whose mean is what counts, as of what error feedback has kept: with another number of ranks, each
-    /// takes the mean.
-    /// </summary>
+    /// <summary>Each rank has its own copy, such as an error-feedback residual; new ranks take the mean.</summary>
     Averaged,
 
-    /// <summary>Ranks have values of their own, and rank 0's count where there was no such rank, as with running statistics.</summary>
+    /// <summary>Each rank has its own copy, such as running statistics; additional ranks take rank 0's.</summary>
     PerRank,
 
-    /// <summary>Ranks have values of their own, which mean nothing among another number of ranks: they begin anew.</summary>
+    /// <summary>Each rank has its own copy, which is reset when the world size changes.</summary>
     Dropped,
 }
 
-/// <summary>The part of a tensor that a rank holds, and the rule for what another number of ranks would take of it.</summary>
+/// <summary>The part of a tensor that a rank holds, and its resharding rule.</summary>
 /// <param name="Slice">The elements.</param>
-/// <param name="Rule">What another number of ranks takes.</param>
-/// <param name="Index">Which of the copies it belongs to, where ranks have values of their own; from 0.</param>
-/// <param name="Count">How many copies there are; 1 where the ranks hold one together.</param>
+/// <param name="Rule">The resharding rule.</param>
+/// <param name="Index">The per-rank copy that it belongs to, from 0.</param>
+/// <param name="Count">The number of per-rank copies; 1 for a sharded or replicated tensor.</param>
 public sealed record Placement(TensorSlice Slice, StateRule Rule = StateRule.Placed, int Index = 0, int Count = 1)
 {
     /// <summary>All of a tensor, the same on all ranks.</summary>

@@ -50,7 +50,7 @@ internal static class Reshard
             if (!part.Placement.Slice.Shape.SequenceEqual(slice.Shape))
             {
                 throw new InvalidDataException(
-                    $"'{name}' was saved as [{string.Join(", ", part.Placement.Slice.Shape)}], but here is " +
+                    $"'{name}' was saved as [{string.Join(", ", part.Placement.Slice.Shape)}], but this model's is " +
                     $"[{string.Join(", ", slice.Shape)}]: build the same model, with the same settings");
             }
         }
@@ -90,20 +90,25 @@ internal static class Reshard
 
     private static unsafe Tensor Assemble(string name, TensorSlice slice, IReadOnlyList<SavedPart> parts, Tensor? into)
     {
-        Tensor values = into ?? empty(slice.Count, parts[0].Type);
         List<SliceRun> missing = [.. slice.Runs()];
-        foreach (SavedPart part in parts)
+        var copies = new List<(SavedPart Part, List<CommonRun> Runs)>();
+        foreach (SavedPart part in parts.TakeWhile(_ => missing.Count > 0))
         {
-            if (missing.Count == 0) return values;
             var common = new List<CommonRun>();
             missing = Match(missing, part.Placement.Slice.Runs(), common);
-            if (common.Count > 0) part.Copy(common, (byte*)BorrowedTensor.Address(values));
+            if (common.Count > 0) copies.Add((part, common));
         }
 
-        return missing.Count == 0
-            ? values
-            : throw new InvalidDataException(
+        // Before the allocation, whose size is backed by files only once the parts are known to cover it.
+        if (missing.Count > 0)
+        {
+            throw new InvalidDataException(
                 $"{missing.Sum(static run => run.Count)} elements of '{name}' were saved by no rank: restore from all ranks' states");
+        }
+
+        Tensor values = into ?? empty(slice.Count, parts[0].Type);
+        foreach ((SavedPart part, List<CommonRun> runs) in copies) part.Copy(runs, (byte*)BorrowedTensor.Address(values));
+        return values;
     }
 
     /// <summary>Finds what two lists of runs, each in rising order, have in common.</summary>

@@ -1,138 +1,98 @@
-using System.Buffers.Binary;
-using System.Text.Json;
-using Skein.Collectives.Files;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// Tensors in a file that other frameworks read as well: the format <c>safetensors</c>, here with values in float32, or, of those that have
-/// no fractions, in their own type. Eight bytes with the length of a header, the header in JSON, then the values, all little-endian. One
-/// tensor at a time is in memory.
+/// Reads and writes the <c>safetensors</c> format, as one file or as shards listed in <c>model.safetensors.index.json</c>. Tensors keep
+/// their dtype and may be of any size; one at a time is in memory. A header or shard index may have at most 100 MB.
 /// </summary>
 public static class SafeTensors
 {
     /// <summary>
-    /// Writes the file; after a crash it is whole or as before. The tensors are enumerated once, and each is done with before the next is
-    /// asked for; other floating-point types become float32.
+    /// Writes one file atomically, with <c>format: pt</c> in its metadata and every tensor aligned to its element size. The tensors are
+    /// enumerated once, and each is consumed before the next is requested.
     /// </summary>
-    /// <exception cref="ArgumentException">Two have the same name.</exception>
+    /// <exception cref="ArgumentException">Two tensors have the same name, or the format does not support a dtype.</exception>
     public static void Write(string path, IEnumerable<(string Name, Tensor Value)> tensors)
     {
         ArgumentException.ThrowIfNullOrEmpty(path);
         ArgumentNullException.ThrowIfNull(tensors);
-        // The header comes first in the file, but is known last.
-        using FileStream values = new(
-            $"{path}.{Environment.ProcessId}.tmp-values", FileMode.Create, FileAccess.ReadWrite, FileShare.None, 1 << 16,
-            FileOptions.DeleteOnClose);
-        byte[] header = SafeTensorsHeader.Write(WriteValues(values, tensors));
-        DurableFile.Write(path, file =>
-        {
-            Span<byte> length = stackalloc byte[sizeof(ulong)];
-            BinaryPrimitives.WriteUInt64LittleEndian(length, (ulong)header.Length);
-            file.Write(length);
-            file.Write(header);
-            values.Position = 0;
-            values.CopyTo(file, 1 << 20);
-        });
+        using var writer = new SafeTensorsWriter(path);
+        writer.WriteFile(path, writer.Stage(tensors));
     }
 
     /// <summary>
-    /// The tensors of a file in the order of their values, each read when it is asked for, on the CPU. The caller owns them.
+    /// Writes Hugging Face's sharded layout: <c>model-00001-of-0000N.safetensors</c> files, and then <c>model.safetensors.index.json</c>.
     /// </summary>
-    /// <exception cref="InvalidDataException">
-    /// The file is damaged, or holds an element type that is not written here; says what.
-    /// </exception>
-    public static IEnumerable<(string Name, Tensor Value)> Read(string path)
+    /// <param name="directory">The output directory, created if missing.</param>
+    /// <param name="tensors">Enumerated once, as in <see cref="Write"/>.</param>
+    /// <param name="maxShardBytes">The most tensor bytes in one shard, 1 or more. A larger tensor gets a shard to itself.</param>
+    /// <exception cref="ArgumentException">Two tensors have the same name, or the format does not support a dtype.</exception>
+    /// <exception cref="IOException">The directory already holds a model; several files cannot be replaced atomically.</exception>
+    public static void WriteSharded(string directory, IEnumerable<(string Name, Tensor Value)> tensors, long maxShardBytes)
+    {
+        ArgumentException.ThrowIfNullOrEmpty(directory);
+        ArgumentNullException.ThrowIfNull(tensors);
+        ArgumentOutOfRangeException.ThrowIfLessThan(maxShardBytes, 1);
+        if (SafeTensorsReader.ModelIn(directory) is { } existing)
+        {
+            throw new IOException($"{existing} already exists: delete it, or choose another directory");
+        }
+
+        string index = Path.Combine(directory, SafeTensorsReader.IndexName);
+        using var writer = new SafeTensorsWriter(index);
+        writer.WriteShards(index, writer.Stage(tensors), maxShardBytes);
+    }
+
+    /// <summary>Enumerates the tensors in storage order. Each is read on demand into CPU memory and belongs to the caller.</summary>
+    /// <param name="path">A safetensors file, a shard index (<c>*.json</c>), or a directory with either under its standard name.</param>
+    /// <exception cref="InvalidDataException">A file is damaged or has an unsupported dtype; the message names the file.</exception>
+    public static IEnumerable<(string Name, Tensor Value)> Read(string path) => Read(path, static _ => true);
+
+    /// <summary>Enumerates the tensors whose names pass <paramref name="include"/>, without reading the others.</summary>
+    /// <inheritdoc cref="Read(string)"/>
+    public static IEnumerable<(string Name, Tensor Value)> Read(string path, Func<string, bool> include)
     {
         ArgumentException.ThrowIfNullOrEmpty(path);
-        return ReadValues(path);
+        ArgumentNullException.ThrowIfNull(include);
+        return Enumerate();
+
+        IEnumerable<(string, Tensor)> Enumerate()
+        {
+            using SafeTensorsReader reader = SafeTensorsReader.Open(path);
+            foreach (StoredTensor stored in reader.Tensors.Where(stored => include(stored.Name))) yield return (stored.Name, stored.Read());
+        }
     }
 
     /// <summary>
-    /// Copies the values of a file into the parameters and buffers of <paramref name="model"/>, whatever their device and element type. A
-    /// file without any of the buffers, of <see cref="Strategy.FullParameters"/>, leaves these as they are.
+    /// Copies a file into the parameters and buffers of <paramref name="model"/>, converting to their device and dtype. A tied parameter
+    /// may be stored under any or all of its names. A file without any buffers, as from <see cref="Strategy.FullParameters"/>, leaves
+    /// the model's buffers unchanged.
     /// </summary>
-    /// <exception cref="InvalidDataException">The file is damaged, or its tensors are not the model's: a name or shape differs.</exception>
-    public static void Load(string path, nn.Module model)
+    /// <param name="path">A safetensors file, a shard index (<c>*.json</c>), or a directory with either under its standard name.</param>
+    /// <param name="model">The model, not yet sharded by a strategy.</param>
+    /// <exception cref="InvalidDataException">
+    /// The file is damaged, a name or shape differs, or the names of a tied parameter have different values. The model is unchanged.
+    /// </exception>
+    public static void Load(string path, nn.Module model) => Load(path, model, strict: true);
+
+    /// <inheritdoc cref="Load(string, nn.Module)"/>
+    /// <param name="path">A safetensors file, a shard index (<c>*.json</c>), or a directory with either under its standard name.</param>
+    /// <param name="model">The model, not yet sharded by a strategy.</param>
+    /// <param name="strict">False loads only the tensors whose name and shape match, of which there must be at least one.</param>
+    /// <returns>The names that were not loaded.</returns>
+    public static LoadResult Load(string path, nn.Module model, bool strict)
     {
+        ArgumentException.ThrowIfNullOrEmpty(path);
         ArgumentNullException.ThrowIfNull(model);
-        using var noGradient = no_grad();
-        Dictionary<string, Tensor> missing =
-            model.named_parameters().ToDictionary(static entry => entry.name, static entry => (Tensor)entry.parameter);
-        Dictionary<string, Tensor> buffers = model.named_buffers().ToDictionary(static entry => entry.name, static entry => entry.buffer);
-        int buffersFound = 0;
-        foreach ((string name, Tensor value) in Read(path))
-        {
-            using (value)
-            {
-                if (buffers.Remove(name, out Tensor? tensor)) buffersFound++;
-                else if (!missing.Remove(name, out tensor)) throw new InvalidDataException($"{path} holds {name}, which the model has not");
-                if (!tensor.shape.SequenceEqual(value.shape))
-                {
-                    throw new InvalidDataException(
-                        $"{path} holds {name} of shape [{string.Join(", ", value.shape)}], " +
-                        $"but the model's is [{string.Join(", ", tensor.shape)}]");
-                }
-
-                RepeatedElements.Overwrite(tensor, value);
-            }
-        }
-
-        if (buffersFound == 0) buffers.Clear();
-        if (missing.Keys.Concat(buffers.Keys).FirstOrDefault() is { } lacking) throw new InvalidDataException($"{path} lacks {lacking}");
-    }
-
-    private static IEnumerable<SafeTensor> WriteValues(FileStream values, IEnumerable<(string Name, Tensor Value)> tensors)
-    {
-        foreach ((string name, Tensor value) in tensors)
-        {
-            long begin = values.Position;
-            ScalarType type = value.is_floating_point() ? ScalarType.Float32 : value.dtype;
-            using (var scope = NewDisposeScope())
-            {
-                // A view has its base's order in memory, and a Parameter its graph.
-                values.Write(value.detach().to(type).cpu().contiguous().bytes);
-            }
-
-            yield return new SafeTensor(name, type, value.shape, begin, values.Position);
-        }
-    }
-
-    private static IEnumerable<(string Name, Tensor Value)> ReadValues(string path)
-    {
-        using FileStream file = File.OpenRead(path);
-        (IReadOnlyList<SafeTensor> tensors, long origin) = ReadHeader(file, path);
-        foreach (SafeTensor tensor in tensors)
-        {
-            file.Position = origin + tensor.Begin;
-            Tensor value = empty(tensor.Shape, tensor.Type);
-            file.ReadExactly(value.bytes);
-            yield return (tensor.Name, value);
-        }
-    }
-
-    private static (IReadOnlyList<SafeTensor> Tensors, long Origin) ReadHeader(FileStream file, string path)
-    {
-        try
-        {
-            Span<byte> prefix = stackalloc byte[sizeof(ulong)];
-            file.ReadExactly(prefix);
-            ulong length = BinaryPrimitives.ReadUInt64LittleEndian(prefix);
-            long rest = file.Length - prefix.Length;
-            if (length > SafeTensorsHeader.Longest || (long)length > rest)
-            {
-                throw new InvalidDataException($"a header of {length} bytes in a file of {file.Length}");
-            }
-
-            byte[] header = new byte[length];
-            file.ReadExactly(header);
-            return (SafeTensorsHeader.Read(header, rest - (long)length), file.Position);
-        }
-        catch (Exception error) when (error is InvalidDataException or EndOfStreamException or JsonException or InvalidOperationException)
-        {
-            // The last: text in the header that is no UTF-8.
-            throw new InvalidDataException($"{path} is no safetensors file, or damaged: {error.Message}", error);
-        }
+        using SafeTensorsReader reader = SafeTensorsReader.Open(path);
+        return ModelLoader.Load(path, reader.Tensors, model, strict);
     }
 }
+
+/// <summary>The tensors that a partial load skipped, by name.</summary>
+/// <param name="MissingKeys">Parameters and buffers of the model that the file lacks.</param>
+/// <param name="UnexpectedKeys">Tensors of the file that the model lacks.</param>
+/// <param name="MismatchedKeys">Tensors whose shape differs between the file and the model.</param>
+public sealed record LoadResult(
+    IReadOnlyList<string> MissingKeys, IReadOnlyList<string> UnexpectedKeys, IReadOnlyList<string> MismatchedKeys);

@@ -35,7 +35,7 @@ internal static class SafeTensorsHeader
     /// <summary>Returns the format's name for elements of a type.</summary>
     /// <exception cref="ArgumentException">It has no name for them.</exception>
     internal static string NameOf(ScalarType type) =>
-        Types.GetValueOrDefault(type) ?? throw new ArgumentException($"elements of type {type} cannot be written");
+        Types.GetValueOrDefault(type) ?? throw new ArgumentException($"tensors of dtype {type} cannot be written as safetensors");
 
     /// <summary>The type of elements of that name; null where none is known.</summary>
     internal static ScalarType? TypeOf(string? name)
@@ -49,18 +49,26 @@ internal static class SafeTensorsHeader
     }
 
     /// <exception cref="ArgumentException">Two tensors have the same name.</exception>
-    internal static byte[] Write(IEnumerable<SafeTensor> tensors)
+    internal static byte[] Write(IEnumerable<SafeTensor> tensors, bool withMetadata = false)
     {
         var buffer = new ArrayBufferWriter<byte>();
         var names = new HashSet<string>();
         using (var json = new Utf8JsonWriter(buffer))
         {
             json.WriteStartObject();
+            if (withMetadata)
+            {
+                // Hugging Face's transformers refuses a file without it.
+                json.WriteStartObject(Metadata);
+                json.WriteString("format", "pt");
+                json.WriteEndObject();
+            }
+
             foreach (SafeTensor tensor in tensors)
             {
                 if (tensor.Name == Metadata || !names.Add(tensor.Name))
                 {
-                    throw new ArgumentException($"two tensors are called {tensor.Name}, or the format keeps that name");
+                    throw new ArgumentException($"the tensor name '{tensor.Name}' is used twice, or reserved by safetensors");
                 }
 
                 json.WriteStartObject(tensor.Name);
@@ -80,13 +88,21 @@ internal static class SafeTensorsHeader
         return buffer.WrittenSpan.ToArray();
     }
 
+    /// <summary>Allocates the buffer for a header, once the length that the file declares is known to be plausible.</summary>
+    /// <param name="length">The declared length.</param>
+    /// <param name="available">The bytes of the file that follow the declaration.</param>
+    /// <exception cref="InvalidDataException">The length exceeds the file or the format's limit.</exception>
+    internal static byte[] Allocate(ulong length, long available) => length <= Longest && (long)length <= available
+        ? new byte[length]
+        : throw new InvalidDataException($"it declares a header of {length} bytes, but {available} follow and the limit is {Longest}");
+
     /// <summary>The tensors in the order of their values, which fill <paramref name="available"/> bytes without gaps.</summary>
     /// <exception cref="InvalidDataException">Something does not fit.</exception>
     /// <exception cref="JsonException">It is no JSON.</exception>
     internal static IReadOnlyList<SafeTensor> Read(ReadOnlyMemory<byte> header, long available)
     {
         using JsonDocument document = JsonDocument.Parse(header, new JsonDocumentOptions { AllowDuplicateProperties = false });
-        if (document.RootElement.ValueKind != JsonValueKind.Object) throw new InvalidDataException("the header is no JSON object");
+        if (document.RootElement.ValueKind != JsonValueKind.Object) throw new InvalidDataException("the header is not a JSON object");
         SafeTensor[] tensors =
         [
             .. document.RootElement.EnumerateObject().Where(static entry => entry.Name != Metadata).Select(Parse)
@@ -99,7 +115,7 @@ internal static class SafeTensorsHeader
             end = tensor.End;
         }
 
-        return end == available ? tensors : throw new InvalidDataException($"the tensors take {end} bytes, but {available} are there");
+        return end == available ? tensors : throw new InvalidDataException($"the tensors take {end} bytes, but {available} follow");
     }
 
     private static SafeTensor Parse(JsonProperty entry)
@@ -110,7 +126,7 @@ internal static class SafeTensorsHeader
         long[] shape = Numbers(entry, "shape");
         if (Numbers(entry, "data_offsets") is not [var begin, var end] || end < begin)
         {
-            throw new InvalidDataException($"the place of {entry.Name} is not from one byte to another");
+            throw new InvalidDataException($"the data_offsets of {entry.Name} are not a [begin, end] pair");
         }
 
         return end - begin == Bytes(shape, elements)
@@ -135,12 +151,17 @@ internal static class SafeTensorsHeader
     private static long[] Numbers(JsonProperty entry, string name)
     {
         JsonElement array = Member(entry, name, JsonValueKind.Array);
+        if (array.GetArrayLength() > TensorStream.MaxDimensions)
+        {
+            throw new InvalidDataException($"{name} of {entry.Name} has more than {TensorStream.MaxDimensions} entries");
+        }
+
         return
         [
             .. array.EnumerateArray().Select(value =>
                 value.ValueKind == JsonValueKind.Number && value.TryGetInt64(out long number) && number >= 0
                     ? number
-                    : throw new InvalidDataException($"{name} of {entry.Name} has {value.GetRawText()}, not a whole number from 0")),
+                    : throw new InvalidDataException($"{name} of {entry.Name} has {value.GetRawText()}, not a non-negative integer")),
         ];
     }
 

@@ -5,8 +5,8 @@ using static TorchSharp.torch;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// One tensor of what a rank has learned: of the model, the optimizer, a strategy, or where in the data it is. Parameters are seen as they
-/// are, so that what is written into <see cref="Value"/> changes them; what is no tensor in the rank is a copy.
+/// A rank's part of one tensor of the training state. For a parameter, <see cref="Value"/> is a view, so writing to it changes the model;
+/// state that is not a tensor, such as a step count, is a copy.
 /// </summary>
 /// <param name="Kind">What it is: "model", "buffer", "optimizer.exp_avg", "residual", ….</param>
 /// <param name="Parameter">The name in the whole model of the parameter or buffer that it belongs to; empty for none.</param>
@@ -17,15 +17,15 @@ public sealed record StateTensor(string Kind, string Parameter, Tensor Value, Pl
     internal const string Optimizer = "optimizer.";
 
     /// <summary>
-    /// The name by which parts on other ranks, and later ones, are known as those of the same tensor: <c>model.weight</c>,
-    /// <c>optimizer.weight.exp_avg</c>, <c>strategy.local-sgd.steps</c>, ….
+    /// The name that identifies the tensor across ranks and runs, such as <c>model.weight</c>, <c>optimizer.weight.exp_avg</c> or
+    /// <c>strategy.local-sgd.steps</c>.
     /// </summary>
     public string Name => NameOf(Kind, Parameter);
 
     /// <summary>The element type.</summary>
     public ScalarType Type => Value.dtype;
 
-    /// <summary>True if it has an element for each of the parameter's, and so is divided as that is.</summary>
+    /// <summary>Whether it has one element for each of the parameter's, and so is sharded the same way.</summary>
     public bool FollowsParameter { get; init; }
 
     /// <summary>True if the rank has it: an optimizer that has made no step may have no momentum yet, but can take one.</summary>
@@ -34,8 +34,8 @@ public sealed record StateTensor(string Kind, string Parameter, Tensor Value, Pl
     /// <summary>Takes what was written into <see cref="Value"/>, where that is a copy.</summary>
     internal Action? Restored { get; init; }
 
-    /// <summary>Takes the values of what was this part of as many ranks before, in a loop of one's own.</summary>
-    /// <exception cref="ArgumentException">They are not as many.</exception>
+    /// <summary>Overwrites this part with values saved from the same part, in a custom loop with an unchanged world size.</summary>
+    /// <exception cref="ArgumentException">The number of elements differs.</exception>
     public void Take(Tensor values)
     {
         ArgumentNullException.ThrowIfNull(values);
@@ -49,7 +49,7 @@ public sealed record StateTensor(string Kind, string Parameter, Tensor Value, Pl
         Restored?.Invoke();
     }
 
-    /// <summary>The same with a copy of the value in this machine's memory, which later steps do not change.</summary>
+    /// <summary>Returns this part with its value copied to CPU memory, where later steps do not change it.</summary>
     public StateTensor Copy() => this with { Value = StateMemory.Copy(Value), Restored = null };
 
     /// <summary>The name of the tensor of a kind that belongs to a parameter or buffer, or with an empty one to none.</summary>

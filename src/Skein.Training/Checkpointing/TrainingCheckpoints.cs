@@ -1,12 +1,10 @@
-using Skein.Training.Telemetry;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// The checkpoints of one training: saves all that its ranks have learned, and finds what to go on from. A <see cref="Trainer{TBatch}"/>
-/// has its own (<see cref="Trainer{TBatch}.Checkpoints"/>); this is for loops of one's own. Every rank makes one and the same calls, on the
-/// thread that trains.
+/// Saves and resumes a custom training loop; a <see cref="Trainer{TBatch}"/> uses <see cref="Trainer{TBatch}.Checkpoints"/> instead. Every
+/// rank makes the same calls, on its training thread.
 /// </summary>
 public sealed class TrainingCheckpoints : IDisposable
 {
@@ -20,16 +18,19 @@ public sealed class TrainingCheckpoints : IDisposable
     private readonly bool isSuccessor;
     private readonly CheckpointLock held;
     private long? saved;
-    private (CheckpointIndex Index, TrainingState State)? found;
+    private Checkpoint? found;
+
+    // The step of the resumed checkpoint, if that is in this run's own storage.
+    private long? ownResumed;
+    private bool isNamed;
 
     /// <summary>
-    /// Takes the place where they are for this training alone, until this is disposed: now if it is to save or to go on, else with the
-    /// first checkpoint.
+    /// Locks the storage for this run until disposal: at once if it saves periodically or resumes, otherwise at the first checkpoint.
     /// </summary>
     /// <param name="options">Where, and how many are kept.</param>
     /// <param name="strategy">How the ranks share the work.</param>
     /// <exception cref="IOException">Another job writes there.</exception>
-    /// <exception cref="NotSupportedException">The strategy's ranks do not meet in each step.</exception>
+    /// <exception cref="NotSupportedException">The strategy's ranks do not synchronize at every step.</exception>
     public TrainingCheckpoints(CheckpointOptions options, Strategy strategy)
         : this(options, strategy, isSuccessor: false) { }
 
@@ -40,49 +41,54 @@ public sealed class TrainingCheckpoints : IDisposable
         if (strategy.WorldSize > 1 && !strategy.Others.Groups.Any() && strategy.Others is RanksOfGroups)
         {
             throw new NotSupportedException(
-                $"the ranks of {strategy.GetType().Name} do not meet in each step, so that there is no step after " +
-                "which all could be saved");
+                $"the ranks of {strategy.GetType().Name} do not synchronize at every step, so they have no common step " +
+                "at which to save a checkpoint");
         }
 
         (this.options, this.strategy, folder) = (options, strategy, new CheckpointFolder(options.Storage));
         (this.isSuccessor, held) = (isSuccessor, new CheckpointLock(options.Storage));
-        // Else nothing may ever be written.
-        if (options.Resume || options.EverySteps is not null) Hold(othersWait: options.Resume || strategy.Others.Groups.Any());
-        writer = new CheckpointWriter(folder, strategy.Others.Groups, Warn);
+        if (options.Resume && strategy.IsMain) folder.CheckLevel();
+        // Otherwise nothing may ever be written.
+        if (options.Resumes || options.EverySteps is not null) Hold(othersWait: options.Resumes || strategy.Others.Groups.Any());
+        writer = new CheckpointWriter(folder, strategy.Others.Groups, options.Warn);
     }
 
     /// <summary>The version that checkpoints say has written them.</summary>
     internal static string? SkeinVersion => typeof(Strategy).Assembly.GetName().Version?.ToString(3);
 
-    /// <summary>The number that are complete; on the first rank.</summary>
+    /// <summary>The number of checkpoints completed; known on the first rank.</summary>
     public int Written => writer.Written;
 
-    /// <summary>
-    /// The step of the last one that has been completed by this, as far as is known; the same on every rank after <see cref="Wait"/>.
-    /// </summary>
+    /// <summary>The step of the last checkpoint that this object completed; equal on all ranks after <see cref="Wait"/>.</summary>
     public long? Latest => IsWriting ? writer.Latest : saved;
 
-    /// <summary>The time that training has waited for them.</summary>
+    /// <summary>The time that training was blocked by checkpoints.</summary>
     public TimeSpan Pause => writer.Pause;
 
-    /// <summary>The step that the training went on from; null if it began anew.</summary>
+    /// <summary>The step that the run resumed from; null if it started from step 0.</summary>
     public long? ResumedFrom { get; private set; }
 
-    /// <summary>Lets the model and the optimizer go on from the latest checkpoint that is whole.</summary>
+    /// <summary>The order of samples that checkpoints record; null if it is not known.</summary>
+    internal SampleOrder? Order { get; set; }
+
+    /// <summary>The latest step that is known to be in this run's storage, written or resumed from.</summary>
+    internal long? Stored => Latest ?? ownResumed;
+
+    /// <summary>Loads the model and optimizer from <see cref="CheckpointOptions.ResumeFrom"/> or the latest intact checkpoint.</summary>
     /// <param name="model">Attached to the strategy.</param>
     /// <param name="optimizer">Over <see cref="Strategy.OptimizedParameters"/>.</param>
-    /// <returns>Where the training was; null if there is no checkpoint, and nothing has changed.</returns>
+    /// <returns>The saved position; null if there is no checkpoint, in which case nothing has changed.</returns>
     /// <exception cref="InvalidDataException">It is damaged, or of another model; says what is wrong.</exception>
     public TrainingPosition? Load(nn.Module model, optim.Optimizer optimizer)
     {
-        if (Find() is not (var index, var state)) return null;
-        Take(state, [.. LearnedState.Of(strategy, model, optimizer, state), RankGenerator.State(strategy)], model);
-        return index.Position;
+        if (Find() is not { } checkpoint) return null;
+        Take(checkpoint.State, [.. LearnedState.Of(strategy, model, optimizer, checkpoint.State), RankGenerator.State(strategy)], model);
+        return checkpoint.Index.Position;
     }
 
     /// <summary>
-    /// Takes a copy of what all ranks have learned after a step, and writes it while training goes on; where the one before is still being
-    /// written, it waits for that first. Of the same step it is written once.
+    /// Copies the state of all ranks after a step and writes it in the background, after waiting for the previous checkpoint. A step is
+    /// written only once.
     /// </summary>
     /// <param name="model">Attached to the strategy.</param>
     /// <param name="optimizer">Over <see cref="Strategy.OptimizedParameters"/>.</param>
@@ -91,15 +97,17 @@ public sealed class TrainingCheckpoints : IDisposable
         Save(() => [.. LearnedState.Of(strategy, model, optimizer), RankGenerator.State(strategy)], position);
 
     /// <summary>
-    /// Waits until the checkpoint that is under way is there, or <see cref="CheckpointOptions.Warned"/> has been told why it is not.
+    /// Waits until the pending checkpoint is complete, or its failure has gone to <see cref="CheckpointOptions.Warned"/>.
     /// </summary>
     public void Wait() => writer.Wait();
 
-    /// <summary>The training has ended as it was to: the checkpoint that it went on from was not what ended others.</summary>
+    /// <summary>
+    /// Waits for the pending checkpoint and records a normal end, so that the run does not count as a crash after resuming.
+    /// </summary>
     public void Complete()
     {
         Wait();
-        if (strategy.IsMain && ResumedFrom is { } before) folder.Succeeded(before);
+        if (strategy.IsMain && ownResumed is { } before) folder.Succeeded(before);
     }
 
     /// <inheritdoc/>
@@ -119,34 +127,70 @@ public sealed class TrainingCheckpoints : IDisposable
     internal static TrainingCheckpoints Begin(CheckpointOptions options, Strategy strategy, bool isSuccessor, bool isNew)
     {
         var checkpoints = new TrainingCheckpoints(options, strategy, isSuccessor);
-        long last = isNew && !options.Resume && strategy.IsMain ? checkpoints.folder.CompletedSteps().FirstOrDefault() : 0;
+        bool continues = options.Resume || options.ResumeFrom?.IsIn(options.Storage) == true;
+        long last = isNew && !continues && strategy.IsMain ? checkpoints.folder.CompletedSteps().FirstOrDefault() : 0;
         if (last == 0) return checkpoints;
         checkpoints.Dispose();
         throw new IOException(
-            $"{options.Storage.Name} has the checkpoints of an earlier training, up to step {last}: resume it, or give another folder");
+            $"{options.Storage.Name} has the checkpoints of an earlier run, up to step {last}: resume it, or choose another folder");
     }
 
-    /// <summary>Finds the checkpoint to go on from. Collective.</summary>
-    internal (CheckpointIndex Index, TrainingState State)? Find()
+    /// <summary>Finds the checkpoint to resume from. Collective.</summary>
+    internal Checkpoint? Find()
     {
-        // The first rank's choice: another may see a folder a little later.
-        CheckpointIndex? latest = strategy.IsMain ? folder.Latest(Warn) : null;
-        long step = strategy.Others.OfFirst(latest?.Step ?? -1);
-        if (step < 0) return null;
-        CheckpointIndex index = latest ?? folder.Read(step);
-        ResumedFrom = saved = step;
-        return found = (index, new CheckpointReader(options.Storage, index).State());
+        // The first rank chooses: another may see a folder a little later.
+        CheckpointSource? source = options.ResumeFrom;
+        CheckpointIndex? latest = strategy.IsMain && (source is null || options.Resume || isSuccessor) ? folder.Latest(options.Warn) : null;
+        Checkpoint? named = strategy.IsMain && latest is null ? source?.Open() : null;
+        // Twice the step, and one more for the named checkpoint.
+        long choice = strategy.Others.OfFirst((2 * latest?.Step) ?? ((2 * named?.Index.Step) + 1) ?? -1);
+        if (choice < 0)
+        {
+            if (strategy.IsMain) options.Report(new ResumeResult(options.Storage.Name, null));
+            return null;
+        }
+
+        long step = choice / 2;
+        (ResumedFrom, isNamed) = (step, choice % 2 == 1);
+        if (!isNamed || source!.IsIn(options.Storage)) saved = ownResumed = step;
+        return found = isNamed ? named ?? source!.Open(step) : new Checkpoint(options.Storage, latest ?? folder.Read(step));
     }
 
-    /// <summary>Gives a rank's parts the values of a state, which may be what <see cref="Find"/> has found. Collective.</summary>
+    /// <summary>Restores a rank's parts from a state, which may be that of the checkpoint from <see cref="Find"/>. Collective.</summary>
     internal void Take(TrainingState state, IReadOnlyList<StateTensor> parts, nn.Module model)
     {
-        CheckpointIndex? index = strategy.IsMain && found?.State == state ? found.Value.Index : null;
-        // That it is another model's says nothing against a checkpoint.
+        Checkpoint? checkpoint = strategy.IsMain && found?.State == state ? found : null;
+        // A mismatch with the model does not count against the checkpoint.
         IReadOnlySet<string> taken = LearnedState.Take(
-            state, parts, strategy, model, fits: index is null ? null : () => folder.Begin(index.Step));
-        if (index is not null && ResumeNotice.Of(index, StrategyName, strategy, taken) is { } notice) Warn(notice);
+            state, parts, strategy, model, fits: checkpoint is not null && ownResumed is { } own ? () => folder.Begin(own) : null);
+        if (checkpoint is null) return;
+        long step = checkpoint.Index.Step;
+        options.Report(new ResumeResult(checkpoint.Name, step));
+        if (ResumeNotice.Of(checkpoint.Index, StrategyName, strategy, taken) is { } notice) options.Warn(notice);
+        if (isNamed && ownResumed is not null && folder.RollBackTo(step) is [_, ..] later)
+        {
+            options.Warn(
+                $"{later.Length} later checkpoint(s) in {options.Storage.Name}, up to step {later[^1]}, are now superseded: "
+                + "resuming skips them, and this run may overwrite or rotate them once it reaches their steps");
+        }
     }
+
+    /// <summary>Returns the index of a checkpoint at a position, without its files and tensors.</summary>
+    internal CheckpointIndex Describe(TrainingPosition position) => new()
+    {
+        Format = CheckpointIndex.FormatName,
+        Version = CheckpointIndex.PresentVersion,
+        Step = position.TotalSteps,
+        Position = position,
+        World = new CheckpointWorld(1, StrategyName, options.Note.Mesh),
+        Workload = options.Note.Workload,
+        Model = options.Note.Model,
+        Command = options.Note.Command,
+        SkeinVersion = SkeinVersion,
+        Order = Order,
+        Files = new Dictionary<string, long>(),
+        Tensors = [],
+    };
 
     /// <inheritdoc cref="Save(nn.Module, optim.Optimizer, TrainingPosition)"/>
     /// <param name="parts">Tells this rank's parts.</param>
@@ -157,24 +201,7 @@ public sealed class TrainingCheckpoints : IDisposable
         saved = position.TotalSteps;
         if (!IsWriting) return;
         Hold(othersWait: false);
-        CheckpointNote note = options.Note;
-        writer.Begin(
-            parts(),
-            new CheckpointIndex
-            {
-                Format = CheckpointIndex.FormatName,
-                Version = CheckpointIndex.PresentVersion,
-                Step = position.TotalSteps,
-                Position = position,
-                World = new CheckpointWorld(1, StrategyName, note.Mesh),
-                Workload = note.Workload,
-                Model = note.Model,
-                Command = note.Command,
-                SkeinVersion = SkeinVersion,
-                Files = new Dictionary<string, long>(),
-                Tensors = [],
-            },
-            Finished);
+        writer.Begin(parts(), Describe(position), index => folder.Finish(index, options));
         if (options.IsSynchronous) Wait();
     }
 
@@ -182,14 +209,6 @@ public sealed class TrainingCheckpoints : IDisposable
 
     // Ranks without a group leave it to the first one, which knows all.
     private bool IsWriting => strategy.IsMain || strategy.Others.Groups.Any();
-
-    // On the first rank, from another thread.
-    private void Finished(CheckpointIndex index)
-    {
-        TrainingInstruments.RecordCheckpoint();
-        folder.Prune(options.Keep, options.KeepEvery);
-        options.Completed?.Invoke(index);
-    }
 
     /// <summary>Takes the place for this job. Ranks that wait for that hear from the first one meanwhile, and so do not give up.</summary>
     private void Hold(bool othersWait)
@@ -210,6 +229,4 @@ public sealed class TrainingCheckpoints : IDisposable
             throw;
         }
     }
-
-    private void Warn(string message) => options.Warned?.Invoke(message);
 }

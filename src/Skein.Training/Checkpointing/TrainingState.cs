@@ -1,17 +1,18 @@
 using System.Runtime.ExceptionServices;
+using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// The state that a training has learned, in the parts of all its ranks: the model, the optimizer's state by the parameters' names, the
-/// strategy's own state, and where in the data it is. Any number of ranks can go on from it (<see cref="Trainer{TBatch}.Restore"/>).
+/// A run's state, as the parts of all its ranks: model, optimizer state by parameter name, strategy state and data position. Any number of
+/// ranks can restore it with <see cref="Trainer{TBatch}.Restore"/>.
 /// </summary>
 public sealed class TrainingState
 {
     private readonly IReadOnlyDictionary<string, IReadOnlyList<SavedPart>> parts;
     private readonly int readsAtOnce = Environment.ProcessorCount;
 
-    /// <summary>The state of which these are the parts, from one rank after the other.</summary>
+    /// <summary>Combines the parts of all ranks.</summary>
     /// <param name="ranks">
     /// What <see cref="Trainer{TBatch}.State"/> gave on each rank, after the same step; copies, if training goes on.
     /// </param>
@@ -42,6 +43,19 @@ public sealed class TrainingState
 
     /// <summary>All ranks' parts of a tensor; none if there is no such one.</summary>
     internal IReadOnlyList<SavedPart> this[string name] => parts.GetValueOrDefault(name) ?? [];
+
+    /// <summary>Returns the same state with a tied parameter also under its first name, if it was saved only under another.</summary>
+    internal TrainingState WithTiedNames(nn.Module model)
+    {
+        var all = new Dictionary<string, IReadOnlyList<SavedPart>>(parts);
+        foreach (IEnumerable<string> names in model.named_parameters().Where(static entry => !entry.parameter.IsInvalid).GroupBy(
+            static entry => entry.parameter, static entry => StateTensor.NameOf("model", entry.name), ModelParameters.Identity))
+        {
+            if (names.FirstOrDefault(parts.ContainsKey) is { } stored) all.TryAdd(names.First(), parts[stored]);
+        }
+
+        return new TrainingState(all, readsAtOnce);
+    }
 
     /// <summary>Returns what keeps a rank's part from being taken from here; null for nothing.</summary>
     internal string? DifferenceFrom(StateTensor target)

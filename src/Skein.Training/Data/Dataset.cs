@@ -46,6 +46,9 @@ public abstract class Dataset<TBatch>
     /// <summary>Returns what ranks that hold the same data have in common, besides their number.</summary>
     internal virtual string Digest() => "";
 
+    /// <summary>Returns a checksum that shows whether the data changed between two runs; null if only the count is known.</summary>
+    internal virtual uint? Fingerprint() => null;
+
     private sealed class Shard(Dataset<TBatch> source) : Dataset<TBatch>
     {
         public override int Count => source.Count;
@@ -66,6 +69,8 @@ public abstract class Dataset<TBatch>
         internal override bool IsOfThisRank => source.IsOfThisRank;
 
         internal override string Digest() => source.Digest();
+
+        internal override uint? Fingerprint() => source.Fingerprint();
     }
 }
 

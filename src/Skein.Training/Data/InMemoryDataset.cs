@@ -1,4 +1,5 @@
 using System.Security.Cryptography;
+using Skein.Training.Checkpointing;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -80,6 +81,8 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
 
         return $"{shapes}with digest {Convert.ToHexStringLower(hash.GetHashAndReset())[..12]}";
     }
+
+    internal override uint? Fingerprint() => SampleOrder.Checksum(Features, Labels);
 
     /// <summary>Frees both tensors.</summary>
     public void Dispose()

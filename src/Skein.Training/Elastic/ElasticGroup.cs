@@ -6,12 +6,13 @@ using static TorchSharp.torch;
 namespace Skein.Training.Elastic;
 
 /// <summary>
-/// The ranks of an elastic job for a loop of one's own: <see cref="Step"/> takes the place of <c>optimizer.step()</c>, and when ranks are
-/// lost or others come, they meet again in it, with equal models and optimizers.
+/// Makes a custom training loop elastic. <see cref="Step"/> replaces <c>optimizer.step()</c>; when ranks fail or join, it re-forms the
+/// group and synchronizes models and optimizers.
 /// </summary>
 /// <remarks>
 /// For strategies that leave the whole model on each rank, such as <see cref="DataParallel"/>; for the others there is
-/// <see cref="ElasticTrainer{TBatch}"/>. The training thread makes all calls.
+/// <see cref="ElasticTrainer{TBatch}"/>. The training thread makes all calls. Once ranks have changed, every step uses the optimizer
+/// hyperparameters of the rank that has missed the fewest steps, so a late rank's scheduler cannot make the replicas diverge.
 /// </remarks>
 public sealed class ElasticGroup : IAsyncDisposable
 {
@@ -19,28 +20,36 @@ public sealed class ElasticGroup : IAsyncDisposable
     private readonly nn.Module model;
     private readonly optim.Optimizer optimizer;
     private readonly ProcessGroupOptions? options;
+    private readonly double[] initialRates;
     private ProcessGroup group;
+    private OptimizerSettings? settings;
+    private Schedules? schedules;
+
+    // The steps of the job that this process's loop has run.
+    private long seenSteps;
+    private bool hasOwnRates;
 
     private ElasticGroup(
         Func<ProcessGroup, Strategy> create, nn.Module model, optim.Optimizer optimizer, ProcessGroupOptions? options, ProcessGroup group)
     {
         (this.create, this.model, this.optimizer, this.options, this.group) = (create, model, optimizer, options, group);
-        Strategy = Meet([]);
+        initialRates = [.. optimizer.ParamGroups.Select(static own => own.LearningRate)];
+        Strategy = Meet([], before: long.MaxValue);
     }
 
-    /// <summary>The present ranks' strategy: it shares out their batches, and is another one after they have met again.</summary>
+    /// <summary>The current generation's strategy, which splits batches among the ranks; replaced after each change of ranks.</summary>
     public Strategy Strategy { get; private set; }
 
-    /// <summary>The number of steps that have been done, by whichever ranks: the number of the next one, from 0.</summary>
+    /// <summary>The number of steps that the job has completed, which is also the index of the next one.</summary>
     public long Steps { get; private set; }
 
-    /// <summary>Joins the job, or comes in where the others are.</summary>
+    /// <summary>Joins the job, at the other ranks' step if it is already running.</summary>
     /// <param name="create">Makes the strategy of each generation, as in <c>group => new DataParallel(group)</c>.</param>
     /// <param name="model">What is trained.</param>
     /// <param name="optimizer">Over the model's parameters.</param>
     /// <param name="options">How to join; null: as the environment says.</param>
     /// <param name="cancellationToken">Ends the wait for the other ranks.</param>
-    /// <exception cref="NotSupportedException">The strategy divides the model.</exception>
+    /// <exception cref="NotSupportedException">The strategy shards the model.</exception>
     public static async Task<ElasticGroup> JoinAsync(
         Func<ProcessGroup, Strategy> create, nn.Module model, optim.Optimizer optimizer, ProcessGroupOptions? options = null,
         CancellationToken cancellationToken = default)
@@ -61,22 +70,35 @@ public sealed class ElasticGroup : IAsyncDisposable
     }
 
     /// <summary>
-    /// Makes a step of all ranks, after the backward passes, as <see cref="Training.Strategy.Step(optim.Optimizer, double, double?,
-    /// double?, bool)"/>
-    /// does. If a rank is lost meanwhile nothing has changed, and the step is to be done once more: <see cref="Steps"/> says which comes
-    /// next.
+    /// Lets the group own a per-step learning-rate scheduler: it is advanced in <see cref="Step"/>, and replayed up to <see cref="Steps"/>
+    /// on a rank that joins late. A scheduler that the loop advances itself is right only while some rank has run from the first step.
     /// </summary>
-    /// <param name="weight">What this rank's gradients count, from 0.</param>
-    /// <exception cref="PeerLostException">The loss came while this rank's parameters were changing: it has to be started
-    /// again.</exception>
-    /// <exception cref="CollectiveTimeoutException">For the job's timeout there were too few ranks to go on.</exception>
+    /// <param name="createScheduler">Makes the scheduler over the optimizer; called again after each change of ranks.</param>
+    /// <exception cref="InvalidOperationException">The group already has a scheduler.</exception>
+    public void UseScheduler(Func<optim.Optimizer, optim.lr_scheduler.LRScheduler> createScheduler)
+    {
+        ArgumentNullException.ThrowIfNull(createScheduler);
+        if (schedules is not null) throw new InvalidOperationException("the group already has a scheduler: chain several with ChainedLR");
+        foreach ((optim.ILearningRateController own, double rate) in optimizer.ParamGroups.Zip(initialRates)) own.LearningRate = rate;
+        schedules = new Schedules(createScheduler, null);
+        schedules.GoTo(optimizer, new TrainingPosition { TotalSteps = Steps });
+    }
+
+    /// <summary>
+    /// Takes an optimizer step on all ranks after the backward pass, like <c>Strategy.Step</c>. If a rank fails during it,
+    /// nothing changes and the step must be repeated: <see cref="Steps"/> says which comes next.
+    /// </summary>
+    /// <param name="weight">The weight of this rank's gradients, 0 or more, such as its number of samples.</param>
+    /// <exception cref="PeerLostException">A rank failed during this rank's update, so this process must be restarted.</exception>
+    /// <exception cref="CollectiveTimeoutException">There were too few ranks for longer than the job's timeout.</exception>
     public void Step(double weight = 1)
     {
         InjectedFaults.OfThisProcess.BeforeStep(Steps + 1, draw => BitFlip.In(Strategy.Layout.Holders(model), draw));
+        long before = Steps;
         bool hasNewcomers;
         try
         {
-            hasNewcomers = Strategy.Step(optimizer, weight, stop: group.HasNewcomers);
+            hasNewcomers = !TrySynchronizeSettings() | Strategy.Step(optimizer, weight, stop: group.HasNewcomers);
             Steps++;
         }
         catch (PeerLostException) when (Strategy.IsConsistent)
@@ -92,25 +114,48 @@ public sealed class ElasticGroup : IAsyncDisposable
             {
                 ProcessGroup next = ProcessGroup.InitializeAsync(options).Block();
                 Strategy.Dispose();
-                ProcessGroup last = group;
-                group = next;
-                // Some who are gone may still be waited for there: nobody who is left has to.
-                _ = last.DisposeAsync().AsTask();
-                Strategy = Meet(learned);
+                // The old group may still wait for failed ranks; the survivors need not.
+                _ = LeaveAsync(settings, group);
+                (settings, group) = (null, next);
+                Strategy = Meet(learned, before);
+                schedules?.Invalidate();
                 hasNewcomers = false;
             }
             catch (PeerLostException)
             {
-                // One more is gone: the others meet once more, with what they had.
+                // Another rank failed: the rest rendezvous again, with the state they had.
             }
         }
+
+        if (Steps > before) seenSteps++;
+        schedules?.GoTo(optimizer, new TrainingPosition { TotalSteps = Steps });
     }
 
-    /// <summary>Leaves the job, as one who has done its part.</summary>
+    /// <summary>Leaves the job normally.</summary>
     public async ValueTask DisposeAsync()
     {
         await Strategy.DisposeAsync().ConfigureAwait(false);
+        await LeaveAsync(settings, group).ConfigureAwait(false);
+    }
+
+    private static async Task LeaveAsync(OptimizerSettings? settings, ProcessGroup group)
+    {
+        if (settings is not null) await settings.DisposeAsync().ConfigureAwait(false);
         await group.DisposeAsync().ConfigureAwait(false);
+    }
+
+    private bool TrySynchronizeSettings()
+    {
+        try
+        {
+            hasOwnRates |= settings?.Synchronize() == true;
+            return true;
+        }
+        catch (PeerLostException)
+        {
+            // The strategy's step meets the same failure, and cleans up the all-reduces that the backward pass has started.
+            return false;
+        }
     }
 
     private IEnumerable<StateTensor> Learned(TrainingState? saved = null) =>
@@ -120,19 +165,33 @@ public sealed class ElasticGroup : IAsyncDisposable
     ];
 
     /// <summary>Makes the strategy of a new generation, and brings all its ranks to where the furthest are.</summary>
-    private Strategy Meet(IReadOnlyList<StateTensor> learned)
+    /// <param name="learned">This rank's state; empty if it is new.</param>
+    /// <param name="before">The steps at the start of the running <see cref="Step"/>, of which the loop will see one more.</param>
+    private Strategy Meet(IReadOnlyList<StateTensor> learned, long before)
     {
         TrainingState? state = SurvivingState.Exchange(group, learned, Steps);
         Strategy strategy = create(group);
         if (strategy.DividesParameters)
         {
             throw new NotSupportedException(
-                $"{strategy.GetType().Name} divides the model, so that a lost rank's part is gone: use {nameof(ElasticTrainer<>)} for it");
+                $"{strategy.GetType().Name} shards the model, so a failed rank's shard would be lost: use {nameof(ElasticTrainer<>)}");
         }
 
         strategy.Attach(model, optimizer);
         Strategy = strategy;
-        if (state is not null) LearnedState.Take(state, [.. Learned(state)], strategy, model);
+        if (state is null) return strategy;
+        LearnedState.Take(state, [.. Learned(state)], strategy, model);
+        long missed = Steps - seenSteps - (Steps > before ? 1 : 0);
+        settings = new OptimizerSettings(group, optimizer, missed);
+        settings.Synchronize();
+        if (settings.IsLeader && hasOwnRates && schedules is null)
+        {
+            hasOwnRates = false;
+            Console.Error.WriteLine(
+                $"elastic: the learning rate now follows a rank whose scheduler has missed {missed} steps: "
+                + $"use {nameof(ElasticGroup)}.{nameof(UseScheduler)}, or compute the rate from {nameof(Steps)}");
+        }
+
         return strategy;
     }
 }

@@ -1,21 +1,19 @@
 namespace Skein.Training.Elastic;
 
-/// <summary>The cost of coming and going ranks for a training.</summary>
-/// <param name="Generations">The stretches with the same ranks, in order.</param>
+/// <summary>The cost of rank failures and joins in an elastic run.</summary>
+/// <param name="Generations">The generations in order.</param>
 public sealed record ElasticReport(IReadOnlyList<TrainingGeneration> Generations)
 {
-    /// <summary>The number of ranks that were lost.</summary>
+    /// <summary>The number of ranks that failed.</summary>
     public int MembersLost => Generations.Sum(static generation => generation.Lost);
 
-    /// <summary>The number of ranks that came in later.</summary>
+    /// <summary>The number of ranks that joined after the start.</summary>
     public int MembersJoined => Generations.Sum(static generation => generation.Joined);
 
     /// <summary>The number of steps that were done more than once.</summary>
     public long StepsLost => Generations.Sum(static generation => generation.StepsLost);
 
-    /// <summary>
-    /// For each loss, the time from the last step before it, or if there was none from the beginning, to the end of the first one after it.
-    /// </summary>
+    /// <summary>For each failure, the time from the last step before it (or the start) to the end of the next step.</summary>
     public IReadOnlyList<TimeSpan> Recoveries
     {
         get
@@ -36,8 +34,7 @@ public sealed record ElasticReport(IReadOnlyList<TrainingGeneration> Generations
     }
 
     /// <summary>
-    /// The samples that count for each second from the first step to the last, over the rate within generations that had most ranks: 1 for
-    /// a training whose ranks stay. NaN if it had too few steps to tell.
+    /// Overall samples per second, divided by the rate of the largest generations: 1 without failures. NaN if there were too few steps.
     /// </summary>
     public double Goodput
     {

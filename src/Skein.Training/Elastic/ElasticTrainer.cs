@@ -1,18 +1,18 @@
 using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 
 namespace Skein.Training.Elastic;
 
 /// <summary>
-/// Trains on when ranks are lost, and with others when these come. All ranks then form the job's next generation, and each makes a model,
-/// an optimizer and a strategy for it; these take over what the ranks have learned, and go on after their last whole step. So the result is
-/// that of a training whose ranks were exchanged between two steps.
+/// Keeps training when ranks fail or join. After each change the ranks form a new generation, create a new trainer, and continue from the
+/// survivors' state after the last complete step.
 /// </summary>
 /// <remarks>
-/// For programs under <c>skein launch --elastic LEAST:MOST</c>. Where the lost rank had parts that nobody else has, as with
-/// <see cref="ShardedDataParallel"/>, they come from <see cref="Redundancy"/>; else all go back to the last checkpoint, if the trainer
-/// makes any; without, the training ends with an error that names them. One call at a time.
+/// For programs under <c>skein launch --elastic LEAST:MOST</c>. State that only the failed rank held, as with
+/// <see cref="ShardedDataParallel"/>, is recovered from <see cref="Redundancy"/> or else from the last checkpoint; with neither, training
+/// fails and names the missing state. One call at a time.
 /// </remarks>
 /// <typeparam name="TBatch">What the trainer's loss gets.</typeparam>
 public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
@@ -24,9 +24,12 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
     private ProcessGroup? group;
     private Task leaving = Task.CompletedTask;
     private LiveState? learned;
+    private EmergencyCheckpoint? emergency;
     private volatile bool isCheckpointAsked;
+    private volatile bool isSavingToStop;
+    private bool hasStopped;
 
-    /// <summary>A trainer of models that <paramref name="create"/> makes.</summary>
+    /// <summary>Creates an elastic trainer from a factory of trainers.</summary>
     /// <param name="create">
     /// Makes a trainer, with a new model and a strategy over the given group, in each generation. The group is disposed when the next one
     /// is formed, after the trainer's strategy.
@@ -43,41 +46,44 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
         this.options = options;
     }
 
-    /// <summary>The trainer of the present generation, with what has been learned; null before the first fit.</summary>
+    /// <summary>The current generation's trainer; null before the first fit.</summary>
     public Trainer<TBatch>? Trainer { get; private set; }
 
     /// <summary>
-    /// Keeps each rank's state in other ranks' memory too, for strategies that divide it. The training then goes on from the last step that
-    /// was mirrored, whenever in a step the loss comes. Null: only what survivors have counts.
+    /// Mirrors each rank's state into other ranks' memory, for strategies that shard it; after a failure, training continues from the last
+    /// mirrored step. Default null: only the survivors' own state is available.
     /// </summary>
     public Redundancy? Redundancy { get; init; }
 
-    /// <summary>Told on rank 0 of each generation, when that begins to train.</summary>
+    /// <summary>Called on rank 0 when a generation starts training.</summary>
     public Action<TrainingGeneration>? GenerationBegan { get; init; }
 
     /// <summary>
-    /// Frees what was made beside a trainer, such as its model, when its generation has ended: after the strategy, before the group.
+    /// Frees what the factory made besides the trainer, such as the model, when a generation ends: after its strategy and before its group.
     /// </summary>
     public Func<Trainer<TBatch>, ValueTask>? Released { get; init; }
 
-    /// <summary>The cost of coming and going ranks so far; the same on all ranks.</summary>
+    /// <summary>The cost of failures and joins so far; equal on all ranks.</summary>
     public ElasticReport Report => log?.Report ?? new ElasticReport([]);
 
     /// <summary>
-    /// Trains until the data have been gone through <paramref name="epochs"/> times, by whichever ranks. Every rank makes this one call;
-    /// one that is started again, or comes later, comes in where the others are.
+    /// Trains for <paramref name="epochs"/> epochs in total, across all generations. Every rank calls it once; a restarted or late rank
+    /// joins at the others' position.
     /// </summary>
     /// <param name="trainingData">The same on every rank.</param>
     /// <param name="epochs">Passes over them, from the beginning, 1 or more.</param>
     /// <param name="ended">
-    /// What all ranks do together afterwards, such as an evaluation, or rank 0 by itself, such as writing the results; done again where a
-    /// rank is lost before all have done it, within the job's timeout. Null: nothing.
+    /// Final work, such as an evaluation or writing results. It is repeated if a rank fails before all have finished it, and must take
+    /// less than the job's timeout. May be null.
     /// </param>
     /// <param name="cancellationToken">Ends the fit on all ranks.</param>
-    /// <returns>What was done, on any rank.</returns>
-    /// <exception cref="CollectiveTimeoutException">For the job's timeout there were too few ranks to go on.</exception>
+    /// <returns>The report of the whole fit.</returns>
+    /// <exception cref="TrainingCanceledException">
+    /// A rank's token was cancelled. After <see cref="RequestCheckpoint"/> the survivors have saved, even if they were too few to train.
+    /// </exception>
+    /// <exception cref="CollectiveTimeoutException">There were too few ranks for longer than the job's timeout.</exception>
     /// <exception cref="PeerLostException">
-    /// The loss came while this rank's parameters were changing: it has to be started again itself.
+    /// A rank failed while this rank's parameters were being updated, so this process must be restarted too.
     /// </exception>
     /// <exception cref="InvalidDataException">
     /// A lost rank had parts of the model or the optimizer's state that no other has, or more ranks were lost at once than
@@ -89,12 +95,13 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
         ArgumentNullException.ThrowIfNull(trainingData);
         ArgumentOutOfRangeException.ThrowIfLessThan(epochs, 1);
         SkeinException? interruption = null;
+        TrainingReport? report = null;
         while (true)
         {
             try
             {
                 await MeetAsync(interruption, cancellationToken).ConfigureAwait(false);
-                TrainingReport report = await Trainer!.FitAsync(trainingData, epochs, cancellationToken).ConfigureAwait(false);
+                report = log!.Completed(await Trainer!.FitAsync(trainingData, epochs, cancellationToken).ConfigureAwait(false), report);
                 if (ended is null) return report;
                 await ended(report).ConfigureAwait(false);
                 // Who left now could not do it again if one is lost who has not written its results yet.
@@ -106,6 +113,13 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
                 interruption = error;
                 // Started again, this process takes over what others have.
                 if (!Remember(error)) throw;
+            }
+            catch (OperationCanceledException error) when (error is not TrainingCanceledException { SavedStep: not null }
+                && !hasStopped && (Trainer?.Emergency ?? emergency) is not null && MustSave(cancellationToken))
+            {
+                // A rank failed during the save, or the cancellation hit code that cannot save: the survivors do it from memory.
+                interruption = null;
+                if (!Remember(null)) throw;
             }
         }
     }
@@ -134,19 +148,19 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
     {
         // The failed group ends when its successor is there, so that no rank takes this one for lost as well.
         ProcessGroup next;
-        using var givingUp = new CancellationTokenSource();
-        // Who is to save before it ends needs the others for that.
-        using CancellationTokenRegistration cancelled = cancellationToken.Register(() =>
-        {
-            if (group is null || !(isCheckpointAsked || Trainer is { IsCheckpointAsked: true })) givingUp.Cancel();
-        });
+        using CancellationTokenSource givingUp = new(), stopping = new();
+        if (MustSave(cancellationToken)) await stopping.CancelAsync().ConfigureAwait(false);
+        // A rank that has to save needs the other survivors, but must not wait for replacements.
+        using CancellationTokenRegistration cancelled =
+            cancellationToken.Register(() => (MustSave(cancellationToken) ? stopping : givingUp).Cancel());
         try
         {
-            next = await ProcessGroup.InitializeAsync(options, givingUp.Token).ConfigureAwait(false);
+            ProcessGroupOptions joining = (options ?? LauncherEnvironment.Read()) with { AcceptFewerRanks = stopping.Token };
+            next = await ProcessGroup.InitializeAsync(joining, givingUp.Token).ConfigureAwait(false);
         }
         catch (SkeinException error) when (interruption is not null)
         {
-            throw new RendezvousException($"{error.Message} The training had been broken off: {interruption.Message}", error);
+            throw new RendezvousException($"{error.Message} Training was interrupted by: {interruption.Message}", error);
         }
 
         await ReleaseAsync().ConfigureAwait(false);
@@ -159,16 +173,14 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
         TrainingState? memory = await TrainingThread.Run($"skein-meet-{group.Rank}", () =>
         {
             log.Meet(group, interruption is RanksHaveComeException ? null : interruption?.Message);
-            return mirror is null
+            TrainingState? state = mirror is null
                 ? SurvivingState.Exchange(group, learned?.Parts ?? [], learned?.Step ?? -1)
                 : mirror.Recover(group, learned);
-        }).ConfigureAwait(false);
-        if (mirror is not null)
-        {
             // Its tensors are the mirror's now.
-            learned = null;
-            await mirror.MeetAsync(group).ConfigureAwait(false);
-        }
+            if (mirror is not null) learned = null;
+            return Agreement.All(group, !stopping.IsCancellationRequested) ? state : throw SaveAndStop(state, cancellationToken);
+        }).ConfigureAwait(false);
+        if (mirror is not null) await mirror.MeetAsync(group).ConfigureAwait(false);
 
         Trainer = await create(group).ConfigureAwait(false);
         (Trainer.Mirror, Trainer.Generation, Trainer.SavedBefore) = (mirror, log, log.Saved);
@@ -177,20 +189,43 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
         Trainer.GoOn(memory);
     }
 
+    private bool MustSave(CancellationToken cancellationToken) => group is not null
+        && (isSavingToStop || Trainer is { IsSavingToStop: true }
+            || (cancellationToken.IsCancellationRequested && (isCheckpointAsked || Trainer is { IsCheckpointAsked: true })));
+
+    /// <summary>Lets one survivor write the combined state, since the ranks may be too few for a trainer. Collective.</summary>
+    private TrainingCanceledException SaveAndStop(TrainingState? state, CancellationToken cancellationToken)
+    {
+        isSavingToStop = true;
+        ProcessGroup ranks = group!;
+        int writer = Array.IndexOf(ranks.GatherObjects(emergency is not null), true);
+        long? step = ranks.GatherObjects(ranks.Rank == writer && state is not null ? emergency!.Write(state) : null).Max();
+        hasStopped = true;
+        using var none = new SingleProcess();
+        var tally = new FitTally(none, isSum: false);
+        if (state is not null) tally.Restore(state);
+        TrainingPosition position = state is null ? default : EmergencyCheckpoint.PositionOf(state);
+        return new TrainingCanceledException(
+            $"training was cancelled after step {position.TotalSteps}",
+            tally.Report(position.TotalSteps, position.Epoch) with { End = FitEnd.Cancellation }, step, cancellationToken);
+    }
+
     private async Task ReleaseAsync()
     {
         if (Trainer is not { } trainer) return;
-        Trainer = null;
+        // Before the trainer is gone, because a signal handler may look at both.
+        if (trainer.IsCheckpointAsked) isCheckpointAsked = true;
+        if (trainer.IsSavingToStop) isSavingToStop = true;
+        (Trainer, emergency) = (null, trainer.Emergency ?? emergency);
         log!.Saved = trainer.Saved;
         trainer.ForgetBest();
-        if (trainer.IsCheckpointAsked) isCheckpointAsked = true;
         await trainer.Strategy.DisposeAsync().ConfigureAwait(false);
         if (Released is not null) await Released(trainer).ConfigureAwait(false);
     }
 
     /// <summary>Keeps what this rank has learned for the next generation.</summary>
     /// <returns>False if it has changed since its last whole step, or is wrong.</returns>
-    private bool Remember(SkeinException interruption)
+    private bool Remember(SkeinException? interruption)
     {
         // Of a training that had not begun again, what it was to go on from still counts.
         if (Trainer is not { HasState: true } trainer) return true;

@@ -14,6 +14,7 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? began)
     private ProcessGroup? group;
     private long trained = -1;
     private long reached;
+    private bool hasFinished;
     private (int Lost, int Joined, string Reason) change;
 
     /// <summary>The report on all generations.</summary>
@@ -33,12 +34,14 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? began)
     /// <param name="loss">What ended this rank's last generation; null if it is new, or had to make way for others.</param>
     public void Meet(ProcessGroup next, string? loss)
     {
-        Standing[] all = next.GatherObjects(new Standing(IsFirst ? -1 : generations[^1].Generation, trained, reached, loss, Saved));
+        Standing[] all = next.GatherObjects(
+            new Standing(IsFirst ? -1 : generations[^1].Generation, trained, reached, loss, Saved, hasFinished));
         long latest = all.Max(static standing => standing.Last);
         // Some may know of the last generation only from a meeting that nothing came of.
         Standing[] informed = [.. all.Where(standing => standing.Last == latest)];
         int survivors = all.Count(standing => standing.Trained == latest);
         group = next;
+        hasFinished = all.Any(static standing => standing.HasFinished);
         // One tells what some do not know, so that a meeting does not take longer with each that there has been.
         long known = all.Min(static standing => standing.Last);
         int teller = Array.IndexOf(all, informed[0]);
@@ -85,10 +88,32 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? began)
         reached = position.TotalSteps;
     }
 
+    /// <summary>Gives a report the throughput of the whole fit, if its generation only repeated the end after a failure.</summary>
+    /// <param name="report">The last generation's report, which has the losses and evaluations of the whole fit.</param>
+    /// <param name="earlier">The report that this rank had before the failure; null if it is new, or had not finished.</param>
+    public TrainingReport Completed(TrainingReport report, TrainingReport? earlier)
+    {
+        bool isRepeated = hasFinished || generations is [_, .., { Last: null }];
+        hasFinished = true;
+        if (!isRepeated || generations.FindLast(static one => one.Last is not null) is not { } last) return report;
+
+        TrainingGeneration first = generations[0];
+        TimeSpan wall = last.Last!.Time - first.Time;
+        long communication = Math.Min(wall.Ticks, earlier?.CommunicationTime.Ticks ?? 0);
+        return report with
+        {
+            Samples = last.Last.Samples - first.Samples,
+            WallTime = wall,
+            CommunicationTime = TimeSpan.FromTicks(communication),
+            ComputeTime = wall - TimeSpan.FromTicks(communication),
+        };
+    }
+
     /// <param name="Last">The number of the last generation that the rank knows of; -1 for none.</param>
     /// <param name="Trained">The number of the last generation that it trained in; -1 for none.</param>
     /// <param name="Reached">How many steps it has seen done.</param>
     /// <param name="Loss">What ended its last generation.</param>
     /// <param name="Saved">The checkpoints that it knows of.</param>
-    private sealed record Standing(long Last, long Trained, long Reached, string? Loss, CheckpointTally Saved);
+    /// <param name="HasFinished">Whether some rank has already come to the end of the fit.</param>
+    private sealed record Standing(long Last, long Trained, long Reached, string? Loss, CheckpointTally Saved, bool HasFinished);
 }

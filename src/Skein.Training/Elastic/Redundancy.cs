@@ -3,15 +3,14 @@ using System.Globalization;
 namespace Skein.Training.Elastic;
 
 /// <summary>
-/// Keeps what each rank has learned in other ranks' memory too, so that lost ranks are rebuilt without storage. Immutable; the same on
-/// every rank.
+/// Mirrors each rank's state into other ranks' memory, so that failed ranks are rebuilt without storage. Immutable; the same on every rank.
 /// </summary>
 public sealed record Redundancy
 {
     private const string ParityName = "parity";
 
-    /// <summary>Outlives the loss of so many ranks at once.</summary>
-    /// <param name="losses">How many, 1 or more. Among fewer ranks, all but one.</param>
+    /// <summary>Creates settings that survive a number of simultaneous rank failures.</summary>
+    /// <param name="losses">1 or more; capped at the world size minus one.</param>
     /// <param name="useParity">See <see cref="UseParity"/>.</param>
     public Redundancy(int losses, bool useParity = false)
     {
@@ -19,18 +18,18 @@ public sealed record Redundancy
         (Losses, UseParity) = (losses, useParity);
     }
 
-    /// <summary>The number of ranks that may be lost at once.</summary>
+    /// <summary>The number of ranks that may fail at once.</summary>
     public int Losses { get; }
 
     /// <summary>
-    /// True if ranks keep parity of each other's state rather than copies: R losses among N ranks then take R / (N - R) of a rank's state
-    /// in memory instead of R times it. As much is sent, and some is computed.
+    /// Whether ranks keep Reed-Solomon parity instead of copies. Surviving R failures among N ranks then takes R / (N - R) times a rank's
+    /// state instead of R times, for the same traffic and some computation.
     /// </summary>
     public bool UseParity { get; }
 
     /// <summary>
-    /// After how many steps the state is mirrored anew, 1 or more: at most as many are made again after a loss. Null (the default): after
-    /// each one if that takes little of its time, else as seldom as it has to be for that.
+    /// The steps between mirrors, 1 or more, and so the most that a failure repeats. Null (the default) picks an interval that costs about
+    /// 2% of the time.
     /// </summary>
     public int? EverySteps
     {
@@ -42,7 +41,7 @@ public sealed record Redundancy
         }
     }
 
-    /// <summary>Reads what <c>--redundancy</c> takes: a number of losses, with or without <c>:parity</c>.</summary>
+    /// <summary>Parses the value of <c>--redundancy</c>: a number of failures, optionally followed by <c>:parity</c>.</summary>
     /// <exception cref="FormatException">It is something else.</exception>
     public static Redundancy Parse(string text)
     {
@@ -52,9 +51,9 @@ public sealed record Redundancy
             && (parts.Length == 1 || parts[1] == ParityName)
             ? new Redundancy(losses, parts.Length == 2)
             : throw new FormatException(
-                $"the redundancy is '{text}': give the number of ranks that may be lost at once, as in 1 or 2:{ParityName}");
+                $"the redundancy is '{text}': expected the number of simultaneous rank failures to survive, as in 1 or 2:{ParityName}");
     }
 
-    /// <summary>The same as <see cref="Parse"/> reads it.</summary>
+    /// <summary>Returns the text that <see cref="Parse"/> reads.</summary>
     public override string ToString() => UseParity ? $"{Losses}:{ParityName}" : $"{Losses}";
 }

@@ -1,30 +1,29 @@
 namespace Skein.Training.Elastic;
 
-/// <summary>A stretch of a training during which it had the same ranks. All ranks are told of it alike.</summary>
+/// <summary>A period of a run with a fixed set of ranks. Equal on all ranks.</summary>
 public sealed record TrainingGeneration
 {
-    /// <summary>From 0; one more whenever the ranks have met again, so that some numbers may be missing.</summary>
+    /// <summary>The generation's number, from 0. Rendezvous that led to no training leave gaps.</summary>
     public required long Generation { get; init; }
 
-    /// <summary>All steps that had been done when it began.</summary>
+    /// <summary>The total steps done at its start.</summary>
     public required long Step { get; init; }
 
-    /// <summary>All samples that had been used by then, over all ranks.</summary>
+    /// <summary>The total samples used at its start, over all ranks.</summary>
     public required long Samples { get; init; }
 
     /// <summary>The number of ranks.</summary>
     public required int WorldSize { get; init; }
 
-    /// <summary>The numbers that their processes were started with, by rank.</summary>
+    /// <summary>The launch number of each rank's process, by rank.</summary>
     public required IReadOnlyList<int> Members { get; init; }
 
     /// <summary>
-    /// The name of what connected them (<see cref="Collectives.ProcessGroup.TransportName"/>), by which the order of sums is chosen; null
-    /// where they have no group.
+    /// The <see cref="Collectives.ProcessGroup.TransportName"/>, which determines the order of summation; null without a process group.
     /// </summary>
     public string? Transport { get; init; }
 
-    /// <summary>The number of ranks of the generation before that were lost.</summary>
+    /// <summary>The number of the previous generation's ranks that failed.</summary>
     public required int Lost { get; init; }
 
     /// <summary>The number of new ranks.</summary>

@@ -19,6 +19,9 @@ internal sealed class FitHistory
     // Those after them are of the run that this one resumes.
     private int called;
 
+    // A state saved between two fits resumes the first of them with no steps left, which rebuilds its report.
+    private bool isLastOpen;
+
     /// <summary>True if the resumed run had ended more fits than this one has called.</summary>
     public bool IsAhead => called < fits.Count;
 
@@ -27,12 +30,14 @@ internal sealed class FitHistory
     {
         fits.Add(fit);
         called++;
+        isLastOpen = true;
     }
 
     /// <summary>Counts a fit that the resumed run had ended already, and returns it; null if it is to be made.</summary>
     /// <param name="epochs">What it is called for. With another number it is another program, whose fits go by the position.</param>
     public EndedFit? PassOver(int epochs)
     {
+        isLastOpen = false;
         if (IsAhead && fits[called].Epochs == epochs) return fits[called++];
         fits.RemoveRange(called, fits.Count - called);
         return null;
@@ -41,9 +46,10 @@ internal sealed class FitHistory
     /// <summary>Returns a row of numbers for each; nothing in the first fit.</summary>
     public IEnumerable<StateTensor> State()
     {
-        if (fits.Count == 0) yield break;
-        long[] rows = [.. fits.SelectMany(static fit => (long[])[fit.Epochs, (long)fit.Why, .. fit.End.ToNumbers()])];
-        Tensor value = tensor(rows, [fits.Count, Numbers]).DetachFromDisposeScope();
+        int count = fits.Count - (isLastOpen ? 1 : 0);
+        if (count == 0) yield break;
+        long[] rows = [.. fits.Take(count).SelectMany(static fit => (long[])[fit.Epochs, (long)fit.Why, .. fit.End.ToNumbers()])];
+        Tensor value = tensor(rows, [count, Numbers]).DetachFromDisposeScope();
         yield return new StateTensor(Kind, "", value, Placement.Whole(value.shape));
     }
 

@@ -5,17 +5,21 @@ using LRScheduler = TorchSharp.torch.optim.lr_scheduler.LRScheduler;
 namespace Skein.Training;
 
 /// <summary>
-/// A trainer's schedules of TorchSharp, which are where the training is: made with the optimizer, and made anew where it goes back. Not
-/// thread-safe.
+/// Keeps TorchSharp's learning-rate schedulers at the training position. They cannot be serialized, so after a restore they are recreated
+/// and their steps replayed in the original order: two schedulers change the same rate, and their updates do not commute. Not thread-safe.
 /// </summary>
 /// <param name="byStep">Makes one that advances after every step.</param>
 /// <param name="byEpoch">Makes one that advances after every epoch, or after what it waits for was measured.</param>
 internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func<optim.Optimizer, LRScheduler>? byEpoch)
 {
     private const string Kind = "schedule.measured";
+    private const string EpochsKind = "schedule.epochs";
 
     // What a schedule that waits for a plateau has seen, with the number of steps before.
     private List<(long Steps, double Value)> measured = [];
+
+    // The total steps at the end of each epoch.
+    private List<long> epochEnds = [];
     private double[]? initialRates;
     private bool isRestored;
     private TrainingPosition at;
@@ -29,11 +33,26 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
     {
         if (byStep is null && byEpoch is null) return;
         bool isBack = position.TotalSteps < at.TotalSteps || position.Epoch < at.Epoch;
-        if (initialRates is null || isRestored || isBack) Begin(optimizer, position);
-        for (long i = at.TotalSteps; i < position.TotalSteps; i++) step?.step();
-        for (int i = at.Epoch; i < position.Epoch && !WaitsForPlateau; i++) epoch?.step();
+        bool replays = initialRates is null || isRestored || isBack;
+        if (replays) Begin(optimizer, position);
+        CompleteEpochEnds(position);
+        IEnumerable<(long Steps, double Value)> events = WaitsForPlateau
+            ? measured.Where(_ => replays)
+            : epochEnds.Skip(at.Epoch).Select(static steps => (steps, double.NaN));
+        long done = at.TotalSteps;
+        foreach ((long steps, double value) in events)
+        {
+            for (; done < Math.Min(steps, position.TotalSteps); done++) step?.step();
+            if (WaitsForPlateau) epoch!.step(value);
+            else epoch?.step();
+        }
+
+        for (; done < position.TotalSteps; done++) step?.step();
         at = position;
     }
+
+    /// <summary>Makes the next <see cref="GoTo"/> start from the initial rates, after the current ones were overwritten.</summary>
+    public void Invalidate() => isRestored = true;
 
     /// <summary>A step is done.</summary>
     public void EndStep(TrainingPosition position, double loss)
@@ -46,6 +65,7 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
     public void EndEpoch(TrainingPosition position)
     {
         if (!WaitsForPlateau) epoch?.step();
+        if (epoch is not null) epochEnds.Add(position.TotalSteps);
         at = position;
     }
 
@@ -60,6 +80,12 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
     /// <summary>Returns what the position does not say.</summary>
     public IEnumerable<StateTensor> State()
     {
+        if (step is not null && !WaitsForPlateau && epochEnds.Count > 0)
+        {
+            Tensor ends = tensor(epochEnds.ToArray(), [epochEnds.Count]).DetachFromDisposeScope();
+            yield return new StateTensor(EpochsKind, "", ends, Placement.Whole(ends.shape));
+        }
+
         if (measured.Count == 0) yield break;
         double[] numbers = [.. measured.SelectMany(static entry => (double[])[entry.Steps, entry.Value])];
         Tensor value = tensor(numbers, [measured.Count, 2]).DetachFromDisposeScope();
@@ -72,6 +98,17 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
         isRestored = true;
         using Tensor? value = saved[StateTensor.NameOf(Kind)] is [var part, ..] ? part.Read() : null;
         measured = [.. value?.data<double>().ToArray().Chunk(2).Select(static entry => ((long)entry[0], entry[1])) ?? []];
+        using Tensor? ends = saved[StateTensor.NameOf(EpochsKind)] is [var stored, ..] ? stored.Read() : null;
+        epochEnds = [.. ends?.data<long>().ToArray() ?? []];
+    }
+
+    // Epochs without a record, as after setting Position by hand, are taken to be equally long.
+    private void CompleteEpochEnds(TrainingPosition position)
+    {
+        if (epochEnds.Count > position.Epoch) epochEnds.RemoveRange(position.Epoch, epochEnds.Count - position.Epoch);
+        long from = epochEnds.LastOrDefault(), to = position.TotalSteps - position.Step;
+        int unknown = position.Epoch - epochEnds.Count;
+        for (int i = 1; i <= unknown; i++) epochEnds.Add(from + ((to - from) * i / unknown));
     }
 
     private void Begin(optim.Optimizer optimizer, TrainingPosition position)
@@ -82,11 +119,10 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
         if (step is optim.lr_scheduler.impl.ReduceLROnPlateau)
         {
             throw new InvalidOperationException(
-                $"{nameof(Trainer.Scheduler)} advances with every step, whose loss says too little for a ReduceLROnPlateau: give it as " +
+                $"{nameof(Trainer.Scheduler)} advances after every step, and one step's loss is too noisy for ReduceLROnPlateau: use " +
                 $"{nameof(Trainer.EpochScheduler)}, where it sees each evaluation of the fit, or each epoch's mean loss");
         }
 
         measured.RemoveAll(entry => entry.Steps > position.TotalSteps);
-        foreach ((_, double value) in measured.Where(_ => WaitsForPlateau)) epoch!.step(value);
     }
 }

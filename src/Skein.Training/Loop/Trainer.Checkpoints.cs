@@ -1,5 +1,7 @@
 using System.Diagnostics;
+using Skein.Collectives;
 using Skein.Training.Checkpointing;
+using Skein.Training.Data;
 using Skein.Training.Elastic;
 using Skein.Training.Telemetry;
 
@@ -11,6 +13,8 @@ public partial class Trainer<TBatch>
     private readonly FitHistory fits = new();
     private TrainingCheckpoints? checkpoints;
     private TrainingState? resumed;
+    private CheckpointIndex? resumedIndex;
+    private long? savedStep;
     private volatile bool checkpointAsked;
     private Wishes granted;
 
@@ -18,16 +22,16 @@ public partial class Trainer<TBatch>
     private TrainingPosition begins;
     private bool goesOn;
 
-    /// <summary>The settings for saving all that the training has learned, and for going on from there. Null: it is not saved.</summary>
+    /// <summary>When and where to save checkpoints, and whether to resume. Default null: no checkpoints.</summary>
     public CheckpointOptions? Checkpoints { get; init; }
 
-    /// <summary>The step after which the first fit has gone on from a checkpoint; null if it began anew.</summary>
+    /// <summary>The step that the first fit resumed from; null if it did not resume.</summary>
     public long? ResumedFromStep => Saved.ResumedFrom;
 
-    /// <summary>The number of checkpoints that have been completed; on the first rank.</summary>
+    /// <summary>The number of checkpoints completed; known on the first rank.</summary>
     public int CheckpointsWritten => Saved.Written;
 
-    /// <summary>The time that this rank has waited for checkpoints instead of training.</summary>
+    /// <summary>The time that this rank was blocked by checkpoints.</summary>
     public TimeSpan CheckpointPause => Saved.Pause;
 
     /// <summary>The checkpoints of earlier fits, and of earlier generations' trainers.</summary>
@@ -43,8 +47,8 @@ public partial class Trainer<TBatch>
     internal bool IsCheckpointAsked => checkpointAsked;
 
     /// <summary>
-    /// Asks for a checkpoint after the next step on which all ranks agree, from any thread of any one rank. If a fit is cancelled by then,
-    /// it is saved and ends: for a machine that is about to be taken away.
+    /// Requests a checkpoint after the next step; callable from any thread of any rank. On preemption, call it and then cancel: the fit,
+    /// or an evaluation or prediction after it, saves and throws <see cref="TrainingCanceledException"/>.
     /// </summary>
     public void RequestCheckpoint() => checkpointAsked = true;
 
@@ -54,20 +58,23 @@ public partial class Trainer<TBatch>
     {
         if (Checkpoints is not { } options) return null;
         TrainingAgreement.Check(
-            Strategy, ("whether to resume", options.Resume), ("the steps between checkpoints", options.EverySteps),
+            Strategy, ("whether to resume", options.Resume), ("the checkpoint to resume from", options.ResumeFrom),
+            ("the steps between checkpoints", options.EverySteps),
             // Where the first rank writes alone, the others need not know it.
-            ("the place of checkpoints", options.Resume || Strategy.Others.Groups.Any() ? options.Storage.Name : null));
+            ("the checkpoint location", options.Resume || Strategy.Others.Groups.Any() ? options.Storage.Name : null));
+        (IsSavingToStop, savedStep) = (false, null);
         bool isSuccessor = Generation is { IsFirst: false }, isNew = !isPrepared && restoring is null;
         (SavedBefore, checkpoints) = (Saved, TrainingCheckpoints.Begin(options, Strategy, isSuccessor, isNew && !isSuccessor));
-        if (options.Resume && isNew) FindCheckpoint();
+        if (options.Resumes && isNew) FindCheckpoint();
         return checkpoints;
     }
 
     /// <summary>Goes on from the latest checkpoint, if there is one. Collective.</summary>
     private void FindCheckpoint()
     {
-        if (checkpoints!.Find() is not (_, var state)) return;
-        restoring = resumed = state;
+        if (checkpoints!.Find() is not { } checkpoint) return;
+        restoring = resumed = checkpoint.State;
+        resumedIndex = checkpoint.Index;
         goesOn = true;
     }
 
@@ -85,10 +92,19 @@ public partial class Trainer<TBatch>
         return nothing.Report(fit.End.TotalSteps - began.TotalSteps, fit.End.Epoch - began.Epoch) with { End = fit.Why };
     }
 
+    /// <summary>Records the order of samples in this fit's checkpoints, and warns if the resumed checkpoint had another.</summary>
+    private void CheckSampleOrder(Dataset<TBatch> data, int count)
+    {
+        if (checkpoints is null) return;
+        var order = checkpoints.Order = new SampleOrder(Seed, Shuffle, count, data.Fingerprint());
+        if (Strategy.IsMain && resumedIndex is not null && order.WarningAbout(resumedIndex) is { } warning) Checkpoints!.Warn(warning);
+    }
+
     private void BeginTally()
     {
+        PrepareEmergency();
         if (resumed is not null) tally!.Restore(resumed);
-        resumed = null;
+        (resumed, resumedIndex) = (null, null);
     }
 
     private Wishes OwnWishes(CancellationToken cancellationToken) =>
@@ -102,6 +118,7 @@ public partial class Trainer<TBatch>
     {
         if (checkpoints is null && Generation is null) return FitEnd.Cancellation;
         granted = AgreeOnWishes(cancellationToken);
+        IsSavingToStop = granted.HasFlag(Wishes.Stop | Wishes.Save);
         if (granted.HasFlag(Wishes.Stop)) return FitEnd.Cancellation;
         Strategy.GoOn();
         return null;
@@ -112,7 +129,15 @@ public partial class Trainer<TBatch>
         Wishes own = OwnWishes(cancellationToken);
         // One that comes from now on is for the next step.
         if (own.HasFlag(Wishes.Save)) checkpointAsked = false;
-        return Strategy.Others.OfAny(own);
+        try
+        {
+            return Strategy.Others.OfAny(own);
+        }
+        catch (PeerLostException) when (own.HasFlag(Wishes.Save))
+        {
+            checkpointAsked = true;
+            throw;
+        }
     }
 
     /// <summary>Saves, or makes way for more ranks, once all is done that belongs to a step: an evaluation, an epoch's end.</summary>
@@ -143,9 +168,10 @@ public partial class Trainer<TBatch>
         if (checkpoints is null) return null;
         // A cancellation that has come during an evaluation has had no step in which its wish to save was heard.
         bool saves = end == FitEnd.Cancellation ? AgreeOnWishes(default).HasFlag(Wishes.Save) : Checkpoints!.EverySteps is not null;
+        IsSavingToStop |= saves && end == FitEnd.Cancellation;
         if (saves) Save();
         checkpoints.Complete();
-        return checkpoints.Latest == Position.TotalSteps ? Position.TotalSteps : null;
+        return savedStep = checkpoints.Stored == Position.TotalSteps ? Position.TotalSteps : null;
     }
 }
 

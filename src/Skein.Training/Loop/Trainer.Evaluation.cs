@@ -16,8 +16,7 @@ public partial class Trainer<TBatch>
     private EvaluationReport Evaluate(Dataset<TBatch> data, CancellationToken cancellationToken)
     {
         PrepareToMeasure(data);
-        return Measure(data, cancellationToken)
-            ?? throw new OperationCanceledException("the evaluation was cancelled", cancellationToken);
+        return Measure(data, cancellationToken) ?? throw Canceled("the evaluation", cancellationToken);
     }
 
     private void PrepareToMeasure<TInput>(Dataset<TInput> data)

@@ -27,6 +27,7 @@ public partial class Trainer<TBatch>
         using var modes = TrainingModes.Train(model);
         (optim.Optimizer optimizer, StepBatch<TBatch> batch) = Prepare();
         if (PassOver(epochs) is { } ended) return ended;
+        CheckSampleOrder(data, count);
         BeginValidation();
         var sampler = new DistributedSampler(count, BatchSize, Strategy.Rank, Strategy.WorldSize, Seed, Shuffle, DropLast);
         OwnShare? share = data.IsOfThisRank ? OwnShare.Of(data.Count, Strategy.Rank, Seed)

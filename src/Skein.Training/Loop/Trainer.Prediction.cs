@@ -65,7 +65,7 @@ public partial class Trainer<TBatch>
             begin();
             List<(int Start, Tensor Rows)> own = RunOwn(data, predict, cancellationToken);
             return Gather(own, data.Count, cancellationToken).DetachFromDisposeScope();
-        });
+        }, cancellationToken);
     }
 
     /// <summary>Returns this rank's part of the output, and its place.</summary>
@@ -113,7 +113,7 @@ public partial class Trainer<TBatch>
         }
 
         double[][] all = Strategy.Gather(like);
-        if (all.Any(static rank => rank[0] > 0)) throw new OperationCanceledException("the prediction was cancelled", cancellationToken);
+        if (all.Any(static rank => rank[0] > 0)) throw Canceled("the prediction", cancellationToken);
         double[][] kinds =
         [
             .. all.Where(static rank => rank[1] > 0).Select(static rank => rank[1..]).DistinctBy(static kind => string.Join(' ', kind)),

@@ -20,19 +20,17 @@ public partial class Trainer<TBatch>
     internal bool HasState => isPrepared && restoring is null && resumed is null;
 
     /// <summary>
-    /// This rank's part of what the training has learned: of the model, the optimizer's state, the strategy's, and <see cref="Position"/>.
-    /// The tensors are seen as they are, and the caller's to dispose; to keep them beyond the next step, take a
-    /// <see cref="StateTensor.Copy"/> of each. Between two calls, or in <see cref="StepCompleted"/>; after the same step on all ranks.
+    /// Returns this rank's part of the training state: model, optimizer, strategy and <see cref="Position"/>. The tensors are views that
+    /// the caller disposes; use <see cref="StateTensor.Copy"/> to keep them beyond the next step. Call it between fits or in
+    /// <see cref="StepCompleted"/>, after the same step on all ranks.
     /// </summary>
-    /// <exception cref="InvalidOperationException">No fit has begun, or the strategy has messages under way.</exception>
-    /// <exception cref="NotSupportedException">The optimizer does not tell what it remembers.</exception>
+    /// <exception cref="InvalidOperationException">No fit has started, or the strategy has messages in flight.</exception>
+    /// <exception cref="NotSupportedException">The optimizer does not expose its state.</exception>
     public IReadOnlyList<StateTensor> State() => [.. Parts(), .. Schedules.State()];
 
     /// <summary>
-    /// Lets the next call go on from there: as soon as the strategy has the model, and the optimizer is made, they take their part of
-    /// <paramref name="state"/>, and <see cref="Position"/> becomes what it was. Every rank calls it, with the same state, which may be
-    /// that of another number of ranks, or of another strategy. Settings, such as learning rates, are not part of it; what of the
-    /// optimizer's state is not there, begins anew.
+    /// Makes the next call start from <paramref name="state"/>, which may come from another world size or strategy. Every rank calls it
+    /// with the same state. Settings such as learning rates are not restored, and missing optimizer state is initialized.
     /// </summary>
     public void Restore(TrainingState state)
     {
@@ -66,7 +64,7 @@ public partial class Trainer<TBatch>
 
     private IReadOnlyList<StateTensor> Parts(TrainingState? saved = null) => isPrepared
         ? [.. LearnedState.Of(Strategy, model, Optimizer!, saved), PositionTensor()]
-        : throw new InvalidOperationException("no fit has begun, so that there is nothing to tell yet");
+        : throw new InvalidOperationException("the trainer has no state yet: call FitAsync first");
 
     private StateTensor PositionTensor()
     {

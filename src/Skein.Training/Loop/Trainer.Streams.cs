@@ -19,7 +19,7 @@ public partial class Trainer<TBatch>
     {
         ArgumentNullException.ThrowIfNull(trainingData);
         ArgumentOutOfRangeException.ThrowIfLessThan(epochs, 1);
-        return Run("train", () => Fit(trainingData, epochs, cancellationToken));
+        return Run("train", () => Fit(trainingData, epochs, cancellationToken), cancellationToken);
     }
 
     private TrainingReport Fit(IterableDataset<TBatch> data, int epochs, CancellationToken cancellationToken)

@@ -34,7 +34,7 @@ internal static class OptimizerParameters
         if (optimizer is not OptimizerHelper || optimizer.ParamGroups is not IList<ParamGroup> groups)
         {
             throw new NotSupportedException(
-                $"more parameters are to be trained than in the last fit, but a {optimizer.GetType().Name} takes on no others: "
+                $"this fit trains more parameters than the last one, but none can be added to a {optimizer.GetType().Name}: "
                 + "make a new Trainer");
         }
 
@@ -75,9 +75,9 @@ internal static class OptimizerParameters
             if (states is null || optimizer.ParamGroups is not IList<ParamGroup> list || states.Any(HasMadeSteps))
             {
                 throw new NotSupportedException(
-                    $"the parameters are divided among the ranks, and this {optimizer.GetType().Name} cannot go over to the parts of this "
-                    + $"one, since it {(states is null ? "takes no others" : "has made steps already")}: give the Trainer a function that "
-                    + "makes it, as in new Trainer(model, parameters => optim.AdamW(parameters), loss), or make it over "
+                    $"the parameters are sharded, and this {optimizer.GetType().Name} cannot be moved to this rank's shards "
+                    + $"because it {(states is null ? "accepts no new parameters" : "has made steps already")}: pass the Trainer "
+                    + "an optimizer factory, as in new Trainer(model, parameters => optim.AdamW(parameters), loss), or create it over "
                     + "strategy.OptimizedParameters(model)");
             }
 

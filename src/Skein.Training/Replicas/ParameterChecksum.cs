@@ -62,6 +62,6 @@ public static class ParameterChecksum
     private static void Append(IncrementalHash hash, Tensor value)
     {
         using DisposeScope scope = NewDisposeScope();
-        hash.AppendData(value.detach().to(float32).cpu().contiguous().bytes);
+        TensorStream.Write(value.detach().to(float32), hash.AppendData);
     }
 }

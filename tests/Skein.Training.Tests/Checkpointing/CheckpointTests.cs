@@ -70,7 +70,7 @@ public sealed class CheckpointTests : IDisposable
 
         Assert.Equal([8L, 8, 4], begun);
         Assert.Contains(
-            "step-00000008 is passed over: the last 2 jobs that went on from it have crashed", Assert.Single(warnings),
+            "step-00000008 is skipped: the last 2 jobs that resumed from it crashed", Assert.Single(warnings),
             StringComparison.Ordinal);
     }
 
@@ -167,13 +167,13 @@ public sealed class CheckpointTests : IDisposable
     }
 
     [Theory]
-    [InlineData("index", "is no index of a checkpoint, or damaged")]
+    [InlineData("index", "not a checkpoint index")]
     [InlineData("short", "was written with")]
     [InlineData("missing", "is missing")]
-    [InlineData("outside", "'../secret' is no name of a file beside it")]
+    [InlineData("outside", "'../secret' is not the name of a file")]
     [InlineData("shape", "has the shape [9223372036854775807, 9223372036854775807]")]
     [InlineData("offset", "does not lie within")]
-    [InlineData("null", "or what there is")]
+    [InlineData("null", "'tensors'")]
     [InlineData("version", "its version is 0")]
     public async Task What_is_damaged_is_passed_over_with_its_reason(string damage, string reason)
     {
@@ -218,7 +218,7 @@ public sealed class CheckpointTests : IDisposable
                 .Select(entry => Record.Exception(() => reader.Verify(entry.tensor, entry.slice))?.Message).OfType<string>(),
         ];
         Assert.Contains($"{part}: ", Assert.Single(errors), StringComparison.Ordinal);
-        Assert.Contains("is damaged: its values are not what was written", errors[0], StringComparison.Ordinal);
+        Assert.Contains("is damaged: its checksum does not match", errors[0], StringComparison.Ordinal);
     }
 
     [Fact]

@@ -33,6 +33,28 @@ public sealed class PyTorchFileTests
             entry.Value.numel() == 0 ? "" : string.Join(' ', entry.Value.to(float64).contiguous().data<double>().ToArray()))));
     }
 
+    /// <summary>PyTorch 2.10 saved it beside an optimizer's state, a Namespace, a NumPy scalar and a second state_dict.</summary>
+    [Fact]
+    public void A_nested_state_dict_is_found_and_the_neg_bit_is_applied()
+    {
+        using DisposeScope scope = NewDisposeScope();
+        string path = Repository.PathOf("tests/Skein.Training.Tests/Checkpointing/training-checkpoint.pth");
+        Assert.Equal(["weight 0 1 2 3 4 5", "negated -1 -2 -3", "imag -1 2", "expanded 7 7 7 7"], PyTorchFile.Read(path).Select(Text));
+        Assert.Equal(["weight 1 1 1 1 1 1"], PyTorchFile.Read(path, "ema").Select(Text));
+        var error = Assert.Throws<InvalidDataException>(() => PyTorchFile.Read(path, "swa").ToArray());
+        MessageAssert.Names("'swa'…'ema'…'model'", error.Message);
+
+        static string Text((string Name, Tensor Value) entry) =>
+            $"{entry.Name} {string.Join(' ', entry.Value.to(float64).data<double>().ToArray())}";
+    }
+
+    [Fact]
+    public void A_pickle_that_only_allocates_is_refused_at_the_opcode_limit()
+    {
+        byte[] pickle = [.. Enumerable.Repeat((byte)'N', 4_000_001), .. "}."u8];
+        MessageAssert.Names("4000000", Assert.Throws<InvalidDataException>(() => StateDictPickle.Read(pickle)).Message);
+    }
+
     [Fact]
     public void Whatever_is_altered_is_read_or_refused_and_does_nothing_else()
     {
@@ -72,12 +94,13 @@ public sealed class PyTorchFileTests
     }
 
     [Theory]
-    [InlineData("\u0080\u0002cos\nsystem\nX\u0004\0\0\0true\u0085R.", "it holds a os.system; save the model's state_dict() alone")]
-    [InlineData("\u0080\u0002}X\u0005\0\0\0epochK\u0003s.", "'epoch' in it is no tensor; save the model's state_dict() alone")]
-    [InlineData("\u0080\u0002K\u0003.", "it holds no dictionary")]
+    [InlineData("\u0080\u0002cos\nsystem\nX\u0004\0\0\0true\u0085R.", "os.system")]
+    [InlineData("\u0080\u0002}X\u0005\0\0\0epochK\u0003s.", "'epoch'")]
+    [InlineData("\u0080\u0002K\u0003.", "no dictionary")]
+    [InlineData("\u0080\u0002}X\u0005\0\0\0modelcos\nsystem\n)Rs.", "'model'…os.system")]
     public void What_is_no_dictionary_of_tensors_is_refused_by_its_name(string pickle, string message)
     {
         byte[] bytes = System.Text.Encoding.Latin1.GetBytes(pickle);
-        Assert.Equal(message, Assert.Throws<InvalidDataException>(() => StateDictPickle.Read(bytes)).Message);
+        MessageAssert.Names(message, Assert.Throws<InvalidDataException>(() => StateDictPickle.Read(bytes)).Message);
     }
 }

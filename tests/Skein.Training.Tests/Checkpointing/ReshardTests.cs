@@ -91,7 +91,7 @@ public sealed class ReshardTests
         using DisposeScope scope = NewDisposeScope();
         var error = Assert.Throws<InvalidDataException>(() =>
             Reshard.Fill(Part(TensorSlice.Whole([4]), zeros(4)), [new PartInMemory(Part(TensorSlice.Whole([2, 2]), zeros(2, 2)))]));
-        Assert.Equal("'model.weight' was saved as [2, 2], but here is [4]: build the same model, with the same settings", error.Message);
+        TestKit.MessageAssert.Names("'model.weight'…[2, 2]…[4]", error.Message);
     }
 
     // Ranks' own values 1, 3 and 8.

@@ -22,7 +22,7 @@ public sealed class ResumeTests : IDisposable
     {
         await TrainAsync(layers: 1, resume: false);
         var error = await Assert.ThrowsAsync<IOException>(() => TrainAsync(layers: 1, resume: false));
-        Assert.Contains("has the checkpoints of an earlier training, up to step 4", error.Message);
+        Assert.Contains("has the checkpoints of an earlier run, up to step 4", error.Message);
         Assert.Equal(4, await TrainAsync(layers: 1, resume: true));
     }
 
@@ -50,7 +50,7 @@ public sealed class ResumeTests : IDisposable
             return await TrainAsync(layers: 1, resume: true, strategy);
         });
         Assert.Equal(
-            "going on after step 4 of SingleProcess on 1 rank; carried: model, optimizer.momentum_buffer, position; dropped: random",
+            "resuming step 4 of SingleProcess on 1 rank; carried: model, optimizer.momentum_buffer, position; dropped: random",
             Assert.Single(said));
     }
 

@@ -27,7 +27,7 @@ public sealed class SafeTensorsTests : IDisposable
         Assert.Equal([], read["a"].shape);
         Assert.Equal(2.5f, read["a"].item<float>());
         Assert.Equal([0L, 7], read["none"].shape);
-        Assert.Equal([1f, -2], read["ü"].data<float>().ToArray());
+        Assert.Equal([1f, -2], read["ü"].to(float32).data<float>().ToArray());
         Assert.Equal(FileName, Assert.Single(Directory.GetFiles(directory)));
     }
 
@@ -100,14 +100,14 @@ public sealed class SafeTensorsTests : IDisposable
     [InlineData("""{"x":{"dtype":"F32","shape":[0,9223372036854775807],"data_offsets":[0,0]}}""", 0, "does not take 0 bytes")]
     [InlineData("""{"x":{"dtype":"F32","shape":[-1],"data_offsets":[0,4]}}""", 4, "-1")]
     [InlineData("""{"x":{"dtype":"F32","shape":[1],"data_offsets":[4,8]}}""", 8, "instead of 0")]
-    [InlineData("""{"x":{"dtype":"F32","shape":[1],"data_offsets":[4,0]}}""", 4, "place of x")]
+    [InlineData("""{"x":{"dtype":"F32","shape":[1],"data_offsets":[4,0]}}""", 4, "data_offsets of x")]
     [InlineData("""{"x":{"dtype":"F8","shape":[2],"data_offsets":[0,4]}}""", 4, "type F8")]
     [InlineData("""{"x":{"shape":[1],"data_offsets":[0,4]}}""", 4, "no dtype")]
     [InlineData("""{"x":1}""", 0, "no dtype")]
     [InlineData("""{"x":{"dtype":"\ud800","shape":[1],"data_offsets":[0,4]}}""", 4, "damaged")]
     [InlineData(
         """{"x":{"dtype":"F32","shape":[1],"data_offsets":[0,4]},"x":{"dtype":"F32","shape":[1],"data_offsets":[4,8]}}""", 8, "damaged")]
-    [InlineData("[]", 0, "no JSON object")]
+    [InlineData("[]", 0, "not a JSON object")]
     [InlineData("{", 0, "damaged")]
     public void A_header_that_does_not_fit_is_refused(string header, int values, string reason)
     {

@@ -285,11 +285,11 @@ public sealed class TrainingStateTests : IDisposable
         };
         var error = await Assert.ThrowsAsync<AggregateException>(() => other.Second("single", 1, saved));
         Assert.Contains(
-            "what is to go on does not fit this model: '4.weight' is [5, 16], and here [8, 16]; ", error.ToString(),
+            "the saved state does not match this model: '4.weight' is [5, 16], and here [8, 16]; ", error.ToString(),
             StringComparison.Ordinal);
         other = new Half { Model = static () => nn.Sequential(("first", nn.Linear(20, 5))) };
         error = await Assert.ThrowsAsync<AggregateException>(() => other.Second("single", 1, saved));
-        Assert.Contains("what is to go on does not fit this model: it has no 'first.weight'", error.ToString(), StringComparison.Ordinal);
+        Assert.Contains("the saved state does not match this model: it has no 'first.weight'", error.ToString(), StringComparison.Ordinal);
     }
 
     [Fact]

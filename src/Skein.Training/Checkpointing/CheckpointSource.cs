@@ -1,0 +1,69 @@
+namespace Skein.Training.Checkpointing;
+
+/// <summary>Names one checkpoint to read, for <see cref="CheckpointOptions.ResumeFrom"/>. Immutable.</summary>
+public sealed class CheckpointSource
+{
+    // Set when the path is one checkpoint's own folder, which may have been renamed.
+    private readonly string? folder;
+    private readonly long? step;
+
+    /// <summary>Names a checkpoint on a file system.</summary>
+    /// <param name="path">
+    /// A checkpoint's folder (under any name) or its <c>index.json</c>. A folder of checkpoints or a run directory names its latest one.
+    /// </param>
+    public CheckpointSource(string path)
+    {
+        ArgumentException.ThrowIfNullOrEmpty(path);
+        path = Path.TrimEndingDirectorySeparator(new FolderStorage(path).Name);
+        if (Path.GetFileName(path) == CheckpointIndex.FileName) path = Path.GetDirectoryName(path)!;
+        string name = Path.GetFileName(path), inRun = Path.Combine(path, CheckpointFolder.InRunDirectory);
+        if (Directory.Exists(inRun)) path = inRun;
+        else if (CheckpointFolder.StepOf(name) is not null || File.Exists(Path.Combine(path, CheckpointIndex.FileName)))
+        {
+            (path, folder) = (Path.GetDirectoryName(path) ?? path, name);
+        }
+
+        Storage = new FolderStorage(path);
+    }
+
+    /// <summary>Names a checkpoint in any storage, such as a bucket.</summary>
+    /// <param name="storage">The storage that holds it.</param>
+    /// <param name="step">Its step; null for the latest complete one.</param>
+    public CheckpointSource(CheckpointStorage storage, long? step)
+    {
+        ArgumentNullException.ThrowIfNull(storage);
+        (Storage, this.step) = (storage, step);
+    }
+
+    /// <summary>The storage that holds the checkpoint.</summary>
+    public CheckpointStorage Storage { get; }
+
+    /// <summary>Tells whether the checkpoint is one of those in <paramref name="storage"/>.</summary>
+    public bool IsIn(CheckpointStorage storage)
+    {
+        ArgumentNullException.ThrowIfNull(storage);
+        return Storage.Name.TrimEnd('/') == storage.Name.TrimEnd('/') && (folder is null || CheckpointFolder.StepOf(folder) is not null);
+    }
+
+    /// <summary>Opens the checkpoint.</summary>
+    /// <exception cref="InvalidDataException">It is missing or damaged; the message names the file.</exception>
+    public Checkpoint Open() => Open(step);
+
+    /// <summary>Returns the checkpoint's location.</summary>
+    public override string ToString() =>
+        (folder ?? (step is { } known ? CheckpointFolder.NameOf(known) : null)) is { } name ? $"{Storage.Name}/{name}" : Storage.Name;
+
+    /// <summary>Opens the step that another rank has found, since the latest may change meanwhile.</summary>
+    internal Checkpoint Open(long? found) => folder is null ? Checkpoint.Open(Storage, found) : Checkpoint.OpenFolder(Storage, folder);
+}
+
+/// <summary>The outcome of looking for a checkpoint to resume from.</summary>
+/// <param name="Location">The checkpoint that was loaded, or the storage that had none.</param>
+/// <param name="Step">The checkpoint's step; null if none was found and training starts from step 0.</param>
+public sealed record ResumeResult(string Location, long? Step)
+{
+    /// <summary>Describes the outcome in one sentence.</summary>
+    public override string ToString() => Step is { } step
+        ? $"resumed from {Location} (step {step})"
+        : $"no checkpoint to resume from in {Location}: starting from step 0";
+}

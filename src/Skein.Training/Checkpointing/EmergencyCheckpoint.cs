@@ -1,0 +1,54 @@
+using static TorchSharp.torch;
+
+namespace Skein.Training.Checkpointing;
+
+/// <summary>
+/// Writes a checkpoint from one process's memory, for a job that is told to stop when its ranks can no longer save together.
+/// </summary>
+/// <param name="Options">The job's checkpoint settings.</param>
+/// <param name="Describe">Returns the index, without tensors, for a position.</param>
+/// <param name="Parameters">The names of the parameters that ranks hold in shards; a whole pipeline stage may be gone unnoticed.</param>
+internal sealed record EmergencyCheckpoint(
+    CheckpointOptions Options, Func<TrainingPosition, CheckpointIndex> Describe, IReadOnlyCollection<string> Parameters)
+{
+    /// <summary>Returns the position that a state in memory has.</summary>
+    public static TrainingPosition PositionOf(TrainingState state)
+    {
+        using Tensor numbers = state[StateTensor.NameOf("position")][0].Read();
+        return TrainingPosition.OfNumbers(numbers.data<long>().ToArray());
+    }
+
+    /// <summary>Writes the state. The caller makes sure that no other process does so at the same time.</summary>
+    /// <returns>The step that is saved; null, after a warning, if the state is incomplete or the storage fails.</returns>
+    public long? Write(TrainingState state)
+    {
+        CheckpointIndex about = Describe(PositionOf(state));
+        if (FirstIncomplete(state) is { } name)
+        {
+            Options.Warn($"the checkpoint of step {about.Step} was not written: no surviving rank has all of '{name}'");
+            return null;
+        }
+
+        // A history may be one entry longer on some survivors; the first one's counts, as in a restore from memory.
+        StateTensor[] parts =
+            [.. state.InMemory.Where(part => part.Placement.Slice.Shape.SequenceEqual(state[part.Name][0].Placement.Slice.Shape))];
+        var folder = new CheckpointFolder(Options.Storage);
+        try
+        {
+            if (folder.IsUsable(about.Step)) return about.Step;
+            HeldPart[] held = [.. parts.Select(static part => HeldPart.Of(part.Name, part.Type, part.Placement))];
+            folder.Finish(folder.WriteAll(about, [held], (_, part) => parts[part].Value), Options);
+            return about.Step;
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+        {
+            Options.Warn($"the checkpoint of step {about.Step} was not written: {error.Message}");
+            return null;
+        }
+    }
+
+    // Rotation would replace a good checkpoint by an incomplete one.
+    private string? FirstIncomplete(TrainingState state) =>
+        Parameters.Select(static name => StateTensor.NameOf("model", name)).FirstOrDefault(name => state[name].Count == 0)
+        ?? state.Names.FirstOrDefault(name => !Reshard.Covers(Placement.Whole(state[name][0].Placement.Slice.Shape), state[name]));
+}

@@ -1,0 +1,183 @@
+using System.Buffers.Binary;
+using System.Text;
+using PickledDictionary = System.Collections.Generic.List<System.Collections.Generic.KeyValuePair<object?, object?>>;
+
+namespace Skein.Training.Checkpointing;
+
+/// <summary>
+/// Interprets pickle protocols 2 to 5 without executing anything. It builds dictionaries, lists, tuples, strings, numbers and
+/// <see cref="PickledTensor"/>s; every other object becomes an <see cref="Opaque"/> placeholder. It never recurses, so nesting is bounded
+/// only by the opcode limit.
+/// </summary>
+internal sealed class PickleMachine
+{
+    // About 100,000 tensors. An opcode of one byte can allocate an object, so the file's size alone does not bound memory.
+    private const int MaxOpcodes = 4_000_000;
+    private const int MaxNameLength = 256;
+
+    private static readonly object Mark = new();
+
+    private readonly byte[] pickle;
+    private readonly Stack<object?> stack = new();
+    private readonly Dictionary<int, object?> memo = [];
+    private int at;
+
+    private PickleMachine(byte[] pickle) => this.pickle = pickle;
+
+    /// <summary>Returns the pickled object.</summary>
+    /// <exception cref="InvalidDataException">The pickle is damaged or exceeds a limit.</exception>
+    public static object? Run(byte[] pickle)
+    {
+        var machine = new PickleMachine(pickle);
+        try
+        {
+            return machine.Run();
+        }
+        catch (Exception error) when (error is InvalidCastException or InvalidOperationException or ArgumentException
+            or IndexOutOfRangeException or NullReferenceException or KeyNotFoundException or OverflowException)
+        {
+            throw new InvalidDataException($"its data.pkl is damaged before byte {machine.at}", error);
+        }
+    }
+
+    private object? Run()
+    {
+        for (int count = 0; count < MaxOpcodes; count++)
+        {
+            byte code = pickle[at++];
+            switch (code)
+            {
+                case 0x80: Take(1); break; // PROTO
+                case 0x95: Take(sizeof(long)); break; // FRAME
+                case (byte)'.': return stack.Pop();
+                case (byte)'(': stack.Push(Mark); break;
+                case (byte)'}': stack.Push(new PickledDictionary()); break;
+                case (byte)']' or 0x8f: stack.Push(new List<object?>()); break; // EMPTY_LIST, EMPTY_SET
+                case (byte)')': stack.Push(Array.Empty<object?>()); break;
+                case (byte)'N': stack.Push(null); break;
+                case 0x88 or 0x89: stack.Push(code == 0x88); break;
+                case (byte)'K': stack.Push((long)pickle[at++]); break;
+                case (byte)'M': stack.Push((long)BinaryPrimitives.ReadUInt16LittleEndian(Take(2))); break;
+                case (byte)'J': stack.Push((long)Int32()); break;
+                case 0x8a: stack.Push(Integer(Take(pickle[at++]))); break;
+                case 0x8b: stack.Push(Integer(Take(Int32()))); break;
+                case (byte)'G': stack.Push(BinaryPrimitives.ReadDoubleBigEndian(Take(8))); break;
+                case (byte)'X' or (byte)'T': stack.Push(Encoding.UTF8.GetString(Take(Int32()))); break;
+                case 0x8c or (byte)'U': stack.Push(Encoding.UTF8.GetString(Take(pickle[at++]))); break;
+                case (byte)'C': SkipBytes(pickle[at++]); break;
+                case (byte)'B': SkipBytes(Int32()); break;
+                case 0x8e or 0x96: SkipBytes(checked((int)BinaryPrimitives.ReadInt64LittleEndian(Take(8)))); break;
+                case (byte)'c': stack.Push(Global(Line(), Line())); break;
+                case 0x93: Make(2, static names => Global((string)names[0]!, (string)names[1]!)); break;
+                case (byte)'q': memo[pickle[at++]] = stack.Peek(); break;
+                case (byte)'r': memo[Int32()] = stack.Peek(); break;
+                case 0x94: memo[memo.Count] = stack.Peek(); break;
+                case (byte)'h': stack.Push(memo[pickle[at++]]); break;
+                case (byte)'j': stack.Push(memo[Int32()]); break;
+                case (byte)'t' or 0x91: stack.Push(ToMark()); break; // TUPLE, FROZENSET
+                case 0x85 or 0x86 or 0x87: Make(code - 0x84, static items => items); break;
+                case (byte)'R': Make(2, static call => Call((Opaque)call[0]!, (object?[])call[1]!)); break;
+                case 0x81 or 0x92: Make(code == 0x81 ? 2 : 3, static call => (Opaque)call[0]!); break; // NEWOBJ, NEWOBJ_EX
+                case (byte)'Q': Make(1, static id => Storage((object?[])id[0]!)); break;
+                case (byte)'s': Set(Pop(2)); break;
+                case (byte)'u': Set(ToMark()); break;
+                case (byte)'a': Append(Pop(1)); break;
+                case (byte)'e' or 0x90: Append(ToMark()); break; // APPENDS, ADDITEMS
+                case (byte)'b' or (byte)'0': stack.Pop(); break; // BUILD (attributes are not needed), POP
+                case (byte)'1': ToMark(); break;
+                default: throw new InvalidDataException($"its data.pkl has the unsupported opcode {code} at byte {at - 1}");
+            }
+        }
+
+        throw new InvalidDataException($"its data.pkl has more than {MaxOpcodes} opcodes");
+    }
+
+    private static object Call(Opaque function, object?[] arguments) => function.Name switch
+    {
+        "collections.OrderedDict" when arguments.Length == 0 => new PickledDictionary(),
+        // (storage, offset, shape, strides, requires_grad, hooks[, {"neg": True, "conj": True}])
+        "torch._utils._rebuild_tensor_v2" => (PickledTensor)arguments[0]! with
+        {
+            Offset = (long)arguments[1]!,
+            Shape = Dimensions(arguments[2]),
+            Strides = Dimensions(arguments[3]),
+            IsNegated = arguments is [_, _, _, _, _, _, PickledDictionary bits]
+                && bits.Take(2).Any(static bit => bit is { Key: "neg", Value: true }),
+        },
+        "torch._utils._rebuild_parameter" or "torch._utils._rebuild_parameter_with_state" => arguments[0]!,
+        _ => function,
+    };
+
+    private static long[] Dimensions(object? tuple) => tuple is object?[] { Length: <= TensorStream.MaxDimensions } numbers
+        ? [.. numbers.Cast<long>()]
+        : throw new InvalidDataException($"a tensor's shape or strides are not a tuple of at most {TensorStream.MaxDimensions} integers");
+
+    private static Opaque Global(string module, string name) => module.Length + name.Length <= MaxNameLength
+        ? new Opaque($"{module}.{name}")
+        : throw new InvalidDataException($"its data.pkl has a class name of more than {MaxNameLength} characters");
+
+    // ("storage", type, entry name, device, number of elements)
+    private static PickledTensor Storage(object?[] id) => new(((Opaque)id[1]!).Name, (string)id[2]!, 0, [], []);
+
+    private static object Integer(ReadOnlySpan<byte> digits)
+    {
+        if (digits.Length > sizeof(long)) return new Opaque("large integer");
+        long number = digits is [.., >= 0x80] ? -1 : 0;
+        for (int i = digits.Length - 1; i >= 0; i--) number = (number << 8) | digits[i];
+        return number;
+    }
+
+    private int Int32() => BinaryPrimitives.ReadInt32LittleEndian(Take(sizeof(int)));
+
+    private ReadOnlySpan<byte> Take(int count)
+    {
+        ReadOnlySpan<byte> taken = pickle.AsSpan(at, count);
+        at += count;
+        return taken;
+    }
+
+    private void SkipBytes(int count)
+    {
+        Take(count);
+        stack.Push(new Opaque("byte string"));
+    }
+
+    private string Line()
+    {
+        ReadOnlySpan<byte> line = Take(pickle.AsSpan(at).IndexOf((byte)'\n'));
+        at++;
+        return Encoding.UTF8.GetString(line);
+    }
+
+    private void Make(int count, Func<object?[], object?> make) => stack.Push(make(Pop(count)));
+
+    private object?[] Pop(int count)
+    {
+        var items = new object?[count];
+        for (int i = count - 1; i >= 0; i--) items[i] = stack.Pop();
+        return items;
+    }
+
+    private object?[] ToMark()
+    {
+        var items = new List<object?>();
+        while (stack.Pop() is var item && !ReferenceEquals(item, Mark)) items.Add(item);
+        items.Reverse();
+        return [.. items];
+    }
+
+    private void Set(object?[] items)
+    {
+        if (stack.Peek() is Opaque) return;
+        var dictionary = (PickledDictionary)stack.Peek()!;
+        for (int i = 0; i < items.Length; i += 2) dictionary.Add(new KeyValuePair<object?, object?>(items[i], items[i + 1]));
+    }
+
+    private void Append(object?[] items)
+    {
+        if (stack.Peek() is not Opaque) ((List<object?>)stack.Peek()!).AddRange(items);
+    }
+
+    /// <summary>A class or function that the pickle names, or the object that calling it would have made.</summary>
+    public sealed record Opaque(string Name);
+}

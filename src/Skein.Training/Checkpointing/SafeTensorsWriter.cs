@@ -1,0 +1,95 @@
+using System.Buffers.Binary;
+using System.Globalization;
+using System.Text.Json;
+using Skein.Collectives.Files;
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Training.Checkpointing;
+
+/// <summary>
+/// Writes safetensors files from tensors that can be enumerated only once. The header comes first in a file but is known last, so the
+/// values are staged in a temporary file.
+/// </summary>
+internal sealed class SafeTensorsWriter : IDisposable
+{
+    private const int CopyBytes = 1 << 20;
+
+    private readonly FileStream staged;
+
+    /// <param name="beside">The path next to which the temporary file is created.</param>
+    public SafeTensorsWriter(string beside)
+    {
+        Directory.CreateDirectory(Path.GetDirectoryName(Path.GetFullPath(beside))!);
+        staged = new FileStream(
+            $"{beside}.{Guid.NewGuid():N}.tmp-values", FileMode.CreateNew, FileAccess.ReadWrite, FileShare.None, 1 << 16,
+            FileOptions.DeleteOnClose);
+    }
+
+    /// <summary>Copies the tensors to the temporary file, and returns their places in it.</summary>
+    public List<SafeTensor> Stage(IEnumerable<(string Name, Tensor Value)> tensors)
+    {
+        var places = new List<SafeTensor>();
+        foreach ((string name, Tensor value) in tensors)
+        {
+            long begin = staged.Position;
+            TensorStream.Write(value, staged.Write);
+            places.Add(new SafeTensor(name, value.dtype, value.shape, begin, staged.Position));
+        }
+
+        // Rejects duplicate names and unsupported dtypes before the first shard is written.
+        SafeTensorsHeader.Write(places);
+        return places;
+    }
+
+    /// <summary>Writes staged tensors as one file.</summary>
+    public void WriteFile(string path, IEnumerable<SafeTensor> tensors)
+    {
+        // The format allows no gaps, so only descending element sizes keep every tensor aligned.
+        SafeTensor[] ordered = [.. tensors.OrderByDescending(static tensor => tensor.Type.ElementSize())];
+        long end = 0;
+        byte[] header = SafeTensorsHeader.Write(
+            [.. ordered.Select(tensor => tensor with { Begin = end, End = end += tensor.End - tensor.Begin })], withMetadata: true);
+        DurableFile.Write(path, file =>
+        {
+            var buffer = new byte[CopyBytes];
+            BinaryPrimitives.WriteUInt64LittleEndian(buffer, (ulong)header.Length);
+            file.Write(buffer, 0, sizeof(ulong));
+            file.Write(header);
+            foreach (SafeTensor tensor in ordered)
+            {
+                staged.Position = tensor.Begin;
+                for (long left = tensor.End - tensor.Begin; left > 0; left -= CopyBytes)
+                {
+                    Span<byte> piece = buffer.AsSpan(0, (int)Math.Min(CopyBytes, left));
+                    staged.ReadExactly(piece);
+                    file.Write(piece);
+                }
+            }
+        });
+    }
+
+    /// <summary>Writes staged tensors as shards, and then the index that lists them.</summary>
+    public void WriteShards(string index, IReadOnlyList<SafeTensor> tensors, long maxShardBytes)
+    {
+        var shards = new List<List<SafeTensor>>();
+        foreach (SafeTensor tensor in tensors)
+        {
+            if (shards is not [.., var last] || tensor.End - last[0].Begin > maxShardBytes) shards.Add([]);
+            shards[^1].Add(tensor);
+        }
+
+        var files = new Dictionary<string, string>();
+        foreach ((int i, List<SafeTensor> shard) in shards.Index())
+        {
+            string name = string.Create(CultureInfo.InvariantCulture, $"model-{i + 1:D5}-of-{shards.Count:D5}.safetensors");
+            WriteFile(Path.Combine(Path.GetDirectoryName(index)!, name), shard);
+            foreach (SafeTensor tensor in shard) files.Add(tensor.Name, name);
+        }
+
+        var content = new { metadata = new { total_size = staged.Length }, weight_map = files };
+        DurableFile.Write(index, file => JsonSerializer.Serialize(file, content));
+    }
+
+    public void Dispose() => staged.Dispose();
+}
