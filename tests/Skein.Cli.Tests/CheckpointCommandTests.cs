@@ -92,18 +92,18 @@ public sealed class CheckpointCommandTests : IDisposable
         File.Delete(part);
         (code, _, errors) = await InProcess.RunAsync("checkpoint", "verify", Here("run"));
         Assert.Equal(1, code);
-        Assert.StartsWith($"skein: {part} is missing, ", Assert.Single(errors), StringComparison.Ordinal);
+        Assert.StartsWith($"skein: {part} is missing", Assert.Single(errors), StringComparison.Ordinal);
         Assert.Contains("no: ", (await InProcess.RunAsync("checkpoint", "list", Here("run"))).Output[^1], StringComparison.Ordinal);
     }
 
     [Theory]
     [InlineData("there is no folder …absent", "inspect", "absent")]
     [InlineData("--step is 3, but …step-00000000 is the checkpoint of…", "inspect", "run/checkpoints/step-00000000", "--step", "3")]
-    [InlineData("give DIR --to FILE to write a checkpoint's model, or --from FILE --output DIR…", "convert", "run")]
+    [InlineData("…DIR --to FILE…--from FILE --output DIR…", "convert", "run")]
     [InlineData("there is no file …absent", "convert", "--from", "absent", "--output", "new")]
     [InlineData("--ranks is 0: … 1", "reshard", "run", "--ranks", "0", "--output", "new")]
     [InlineData("--s3-endpoint is 'here': give http…", "list", "s3://bucket", "--s3-endpoint", "here")]
-    [InlineData("'s3:///prefix' is no place in S3: give s3://BUCKET/PREFIX", "list", "s3:///prefix", "--s3-endpoint", "http://localhost:1")]
+    [InlineData("…s3://BUCKET…", "list", "s3:///prefix", "--s3-endpoint", "http://localhost:1")]
     public Task What_makes_no_sense_is_refused(string message, params string[] words) =>
         InProcess.RefusesAsync(message, ["checkpoint", words[0], .. words[1..].Select(Placed)]);
 

@@ -64,7 +64,7 @@ public sealed class TorchrunTests : IDisposable
         {
             Assert.Equal((1, 1), (await late.ExitAsync(), await other.ExitAsync()));
             Assert.StartsWith(
-                $"skein: the run directory {run} is in use by a job that still runs", late.Errors[^1], StringComparison.Ordinal);
+                $"skein: the run directory {run} is in use by a running job", late.Errors[^1], StringComparison.Ordinal);
             Assert.Contains("rank 0", other.Errors[^1], StringComparison.Ordinal);
         }
 

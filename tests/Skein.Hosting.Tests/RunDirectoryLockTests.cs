@@ -30,7 +30,7 @@ public sealed class RunDirectoryLockTests : IDisposable
         string path = Path.Combine(directory, "run");
         using (RunDirectoryLock.Take(path))
         {
-            Assert.Contains("in use by a job that still runs", Refused(path), StringComparison.Ordinal);
+            Assert.Contains("in use by a running job", Refused(path), StringComparison.Ordinal);
         }
 
         RunDirectoryLock.Take(path).Dispose();
