@@ -1,4 +1,6 @@
 using System.Diagnostics;
+using System.Net;
+using System.Net.Sockets;
 
 namespace Skein.EndToEnd;
 
@@ -8,11 +10,16 @@ internal sealed class PostgresServer : IAsyncDisposable
     // The server refuses to run as root.
     private const string Script =
         """
-        bin=$1 folder=$2 port=$3
+        bin=$1 folder=$2 port=$3 tls=$4
         run() { if [ "$(id -u)" = 0 ]; then runuser -u postgres -- "$@"; else "$@"; fi; }
         cat >"$folder/password"
         [ "$(id -u)" != 0 ] || chown -R postgres "$folder"
         run "$bin/initdb" --username=skein --pwfile="$folder/password" --auth=scram-sha-256 --no-sync -D "$folder/data" >/dev/null
+        if [ -n "$tls" ]; then
+            cp "$tls/server.crt" "$tls/server.key" "$folder/data" && chmod 600 "$folder/data/server.key"
+            [ "$(id -u)" != 0 ] || chown -R postgres "$folder"
+            echo "ssl = on" >>"$folder/data/postgresql.conf"
+        fi
         exec 2>&1
         if [ "$(id -u)" = 0 ]; then set -- runuser -u postgres -- "$bin/postgres"; else set -- "$bin/postgres"; fi
         exec "$@" -D "$folder/data" -p "$port" -c listen_addresses=127.0.0.1 -c unix_socket_directories= -c fsync=off
@@ -21,10 +28,10 @@ internal sealed class PostgresServer : IAsyncDisposable
     private readonly string folder = Directory.CreateTempSubdirectory("skein-postgres-").FullName;
     private readonly Process process;
 
-    private PostgresServer(string programs, int port)
+    private PostgresServer(string programs, int port, string tls)
     {
         Address = $"skein@127.0.0.1:{port}";
-        process = Process.Start(new ProcessStartInfo("sh", ["-euc", Script, "sh", programs, folder, $"{port}"])
+        process = Process.Start(new ProcessStartInfo("sh", ["-euc", Script, "sh", programs, folder, $"{port}", tls])
         {
             RedirectStandardInput = true,
             RedirectStandardOutput = true,
@@ -40,13 +47,18 @@ internal sealed class PostgresServer : IAsyncDisposable
     public string Address { get; }
 
     /// <summary>Starts it.</summary>
+    /// <param name="tls">A folder with server.crt and server.key; empty for no TLS.</param>
     /// <returns>Null where it is not installed.</returns>
-    public static async Task<PostgresServer?> StartAsync()
+    public static async Task<PostgresServer?> StartAsync(string tls = "")
     {
         // Debian keeps it out of the path, so that several versions can be there.
         const string Versions = "/usr/lib/postgresql";
         if (!Directory.Exists(Versions) || Directory.GetDirectories(Versions).Max() is not { } newest) return null;
-        var server = new PostgresServer(Path.Combine(newest, "bin"), SkeinProcess.FreePort());
+        using var probe = new TcpListener(IPAddress.Loopback, 0);
+        probe.Start();
+        int port = ((IPEndPoint)probe.LocalEndpoint).Port;
+        probe.Stop();
+        var server = new PostgresServer(Path.Combine(newest, "bin"), port, tls);
         using var limit = new CancellationTokenSource(TimeSpan.FromSeconds(60));
         var said = new List<string>();
         while (await server.process.StandardOutput.ReadLineAsync(limit.Token) is { } line)
