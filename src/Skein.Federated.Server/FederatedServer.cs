@@ -114,8 +114,8 @@ public sealed class FederatedServer : IAsyncDisposable
             X509Certificate2 certificate = await ServerCertificate.LoadAsync(store, options.Listen.Address).ConfigureAwait(false);
             host = await CoordinatorHost.StartAsync(certificate, store, global, signature, options, cancellationToken)
                 .ConfigureAwait(false);
-            await store.AddAsync(SignatureName, digest).ConfigureAwait(false);
             await WriteTokenAsync(store, host.Grains.GetGrain<IPopulationGrain>(0)).ConfigureAwait(false);
+            await store.AddAsync(SignatureName, digest).ConfigureAwait(false);
             return new FederatedServer(host, store, global, options, certificate);
         }
         catch

@@ -20,6 +20,6 @@ internal sealed class SiloFailure(ILogger logger) : IFatalErrorHandler
                     + "stopped serving; no state is lost: restart it to rejoin"
                 : $"this coordinator process has failed in {context} ({exception.Message}); no state is lost: restart it",
             exception);
-        if (failure.TrySetResult(error)) logger.LogError("{Error}", error.Message);
+        if (failure.TrySetResult(error)) logger.LogError("this coordinator process stops serving devices");
     }
 }

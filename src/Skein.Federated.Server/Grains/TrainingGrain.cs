@@ -308,8 +308,8 @@ internal sealed class TrainingGrain(
             if (state.Expected is null || attendance.Waited < TimeToReturn || clients.Length == reported) continue;
             reported = clients.Length;
             options.Logger.LogWarning(
-                "round {Round} is waiting for clients: {Connected} connected, {Expected} expected, at least {Minimum} updates needed",
-                state.Rounds.Length + 1, reported, state.Expected, options.MinimumClients);
+                "round {Round} is waiting for clients: {Connected} connected, {Reason}", state.Rounds.Length + 1, reported,
+                areEnough ? $"{state.Expected} expected" : $"too few for the minimum of {options.MinimumClients} updates");
         }
     }
 

@@ -1,6 +1,5 @@
 using System.Runtime.InteropServices;
 using Skein.Training.LibTorch;
-using TorchSharp;
 using static TorchSharp.torch;
 
 namespace Skein.Federated;
