@@ -127,8 +127,8 @@ public sealed class UnequalDeviceTests : IDisposable
     {
         FederatedServerOptions options = Options(rounds: 1) with { CreateStrategy = static () => new FedProx(0.1) };
         await (await StartAsync(options)).DisposeAsync();
-        await AssertRefusedAsync("FedProx(0.1) and not FedProx(0.2)", options with { CreateStrategy = static () => new FedProx(0.2) });
-        await AssertRefusedAsync("and not learning rate 0.5", options with { Local = options.Local with { LearningRate = 0.5 } });
+        await AssertRefusedAsync("FedProx(0.1), not FedProx(0.2)", options with { CreateStrategy = static () => new FedProx(0.2) });
+        await AssertRefusedAsync("not learning rate 0.5", options with { Local = options.Local with { LearningRate = 0.5 } });
 
         static async Task AssertRefusedAsync(string reason, FederatedServerOptions other) => Assert.Contains(
             reason, (await Assert.ThrowsAsync<FederatedException>(() => StartAsync(other))).Message, StringComparison.Ordinal);
