@@ -1,6 +1,7 @@
 using System.Net;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
+using Skein.Collectives.Files;
 using Skein.Federated.Privacy;
 using Skein.Federated.Privacy.SecureAggregation;
 using Skein.Training.Checkpointing;
@@ -110,7 +111,8 @@ public sealed record FederatedServerOptions
     /// <summary>
     /// The folder for the certificate, enrolment token and ledger if the state is not a folder. Each process needs its own.
     /// </summary>
-    public string Folder { get; init; } = "federation";
+    /// <exception cref="ArgumentException">The value is a URL.</exception>
+    public string Folder { get; init => field = LocalPath.Checked(value, nameof(Folder)); } = "federation";
 
     /// <summary>The address that devices connect to; port 0 picks a free port. Default: loopback, port 7443.</summary>
     public IPEndPoint Listen { get; init; } = new(IPAddress.Loopback, DefaultPort);

@@ -30,6 +30,7 @@ public sealed class UrlOptionTests
     [InlineData("checkpoint convert --from URL --output x")]
     [InlineData("checkpoint reshard . --workers 2 --output URL")]
     [InlineData("federated server --updates URL")]
+    [InlineData("federated server --listen 127.0.0.1:0 --state URL")]
     [InlineData("federated client --server 127.0.0.1:1 --token-file x --state URL")]
     [InlineData("federated partition --plot URL.svg")]
     [InlineData("federated audit URL")]

@@ -10,7 +10,7 @@ internal sealed class FolderStore : CoordinatorStore
     /// <exception cref="FederatedException">Another coordinator has the folder, or it cannot be written to.</exception>
     public FolderStore(string folder)
     {
-        Folder = Path.GetFullPath(folder);
+        Folder = Path.GetFullPath(LocalPath.Checked(folder, nameof(FederatedServerOptions.State)));
         try
         {
             Directory.CreateDirectory(Folder);

@@ -87,6 +87,16 @@ public sealed class WireFuzzTests
     }
 
     [Fact]
+    public void Headers_of_point_to_point_messages() => Fuzz.Run(
+        [MemoryMarshal.AsBytes<MessageQueue.Envelope>([new(7, ElementType.Float32, 40)]).ToArray()], Mutants, static bytes =>
+        {
+            var header = MemoryMarshal.Read<MessageQueue.Envelope>([.. bytes, .. new byte[MessageQueue.Envelope.Size]]);
+            header.Check();
+            Assert.InRange(header.Bytes, 0, int.MaxValue);
+        },
+        static error => error is CollectiveMismatchException);
+
+    [Fact]
     public void Length_prefixes_of_frames()
     {
         const int Limit = 64;
