@@ -47,7 +47,7 @@ public sealed class DamagedRecordingTests : IDisposable
             FlightRecording recording = FlightRecording.Read(Recorder);
             Assert.True(recording is { Rank: >= 0, WorldSize: >= 1, Calls: >= 0, Fate.Length: > 0 });
             Assert.All(recording.Links, static link => Assert.True(link.To >= 0));
-            Assert.All(recording.Entries.Concat(recording.Messages), static one => Assert.False(one.Group.Processes.Any(IsNegative)));
+            Assert.All(recording.Entries.Concat(recording.Messages), static one => Assert.DoesNotContain(one.Group.Processes, IsNegative));
         }
     }
 
