@@ -27,6 +27,17 @@ public sealed record JobSettings
     /// <summary>The compression of the gradients that workers push, as <c>topk:0.01</c>; by default none.</summary>
     public string Compression { get; init; } = "none";
 
+    /// <summary>
+    /// The checkpoint folder of workers whose trainers neither save nor resume by themselves; all must see it at this path. Null: none.
+    /// </summary>
+    public string? CheckpointDirectory { get; init; }
+
+    /// <summary>The number of steps between checkpoints in <see cref="CheckpointDirectory"/>; 0 saves only on request.</summary>
+    public long CheckpointEvery { get; init; }
+
+    /// <summary>True to resume from the latest checkpoint in <see cref="CheckpointDirectory"/>, if there is one.</summary>
+    public bool Restore { get; init; }
+
     /// <summary>The number of shards.</summary>
     public required int Servers { get; init; }
 

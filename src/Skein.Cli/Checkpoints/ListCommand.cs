@@ -21,6 +21,7 @@ internal static class ListCommand
 
     private static int List(ParseResult parsed, CheckpointPlace place)
     {
+        if (Checkpoint.DescribeOtherFiles(place.Storage) is { } others) CommandLine.Report(others);
         IEnumerable<long> steps = place.Step is { } one ? [one] : Checkpoint.Steps(place.Storage).Order();
         Row[] rows = [.. steps.Select(step => Look(place.Storage, step))];
         if (rows.Length == 0) throw new InvalidDataException($"{place.Storage.Name} has no checkpoints");

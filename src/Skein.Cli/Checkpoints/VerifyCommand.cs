@@ -20,6 +20,7 @@ internal static class VerifyCommand
 
     private static async Task<int> VerifyAsync(ParseResult parsed, CheckpointPlace place)
     {
+        if (Checkpoint.DescribeOtherFiles(place.Storage) is { } others) CommandLine.Report(others);
         await LibTorchFetch.EnsureLoadedAsync();
         // One that is being written, or that a crash has cut short, is no damage.
         long[] steps = place.Step is { } one ? [one] : [.. Checkpoint.CompletedSteps(place.Storage).Order()];

@@ -63,6 +63,7 @@ internal static class GenerateCommand
     private static async Task<int> GenerateAsync(Asked asked, CancellationToken cancellationToken)
     {
         (string directory, string prompt, GenerationOptions options, int count, bool json) = asked;
+        StoredFormat.RunDirectory.CheckFolder(directory);
         (Workload workload, string modelName) = ReadConfiguration(directory);
         string file = Path.Combine(directory, LanguageUsage.ModelFile);
         if (!File.Exists(file))

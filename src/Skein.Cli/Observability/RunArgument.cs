@@ -1,4 +1,5 @@
 using System.CommandLine;
+using Skein.Collectives.Files;
 using Skein.Collectives.Recording;
 
 namespace Skein.Cli.Observability;
@@ -16,6 +17,7 @@ internal static class RunArgument
     /// <exception cref="UsageException">It is not.</exception>
     public static string Checked(string directory)
     {
+        StoredFormat.RunDirectory.CheckFolder(directory);
         if (Directory.Exists(directory)) return directory;
         // Where a command takes several folders, an option that there is not passes for one.
         throw new UsageException(directory.StartsWith('-')

@@ -47,6 +47,7 @@ internal static class ReplayCommand
     private static Plan Read(ParseResult parsed)
     {
         string run = parsed.GetRequiredValue(Run);
+        StoredFormat.RunDirectory.CheckFolder(run);
         (string[] arguments, int threads) = ReadConfiguration(Path.Combine(run, "config.json"));
         // A launcher may have named the folder, without which --resume would be refused.
         string folder = CommonOptions.RunDirectory.Name;

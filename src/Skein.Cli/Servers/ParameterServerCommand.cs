@@ -54,7 +54,7 @@ internal static class ParameterServerCommand
         foreach (Option option in TelemetrySyntax.All) serve.Add(option);
         serve.SetAction(ServeAsync);
         var coordinate = new Command("coordinate", "Run the coordinator that servers and workers register with") { Workers, Listen, Port };
-        foreach (var option in ServerSyntax.All) coordinate.Add(option);
+        foreach (var option in ServerSyntax.All.Concat(JobCheckpointSyntax.All)) coordinate.Add(option);
         coordinate.SetAction(CoordinateAsync);
         var placement = new Command(
             "placement", "Show how a model's parameters would be assigned to servers") { WorkloadName, Model, Shards, Rule };
@@ -100,6 +100,7 @@ internal static class ParameterServerCommand
         ShardServerOptions server = ServerSyntax.Read(parsed);
         JobSettings settings = Usage.Of(
             () => server.ToSettings(workers, "sgd", 0, parsed.GetValue(CommonOptions.Seed), ServerSyntax.ReadTimeout()));
+        settings = JobCheckpointSyntax.Apply(parsed, settings);
         var listen = new IPEndPoint(ParseListen(parsed), ParsePort(parsed));
         JobSecret secret = RequireSecret();
         using var interruption = new Interruption();

@@ -7,7 +7,7 @@ namespace Skein.Collectives;
 /// The table that <c>auto</c> uses to choose an all-reduce algorithm by message size. All ranks use rank 0's table. It changes only on
 /// calibration (<c>skein bench --calibrate</c>), because measuring at every start would change the rounding from run to run.
 /// </summary>
-public sealed class AlgorithmTable
+public sealed partial class AlgorithmTable
 {
     private static readonly StoredFormat Format = new("skein-algorithms", 1);
 
@@ -17,11 +17,11 @@ public sealed class AlgorithmTable
         this.rows = [.. rows.OrderBy(row => row.UpToBytes)];
 
     /// <summary>The file of calibrated tables: one per user.</summary>
-    internal static string FilePath => Path.Combine(
-        UserCache.Usual() ?? Path.Combine(".cache", "skein"), "algorithms.json");
+    internal static string FilePath => System.IO.Path.Combine(
+        UserCache.Usual() ?? System.IO.Path.Combine(".cache", "skein"), "algorithms.json");
 
     /// <summary>The algorithm for a buffer of <paramref name="bytes"/> per rank.</summary>
-    internal AllReduceAlgorithm Choose(long bytes)
+    public AllReduceAlgorithm Choose(long bytes)
     {
         foreach ((long upTo, AllReduceAlgorithm algorithm) in rows)
         {

@@ -45,6 +45,7 @@ public sealed record RankTrace(int Rank, string Host, int ProcessId, IReadOnlyLi
             }
             catch (Exception error) when (error is InvalidDataException or IOException or UnauthorizedAccessException)
             {
+                if (unreadable is null && StoredFormat.IsNewer(error)) throw;
                 unreadable?.Invoke(error.Message);
             }
         }

@@ -7,7 +7,7 @@ using Skein.Collectives.Rendezvous;
 namespace Skein.Hosting;
 
 /// <summary>The environment of each rank.</summary>
-internal static class WorkerEnvironment
+public static partial class WorkerEnvironment
 {
     internal static Dictionary<string, string> Create(
         LaunchOptions options, int localRank, int restarts, DnsEndPoint store, JobSecret secret, string jobId)

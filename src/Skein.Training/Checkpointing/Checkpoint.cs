@@ -38,6 +38,13 @@ public sealed partial class Checkpoint
     /// <summary>Returns the steps whose index was written, latest first, even if their files were damaged since.</summary>
     public static IReadOnlyList<long> CompletedSteps(CheckpointStorage storage) => [.. new CheckpointFolder(storage).CompletedSteps()];
 
+    /// <summary>Returns a sentence that names the files and folders in a storage that belong to no checkpoint; null if none.</summary>
+    public static string? DescribeOtherFiles(CheckpointStorage storage)
+    {
+        ArgumentNullException.ThrowIfNull(storage);
+        return UnrecognizedFiles.Describe(storage);
+    }
+
     /// <summary>Opens a checkpoint, and checks that all its files have their recorded lengths.</summary>
     /// <param name="storage">The storage that holds it.</param>
     /// <param name="step">Its step; null for the latest complete one.</param>
@@ -53,6 +60,7 @@ public sealed partial class Checkpoint
         }
 
         string others = folder.Steps() is [_, ..] steps ? $"; it has folders for steps {string.Join(", ", steps.Order())}" : "";
+        if (DescribeOtherFiles(storage) is { } files) others += $"; {files}";
         throw new InvalidDataException($"{storage.Name} has no complete checkpoint{(step is null ? "" : $" of step {step}")}{others}");
     }
 

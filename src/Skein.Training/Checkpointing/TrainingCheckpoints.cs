@@ -48,6 +48,7 @@ public sealed class TrainingCheckpoints : IDisposable
         (this.options, this.strategy, folder) = (options, strategy, new CheckpointFolder(options.Storage));
         (this.isSuccessor, held) = (isSuccessor, new CheckpointLock(options.Storage));
         if (options.Resume && strategy.IsMain) folder.CheckLevel();
+        if (strategy.IsMain && !isSuccessor && (options.Resume || options.EverySteps is not null)) UnrecognizedFiles.Check(options);
         // Otherwise nothing may ever be written.
         if (options.Resumes || options.EverySteps is not null) Hold(othersWait: options.Resumes || strategy.Others.Groups.Any());
         writer = new CheckpointWriter(folder, strategy.Others.Groups, options.Warn);

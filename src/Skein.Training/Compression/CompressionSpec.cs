@@ -5,7 +5,7 @@ namespace Skein.Training.Compression;
 /// <summary>
 /// A compression method and its parameter, as written in <c>--compression</c>, or a custom <see cref="Codec"/>. Immutable.
 /// </summary>
-public sealed record CompressionSpec
+public sealed partial record CompressionSpec
 {
     private static readonly string Choices = string.Join(", ", CompressionMethod.All.Select(
         static method => method.Parameter is { } parameter ? $"{method.Name}:{parameter.Name}" : method.Name));

@@ -9,7 +9,7 @@ namespace Skein.Training.Data;
 /// with the same batch size: each rank cycles through its partition, reshuffling every time, so samples of a small partition are seen more
 /// often.
 /// </remarks>
-public abstract class DataPartition
+public partial class DataPartition
 {
     private protected DataPartition() { }
 
@@ -44,9 +44,6 @@ public abstract class DataPartition
             $"unknown partition '{text}': expected iid, dirichlet:ALPHA, quantity:ALPHA or shards:K, with ALPHA greater than 0 and K a "
             + "positive integer");
     }
-
-    /// <summary>Formats this value in the syntax that <see cref="Parse"/> accepts.</summary>
-    public abstract override string ToString();
 
     /// <summary>Returns the sample indices of each partition, in ascending order.</summary>
     /// <param name="labels">The class of each sample.</param>
@@ -95,9 +92,6 @@ public abstract class DataPartition
 
         return Divide(data.Labels.data<long>().ToArray(), ranks, seed);
     }
-
-    /// <summary>Adds every sample to one of the shares, which are empty.</summary>
-    private protected abstract void Deal(IReadOnlyList<long> labels, IReadOnlyList<List<int>> shares, long seed);
 
     private protected static double CheckConcentration(double alpha) => alpha > 0 && double.IsFinite(alpha)
         ? alpha

@@ -12,6 +12,8 @@ public sealed class DirichletPartition(double alpha) : DataPartition
 {
     private readonly double alpha = CheckConcentration(alpha);
 
+    internal double Concentration => alpha;
+
     /// <inheritdoc/>
     public override string ToString() => string.Create(CultureInfo.InvariantCulture, $"dirichlet:{alpha}");
 

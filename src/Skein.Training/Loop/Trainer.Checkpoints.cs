@@ -23,7 +23,7 @@ public partial class Trainer<TBatch>
     private bool goesOn;
 
     /// <summary>When and where to save checkpoints, and whether to resume. Default null: no checkpoints.</summary>
-    public CheckpointOptions? Checkpoints { get; init; }
+    public CheckpointOptions? Checkpoints { get => WithSettingsOfJob(field); init; }
 
     /// <summary>The step that the first fit resumed from; null if it did not resume.</summary>
     public long? ResumedFromStep => Saved.ResumedFrom;

@@ -14,6 +14,7 @@ public partial class Trainer<TBatch>
 
     private TrainingReport Fit(Dataset<TBatch> data, int epochs, CancellationToken cancellationToken)
     {
+        MigrateCheckpoints(data.Count);
         Attach();
         using TrainingCheckpoints? saving = BeginCheckpoints();
         int count = CountsOfRanks(data).Sum();

@@ -21,7 +21,7 @@ public enum CollectiveKind
 /// over a network those of a ring (Patarasuk and Yuan
 /// 2009, "Bandwidth optimal all-reduce algorithms"), in one host those of memory that the ranks share.
 /// </summary>
-internal static class CollectiveVolume
+public static class CollectiveVolume
 {
     /// <summary>Returns the number of messages that wait for one another.</summary>
     public static int Steps(CollectiveKind kind, int ranks) => ranks == 1 ? 0 : kind switch

@@ -9,7 +9,7 @@ namespace Skein.Training.Planning;
 /// <param name="OptimizerBytes">
 /// Of what the optimizer keeps for it, K in the paper: 8 for Adam's two moments, 12 with a copy in single precision besides.
 /// </param>
-internal readonly record struct ZeroMemory(double ParameterBytes, double GradientBytes, double OptimizerBytes)
+public readonly record struct ZeroMemory(double ParameterBytes, double GradientBytes, double OptimizerBytes)
 {
     /// <summary>Returns the bytes on each rank.</summary>
     /// <param name="parameters">The number of parameters.</param>

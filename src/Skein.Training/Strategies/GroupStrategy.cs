@@ -8,7 +8,7 @@ namespace Skein.Training;
 /// Base class for strategies in which every rank of a process group holds the whole model and a slice of each global batch. A custom
 /// strategy only needs to implement the training step.
 /// </summary>
-public abstract class GroupStrategy : Strategy
+public abstract partial class GroupStrategy
 {
     private nn.Module? model;
     private PeerLostException? loss;

@@ -8,7 +8,7 @@ namespace Skein.Training;
 /// Base class for strategies that partition the model across ranks. An inner strategy synchronizes each partition with its data-parallel
 /// replicas, treating the partition as its model.
 /// </summary>
-public abstract class ModelParallelStrategy : Strategy
+public abstract partial class ModelParallelStrategy
 {
     private protected ModelParallelStrategy(ProcessGroup group, Strategy? inner)
     {

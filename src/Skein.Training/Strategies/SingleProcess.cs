@@ -3,7 +3,7 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>Trains in a single process, without communication.</summary>
-public sealed class SingleProcess : Strategy
+public sealed partial class SingleProcess
 {
     /// <inheritdoc/>
     public override int Rank => 0;

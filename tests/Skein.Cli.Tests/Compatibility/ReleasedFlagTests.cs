@@ -19,10 +19,10 @@ public sealed class ReleasedFlagTests
         Symbol[] then = [.. File.ReadLines(Path.Combine(ReleaseScenario.Root, release, "commands.tsv")).Select(Symbol.Parse)];
 
         Assert.NotEmpty(then);
-        Assert.Empty(then.Where(old => !now.Any(symbol => symbol.Accepts(old))));
+        Assert.All(then, old => Assert.True(now.Any(symbol => symbol.Accepts(old)), $"no longer accepted: {old}"));
         // A new required flag or argument would break every command line that lacks it.
-        Assert.Empty(now.Where(symbol => symbol.IsRequired && then.Any(old => old.Command == symbol.Command)
-            && !then.Any(old => old.IsRequired && symbol.Accepts(old))));
+        Assert.DoesNotContain(now, symbol => symbol.IsRequired && then.Any(old => old.Command == symbol.Command)
+            && !then.Any(old => old.IsRequired && symbol.Accepts(old)));
     }
 
     private static IEnumerable<Symbol> Describe(Command command, string path)

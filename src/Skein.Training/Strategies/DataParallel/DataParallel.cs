@@ -17,7 +17,7 @@ namespace Skein.Training;
 /// zeros. When communication overlaps the backward pass, do not use the group for anything else between the forward pass and the end of the
 /// step. Compression state is reset when the set of trainable parameters changes. Not thread-safe.
 /// </remarks>
-public sealed class DataParallel : GroupStrategy
+public sealed partial class DataParallel : GroupStrategy
 {
     private readonly DataParallelOptions options;
     private readonly List<GradientBucket> buckets = [];
@@ -136,7 +136,7 @@ public sealed class DataParallel : GroupStrategy
     }
 
     // Waits for what the backward pass has started, and sends the rest.
-    private StepOutcome Agree(TrainingStep step, StepOutcome own)
+    private StepOutcome Agree(TrainingStep? step, StepOutcome own)
     {
         if (WorldSize == 1) return own;
         try
@@ -167,9 +167,10 @@ public sealed class DataParallel : GroupStrategy
     }
 
     // Without gradients an optimizer does nothing.
-    private void GiveIfFinite(TrainingStep step)
+    private void GiveIfFinite(TrainingStep? step)
     {
-        bool finite = step.CanAll(buckets.Cast<CompressedBucket>().All(static bucket => bucket.IsFinite));
+        bool finite = buckets.Cast<CompressedBucket>().All(static bucket => bucket.IsFinite);
+        finite = step?.CanAll(finite) ?? finite;
         if (!finite) SkippedSteps++;
         foreach (CompressedBucket bucket in buckets.Cast<CompressedBucket>())
         {

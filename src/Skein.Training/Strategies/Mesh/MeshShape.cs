@@ -6,7 +6,7 @@ namespace Skein.Training;
 /// The sizes of the data, pipeline and tensor axes of a device mesh, outermost first. Ranks are laid out in row-major order, as in
 /// PyTorch's <c>DeviceMesh</c>. Immutable.
 /// </summary>
-public sealed record MeshShape
+public sealed partial record MeshShape
 {
     /// <summary>Data parallel: ranks that see different samples.</summary>
     public const string Data = "dp";

@@ -125,7 +125,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
     public override IEnumerable<StateTensor> State(nn.Module model) =>
     [
         // All workers go on with the buffers of the first.
-        .. base.State(model).Select(static part => part with { Placement = Placement.Whole(part.Placement.Slice.Shape) }),
+        .. base.State(model).Select(static part => part with { Placement = new(TensorSlice.Whole(part.Placement.Slice.Shape)) }),
         .. Kept(),
     ];
 
@@ -147,6 +147,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
         member.OfFirst(0);
         client!.PullAll(held!.Values);
         served = held.Digest();
+        NoteResumed(saved);
     });
 
     internal override StepInfo WithMeasurements(StepInfo step) => step with { UpdateStaleness = staleness };

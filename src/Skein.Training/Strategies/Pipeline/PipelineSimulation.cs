@@ -5,12 +5,12 @@ namespace Skein.Training;
 /// <param name="BackwardInput">The gradient of the input; all of the backward pass where it is not split.</param>
 /// <param name="BackwardWeight">The gradients of the weights; 0 where the backward pass is not split.</param>
 /// <param name="Communication">From the end of a pass here to where the next chunk has what it needs.</param>
-internal readonly record struct PipelineCosts(double Forward, double BackwardInput, double BackwardWeight = 0, double Communication = 0);
+public readonly record struct PipelineCosts(double Forward, double BackwardInput, double BackwardWeight = 0, double Communication = 0);
 
 /// <summary>The times of one step of a pipeline, worked out from a schedule and given costs, without training anything.</summary>
 /// <param name="Duration">From the step's begin until the last stage is done.</param>
 /// <param name="Busy">How long each stage computes.</param>
-internal sealed record PipelineSimulation(double Duration, IReadOnlyList<double> Busy)
+public sealed record PipelineSimulation(double Duration, IReadOnlyList<double> Busy)
 {
     /// <summary>The part of the step in which a stage waits, on average over the stages. NaN without work.</summary>
     public double BubbleFraction => 1 - (Busy.Average() / Duration);

@@ -21,7 +21,7 @@ namespace Skein.Training;
 /// raises an error that names them, immediately or at the unit's next gather. To access them, use <see cref="Strategy.FullParameters"/> or
 /// <see cref="GatherParameters"/> before disposing the strategy. Not thread-safe.
 /// </remarks>
-public sealed class ShardedDataParallel : GroupStrategy, IModelLayout
+public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
 {
     // Bytes of a unit from which the heap's holes take more memory than filling them again is worth of time.
     private const long LargeUnit = 16 << 20;

@@ -1,18 +1,22 @@
 using Microsoft.Extensions.Logging;
 
-namespace Skein.Collectives.Rendezvous;
+namespace Skein.Collectives;
 
 /// <summary>Writes messages from a level on to standard error, one line each. Thread-safe.</summary>
 /// <param name="lowest">The lowest level that is written.</param>
-internal sealed class StandardErrorLogger(LogLevel lowest) : ILogger
+public sealed class StandardErrorLogger(LogLevel lowest) : ILogger
 {
+    /// <inheritdoc/>
     public IDisposable? BeginScope<TState>(TState state) where TState : notnull => null;
 
+    /// <inheritdoc/>
     public bool IsEnabled(LogLevel logLevel) => logLevel >= lowest && logLevel != LogLevel.None;
 
+    /// <inheritdoc/>
     public void Log<TState>(
         LogLevel logLevel, EventId eventId, TState state, Exception? exception, Func<TState, Exception?, string> formatter)
     {
+        ArgumentNullException.ThrowIfNull(formatter);
         if (IsEnabled(logLevel)) Console.Error.WriteLine($"skein: {logLevel.ToString().ToLowerInvariant()}: {formatter(state, exception)}");
     }
 }

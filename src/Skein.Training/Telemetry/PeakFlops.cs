@@ -2,10 +2,10 @@ using System.Diagnostics;
 using TorchSharp;
 using static TorchSharp.torch;
 
-namespace Skein.Cli.Train;
+namespace Skein.Training;
 
 /// <summary>Measures how fast a device multiplies matrices, to which a training's speed is compared.</summary>
-internal static class PeakFlops
+public static class PeakFlops
 {
     private const int ProcessorSize = 1024;
     private const int AcceleratorSize = 8192;
@@ -19,6 +19,7 @@ internal static class PeakFlops
     /// </summary>
     public static double Measure(Device device)
     {
+        ArgumentNullException.ThrowIfNull(device);
         using var noGradient = no_grad();
         using var scope = NewDisposeScope();
         int size = device.type == DeviceType.CPU ? ProcessorSize : AcceleratorSize;

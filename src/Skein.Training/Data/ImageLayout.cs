@@ -1,9 +1,9 @@
 using static TorchSharp.torch;
 
-namespace Skein.Workloads;
+namespace Skein.Training.Data;
 
 /// <summary>Changes how images lie in memory.</summary>
-internal static class ImageLayout
+public static class ImageLayout
 {
     /// <summary>
     /// Returns the same images [n, c, h, w] with the channels of a pixel side by side in memory. Convolutions keep the layout,
@@ -12,6 +12,7 @@ internal static class ImageLayout
     /// </summary>
     public static Tensor ChannelsLast(Tensor images)
     {
+        ArgumentNullException.ThrowIfNull(images);
         if (images.dim() != 4)
         {
             throw new ArgumentException(

@@ -1,0 +1,43 @@
+using System.ComponentModel;
+using Skein.Hosting.ParameterServers;
+
+// In the namespaces of the types that they extend, so that a program's using directives find them.
+#pragma warning disable IDE0161 // Several namespaces in one file.
+
+namespace Skein.ParameterServer
+{
+    /// <summary>Keeps <c>ParameterShard.StartAsync</c> of release 3c5282c, which needs this package's web server.</summary>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public static class ParameterShardExtensions
+    {
+        /// <summary>Members of <see cref="ParameterShard"/>.</summary>
+        extension(ParameterShard)
+        {
+            /// <inheritdoc cref="ShardHost.StartAsync"/>
+            [Obsolete("Use ShardHost.StartAsync."), EditorBrowsable(EditorBrowsableState.Never)]
+            public static Task<ShardHost> StartAsync(ParameterShardOptions options, CancellationToken cancellationToken = default) =>
+                ShardHost.StartAsync(options, cancellationToken);
+        }
+    }
+}
+
+namespace Skein.ParameterServer.Control
+{
+    /// <summary>Keeps <c>Coordinator.StartAsync</c> of release 3c5282c, which needs this package's web server.</summary>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public static class CoordinatorExtensions
+    {
+        /// <summary>Members of <see cref="Coordinator"/>.</summary>
+        extension(Coordinator)
+        {
+            /// <summary>Starts a coordinator with the secret and the address in its options.</summary>
+            [Obsolete("Use CoordinatorHost.StartAsync."), EditorBrowsable(EditorBrowsableState.Never)]
+            public static Task<CoordinatorHost> StartAsync(CoordinatorOptions options, CancellationToken cancellationToken = default)
+            {
+                ArgumentNullException.ThrowIfNull(options);
+                ArgumentNullException.ThrowIfNull(options.Secret);
+                return CoordinatorHost.StartAsync(options, options.Secret, options.Listen, cancellationToken);
+            }
+        }
+    }
+}

@@ -1,0 +1,66 @@
+using System.Text.RegularExpressions;
+using Skein.Training.Compatibility;
+
+namespace Skein.Training.Checkpointing;
+
+/// <summary>Finds what a checkpoint folder holds besides checkpoints, so that no run restarts from step 0 beside saved work.</summary>
+internal static partial class UnrecognizedFiles
+{
+    private const int MostNamed = 5;
+
+    /// <summary>Warns about such files, or refuses to resume if they may be the only saved state.</summary>
+    /// <exception cref="InvalidDataException">There is no checkpoint to resume from, but files that look like one.</exception>
+    public static void Check(CheckpointOptions options)
+    {
+        bool restarts = options is { Resume: true, ResumeFrom: null } && !new CheckpointFolder(options.Storage).CompletedSteps().Any();
+        string[] names = Find(options.Storage, insideSteps: restarts);
+        bool mayBeState = names.Any(static name => SavedState().IsMatch(name));
+        // A new run reads nothing from the folder.
+        if (names.Length == 0 || !(options.Resume || mayBeState)) return;
+        string found = Describe(options.Storage, names);
+        if (restarts && mayBeState)
+        {
+            throw new InvalidDataException(
+                $"there is no checkpoint to resume from, and {found}. Import a model file with 'skein checkpoint convert --from', or "
+                + "move the files away to train from step 0");
+        }
+
+        options.Warn(found);
+    }
+
+    /// <summary>Returns a sentence that names such files; null if there are none.</summary>
+    public static string? Describe(CheckpointStorage storage) =>
+        Find(storage, insideSteps: false) is [_, ..] names ? Describe(storage, names) : null;
+
+    private static string[] Find(CheckpointStorage storage, bool insideSteps)
+    {
+        ILookup<bool, string> folders = storage.Folders().ToLookup(static folder => CheckpointFolder.StepOf(folder) is not null);
+        IEnumerable<string> names = storage.Files("").Keys.Concat(folders[false].Select(static folder => $"{folder}/"))
+            .Where(static name => !BesideSteps().IsMatch(name));
+        IEnumerable<string> inside =
+            from folder in insideSteps ? folders[true] : []
+            from file in storage.Files(folder).Keys
+            where !InStep().IsMatch(file)
+            select $"{folder}/{file}";
+        return [.. names.Concat(inside).Order(StringComparer.Ordinal)];
+    }
+
+    private static string Describe(CheckpointStorage storage, string[] names)
+    {
+        string more = names.Length > MostNamed ? $" and {names.Length - MostNamed} more" : "";
+        string hint = names.Any(CheckpointMigration.Reads) && !new CheckpointFolder(storage).CompletedSteps().Any()
+            ? " (a checkpoint of an earlier release: 'skein train --resume', or a Trainer with CheckpointOptions.Resume, migrates it)"
+            : "";
+        return $"{storage.Name} has files that belong to no current checkpoint: {string.Join(", ", names.Take(MostNamed))}{more}{hint}";
+    }
+
+    // Hidden files and lost+found belong to the file system.
+    [GeneratedRegex(@"^(latest|checkpoints\.lock.*|\..*|lost\+found/|.*\.tmp)$")]
+    private static partial Regex BesideSteps();
+
+    [GeneratedRegex(@"^(part-.*\.safetensors|attempts|superseded|\..*|.*\.tmp)$")]
+    private static partial Regex InStep();
+
+    [GeneratedRegex(@"\.(ckpt|bin|pt|pth|dat|safetensors)$", RegexOptions.IgnoreCase)]
+    private static partial Regex SavedState();
+}

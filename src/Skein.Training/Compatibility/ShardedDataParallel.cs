@@ -1,0 +1,43 @@
+using System.ComponentModel;
+using Skein.Training.Checkpointing;
+using Skein.Training.Compatibility;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <content>Members of release 3c5282c.</content>
+public sealed partial class ShardedDataParallel
+{
+    /// <summary>Writes this rank's shards and their optimizer state into a folder. Collective; call it between two steps.</summary>
+    /// <exception cref="InvalidOperationException">No model is attached.</exception>
+    [Obsolete("Use Trainer.Checkpoints, or TrainingCheckpoints in a custom loop."), EditorBrowsable(EditorBrowsableState.Never)]
+    public void Save(string directory, optim.Optimizer optimizer)
+    {
+        ArgumentException.ThrowIfNullOrEmpty(directory);
+        ArgumentNullException.ThrowIfNull(optimizer);
+        if (model is null) throw new InvalidOperationException("no model is attached; call Attach first");
+        ShardedFiles.Write(new FolderStorage(directory), Group, units, optimizer);
+    }
+
+    /// <summary>Reads what <see cref="Save"/> wrote into the attached model and the optimizer over its shards. Collective.</summary>
+    /// <exception cref="InvalidOperationException">No model is attached.</exception>
+    /// <exception cref="InvalidDataException">The files are incomplete, damaged, or of another model.</exception>
+    [Obsolete("Use Trainer.Checkpoints with Resume, which also reads this format."), EditorBrowsable(EditorBrowsableState.Never)]
+    public void Load(string directory, optim.Optimizer optimizer)
+    {
+        ArgumentException.ThrowIfNullOrEmpty(directory);
+        ArgumentNullException.ThrowIfNull(optimizer);
+        if (model is null) throw new InvalidOperationException("no model is attached; call Attach first");
+        var files = new ShardedFiles(new FolderStorage(directory));
+        if (files.TryReadShards(Group, units, optimizer))
+        {
+            Restored(model, new HashSet<string>());
+            return;
+        }
+
+        IReadOnlyList<StateTensor> parts = files.ReadByName(model);
+        var state = new TrainingState([parts]);
+        LearnedState.Take(state, LearnedState.Of(this, model, optimizer, state), this, model);
+        foreach (StateTensor part in parts) part.Value.Dispose();
+    }
+}

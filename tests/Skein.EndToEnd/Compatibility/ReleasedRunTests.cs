@@ -1,0 +1,101 @@
+using System.Net;
+using System.Net.Http.Headers;
+using System.Text.Json;
+using Skein.TestKit;
+
+namespace Skein.EndToEnd.Compatibility;
+
+/// <summary>Jobs of several processes resume from the files of each release, and end as that release's did.</summary>
+public sealed class ReleasedRunTests
+{
+    public static TheoryData<string> Jobs => [.. ReleaseScenario.With("processes")];
+
+    public static TheoryData<string> Federations => [.. ReleaseScenario.With("coordinator")];
+
+    public static TheoryData<string> Dashboards => [.. ReleaseScenario.With("dashboard")];
+
+    [Theory]
+    [MemberData(nameof(Jobs))]
+    public async Task Jobs_print_the_released_fields_and_values(string name)
+    {
+        using var scenario = new ReleaseScenario(name);
+        foreach (RecordedCommand command in scenario.For("processes"))
+        {
+            await using SkeinProcess process = Start(scenario, command);
+            await MatchesAsync(command, process);
+        }
+    }
+
+    [Theory]
+    [MemberData(nameof(Dashboards))]
+    public async Task The_dashboard_prints_the_released_fields(string name)
+    {
+        using var scenario = new ReleaseScenario(name);
+        RecordedCommand command = scenario.For("dashboard").Single();
+        await using SkeinProcess dashboard = Start(scenario, command);
+        await dashboard.WaitForLinesAsync(1, static line => line.StartsWith('{'));
+        Assert.Empty(command.Differences(dashboard.Output[^1]));
+    }
+
+    [Theory]
+    [MemberData(nameof(Federations))]
+    public async Task A_coordinator_and_its_devices_resume_from_released_state(string name)
+    {
+        using var scenario = new ReleaseScenario(name);
+        RecordedCommand coordinate = scenario.For("coordinator").Single();
+        await using SkeinProcess coordinator = Start(scenario, coordinate);
+        string address = $"https://{await coordinator.AddressAsync()}";
+        foreach (RecordedCommand command in scenario.For("operator"))
+        {
+            await using SkeinProcess process = Start(scenario, command);
+            await MatchesAsync(command, process);
+        }
+
+        await OperatorRoutesAnswerAsync(scenario, address);
+        await Task.WhenAll(scenario.For("device").Select(async command =>
+        {
+            await using SkeinProcess device = Start(scenario, command, "--server", address);
+            await MatchesAsync(command, device);
+        }));
+        await MatchesAsync(coordinate, coordinator);
+        RecordedCommand audit = scenario.For("audit").Single();
+        await using SkeinProcess auditor = Start(scenario, audit);
+        await MatchesAsync(audit, auditor);
+    }
+
+    private static async Task OperatorRoutesAnswerAsync(ReleaseScenario scenario, string address)
+    {
+        CancellationToken token = TestContext.Current.CancellationToken;
+        using JsonDocument access = JsonDocument.Parse(await File.ReadAllBytesAsync(scenario.PathOf("server/operator.json"), token));
+        string pinned = await File.ReadAllTextAsync(scenario.PathOf("server/server.crt"), token);
+        using var client = new HttpClient(new HttpClientHandler
+        {
+            UseProxy = false,
+            ServerCertificateCustomValidationCallback = (_, presented, _, _) => presented?.ExportCertificatePem() == pinned,
+        })
+        {
+            BaseAddress = new Uri(address),
+            DefaultRequestVersion = HttpVersion.Version20,
+        };
+        client.DefaultRequestHeaders.Authorization = new AuthenticationHeaderValue(
+            "Bearer", access.RootElement.GetProperty("Key").GetString());
+        foreach (RecordedCommand route in scenario.For("operator-route"))
+        {
+            Assert.Empty(route.Differences(await client.GetStringAsync(new Uri(route.Command, UriKind.Relative), token)));
+        }
+
+        // No device has this number, so none is revoked.
+        using HttpResponseMessage revoked = await client.DeleteAsync(new Uri("devices/99", UriKind.Relative), token);
+        Assert.Equal("false", await revoked.Content.ReadAsStringAsync(token));
+    }
+
+    private static SkeinProcess Start(ReleaseScenario scenario, RecordedCommand command, params string[] more) =>
+        SkeinProcess.StartIn(scenario.Folder, "dotnet", [], [SkeinProcess.Program, .. command.Arguments(), .. more]);
+
+    private static async Task MatchesAsync(RecordedCommand command, SkeinProcess process)
+    {
+        int code = await process.ExitAsync();
+        Assert.True(code == command.Exit, $"{command.Command} ended with {code}: {string.Join('\n', process.Errors)}");
+        Assert.Empty(command.Differences(process.Output.LastOrDefault("")));
+    }
+}
