@@ -31,6 +31,7 @@ public sealed partial class StrategyOptionTests
 
     [Theory]
     [MemberData(nameof(Strategies))]
+    [Trait("Tier", "Full")]
     public void An_option_that_help_of_a_strategy_does_not_show_is_refused_with_it(string strategy)
     {
         IEnumerable<Option> strange = StrategyTable.Options.Except(StrategyTable.Find(strategy).Options);

@@ -15,6 +15,7 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Fact]
+    [Trait("Tier", "Quick")]
     public async Task Four_workers_that_push_learn_digits()
     {
         var result = await runs.OnceAsync(FourWorkers);

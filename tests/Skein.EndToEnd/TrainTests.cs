@@ -17,6 +17,7 @@ public sealed class TrainTests(TrainingRuns runs) : IDisposable
     [InlineData(2, "tcp", "ring")]
     [InlineData(3, "tcp", "tree")]
     [InlineData(4, "tcp", "hierarchical")]
+    [Trait("Tier", "Quick")]
     public async Task Any_number_of_workers_sees_the_losses_of_one(int workers, string transport, string algorithm)
     {
         var single = await runs.DigitsAsync();
@@ -44,6 +45,7 @@ public sealed class TrainTests(TrainingRuns runs) : IDisposable
         Assert.NotEqual((await runs.DigitsAsync()).Checksum(), (await runs.DigitsAsync("--seed 6")).Checksum());
 
     [Fact]
+    [Trait("Tier", "Quick")]
     public async Task The_run_directory_holds_what_happened()
     {
         var run = Path.Combine(directory, "run");
@@ -81,6 +83,7 @@ public sealed class TrainTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Quick")]
     public async Task A_slow_network_gives_the_bits_of_a_fast_one()
     {
         string[] training = ["digits", "--batch-size", "48", "--max-steps", "5"];
@@ -93,6 +96,7 @@ public sealed class TrainTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Quick")]
     public async Task Mpirun_runs_the_same()
     {
         Assert.SkipUnless(File.Exists("/usr/bin/mpirun"), "needs Open MPI (Debian: apt-get install openmpi-bin libopenmpi-dev)");

@@ -8,6 +8,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Tests;
 
 /// <summary>Models and losses of users with parameter servers: workers, and hosts whose ranks push as one, against one process.</summary>
+[Trait("Tier", "Full")]
 public sealed class ParameterServerModelTests
 {
     // Workers that are alone, and ranks of two hosts.

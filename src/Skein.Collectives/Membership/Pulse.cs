@@ -1,5 +1,4 @@
 using System.Collections.Concurrent;
-using System.Diagnostics;
 using System.Globalization;
 using System.Text;
 
@@ -36,6 +35,7 @@ internal sealed class Pulse : IAsyncDisposable
 
     private readonly Store store;
     private readonly string job;
+    private readonly TimeProvider clock;
     private readonly CancellationTokenSource ending = new();
     private readonly ConcurrentDictionary<int, Hearing> heard = [];
     private readonly Task beating;
@@ -45,8 +45,10 @@ internal sealed class Pulse : IAsyncDisposable
     /// <param name="job">The job's name.</param>
     /// <param name="process">This process's number.</param>
     /// <param name="timeout">The job's, which all other times follow from.</param>
-    public Pulse(Store store, string job, int process, TimeSpan timeout)
+    /// <param name="clock">Times the heartbeats and the silences.</param>
+    public Pulse(Store store, string job, int process, TimeSpan timeout, TimeProvider clock)
     {
+        this.clock = clock;
         this.store = store;
         this.job = job;
         Silence = TimeSpan.FromSeconds(
@@ -93,13 +95,13 @@ internal sealed class Pulse : IAsyncDisposable
 
     private Liveness Judge(int process, string? sign, bool isKnownAsOverdue)
     {
-        long now = Stopwatch.GetTimestamp();
+        long now = clock.GetTimestamp();
         TimeSpan promised = sign is null ? Silence : new TimeSpan(long.Parse(sign.Split(' ')[^1], CultureInfo.InvariantCulture));
         TimeSpan silence = TimeSpan.Zero;
         if (heard.TryGetValue(process, out Hearing? last) && last.Sign == sign)
         {
             // Where nobody has looked for longer, this process or the store may have stood still, and not the other one.
-            TimeSpan between = Stopwatch.GetElapsedTime(last.LookedAt, now);
+            TimeSpan between = clock.GetElapsedTime(last.LookedAt, now);
             silence = last.Silence + (between < LongestBetween ? between : LongestBetween);
         }
 
@@ -111,10 +113,10 @@ internal sealed class Pulse : IAsyncDisposable
 
     private async Task BeatAsync(int process)
     {
-        for (long last = Stopwatch.GetTimestamp(); !ending.IsCancellationRequested;)
+        for (long last = clock.GetTimestamp(); !ending.IsCancellationRequested;)
         {
-            TimeSpan promised = Punctuality.OfThisProcess.Promise(Stopwatch.GetElapsedTime(last), Silence);
-            last = Stopwatch.GetTimestamp();
+            TimeSpan promised = Punctuality.OfThisProcess.Promise(clock.GetElapsedTime(last), Silence);
+            last = clock.GetTimestamp();
             try
             {
                 byte[] sign = Encoding.UTF8.GetBytes(string.Create(CultureInfo.InvariantCulture, $"{last} {promised.Ticks}"));
@@ -125,7 +127,7 @@ internal sealed class Pulse : IAsyncDisposable
                 // This process ends, or it is cut off from the store, which may answer again.
             }
 
-            await Task.Delay(Interval, ending.Token).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+            await Task.Delay(Interval, clock, ending.Token).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
         }
     }
 

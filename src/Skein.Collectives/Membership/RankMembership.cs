@@ -249,7 +249,7 @@ public sealed class RankMembership : IAsyncDisposable
         if (Store is RedisStore && Options.Elastic is null) await FindNameAsync(cancellationToken).ConfigureAwait(false);
         Listener = AuthenticatedListener.Start(new IPEndPoint(here.Address, 0), secret, Options.Logger);
         Address = Address with { Host = Listener.Endpoint.Address.ToString(), Port = Listener.Endpoint.Port };
-        if (Options.Elastic is not null) Pulse = new Pulse(Store, JobName, Options.Rank, Options.Timeout);
+        if (Options.Elastic is not null) Pulse = new Pulse(Store, JobName, Options.Rank, Options.Timeout, TimeProvider.System);
     }
 
     private async Task<Store> FindStoreAsync(IPAddress here, JobSecret secret, CancellationToken cancellationToken)

@@ -41,6 +41,9 @@ public sealed partial record CoordinatorOptions
     /// <summary>The logger, or null to disable logging.</summary>
     public ILogger? Logger { get; init; }
 
+    /// <summary>Times the heartbeats and the waits.</summary>
+    internal TimeProvider Clock { get; init; } = TimeProvider.System;
+
     internal void Validate()
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(Servers, 1);

@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using Google.Protobuf;
 
 namespace Skein.ParameterServer.Control;
@@ -127,7 +126,7 @@ internal sealed partial class CoordinatorState
     private async Task<T> WaitAsync<T>(Func<T?> poll, Func<string> explain, CancellationToken cancellationToken)
         where T : class
     {
-        long start = Stopwatch.GetTimestamp();
+        long start = options.Clock.GetTimestamp();
         while (true)
         {
             Task change;
@@ -135,14 +134,14 @@ internal sealed partial class CoordinatorState
             {
                 if (membership.View.Failure is { } failure) throw new ParameterServerException(failure);
                 if (poll() is { } result) return result;
-                if (Stopwatch.GetElapsedTime(start) >= options.Timeout) throw new ParameterServerException(explain());
+                if (options.Clock.GetElapsedTime(start) >= options.Timeout) throw new ParameterServerException(explain());
                 change = changed.Task;
             }
 
-            TimeSpan left = options.Timeout - Stopwatch.GetElapsedTime(start);
+            TimeSpan left = options.Timeout - options.Clock.GetElapsedTime(start);
             try
             {
-                await change.WaitAsync(left > TimeSpan.Zero ? left : TimeSpan.Zero, cancellationToken).ConfigureAwait(false);
+                await change.WaitAsync(left > TimeSpan.Zero ? left : TimeSpan.Zero, options.Clock, cancellationToken).ConfigureAwait(false);
             }
             catch (TimeoutException)
             {

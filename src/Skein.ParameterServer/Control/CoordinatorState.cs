@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using System.Threading.Channels;
 using Microsoft.Extensions.Logging;
 
@@ -11,7 +10,7 @@ namespace Skein.ParameterServer.Control;
 internal sealed partial class CoordinatorState(CoordinatorOptions options)
 {
     private readonly Lock gate = new();
-    private readonly long started = Stopwatch.GetTimestamp();
+    private readonly long started = options.Clock.GetTimestamp();
     private readonly Membership membership = new(options);
     private readonly Dictionary<Member, Channel<JobView>> audience = [];
     private readonly TaskCompletionSource<string?> ended = new(TaskCreationOptions.RunContinuationsAsynchronously);
@@ -20,7 +19,7 @@ internal sealed partial class CoordinatorState(CoordinatorOptions options)
     /// <summary>Completes when the job has finished (null) or failed (why).</summary>
     public Task<string?> Ended => ended.Task;
 
-    private TimeSpan Now => Stopwatch.GetElapsedTime(started);
+    private TimeSpan Now => options.Clock.GetElapsedTime(started);
 
     /// <summary>Gives a process its place in the job.</summary>
     /// <returns>

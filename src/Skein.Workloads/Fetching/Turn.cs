@@ -1,5 +1,3 @@
-using System.Diagnostics;
-
 namespace Skein.Workloads.Fetching;
 
 /// <summary>
@@ -29,13 +27,15 @@ public sealed class Turn : IDisposable
     /// <param name="cancellationToken">Ends the wait.</param>
     /// <exception cref="IOException">The folder cannot be written to.</exception>
     /// <exception cref="TimeoutException">The other process did nothing for <paramref name="limit"/>.</exception>
-    public static async Task<Turn> TakeAsync(
-        string folder, TimeSpan limit, IProgress<FetchProgress>? progress, CancellationToken cancellationToken)
+    public static Task<Turn> TakeAsync(
+        string folder, TimeSpan limit, IProgress<FetchProgress>? progress, CancellationToken cancellationToken) =>
+        TakeAsync(folder, limit, progress, TimeProvider.System, cancellationToken);
+
+    internal static async Task<Turn> TakeAsync(
+        string folder, TimeSpan limit, IProgress<FetchProgress>? progress, TimeProvider clock, CancellationToken cancellationToken)
     {
         string path = Path.Combine(folder, FileName);
-        var waiting = Stopwatch.StartNew();
-        var silence = Stopwatch.StartNew();
-        long seen = 0;
+        long began = clock.GetTimestamp(), changed = began, seen = 0;
         bool told = false;
         while (true)
         {
@@ -45,23 +45,23 @@ public sealed class Turn : IDisposable
             }
             catch (IOException error) when (Taken.Contains(error.HResult))
             {
-                if (!told && waiting.Elapsed > Notice)
+                if (!told && clock.GetElapsedTime(began) > Notice)
                 {
                     progress?.Report(new($"waiting for another process that is downloading the same files into {folder}"));
                     told = true;
                 }
 
                 long size = SizeOf(folder);
-                if (size != seen) silence.Restart();
+                if (size != seen) changed = clock.GetTimestamp();
                 seen = size;
-                if (silence.Elapsed > limit)
+                if (clock.GetElapsedTime(changed) > limit)
                 {
                     throw new TimeoutException(
                         $"another process holds the download lock {path} and has made no progress for {limit.TotalSeconds:0} s: stop it "
                         + $"(find it with fuser {path}), then try again");
                 }
 
-                await Task.Delay(Retry, cancellationToken).ConfigureAwait(false);
+                await Task.Delay(Retry, clock, cancellationToken).ConfigureAwait(false);
             }
         }
     }

@@ -4,6 +4,7 @@ using Skein.TestKit;
 namespace Skein.Collectives.Tests.Groups;
 
 /// <summary>Jobs that mpirun starts, with nothing else arranged.</summary>
+[Trait("Tier", "Full")]
 public sealed class MpiTests
 {
     private static readonly string Worker = Path.Combine(AppContext.BaseDirectory, "Skein.TestWorker.dll");

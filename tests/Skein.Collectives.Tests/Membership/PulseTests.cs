@@ -1,30 +1,33 @@
+using Microsoft.Extensions.Time.Testing;
 using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives.Tests.Membership;
 
 public sealed class PulseTests
 {
-    private static readonly TimeSpan Look = TimeSpan.FromMilliseconds(20);
+    private readonly FakeTimeProvider clock = new();
 
     [Fact]
     public async Task Who_listens_later_does_not_wait_again_for_a_process_that_is_known_to_be_silent()
     {
         var store = new InProcessStore();
         await using Pulse first = Of(0), second = Of(1), third = Of(2);
-        await using (Pulse lost = Of(3))
-        {
-            while (await store.TryReadAsync("job/pulse/3", CancellationToken.None) is null) await Task.Delay(Look);
-            Assert.True(await HearsAsync(first));
-        }
+        await using (Pulse lost = Of(3)) Assert.True(await HearsAsync(first));
 
         Assert.True(await HearsAsync(second));
-        while (await HearsAsync(first)) await Task.Delay(Look);
+        for (TimeSpan silent = default; silent < first.Silence; silent += first.Interval)
+        {
+            clock.Advance(first.Interval);
+            await HearsAsync(first);
+        }
+
+        Assert.False(await HearsAsync(first));
         Assert.False(await HearsAsync(third));
 
         await using Pulse again = Of(3);
-        while (!await HearsAsync(third)) await Task.Delay(Look);
+        Assert.True(await HearsAsync(third));
 
-        Pulse Of(int process) => new(store, "job", process, TimeSpan.FromSeconds(1));
+        Pulse Of(int process) => new(store, "job", process, TimeSpan.FromSeconds(1), clock);
         static async Task<bool> HearsAsync(Pulse pulse) => await pulse.ListenAsync([(3, 0)], CancellationToken.None) is [Liveness.Heard];
     }
 
@@ -32,14 +35,13 @@ public sealed class PulseTests
     public async Task A_process_is_overdue_after_the_time_that_it_has_promised_long_before_it_is_silent()
     {
         var store = new InProcessStore();
-        await using var pulse = new Pulse(store, "job", 0, TimeSpan.FromHours(1));
+        await using var pulse = new Pulse(store, "job", 0, TimeSpan.FromHours(1), clock);
         await store.SetAsync("job/pulse/1", "17 1"u8.ToArray());
         await Roster.ReportEndedAsync(store, "job", 2, restarts: 0);
         (int, int)[] others = [(1, 0), (2, 0), (2, 1)];
-        Liveness[] states;
-        do states = await pulse.ListenAsync(others, CancellationToken.None);
-        while (states[0] == Liveness.Heard);
-        Assert.Equal([Liveness.Overdue, Liveness.Ended, Liveness.Heard], states);
+        Assert.Equal([Liveness.Heard, Liveness.Ended, Liveness.Heard], await pulse.ListenAsync(others, CancellationToken.None));
+        clock.Advance(pulse.Interval);
+        Assert.Equal([Liveness.Overdue, Liveness.Ended, Liveness.Heard], await pulse.ListenAsync(others, CancellationToken.None));
     }
 
     [Fact]

@@ -7,6 +7,7 @@ using StackExchange.Redis;
 namespace Skein.Collectives.Tests.Rendezvous;
 
 /// <summary>Against a real server, one for the class; each test has its own job id.</summary>
+[Trait("Tier", "Full")]
 public sealed class RedisStoreTests(RedisServer server) : StoreContract, IClassFixture<RedisServer>
 {
     private static readonly TimeSpan Patience = TimeSpan.FromSeconds(20);

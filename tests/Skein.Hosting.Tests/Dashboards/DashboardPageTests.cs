@@ -8,6 +8,7 @@ using Skein.TestKit;
 namespace Skein.Hosting.Tests.Dashboards;
 
 /// <summary>The dashboard's page in a real browser: what it shows, that everybody can use it, and that nothing gets out or in.</summary>
+[Trait("Tier", "Full")]
 public sealed class DashboardPageTests : IDisposable
 {
     // The view that is there at first comes last.

@@ -1,4 +1,5 @@
 using Grpc.Net.Client;
+using Microsoft.Extensions.Time.Testing;
 using Skein.ParameterServer.Control;
 using Skein.TestKit;
 using Protocol = Skein.ParameterServer.Control.Protocol;
@@ -26,8 +27,16 @@ public class CoordinatorFailureTests
     [Fact]
     public async Task A_wait_that_runs_out_names_who_waited_for_whom()
     {
-        await using Members job = await Members.StartAsync(
-            options => options with { Workers = 2, Elastic = true, Timeout = TimeSpan.FromSeconds(3) });
+        var clock = new FakeTimeProvider();
+        await using Members job = await Members.StartAsync(options => options with
+        {
+            Workers = 2,
+            Elastic = true,
+            Timeout = TimeSpan.FromSeconds(3),
+            ServerHeartbeatTimeout = TimeSpan.FromDays(1),
+            WorkerHeartbeatTimeout = TimeSpan.FromDays(1),
+            Clock = clock,
+        });
         await job.ServerAsync(10);
         CoordinatorClient worker0 = await job.WorkerAsync(0);
         CoordinatorClient worker1 = await job.WorkerAsync(1);
@@ -35,11 +44,19 @@ public class CoordinatorFailureTests
 
         Assert.Equal(
             "worker 0 waited 3 s for worker(s) 1 to contribute to the sum 'loss'",
-            await MessageOf(worker0.SumAsync("loss", new double[] { 1 })));
-        MessageAssert.Names("worker 0…3 s…epoch 0…chunk 0 (worker 1)", await MessageOf(worker0.TakeWorkAsync(0, 1, null)));
+            await TimeOutAsync(worker0.SumAsync("loss", new double[] { 1 })));
+        MessageAssert.Names("worker 0…3 s…epoch 0…chunk 0 (worker 1)", await TimeOutAsync(worker0.TakeWorkAsync(0, 1, null)));
         Assert.StartsWith(
             "waited 0.2 s for a third worker;",
             await MessageOf(worker0.WaitForAsync(view => view.Workers.Count == 3, "a third worker", TimeSpan.FromSeconds(0.2))));
+
+        // The request is on its way, so time passes until it has arrived and run out.
+        async Task<string> TimeOutAsync(Task wait)
+        {
+            Task<string> message = MessageOf(wait);
+            while (await Task.WhenAny(message, Task.Delay(10)) != message) clock.Advance(TimeSpan.FromSeconds(3));
+            return await message;
+        }
     }
 
     [Fact]

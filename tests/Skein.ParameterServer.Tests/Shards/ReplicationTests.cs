@@ -11,6 +11,7 @@ public sealed class ReplicationTests
     [InlineData("bsp", "adam")]
     [InlineData("async", "momentum")]
     [InlineData("ssp:1", "adagrad")]
+    [Trait("Tier", "Full")]
     public async Task A_lost_primary_is_replaced_and_the_parameters_are_those_of_an_undisturbed_run(string consistency, string optimizer)
     {
         float[] initial = Numbers.Random(3, 70_000);

@@ -10,6 +10,7 @@ using Skein.TestKit;
 namespace Skein.ParameterServer.Tests.Shards;
 
 /// <summary>A shard that stops in the middle of a payload, by a server that is a test's own.</summary>
+[Trait("Tier", "Full")]
 public sealed class StalledTransferTests
 {
     // More than the kernel's buffers take.

@@ -1,4 +1,5 @@
 using System.Diagnostics;
+using Microsoft.Extensions.Time.Testing;
 using Skein.Workloads.Fetching;
 
 namespace Skein.Workloads.Tests.Fetching;
@@ -24,17 +25,21 @@ public sealed class TurnTests : IDisposable
     public async Task Waiting_goes_on_as_long_as_the_other_makes_progress()
     {
         Turn turn = await Turn.TakeAsync(folder, Patience, null, CancellationToken.None);
-        var limit = TimeSpan.FromSeconds(1);
-        Task<Turn> next = Turn.TakeAsync(folder, limit, null, CancellationToken.None);
-        var clock = Stopwatch.StartNew();
-        while (clock.Elapsed < 3 * limit)
+        var clock = new FakeTimeProvider();
+        Task<Turn> next = Turn.TakeAsync(folder, TimeSpan.FromMinutes(1), null, clock, CancellationToken.None);
+        // Without a synchronization context, the waiter looks at the folder inside each Advance.
+        await Task.Run(() =>
         {
-            await File.AppendAllTextAsync(Path.Combine(folder, "a.part"), "more");
-            Assert.False(next.IsCompleted);
-            await Task.WhenAny(next, Task.Delay(limit / 10));
-        }
+            for (int halfMinutes = 0; halfMinutes < 20; halfMinutes++)
+            {
+                File.AppendAllText(Path.Combine(folder, "a.part"), "more");
+                clock.Advance(TimeSpan.FromSeconds(30));
+            }
 
-        turn.Dispose();
+            Assert.False(next.IsCompleted);
+            turn.Dispose();
+            clock.Advance(TimeSpan.FromSeconds(1));
+        });
         (await next.WaitAsync(Patience)).Dispose();
     }
 

@@ -6,6 +6,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Tests;
 
 /// <summary>Stochastic gradient push over real sockets.</summary>
+[Trait("Tier", "Full")]
 public class GossipPushTests
 {
     private const int Batch = 24;

@@ -4,6 +4,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Tests.Pipeline;
 
+[Trait("Tier", "Full")]
 public class PipelineFailureTests
 {
     [Theory]
