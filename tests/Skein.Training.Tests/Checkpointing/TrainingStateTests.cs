@@ -9,6 +9,7 @@ using OptimizerState = Skein.Training.Optimizers.OptimizerState;
 namespace Skein.Training.Tests;
 
 /// <summary>Trainings that go on in another job, of as many ranks or of other ones, against those that were not disturbed.</summary>
+[Trait("Tier", "Full")]
 public sealed class TrainingStateTests : IDisposable
 {
     private static readonly Half InHalfPrecision = new()
