@@ -9,6 +9,7 @@ public sealed class UrlOptionTests
 
     [Theory]
     [InlineData("train --checkpoint-dir URL")]
+    [InlineData("train --resume-from URL")]
     [InlineData("train --run-dir URL")]
     [InlineData("train --run-dir=URL --verbose")]
     [InlineData("--run-dir URL train")]

@@ -1,4 +1,5 @@
 using System.IO.Compression;
+using Skein.Collectives.Files;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -18,7 +19,7 @@ public static class PyTorchFile
     public static IEnumerable<(string Name, Tensor Value)> Read(string path)
     {
         ArgumentException.ThrowIfNullOrEmpty(path);
-        return Enumerate(path, null);
+        return Enumerate(LocalPath.Checked(path), null);
     }
 
     /// <summary>Enumerates the tensors of the <c>state_dict</c> stored under <paramref name="key"/>, for example <c>ema</c>.</summary>
@@ -27,7 +28,7 @@ public static class PyTorchFile
     {
         ArgumentException.ThrowIfNullOrEmpty(path);
         ArgumentNullException.ThrowIfNull(key);
-        return Enumerate(path, key);
+        return Enumerate(LocalPath.Checked(path), key);
     }
 
     private static IEnumerable<(string Name, Tensor Value)> Enumerate(string path, string? key)

@@ -1,3 +1,4 @@
+using Skein.Collectives.Files;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
@@ -16,6 +17,7 @@ public static class SafeTensors
     public static void Write(string path, IEnumerable<(string Name, Tensor Value)> tensors)
     {
         ArgumentException.ThrowIfNullOrEmpty(path);
+        LocalPath.Checked(path);
         ArgumentNullException.ThrowIfNull(tensors);
         using var writer = new SafeTensorsWriter(path);
         writer.WriteFile(path, writer.Stage(tensors));
@@ -32,6 +34,7 @@ public static class SafeTensors
     public static void WriteSharded(string directory, IEnumerable<(string Name, Tensor Value)> tensors, long maxShardBytes)
     {
         ArgumentException.ThrowIfNullOrEmpty(directory);
+        LocalPath.Checked(directory);
         ArgumentNullException.ThrowIfNull(tensors);
         ArgumentOutOfRangeException.ThrowIfLessThan(maxShardBytes, 1);
         if (SafeTensorsReader.ModelIn(directory) is { } existing)
@@ -54,6 +57,7 @@ public static class SafeTensors
     public static IEnumerable<(string Name, Tensor Value)> Read(string path, Func<string, bool> include)
     {
         ArgumentException.ThrowIfNullOrEmpty(path);
+        LocalPath.Checked(path);
         ArgumentNullException.ThrowIfNull(include);
         return Enumerate();
 
@@ -84,6 +88,7 @@ public static class SafeTensors
     public static LoadResult Load(string path, nn.Module model, bool strict)
     {
         ArgumentException.ThrowIfNullOrEmpty(path);
+        LocalPath.Checked(path);
         ArgumentNullException.ThrowIfNull(model);
         using SafeTensorsReader reader = SafeTensorsReader.Open(path);
         return ModelLoader.Load(path, reader.Tensors, model, strict);

@@ -1,4 +1,5 @@
 using Skein.Training.Checkpointing;
+using Skein.Training.Data;
 
 namespace Skein.Training.Tests;
 
@@ -12,7 +13,9 @@ public sealed class StorageAddressTests
     {
         Action[] calls =
         [
-            () => _ = new FolderStorage(url), () => _ = new CheckpointOptions(url),
+            () => _ = new FolderStorage(url), () => _ = new CheckpointOptions(url), () => _ = new CheckpointSource(url),
+            () => SafeTensors.Write(url, []), () => SafeTensors.WriteSharded(url, [], 1), () => SafeTensors.Read(url),
+            () => PyTorchFile.Read(url), () => TableFile.Read(url),
             () => S3Storage.Open(url, new Uri("http://127.0.0.1:1"), TimeSpan.FromSeconds(1)),
         ];
         Assert.All(calls, static call => Assert.DoesNotContain("hunter2", Assert.Throws<ArgumentException>(call).ToString()));
