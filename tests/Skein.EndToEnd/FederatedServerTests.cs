@@ -8,7 +8,7 @@ namespace Skein.EndToEnd;
 /// <summary><c>skein federated server</c> and its clients as processes, which come and go.</summary>
 public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) : IClassFixture<RedisServer>, IDisposable
 {
-    private const int Clients = 2;
+    private const int Clients = 2, Continue = 18, Stop = 19;
     private static readonly string[] Training =
         ["--local-epochs", "1", "--learning-rate", "0.1", "--seed", "4"];
 
@@ -116,13 +116,17 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
     [Fact]
     public async Task A_round_goes_on_without_a_client_that_is_gone_and_a_revoked_one_is_not_let_in()
     {
-        await using SkeinProcess server = StartServer(
-            "127.0.0.1:0", "fedavg", 3, minimum: 1, "--clients", "2", "--round-time", "12");
+        await using SkeinProcess server = StartServer("127.0.0.1:0", "fedavg", 3, minimum: 1, "--clients", "2");
         string address = await server.AddressAsync();
+        using var coordinator = new FederatedOperator(StatePathOf(""));
         await using SkeinProcess lost = StartClient(0, address);
+        await WaitForAsync(coordinator, static status => status.Present == 1);
+        lost.Signal(Stop);
         await using SkeinProcess other = StartClient(1, address);
-        await server.WaitForLinesAsync(1, static line => line.StartsWith("round 1/3  2 of 2", StringComparison.Ordinal));
+        await WaitForAsync(coordinator, static status => status.Arrived == 1);
         lost.Signal(SkeinProcess.Kill);
+        // Otherwise the run would finish right after the revocation.
+        other.Signal(Stop);
 
         await using SkeinProcess devices = SkeinProcess.Start(
             "federated", "devices", "--state", StatePathOf(""), "--revoke", "0", "--json");
@@ -133,9 +137,10 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
         Assert.Equal(1, await again.ExitAsync());
         Assert.Contains("was revoked", Assert.Single(again.Errors), StringComparison.Ordinal);
 
+        other.Signal(Continue);
         JsonElement result = await TrainingResult.OfAsync(server);
         Assert.Equal(3, result.GetProperty("rounds").GetInt32());
-        Assert.InRange(result.GetProperty("updates_dropped").GetInt64(), 0, 1);
+        Assert.Equal(1, result.GetProperty("updates_dropped").GetInt64());
         Assert.Equal(result.Checksum(), (await TrainingResult.OfAsync(other)).Checksum());
     }
 
@@ -160,21 +165,19 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
 
     private async Task LoseOneOfTwoAsync((string, string?)[] environment, params string[] place)
     {
-        const int Continue = 18, Stop = 19;
         JsonElement undisturbed = await SimulateAsync("fedavgm:0.5", 3);
         await using SkeinProcess first = StartSilo("first");
         string lost = await first.AddressAsync();
         await using SkeinProcess second = StartSilo("second");
         string address = await second.AddressAsync(), folder = Path.Combine(directory, "second");
         using var coordinator = new FederatedOperator(folder);
-        using var limit = new CancellationTokenSource(TimeSpan.FromMinutes(2));
 
         // One device holds the round open, while the other is told by the first server that its update has arrived, and forgets it.
         await using SkeinProcess slow = StartClient(1, address, "second");
-        await WaitForAsync(static status => status.Present == 1);
+        await WaitForAsync(coordinator, static status => status.Present == 1);
         slow.Signal(Stop);
         await using SkeinProcess quick = StartClient(0, lost, "first");
-        await WaitForAsync(status => status.Arrived == 1 && !File.Exists(Path.Combine(directory, "client-0", "update")));
+        await WaitForAsync(coordinator, status => status.Arrived == 1 && !File.Exists(Path.Combine(directory, "client-0", "update")));
         Assert.StartsWith(
             "0 of 3 rounds are over; round 1 has 1 of 2 updates",
             Assert.Single(await runs.CommandAsync("federated", "status", "--state", folder)), StringComparison.Ordinal);
@@ -190,17 +193,18 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
             Assert.Equal(undisturbed.Checksum(), (await TrainingResult.OfAsync(process)).Checksum());
         }
 
-        async Task WaitForAsync(Func<CoordinatorStatus, bool> condition)
-        {
-            while (!condition(await coordinator.ReadStatusAsync(limit.Token))) await Task.Delay(200, limit.Token);
-        }
-
         SkeinProcess StartSilo(string name) => SkeinProcess.Start(
             environment,
             [
                 "federated", "server", "--listen", "127.0.0.1:0", .. place, "--strategy", "fedavgm:0.5", "--rounds", "3", "--min-clients",
                 $"{Clients}", .. Training, "--json", "--run-dir", Path.Combine(directory, name),
             ]);
+    }
+
+    private static async Task WaitForAsync(FederatedOperator coordinator, Func<CoordinatorStatus, bool> condition)
+    {
+        using var limit = new CancellationTokenSource(TimeSpan.FromMinutes(2));
+        while (!condition(await coordinator.ReadStatusAsync(limit.Token))) await Task.Delay(200, limit.Token);
     }
 
     private static (int Minimum, int Target, int Arrived, int Dropped, int Late) Counts(JsonElement round) => (
