@@ -9,7 +9,7 @@ namespace Skein.Federated.Server;
 /// <param name="Present">The number of clients waiting for the next round.</param>
 public sealed record CoordinatorStatus(int Rounds, int Last, int? Open, int Target, int Arrived, int Present);
 
-/// <summary>A device, as its coordinator knows it.</summary>
+/// <summary>The coordinator's record of an enrolled device.</summary>
 /// <param name="Client">Its number.</param>
 /// <param name="Name">The name that the device chose.</param>
 /// <param name="Enrolled">The time of its enrolment.</param>

@@ -72,7 +72,7 @@ public sealed class FederatedOperator : IDisposable
     public async Task RevokeAsync(int device, CancellationToken cancellationToken = default)
     {
         if (await AskAsync<bool>(HttpMethod.Delete, $"/devices/{device}", cancellationToken).ConfigureAwait(false)) return;
-        throw new FederatedException($"there is no device {device}: skein federated devices lists them");
+        throw new FederatedException($"device {device} is not enrolled: list the devices with skein federated devices");
     }
 
     /// <summary>Ends the connection.</summary>
@@ -90,7 +90,7 @@ public sealed class FederatedOperator : IDisposable
         catch (HttpRequestException error)
         {
             throw new FederatedException(
-                $"no coordinator runs on the state in {state} ({error.Message}): start skein federated server", error);
+                $"no coordinator is running with the state in {state} ({error.Message}): start skein federated server", error);
         }
     }
 }

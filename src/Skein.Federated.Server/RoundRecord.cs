@@ -7,7 +7,7 @@ namespace Skein.Federated.Server;
 /// <param name="Evaluation">The new model's evaluation on the test data; null without test data.</param>
 public sealed record RoundRecord(FederatedRound Round, EvaluationReport? Evaluation)
 {
-    /// <summary>The <see cref="ParameterChecksum"/> of the model after it.</summary>
+    /// <summary>The <see cref="ParameterChecksum"/> of the global model after the round.</summary>
     public string Model { get; init; } = "";
 
     /// <summary>The clients' evaluation of the round's starting model on their own test data; null if none reported one.</summary>

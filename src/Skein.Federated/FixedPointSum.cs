@@ -12,7 +12,7 @@ public sealed class FixedPointSum
     /// <summary>The exclusive limit on a value's magnitude.</summary>
     public const float Limit = 128;
 
-    /// <summary>The largest sum of weights: with it, the largest values still fit into 64 bits.</summary>
+    /// <summary>The maximum total weight, chosen so that the weighted sum cannot overflow 64 bits.</summary>
     public const long LargestWeight = (1L << 24) - 1;
 
     /// <summary>The unit that every value is rounded to a multiple of.</summary>
@@ -31,7 +31,7 @@ public sealed class FixedPointSum
     /// <summary>The sums, in units of 2⁻³²; empty before the first vector.</summary>
     internal Span<long> Numbers => sums;
 
-    /// <summary>Adds <paramref name="weight"/> times the values, each of which is multiplied by <paramref name="factor"/> before.</summary>
+    /// <summary>Adds the values, scaled by <paramref name="factor"/>, to the sum with the given <paramref name="weight"/>.</summary>
     /// <param name="values">As many as in the first vector after <see cref="TakeMean"/>.</param>
     /// <param name="weight">1 or more.</param>
     /// <param name="factor">Any finite number.</param>
@@ -42,11 +42,16 @@ public sealed class FixedPointSum
         if (Weight == 0 && sums.Length != values.Length) sums = new long[values.Length];
         if (values.Length != sums.Length)
         {
-            throw new ArgumentException($"there are {values.Length} values, and {sums.Length} in the sum", nameof(values));
+            throw new ArgumentException($"cannot add a vector of {values.Length} values to a sum of {sums.Length} values", nameof(values));
         }
 
         double largest = values.Length == 0 ? 0 : Math.Abs(TensorPrimitives.MaxMagnitude(values) * factor);
-        if (!(largest < Limit)) throw new ArgumentException($"a value is {largest}, and has to be below {Limit}", nameof(values));
+        if (!(largest < Limit))
+        {
+            throw new ArgumentException(
+                $"a value has the magnitude {largest}, but the fixed-point sum needs values below {Limit}", nameof(values));
+        }
+
         CheckWeight(weight);
         AddRounded(values, factor * Scale, weight);
         Weight += weight;

@@ -10,11 +10,11 @@ public sealed class FederatedUsageTests
     [Theory]
     [InlineData(
         "unknown federated strategy 'best'; choose one of: fedavg, fedsgd, fedprox, scaffold, …, median", "--strategy", "best")]
-    [InlineData("the strategy is 'fedavg:2', but fedavg takes no number: leave it out", "--strategy", "fedavg:2")]
+    [InlineData("… 'fedavg:2', … fedavg", "--strategy", "fedavg:2")]
     [InlineData(
-        "the strategy is 'fedprox:x': give fedprox, or fedprox:MU with a number, as in fedprox:0.01", "--strategy", "fedprox:x")]
-    [InlineData("the proximal term's weight is -1: give a number from 0", "--strategy", "fedprox:-1")]
-    [InlineData("the number of hostile clients is 1.5: give a whole number", "--strategy", "krum:1.5")]
+        "… 'fedprox:x': … fedprox:MU … fedprox:0.01", "--strategy", "fedprox:x")]
+    [InlineData("… proximal … -1: … 0", "--strategy", "fedprox:-1")]
+    [InlineData("the number of hostile clients is 1.5: … integer", "--strategy", "krum:1.5")]
     [InlineData(
         "--strategy krum:2 needs 7 updates per round, but only 5 of 10 clients are selected: raise --clients or --fraction",
         "--strategy", "krum:2", "--fraction", "0.5")]
@@ -44,15 +44,15 @@ public sealed class FederatedUsageTests
     [InlineData("--clip adaptive works only in skein federated simulate: …", "--noise-multiplier 1 --clip adaptive")]
     [InlineData("--strategy median cannot be used with --secure-aggregation …", "--strategy median --secure-aggregation")]
     [InlineData("--strategy ditto works only in skein federated simulate: each client also has a personal model", "--strategy ditto")]
-    [InlineData("--strategy krum:1 needs 5 updates a round, and --min-clients is 2: give 5 or more", "--strategy krum:1")]
     [InlineData("…s3://BUCKET/PREFIX…", "--updates s3://")]
+    [InlineData("--strategy krum:1 needs 5 … --min-clients is 2: … 5", "--strategy krum:1")]
     public Task What_a_coordinator_cannot_do_is_refused_before_it_starts(string message, string options) =>
         InProcess.RefusesAsync(message, ["federated", "server", .. options.Split(' ')]);
 
     [Theory]
     [InlineData("--partition partitions the workload's data and cannot be used with --data", "--data own --partition 0/2")]
     [InlineData("own has no train.csv: see docs/how-to/deploy-federation.md", "--data own")]
-    [InlineData("--partition is '3/2': give I/N, as in 0/10 for the first of ten clients", "--partition 3/2")]
+    [InlineData("--partition is '3/2': … I/N…", "--partition 3/2")]
     public Task What_a_device_cannot_do_is_refused(string message, string options) => InProcess.RefusesAsync(
         message, ["federated", "client", "--server", "https://127.0.0.1:1", "--token-file", "none", .. options.Split(' ')]);
 

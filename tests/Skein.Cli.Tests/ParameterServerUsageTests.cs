@@ -24,11 +24,11 @@ public sealed class ParameterServerUsageTests
         "--balance needs --consistency async: with ssp:2 no worker may take more steps than another but for the bound",
         "--balance", "--consistency", "ssp:2")]
     [InlineData("--servers is 0: … 1", "--servers", "0")]
-    [InlineData("--replicas is 3: give 1, or 2 for a backup of each shard", "--replicas", "3")]
+    [InlineData("--replicas is 3: … 1, or 2 …", "--replicas", "3")]
     [InlineData(
         "--straggler is '9:2': … RANK:FACTOR, … 0 to 1 … 1 to 1000",
         "--straggler", "9:2", "--workers", "2")]
-    [InlineData("parameter servers have no adamw: give --server-optimizer sgd, momentum, adam or adagrad", "--optimizer", "adamw")]
+    [InlineData("… adamw: … --server-optimizer sgd, momentum, adam or adagrad", "--optimizer", "adamw")]
     [InlineData(
         "--compression is powersgd:2: parameter servers take fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO or signsgd, " +
         "for all parameters alike",

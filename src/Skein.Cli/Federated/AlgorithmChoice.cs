@@ -40,16 +40,16 @@ internal static class AlgorithmChoice
         string name = Usage.OneOf("federated strategy", parts[0], All.Select(static one => one.Name));
         Algorithm chosen = Array.Find(All, one => one.Name == name)!;
         if (parts.Length == 1) return chosen.Create(chosen.Usual, clients);
-        if (chosen.Number is null) throw new UsageException($"the strategy is '{text}', but {name} takes no number: leave it out");
+        if (chosen.Number is null) throw new UsageException($"the strategy is '{text}', but {name} takes no parameter: use just {name}");
         return Numbers.TryParse(parts[1], out double number)
             ? Usage.Of(() => chosen.Create(number, clients))
             : throw new UsageException(
-                $"the strategy is '{text}': give {name}, or {name}:{chosen.Number} with a number, as in {name}:{chosen.Usual}");
+                $"the strategy is '{text}': expected {name}, or {name}:{chosen.Number} with a number, for example {name}:{chosen.Usual}");
     }
 
     private static int Whole(double number, string what) => number == (int)number
         ? (int)number
-        : throw new ArgumentException($"the number of {what} is {number}: give a whole number");
+        : throw new ArgumentException($"the number of {what} is {number}: expected an integer");
 
     /// <param name="Name">The name on the command line.</param>
     /// <param name="Create">Makes it of its number and the number of clients.</param>

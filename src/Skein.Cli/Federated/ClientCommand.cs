@@ -68,14 +68,14 @@ internal static class ClientCommand
         string? certificate = parsed.GetValue(Certificate);
         if (!Uri.TryCreate(address, UriKind.Absolute, out Uri? server) || server.Scheme != Uri.UriSchemeHttps)
         {
-            throw new UsageException($"{Server.Name} is '{address}': give https://HOST:PORT");
+            throw new UsageException($"{Server.Name} is '{address}': expected https://HOST:PORT");
         }
 
         // Who counts from 1 gets each part once too.
         if (part.Split('/') is not [var first, var second] || !int.TryParse(first, out int client) || !int.TryParse(second, out int clients)
             || clients < 1 || client < 0 || client > clients)
         {
-            throw new UsageException($"{Part.Name} is '{part}': give I/N, as in 0/10 for the first of ten clients");
+            throw new UsageException($"{Part.Name} is '{part}': expected I/N, for example 0/10 for the first of ten clients");
         }
 
         string? folder = parsed.GetValue(Folder);

@@ -107,7 +107,7 @@ internal sealed record ClientData(Workload Workload, int Clients, string Partiti
         }
         catch (FormatException error)
         {
-            throw new UsageException($"{error.Message}; or natural; or drawn:K with a whole number from 1");
+            throw new UsageException($"{error.Message}; federated runs also accept natural, or drawn:K with K a positive integer");
         }
     }
 

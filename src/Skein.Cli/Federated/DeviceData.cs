@@ -35,7 +35,7 @@ internal sealed record DeviceData(
         if (parts.Count != division.Clients)
         {
             throw new UsageException(
-                $"--partition is for one of {division.Clients} clients, and the data have {parts.Count}: give I/{parts.Count}");
+                $"--partition assumes {division.Clients} clients, but the data has {parts.Count} partitions: use I/{parts.Count}");
         }
 
         IReadOnlyList<int> own = parts[client];

@@ -28,7 +28,7 @@ internal static class PartitionCommand
         string? file = parsed.GetValue(Plot);
         return file is null || LabelPlot.Formats.Contains(Path.GetExtension(file))
             ? file
-            : throw new UsageException($"{Plot.Name} is {file}: give a file that ends with {string.Join(" or ", LabelPlot.Formats)}");
+            : throw new UsageException($"{Plot.Name} is {file}: the file name must end in {string.Join(" or ", LabelPlot.Formats)}");
     }
 
     private static async Task<int> RunAsync(ClientData asked, bool json, string? plot, CancellationToken cancellationToken)

@@ -72,7 +72,7 @@ internal sealed record ServerOptions
         if (minimum < needed)
         {
             throw new UsageException(
-                $"--strategy {strategy} needs {needed} updates a round, and --min-clients is {minimum}: give {needed} or more");
+                $"--strategy {strategy} needs {needed} updates per round, but --min-clients is {minimum}: use at least {needed}");
         }
 
         var protection = Protection.Read(parsed);
@@ -138,5 +138,6 @@ internal sealed record ServerOptions
     private static IPEndPoint ParseListen(string text) =>
         IPEndPoint.TryParse(text, out IPEndPoint? address) && text.Contains(':', StringComparison.Ordinal)
             ? address
-            : throw new UsageException($"{Listen.Name} is '{text}': give an IP address of this host and a port, as in 0.0.0.0:7443");
+            : throw new UsageException(
+                $"{Listen.Name} is '{text}': expected an IP address of this host and a port, for example 0.0.0.0:7443");
 }

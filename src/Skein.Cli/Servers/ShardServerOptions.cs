@@ -47,10 +47,10 @@ internal sealed record ShardServerOptions
     public JobSettings ToSettings(int workers, string optimizer, double weightDecay, long seed, TimeSpan timeout)
     {
         Usage.AtLeast("--servers", Servers, 1);
-        if (Replicas is not (1 or 2)) throw new UsageException($"--replicas is {Replicas}: give 1, or 2 for a backup of each shard");
+        if (Replicas is not (1 or 2)) throw new UsageException($"--replicas is {Replicas}: it must be 1, or 2 for a backup of each shard");
         if (DelayCompensation < 0 || !float.IsFinite(DelayCompensation))
         {
-            throw new UsageException($"--delay-compensation is {DelayCompensation}: give a number from 0");
+            throw new UsageException($"--delay-compensation is {DelayCompensation}: it must be at least 0");
         }
 
         Consistency consistency = ParameterServer.Consistency.Parse(Consistency);
@@ -77,18 +77,19 @@ internal sealed record ShardServerOptions
 
         if (Aggregate < 1 || workers % Aggregate != 0)
         {
-            throw new UsageException($"--aggregate is {Aggregate}: give a whole number that divides the {workers} workers");
+            throw new UsageException($"--aggregate is {Aggregate}: it must be a divisor of the {workers} workers");
         }
 
         if (Aggregate > 1 && Balance)
         {
-            throw new UsageException("--aggregate cannot go with --balance: workers that push as one take the same steps");
+            throw new UsageException(
+                "--aggregate cannot be combined with --balance: workers that aggregate their gradients must step in lockstep");
         }
 
         string name = Optimizer ?? optimizer;
         if (Optimizer is null && name == "adamw")
         {
-            throw new UsageException("parameter servers have no adamw: give --server-optimizer sgd, momentum, adam or adagrad");
+            throw new UsageException("parameter servers do not support adamw: use --server-optimizer sgd, momentum, adam or adagrad");
         }
 
         ServerOptimizerOptions rule = ServerOptimizerOptions.Parse(name);

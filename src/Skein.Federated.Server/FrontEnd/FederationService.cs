@@ -120,7 +120,7 @@ internal sealed class FederationService(
         int client = await IdentifyAsync(context).ConfigureAwait(false);
         if (!Reception.IsHash(request.Hash)) throw Reception.Refusal("a vector's hash must have 64 hexadecimal digits");
         byte[] content = await store.ReadAsync(CoordinatorStore.VectorName(request.Hash)).ConfigureAwait(false)
-            ?? throw new RpcException(new Status(StatusCode.NotFound, "the round with that vector is over"));
+            ?? throw new RpcException(new Status(StatusCode.NotFound, "the requested vector belongs to a round that has ended"));
         var progress = new TransferProgress(Training, new Transfer(client, request.Hash, IsUpload: false));
         for (long start = Math.Max(0, request.Offset); start < content.Length; start += RoundDeadline.PartBytes)
         {

@@ -23,7 +23,7 @@ internal sealed class TrainingMemory(CoordinatorStore store, FederatedServerOpti
         FederatedStrategy strategy = options.CreateStrategy();
         if (state.Memory is null) return strategy;
         byte[] content = await store.ReadAsync(state.Memory).ConfigureAwait(false)
-            ?? throw new FileNotFoundException($"the coordinator's state has lost {state.Memory}, which the strategy needs");
+            ?? throw new FileNotFoundException($"the coordinator's state is missing {state.Memory}, the saved state of the strategy");
         using var reader = new BinaryReader(new MemoryStream(content));
         var memory = new float[reader.ReadInt32()][];
         for (int i = 0; i < memory.Length; i++) memory[i] = CoordinatorStore.ToVector(reader.ReadBytes(reader.ReadInt32()));

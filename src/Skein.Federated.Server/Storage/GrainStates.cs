@@ -20,7 +20,7 @@ internal sealed class GrainStates(CoordinatorStore store) : IGrainStorage
         byte[] content = JsonSerializer.SerializeToUtf8Bytes(grainState.State, CoordinatorStore.Json);
         long? before = grainState.ETag is { } known ? long.Parse(known, CultureInfo.InvariantCulture) : null;
         long version = await store.ReplaceAsync(name, content, before).ConfigureAwait(false)
-            ?? throw new InconsistentStateException($"another silo has written {name}");
+            ?? throw new InconsistentStateException($"another coordinator process has modified the stored state {name}");
         (grainState.RecordExists, grainState.ETag) = (true, version.ToString(CultureInfo.InvariantCulture));
     }
 

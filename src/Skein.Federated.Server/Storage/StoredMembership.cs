@@ -75,7 +75,7 @@ internal sealed class StoredMembership(CoordinatorStore store) : IMembershipTabl
     private async Task<(Document Document, long Version)> ReadAsync()
     {
         (byte[] content, long version) = await store.ReadVersionAsync(Name).ConfigureAwait(false)
-            ?? throw new OrleansException("the state has lost the list of the coordinator's processes");
+            ?? throw new OrleansException("the coordinator's state is missing its list of coordinator processes");
         return (JsonSerializer.Deserialize<Document>(content, CoordinatorStore.Json)!, version);
     }
 

@@ -2,14 +2,14 @@ using Skein.Training;
 
 namespace Skein.Federated;
 
-/// <summary>The draws of a round over devices: the same as in a simulation with the same seed.</summary>
+/// <summary>Samples the devices of each round, in the same way as a simulation with the same seed.</summary>
 public static class ClientDraw
 {
     /// <summary>Returns the clients of a round, in ascending order.</summary>
     /// <param name="seed">With the round it decides everything.</param>
     /// <param name="round">The round, from 1.</param>
-    /// <param name="present">Who could take part, in ascending order.</param>
-    /// <param name="fraction">The share of these that is drawn, above 0 to 1.</param>
+    /// <param name="present">The available clients, in ascending order.</param>
+    /// <param name="fraction">The fraction of them to sample, in (0, 1].</param>
     public static int[] Draw(long seed, int round, IReadOnlyList<int> present, double fraction)
     {
         ArgumentNullException.ThrowIfNull(present);

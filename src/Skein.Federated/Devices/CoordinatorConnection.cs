@@ -322,7 +322,7 @@ internal sealed class CoordinatorConnection : IDisposable
             if (cause is not AuthenticationException) continue;
             return options.ServerCertificate is { } path
                 ? $"{options.Server} presented a certificate other than {path}: check the address, or copy server.crt again"
-                : $"the certificate of {options.Server} is not trusted here ({cause.Message}): give the coordinator's server.crt";
+                : $"the certificate of {options.Server} is not trusted ({cause.Message}): pass the coordinator's server.crt";
         }
 
         // Proxies use the same status for rate limits, which do pass.
@@ -333,7 +333,7 @@ internal sealed class CoordinatorConnection : IDisposable
 
         return error.StatusCode is StatusCode.InvalidArgument or StatusCode.FailedPrecondition or StatusCode.Unauthenticated
             or StatusCode.Unimplemented
-            ? $"the coordinator at {options.Server} refuses: {error.Status.Detail}"
+            ? $"the coordinator at {options.Server} refused the request: {error.Status.Detail}"
             : null;
     }
 

@@ -233,8 +233,8 @@ public sealed class FederatedClient : IDisposable
         if (task.Length != global.Length)
         {
             throw new FederatedException(
-                $"the coordinator at {options.Server} trains a model of {task.Length} parameters, and this client's has {global.Length}: "
-                + "give it the same model");
+                $"the coordinator at {options.Server} trains a model of {task.Length} parameters, but this client's model has "
+                + $"{global.Length}: use the same model on both");
         }
 
         CompressionSpec? compression = task.HasModelCompression ? CompressionSpec.Parse(task.ModelCompression) : null;

@@ -17,7 +17,7 @@ public sealed record ClientProfile
     /// <summary>The fraction of its steps that it completes, above 0 and at most 1; at least one step. Default 1.</summary>
     public double Work { get; init => field = Share(value); } = 1;
 
-    /// <summary>The number of samples that it trains on in a second of virtual time, above 0. Default 1000.</summary>
+    /// <summary>The client's training speed in samples per second of virtual time, greater than 0. Default 1000.</summary>
     public double Speed
     {
         get;

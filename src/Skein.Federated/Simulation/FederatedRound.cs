@@ -47,7 +47,9 @@ public sealed record FederatedRound(
     public LedgerEntry ForLedger(string model, bool isSecure) =>
         new(Round, [.. Members.Select(Name)], Arrived, [.. Dropped.Select(Name)], IsApplied, isSecure, Privacy, model);
 
-    /// <summary>Returns the <see cref="LargestUpdate"/> of these, whose sizes are their norms over their steps.</summary>
+    /// <summary>
+    /// Computes <see cref="LargestUpdate"/> from the clients' update sizes, each an update's norm divided by its number of steps.
+    /// </summary>
     public static (int Client, double TimesMedian)? LargestOf(IEnumerable<(int Client, double Size)> updates)
     {
         const int Fewest = 4;

@@ -5,7 +5,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Federated;
 
-/// <summary>The measurement of the models.</summary>
+/// <summary>The evaluation methods of a federated simulation.</summary>
 public sealed partial class FederatedSimulation
 {
     // The last measurement of the global model, so that measuring it for clients takes no second pass.
@@ -14,7 +14,7 @@ public sealed partial class FederatedSimulation
     /// <summary>The clients that <see cref="MeasureClientsAsync"/> measures, in the order of its results.</summary>
     public IReadOnlyList<int> MeasuredClients => [.. Spread(clients.Count, personal is null ? 10_000 : 100)];
 
-    /// <summary>Measures the global model on data that no client has.</summary>
+    /// <summary>Evaluates the global model on held-out data.</summary>
     public async Task<EvaluationReport> EvaluateAsync(
         Dataset<(Tensor Features, Tensor Labels)> test, CancellationToken cancellationToken = default)
     {
@@ -24,16 +24,16 @@ public sealed partial class FederatedSimulation
     }
 
     /// <summary>
-    /// Measures for each client the model that it works by, the global one or its own, on data that nobody has trained on. Of many clients
-    /// only some are measured, evenly from all: 10,000, or 100 where each has a model of its own.
+    /// Evaluates each client's model (global or personalized) on held-out data. With many clients, it evaluates an evenly spaced subset:
+    /// 10,000 clients, or 100 if the models are personalized.
     /// </summary>
     /// <param name="test">The data.</param>
     /// <param name="samples">
-    /// For each client which of them are like its own. Null, or none of them: all, with each class as frequent as among the client's own
-    /// samples.
+    /// For each client, the indices of the test samples that match its distribution. If null or empty, all samples are used, weighted to
+    /// match the client's class frequencies.
     /// </param>
-    /// <param name="cancellationToken">Ends it.</param>
-    /// <returns>The accuracy for each that is measured; null where labels are no classes.</returns>
+    /// <param name="cancellationToken">Cancels the evaluation.</param>
+    /// <returns>The accuracy of each evaluated client; null if the labels are not class indices.</returns>
     public async Task<IReadOnlyList<double>?> MeasureClientsAsync(
         InMemoryDataset test, IReadOnlyList<IReadOnlyList<int>>? samples = null, CancellationToken cancellationToken = default)
     {
@@ -42,14 +42,14 @@ public sealed partial class FederatedSimulation
     }
 
     /// <summary>
-    /// Measures some clients as <see cref="MeasureClientsAsync"/> does, 10 of them at most where each has a model of its own, and puts
-    /// their accuracies together, weighted by the samples that they train on.
+    /// Evaluates the given clients like <see cref="MeasureClientsAsync"/>, at most 10 if the models are personalized, and combines their
+    /// accuracies weighted by their training samples.
     /// </summary>
     /// <param name="members">The clients, such as those of a round.</param>
     /// <param name="test">The data.</param>
-    /// <param name="samples">For each of all clients which of them are like its own, or null.</param>
-    /// <param name="cancellationToken">Ends it.</param>
-    /// <returns>Null where labels are no classes, or nobody is measured.</returns>
+    /// <param name="samples">For each client, the indices of the test samples that match its distribution, or null.</param>
+    /// <param name="cancellationToken">Cancels the evaluation.</param>
+    /// <returns>The combined result; null if the labels are not class indices or no client was evaluated.</returns>
     public async Task<ClientEvaluation?> EvaluateClientsAsync(
         IReadOnlyList<int> members, InMemoryDataset test, IReadOnlyList<IReadOnlyList<int>>? samples = null,
         CancellationToken cancellationToken = default)

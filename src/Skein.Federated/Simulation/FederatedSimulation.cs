@@ -129,7 +129,8 @@ public sealed partial class FederatedSimulation : IDisposable
     }
 
     /// <summary>
-    /// The profile of each client, by its number: looked up whenever it is needed, and always the same. Null: all are alike.
+    /// Returns a client's profile by its index. It is called on demand and must be deterministic. If null, all clients have the same
+    /// profile.
     /// </summary>
     public Func<int, ClientProfile>? Profiles { get; init; }
 

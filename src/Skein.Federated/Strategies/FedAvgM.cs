@@ -15,7 +15,7 @@ public sealed class FedAvgM : FedAvg
         if (!(momentum is >= 0 and < 1))
         {
             throw new ArgumentOutOfRangeException(
-                nameof(momentum), $"the server's momentum is {momentum}: give a number from 0 to below 1");
+                nameof(momentum), $"the server's momentum is {momentum}: it must be at least 0 and less than 1");
         }
 
         this.momentum = (float)momentum;

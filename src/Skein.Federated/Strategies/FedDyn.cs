@@ -24,7 +24,7 @@ public sealed class FedDyn : FedAvg
         ArgumentOutOfRangeException.ThrowIfLessThan(clients, 1);
         if (!(weight > 0) || !double.IsFinite(weight))
         {
-            throw new ArgumentOutOfRangeException(nameof(weight), $"the dynamic term's weight is {weight}: give a number above 0");
+            throw new ArgumentOutOfRangeException(nameof(weight), $"FedDyn's regularization weight is {weight}: it must be greater than 0");
         }
 
         (this.clients, this.weight) = (clients, (float)weight);
@@ -36,7 +36,7 @@ public sealed class FedDyn : FedAvg
     /// <inheritdoc/>
     public override string? NeedsSingleUpdates => "it tracks each client's drift";
 
-    /// <summary>The global model, and how far the client has moved.</summary>
+    /// <summary>Two vectors are sent to each client: the global model and the client's accumulated change.</summary>
     public override int VectorsSent => 2;
 
     /// <inheritdoc/>
@@ -47,7 +47,7 @@ public sealed class FedDyn : FedAvg
         return new GradientTerm(weight, correction);
     }
 
-    /// <summary>The drift of all, the clients that have taken part, and how far each has moved.</summary>
+    /// <summary>The state kept between rounds: the global drift, the clients seen so far, and each client's accumulated change.</summary>
     public override IReadOnlyList<float[]> Memory
     {
         get => moved.Save(drift);

@@ -19,7 +19,7 @@ public abstract class FedOpt : FedAvg
         if (!(learningRate > 0) || !double.IsFinite(learningRate))
         {
             throw new ArgumentOutOfRangeException(
-                nameof(learningRate), $"the server's learning rate is {learningRate}: give a number above 0");
+                nameof(learningRate), $"the server's learning rate is {learningRate}: it must be greater than 0");
         }
 
         (this.learningRate, this.momentum) = ((float)learningRate, (float)momentum);

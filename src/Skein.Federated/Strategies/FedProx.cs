@@ -13,7 +13,7 @@ public sealed class FedProx : FedAvg
     {
         if (!(weight >= 0) || !double.IsFinite(weight))
         {
-            throw new ArgumentOutOfRangeException(nameof(weight), $"the proximal term's weight is {weight}: give a number from 0");
+            throw new ArgumentOutOfRangeException(nameof(weight), $"the proximal term's weight is {weight}: it must be at least 0");
         }
 
         this.weight = (float)weight;

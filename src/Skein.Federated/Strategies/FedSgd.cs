@@ -1,12 +1,12 @@
 namespace Skein.Federated;
 
 /// <summary>
-/// Federated stochastic gradient descent: every client makes one step on all of its data, so that a round with all clients is a step of
-/// gradient descent on the data of all (McMahan et al. 2017, "Communication-efficient learning of deep networks from decentralized data").
+/// Federated SGD: every client takes one full-batch step, so a round with all clients equals a gradient descent step on the pooled data
+/// (McMahan et al. 2017, "Communication-efficient learning of deep networks from decentralized data").
 /// </summary>
 public sealed class FedSgd : FedAvg
 {
-    /// <summary>Returns one pass with a batch of all samples; the learning rate is as asked for.</summary>
+    /// <summary>Returns the settings for one full-batch step at the requested learning rate.</summary>
     public override LocalTraining Configure(LocalTraining asked)
     {
         ArgumentNullException.ThrowIfNull(asked);

@@ -1,8 +1,8 @@
 namespace Skein.Federated;
 
 /// <summary>
-/// For each parameter the median of the clients' values; of an even number the mean of the middle two (Yin et al. 2018, "Byzantine-robust
-/// distributed learning: towards optimal statistical rates").
+/// Robust aggregation by the coordinate-wise median of the clients' updates; for an even number of clients, the mean of the middle two (Yin
+/// et al. 2018, "Byzantine-robust distributed learning: towards optimal statistical rates").
 /// </summary>
 public sealed class Median : RobustStrategy
 {

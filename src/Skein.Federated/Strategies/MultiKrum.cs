@@ -26,7 +26,7 @@ public class MultiKrum : RobustStrategy
         (this.hostile, this.selected) = (hostile, selected);
     }
 
-    /// <summary>2 f + 3, below which f hostile clients could win.</summary>
+    /// <summary>The minimum number of updates per round: 2f + 3, for f Byzantine clients.</summary>
     public override int MinimumUpdates => (2 * hostile) + 3;
 
     /// <inheritdoc/>

@@ -25,7 +25,7 @@ public sealed class Scaffold : FedAvg
         this.clients = clients;
     }
 
-    /// <summary>The global model, and the client's correction.</summary>
+    /// <summary>Two vectors are sent to each client: the global model and the client's correction.</summary>
     public override int VectorsSent => 2;
 
     /// <inheritdoc/>
@@ -49,7 +49,9 @@ public sealed class Scaffold : FedAvg
         return new GradientTerm(0, correction);
     }
 
-    /// <summary>The variate of all, the clients that have taken part, and the variate of each.</summary>
+    /// <summary>
+    /// The state kept between rounds: the global control variate, the clients seen so far, and each client's control variate.
+    /// </summary>
     public override IReadOnlyList<float[]> Memory
     {
         get => variates.Save(common);

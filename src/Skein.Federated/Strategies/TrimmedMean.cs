@@ -1,22 +1,20 @@
 namespace Skein.Federated;
 
 /// <summary>
-/// For each parameter the mean of the clients' values without the largest and the smallest (Yin et al. 2018, "Byzantine-robust distributed
-/// learning: towards optimal statistical rates").
+/// Robust aggregation by the coordinate-wise mean after dropping the largest and smallest values (Yin et al. 2018, "Byzantine-robust
+/// distributed learning: towards optimal statistical rates").
 /// </summary>
 public sealed class TrimmedMean : RobustStrategy
 {
     private readonly double share;
 
-    /// <summary>
-    /// Makes the strategy that leaves out this share of the values, from 0 to below 0.5, at either end; rounded down to whole clients.
-    /// </summary>
+    /// <summary>Creates the strategy with the fraction of values to trim at each end, in [0, 0.5), rounded down to whole clients.</summary>
     public TrimmedMean(double share)
     {
         if (!(share is >= 0 and < 0.5))
         {
             throw new ArgumentOutOfRangeException(
-                nameof(share), $"the share to leave out at either end is {share}: give a number from 0 to below 0.5");
+                nameof(share), $"the fraction to trim at each end is {share}: it must be at least 0 and less than 0.5");
         }
 
         this.share = share;

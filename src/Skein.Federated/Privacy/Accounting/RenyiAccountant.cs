@@ -3,11 +3,14 @@ namespace Skein.Federated.Privacy.Accounting;
 /// <summary>The methods of converting a Rényi divergence to an ε at a given δ.</summary>
 public enum RenyiConversion
 {
-    /// <summary>Canonne, Kamath and Steinke 2020, "The discrete Gaussian for differential privacy", proposition 12: the tighter
-    /// one.</summary>
+    /// <summary>
+    /// The tighter conversion of Canonne, Kamath and Steinke 2020, "The discrete Gaussian for differential privacy", proposition 12.
+    /// </summary>
     Improved,
 
-    /// <summary>Mironov 2017, "Rényi differential privacy", proposition 3: 10 to 20 % more.</summary>
+    /// <summary>
+    /// The original conversion of Mironov 2017, "Rényi differential privacy", proposition 3; it gives a 10 to 20% larger ε.
+    /// </summary>
     Classic,
 }
 

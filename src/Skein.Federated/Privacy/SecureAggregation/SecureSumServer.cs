@@ -157,7 +157,8 @@ public sealed class SecureSumServer(SecureSumPlan plan)
     {
         if (step != ended)
         {
-            throw new InvalidOperationException($"the round is at {step}, and cannot end {ended}: end each step once, in order");
+            throw new InvalidOperationException(
+                $"secure aggregation is at the step {step}, so the step {ended} cannot be ended: end each step once, in order");
         }
 
         step++;
