@@ -159,7 +159,7 @@ public sealed record FlightRecording
                     return version == RecordLayout.Version
                         ? root.Clone()
                         : throw new InvalidDataException(
-                            $"{path} is of version {version} of the recorder, and this is version {RecordLayout.Version}");
+                            $"{path} has flight recorder format version {version}, but this Skein reads version {RecordLayout.Version}");
                 }
             }
         }
@@ -252,7 +252,7 @@ public sealed record RecordedGroup(string Name, long Generation, IReadOnlyList<i
     /// <summary>Hashes the name and generation, which identify a group.</summary>
     public override int GetHashCode() => HashCode.Combine(Name, Generation);
 
-    /// <summary>Tells whether it is the same group of the same job.</summary>
+    /// <summary>Returns whether both refer to the same group of the same job.</summary>
     public bool Equals(RecordedGroup? other) => other is not null && Name == other.Name && Generation == other.Generation;
 
     /// <summary>The group as files have it, with processes that follow each other as a range: <c>0-511,513</c>.</summary>

@@ -50,7 +50,7 @@ public enum TraceKind
 [SuppressMessage("Design", "CA1001", Justification = "It lives as long as the process.")]
 public sealed class TraceLog
 {
-    /// <summary>The variable by which a launcher tells its ranks the <see cref="TraceSteps"/>.</summary>
+    /// <summary>The environment variable in which the launcher passes the <see cref="TraceSteps"/> to its ranks.</summary>
     public const string Variable = "SKEIN_TRACE";
 
     private static readonly TimeSpan BetweenLooks = TimeSpan.FromMilliseconds(250);

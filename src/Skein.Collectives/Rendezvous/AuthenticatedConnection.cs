@@ -7,7 +7,7 @@ namespace Skein.Collectives.Rendezvous;
 /// <summary>Connects to an <see cref="AuthenticatedListener"/> of the same job. Thread-safe.</summary>
 public static class AuthenticatedConnection
 {
-    /// <summary>The longest time that a listener gives a connection to prove that it knows the secret.</summary>
+    /// <summary>The time that a listener allows a connection to authenticate.</summary>
     public static TimeSpan HandshakeTimeout => Handshake.DefaultTimeout;
 
     private static readonly TimeSpan FirstDelay = TimeSpan.FromMilliseconds(20);
@@ -17,9 +17,9 @@ public static class AuthenticatedConnection
     private static readonly TimeSpan LongestUnreachable = TimeSpan.FromSeconds(25);
 
     /// <summary>
-    /// Connects, and proves to each other that both sides know the secret. Until <paramref name="timeout"/> has passed,
-    /// keeps trying while the listener does not exist, does not answer, drops this client unadmitted or does not serve
-    /// <paramref name="purpose"/> yet; a rank, which has said where it listens, for at most 25 seconds while there is no connection at all.
+    /// Connects to a listener and authenticates both sides with the job secret. Retries until <paramref name="timeout"/> while the listener
+    /// is absent or unresponsive, drops this client, or does not serve <paramref name="purpose"/> yet. When the target is a rank that has
+    /// published its address, it gives up after 25 seconds without any connection.
     /// </summary>
     /// <param name="host">A name or an address; several, separated by commas, are tried in turn.</param>
     /// <param name="port">The listener's port.</param>
@@ -92,7 +92,7 @@ public static class AuthenticatedConnection
         }
     }
 
-    /// <summary>Returns an address as messages write it: IPv6 addresses in brackets.</summary>
+    /// <summary>Formats a host and port for messages, with IPv6 addresses in brackets.</summary>
     public static string Name(string host, int port) => host.Contains(':') ? $"[{host}]:{port}" : $"{host}:{port}";
 
     /// <summary>No delay (Nagle), and probes that find within 25 s that the other host vanished.</summary>

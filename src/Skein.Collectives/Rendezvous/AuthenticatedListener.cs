@@ -7,13 +7,13 @@ using Microsoft.Extensions.Logging.Abstractions;
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>
-/// Accepts connections and hands those that prove to know the job's secret to the handler of their purpose.
-/// Strangers cost at most <see cref="MaximumUnauthenticated"/> sockets and a few hundred bytes each, for at most the
-/// handshake timeout; they never delay a member of the job. Thread-safe.
+/// Accepts connections, authenticates them with the job secret, and passes each to the handler for its purpose. Unauthenticated peers use
+/// at most <see cref="MaximumUnauthenticated"/> sockets and a few hundred bytes each, until the handshake timeout, and never delay the
+/// job's own processes. Thread-safe.
 /// </summary>
 public sealed class AuthenticatedListener : IAsyncDisposable
 {
-    /// <summary>The number of connections that may be in their handshake at once; the oldest is dropped for one more.</summary>
+    /// <summary>The maximum number of concurrent handshakes. Beyond it, the oldest is dropped.</summary>
     public const int MaximumUnauthenticated = 128;
 
     // One warning per address, for so many addresses: a stranger who keeps trying cannot fill the log.
@@ -39,10 +39,10 @@ public sealed class AuthenticatedListener : IAsyncDisposable
         accepting = Task.Run(AcceptAsync);
     }
 
-    /// <summary>The address that it listens at, with the port that the system chose if none was asked for.</summary>
+    /// <summary>The listening address, including the actual port if port 0 was requested.</summary>
     public IPEndPoint Endpoint { get; }
 
-    /// <summary>Starts to listen.</summary>
+    /// <summary>Starts listening for connections.</summary>
     /// <param name="endpoint">Where; port 0 lets the system choose. The IPv6 any-address also accepts IPv4.</param>
     /// <param name="secret">The job's secret.</param>
     /// <param name="logger">Gets a warning for each address that was refused; null for none.</param>
@@ -71,8 +71,8 @@ public sealed class AuthenticatedListener : IAsyncDisposable
     }
 
     /// <summary>
-    /// Hands connections of <paramref name="purpose"/> to <paramref name="handler"/> from now on, which owns the socket.
-    /// Clients that come earlier are asked to try again.
+    /// Registers <paramref name="handler"/> for connections of <paramref name="purpose"/>; the handler owns each socket. Clients that
+    /// connect before this are told to retry.
     /// </summary>
     /// <param name="purpose">A <see cref="ConnectionPurpose"/>.</param>
     /// <param name="handler">Gets the socket and what the client said with its request.</param>

@@ -1,23 +1,23 @@
 namespace Skein.Collectives.Rendezvous;
 
-/// <summary>The purposes of an authenticated connection: the byte by which a listener chooses the handler.</summary>
+/// <summary>The one-byte codes that identify an authenticated connection's purpose and select its handler.</summary>
 public static class ConnectionPurpose
 {
-    /// <summary>The job's <see cref="Rendezvous.Store"/>.</summary>
+    /// <summary>A connection to the job's <see cref="Rendezvous.Store"/>.</summary>
     public const byte Store = 1;
 
-    /// <summary>The connection by which ranks hear of each other's failures.</summary>
+    /// <summary>A connection over which ranks learn of each other's failures.</summary>
     public const byte Lifeline = 2;
 
-    /// <summary>A process group's data between two ranks.</summary>
+    /// <summary>A connection that carries a process group's data between two ranks.</summary>
     public const byte Link = 3;
 
-    /// <summary>Calls of parameter servers and their coordinator.</summary>
+    /// <summary>A connection for control calls to parameter servers and their coordinator.</summary>
     public const byte Control = 4;
 
-    /// <summary>Parameters and gradients between a worker and a server.</summary>
+    /// <summary>A connection that carries parameters and gradients between a worker and a server.</summary>
     public const byte Data = 5;
 
-    /// <summary>Models between peers that gossip without a process group.</summary>
+    /// <summary>A connection that carries models between gossip peers without a process group.</summary>
     public const byte Gossip = 6;
 }

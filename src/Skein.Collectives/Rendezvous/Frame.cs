@@ -8,7 +8,7 @@ namespace Skein.Collectives.Rendezvous;
 /// <summary>Builds a frame: a length prefix of 4 bytes, then little-endian numbers, and texts and bytes with their own length.</summary>
 public readonly struct FrameWriter
 {
-    /// <summary>The bytes of the length in front of a frame.</summary>
+    /// <summary>The size of a frame's length prefix, in bytes.</summary>
     public const int PrefixLength = sizeof(uint);
 
     private readonly ArrayBufferWriter<byte> buffer = new();
@@ -19,20 +19,20 @@ public readonly struct FrameWriter
     /// <summary>Adds a byte.</summary>
     public void WriteByte(byte value) => Next(1)[0] = value;
 
-    /// <summary>Adds a number of 4 bytes.</summary>
+    /// <summary>Writes a 32-bit integer.</summary>
     public void WriteInt32(int value) => BinaryPrimitives.WriteInt32LittleEndian(Next(sizeof(int)), value);
 
-    /// <summary>Adds a number of 8 bytes.</summary>
+    /// <summary>Writes a 64-bit integer.</summary>
     public void WriteInt64(long value) => BinaryPrimitives.WriteInt64LittleEndian(Next(sizeof(long)), value);
 
-    /// <summary>Adds bytes and their number.</summary>
+    /// <summary>Writes a length-prefixed byte sequence.</summary>
     public void WriteBytes(ReadOnlySpan<byte> value)
     {
         WriteInt32(value.Length);
         value.CopyTo(Next(value.Length));
     }
 
-    /// <summary>Adds a text in UTF-8 and its length.</summary>
+    /// <summary>Writes a length-prefixed UTF-8 string.</summary>
     public void WriteText(string value)
     {
         int length = Encoding.UTF8.GetByteCount(value);
@@ -59,12 +59,12 @@ public readonly struct FrameWriter
     private Span<byte> Reserve(int length) => buffer.GetSpan(Math.Max(length, 1))[..length];
 }
 
-/// <summary>Reads a frame's content; every read is checked against what is there and against the field's own limit.</summary>
+/// <summary>Reads the fields of a frame. Every read is checked against the remaining bytes and the field's size limit.</summary>
 public ref struct FrameReader
 {
     private ReadOnlySpan<byte> rest;
 
-    /// <summary>Begins at a frame's first field.</summary>
+    /// <summary>Creates a reader positioned at a frame's first field.</summary>
     /// <param name="content">The frame without its prefix, as <see cref="FrameConnection.ReceiveAsync"/> returns it.</param>
     public FrameReader(ReadOnlySpan<byte> content) => rest = content;
 
@@ -72,15 +72,15 @@ public ref struct FrameReader
     /// <exception cref="InvalidDataException">The frame ends before.</exception>
     public byte ReadByte() => Take(1)[0];
 
-    /// <summary>Reads the next number of 4 bytes.</summary>
+    /// <summary>Reads a 32-bit integer.</summary>
     /// <exception cref="InvalidDataException">The frame ends before.</exception>
     public int ReadInt32() => BinaryPrimitives.ReadInt32LittleEndian(Take(sizeof(int)));
 
-    /// <summary>Reads the next number of 8 bytes.</summary>
+    /// <summary>Reads a 64-bit integer.</summary>
     /// <exception cref="InvalidDataException">The frame ends before.</exception>
     public long ReadInt64() => BinaryPrimitives.ReadInt64LittleEndian(Take(sizeof(long)));
 
-    /// <summary>Reads the next bytes, which belong to the frame.</summary>
+    /// <summary>Reads a length-prefixed byte sequence, as a view into the frame.</summary>
     /// <exception cref="InvalidDataException">They are more than <paramref name="maximumLength"/>, or the frame ends before.</exception>
     public ReadOnlySpan<byte> ReadBytes(int maximumLength)
     {
@@ -93,7 +93,7 @@ public ref struct FrameReader
         return Take(length);
     }
 
-    /// <summary>Reads the next text.</summary>
+    /// <summary>Reads a length-prefixed UTF-8 string.</summary>
     /// <exception cref="InvalidDataException">
     /// It has more than <paramref name="maximumLength"/> bytes, or the frame ends before.
     /// </exception>
@@ -111,12 +111,16 @@ public ref struct FrameReader
     /// <exception cref="InvalidDataException">Something is left over.</exception>
     public readonly void End()
     {
-        if (!rest.IsEmpty) throw new InvalidDataException($"{rest.Length} bytes too many in a frame");
+        if (!rest.IsEmpty) throw new InvalidDataException($"received a malformed frame: it has {rest.Length} unexpected trailing bytes");
     }
 
     private ReadOnlySpan<byte> Take(int length)
     {
-        if (length > rest.Length) throw new InvalidDataException($"a frame ends {length - rest.Length} bytes too early");
+        if (length > rest.Length)
+        {
+            throw new InvalidDataException($"received a malformed frame: it is {length - rest.Length} bytes too short");
+        }
+
         ReadOnlySpan<byte> taken = rest[..length];
         rest = rest[length..];
         return taken;

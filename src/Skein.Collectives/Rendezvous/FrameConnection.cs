@@ -20,7 +20,7 @@ public sealed class FrameConnection : IAsyncDisposable
         Channel.CreateUnbounded<(byte[], TaskCompletionSource)>(new UnboundedChannelOptions { SingleReader = true });
     private readonly Task writing;
 
-    /// <summary>Begins to use a socket.</summary>
+    /// <summary>Wraps a socket and takes ownership of it.</summary>
     /// <param name="socket">Owned from now on.</param>
     /// <param name="maximumLength">The longest frame accepted from the other side, in bytes.</param>
     public FrameConnection(Socket socket, int maximumLength)
@@ -31,7 +31,10 @@ public sealed class FrameConnection : IAsyncDisposable
         writing = Task.Run(WriteAsync);
     }
 
-    /// <summary>Queues a frame made by <see cref="FrameWriter"/>; the task ends when the system took it, and may be ignored.</summary>
+    /// <summary>
+    /// Queues a frame built by <see cref="FrameWriter"/>. The task completes when the operating system has accepted it, and need not be
+    /// awaited.
+    /// </summary>
     public Task SendAsync(byte[] frame)
     {
         var written = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);

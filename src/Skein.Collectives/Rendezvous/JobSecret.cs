@@ -25,14 +25,16 @@ public sealed class JobSecret
         Encrypts = encrypts;
     }
 
-    /// <summary>True when the job's connections are encrypted with keys made from it, and not only authenticated.</summary>
+    /// <summary>
+    /// Whether the job's connections are encrypted with keys derived from the secret, in addition to being authenticated.
+    /// </summary>
     public bool Encrypts { get; }
 
     /// <summary>A new secret of 32 random bytes.</summary>
     /// <param name="encrypts">Whether to encrypt the job's connections. Must be the same on all processes.</param>
     public static JobSecret Generate(bool encrypts = false) => new(RandomNumberGenerator.GetBytes(32), encrypts);
 
-    /// <summary>The same secret, with the job's connections encrypted or not.</summary>
+    /// <summary>Returns a copy of the secret with encryption turned on or off.</summary>
     public JobSecret WithEncryption(bool encrypts) => new(key, encrypts);
 
     /// <summary>Reads a secret written in hexadecimal.</summary>
@@ -64,8 +66,8 @@ public sealed class JobSecret
     }
 
     /// <summary>
-    /// The secret in <c>SKEIN_JOB_SECRET</c> or in the file <c>SKEIN_JOB_SECRET_FILE</c>, which encrypts where
-    /// <c>SKEIN_ENCRYPTION</c> is on; null when neither is set.
+    /// Reads the secret from <c>SKEIN_JOB_SECRET</c> or the file named by <c>SKEIN_JOB_SECRET_FILE</c>, with encryption set by
+    /// <c>SKEIN_ENCRYPTION</c>. Returns null if neither secret variable is set.
     /// </summary>
     /// <param name="variable">Looks up a variable; null for this process's environment.</param>
     /// <exception cref="FormatException">It is not a valid secret.</exception>

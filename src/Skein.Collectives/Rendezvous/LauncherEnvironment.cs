@@ -150,7 +150,7 @@ public static class LauncherEnvironment
         return Enum.TryParse(text, ignoreCase: true, out LogLevel level) && Enum.IsDefined(level)
             ? level
             : throw new RendezvousException(
-                $"SKEIN_LOG_LEVEL is '{text}': give one of {string.Join(", ", Enum.GetNames<LogLevel>()).ToLowerInvariant()}");
+                $"SKEIN_LOG_LEVEL is '{text}': it must be one of {string.Join(", ", Enum.GetNames<LogLevel>()).ToLowerInvariant()}");
     }
 
     /// <summary>The timeout in <c>SKEIN_TIMEOUT_SECONDS</c>; null when it is not set.</summary>
@@ -163,7 +163,7 @@ public static class LauncherEnvironment
             && seconds is > 0 and <= MaximumTimeoutSeconds
             ? TimeSpan.FromSeconds(seconds)
             : throw new RendezvousException(
-                $"SKEIN_TIMEOUT_SECONDS is '{text}': give a number of seconds above 0 and at most {MaximumTimeoutSeconds:0}");
+                $"SKEIN_TIMEOUT_SECONDS is '{text}': it must be a number of seconds above 0 and at most {MaximumTimeoutSeconds:0}");
     }
 
     /// <summary>Tells whether <c>SKEIN_ENCRYPTION</c> is on.</summary>
@@ -173,7 +173,7 @@ public static class LauncherEnvironment
     {
         null or "off" => false,
         "on" => true,
-        var other => throw new RendezvousException($"SKEIN_ENCRYPTION is '{other}': give on or off"),
+        var other => throw new RendezvousException($"SKEIN_ENCRYPTION is '{other}': it must be on or off"),
     };
 
     private static void Below(string name, int value, string limitName, int limit)
@@ -192,6 +192,6 @@ public static class LauncherEnvironment
         if (read(name) is not { } text) return null;
         return int.TryParse(text, NumberStyles.None, CultureInfo.InvariantCulture, out var value) && value >= minimum && value <= maximum
             ? value
-            : throw new RendezvousException($"{name} is '{text}': give a whole number from {minimum} to {maximum}");
+            : throw new RendezvousException($"{name} is '{text}': it must be an integer from {minimum} to {maximum}");
     }
 }

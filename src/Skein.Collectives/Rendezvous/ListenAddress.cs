@@ -4,10 +4,7 @@ using System.Net.Sockets;
 
 namespace Skein.Collectives.Rendezvous;
 
-/// <summary>
-/// The address of this host at which the processes of a job listen, and the one by which they reach the job's master from here.
-/// Immutable.
-/// </summary>
+/// <summary>The local address on which a job's processes listen, and the address through which they reach the master. Immutable.</summary>
 /// <param name="Address">The one address to listen at: that of the interface which leads to the master.</param>
 /// <param name="Master">
 /// The master as it was named, but for a name that means loopback on this host while the job has others: then
@@ -15,7 +12,7 @@ namespace Skein.Collectives.Rendezvous;
 /// </param>
 public sealed record ListenAddress(IPAddress Address, string Master)
 {
-    /// <summary>Finds the address; sends nothing to the master.</summary>
+    /// <summary>Determines the local address that routes to the master, without sending anything to it.</summary>
     /// <param name="master">The master's name or address, as the other hosts know it; of several, the first says which network.</param>
     /// <param name="withinHost">Whether all processes of the job are on this host.</param>
     /// <param name="setting">What <paramref name="master"/> was read from, for messages.</param>

@@ -34,7 +34,7 @@ public abstract class Store : IAsyncDisposable
     /// <returns>Whether it existed.</returns>
     public abstract Task<bool> DeleteAsync(string key, CancellationToken cancellationToken = default);
 
-    /// <summary>Closes the connection; the values stay.</summary>
+    /// <summary>Closes the connection without deleting the stored values.</summary>
     public abstract ValueTask DisposeAsync();
 
     /// <summary>The text at <paramref name="key"/>; null where nobody has set it.</summary>

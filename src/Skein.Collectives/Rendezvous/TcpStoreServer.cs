@@ -23,16 +23,16 @@ public sealed class TcpStoreServer : IAsyncDisposable
         listener.Register(ConnectionPurpose.Store, ServeAsync);
     }
 
-    /// <summary>The address that it listens at, with the port that the system chose if none was asked for.</summary>
+    /// <summary>The listening address, including the actual port if port 0 was requested.</summary>
     public IPEndPoint Endpoint => Listener.Endpoint;
 
-    /// <summary>The store itself, for its host: no connection is needed. The server disposes it.</summary>
+    /// <summary>The underlying store, for direct use by the hosting process. The server disposes it.</summary>
     public Store Store => store;
 
     /// <summary>The store's listener, so that its host can serve other purposes at the same address.</summary>
     internal AuthenticatedListener Listener { get; }
 
-    /// <summary>Starts to serve; port 0 lets the system choose.</summary>
+    /// <summary>Starts the store server; port 0 picks a free port.</summary>
     /// <param name="endpoint">Where to listen; the IPv6 any-address also accepts IPv4.</param>
     /// <param name="secret">What every client must know.</param>
     /// <param name="logger">Where refused clients are reported.</param>

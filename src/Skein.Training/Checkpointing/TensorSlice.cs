@@ -1,15 +1,15 @@
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// The elements of a whole tensor that one rank holds: a box of it, cut along its dimensions, and of the box's elements in row-major order
-/// a range, as a shard of flattened parameters has them. Immutable.
+/// Identifies the elements of a full tensor that one rank holds: a rectangular region (box), optionally narrowed to a row-major range of
+/// its elements, as for a shard of flattened parameters. Immutable.
 /// </summary>
 public sealed class TensorSlice
 {
     private TensorSlice(long[] shape, long[] starts, long[] lengths, long first, long count) =>
         (Shape, Starts, Lengths, First, Count) = (shape, starts, lengths, first, count);
 
-    /// <summary>The lengths of the whole tensor; none for a number.</summary>
+    /// <summary>The shape of the full tensor; empty for a scalar.</summary>
     public IReadOnlyList<long> Shape { get; }
 
     /// <summary>The beginning of the box in each dimension.</summary>
@@ -18,23 +18,23 @@ public sealed class TensorSlice
     /// <summary>The length of the box in each dimension.</summary>
     public IReadOnlyList<long> Lengths { get; }
 
-    /// <summary>The first of the box's elements in row-major order that is held.</summary>
+    /// <summary>The row-major index, within the box, of the first element held.</summary>
     public long First { get; }
 
     /// <summary>The number of elements that are held.</summary>
     public long Count { get; }
 
-    /// <summary>True if it is all of the tensor.</summary>
+    /// <summary>Whether the slice covers the whole tensor.</summary>
     public bool IsWhole => Count == Product(Shape);
 
-    /// <summary>All of a tensor of this shape.</summary>
+    /// <summary>Returns a slice that covers a whole tensor of the given shape.</summary>
     public static TensorSlice Whole(IReadOnlyList<long> shape)
     {
         ArgumentNullException.ThrowIfNull(shape);
         return new TensorSlice([.. shape], new long[shape.Count], [.. shape], 0, Product(shape));
     }
 
-    /// <summary>The part of this box from <paramref name="start"/> on along a dimension.</summary>
+    /// <summary>Narrows this box along one dimension, starting at <paramref name="start"/>.</summary>
     /// <exception cref="ArgumentOutOfRangeException">It is not within the box.</exception>
     public TensorSlice Along(int dimension, long start, long length)
     {
@@ -48,7 +48,7 @@ public sealed class TensorSlice
         return new TensorSlice([.. Shape], starts, lengths, 0, Product(lengths));
     }
 
-    /// <summary>A range of this box's elements in row-major order.</summary>
+    /// <summary>Narrows this box to a row-major range of its elements.</summary>
     /// <exception cref="ArgumentOutOfRangeException">There are not as many.</exception>
     public TensorSlice Range(long first, long count)
     {
@@ -59,7 +59,9 @@ public sealed class TensorSlice
         return new TensorSlice([.. Shape], [.. Starts], [.. Lengths], first, count);
     }
 
-    /// <summary>The same elements of a larger tensor, of which <paramref name="box"/> is what this slice takes for the whole.</summary>
+    /// <summary>
+    /// Re-expresses this slice relative to a larger tensor, in which this slice's full tensor is the region <paramref name="box"/>.
+    /// </summary>
     /// <exception cref="ArgumentException">The box has other lengths.</exception>
     public TensorSlice Within(TensorSlice box)
     {
@@ -139,7 +141,10 @@ public sealed class TensorSlice
 
     private void CheckIsBox()
     {
-        if (Count != Product(Lengths)) throw new InvalidOperationException($"{this} is a range of elements, which cannot be cut again");
+        if (Count != Product(Lengths))
+        {
+            throw new InvalidOperationException($"cannot slice {this} along a dimension: it is already a flat range of elements");
+        }
     }
 
     private static long Product(IEnumerable<long> lengths) => lengths.Aggregate(1L, static (product, length) => checked(product * length));

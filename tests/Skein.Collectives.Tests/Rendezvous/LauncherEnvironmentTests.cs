@@ -174,7 +174,7 @@ public sealed class LauncherEnvironmentTests
     [InlineData("unknown algorithm 'star'", "SKEIN_ALGORITHM=star")]
     [InlineData("the job's secret is not hexadecimal", "SKEIN_JOB_SECRET=letmein")]
     [InlineData("the job's secret can be guessed", "SKEIN_JOB_SECRET=abababababababababababababababababab")]
-    [InlineData("SKEIN_ENCRYPTION is 'yes': give on or off", "SKEIN_ENCRYPTION=yes")]
+    [InlineData("SKEIN_ENCRYPTION is 'yes'", "SKEIN_ENCRYPTION=yes")]
     [InlineData("SKEIN_JOB_SECRET_FILE names /nowhere/secret", "SKEIN_JOB_SECRET_FILE=/nowhere/secret")]
     public void A_wrong_variable_is_named_with_its_value(string message, params string[] environment)
     {
