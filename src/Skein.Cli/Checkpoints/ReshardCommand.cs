@@ -7,8 +7,13 @@ namespace Skein.Cli.Checkpoints;
 /// <summary>Runs <c>skein checkpoint reshard</c>.</summary>
 internal static class ReshardCommand
 {
-    private static readonly Option<int> Ranks = new("--ranks") { HelpName = "M", Description =
-        "Number of ranks to reshard for", Required = true };
+    private static readonly Option<int> Ranks = new("--ranks")
+    {
+        HelpName = "M",
+        Description =
+        "Number of ranks to reshard for",
+        Required = true
+    };
     private static readonly Option<string> Output = new("--output")
     {
         HelpName = "DIR",
