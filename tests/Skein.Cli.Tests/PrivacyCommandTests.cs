@@ -3,6 +3,7 @@ using System.Text.Json;
 namespace Skein.Cli.Tests;
 
 /// <summary><c>skein federated privacy</c>, for the published values.</summary>
+[Trait("Tier", "Full")]
 public sealed class PrivacyCommandTests
 {
     private static readonly string[] Published = ["--sampling-rate", "0.04", "--steps", "2250", "--delta", "1e-5"];

@@ -13,7 +13,6 @@ public sealed class ElasticTests(TrainingRuns runs) : IDisposable
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Fact]
-    [Trait("Tier", "Quick")]
     public async Task A_job_that_lost_any_worker_ends_with_the_bits_of_its_replay()
     {
         // Two workers have two thirds of the batch of three, and need more steps.

@@ -159,7 +159,8 @@ public sealed class ClientTests : IDisposable
         long before = GC.GetTotalMemory(forceFullCollection: true);
         FederatedRound round = await simulation.RunRoundAsync();
         Assert.Equal((10, 200L), (round.Arrived, round.Samples));
-        Assert.InRange(GC.GetTotalMemory(forceFullCollection: true) - before, -1_000_000, 2_000_000);
+        // No lower bound: pooled buffers of earlier tests may be released meanwhile.
+        Assert.InRange(GC.GetTotalMemory(forceFullCollection: true) - before, long.MinValue, 2_000_000);
     }
 
     private FederatedSimulation Simulate(FederatedStrategy strategy) =>

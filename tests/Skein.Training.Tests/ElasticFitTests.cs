@@ -98,8 +98,7 @@ public sealed class ElasticFitTests
             }
 
             var error = await Assert.ThrowsAsync<InvalidOperationException>(() => trainer.EvaluateAsync(worker.Data));
-            Assert.Equal(
-                "the evaluation covers 50 of 100 samples, as another rank was lost or left meanwhile: evaluate again", error.Message);
+            Assert.Contains("50 of 100 samples", error.Message, StringComparison.Ordinal);
             return 0;
         });
     }

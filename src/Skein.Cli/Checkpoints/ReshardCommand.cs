@@ -10,9 +10,8 @@ internal static class ReshardCommand
     private static readonly Option<int> Ranks = new("--ranks")
     {
         HelpName = "M",
-        Description =
-        "Number of ranks to reshard for",
-        Required = true
+        Description = "Number of ranks to reshard for",
+        Required = true,
     };
     private static readonly Option<string> Output = new("--output")
     {

@@ -39,7 +39,7 @@ internal static class ServerShardFiles
             using var reader = new BinaryReader(new BufferedStream(storage.OpenRead("", file, 0, length)));
             try
             {
-                if (reader.ReadUInt32() != Magic) throw new InvalidDataException("it is not a parameter server's checkpoint");
+                if (reader.ReadUInt32() != Magic) throw new InvalidDataException("it lacks a parameter-server checkpoint header");
                 Format.Check(path, reader.ReadInt32());
                 byte[] json = reader.ReadBytes((int)Math.Clamp(reader.ReadInt32(), 0, length));
                 Layout layout = JsonSerializer.Deserialize<Layout>(json) is { Slices: not null, Tables: not null } read

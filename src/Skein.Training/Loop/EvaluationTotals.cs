@@ -104,7 +104,7 @@ internal sealed class EvaluationTotals
         strategy.Sum(values);
         if (values[^1] > 0)
         {
-            throw new InvalidOperationException("the ranks measure different things: give the loss the same metrics on all of them");
+            throw new InvalidOperationException("the ranks report different metrics: return the same metric names on every rank");
         }
 
         foreach ((int i, string name) in all.Index()) metrics[name] = (values[2 * i], values[(2 * i) + 1]);

@@ -54,8 +54,8 @@ public partial class Trainer<TBatch>
         if (totals.Samples < counts.Sum())
         {
             throw new InvalidOperationException(
-                $"the evaluation covers {(long)totals.Samples} of {counts.Sum()} samples, as another rank was lost or left " +
-                "meanwhile: evaluate again");
+                $"the evaluation covers {(long)totals.Samples} of {counts.Sum()} samples, because another rank failed or left " +
+                "during it: evaluate again");
         }
 
         if (!totals.IsFinite) Strategy.Layout.ExplainNonFinite(IsFinite);

@@ -95,7 +95,7 @@ public partial class Trainer<TBatch>
     private int[] CountsOfRanks(Dataset<TBatch> data)
     {
         if (!data.IsOfThisRank) return [data.Count];
-        CheckMeeting("data of each rank's own need it");
+        CheckMeeting("per-rank datasets");
         var counts = new double[Strategy.WorldSize + 1];
         (counts[Strategy.Rank], counts[^1]) = (data.Count, 1);
         Strategy.Sum(counts);
@@ -104,11 +104,12 @@ public partial class Trainer<TBatch>
         return [.. counts.SkipLast(1).Select(count => (int)(count / copies))];
     }
 
-    private void CheckMeeting(string why)
+    private void CheckMeeting(string feature)
     {
         if (Strategy.WorldSize == 1 || Strategy.Others.Groups.Any()) return;
         throw new NotSupportedException(
-            $"the ranks of {Strategy.GetType().Name} do not meet in each step, and {why}: give all of them the same {nameof(Dataset)}");
+            $"{Strategy.GetType().Name} does not synchronize the ranks in every step, which {feature} require: " +
+            $"pass the same {nameof(Dataset)} on every rank");
     }
 
     /// <summary>Makes ready what every fit needs, once the model is attached.</summary>

@@ -14,17 +14,17 @@ public partial class Trainer<TBatch>
     private protected Objective<TBatch> Objective => objective;
 
     /// <summary>
-    /// Runs the model on <paramref name="data"/>, which the ranks share out in batches of <see cref="BatchSize"/>, in evaluation mode and
-    /// without gradients. The model may be frozen, and need not have been trained.
+    /// Runs the model on <paramref name="data"/>, in evaluation mode and without gradients. Each global batch of
+    /// <see cref="BatchSize"/> samples is split across the ranks. The model may be frozen or untrained.
     /// </summary>
-    /// <param name="data">The same on every rank, which all call this.</param>
+    /// <param name="data">The same dataset on every rank. All ranks must call this method.</param>
     /// <param name="predict">Runs the model on a batch, and returns a row for each of its samples, of the same shape for all.</param>
-    /// <param name="cancellationToken">Ends it on all ranks.</param>
+    /// <param name="cancellationToken">Cancels the prediction on all ranks.</param>
     /// <returns>
-    /// The rows of all samples in the order of the data, on every rank, in the machine's memory; the caller's to dispose.
+    /// A CPU tensor with one row per sample, in dataset order, on every rank. The caller disposes it.
     /// </returns>
-    /// <exception cref="NotSupportedException">The strategy runs the model itself: <see cref="Trainer"/> has a form for it.</exception>
-    /// <exception cref="InvalidOperationException">The rows do not fit together.</exception>
+    /// <exception cref="NotSupportedException">The strategy runs the model itself: use <see cref="Trainer"/>'s overload.</exception>
+    /// <exception cref="InvalidOperationException">The rows differ in dtype or shape.</exception>
     public Task<Tensor> PredictAsync<TInput>(
         Dataset<TInput> data, Func<TInput, Tensor> predict, CancellationToken cancellationToken = default)
     {
@@ -35,15 +35,15 @@ public partial class Trainer<TBatch>
         {
             if (!Strategy.Layout.RunsModel) return;
             throw new NotSupportedException(
-                $"{Strategy.GetType().Name} runs the model itself, and a function that predicts does so as well: use the form of " +
-                $"{nameof(Trainer)} that takes the data alone");
+                $"{Strategy.GetType().Name} runs the forward pass itself, so it cannot take a predict function: use the overload of " +
+                $"{nameof(Trainer)} that takes only the data");
         }
     }
 
     /// <param name="data">The same on every rank.</param>
     /// <param name="begin">Called when the model is attached.</param>
     /// <param name="predict">Runs it; null where another rank has the output.</param>
-    /// <param name="cancellationToken">Ends it on all ranks.</param>
+    /// <param name="cancellationToken">Cancels the prediction on all ranks.</param>
     private protected Task<Tensor> Predict<TInput>(
         Dataset<TInput> data, Action begin, Func<TInput, Tensor?> predict, CancellationToken cancellationToken)
     {
@@ -51,8 +51,8 @@ public partial class Trainer<TBatch>
         if (data.IsOfThisRank)
         {
             throw new NotSupportedException(
-                "each rank has other samples, so that the outputs have no common order: give every rank the same data, " +
-                "or call the model itself");
+                "predictions over per-rank datasets have no global order: pass the same dataset on every rank, " +
+                "or call the model directly");
         }
 
         return Run("predict", () =>
@@ -89,7 +89,7 @@ public partial class Trainer<TBatch>
                 if (rows.dim() == 0 || rows.shape[0] != share.Count)
                 {
                     throw new InvalidOperationException(
-                        $"the prediction for {share.Count} samples has the shape [{string.Join(", ", rows.shape)}]: give a row for each");
+                        $"the prediction for {share.Count} samples has the shape [{string.Join(", ", rows.shape)}]: return one row each");
                 }
 
                 own.Add((share.Start, rows.detach().to(CPU, copy: true).MoveToOuterDisposeScope()));
@@ -121,8 +121,8 @@ public partial class Trainer<TBatch>
         if (kinds is not [double[] kind] || kind[0] > 1 + MostDimensions)
         {
             throw new InvalidOperationException(
-                $"the ranks' predictions have rows of {kinds.Length} kinds: give all samples rows of one type and shape, " +
-                $"of at most {MostDimensions} dimensions");
+                $"the ranks' predictions have {kinds.Length} different dtypes or row shapes: return one dtype and shape, " +
+                $"with at most {MostDimensions} dimensions");
         }
 
         long[] shape = [.. kind.Skip(2).Take((int)kind[0] - 1).Select(static length => (long)length)];

@@ -10,10 +10,10 @@ public partial class Trainer<TBatch>
 {
     /// <summary>
     /// Trains for <paramref name="epochs"/> passes over the ranks' streams, or until <see cref="MaxSteps"/>. A step takes
-    /// <see cref="GradientAccumulation"/> batches of each rank, whatever <see cref="BatchSize"/> is, each counted by its samples. For the
-    /// rest, it is as <see cref="FitAsync(Dataset{TBatch}, int, CancellationToken)"/>.
+    /// <see cref="GradientAccumulation"/> batches from each rank, weighted by their sample counts; <see cref="BatchSize"/> is ignored.
+    /// Otherwise it works like <see cref="FitAsync(Dataset{TBatch}, int, CancellationToken)"/>.
     /// </summary>
-    /// <exception cref="NotSupportedException">The ranks of the strategy come and go, so that they cannot agree on each step.</exception>
+    /// <exception cref="NotSupportedException">The strategy does not synchronize the ranks in every step.</exception>
     public Task<TrainingReport> FitAsync(
         IterableDataset<TBatch> trainingData, int epochs = 1, CancellationToken cancellationToken = default)
     {
@@ -24,7 +24,7 @@ public partial class Trainer<TBatch>
 
     private TrainingReport Fit(IterableDataset<TBatch> data, int epochs, CancellationToken cancellationToken)
     {
-        CheckMeeting("streams need it");
+        CheckMeeting("streams");
         Attach();
         using TrainingCheckpoints? saving = BeginCheckpoints();
         TrainingAgreement.Check(

@@ -5,6 +5,7 @@ namespace Skein.Collectives.Tests.Groups;
 /// <summary>
 /// Ranks that call something else than the others, throw, leave or do nothing: an error on every rank that says who and what, never a hang.
 /// </summary>
+[Trait("Tier", "Full")]
 public sealed class CallErrorTests
 {
     private static readonly TimeSpan Patience = TimeSpan.FromSeconds(60);

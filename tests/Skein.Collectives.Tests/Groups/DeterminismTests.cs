@@ -5,6 +5,7 @@ using Skein.TestKit;
 namespace Skein.Collectives.Tests.Groups;
 
 /// <summary>Rounding makes the order of adding visible: all ranks, and all runs, have to agree to the last bit.</summary>
+[Trait("Tier", "Full")]
 public sealed class DeterminismTests
 {
     // The same for all jobs.

@@ -4,6 +4,7 @@ using Skein.TestKit;
 namespace Skein.Collectives.Tests.Groups;
 
 /// <summary>Averages in 16-bit types are in the type's range whatever carries them, and as precise as said.</summary>
+[Trait("Tier", "Full")]
 public sealed class HalfAverageTests
 {
     private const double LargestHalf = 65504, SmallestHalf = 1.0 / (1 << 24);

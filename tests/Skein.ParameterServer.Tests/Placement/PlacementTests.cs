@@ -113,7 +113,7 @@ public class PlacementTests
     {
         Assert.Contains("'w'", Message([new("w", 1), new("w", 2)], 1), StringComparison.Ordinal);
         Assert.Contains("'w' has a length of -1", Message([new("w", -1)], 1), StringComparison.Ordinal);
-        Assert.Contains("0 parameter servers", Message([new("w", 1)], 0), StringComparison.Ordinal);
+        Assert.Contains("servers is 0", Message([new("w", 1)], 0), StringComparison.Ordinal);
         Assert.Contains("server 2 would hold nothing; use fewer servers", Message([new("v", 1), new("w", 9)], 3), StringComparison.Ordinal);
         Assert.Contains("would hold nothing", Message([], 1), StringComparison.Ordinal);
         Assert.Contains(

@@ -8,6 +8,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Tests;
 
 /// <summary>Workers that die when the job is about to end: in its final evaluation, or as it is told to save and stop.</summary>
+[Trait("Tier", "Full")]
 public sealed class LateFailureTests : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-late-failure-").FullName;

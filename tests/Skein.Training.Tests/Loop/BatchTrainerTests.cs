@@ -57,7 +57,7 @@ public class BatchTrainerTests
                 };
                 await trainer.FitAsync(data);
             })))[0];
-        Assert.StartsWith("PipelineParallel runs the model itself", error.Message, StringComparison.Ordinal);
+        Assert.StartsWith(nameof(PipelineParallel), error.Message, StringComparison.Ordinal);
     }
 
     [Fact]

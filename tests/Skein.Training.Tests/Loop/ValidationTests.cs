@@ -8,6 +8,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Tests;
 
 /// <summary>Evaluations within a fit against fits and evaluations by hand, one after the other, in one process.</summary>
+[Trait("Tier", "Full")]
 public sealed class ValidationTests
 {
     private const int Epochs = 12;

@@ -5,6 +5,7 @@ namespace Skein.Training.Tests.Planning;
 
 /// <summary>What is measured of memory, which does not swing with the machine, against what it has to be.</summary>
 [Collection(nameof(MeasuresTheProcess))]
+[Trait("Tier", "Full")]
 public class ModelProfilerTests
 {
     private const int Features = 4096;

@@ -131,7 +131,8 @@ public sealed class SecureSumClient(SecureSumPlan plan, int client, ClientIdenti
         // Otherwise the server could split the survivors into groups that masked only among themselves, and learn each group's sum.
         if (plan.ThreatModel == ThreatModel.Active && !survivors.All(held.ContainsKey))
         {
-            throw new InvalidDataException($"the server lists a survivor whose shares it withheld from client {client}");
+            throw new InvalidDataException(
+                $"secure aggregation aborted: the server lists a surviving client whose secret shares client {client} never received");
         }
 
         answered = 4;

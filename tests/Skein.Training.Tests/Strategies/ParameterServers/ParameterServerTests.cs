@@ -9,6 +9,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Tests;
 
 /// <summary>Training with parameter servers on real sockets, against one process.</summary>
+[Trait("Tier", "Full")]
 public sealed class ParameterServerTests : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-servers-").FullName;
