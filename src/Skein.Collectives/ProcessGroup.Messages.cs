@@ -40,7 +40,7 @@ public sealed unsafe partial class ProcessGroup
     }
 
     /// <summary>
-    /// Receives the next message of that source and tag. Messages of one source and tag come in the order they were sent.
+    /// Receives the next message with the given source rank and tag. Messages with the same source and tag arrive in the order sent.
     /// </summary>
     /// <param name="buffer">Receives the elements; at least as long as the message.</param>
     /// <param name="source">The rank that sends, or <see cref="AnySource"/>.</param>

@@ -16,7 +16,7 @@ namespace Skein.Collectives;
 /// </remarks>
 public sealed partial class ProcessGroup : IAsyncDisposable
 {
-    /// <summary>Accepts a message from any rank.</summary>
+    /// <summary>The source rank to pass to <c>Recv</c> to receive a message from any rank.</summary>
     public const int AnySource = -1;
 
     private readonly Job job;

@@ -67,12 +67,13 @@ public sealed record ProcessGroupOptions
     public ElasticSize? Elastic { get; init; }
 
     /// <summary>
-    /// Once cancelled, an elastic rendezvous completes with the survivors, even if they are fewer than <see cref="Elastic"/> allows: for a
-    /// job that only has to save before it stops. The other ranks must be prepared for such a group. Default: never.
+    /// Cancel this token to let an elastic rendezvous complete with the remaining ranks, even if they are fewer than
+    /// <see cref="Elastic"/> allows. Use it when the job only needs to save a checkpoint and stop; all ranks must be able to handle the
+    /// smaller group. Default: never cancelled.
     /// </summary>
     public CancellationToken AcceptFewerRanks { get; init; }
 
-    /// <summary>The number of times this process's slot has been restarted after a failure.</summary>
+    /// <summary>The number of times that the launcher has restarted this worker after a failure.</summary>
     public int Restarts { get; init; }
 
     /// <summary>The number of ranks on this host.</summary>
@@ -101,7 +102,10 @@ public sealed record ProcessGroupOptions
     /// <summary>The job's name, which separates jobs that share a Redis store.</summary>
     public string JobId { get; init; } = "default";
 
-    /// <summary>The job's secret; required when <see cref="WorldSize"/> is over 1, except under MPI, which makes one.</summary>
+    /// <summary>
+    /// The shared key that authenticates the job's connections. Required when <see cref="WorldSize"/> is over 1, except under MPI, where
+    /// one is generated.
+    /// </summary>
     public JobSecret? Secret { get; init; }
 
     /// <summary>

@@ -2,7 +2,7 @@ using Microsoft.Extensions.Logging;
 
 namespace Skein.Collectives;
 
-/// <summary>Writes messages from a level on to standard error, one line each. Thread-safe.</summary>
+/// <summary>A logger that writes messages at or above a minimum level to standard error, one line each. Thread-safe.</summary>
 /// <param name="lowest">The lowest level that is written.</param>
 public sealed class StandardErrorLogger(LogLevel lowest) : ILogger
 {

@@ -8,7 +8,10 @@ using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server;
 
-/// <summary>Queries and administers a running coordinator, as the user who runs it. Thread-safe.</summary>
+/// <summary>
+/// An admin client that queries a running federated coordinator and revokes its devices. Use it from the user account that runs the
+/// coordinator. Thread-safe.
+/// </summary>
 public sealed class FederatedOperator : IDisposable
 {
     private static readonly TimeSpan Timeout = TimeSpan.FromSeconds(30);
@@ -60,7 +63,7 @@ public sealed class FederatedOperator : IDisposable
     public Task<CoordinatorStatus> ReadStatusAsync(CancellationToken cancellationToken = default) =>
         AskAsync<CoordinatorStatus>(HttpMethod.Get, "/status", cancellationToken);
 
-    /// <summary>Returns all devices.</summary>
+    /// <summary>Returns the status of every device that has enrolled with the coordinator.</summary>
     /// <exception cref="FederatedException">No coordinator runs on that state.</exception>
     public async Task<IReadOnlyList<DeviceStatus>> ReadDevicesAsync(CancellationToken cancellationToken = default) =>
         await AskAsync<List<DeviceStatus>>(HttpMethod.Get, "/devices", cancellationToken).ConfigureAwait(false);

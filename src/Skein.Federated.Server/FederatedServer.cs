@@ -50,7 +50,7 @@ public sealed class FederatedServer : IAsyncDisposable
     /// <summary>The endpoint at which the coordinator's other processes reach this one; null unless the state is in a database.</summary>
     public IPEndPoint? SiloEndpoint => host.SiloEndpoint;
 
-    /// <summary>The SHA-256 of its certificate, in hexadecimal.</summary>
+    /// <summary>The SHA-256 fingerprint of the coordinator's TLS certificate, in hexadecimal.</summary>
     public string Fingerprint { get; }
 
     /// <summary>
@@ -61,8 +61,9 @@ public sealed class FederatedServer : IAsyncDisposable
         ReadOnlyDictionary<int, EvaluationReport>.Empty;
 
     /// <summary>
-    /// True if a device has joined with its own data, rather than a partition of a shared data set, which
-    /// <see cref="FederatedServerOptions.TestData"/> may not represent. <see cref="RoundsAsync"/> updates it before each round it yields.
+    /// True if any device trains on its own data rather than on a partition of a shared data set;
+    /// <see cref="FederatedServerOptions.TestData"/> may then be unrepresentative. <see cref="RoundsAsync"/> updates this value before it
+    /// yields each round.
     /// </summary>
     public bool DevicesHaveOwnData { get; private set; }
 

@@ -24,7 +24,8 @@ public sealed record FederatedServerOptions
     public required int MinimumClients { get; init; }
 
     /// <summary>
-    /// The number of clients that the first round waits for, if they come within <see cref="RoundTime"/>. Default: as many as it needs.
+    /// The number of clients to wait for, for at most <see cref="RoundTime"/>, before starting the first round. By default, the round
+    /// starts as soon as enough clients for a round are connected.
     /// </summary>
     public int Clients { get; init; }
 
@@ -48,9 +49,10 @@ public sealed record FederatedServerOptions
     public double OverSelection { get; init; } = 1;
 
     /// <summary>
-    /// Creates the differential privacy of a run that has spent nothing: <see cref="SamplePrivacy"/>, or <see cref="ClientPrivacy"/>, which
-    /// selects each client with probability <see cref="Fraction"/>. Called for each round. The run ends before a round would exceed the
-    /// <see cref="DifferentialPrivacy.Budget"/>, which is stored with the state and still applies after a restart. Null: none.
+    /// A factory, called each round, that returns a fresh differential-privacy mechanism with no ε spent: <see cref="SamplePrivacy"/>, or
+    /// <see cref="ClientPrivacy"/>, which selects each client with probability <see cref="Fraction"/>. Training stops before a round
+    /// would exceed the <see cref="DifferentialPrivacy.Budget"/>, which is saved and still applies after a restart. Null disables
+    /// differential privacy.
     /// </summary>
     public Func<DifferentialPrivacy>? CreatePrivacy { get; init; }
 
@@ -58,8 +60,8 @@ public sealed record FederatedServerOptions
     public bool ChangesBudget { get; init; }
 
     /// <summary>
-    /// A public estimate of the samples per device, from which <see cref="SamplePrivacy"/> derives the sampling rate for the batch size in
-    /// <see cref="Local"/>. Null: unknown.
+    /// The estimated number of training samples per device. <see cref="SamplePrivacy"/> divides the batch size in <see cref="Local"/> by
+    /// it to get the DP-SGD sampling rate. Null if unknown.
     /// </summary>
     public double? SamplesPerClient { get; init; }
 
@@ -69,13 +71,18 @@ public sealed record FederatedServerOptions
     /// </summary>
     public bool SecureAggregation { get; init; }
 
-    /// <summary>The kind of server that secure aggregation withstands. Default: <see cref="ThreatModel.Active"/>.</summary>
+    /// <summary>
+    /// The threat model of secure aggregation: whether the server may deviate from the protocol. Default:
+    /// <see cref="ThreatModel.Active"/>.
+    /// </summary>
     public ThreatModel ThreatModel { get; init; }
 
     /// <summary>The compression of updates, with error feedback. Incompatible with <see cref="SecureAggregation"/>. Null: none.</summary>
     public CompressionSpec? Compression { get; init; }
 
-    /// <summary>The compression of the model sent to devices, by a method that keeps every value. Null: none.</summary>
+    /// <summary>
+    /// The compression of the global model sent to devices: fp16, bf16, int8 or QSGD, but not sparsification. Null disables it.
+    /// </summary>
     public CompressionSpec? ModelCompression { get; init; }
 
     /// <summary>
@@ -101,7 +108,8 @@ public sealed record FederatedServerOptions
     public required string State { get; init; }
 
     /// <summary>
-    /// The storage of models and updates, such as a bucket in S3; the caller disposes it. Null: they are with the rest of the state.
+    /// Separate storage for global models and client updates, such as an S3 bucket; the caller disposes it. If null, they are stored with
+    /// the rest of the coordinator's state.
     /// </summary>
     public CheckpointStorage? Updates { get; init; }
 

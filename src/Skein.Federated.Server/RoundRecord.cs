@@ -2,7 +2,7 @@ using Skein.Training;
 
 namespace Skein.Federated.Server;
 
-/// <summary>The result of a round on real devices.</summary>
+/// <summary>The statistics and test evaluation of one federated round run by a coordinator (not simulated).</summary>
 /// <param name="Round">The figures that simulated rounds also have.</param>
 /// <param name="Evaluation">The new model's evaluation on the test data; null without test data.</param>
 public sealed record RoundRecord(FederatedRound Round, EvaluationReport? Evaluation)

@@ -3,10 +3,13 @@ using Skein.Training.Compression;
 
 namespace Skein.Federated;
 
-/// <summary>Compresses vectors identically in simulations and on devices.</summary>
+/// <summary>
+/// Compresses and decompresses the models and updates exchanged in federated learning. Simulations and real devices get identical
+/// results.
+/// </summary>
 public static class CompressedVector
 {
-    /// <summary>Compresses a vector into its payload.</summary>
+    /// <summary>Compresses a vector and returns the bytes to send.</summary>
     /// <param name="method">The method.</param>
     /// <param name="seed">Seeds the method's random choices, together with the sender and the round.</param>
     /// <param name="sender">The sender's number.</param>
@@ -32,7 +35,7 @@ public static class CompressedVector
         }
     }
 
-    /// <summary>Decompresses a payload.</summary>
+    /// <summary>Decompresses received bytes into a vector of the given length.</summary>
     /// <exception cref="InvalidDataException">The payload is invalid for this method and length.</exception>
     public static float[] Decode(CompressionSpec method, ReadOnlySpan<byte> payload, int length)
     {

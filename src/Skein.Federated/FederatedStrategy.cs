@@ -37,8 +37,8 @@ public abstract class FederatedStrategy
     public virtual int? BufferSize => null;
 
     /// <summary>
-    /// The reason that the strategy works only in simulations; null if it works on devices, which receive <see cref="TermOf"/> but no code.
-    /// By default, non-null if <see cref="AdjustGradient"/> is overridden.
+    /// A message that explains why the strategy runs only in simulations, or null if it also runs on real devices. Devices receive the
+    /// result of <see cref="TermOf"/> but no strategy code, so by default this is non-null if <see cref="AdjustGradient"/> is overridden.
     /// </summary>
     public virtual string? NeedsSimulation => AdjustsGradients
         ? $"it changes the clients' gradients with custom code, which devices do not have (override {nameof(TermOf)} instead)"
@@ -51,7 +51,10 @@ public abstract class FederatedStrategy
     /// <param name="asked">The settings that the user requested.</param>
     public virtual LocalTraining Configure(LocalTraining asked) => asked;
 
-    /// <summary>Returns the term that a client adds to its gradients in this round, or null. May be called concurrently.</summary>
+    /// <summary>
+    /// Returns the correction, such as FedProx's proximal term, that a client adds to its gradients in this round, or null for none. May
+    /// be called concurrently.
+    /// </summary>
     /// <param name="client">The client, from 0.</param>
     public virtual GradientTerm? TermOf(int client) => null;
 
@@ -127,7 +130,9 @@ public abstract class FederatedStrategy
         }
     }
 
-    /// <summary>Computes the new model from a mean that was aggregated elsewhere, as in secure aggregation.</summary>
+    /// <summary>
+    /// Updates the global model from the clients' mean change when that mean was computed elsewhere, as in secure aggregation.
+    /// </summary>
     /// <param name="model">The parameters that the clients began with; afterwards the new ones.</param>
     /// <param name="change">The mean of the clients' changes; may be overwritten.</param>
     /// <exception cref="NotSupportedException">The strategy needs individual updates; see <see cref="NeedsSingleUpdates"/>.</exception>
@@ -140,7 +145,7 @@ public abstract class FederatedStrategy
     /// <summary>Applies the round's updates to the model and clears them.</summary>
     protected abstract void Aggregate(Span<float> model);
 
-    /// <summary>Checks an update, as <see cref="Receive"/> does.</summary>
+    /// <summary>Validates a client's update as <see cref="Receive"/> does, and throws if it is invalid.</summary>
     /// <exception cref="ArgumentException">The update is invalid or has a NaN, infinite or too large value.</exception>
     public static void Check(ClientUpdate update)
     {

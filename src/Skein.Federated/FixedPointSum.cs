@@ -9,7 +9,7 @@ namespace Skein.Federated;
 /// </summary>
 public sealed class FixedPointSum
 {
-    /// <summary>The exclusive limit on a value's magnitude.</summary>
+    /// <summary>The bound on input values: every value's magnitude must be below it.</summary>
     public const float Limit = 128;
 
     /// <summary>The maximum total weight, chosen so that the weighted sum cannot overflow 64 bits.</summary>

@@ -27,7 +27,7 @@ public sealed class GlobalModel : IDisposable
     /// <summary>The model.</summary>
     public nn.Module<Tensor, Tensor> Module { get; }
 
-    /// <summary>Returns the parameters.</summary>
+    /// <summary>Returns the model's trainable parameters as one flat vector.</summary>
     public float[] Read()
     {
         var vector = new float[model.Length];

@@ -1,8 +1,9 @@
 namespace Skein.Federated;
 
 /// <summary>
-/// A term that a client adds to every gradient in a round, which lets devices follow a strategy without its code. The gradient becomes g +
-/// c + μ (w - w_t), where w is the client's parameters and w_t the global model.
+/// A correction that a client adds to every gradient in a round, so that devices can run a strategy without its code. A gradient g
+/// becomes g + c + μ (w - w_t), where c is <c>Correction</c>, μ is <c>Proximity</c>, w is the client's parameters and w_t is the global
+/// model.
 /// </summary>
 /// <param name="Proximity">The weight μ of the pull towards the global model; 0 for none.</param>
 /// <param name="Correction">The vector c, as long as the model; empty for none.</param>

@@ -16,8 +16,8 @@ public sealed record JobSettings
     public ServerOptimizerOptions Optimizer { get; init; } = new();
 
     /// <summary>
-    /// λ of delay compensation (Zheng et al. 2017, "Asynchronous stochastic gradient descent with delay compensation",
-    /// equation 10), 0 for none. Costs a copy of the parameters per worker on the servers.
+    /// The strength λ of delay compensation, which corrects stale gradients (Zheng et al. 2017, "Asynchronous stochastic gradient descent
+    /// with delay compensation", equation 10); 0 disables it. The servers then keep one copy of the parameters per worker.
     /// </summary>
     public float DelayCompensation { get; init; }
 
@@ -28,7 +28,8 @@ public sealed record JobSettings
     public string Compression { get; init; } = "none";
 
     /// <summary>
-    /// The checkpoint folder of workers whose trainers neither save nor resume by themselves; all must see it at this path. Null: none.
+    /// The default checkpoint folder, used by workers whose trainers are not configured to save or resume. All workers must see it at
+    /// this path. Null: none.
     /// </summary>
     public string? CheckpointDirectory { get; init; }
 

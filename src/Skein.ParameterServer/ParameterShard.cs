@@ -11,7 +11,7 @@ using Skein.ParameterServer.Wire;
 
 namespace Skein.ParameterServer;
 
-/// <summary>The listening address and coordinator of a parameter server. Immutable.</summary>
+/// <summary>The settings of one parameter server, including its listening address and how to reach the coordinator. Immutable.</summary>
 public sealed record ParameterShardOptions
 {
     /// <summary>The coordinator's host.</summary>
@@ -20,7 +20,7 @@ public sealed record ParameterShardOptions
     /// <summary>The coordinator's port.</summary>
     public required int CoordinatorPort { get; init; }
 
-    /// <summary>The job's secret.</summary>
+    /// <summary>The shared key that authenticates the job's connections.</summary>
     public required JobSecret Secret { get; init; }
 
     /// <summary>The address to listen on, which is advertised to workers. Default: loopback.</summary>

@@ -20,7 +20,7 @@ public sealed partial class AlgorithmTable
     internal static string FilePath => System.IO.Path.Combine(
         UserCache.Usual() ?? System.IO.Path.Combine(".cache", "skein"), "algorithms.json");
 
-    /// <summary>The algorithm for a buffer of <paramref name="bytes"/> per rank.</summary>
+    /// <summary>Returns the all-reduce algorithm to use when each rank's buffer has a size of <paramref name="bytes"/> bytes.</summary>
     public AllReduceAlgorithm Choose(long bytes)
     {
         foreach ((long upTo, AllReduceAlgorithm algorithm) in rows)

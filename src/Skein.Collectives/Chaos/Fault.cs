@@ -41,7 +41,9 @@ public sealed record Fault(FaultKind Kind)
     /// <summary>The slowdown factor of a slow rank, 1 or more.</summary>
     public double Factor { get; init; } = 1;
 
-    /// <summary>A non-negative random number that decides the remaining details, such as which parameter is corrupted.</summary>
+    /// <summary>
+    /// A non-negative random number that selects the fault's target within the rank, such as which parameter is corrupted.
+    /// </summary>
     public long Draw { get; init; }
 
     /// <summary>True if it goes on until the job ends.</summary>

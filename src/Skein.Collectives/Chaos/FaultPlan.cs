@@ -58,7 +58,9 @@ public sealed class FaultPlan
     /// <summary>Returns the same plan with its start time set to now.</summary>
     public FaultPlan FromNow() => new(Text, Seed, Ranks, TimeProvider.System.GetUtcNow());
 
-    /// <summary>Returns each rule's fault schedule in time order. Schedules of repeating faults are infinite.</summary>
+    /// <summary>
+    /// Generates the faults of each rule in the specification, in time order. The sequence of a repeating rule is infinite.
+    /// </summary>
     public IReadOnlyList<IEnumerable<Fault>> Draw() =>
         [.. rules.Select((rule, i) => rule.Draw(new Random(SeedOf(i)), Ranks))];
 

@@ -76,7 +76,10 @@ public sealed class ReedSolomon
         return [.. equations.Select(equation => equation[DataBlocks])];
     }
 
-    /// <summary>Adds a block, multiplied by its coefficient, to a zero-initialized accumulator.</summary>
+    /// <summary>
+    /// Adds a block, multiplied by its coefficient in GF(2^8), to a sum that starts at zero. Call it once per source block to compute a
+    /// parity block or reconstruct a lost one.
+    /// </summary>
     /// <param name="sum">At least as long as the block: a shorter block counts as if zeros followed.</param>
     /// <param name="block">The block, or the same part of it as of the sum.</param>
     /// <param name="factor">The block's, from <see cref="Factors"/>.</param>

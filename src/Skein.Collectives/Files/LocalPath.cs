@@ -15,7 +15,7 @@ public static partial class LocalPath
     /// </remarks>
     public static string? SchemeOf(string text) => Scheme().Match(text) is { Success: true } url ? url.Value.ToLowerInvariant() : null;
 
-    /// <summary>Returns <paramref name="path"/> unchanged if it is a local path.</summary>
+    /// <summary>Returns <paramref name="path"/> unchanged if it is a local path, and throws if it is a URL.</summary>
     /// <param name="path">The path of a file or folder, which need not exist.</param>
     /// <param name="name">The parameter, option or variable that holds the path, for the error message.</param>
     /// <exception cref="ArgumentException">The path is a URL. The message shows only the scheme, since the rest may be secret.</exception>

@@ -14,19 +14,21 @@ public sealed class StoredFormat(string name, int version)
     /// <summary>The file that states the format of a whole folder.</summary>
     public const string MarkerName = "format.json";
 
-    /// <summary>A run directory: its configuration, summary, metrics and event logs.</summary>
+    /// <summary>The storage format of a run directory, which holds a run's configuration, summary, metrics and event logs.</summary>
     public static StoredFormat RunDirectory { get; } = new("skein-run", 1);
 
-    /// <summary>The version that is written.</summary>
+    /// <summary>The format version that this release writes, and the newest that it can read.</summary>
     public int Version => version;
 
-    /// <summary>Tells whether an error is the refusal of a newer version, which must not be treated as damage and skipped.</summary>
+    /// <summary>
+    /// Returns whether an exception means that a file's format version is too new to read. Do not skip such a file as corrupt.
+    /// </summary>
     public static bool IsNewer(Exception error) => error is InvalidDataException { InnerException: NewerVersionException };
 
     /// <summary>Returns the content of a <see cref="MarkerName"/> file.</summary>
     public byte[] Marker() => Encoding.UTF8.GetBytes($$"""{"format":"{{name}}","version":{{version}}}{{'\n'}}""");
 
-    /// <summary>Refuses a version that is newer than <see cref="Version"/>.</summary>
+    /// <summary>Throws if a file's format version is newer than <see cref="Version"/>.</summary>
     /// <param name="file">The file, for the error message.</param>
     /// <param name="found">The version that the file states.</param>
     /// <exception cref="InvalidDataException">The version is newer; the message names the file and both versions.</exception>
@@ -38,7 +40,10 @@ public sealed class StoredFormat(string name, int version)
             new NewerVersionException());
     }
 
-    /// <summary>Refuses a JSON object whose <c>version</c> field is newer. Anything else passes: its reader reports damage.</summary>
+    /// <summary>
+    /// Throws if a JSON object's <c>version</c> field is newer than this release can read. Malformed JSON is left for the caller's parser
+    /// to report.
+    /// </summary>
     /// <param name="file">The file, for the error message.</param>
     /// <param name="json">The object, in UTF-8.</param>
     /// <exception cref="InvalidDataException">The version is newer; the message names the file and both versions.</exception>
@@ -63,7 +68,9 @@ public sealed class StoredFormat(string name, int version)
         }
     }
 
-    /// <summary>Refuses a folder whose <see cref="MarkerName"/> file states a newer version.</summary>
+    /// <summary>
+    /// Throws if a folder's <see cref="MarkerName"/> file states a format version that is newer than this release can read.
+    /// </summary>
     /// <exception cref="InvalidDataException">The version is newer; the message names the file and both versions.</exception>
     public void CheckFolder(string folder)
     {

@@ -29,10 +29,13 @@ public sealed class RankMembership : IAsyncDisposable
         this.givenStore = givenStore;
     }
 
-    /// <summary>The options, completed with the discovered rendezvous settings.</summary>
+    /// <summary>The options that this process joined with, including the rendezvous settings discovered while joining.</summary>
     public ProcessGroupOptions Options { get; private set; }
 
-    /// <summary>The zero-based incarnation number of this process, which increases each time its rank is restarted.</summary>
+    /// <summary>
+    /// A zero-based number that distinguishes this process from earlier processes of the same rank. It increases each time the rank is
+    /// restarted.
+    /// </summary>
     public long Number { get; private set; }
 
     /// <summary>Sets the job's keys in the store apart from those of others, also of earlier jobs with the same id.</summary>

@@ -24,7 +24,10 @@ public static class Roster
         return Generation.EnterGoneAsync(store, jobId, rank, reason, cancellationToken);
     }
 
-    /// <summary>Records, on behalf of a coordinator, that a process has joined as a rank. It never replaces another process.</summary>
+    /// <summary>
+    /// Marks a rank as joined in the rendezvous store; a coordinator calls it when a process registers. An existing entry for the rank is
+    /// never overwritten.
+    /// </summary>
     /// <param name="store">The job's store.</param>
     /// <param name="jobId">The job's name.</param>
     /// <param name="rank">The rank.</param>

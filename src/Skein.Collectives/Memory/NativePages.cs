@@ -3,7 +3,9 @@ using Skein.Collectives.Transports.SharedMemory;
 
 namespace Skein.Collectives.Memory;
 
-/// <summary>Page-aligned native memory in huge pages where the system has them, touched before use.</summary>
+/// <summary>
+/// Allocates page-aligned native memory, using huge pages where available, and pre-faults it so that first access is fast.
+/// </summary>
 /// <remarks>The first touch of a fresh 4 KiB page can cost microseconds: far more than the copy into it.</remarks>
 public static unsafe class NativePages
 {

@@ -9,22 +9,22 @@ namespace Skein.Collectives.Recording;
 /// <summary>The category of a span in a trace.</summary>
 public enum TraceKind
 {
-    /// <summary>A span that the program defines.</summary>
+    /// <summary>A custom span recorded by user code.</summary>
     Other,
 
-    /// <summary>A whole step, from the end of the one before.</summary>
+    /// <summary>A whole training step, measured from the end of the previous step.</summary>
     Step,
 
-    /// <summary>Waiting for samples, or reading them.</summary>
+    /// <summary>Time spent loading samples or waiting for them.</summary>
     Data,
 
-    /// <summary>Running the model, or one of its modules.</summary>
+    /// <summary>The forward pass of the model or of one module.</summary>
     Forward,
 
-    /// <summary>Computing gradients, or those of one module.</summary>
+    /// <summary>The backward pass of the model or of one module.</summary>
     Backward,
 
-    /// <summary>Updating parameters.</summary>
+    /// <summary>The optimizer step, which updates the parameters.</summary>
     Optimizer,
 
     /// <summary>Waiting for a checkpoint, or writing it.</summary>
@@ -36,7 +36,7 @@ public enum TraceKind
     /// <summary>Waiting for other ranks, or for communication on another thread.</summary>
     Wait,
 
-    /// <summary>A sample of a counter.</summary>
+    /// <summary>A counter's value at one point in time.</summary>
     Counter,
 
     /// <summary>The transfer of one chunk of a collective from another rank.</summary>
@@ -111,7 +111,7 @@ public sealed class TraceLog
         Write(kind, name, RecorderFile.At(began), RecorderFile.At(ended == 0 ? Stopwatch.GetTimestamp() : ended));
     }
 
-    /// <summary>Records a sample of a counter.</summary>
+    /// <summary>Records the current value of a named counter in the trace.</summary>
     /// <param name="name">The counter's name. Use few distinct names, since each is stored.</param>
     /// <param name="value">The current value.</param>
     public void Count(string name, long value)

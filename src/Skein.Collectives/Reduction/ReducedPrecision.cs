@@ -27,7 +27,7 @@ public static class ReducedPrecision
         for (; done < values.Length; done++) narrow[done] = (BFloat16)(values[done] * factor);
     }
 
-    /// <summary>sum += factor × narrow, in one pass over memory.</summary>
+    /// <summary>Multiplies a 16-bit vector by a factor and adds it to a float32 sum in place, in one pass over memory.</summary>
     /// <param name="narrow">Any number of values.</param>
     /// <param name="sum">At least as many places.</param>
     /// <param name="factor">What each value is multiplied by.</param>

@@ -5,7 +5,10 @@ using System.Text;
 
 namespace Skein.Collectives.Rendezvous;
 
-/// <summary>Builds a frame: a length prefix of 4 bytes, then little-endian numbers, and texts and bytes with their own length.</summary>
+/// <summary>
+/// Builds a length-prefixed network message (a frame). A 4-byte length is followed by the fields: little-endian numbers, and strings and
+/// byte arrays that each have their own length prefix.
+/// </summary>
 public readonly struct FrameWriter
 {
     /// <summary>The size of a frame's length prefix, in bytes.</summary>
@@ -40,7 +43,7 @@ public readonly struct FrameWriter
         Encoding.UTF8.GetBytes(value, Next(length));
     }
 
-    /// <summary>The whole frame, with its prefix.</summary>
+    /// <summary>Returns the finished frame's bytes, including the length prefix.</summary>
     public byte[] ToFrame()
     {
         byte[] frame = buffer.WrittenSpan.ToArray();
@@ -107,7 +110,7 @@ public ref struct FrameReader
         return Enum.IsDefined(value) ? value : throw new InvalidDataException($"unknown {typeof(T).Name} {value}");
     }
 
-    /// <summary>Checks that everything was read.</summary>
+    /// <summary>Throws if the frame has unread bytes left.</summary>
     /// <exception cref="InvalidDataException">Something is left over.</exception>
     public readonly void End()
     {

@@ -42,7 +42,7 @@ public sealed class FrameConnection : IAsyncDisposable
         return written.Task;
     }
 
-    /// <summary>The next frame's content; null when the connection has ended, in whatever way.</summary>
+    /// <summary>Receives the next frame and returns its content; returns null if the connection has closed or failed.</summary>
     /// <exception cref="InvalidDataException">The frame is longer than allowed.</exception>
     public async Task<byte[]?> ReceiveAsync(CancellationToken cancellationToken = default)
     {
@@ -51,7 +51,7 @@ public sealed class FrameConnection : IAsyncDisposable
         return content;
     }
 
-    /// <summary>Sends what is queued, for at most a second, and closes.</summary>
+    /// <summary>Sends the queued frames, waiting at most one second, and closes the connection.</summary>
     public async ValueTask DisposeAsync()
     {
         outgoing.Writer.TryComplete();

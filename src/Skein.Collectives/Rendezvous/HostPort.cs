@@ -5,7 +5,7 @@ namespace Skein.Collectives.Rendezvous;
 /// <summary>Parses HOST:PORT addresses, whose host is a name, an IPv4 address, or an IPv6 address in brackets.</summary>
 public static class HostPort
 {
-    /// <summary>Splits HOST:PORT.</summary>
+    /// <summary>Parses a <c>HOST:PORT</c> string into its host and port; returns null if it is invalid.</summary>
     /// <returns>The host without brackets, and the port from 1 to 65535; null if the text is not a valid address.</returns>
     public static (string Host, int Port)? Read(string text)
     {

@@ -3,7 +3,10 @@ using System.Text;
 
 namespace Skein.Collectives.Rendezvous;
 
-/// <summary>A store in this process's memory, for ranks that are threads; <see cref="TcpStoreServer"/> serves one to others.</summary>
+/// <summary>
+/// An in-memory rendezvous key-value store, for ranks that are threads of one process. <see cref="TcpStoreServer"/> exposes one to other
+/// processes.
+/// </summary>
 public sealed class InProcessStore : Store
 {
     private readonly Dictionary<string, byte[]> values = [];
@@ -111,7 +114,7 @@ public sealed class InProcessStore : Store
         }
     }
 
-    /// <summary>Ends the waiting calls with an <see cref="ObjectDisposedException"/>; the values are gone.</summary>
+    /// <summary>Discards the stored values and fails pending calls with an <see cref="ObjectDisposedException"/>.</summary>
     public override ValueTask DisposeAsync()
     {
         lock (values)

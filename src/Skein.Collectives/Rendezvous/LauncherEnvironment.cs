@@ -136,9 +136,9 @@ public static class LauncherEnvironment
     }
 
     /// <summary>
-    /// Returns the logger of groups that take their options from the environment. It writes to standard error, one line a message, from the
-    /// level in <c>SKEIN_LOG_LEVEL</c> on: <c>trace</c>, <c>debug</c>, <c>information</c>, <c>warning</c> (the default), <c>error</c> or
-    /// <c>none</c>. Thread-safe.
+    /// Creates the thread-safe logger for process groups configured from the environment. It writes one line per message to standard
+    /// error. <c>SKEIN_LOG_LEVEL</c> sets the minimum level: <c>trace</c>, <c>debug</c>, <c>information</c>, <c>warning</c> (the
+    /// default), <c>error</c> or <c>none</c>.
     /// </summary>
     /// <param name="variable">Looks up a variable; null for this process's environment.</param>
     /// <exception cref="RendezvousException"><c>SKEIN_LOG_LEVEL</c> is not a known level.</exception>

@@ -3,7 +3,9 @@ using System.Net.Sockets;
 
 namespace Skein.Collectives.Rendezvous;
 
-/// <summary>A client of a <see cref="TcpStoreServer"/>: one authenticated connection with any number of requests under way.</summary>
+/// <summary>
+/// A client of the rendezvous key-value store in a <see cref="TcpStoreServer"/>. Concurrent requests share one authenticated connection.
+/// </summary>
 public sealed class TcpStore : Store
 {
     // A busy server may say this much later than its own limit that nobody set a key.

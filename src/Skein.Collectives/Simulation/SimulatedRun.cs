@@ -1,6 +1,6 @@
 namespace Skein.Collectives.Simulation;
 
-/// <summary>The result of a simulation.</summary>
+/// <summary>The duration and network traffic of a simulated collective or training step.</summary>
 /// <param name="Seconds">The time until the last rank finished.</param>
 /// <param name="BytesSent">The most bytes sent by any rank, including within its host.</param>
 /// <param name="NetworkBytes">The total bytes sent between hosts.</param>

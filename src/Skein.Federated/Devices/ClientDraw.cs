@@ -5,7 +5,7 @@ namespace Skein.Federated;
 /// <summary>Samples the devices of each round, in the same way as a simulation with the same seed.</summary>
 public static class ClientDraw
 {
-    /// <summary>Returns the clients of a round, in ascending order.</summary>
+    /// <summary>Randomly selects a fraction of the available clients for a round, and returns their numbers in ascending order.</summary>
     /// <param name="seed">With the round it decides everything.</param>
     /// <param name="round">The round, from 1.</param>
     /// <param name="present">The available clients, in ascending order.</param>

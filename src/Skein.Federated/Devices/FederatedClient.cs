@@ -60,19 +60,24 @@ public sealed class FederatedClient : IDisposable
     /// <summary>The client's number; null before enrolment.</summary>
     public int? Client { get; private set; }
 
-    /// <summary>The ε that this device has spent by its own account; null without a <see cref="DevicePolicy.MaximumEpsilon"/>.</summary>
+    /// <summary>
+    /// The privacy budget ε that this device has spent, as tracked on the device; null unless <see cref="DevicePolicy.MaximumEpsilon"/>
+    /// is set.
+    /// </summary>
     public double? Epsilon { get; private set; }
 
     /// <summary>
-    /// Held-out data. The device evaluates each model on it and reports the loss and accuracy, unless its updates are protected. Null: no
-    /// evaluation.
+    /// Held-out data on which the device evaluates each global model. It reports the loss and accuracy, except under secure aggregation
+    /// or differential privacy. Null: no evaluation.
     /// </summary>
     public Dataset<(Tensor Features, Tensor Labels)>? TestData { get; init; }
 
     /// <summary>The indices into <see cref="TestData"/> to use, for experiments. Null: all.</summary>
     public IReadOnlyList<int>? TestSamples { get; init; }
 
-    /// <summary>Participates until the last round has ended.</summary>
+    /// <summary>
+    /// Takes part in federated training, training locally whenever selected, until the coordinator's last round has ended.
+    /// </summary>
     /// <returns>The number of rounds that accepted its update.</returns>
     /// <exception cref="FederatedException">
     /// The data do not fit the model, the model differs from the coordinator's, another process has joined with this device's identity, or

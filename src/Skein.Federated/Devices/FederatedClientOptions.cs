@@ -22,13 +22,13 @@ public sealed record FederatedClientOptions
     public string? ServerCertificate { get; init; }
 
     /// <summary>
-    /// The path of the trusted peers for secure aggregation, with the line from each device's <c>member</c> file in its
-    /// <see cref="StateDirectory"/>. The device joins no sum that has other members. Null: it trusts the peers that the coordinator
-    /// announces.
+    /// The path of a file that lists the devices trusted as peers in secure aggregation: one line per device, copied from the
+    /// <c>member</c> file in its <see cref="StateDirectory"/>. This device refuses to aggregate with unlisted devices. If null, it trusts
+    /// the peers that the coordinator announces.
     /// </summary>
     public string? Members { get; init; }
 
-    /// <summary>The protection that the device insists on, whatever the coordinator asks for. Default: none.</summary>
+    /// <summary>The minimum privacy protection that the device requires from the coordinator before it trains. Default: none.</summary>
     public DevicePolicy Policy { get; init; } = new();
 
     /// <summary>The client number to request, from 0. Null: the next free number.</summary>

@@ -17,8 +17,8 @@ public sealed record LedgerEntry(
     RoundPrivacy? Privacy, string Model)
 {
     /// <summary>
-    /// The lower ε that the file states, if an older version wrote the round with <see cref="PrivacyScope.Updates"/> accounted at half its
-    /// sensitivity; otherwise null. <see cref="Privacy"/> holds the corrected ε.
+    /// The too-low ε recorded in the ledger file by an older Skein version, which used half the true sensitivity for
+    /// <see cref="PrivacyScope.Updates"/>; null if the entry is unaffected. <see cref="Privacy"/> holds the corrected ε.
     /// </summary>
     [JsonIgnore]
     public double? UnderstatedEpsilon { get; init; }

@@ -17,7 +17,7 @@ public sealed class ClientPrivacy : DifferentialPrivacy
     private double expected;
     private double noiseOfUpdates;
 
-    /// <summary>Creates the privacy of a run that has spent nothing.</summary>
+    /// <summary>Creates client-level differential privacy for a new run, with no ε spent yet.</summary>
     /// <param name="noiseMultiplier">
     /// The noise's standard deviation divided by the clipping norm, from 0.05. <see cref="PrivacyAccountant.NoiseFor"/> finds it for a
     /// budget; double its result for <see cref="IsLocal"/>.
@@ -40,8 +40,8 @@ public sealed class ClientPrivacy : DifferentialPrivacy
     public bool IsLocal { get; init; }
 
     /// <summary>
-    /// The fixed number of clients by which sums are divided. Null: the number of clients that each round samples from, which the models
-    /// then reveal.
+    /// A fixed total number of clients, used to turn the noisy sum of updates into a mean. If null, the actual number of clients that
+    /// each round samples from is used, and the models then reveal that number.
     /// </summary>
     public int? Population
     {
@@ -61,7 +61,7 @@ public sealed class ClientPrivacy : DifferentialPrivacy
     /// <summary>Returns whether another round at this sampling rate stays within the budget.</summary>
     public bool Allows(double samplingRate) => Allows(Scope, IsLocal ? 1 : samplingRate, steps: 1);
 
-    /// <summary>Samples the clients of a round and accounts for the round, whether or not it completes.</summary>
+    /// <summary>Randomly selects a round's clients and charges the round to the privacy budget, even if it never completes.</summary>
     /// <param name="clients">The number of clients to sample from.</param>
     /// <param name="samplingRate">The probability of selecting each, above 0 and at most 1.</param>
     /// <returns>The selected clients in ascending order; possibly none.</returns>
@@ -75,7 +75,9 @@ public sealed class ClientPrivacy : DifferentialPrivacy
         return [.. Enumerable.Range(0, clients).Where(_ => Source.NextIsBelow(samplingRate))];
     }
 
-    /// <summary>Resumes after the rounds of an earlier process.</summary>
+    /// <summary>
+    /// Restores the privacy budget spent so far from the records of earlier rounds, when a run resumes. Requires <c>Population</c>.
+    /// </summary>
     /// <param name="rounds">The <see cref="DifferentialPrivacy.Round"/> of each, in order; at least one.</param>
     /// <param name="samplingRate">The sampling rate of the last round.</param>
     /// <exception cref="InvalidOperationException"><see cref="Population"/> is not set, or <see cref="AdaptiveClip"/> is.</exception>
@@ -83,7 +85,10 @@ public sealed class ClientPrivacy : DifferentialPrivacy
         rounds, samplingRate,
         Population ?? throw new InvalidOperationException($"resuming needs the number of clients: pass it, or set {nameof(Population)}"));
 
-    /// <summary>Resumes after the rounds of an earlier process, with or without a fixed <see cref="Population"/>.</summary>
+    /// <summary>
+    /// Restores the privacy budget spent so far from the records of earlier rounds, when a run resumes. This overload takes the number of
+    /// clients, so <see cref="Population"/> need not be set.
+    /// </summary>
     /// <param name="rounds">The <see cref="DifferentialPrivacy.Round"/> of each, in order; at least one.</param>
     /// <param name="samplingRate">The sampling rate of the last round.</param>
     /// <param name="clients">The number of clients that the last round sampled from.</param>

@@ -3,19 +3,20 @@ using Skein.Federated.Privacy.SecureAggregation;
 namespace Skein.Federated.Privacy;
 
 /// <summary>
-/// The protection that a device insists on. The device checks every task against it before training, and ends with a
-/// <see cref="FederatedException"/> if the coordinator offers less. The default accepts any task.
+/// The minimum privacy protection that a device requires. The device checks each round's settings before training, and stops with a
+/// <see cref="FederatedException"/> if the coordinator offers less. The default policy accepts any settings.
 /// </summary>
 public sealed record DevicePolicy
 {
     /// <summary>
-    /// True if the device sends updates only inside a secure sum. <see cref="FederatedClientOptions.Members"/> implies it. Default false.
+    /// True if the device sends updates only through secure aggregation. Setting <see cref="FederatedClientOptions.Members"/> implies it.
+    /// Default false.
     /// </summary>
     public bool RequiresSecureAggregation { get; init; }
 
     /// <summary>
-    /// The minimum number of clients selected for a secure sum, 3 or more; setting it requires secure aggregation. The coordinator selects
-    /// the clients, so choose more than three times the number that may collude with it. Null: 3.
+    /// The minimum number of clients that a secure-aggregation round must select, 3 or more; setting it makes secure aggregation
+    /// mandatory. Choose more than three times the number of clients that might collude with the coordinator. Null means 3.
     /// </summary>
     public int? MinimumSumClients
     {
@@ -25,21 +26,23 @@ public sealed record DevicePolicy
             : throw new ArgumentOutOfRangeException(nameof(value), $"the minimum size of a secure sum is {value}: it must be 3 or more");
     }
 
-    /// <summary>The weakest secure aggregation that satisfies the requirement. Default: <see cref="ThreatModel.Active"/>.</summary>
+    /// <summary>
+    /// The weakest threat model that the device accepts when it requires secure aggregation. Default: <see cref="ThreatModel.Active"/>.
+    /// </summary>
     public ThreatModel ThreatModel { get; init; }
 
     /// <summary>The kind of differential privacy that the device requires. Null: any kind that meets the other limits.</summary>
     public PrivacyScope? Scope { get; init; }
 
     /// <summary>
-    /// The minimum noise multiplier, above 0. Noise that the coordinator promises to add does not count, and noise of the other members of
-    /// a secure sum counts only with <see cref="FederatedClientOptions.Members"/>. Null: no minimum.
+    /// The minimum differential-privacy noise multiplier that the device accepts, above 0. Noise added by the coordinator does not count.
+    /// Noise added by peers in secure aggregation counts only if <see cref="FederatedClientOptions.Members"/> is set. Null: no minimum.
     /// </summary>
     public double? MinimumNoiseMultiplier { get; init => field = Positive(value, "minimum noise multiplier"); }
 
     /// <summary>
-    /// The maximum ε, above 0, of everything that the device sends from now on. The device does the accounting, and stores the limit and
-    /// the cost in its state directory. Null: the stored limit, if there is one.
+    /// The device's own privacy budget: the maximum total ε, above 0, of everything that it sends from now on. The device tracks the ε
+    /// spent, and saves it with the limit in its state directory. Null uses the saved limit, if any.
     /// </summary>
     public double? MaximumEpsilon { get; init => field = Positive(value, "maximum epsilon"); }
 

@@ -51,7 +51,7 @@ public abstract class DifferentialPrivacy
     /// <summary>The ε spent by the rounds so far.</summary>
     public double Epsilon => accountant.CostAt(Delta).Epsilon;
 
-    /// <summary>The record of the last round; null before the first.</summary>
+    /// <summary>The privacy parameters and cumulative ε of the last round; null before the first round.</summary>
     public RoundPrivacy? Round { get; private set; }
 
     private protected RandomSource Source { get; }

@@ -16,7 +16,7 @@ public sealed class ProtectedSum
     private int within;
     private bool hasNoise;
 
-    /// <summary>Creates a round's sum of plain updates, or of a secure sum's result.</summary>
+    /// <summary>Creates an empty sum for one round. It accepts either individual updates or the total from secure aggregation.</summary>
     /// <param name="privacy">The privacy that sampled the clients; null for no noise.</param>
     public ProtectedSum(ClientPrivacy? privacy)
     {
@@ -52,7 +52,9 @@ public sealed class ProtectedSum
     public static int MinimumUpdates(ClientPrivacy? privacy, bool isSecure, int clients) =>
         privacy is not null && (!isSecure || clients == 0) ? 0 : isSecure ? SecureSumPlan.Quorum(clients) : 1;
 
-    /// <summary>Returns the sampled clients, or none if they are too few for a secure sum.</summary>
+    /// <summary>
+    /// Returns the clients to ask for updates: all sampled clients, or none if secure aggregation is on and they are too few for it.
+    /// </summary>
     public static IReadOnlyList<int> AskedOf(IReadOnlyList<int> drawn, bool isSecure)
     {
         ArgumentNullException.ThrowIfNull(drawn);
@@ -60,7 +62,8 @@ public sealed class ProtectedSum
     }
 
     /// <summary>
-    /// Adds the noise of a secure sum that was skipped for lack of clients: an unchanged model would reveal how few were sampled.
+    /// Adds only noise, for a round whose secure aggregation was skipped because too few clients were sampled. Without the noise, the
+    /// unchanged model would reveal that.
     /// </summary>
     /// <param name="length">The number of values of an update.</param>
     public void ReceiveNoise(int length)
@@ -97,7 +100,7 @@ public sealed class ProtectedSum
         lock (receiving) sum.Add(update.Change.Span, 1);
     }
 
-    /// <summary>Adds the result of a secure sum, which already contains the clients' noise.</summary>
+    /// <summary>Adds the total produced by secure aggregation, which already contains the clients' noise.</summary>
     /// <param name="total">The sum of the values, in units of 2⁻³², followed by the sum of the weights.</param>
     /// <exception cref="ArgumentException">The total weight is not positive: a client sent invalid data.</exception>
     public void Receive(ReadOnlySpan<long> total)

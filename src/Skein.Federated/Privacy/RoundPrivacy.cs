@@ -3,19 +3,25 @@ using Skein.Federated.Privacy.Accounting;
 
 namespace Skein.Federated.Privacy;
 
-/// <summary>The unit that differential privacy protects, which defines neighbouring data.</summary>
+/// <summary>What differential privacy protects: a client's participation, a client's whole data, or a single sample.</summary>
 [JsonConverter(typeof(JsonStringEnumConverter<PrivacyScope>))]
 public enum PrivacyScope
 {
-    /// <summary>One client's contribution is present or absent. Noise on the sum protects it from those who see the models.</summary>
+    /// <summary>
+    /// Client-level privacy: noise on the sum of updates hides whether any one client contributed from anyone who sees the models.
+    /// </summary>
     [JsonStringEnumMemberName("clients")]
     Clients,
 
-    /// <summary>One client's data is replaced by any other. Each client adds its own noise, which protects it from the server.</summary>
+    /// <summary>
+    /// Local differential privacy: each client adds noise to its own update, which hides any change of its data even from the server.
+    /// </summary>
     [JsonStringEnumMemberName("updates")]
     Updates,
 
-    /// <summary>One sample is added or removed. Each client trains with DP-SGD, which protects its samples from the server.</summary>
+    /// <summary>
+    /// Sample-level privacy: each client trains with DP-SGD, which hides the presence of any one sample even from the server.
+    /// </summary>
     [JsonStringEnumMemberName("samples")]
     Samples,
 }
@@ -38,7 +44,9 @@ public sealed record RoundPrivacy(
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     public bool NoiseIsSeeded { get; init; }
 
-    /// <summary>Returns the rounds of a run, from the first, each with the ε that its parameters and the earlier rounds' imply.</summary>
+    /// <summary>
+    /// Recomputes each round's cumulative ε from the recorded sampling rates and noise. Pass all rounds of a run, in order.
+    /// </summary>
     public static IReadOnlyList<RoundPrivacy> Recompute(IEnumerable<RoundPrivacy> rounds)
     {
         ArgumentNullException.ThrowIfNull(rounds);

@@ -13,7 +13,7 @@ namespace Skein.Federated.Privacy;
 /// </remarks>
 public sealed class SamplePrivacy : DifferentialPrivacy
 {
-    /// <summary>Creates the privacy of a run that has spent nothing.</summary>
+    /// <summary>Creates sample-level differential privacy (DP-SGD) for a new run, with no ε spent yet.</summary>
     /// <param name="noiseMultiplier">The noise's standard deviation divided by the clipping norm, from 0.05.</param>
     /// <param name="delta">The δ of the guarantee: well below one over the number of samples.</param>
     /// <param name="random">
@@ -22,7 +22,9 @@ public sealed class SamplePrivacy : DifferentialPrivacy
     public SamplePrivacy(double noiseMultiplier, double delta, RandomBytes? random = null)
         : base(noiseMultiplier, delta, random) { }
 
-    /// <summary>Returns the sampling rate of a step and the number of steps in a round.</summary>
+    /// <summary>
+    /// Returns the DP-SGD sampling rate per step and the number of local steps per round, for the given settings and samples per client.
+    /// </summary>
     /// <param name="local">The local training; its batch size becomes the expected batch size.</param>
     /// <param name="samples">The average number of samples per client, which is treated as public.</param>
     public static (double SamplingRate, int Steps) Plan(LocalTraining local, double samples)
@@ -32,7 +34,7 @@ public sealed class SamplePrivacy : DifferentialPrivacy
         return (rate, local.Epochs * (int)Math.Ceiling(1 / rate));
     }
 
-    /// <summary>Returns whether another such round stays within the budget.</summary>
+    /// <summary>Returns whether one more round with these local training settings stays within the privacy budget.</summary>
     /// <param name="local">The local training of a round.</param>
     /// <param name="samples">The average number of samples per client, which is treated as public.</param>
     public bool Allows(LocalTraining local, double samples)
@@ -41,7 +43,7 @@ public sealed class SamplePrivacy : DifferentialPrivacy
         return Allows(PrivacyScope.Samples, rate, steps);
     }
 
-    /// <summary>Accounts for a round, whether or not it completes.</summary>
+    /// <summary>Charges one round of local DP-SGD to the privacy budget, even if the round never completes.</summary>
     /// <param name="local">The local training of a round.</param>
     /// <param name="samples">The average number of samples per client, which is treated as public.</param>
     /// <exception cref="InvalidOperationException">The round would exceed the budget.</exception>
@@ -51,7 +53,7 @@ public sealed class SamplePrivacy : DifferentialPrivacy
         Spend(PrivacyScope.Samples, rate, steps, Clip);
     }
 
-    /// <summary>Resumes after the rounds of an earlier process.</summary>
+    /// <summary>Restores the privacy budget spent so far from the records of earlier rounds, when a run resumes.</summary>
     /// <param name="rounds">The <see cref="DifferentialPrivacy.Round"/> of each, in order.</param>
     public void Resume(IEnumerable<RoundPrivacy> rounds)
     {

@@ -14,7 +14,10 @@ public sealed record ClientProfile
     /// <summary>The probability that the client is available when a round starts, above 0 and at most 1. Default 1.</summary>
     public double Availability { get; init => field = Share(value); } = 1;
 
-    /// <summary>The fraction of its steps that it completes, above 0 and at most 1; at least one step. Default 1.</summary>
+    /// <summary>
+    /// The fraction of its local training steps that the client completes, above 0 and at most 1. It always takes at least one step.
+    /// Default 1.
+    /// </summary>
     public double Work { get; init => field = Share(value); } = 1;
 
     /// <summary>The client's training speed in samples per second of virtual time, greater than 0. Default 1000.</summary>

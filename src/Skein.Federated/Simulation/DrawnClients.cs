@@ -4,8 +4,8 @@ using Skein.Training;
 namespace Skein.Federated;
 
 /// <summary>
-/// Clients whose samples are drawn from the data on demand. They take no memory, so there can be millions, and more clients than samples.
-/// Immutable.
+/// A list of simulated clients, each a list of sample indices drawn from the data set on demand. Nothing is stored per client, so there
+/// can be millions of clients, even more than samples. Immutable.
 /// </summary>
 public sealed class DrawnClients : IReadOnlyList<IReadOnlyList<int>>
 {
@@ -13,7 +13,9 @@ public sealed class DrawnClients : IReadOnlyList<IReadOnlyList<int>>
     private readonly int samples;
     private readonly long seed;
 
-    /// <summary>Creates the clients.</summary>
+    /// <summary>
+    /// Creates the given number of simulated clients, each with the same number of samples drawn at random with replacement.
+    /// </summary>
     /// <param name="available">The number of samples in the data, 1 or more.</param>
     /// <param name="clients">The number of clients, 1 or more.</param>
     /// <param name="samples">The number of samples per client, 1 or more, drawn with replacement.</param>

@@ -3,7 +3,7 @@ using Skein.Federated.Privacy;
 
 namespace Skein.Federated;
 
-/// <summary>The record of a round.</summary>
+/// <summary>The statistics of one federated round: participating clients, training loss, bytes transferred and time.</summary>
 /// <param name="Round">The round number, from 1.</param>
 /// <param name="Selected">The number of its <see cref="Members"/>.</param>
 /// <param name="Arrived">The number of accepted updates.</param>
@@ -22,19 +22,21 @@ public sealed record FederatedRound(
     /// <summary>The selected clients in ascending order; with asynchronous aggregation, those that finished in this round.</summary>
     public IReadOnlyList<int> Members { get; init; } = [];
 
-    /// <summary>The members that sent no update.</summary>
+    /// <summary>The clients that were selected for the round but sent no update.</summary>
     public IReadOnlyList<int> Dropped { get; init; } = [];
 
     /// <summary>The minimum number of updates needed to apply the round.</summary>
     public int Minimum { get; init; }
 
     /// <summary>
-    /// The number of late updates: on devices, those received since the previous round; in a simulation, this round's.
+    /// The number of updates that arrived too late to be used. A coordinator counts those received since the previous round; a simulation
+    /// counts this round's.
     /// </summary>
     public int Late { get; init; }
 
     /// <summary>
-    /// The client with the largest update norm per step, and that norm over the median; null if updates are hidden or fewer than four.
+    /// The client whose update has the largest norm per local step, and the ratio of that norm to the median over clients. Null if the
+    /// server cannot see individual updates or there are fewer than four.
     /// </summary>
     public (int Client, double TimesMedian)? LargestUpdate { get; init; }
 

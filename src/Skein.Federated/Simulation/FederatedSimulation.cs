@@ -113,7 +113,10 @@ public sealed partial class FederatedSimulation : IDisposable
     /// </summary>
     public bool SecureAggregation { get; init; }
 
-    /// <summary>The kind of server that secure aggregation withstands. Default: <see cref="ThreatModel.Active"/>.</summary>
+    /// <summary>
+    /// The threat model of secure aggregation: whether the server may deviate from the protocol. Default:
+    /// <see cref="ThreatModel.Active"/>.
+    /// </summary>
     public ThreatModel ThreatModel { get; init; }
 
     /// <summary>
@@ -153,7 +156,9 @@ public sealed partial class FederatedSimulation : IDisposable
     /// </summary>
     public CompressionSpec? Compression { get; init; }
 
-    /// <summary>The compression of the model sent to the clients, by a method that keeps every value. Null: none.</summary>
+    /// <summary>
+    /// The compression of the global model sent to clients: fp16, bf16, int8 or QSGD, but not sparsification. Null disables it.
+    /// </summary>
     public CompressionSpec? ModelCompression { get; init; }
 
     /// <summary>
@@ -199,7 +204,7 @@ public sealed partial class FederatedSimulation : IDisposable
     private WorkerThreads Threads => threads ??= new WorkerThreads(
         [.. Enumerable.Range(0, Workers).Select(_ => new ClientModel(createModel(), loss))]);
 
-    /// <summary>Returns that fraction of the clients, rounded, and at least 1.</summary>
+    /// <summary>Returns the number of clients that a round selects: the total times the fraction, rounded, and at least 1.</summary>
     public static int ClientsOf(int clients, double fraction) => Math.Clamp((int)Math.Round(fraction * clients), 1, clients);
 
     /// <summary>Runs a round: selects clients, trains them, and aggregates their updates.</summary>

@@ -1,7 +1,8 @@
 namespace Skein.Federated;
 
 /// <summary>
-/// Federated averaging with Adagrad on the server: v ← v + Δ² (Reddi et al. 2021, "Adaptive federated optimization"), without momentum.
+/// Federated averaging with Adagrad, without momentum, as the server optimizer (Reddi et al. 2021, "Adaptive federated optimization").
+/// The second moment is v ← v + Δ², where Δ is the clients' mean change.
 /// </summary>
 /// <param name="learningRate">The server's learning rate, above 0.</param>
 public sealed class FedAdagrad(double learningRate) : FedOpt(learningRate, momentum: 0)

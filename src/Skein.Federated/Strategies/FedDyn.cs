@@ -18,7 +18,7 @@ public sealed class FedDyn : FedAvg
     private float[] drift = [];
     private int arrived;
 
-    /// <summary>Makes the strategy for that many clients, with the weight α of the term, above 0.</summary>
+    /// <summary>Creates the strategy with a regularization weight α, above 0, for the given total number of clients.</summary>
     public FedDyn(double weight, int clients)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(clients, 1);

@@ -1,8 +1,8 @@
 namespace Skein.Federated;
 
 /// <summary>
-/// Federated averaging of the first layers, while each client keeps the last ones for itself (Arivazhagan et al. 2019, "Federated learning
-/// with personalization layers"). Their parameters never leave the client: the global model has them as they were at the beginning.
+/// Federated averaging of the first layers only; each client keeps its own last layers (Arivazhagan et al. 2019, "Federated learning with
+/// personalization layers"). These personal layers never leave the client, and keep their initial values in the global model.
 /// </summary>
 public sealed class FedPer : FedAvg
 {

@@ -1,8 +1,8 @@
 namespace Skein.Federated;
 
 /// <summary>
-/// Federated averaging with a proximal term μ/2 ‖w - w_t‖² in the clients' loss, which keeps them near the global model where data differ
-/// (Li et al. 2020, "Federated optimization in heterogeneous networks").
+/// Federated averaging with a proximal term μ/2 ‖w - w_t‖² in each client's loss, which keeps its parameters w near the global model w_t
+/// on non-IID data (Li et al. 2020, "Federated optimization in heterogeneous networks").
 /// </summary>
 public sealed class FedProx : FedAvg
 {

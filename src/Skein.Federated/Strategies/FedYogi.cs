@@ -1,8 +1,9 @@
 namespace Skein.Federated;
 
 /// <summary>
-/// Federated averaging with Yogi on the server: v ← v - 0.01 Δ² sign(v - Δ²), which follows smaller changes more slowly than Adam does
-/// (Reddi et al. 2021, "Adaptive federated optimization"), with the paper's momentum of 0.9.
+/// Federated averaging with Yogi as the server optimizer, with momentum 0.9 (Reddi et al. 2021, "Adaptive federated optimization"). The
+/// second moment is v ← v - 0.01 Δ² sign(v - Δ²), where Δ is the clients' mean change; it decays more slowly than Adam's when the changes
+/// shrink.
 /// </summary>
 /// <param name="learningRate">The server's learning rate, above 0.</param>
 public sealed class FedYogi(double learningRate) : FedOpt(learningRate, momentum: 0.9)

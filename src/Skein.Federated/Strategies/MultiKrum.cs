@@ -1,8 +1,9 @@
 namespace Skein.Federated;
 
 /// <summary>
-/// The mean of the updates that lie closest to others (Blanchard et al. 2017, "Machine learning with adversaries: Byzantine tolerant
-/// gradient descent"). An update's score is the sum of its squared distances to the n - f - 2 nearest others.
+/// Robust aggregation that averages the updates closest to the others (Blanchard et al. 2017, "Machine learning with adversaries:
+/// Byzantine tolerant gradient descent"). With n updates and up to f Byzantine clients, each update is scored by the sum of its squared
+/// distances to its n - f - 2 nearest neighbours.
 /// </summary>
 public class MultiKrum : RobustStrategy
 {

@@ -3,8 +3,8 @@ using System.Numerics.Tensors;
 namespace Skein.Federated;
 
 /// <summary>
-/// Federated averaging with control variates: every client corrects its steps by how its gradients differ from those of all (Karimireddy et
-/// al. 2020, "SCAFFOLD: stochastic controlled averaging for federated learning", option II).
+/// Federated averaging with control variates: each client corrects its local steps by the estimated difference between the global
+/// gradient and its own (Karimireddy et al. 2020, "SCAFFOLD: stochastic controlled averaging for federated learning", option II).
 /// </summary>
 /// <remarks>
 /// As in the paper, clients are weighted equally. They must return over many rounds, because each has a model-sized control variate. This
@@ -34,7 +34,7 @@ public sealed class Scaffold : FedAvg
     /// <inheritdoc/>
     public override string? NeedsSingleUpdates => "it keeps a control variate for each client";
 
-    /// <summary>The control variate of all clients; empty before the first round.</summary>
+    /// <summary>The global control variate, an estimate of the mean gradient over all clients; empty before the first round.</summary>
     public ReadOnlySpan<float> CommonVariate => common;
 
     /// <summary>The control variate of a client; empty as long as it has not taken part.</summary>

@@ -6,7 +6,9 @@ using Skein.Hosting.ParameterServers;
 
 namespace Skein.ParameterServer
 {
-    /// <summary>Keeps <c>ParameterShard.StartAsync</c> of release 3c5282c, which needs this package's web server.</summary>
+    /// <summary>
+    /// Provides the obsolete <c>ParameterShard.StartAsync</c> for backward compatibility. Use <c>ShardHost.StartAsync</c> instead.
+    /// </summary>
     [EditorBrowsable(EditorBrowsableState.Never)]
     public static class ParameterShardExtensions
     {
@@ -23,7 +25,9 @@ namespace Skein.ParameterServer
 
 namespace Skein.ParameterServer.Control
 {
-    /// <summary>Keeps <c>Coordinator.StartAsync</c> of release 3c5282c, which needs this package's web server.</summary>
+    /// <summary>
+    /// Provides the obsolete <c>Coordinator.StartAsync</c> for backward compatibility. Use <c>CoordinatorHost.StartAsync</c> instead.
+    /// </summary>
     [EditorBrowsable(EditorBrowsableState.Never)]
     public static class CoordinatorExtensions
     {

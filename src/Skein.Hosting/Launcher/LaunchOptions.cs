@@ -8,20 +8,20 @@ using Skein.Hosting.ParameterServers;
 
 namespace Skein.Hosting;
 
-/// <summary>The parts of its workers' output that a launcher shows while they run.</summary>
+/// <summary>Selects which worker output the launcher prints while the job runs.</summary>
 public enum LaunchOutput
 {
-    /// <summary>Every whole line of every rank, behind <c>[rank] </c>.</summary>
+    /// <summary>Prints every rank's output, with each line prefixed by <c>[rank] </c>.</summary>
     Prefixed,
 
-    /// <summary>Rank 0's output as it is, and nothing of the other ranks, whose output is in their logs.</summary>
+    /// <summary>Prints only rank 0's output, unchanged. The other ranks' output goes only to their log files.</summary>
     RankZero,
 
-    /// <summary>Nothing; all output is in the logs.</summary>
+    /// <summary>Prints no worker output; it goes only to the log files.</summary>
     None,
 }
 
-/// <summary>The settings of a launch. Immutable.</summary>
+/// <summary>The settings for launching a distributed job's processes on this node. Immutable.</summary>
 public sealed record LaunchOptions
 {
     /// <summary>The program of every rank: a path, or a name to be found on PATH.</summary>
@@ -45,7 +45,7 @@ public sealed record LaunchOptions
     /// <summary>The port at which node 0's launcher listens; 0 (one node only) lets the operating system choose.</summary>
     public int RendezvousPort { get; init; }
 
-    /// <summary>The job's secret; null makes one, which only a job of one node can do.</summary>
+    /// <summary>The shared key that authenticates the job's connections. If null, one is generated; multi-node jobs must set it.</summary>
     public JobSecret? Secret { get; init; }
 
     /// <summary>The longest wait for the other nodes' launchers. Default 300 seconds.</summary>
@@ -59,11 +59,11 @@ public sealed record LaunchOptions
     /// </summary>
     public string? RunDirectory { get; init; }
 
-    /// <summary>The part of the output that is shown. Default: all of it, with prefixes.</summary>
+    /// <summary>Which worker output the launcher prints. Default: every rank's, with each line prefixed by its rank.</summary>
     public LaunchOutput Output { get; init; } = LaunchOutput.Prefixed;
 
     /// <summary>
-    /// Receives each whole line that is to be shown, in place of the console, which is the caller's then; null: the console.
+    /// A callback that receives each line of worker output instead of the console. If null, lines are printed to the console.
     /// </summary>
     public Action<string>? Show { get; init; }
 
@@ -81,12 +81,14 @@ public sealed record LaunchOptions
     /// </summary>
     public ElasticSize? Elastic { get; init; }
 
-    /// <summary>Tells whether the job continues when a rank fails. Default: never.</summary>
+    /// <summary>
+    /// A predicate that returns true if the job can continue after the given rank fails. By default, any failure ends the job.
+    /// </summary>
     public Func<int, bool> SurvivesLossOf { get; init; } = static _ => false;
 
     /// <summary>
-    /// The total number of times that this launcher restarts failed ranks whose loss the job survives. Outside elastic jobs, it does so
-    /// only while an indispensable rank of this node, if there is one, still runs. Default: 0.
+    /// The maximum total number of times that this launcher restarts failed ranks; only ranks that the job can continue without are
+    /// restarted. In a non-elastic job, restarts stop once all of this node's essential ranks, if it has any, have exited. Default: 0.
     /// </summary>
     public int Restarts { get; init; }
 
@@ -103,7 +105,8 @@ public sealed record LaunchOptions
     public HangOptions? Hangs { get; init; }
 
     /// <summary>
-    /// Receives, in words and without a full stop, every failure that the job survives, and whether that rank is started again.
+    /// Called for each failure that the job survives, with a message (no final period) that describes it and says whether the rank is
+    /// restarted.
     /// </summary>
     public Action<string> LossSurvived { get; init; } = static _ => { };
 
@@ -114,12 +117,15 @@ public sealed record LaunchOptions
     public IReadOnlyDictionary<string, string> Environment { get; init; } = new Dictionary<string, string>();
 }
 
-/// <summary>A process that serves the ranks of a job: without a rank, and by default the ranks' program with other arguments.</summary>
+/// <summary>
+/// A helper process that the launcher runs alongside the ranks. It has no rank, and by default runs the ranks' program with different
+/// arguments.
+/// </summary>
 /// <param name="Name">Names its log, <c>NAME.log</c>.</param>
 /// <param name="Arguments">The program's arguments.</param>
 public sealed record CompanionProcess(string Name, IReadOnlyList<string> Arguments)
 {
-    /// <summary>Its program; null for that of the ranks.</summary>
+    /// <summary>The executable to run; null runs the same program as the ranks.</summary>
     public string? Program { get; init; }
 }
 
@@ -144,6 +150,6 @@ public sealed record LaunchOutcome(int ExitCode, int? FailedRank, string? Failur
 /// <summary>The job could not be started: a missing program, a port in use, nodes that disagree.</summary>
 public sealed class LaunchException : Exception
 {
-    /// <summary>Says what was wrong, with the value, and what to do.</summary>
+    /// <summary>Creates the exception with a message that gives the problem, the offending value and the remedy.</summary>
     public LaunchException(string message, Exception? inner = null) : base(message, inner) { }
 }

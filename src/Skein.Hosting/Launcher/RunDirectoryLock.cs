@@ -5,8 +5,8 @@ using Skein.Hosting.Observability;
 namespace Skein.Hosting;
 
 /// <summary>
-/// Keeps a run directory for one job. The system lets go of the lock when its process ends, however that ends; the empty file
-/// that remains means nothing.
+/// An exclusive lock that stops two jobs from using the same run directory. The operating system releases it when the process exits or
+/// crashes; a leftover lock file is harmless.
 /// </summary>
 public sealed class RunDirectoryLock : IDisposable
 {
@@ -16,7 +16,7 @@ public sealed class RunDirectoryLock : IDisposable
 
     private RunDirectoryLock(FileStream file) => this.file = file;
 
-    /// <summary>Makes the folder if there is none, and takes it.</summary>
+    /// <summary>Locks a run directory for this job, creating the directory if necessary.</summary>
     /// <exception cref="LaunchException">A job that still runs has it, or it cannot be written to.</exception>
     /// <exception cref="InvalidDataException">A newer version of Skein wrote it.</exception>
     public static RunDirectoryLock Take(string directory)
@@ -42,7 +42,7 @@ public sealed class RunDirectoryLock : IDisposable
         }
     }
 
-    /// <summary>Makes a folder that is nobody else's.</summary>
+    /// <summary>Creates a run directory and claims it atomically. Returns false if another process has already claimed it.</summary>
     /// <returns>False when another process has made it first.</returns>
     public static bool TryMake(string directory)
     {
@@ -60,14 +60,16 @@ public sealed class RunDirectoryLock : IDisposable
         }
     }
 
-    /// <summary>Tells whether the launcher that started this process keeps that folder, for all its workers.</summary>
+    /// <summary>
+    /// Returns whether the launcher that started this process already holds the lock on this run directory for its workers.
+    /// </summary>
     public static bool IsKeptByLauncher(string directory) =>
         Environment.GetEnvironmentVariable(Sweeper.Mark) is not null
         && Environment.GetEnvironmentVariable("SKEIN_RUN_DIR") == Path.GetFullPath(directory);
 
     /// <summary>
-    /// Appends <c>.earlier</c> to the names of the metrics and flight recorders of an earlier job's ranks, which would be taken for this
-    /// one's.
+    /// Appends <c>.earlier</c> to the names of metrics and flight-recorder files left by ranks that are not in this job, so that they are
+    /// not mistaken for this job's files.
     /// </summary>
     /// <param name="directory">The folder, which this job has taken.</param>
     /// <param name="ranks">Those of this job, which may be writing already, and whose files stay.</param>

@@ -6,7 +6,7 @@ using Skein.Collectives.Rendezvous;
 
 namespace Skein.Hosting;
 
-/// <summary>The environment of each rank.</summary>
+/// <summary>Builds the environment variables, such as <c>RANK</c> and <c>WORLD_SIZE</c>, that the launcher sets for each worker.</summary>
 public static partial class WorkerEnvironment
 {
     internal static Dictionary<string, string> Create(

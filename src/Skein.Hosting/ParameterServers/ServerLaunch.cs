@@ -15,7 +15,10 @@ public sealed record ServerLaunch
     /// <summary>The number of servers that hold each shard: 1, or 2 for a primary and a backup.</summary>
     public int Replicas { get; init; } = 1;
 
-    /// <summary>The number of consecutive ranks that the servers see as one worker, represented by the first of them; at least 1.</summary>
+    /// <summary>
+    /// The number of consecutive ranks that act as one parameter-server worker, at least 1. The first rank of each group represents it to
+    /// the servers.
+    /// </summary>
     public int RanksPerWorker { get; init; } = 1;
 
     /// <summary>The server executable. It reads the coordinator's address from its environment.</summary>

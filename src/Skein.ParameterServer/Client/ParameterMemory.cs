@@ -68,7 +68,9 @@ public sealed record StepPush
     public IReadOnlyList<RowGradients> Rows { get; init; } = [];
 }
 
-/// <summary>The metadata that the servers return with pulled parameters.</summary>
+/// <summary>
+/// The metadata that the servers return with pulled parameters: the summed loss and weight, a stop flag, and the bytes received.
+/// </summary>
 /// <param name="Loss">
 /// The sum of the workers' losses in the step before, which is their mean where they are parts of it; synchronous jobs only.
 /// </param>

@@ -107,8 +107,8 @@ public sealed partial class ParameterServerClient : IDisposable
     }
 
     /// <summary>
-    /// Pulls the parameters into <paramref name="destination"/>, waiting until the consistency model allows a worker at this clock to
-    /// proceed.
+    /// Pulls the parameters into <paramref name="destination"/>, waiting until the consistency model allows a worker at this clock (step
+    /// count) to proceed.
     /// </summary>
     /// <param name="clock">The number of steps this worker has pushed; -1 to pull without waiting.</param>
     /// <param name="destination">One memory per parameter.</param>
@@ -134,7 +134,10 @@ public sealed partial class ParameterServerClient : IDisposable
         foreach (ShardChannel channel in channels) channel.Encoded.Clear();
     }
 
-    /// <summary>Combines <see cref="Push"/> and the <see cref="Pull"/> for the next clock in one round trip.</summary>
+    /// <summary>
+    /// Pushes this step's gradients and pulls the next step's parameters in one round trip, like <see cref="Push"/> followed by
+    /// <see cref="Pull"/>.
+    /// </summary>
     /// <param name="push">The step.</param>
     /// <param name="destination">One memory per parameter.</param>
     /// <param name="ahead">Table rows to prefetch for the next step; they are as fresh as the parameters.</param>
@@ -185,14 +188,17 @@ public sealed partial class ParameterServerClient : IDisposable
     }
 
     /// <summary>
-    /// Tells the servers that this worker has stopped pushing, so that no worker waits for it. It may still pull with clock -1.
+    /// Tells the servers that this worker has stopped pushing gradients, so that other workers do not wait for it. It can still pull
+    /// parameters by passing -1 as the clock (step count).
     /// </summary>
     public void Leave() =>
         ForAll(
             static _ => false, static channel => channel.Request(new MessageHeader { Kind = MessageKind.Leave }),
             static channel => channel.Receive(MessageKind.Acknowledged));
 
-    /// <summary>Resumes pushing at the given clock after <see cref="Leave"/>. It must complete before any worker's next push.</summary>
+    /// <summary>
+    /// Rejoins training after <see cref="Leave"/>, at the given clock (step count). It must complete before any worker's next push.
+    /// </summary>
     public void Return(long clock) => ForAll(
         static _ => false,
         channel => channel.Request(new MessageHeader { Kind = MessageKind.Return, Clock = clock }),

@@ -17,8 +17,8 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
     public const string AddressVariable = "SKEIN_COORDINATOR";
 
     /// <summary>
-    /// The only shared-value name that any worker may set. It signals that the worker is being preempted and all workers should save a
-    /// checkpoint.
+    /// The key that a worker sets on the coordinator to signal that it is being preempted, so that all workers save a checkpoint. Any
+    /// worker may set it, whereas only worker 0 may set other keys.
     /// </summary>
     public const string Preemption = "preemption";
 

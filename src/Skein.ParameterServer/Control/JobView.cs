@@ -43,7 +43,7 @@ public sealed record JobView
 /// <param name="Backup">The server that takes over when the primary is lost; null when there is none (any more).</param>
 public sealed record ShardView(int Index, long Generation, ServerView Primary, ServerView? Backup);
 
-/// <summary>A server of the job.</summary>
+/// <summary>The id, network address and process id of one parameter server.</summary>
 /// <param name="Id">Servers are numbered from 0 in the order in which they registered.</param>
 /// <param name="Host">The name or address at which the other members reach it.</param>
 /// <param name="DataPort">Its port for pushes and pulls.</param>

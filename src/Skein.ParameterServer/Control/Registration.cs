@@ -16,7 +16,10 @@ public abstract record Registration
 /// <param name="Rank">From 0 to the job's number of workers - 1, or <see cref="Extra"/>.</param>
 public sealed record WorkerRegistration(int Rank) : Registration
 {
-    /// <summary>The rank value for a worker that joins a running job. It is assigned the next id above all existing ranks.</summary>
+    /// <summary>
+    /// The rank to register with when joining a job that is already running. The coordinator then assigns the next id above all existing
+    /// ranks.
+    /// </summary>
     public const int Extra = -1;
 }
 

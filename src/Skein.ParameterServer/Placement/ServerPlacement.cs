@@ -37,7 +37,7 @@ public sealed class ServerPlacement
     /// <summary>All slices in layout order: by parameter as given, then by first element. Empty parameters have none.</summary>
     public IReadOnlyList<ParameterSlice> Slices { get; }
 
-    /// <summary>Places parameters on servers.</summary>
+    /// <summary>Computes which server holds each slice of the dense parameters.</summary>
     /// <param name="parameters">The parameters in layout order.</param>
     /// <param name="servers">The number of servers, at least 1.</param>
     /// <param name="rule">How parameters that are too small to split are assigned.</param>

@@ -17,7 +17,7 @@ public abstract class PrivacyAccountant
     /// <summary>The mechanisms that were used, each with its steps.</summary>
     private protected IReadOnlyDictionary<SampledGaussian, long> Spent => spent;
 
-    /// <summary>Records steps.</summary>
+    /// <summary>Adds the privacy cost of a number of steps that use the given sampling rate and noise.</summary>
     /// <param name="mechanism">The sampling and noise of each step.</param>
     /// <param name="steps">How many, 0 or more.</param>
     public void Spend(SampledGaussian mechanism, long steps = 1)
@@ -32,7 +32,7 @@ public abstract class PrivacyAccountant
         if (steps > 0) spent[mechanism] = spent.GetValueOrDefault(mechanism) + steps;
     }
 
-    /// <summary>Returns the cost of all recorded steps.</summary>
+    /// <summary>Returns the total privacy cost ε of all recorded steps at the given δ.</summary>
     /// <param name="delta">The δ of the guarantee, between 0 and 1: well below one over the number of records.</param>
     public PrivacyCost CostAt(double delta)
     {
@@ -59,7 +59,9 @@ public abstract class PrivacyAccountant
         }
     }
 
-    /// <summary>Returns the smallest noise multiplier that keeps the steps within a budget, to 5 digits, rounded up.</summary>
+    /// <summary>
+    /// Returns the smallest noise multiplier for which the given number of steps stays within an (ε, δ) budget, rounded up to 5 digits.
+    /// </summary>
     /// <param name="newAccountant">Creates an empty accountant.</param>
     /// <param name="samplingRate">Of each step, above 0 and at most 1.</param>
     /// <param name="steps">How many, 1 or more.</param>

@@ -15,7 +15,7 @@ public readonly record struct SampledGaussian
     // What an integral's step may be, relative to its integrand's width: the trapezoidal rule then errs by less than rounding does.
     private const double Step = 0.25;
 
-    /// <summary>Creates the mechanism.</summary>
+    /// <summary>Creates a sampled Gaussian mechanism with the given sampling rate and noise multiplier.</summary>
     /// <param name="samplingRate">The probability of including each record, above 0 and at most 1.</param>
     /// <param name="noiseMultiplier">The noise's standard deviation divided by the clipping norm, from 0.05.</param>
     public SampledGaussian(double samplingRate, double noiseMultiplier)

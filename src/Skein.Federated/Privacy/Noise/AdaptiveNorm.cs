@@ -10,7 +10,9 @@ public sealed class AdaptiveNorm
     private readonly double learningRate;
     private readonly GaussianNoise noise;
 
-    /// <summary>Creates an adaptive norm.</summary>
+    /// <summary>
+    /// Creates an adaptive clipping norm that starts at the initial value and moves towards the given quantile of the update norms.
+    /// </summary>
     /// <param name="initial">The norm of the first round, above 0.</param>
     /// <param name="quantile">The target fraction of updates within the norm, from 0 to 1.</param>
     /// <param name="learningRate">The step size of the norm's logarithm.</param>
@@ -32,7 +34,7 @@ public sealed class AdaptiveNorm
     /// <summary>The norm that updates are clipped to in this round.</summary>
     public double Current { get; private set; }
 
-    /// <summary>Updates the norm after a round.</summary>
+    /// <summary>Adjusts the clipping norm after a round, from a noisy count of the updates whose norm was within it.</summary>
     /// <param name="within">How many updates were within the norm.</param>
     /// <param name="came">How many updates arrived.</param>
     /// <param name="expected">The expected number of clients per round, 1 or more; the actual number is private.</param>
@@ -46,7 +48,8 @@ public sealed class AdaptiveNorm
     }
 
     /// <summary>
-    /// Returns the noise multiplier for the sum of updates such that the sum and the count together cost as much as the given one.
+    /// Returns the noise multiplier to apply to the summed updates under adaptive clipping. It is larger than the given multiplier,
+    /// because the noisy count of unclipped updates uses part of the same privacy budget.
     /// </summary>
     /// <param name="noiseMultiplier">The multiplier that is accounted.</param>
     /// <param name="expected">As for <see cref="Update"/>.</param>

@@ -2,7 +2,7 @@ using System.Numerics.Tensors;
 
 namespace Skein.Federated.Privacy.Noise;
 
-/// <summary>Bounds the influence of one record or client, to which noise is calibrated.</summary>
+/// <summary>Clips updates to a maximum norm, which bounds the influence of one record or client for differential privacy.</summary>
 public static class Clipping
 {
     // Rounding to single precision, twice, lengthens by no more than that.

@@ -23,7 +23,7 @@ public sealed class ClientIdentity
         PublicKey = key.GeneratePublicKey().GetEncoded();
     }
 
-    /// <summary>The public key: 32 bytes.</summary>
+    /// <summary>The client's Ed25519 public key, 32 bytes.</summary>
     public ReadOnlyMemory<byte> PublicKey { get; }
 
     internal byte[] Sign(byte[] message)

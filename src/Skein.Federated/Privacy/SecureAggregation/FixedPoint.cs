@@ -1,14 +1,17 @@
 namespace Skein.Federated.Privacy.SecureAggregation;
 
 /// <summary>
-/// Encodes values as integers, whose sums are exact and independent of order. Values are clamped to the clip. Immutable.
+/// Quantizes floats to fixed-point integers for secure aggregation, so that sums are exact and independent of order. Values are first
+/// clamped to the range from -clip to clip. Immutable.
 /// </summary>
 public sealed class FixedPoint
 {
     private readonly double clip;
     private readonly double levelsPerUnit;
 
-    /// <summary>Creates a 32-bit encoding with headroom for a sum of <see cref="MostClients"/>.</summary>
+    /// <summary>
+    /// Creates a 32-bit fixed-point encoding that leaves room to sum the values of <see cref="MostClients"/> clients without overflow.
+    /// </summary>
     /// <param name="clip">The largest magnitude of a value.</param>
     /// <param name="levels">The even number of steps from -clip to clip. The defaults are those of Flower's SecAgg+.</param>
     public FixedPoint(double clip = 8, int levels = 1 << 22)
@@ -31,7 +34,7 @@ public sealed class FixedPoint
     /// <summary>The number of clients whose values can be summed without overflow: 1023 with the defaults.</summary>
     public int MostClients { get; }
 
-    /// <summary>Rounds each value to the nearest integer level.</summary>
+    /// <summary>Quantizes each value: clamps it to the encoding's range and rounds it to the nearest fixed-point integer.</summary>
     /// <exception cref="ArgumentException">A value is NaN, or the lengths differ.</exception>
     public void Encode(ReadOnlySpan<float> values, Span<int> numbers)
     {
@@ -43,7 +46,7 @@ public sealed class FixedPoint
         }
     }
 
-    /// <summary>Decodes the sum of the given number of clients' integers.</summary>
+    /// <summary>Converts the sum of the given number of clients' fixed-point vectors back to floats.</summary>
     /// <exception cref="ArgumentException">There are more clients than <see cref="MostClients"/>, or the lengths differ.</exception>
     public void Decode(ReadOnlySpan<int> sum, int clients, Span<float> values)
     {

@@ -1,6 +1,6 @@
 namespace Skein.Federated.Privacy.SecureAggregation;
 
-/// <summary>A client's first message: its ephemeral public keys.</summary>
+/// <summary>A client's first message in secure aggregation: its signed, single-use public keys.</summary>
 /// <param name="Client">The sender's number in the round's identities.</param>
 /// <param name="MaskKey">The public X25519 key for agreeing on pairwise masks; 32 bytes.</param>
 /// <param name="ShareKey">The public X25519 key for encrypting the shares sent to it; 32 bytes.</param>
@@ -11,7 +11,9 @@ public sealed record AdvertisedKeys(int Client, byte[] MaskKey, byte[] ShareKey,
     public long Bytes => sizeof(int) + MaskKey.Length + ShareKey.Length + Signature.Length;
 }
 
-/// <summary>The second message: shares of the client's secrets, each encrypted for one neighbour.</summary>
+/// <summary>
+/// A client's second message in secure aggregation: secret shares of its mask seed and mask key, each encrypted for one peer.
+/// </summary>
 /// <param name="Client">The sender's number.</param>
 /// <param name="SeedHash">The SHA-256 of its self-mask seed, with which the server detects a false share.</param>
 /// <param name="Shares">By neighbour; 80 bytes each.</param>
@@ -21,7 +23,7 @@ public sealed record SealedShares(int Client, byte[] SeedHash, IReadOnlyDictiona
     public long Bytes => sizeof(int) + SeedHash.Length + Shares.Values.Sum(static share => (long)sizeof(int) + share.Length);
 }
 
-/// <summary>The third message: the client's masked vector.</summary>
+/// <summary>A client's third message in secure aggregation: its vector, hidden by random masks.</summary>
 /// <param name="Client">The sender's number.</param>
 /// <param name="Values">The masked values; as many as the plan's length.</param>
 public sealed record MaskedVector(int Client, int[] Values)
@@ -30,7 +32,9 @@ public sealed record MaskedVector(int Client, int[] Values)
     public long Bytes => sizeof(int) * (1L + Values.Length);
 }
 
-/// <summary>The fourth message: the client's signature of the list of survivors.</summary>
+/// <summary>
+/// A client's fourth message in secure aggregation: its signature of the list of survivors (clients that did not drop out).
+/// </summary>
 /// <param name="Client">The sender's number.</param>
 /// <param name="Signature">By the sender's <see cref="ClientIdentity"/>; 64 bytes.</param>
 public sealed record Confirmation(int Client, byte[] Signature)
@@ -39,7 +43,10 @@ public sealed record Confirmation(int Client, byte[] Signature)
     public long Bytes => sizeof(int) + Signature.Length;
 }
 
-/// <summary>The last message: the client's share of one of each neighbour's two secrets.</summary>
+/// <summary>
+/// A client's last message in secure aggregation: the secret shares that let the server unmask the sum. For each peer, it holds a share
+/// of the mask seed or, if the peer dropped out, of the mask key.
+/// </summary>
 /// <param name="Client">The sender's number.</param>
 /// <param name="Shares">By neighbour: of its seed if it survived, otherwise of its mask key; 32 bytes each.</param>
 public sealed record RevealedShares(int Client, IReadOnlyDictionary<int, byte[]> Shares)

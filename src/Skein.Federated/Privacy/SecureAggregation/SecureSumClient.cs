@@ -34,7 +34,7 @@ public sealed class SecureSumClient(SecureSumPlan plan, int client, ClientIdenti
     /// <summary>Bytes that all clients must agree on, such as the task they were given. Shares sealed with others do not open.</summary>
     internal byte[] Context { get; init; } = [];
 
-    /// <summary>Returns this client's signed public keys for the round.</summary>
+    /// <summary>Starts secure aggregation: returns this client's signed public keys, to send to the server.</summary>
     public AdvertisedKeys Advertise()
     {
         Answer(0);
@@ -43,7 +43,9 @@ public sealed class SecureSumClient(SecureSumPlan plan, int client, ClientIdenti
         return keys with { Signature = identity.Sign(Roster.Statement(plan, keys)) };
     }
 
-    /// <summary>Shares this client's secrets among its neighbours.</summary>
+    /// <summary>
+    /// Splits this client's mask seed and mask key into secret shares, and returns them encrypted, one for each neighbouring client.
+    /// </summary>
     /// <param name="advertised">The keys of all clients in the round.</param>
     /// <exception cref="InvalidOperationException">Too few clients advertised keys.</exception>
     /// <exception cref="InvalidDataException">A signature is invalid, or the list lacks this client.</exception>
@@ -69,7 +71,7 @@ public sealed class SecureSumClient(SecureSumPlan plan, int client, ClientIdenti
         return new SealedShares(client, SHA256.HashData(seed), encrypted);
     }
 
-    /// <summary>Masks this client's values.</summary>
+    /// <summary>Adds random masks to this client's vector, so that the server can recover only the sum over all clients.</summary>
     /// <param name="shares">The sealed shares addressed to this client, by sender.</param>
     /// <param name="values">A vector of the plan's length, with headroom for the sum: see <see cref="FixedPoint"/>.</param>
     /// <exception cref="InvalidOperationException">Too few neighbours are left.</exception>
@@ -139,7 +141,10 @@ public sealed class SecureSumClient(SecureSumPlan plan, int client, ClientIdenti
         return new Confirmation(client, identity.Sign(roster.Statement(survivors)));
     }
 
-    /// <summary>Reveals the shares that unmask the sum: of each survivor's seed, and of each dropped client's key.</summary>
+    /// <summary>
+    /// Returns the secret shares that the server needs to unmask the sum: a share of the mask seed of each client whose vector arrived,
+    /// and of the mask key of each client that dropped out.
+    /// </summary>
     /// <param name="confirmations">The clients' signatures of the list of survivors.</param>
     /// <exception cref="InvalidDataException">Too few clients signed the same list as this one: the server may have lied.</exception>
     public RevealedShares Reveal(IReadOnlyCollection<Confirmation> confirmations)

@@ -3,7 +3,7 @@ using System.Runtime.InteropServices;
 
 namespace Skein.Federated.Privacy.SecureAggregation;
 
-/// <summary>The parameters of one secure sum, which the server and all clients know in advance. Immutable.</summary>
+/// <summary>The parameters of one round of secure aggregation, which the server and all clients know in advance. Immutable.</summary>
 public sealed class SecureSumPlan
 {
     /// <summary>Creates the plan of a round that sums vectors.</summary>
@@ -33,7 +33,8 @@ public sealed class SecureSumPlan
     public int Length { get; }
 
     /// <summary>
-    /// True if each pair of values is one 64-bit integer, low half first, so that sums wrap at 2^64 instead of 2^32. Default false.
+    /// True to sum 64-bit integers, each stored as two consecutive 32-bit values, low half first. Sums then wrap at 2^64 instead of 2^32.
+    /// Default false.
     /// </summary>
     public bool HasLongNumbers
     {
@@ -43,18 +44,22 @@ public sealed class SecureSumPlan
             : throw new ArgumentException($"64-bit numbers need an even length, but the length is {Length}", nameof(value));
     }
 
-    /// <summary>The kind of server that the round withstands. Default: <see cref="ThreatModel.Active"/>.</summary>
+    /// <summary>
+    /// The threat model of this secure aggregation: whether the server may deviate from the protocol. Default:
+    /// <see cref="ThreatModel.Active"/>.
+    /// </summary>
     public ThreatModel ThreatModel { get; init; }
 
-    /// <summary>The public key of each client selected for the round.</summary>
+    /// <summary>The public signing key of each client selected for the round, by client number.</summary>
     public IReadOnlyDictionary<int, ReadOnlyMemory<byte>> Identities { get; }
 
     /// <summary>The minimum number of participants.</summary>
     public int MinimumClients { get; }
 
     /// <summary>
-    /// Returns how many of a round's clients must complete it and agree on the survivors: ⌊2n/3⌋ + 1, the threshold of Bonawitz et al. 2017
-    /// for an active server that colludes with clients, and at least <paramref name="minimumClients"/>.
+    /// Returns how many of a round's n clients must finish secure aggregation and agree on which clients dropped out: ⌊2n/3⌋ + 1, and at
+    /// least <paramref name="minimumClients"/>. This is the threshold of Bonawitz et al. 2017 for a malicious server that colludes with
+    /// clients.
     /// </summary>
     public static int Quorum(int clients, int minimumClients = 3) => Math.Max(minimumClients, (2 * clients / 3) + 1);
 

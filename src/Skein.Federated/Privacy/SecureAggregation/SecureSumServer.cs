@@ -3,8 +3,9 @@ using System.Security.Cryptography;
 namespace Skein.Federated.Privacy.SecureAggregation;
 
 /// <summary>
-/// The server side of one secure sum; <see cref="SecureSumClient"/> states what it cannot learn. Each step accepts one kind of message, in
-/// any order, until the caller ends the step. It holds one vector in memory, however many arrive. Not thread-safe.
+/// The server side of one round of secure aggregation; see <see cref="SecureSumClient"/> for the privacy guarantee. In each protocol
+/// phase, pass it the clients' messages in any order, then end the phase. It holds one vector in memory, however many arrive. Not
+/// thread-safe.
 /// </summary>
 /// <remarks>
 /// The Accept methods ignore a message that is late, repeated, or from a client that has dropped out, and return false. A malformed or
@@ -27,7 +28,7 @@ public sealed class SecureSumServer(SecureSumPlan plan)
     private Roster? roster;
     private Step step;
 
-    /// <summary>Accepts a client's public keys.</summary>
+    /// <summary>Receives the public keys that a client advertises in the first phase of secure aggregation.</summary>
     public bool Accept(AdvertisedKeys keys)
     {
         if (step != Step.Advertising || advertised.ContainsKey(keys.Client)) return false;
@@ -44,7 +45,7 @@ public sealed class SecureSumServer(SecureSumPlan plan)
         return advertised.Values;
     }
 
-    /// <summary>Accepts the sealed shares that a client made for its neighbours.</summary>
+    /// <summary>Receives the encrypted secret shares that a client made for its neighbours, to forward to them.</summary>
     public bool Accept(SealedShares shares)
     {
         if (step != Step.Sharing || !advertised.ContainsKey(shares.Client) || shared.ContainsKey(shares.Client)) return false;
@@ -55,7 +56,10 @@ public sealed class SecureSumServer(SecureSumPlan plan)
         return isWhole ? shared.TryAdd(shares.Client, shares) : throw Wrong(shares.Client, "shares do not match its neighbours");
     }
 
-    /// <summary>Returns the shares addressed to each client, by sender, for <see cref="SecureSumClient.Mask"/>.</summary>
+    /// <summary>
+    /// Ends the sharing phase and returns the encrypted secret shares by recipient and then by sender, to pass to each client's
+    /// <see cref="SecureSumClient.Mask"/>.
+    /// </summary>
     /// <exception cref="InvalidOperationException">Too few clients are left.</exception>
     public IReadOnlyDictionary<int, IReadOnlyDictionary<int, byte[]>> EndSharing()
     {
@@ -75,7 +79,9 @@ public sealed class SecureSumServer(SecureSumPlan plan)
         return survivors.Add(vector.Client);
     }
 
-    /// <summary>Returns the survivors, whose masked vectors arrived, for <see cref="SecureSumClient.Confirm"/>.</summary>
+    /// <summary>
+    /// Ends the masking phase and returns the clients whose masked vectors arrived, to pass to <see cref="SecureSumClient.Confirm"/>.
+    /// </summary>
     /// <exception cref="InvalidOperationException">Too few masked vectors arrived.</exception>
     public IReadOnlyCollection<int> EndMasking()
     {
@@ -84,7 +90,7 @@ public sealed class SecureSumServer(SecureSumPlan plan)
         return survivors;
     }
 
-    /// <summary>Accepts a client's signature of the list of survivors.</summary>
+    /// <summary>Receives a client's signature of the list of survivors (clients whose masked vectors arrived).</summary>
     public bool Accept(Confirmation confirmation)
     {
         if (step != Step.Confirming || !survivors.Contains(confirmation.Client) || confirmed.ContainsKey(confirmation.Client)) return false;
@@ -93,7 +99,7 @@ public sealed class SecureSumServer(SecureSumPlan plan)
             : throw Wrong(confirmation.Client, "signature is invalid");
     }
 
-    /// <summary>Returns the signatures, for <see cref="SecureSumClient.Reveal"/>.</summary>
+    /// <summary>Ends the confirmation phase and returns the clients' signatures, to pass to <see cref="SecureSumClient.Reveal"/>.</summary>
     /// <exception cref="InvalidOperationException">Too few clients signed.</exception>
     public IReadOnlyCollection<Confirmation> EndConfirming()
     {
@@ -102,7 +108,7 @@ public sealed class SecureSumServer(SecureSumPlan plan)
         return confirmed.Values;
     }
 
-    /// <summary>Accepts the shares that a client reveals of its neighbours' secrets.</summary>
+    /// <summary>Receives the secret shares that a client reveals so that the server can unmask the sum.</summary>
     public bool Accept(RevealedShares shares)
     {
         if (step != Step.Revealing || !survivors.Contains(shares.Client) || revealed.ContainsKey(shares.Client)) return false;
@@ -111,7 +117,9 @@ public sealed class SecureSumServer(SecureSumPlan plan)
             : throw Wrong(shares.Client, "revealed shares have the wrong length");
     }
 
-    /// <summary>Returns the exact sum of the survivors' vectors, wrapping at the plan's integer width.</summary>
+    /// <summary>
+    /// Removes the masks and returns the exact sum of the vectors that arrived. It wraps on overflow at the plan's integer width.
+    /// </summary>
     /// <exception cref="InvalidOperationException">Too few clients are left to remove the masks.</exception>
     /// <exception cref="InvalidDataException">A client revealed a false share.</exception>
     public int[] Sum()

@@ -2,7 +2,7 @@ using System.Text.Json.Serialization;
 
 namespace Skein.Federated.Privacy.SecureAggregation;
 
-/// <summary>The kind of server that secure aggregation has to withstand.</summary>
+/// <summary>The threat models of secure aggregation: what the server is assumed to do when it tries to learn individual updates.</summary>
 [JsonConverter(typeof(JsonStringEnumConverter<ThreatModel>))]
 public enum ThreatModel
 {

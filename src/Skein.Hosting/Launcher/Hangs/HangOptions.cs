@@ -3,7 +3,8 @@ using Skein.Hosting.Observability;
 namespace Skein.Hosting;
 
 /// <summary>
-/// Configures hang detection. A job hangs when no rank completes a collective or step or, if ranks record neither, writes output.
+/// Configures hang detection. A job counts as hung when no rank completes a collective or training step for the given time. If the ranks
+/// record neither, console output counts as progress instead.
 /// </summary>
 /// <param name="After">The time without progress; choose more than the longest step, evaluation or checkpoint.</param>
 /// <param name="EndsJob">Whether a hang fails the job.</param>
