@@ -30,7 +30,9 @@ public sealed partial class S3Storage : CheckpointStorage
     private readonly string root;
     private S3Lock? held;
 
-    /// <summary>Uses a client that the caller has configured. Requests are retried for up to 5 minutes.</summary>
+    /// <summary>
+    /// Creates S3 checkpoint storage from a client that the caller has configured. Requests are retried for up to 5 minutes.
+    /// </summary>
     /// <param name="client">The S3 client. The caller disposes it after the last use of this storage.</param>
     /// <param name="bucket">The name of an existing bucket.</param>
     /// <param name="prefix">The key prefix, like the path of a folder; empty for the root of the bucket.</param>

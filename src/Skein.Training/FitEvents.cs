@@ -21,15 +21,15 @@ public sealed record EvaluationInfo(long Step, int Epoch, EvaluationReport Repor
 /// <summary>The reason why a fit ended.</summary>
 public enum FitEnd
 {
-    /// <summary>All epochs were done.</summary>
+    /// <summary>The fit completed all requested epochs.</summary>
     Epochs,
 
-    /// <summary><see cref="Trainer{TBatch}.MaxSteps"/> steps were done.</summary>
+    /// <summary>The fit reached the step limit, <see cref="Trainer{TBatch}.MaxSteps"/>.</summary>
     MaxSteps,
 
     /// <summary>Early stopping: validation did not improve within <see cref="Validation{TBatch}.Patience"/>.</summary>
     Patience,
 
-    /// <summary>Some rank's token was cancelled.</summary>
+    /// <summary>The fit's cancellation token was cancelled on at least one rank.</summary>
     Cancellation,
 }

@@ -4,8 +4,8 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// A loss given as a sum and a normalizer, for means over something other than samples, such as tokens. The <see cref="Trainer"/>
-/// accumulates both over micro-batches and ranks before dividing, so the mean is exact however the batch is split.
+/// A loss given as a sum and the weight to divide it by, for averaging over something other than samples, such as tokens. The
+/// <see cref="Trainer"/> accumulates both over micro-batches and ranks before dividing, so the mean is exact however the batch is split.
 /// </summary>
 /// <param name="Sum">The sum of the loss terms as a differentiable scalar; 0 if there are no terms.</param>
 /// <param name="Weight">The sum of their weights, such as the number of tokens that count, 0 or more and finite.</param>

@@ -54,8 +54,9 @@ public abstract class StepBatch
     internal Wishes Wishes { get; set; }
 
     /// <summary>
-    /// Returns the fraction of the global batch in micro-batch <paramref name="index"/>, which is the weight of its mean loss. From
-    /// <see cref="MicroBatches"/> on it returns 0: those are dummy micro-batches, for ranks that must join every pass.
+    /// Returns the fraction of the global batch in micro-batch <paramref name="index"/>, which is the weight of its mean loss. An index of
+    /// <see cref="MicroBatches"/> or more returns 0: it denotes a dummy micro-batch, which a rank runs only to take part in the other
+    /// ranks' collectives.
     /// </summary>
     public double Share(int index) => index < MicroBatches ? (double)SizeOf(index) / GlobalSize : 0;
 
@@ -125,8 +126,8 @@ public abstract class StepBatch
     internal StepOutcome Outcome(float loss) => new(loss, StopRequested, (float)Weight);
 
     /// <summary>
-    /// Runs the forward and backward pass of each micro-batch in turn, accumulating the gradient of <paramref name="scale"/> times this
-    /// rank's part of the global mean loss.
+    /// Runs the forward and backward passes of each micro-batch in turn. The accumulated gradient is that of this rank's contribution to
+    /// the global mean loss, multiplied by <paramref name="scale"/>.
     /// </summary>
     /// <param name="scale">What each micro-batch's share is multiplied by.</param>
     /// <param name="backward">Runs the backward pass for a loss; its second argument is true for the step's last pass.</param>

@@ -82,7 +82,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     /// <summary>The data-parallel world size: the number of model replicas that share the global batch.</summary>
     public abstract int WorldSize { get; }
 
-    /// <summary>Whether this is the single rank of the whole job that should print and write files.</summary>
+    /// <summary>Whether this is the job's main process, which should print logs and write files. True on exactly one rank.</summary>
     public bool IsMain => Rank == 0 && Others.Groups.All(static group => group.Rank == 0);
 
     /// <summary>The total time that the training thread has waited for other ranks since the strategy was created.</summary>
@@ -95,8 +95,8 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     public bool IsConsistent { get; private set; } = true;
 
     /// <summary>
-    /// Synchronizes the model across ranks; call it before the first step. Calling it again with the same model, as a <see cref="Trainer"/>
-    /// does before each fit, picks up newly frozen or unfrozen parameters and newly loaded values.
+    /// Attaches the model to this strategy and synchronizes it across ranks; call it before the first step. Calling it again with the same
+    /// model, as a <see cref="Trainer"/> does before each fit, picks up newly frozen or unfrozen parameters and newly loaded values.
     /// </summary>
     /// <exception cref="InvalidOperationException">The ranks' models differ, or another model is attached already.</exception>
     public void Attach(nn.Module model)

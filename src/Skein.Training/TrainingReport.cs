@@ -29,7 +29,7 @@ public readonly record struct StepInfo(
     /// </summary>
     public bool OwnLossIsFinite { get; init; } = true;
 
-    /// <summary>The mean loss of this rank's own samples; null where it has none, or another rank computes it.</summary>
+    /// <summary>The mean loss over this rank's local samples; null if the rank has no samples or another rank computes the loss.</summary>
     public double? OwnLoss { get; init; }
 
     /// <summary>The number of samples that this rank processed in the step.</summary>
@@ -41,16 +41,19 @@ public readonly record struct StepInfo(
     public double? ConsensusDistance { get; init; }
 
     /// <summary>
-    /// The number of other workers' updates that the first parameter server applied between this worker's pulls before and after the step;
-    /// null without servers or with synchronous workers.
+    /// The staleness of this step in parameter-server training: the number of updates from other workers that the first server applied
+    /// between this worker's parameter pulls before and after the step. Null without parameter servers or with synchronous workers.
     /// </summary>
     public long? UpdateStaleness { get; init; }
 
-    /// <summary>The ratio of the step's total time to <see cref="Trainer{TBatch}.PlannedStep"/>; null if that is not set.</summary>
+    /// <summary>
+    /// The step's measured time divided by the predicted step time (<see cref="Trainer{TBatch}.PlannedStep"/>); null if no prediction is
+    /// set.
+    /// </summary>
     public double? TimesPlanned { get; init; }
 }
 
-/// <summary>The results of a fit. Losses are global; times are measured on this rank.</summary>
+/// <summary>The results of one <c>FitAsync</c> call. Losses are over all ranks; times are measured on this rank.</summary>
 public sealed record TrainingReport
 {
     /// <summary>The maximum number of entries in <see cref="LossHistory"/>.</summary>
@@ -62,7 +65,7 @@ public sealed record TrainingReport
     /// <summary>The number of completed epochs.</summary>
     public required int Epochs { get; init; }
 
-    /// <summary>Samples used, over all ranks.</summary>
+    /// <summary>The number of training samples processed, summed over all ranks.</summary>
     public required long Samples { get; init; }
 
     /// <summary>The mean loss per sample over the last epoch, or the part of it that was run.</summary>
@@ -87,7 +90,7 @@ public sealed record TrainingReport
     /// <summary>The part of <see cref="WallTime"/> that was not communication.</summary>
     public required TimeSpan ComputeTime { get; init; }
 
-    /// <summary>The part of <see cref="WallTime"/> that this rank waited for others.</summary>
+    /// <summary>The part of <see cref="WallTime"/> that this rank spent waiting for communication with other ranks.</summary>
     public required TimeSpan CommunicationTime { get; init; }
 
     /// <summary><see cref="Samples"/> per second of <see cref="WallTime"/>.</summary>

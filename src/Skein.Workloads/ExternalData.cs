@@ -14,7 +14,7 @@ namespace Skein.Workloads;
 public sealed record ExternalData(
     string Name, Func<string?> Find, Func<IProgress<FetchProgress>?, CancellationToken, Task<string>> FetchAsync);
 
-/// <summary>The progress of a download.</summary>
+/// <summary>A progress update from a dataset download: the current activity, the bytes received and the total size.</summary>
 /// <param name="What">A description of the current activity.</param>
 /// <param name="Bytes">The bytes downloaded so far.</param>
 /// <param name="Total">The total size in bytes; 0 if unknown, or if the activity is not a transfer.</param>

@@ -16,7 +16,7 @@ public sealed record Workload
         SyntheticRatings.Workload, LanguageModel.Workload,
     ];
 
-    /// <summary>The name on the command line.</summary>
+    /// <summary>The name that selects this workload on the command line.</summary>
     public required string Name { get; init; }
 
     /// <summary>A one-line description of the workload.</summary>
@@ -139,7 +139,7 @@ public sealed record Hyperparameters(
 /// <param name="Test">The test split.</param>
 public sealed record WorkloadData(InMemoryDataset Train, InMemoryDataset Test) : IDisposable
 {
-    /// <summary>Frees the data.</summary>
+    /// <summary>Disposes the training and test datasets.</summary>
     public void Dispose()
     {
         Train.Dispose();

@@ -6,8 +6,8 @@ namespace Skein.Training.Checkpointing;
 public sealed partial class Checkpoint
 {
     /// <summary>
-    /// Rewrites the checkpoint as another number of ranks would have saved it, by each tensor's <see cref="SavedTensor.Rule"/>. Resuming
-    /// does not need this; it is for tools that read the parts directly.
+    /// Writes a copy of the checkpoint resharded for another world size, following each tensor's <see cref="SavedTensor.Rule"/>. Resuming
+    /// does not need this; it is for tools that read the per-rank files directly.
     /// </summary>
     /// <param name="storage">The destination, which must not have a checkpoint of this step.</param>
     /// <param name="ranks">The new world size, 1 or more.</param>
@@ -49,7 +49,7 @@ public sealed partial class Checkpoint
             tensor.Name, tensor.Type, new Placement(box, tensor.StateRule, copy, copies));
     }
 
-    /// <summary>Writes a model trained elsewhere as a checkpoint of step 0, from which a run can resume.</summary>
+    /// <summary>Saves pretrained weights as a checkpoint at step 0, from which a run can resume.</summary>
     /// <param name="storage">The destination, which must not have a checkpoint of step 0.</param>
     /// <param name="model">
     /// The tensors by their names in the model, as <see cref="SafeTensors"/> and <see cref="PyTorchFile"/> read them. They are disposed.

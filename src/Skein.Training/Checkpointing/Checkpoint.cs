@@ -3,7 +3,9 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
 
-/// <summary>Reads a stored checkpoint outside of training: whole tensors, however many ranks wrote their shards. Thread-safe.</summary>
+/// <summary>
+/// Reads a stored checkpoint outside of training, and reassembles full tensors from the shards of any number of ranks. Thread-safe.
+/// </summary>
 public sealed partial class Checkpoint
 {
     private const string Model = "model.";
@@ -32,13 +34,18 @@ public sealed partial class Checkpoint
     /// <summary>The saved state, whose values are read on demand.</summary>
     internal TrainingState State => state;
 
-    /// <summary>Returns the steps that have a folder, latest first, including incomplete ones.</summary>
+    /// <summary>Returns the step numbers of all checkpoints in the storage, latest first, including incomplete checkpoints.</summary>
     public static IReadOnlyList<long> Steps(CheckpointStorage storage) => new CheckpointFolder(storage).Steps();
 
-    /// <summary>Returns the steps whose index was written, latest first, even if their files were damaged since.</summary>
+    /// <summary>
+    /// Returns the step numbers of the completed checkpoints (those whose <c>index.json</c> was written), latest first. Their files are not
+    /// checked for damage.
+    /// </summary>
     public static IReadOnlyList<long> CompletedSteps(CheckpointStorage storage) => [.. new CheckpointFolder(storage).CompletedSteps()];
 
-    /// <summary>Returns a sentence that names the files and folders in a storage that belong to no checkpoint; null if none.</summary>
+    /// <summary>
+    /// Returns a message listing the files and folders in the storage that are not part of any checkpoint; null if there are none.
+    /// </summary>
     public static string? DescribeOtherFiles(CheckpointStorage storage)
     {
         ArgumentNullException.ThrowIfNull(storage);
@@ -92,8 +99,8 @@ public sealed partial class Checkpoint
             .Select(static tensor => tensor.Name[Model.Length..]);
 
     /// <summary>
-    /// Enumerates the model's parameters and buffers by name, as <see cref="SafeTensors.Write"/> takes them. Each is read on demand and
-    /// belongs to the caller.
+    /// Enumerates the model's parameters and buffers as (name, tensor) pairs, which <see cref="SafeTensors.Write"/> accepts. Each tensor is
+    /// read on demand, and the caller must dispose it.
     /// </summary>
     public IEnumerable<(string Name, Tensor Value)> ReadModel()
     {
@@ -103,7 +110,7 @@ public sealed partial class Checkpoint
         }
     }
 
-    /// <summary>Reads every byte and verifies the checksums.</summary>
+    /// <summary>Checks the checkpoint for corruption by reading all its data and verifying the checksums.</summary>
     /// <returns>One message for each corrupt file or tensor; empty if the checkpoint is intact.</returns>
     public IEnumerable<string> Verify()
     {

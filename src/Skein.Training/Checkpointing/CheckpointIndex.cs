@@ -7,8 +7,8 @@ using static TorchSharp.torch;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// The content of <c>index.json</c>, which is written last and so completes a checkpoint: the run's position and the location of every
-/// tensor slice. Immutable.
+/// A checkpoint's <c>index.json</c>: the training progress and the location of every tensor slice. The file is written last, so its
+/// presence marks the checkpoint as complete. Immutable.
 /// </summary>
 public sealed partial record CheckpointIndex
 {
@@ -37,13 +37,13 @@ public sealed partial record CheckpointIndex
     /// <summary>The version of the format.</summary>
     public required int Version { get; init; }
 
-    /// <summary>The number of optimizer steps done.</summary>
+    /// <summary>The number of optimizer steps completed when the checkpoint was saved.</summary>
     public required long Step { get; init; }
 
-    /// <summary>The position in the training data.</summary>
+    /// <summary>The training progress (epoch, step and sample counts) when the checkpoint was saved.</summary>
     public required TrainingPosition Position { get; init; }
 
-    /// <summary>The ranks that wrote the checkpoint.</summary>
+    /// <summary>The world size, strategy and device mesh of the job that wrote the checkpoint.</summary>
     public required CheckpointWorld World { get; init; }
 
     /// <summary>The dataset's name, from <see cref="CheckpointNote"/>.</summary>
@@ -55,18 +55,19 @@ public sealed partial record CheckpointIndex
     /// <summary>The run's command line, from <see cref="CheckpointNote"/>.</summary>
     public string? Command { get; init; }
 
-    /// <summary>The version of Skein that wrote it.</summary>
+    /// <summary>The version of Skein that wrote the checkpoint.</summary>
     public string? SkeinVersion { get; init; }
 
-    /// <summary>The files, and their lengths in bytes.</summary>
+    /// <summary>The size in bytes of each of the checkpoint's files, by file name.</summary>
     public required IReadOnlyDictionary<string, long> Files { get; init; }
 
     /// <summary>
-    /// The state of each rank's random generator: also in <see cref="Tensors"/>, as <c>random</c> or <c>random.stage-S-of-N</c>.
+    /// The location of each rank's saved random number generator state. These states are also listed in <see cref="Tensors"/>, under the
+    /// name <c>random</c> or <c>random.stage-S-of-N</c>.
     /// </summary>
     public IReadOnlyList<SavedSlice> Random { get; init; } = [];
 
-    /// <summary>The tensors that were saved.</summary>
+    /// <summary>The metadata of every saved tensor: its name, dtype, shape and the location of its slices.</summary>
     public required IReadOnlyList<SavedTensor> Tensors { get; init; }
 
     /// <summary>The inputs of the order of samples; null for streams, custom loops and checkpoints that do not record them.</summary>
@@ -143,13 +144,13 @@ public sealed partial record CheckpointIndex
     }
 }
 
-/// <summary>The ranks that trained when a checkpoint was written.</summary>
+/// <summary>The world size, strategy and device mesh of the job that wrote a checkpoint.</summary>
 /// <param name="Size">The number of ranks.</param>
 /// <param name="Strategy">The strategy's name.</param>
 /// <param name="Mesh">The device mesh, as in <c>dp=2,pp=2</c>; null without one.</param>
 public sealed record CheckpointWorld(int Size, string Strategy, string? Mesh = null);
 
-/// <summary>A tensor of a checkpoint.</summary>
+/// <summary>The metadata of one tensor in a checkpoint: its name, dtype, shape, resharding rule and the location of its slices.</summary>
 /// <param name="Name">As <see cref="StateTensor.Name"/>.</param>
 /// <param name="Dtype">The element type as safetensors names it: <c>F32</c>, <c>I64</c>, ….</param>
 /// <param name="Shape">The shape of the whole tensor.</param>
@@ -235,7 +236,7 @@ public sealed record SavedTensor(
     }
 }
 
-/// <summary>A rectangular part of a tensor, stored in one file.</summary>
+/// <summary>The location and checksum of one rectangular slice of a checkpointed tensor, which is stored in a single file.</summary>
 /// <param name="File">The file beside the index, in the format safetensors.</param>
 /// <param name="Key">The part's name in it.</param>
 /// <param name="Offset">Where it begins in each dimension of the whole.</param>

@@ -1,6 +1,9 @@
 namespace Skein.Training.Checkpointing;
 
-/// <summary>Configures when and where a <see cref="Trainer{TBatch}"/> saves and resumes. Immutable; the same on every rank.</summary>
+/// <summary>
+/// Configures when and where a <see cref="Trainer{TBatch}"/> saves checkpoints and resumes from them. Immutable; must be the same on every
+/// rank.
+/// </summary>
 /// <param name="Storage">Storage that all ranks share, such as a <see cref="FolderStorage"/>. One job at a time may write to it.</param>
 public sealed record CheckpointOptions(CheckpointStorage Storage)
 {
@@ -20,7 +23,10 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
     /// </summary>
     public int? Keep { get; init; }
 
-    /// <summary>Checkpoints at multiples of this step are kept in addition to <see cref="Keep"/>. Default null: none.</summary>
+    /// <summary>
+    /// Keeps every checkpoint whose step is a multiple of this value, in addition to the latest <see cref="Keep"/>. Null (the default)
+    /// keeps no extra checkpoints.
+    /// </summary>
     public long? KeepEvery { get; init; }
 
     /// <summary>
@@ -30,20 +36,21 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
     public bool IsSynchronous { get; init; }
 
     /// <summary>
-    /// Whether the first fit resumes from the latest intact checkpoint in <see cref="Storage"/>, if there is one, with any number of ranks.
-    /// Epochs and steps still count from the start of the run. A checkpoint is skipped once two jobs have crashed after resuming from it.
-    /// Without this, a trainer refuses storage that has checkpoints of another run.
+    /// Whether the first fit resumes from the latest intact checkpoint in <see cref="Storage"/>, if there is one. The world size may
+    /// differ, and epochs and steps still count from the start of the run. A checkpoint is skipped once two jobs have crashed after
+    /// resuming from it. If false, the trainer rejects storage that holds another run's checkpoints.
     /// </summary>
     public bool Resume { get; init; }
 
     /// <summary>
-    /// One checkpoint to resume from; it is an error if it is missing or damaged. New checkpoints still go to <see cref="Storage"/>. If
-    /// the checkpoint is in that storage, later ones there are kept but marked as superseded. With <see cref="Resume"/>, it is used only
-    /// while <see cref="Storage"/> has no checkpoint, so that a preempted job can be restarted unchanged. Default null: none.
+    /// A specific checkpoint to resume from, or null (the default) for none. A missing or damaged checkpoint is an error. New checkpoints
+    /// still go to <see cref="Storage"/>; if this one is also there, later ones are kept but marked as superseded, so that resuming skips
+    /// them. If <see cref="Resume"/> is also set, this checkpoint is used only while <see cref="Storage"/> has none, so a preempted job can
+    /// restart with the same options.
     /// </summary>
     public CheckpointSource? ResumeFrom { get; init; }
 
-    /// <summary>Descriptive metadata for each checkpoint's index.</summary>
+    /// <summary>Descriptive metadata, such as the dataset and model names, to record in each checkpoint's <c>index.json</c>.</summary>
     public CheckpointNote Note { get; init; } = new();
 
     /// <summary>
@@ -53,8 +60,8 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
     public Action<string>? Warned { get; init; }
 
     /// <summary>
-    /// Receives the checkpoint that was resumed, or the fact that none was found. Called on the first rank. Null (the default) writes one
-    /// line to standard error.
+    /// Called on the first rank with the result of resuming: which checkpoint was loaded, or that none was found. Null (the default) writes
+    /// one line to standard error.
     /// </summary>
     public Action<ResumeResult>? Resumed { get; init; }
 
@@ -64,7 +71,9 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
     /// <summary>Whether the first fit looks for a checkpoint.</summary>
     internal bool Resumes => Resume || ResumeFrom is not null;
 
-    /// <summary>Checks the resume settings against the storage without changing anything, for use before a job is launched.</summary>
+    /// <summary>
+    /// Validates the resume settings against the storage, so that mistakes are found before a job is launched. Changes nothing.
+    /// </summary>
     /// <exception cref="InvalidDataException">
     /// <see cref="Storage"/> is one folder level above or below existing checkpoints, or <see cref="ResumeFrom"/> cannot be opened.
     /// </exception>
@@ -86,7 +95,9 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
     private static void WriteError(string message) => Console.Error.WriteLine($"checkpoint: {message}");
 }
 
-/// <summary>Descriptive metadata of a checkpoint. Every field may be null.</summary>
+/// <summary>
+/// Optional labels recorded in a checkpoint: the dataset, model, command line, strategy and device mesh. Any field may be null.
+/// </summary>
 /// <param name="Workload">The dataset's name.</param>
 /// <param name="Model">The model's name.</param>
 /// <param name="Command">The command line.</param>

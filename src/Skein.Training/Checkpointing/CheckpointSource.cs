@@ -1,13 +1,13 @@
 namespace Skein.Training.Checkpointing;
 
-/// <summary>Names one checkpoint to read, for <see cref="CheckpointOptions.ResumeFrom"/>. Immutable.</summary>
+/// <summary>Identifies the checkpoint to load, for <see cref="CheckpointOptions.ResumeFrom"/>. Immutable.</summary>
 public sealed class CheckpointSource
 {
     // Set when the path is one checkpoint's own folder, which may have been renamed.
     private readonly string? folder;
     private readonly long? step;
 
-    /// <summary>Names a checkpoint on a file system.</summary>
+    /// <summary>Creates a reference to a checkpoint by its file system path.</summary>
     /// <param name="path">
     /// A checkpoint's folder (under any name) or its <c>index.json</c>. A folder of checkpoints or a run directory names its latest one.
     /// </param>
@@ -26,7 +26,7 @@ public sealed class CheckpointSource
         Storage = new FolderStorage(path);
     }
 
-    /// <summary>Names a checkpoint in any storage, such as a bucket.</summary>
+    /// <summary>Creates a reference to a checkpoint in any storage, such as an S3 bucket.</summary>
     /// <param name="storage">The storage that holds it.</param>
     /// <param name="step">Its step; null for the latest complete one.</param>
     public CheckpointSource(CheckpointStorage storage, long? step)
@@ -38,7 +38,7 @@ public sealed class CheckpointSource
     /// <summary>The storage that holds the checkpoint.</summary>
     public CheckpointStorage Storage { get; }
 
-    /// <summary>Tells whether the checkpoint is one of those in <paramref name="storage"/>.</summary>
+    /// <summary>Returns whether this checkpoint is located in <paramref name="storage"/>.</summary>
     public bool IsIn(CheckpointStorage storage)
     {
         ArgumentNullException.ThrowIfNull(storage);

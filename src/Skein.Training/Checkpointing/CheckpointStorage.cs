@@ -5,16 +5,16 @@ namespace Skein.Training.Checkpointing;
 /// </summary>
 public abstract class CheckpointStorage
 {
-    /// <summary>The storage's path or URL, for messages.</summary>
+    /// <summary>The storage's path or URL, as shown in log and error messages.</summary>
     public abstract string Name { get; }
 
     /// <summary>The number of concurrent reads to use; high for storage with high latency.</summary>
     public virtual int ReadsAtOnce => 4;
 
-    /// <summary>The names of the folders.</summary>
+    /// <summary>Returns the names of all folders in the storage.</summary>
     public abstract IReadOnlyList<string> Folders();
 
-    /// <summary>The files of a folder with their lengths in bytes; none where there is no such folder.</summary>
+    /// <summary>Returns the size in bytes of each file in a folder, by file name; empty if the folder does not exist.</summary>
     public abstract IReadOnlyDictionary<string, long> Files(string folder);
 
     /// <summary>Writes a file atomically and durably: until this returns, readers and crashes see the previous content.</summary>
@@ -32,7 +32,7 @@ public abstract class CheckpointStorage
     /// <exception cref="IOException">It cannot be read.</exception>
     public abstract Stream OpenRead(string folder, string file, long offset, long length);
 
-    /// <summary>Deletes the files that exist, and the folder if it is then empty.</summary>
+    /// <summary>Deletes the given files, ignoring missing ones, and then deletes the folder if it is empty.</summary>
     public abstract void Delete(string folder, IReadOnlyCollection<string> files);
 
     /// <summary>Takes the storage's write lock, which is released on disposal or when the process dies.</summary>

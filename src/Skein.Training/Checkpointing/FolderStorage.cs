@@ -4,7 +4,7 @@ using Skein.Collectives.Files;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// Stores checkpoints in a directory that all ranks share. Symbolic links are read through; their targets are never changed.
+/// Stores checkpoints in a directory that all ranks share. Symbolic links are followed for reading, but their targets are never modified.
 /// </summary>
 /// <param name="path">Created on the first write.</param>
 /// <exception cref="ArgumentException">The path is a URL. For <c>s3://</c>, use <c>S3Storage</c> from Skein.Training.S3.</exception>

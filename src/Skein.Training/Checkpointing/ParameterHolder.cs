@@ -4,15 +4,15 @@ using static TorchSharp.torch;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// A tensor with this rank's values of one or more model parameters: the parameter itself, its FP32 master weights, or a flat shard.
-/// Optimizer state for it has the same layout.
+/// Maps a tensor that the optimizer updates to the model parameters that it stores on this rank. The tensor is a parameter itself, its FP32
+/// master weights, or a flat shard of one or more parameters. Its optimizer state has the same layout.
 /// </summary>
 /// <param name="Parameter">The tensor that the optimizer updates.</param>
 /// <param name="IsTrained">Whether the parameters are trained.</param>
 /// <param name="Pieces">The location of each parameter in it; gaps are padding.</param>
 public sealed record ParameterHolder(Parameter Parameter, bool IsTrained, IReadOnlyList<ParameterPiece> Pieces)
 {
-    /// <summary>The holder of one parameter, and nothing else.</summary>
+    /// <summary>Creates a holder for a tensor that stores a single model parameter, or this rank's shard of it.</summary>
     public static ParameterHolder Of(string name, Parameter holder, Placement placement)
     {
         ArgumentNullException.ThrowIfNull(holder);
@@ -35,7 +35,7 @@ public sealed record ParameterHolder(Parameter Parameter, bool IsTrained, IReadO
     }
 }
 
-/// <summary>Some or all elements of one of the model's parameters.</summary>
+/// <summary>Locates one model parameter, or a shard of it, inside a tensor that the optimizer updates (a <c>ParameterHolder</c>).</summary>
 /// <param name="Name">The parameter's, in the whole model.</param>
 /// <param name="Placement">Which elements.</param>
 /// <param name="Offset">Where they begin in the holder.</param>

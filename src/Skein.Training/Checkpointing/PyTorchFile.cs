@@ -12,8 +12,9 @@ namespace Skein.Training.Checkpointing;
 public static class PyTorchFile
 {
     /// <summary>
-    /// Enumerates the tensors in the dictionary's order. Each is read on demand into CPU memory and belongs to the caller. A nested
-    /// <c>state_dict</c> is found under <c>model</c>, <c>state_dict</c> or <c>model_state_dict</c>, or as the only entry that is one.
+    /// Enumerates the tensors of a <c>torch.save</c> file in <c>state_dict</c> order. Each is read on demand into CPU memory, and the
+    /// caller must dispose it. A nested <c>state_dict</c> is detected under the key <c>model</c>, <c>state_dict</c> or
+    /// <c>model_state_dict</c>, or under any key if the file contains only one <c>state_dict</c>.
     /// </summary>
     /// <exception cref="InvalidDataException">The file is damaged or has no unambiguous <c>state_dict</c>.</exception>
     public static IEnumerable<(string Name, Tensor Value)> Read(string path)

@@ -5,8 +5,8 @@ using static TorchSharp.torch;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// A rank's part of one tensor of the training state. For a parameter, <see cref="Value"/> is a view, so writing to it changes the model;
-/// state that is not a tensor, such as a step count, is a copy.
+/// This rank's shard or copy of one training-state tensor, such as a parameter, buffer or optimizer moment. For a parameter,
+/// <see cref="Value"/> is a view, so writing to it changes the model; for non-tensor state, such as a step count, it is a copy.
 /// </summary>
 /// <param name="Kind">What it is: "model", "buffer", "optimizer.exp_avg", "residual", ….</param>
 /// <param name="Parameter">The name in the whole model of the parameter or buffer that it belongs to; empty for none.</param>
@@ -25,7 +25,9 @@ public sealed record StateTensor(string Kind, string Parameter, Tensor Value, Pl
     /// <summary>The element type.</summary>
     public ScalarType Type => Value.dtype;
 
-    /// <summary>Whether it has one element for each of the parameter's, and so is sharded the same way.</summary>
+    /// <summary>
+    /// Whether this tensor has one element per element of its parameter, like Adam's moments, and so is sharded the same way.
+    /// </summary>
     public bool FollowsParameter { get; init; }
 
     /// <summary>True if the rank has it: an optimizer that has made no step may have no momentum yet, but can take one.</summary>
@@ -34,7 +36,10 @@ public sealed record StateTensor(string Kind, string Parameter, Tensor Value, Pl
     /// <summary>Takes what was written into <see cref="Value"/>, where that is a copy.</summary>
     internal Action? Restored { get; init; }
 
-    /// <summary>Overwrites this part with values saved from the same part, in a custom loop with an unchanged world size.</summary>
+    /// <summary>
+    /// Restores this state tensor in place from previously saved values of the same shard. Use it in a custom training loop when the world
+    /// size is unchanged.
+    /// </summary>
     /// <exception cref="ArgumentException">The number of elements differs.</exception>
     public void Take(Tensor values)
     {
@@ -49,7 +54,7 @@ public sealed record StateTensor(string Kind, string Parameter, Tensor Value, Pl
         Restored?.Invoke();
     }
 
-    /// <summary>Returns this part with its value copied to CPU memory, where later steps do not change it.</summary>
+    /// <summary>Returns a snapshot of this state tensor in CPU memory, which later training steps do not change.</summary>
     public StateTensor Copy() => this with { Value = StateMemory.Copy(Value), Restored = null };
 
     /// <summary>The name of the tensor of a kind that belongs to a parameter or buffer, or with an empty one to none.</summary>

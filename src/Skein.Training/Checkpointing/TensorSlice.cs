@@ -12,16 +12,16 @@ public sealed class TensorSlice
     /// <summary>The shape of the full tensor; empty for a scalar.</summary>
     public IReadOnlyList<long> Shape { get; }
 
-    /// <summary>The beginning of the box in each dimension.</summary>
+    /// <summary>The start index of the slice's rectangular region (box) in each dimension of the full tensor.</summary>
     public IReadOnlyList<long> Starts { get; }
 
-    /// <summary>The length of the box in each dimension.</summary>
+    /// <summary>The size of the slice's rectangular region (box) in each dimension.</summary>
     public IReadOnlyList<long> Lengths { get; }
 
-    /// <summary>The row-major index, within the box, of the first element held.</summary>
+    /// <summary>The offset of the slice's first element within its rectangular region (box), counted in row-major order.</summary>
     public long First { get; }
 
-    /// <summary>The number of elements that are held.</summary>
+    /// <summary>The number of elements in the slice.</summary>
     public long Count { get; }
 
     /// <summary>Whether the slice covers the whole tensor.</summary>
@@ -34,7 +34,7 @@ public sealed class TensorSlice
         return new TensorSlice([.. shape], new long[shape.Count], [.. shape], 0, Product(shape));
     }
 
-    /// <summary>Narrows this box along one dimension, starting at <paramref name="start"/>.</summary>
+    /// <summary>Returns this slice narrowed along one dimension, starting at <paramref name="start"/>, like <c>torch.narrow</c>.</summary>
     /// <exception cref="ArgumentOutOfRangeException">It is not within the box.</exception>
     public TensorSlice Along(int dimension, long start, long length)
     {
@@ -48,7 +48,7 @@ public sealed class TensorSlice
         return new TensorSlice([.. Shape], starts, lengths, 0, Product(lengths));
     }
 
-    /// <summary>Narrows this box to a row-major range of its elements.</summary>
+    /// <summary>Returns a contiguous range of this slice's elements in row-major order, as if the slice were flattened.</summary>
     /// <exception cref="ArgumentOutOfRangeException">There are not as many.</exception>
     public TensorSlice Range(long first, long count)
     {
@@ -60,7 +60,8 @@ public sealed class TensorSlice
     }
 
     /// <summary>
-    /// Re-expresses this slice relative to a larger tensor, in which this slice's full tensor is the region <paramref name="box"/>.
+    /// Converts a slice of a sub-tensor into a slice of the enclosing tensor. <paramref name="box"/> is the region that the sub-tensor
+    /// occupies in the enclosing tensor.
     /// </summary>
     /// <exception cref="ArgumentException">The box has other lengths.</exception>
     public TensorSlice Within(TensorSlice box)

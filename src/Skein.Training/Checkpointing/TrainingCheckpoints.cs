@@ -3,8 +3,8 @@ using static TorchSharp.torch;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// Saves and resumes a custom training loop; a <see cref="Trainer{TBatch}"/> uses <see cref="Trainer{TBatch}.Checkpoints"/> instead. Every
-/// rank makes the same calls, on its training thread.
+/// Saves and loads checkpoints in a custom training loop; with a <see cref="Trainer{TBatch}"/>, use
+/// <see cref="Trainer{TBatch}.Checkpoints"/> instead. Every rank must make the same calls, on its training thread.
 /// </summary>
 public sealed class TrainingCheckpoints : IDisposable
 {
@@ -25,7 +25,8 @@ public sealed class TrainingCheckpoints : IDisposable
     private bool isNamed;
 
     /// <summary>
-    /// Locks the storage for this run until disposal: at once if it saves periodically or resumes, otherwise at the first checkpoint.
+    /// Creates the checkpoint manager for a run, which locks the storage against other jobs until it is disposed. The lock is taken
+    /// immediately if the options enable periodic saving or resuming, and otherwise at the first checkpoint.
     /// </summary>
     /// <param name="options">Where, and how many are kept.</param>
     /// <param name="strategy">How the ranks share the work.</param>
@@ -57,10 +58,12 @@ public sealed class TrainingCheckpoints : IDisposable
     /// <summary>The version that checkpoints say has written them.</summary>
     internal static string? SkeinVersion => typeof(Strategy).Assembly.GetName().Version?.ToString(3);
 
-    /// <summary>The number of checkpoints completed; known on the first rank.</summary>
+    /// <summary>The number of checkpoints written so far. Valid only on the first rank.</summary>
     public int Written => writer.Written;
 
-    /// <summary>The step of the last checkpoint that this object completed; equal on all ranks after <see cref="Wait"/>.</summary>
+    /// <summary>
+    /// The step of the latest checkpoint that this instance finished writing; the same on all ranks after <see cref="Wait"/>.
+    /// </summary>
     public long? Latest => IsWriting ? writer.Latest : saved;
 
     /// <summary>The time that training was blocked by checkpoints.</summary>
@@ -98,12 +101,14 @@ public sealed class TrainingCheckpoints : IDisposable
         Save(() => [.. LearnedState.Of(strategy, model, optimizer), RankGenerator.State(strategy)], position);
 
     /// <summary>
-    /// Waits until the pending checkpoint is complete, or its failure has gone to <see cref="CheckpointOptions.Warned"/>.
+    /// Waits until the checkpoint being written in the background is complete, or its failure has been reported to
+    /// <see cref="CheckpointOptions.Warned"/>.
     /// </summary>
     public void Wait() => writer.Wait();
 
     /// <summary>
-    /// Waits for the pending checkpoint and records a normal end, so that the run does not count as a crash after resuming.
+    /// Waits for the pending checkpoint and records that training ended normally. Otherwise the run counts as a crash against the
+    /// checkpoint that it resumed from, and resuming skips a checkpoint after two crashes.
     /// </summary>
     public void Complete()
     {

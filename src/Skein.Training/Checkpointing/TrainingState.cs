@@ -4,15 +4,15 @@ using static TorchSharp.torch;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// A run's state, as the parts of all its ranks: model, optimizer state by parameter name, strategy state and data position. Any number of
-/// ranks can restore it with <see cref="Trainer{TBatch}.Restore"/>.
+/// The full state of a training run, combined from the shards of all ranks: model, optimizer state by parameter name, strategy state and
+/// data position. <see cref="Trainer{TBatch}.Restore"/> loads it at any world size.
 /// </summary>
 public sealed class TrainingState
 {
     private readonly IReadOnlyDictionary<string, IReadOnlyList<SavedPart>> parts;
     private readonly int readsAtOnce = Environment.ProcessorCount;
 
-    /// <summary>Combines the parts of all ranks.</summary>
+    /// <summary>Creates the full training state from each rank's list of state tensors.</summary>
     /// <param name="ranks">
     /// What <see cref="Trainer{TBatch}.State"/> gave on each rank, after the same step; copies, if training goes on.
     /// </param>

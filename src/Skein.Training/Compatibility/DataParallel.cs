@@ -18,12 +18,18 @@ public sealed partial class DataParallel
         Agree(step: null, new StepOutcome(0, false));
     }
 
-    /// <summary>Writes this rank's compression state (error feedback, momentum, random positions). Call it between two steps.</summary>
+    /// <summary>
+    /// Writes this rank's gradient compression state (error-feedback residuals, momentum and random generator positions) to a stream. Call
+    /// it between steps.
+    /// </summary>
     [Obsolete("Use Trainer.Checkpoints or TrainingCheckpoints, which save compression state too.")]
     [EditorBrowsable(EditorBrowsableState.Never)]
     public void SaveCompression(Stream stream) => CompressionFile.Write(stream, [.. buckets.OfType<CompressedBucket>()]);
 
-    /// <summary>Reads what <see cref="SaveCompression"/> wrote on this rank of a job of the same size.</summary>
+    /// <summary>
+    /// Restores the compression state that <see cref="SaveCompression"/> wrote. The rank and world size must be the same as when it was
+    /// saved.
+    /// </summary>
     /// <exception cref="InvalidOperationException">No model is attached.</exception>
     /// <exception cref="InvalidDataException">The state is truncated, or of another model or method. Nothing is changed.</exception>
     [Obsolete("Use Trainer.Checkpoints or TrainingCheckpoints, which restore compression state too.")]

@@ -15,7 +15,7 @@ public partial class DataPartition
     [Obsolete("Use ToString(), which has the partition's number."), EditorBrowsable(EditorBrowsableState.Never)]
     public double Alpha => (dirichlet ?? this as DirichletPartition)?.Concentration ?? double.NaN;
 
-    /// <summary>Returns the text that <see cref="Parse"/> reads.</summary>
+    /// <summary>Formats this value in the syntax that <see cref="Parse"/> accepts.</summary>
     public override string ToString() => dirichlet!.ToString();
 
     private protected virtual void Deal(IReadOnlyList<long> labels, IReadOnlyList<List<int>> shares, long seed) =>

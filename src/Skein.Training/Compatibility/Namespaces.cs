@@ -6,42 +6,42 @@ using System.ComponentModel;
 
 namespace Skein.Training.Decentralized
 {
-    /// <summary>Keeps <c>using Skein.Training.Decentralized;</c> valid.</summary>
+    /// <summary>An empty placeholder type that lets existing code with <c>using Skein.Training.Decentralized;</c> compile.</summary>
     [Obsolete("Import Skein.Training instead."), EditorBrowsable(EditorBrowsableState.Never)]
     public static class DecentralizedNamespace;
 }
 
 namespace Skein.Training.Embeddings
 {
-    /// <summary>Keeps <c>using Skein.Training.Embeddings;</c> valid.</summary>
+    /// <summary>An empty placeholder type that lets existing code with <c>using Skein.Training.Embeddings;</c> compile.</summary>
     [Obsolete("Import Skein.Training instead."), EditorBrowsable(EditorBrowsableState.Never)]
     public static class EmbeddingsNamespace;
 }
 
 namespace Skein.Training.Meshes
 {
-    /// <summary>Keeps <c>using Skein.Training.Meshes;</c> valid.</summary>
+    /// <summary>An empty placeholder type that lets existing code with <c>using Skein.Training.Meshes;</c> compile.</summary>
     [Obsolete("Import Skein.Training instead."), EditorBrowsable(EditorBrowsableState.Never)]
     public static class MeshesNamespace;
 }
 
 namespace Skein.Training.ParameterServers
 {
-    /// <summary>Keeps <c>using Skein.Training.ParameterServers;</c> valid.</summary>
+    /// <summary>An empty placeholder type that lets existing code with <c>using Skein.Training.ParameterServers;</c> compile.</summary>
     [Obsolete("Import Skein.Training instead."), EditorBrowsable(EditorBrowsableState.Never)]
     public static class ParameterServersNamespace;
 }
 
 namespace Skein.Training.Pipeline
 {
-    /// <summary>Keeps <c>using Skein.Training.Pipeline;</c> valid.</summary>
+    /// <summary>An empty placeholder type that lets existing code with <c>using Skein.Training.Pipeline;</c> compile.</summary>
     [Obsolete("Import Skein.Training instead."), EditorBrowsable(EditorBrowsableState.Never)]
     public static class PipelineNamespace;
 }
 
 namespace Skein.Training.TensorParallelism
 {
-    /// <summary>Keeps <c>using Skein.Training.TensorParallelism;</c> valid.</summary>
+    /// <summary>An empty placeholder type that lets existing code with <c>using Skein.Training.TensorParallelism;</c> compile.</summary>
     [Obsolete("Import Skein.Training instead."), EditorBrowsable(EditorBrowsableState.Never)]
     public static class TensorParallelismNamespace;
 }

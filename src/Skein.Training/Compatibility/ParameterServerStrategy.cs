@@ -25,7 +25,10 @@ public sealed partial class ParameterServerStrategy
     }
 }
 
-/// <summary>Members of release 3c5282c whose names <see cref="Strategy"/> uses internally.</summary>
+/// <summary>
+/// Obsolete extension methods that keep code written for release 3c5282c compiling. They are extensions because <see cref="Strategy"/> uses
+/// the same member names internally.
+/// </summary>
 [Obsolete("Dispose the strategy with 'await using'."), EditorBrowsable(EditorBrowsableState.Never)]
 public static class ParameterServerStrategyExtensions
 {

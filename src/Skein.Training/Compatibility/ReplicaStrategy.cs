@@ -2,7 +2,10 @@ using System.ComponentModel;
 
 namespace Skein.Training;
 
-/// <summary>The former type of a strategy inside a pipeline or a tensor-parallel group. Any <see cref="Strategy"/> can be one.</summary>
+/// <summary>
+/// The obsolete base class for the data-parallel strategy nested inside pipeline or tensor parallelism. Use <see cref="Strategy"/> instead:
+/// any strategy can be nested.
+/// </summary>
 [Obsolete("Use Strategy."), EditorBrowsable(EditorBrowsableState.Never)]
 public abstract class ReplicaStrategy : Strategy
 {

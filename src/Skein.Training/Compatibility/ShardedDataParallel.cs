@@ -8,7 +8,9 @@ namespace Skein.Training;
 /// <content>Members of release 3c5282c.</content>
 public sealed partial class ShardedDataParallel
 {
-    /// <summary>Writes this rank's shards and their optimizer state into a folder. Collective; call it between two steps.</summary>
+    /// <summary>
+    /// Writes this rank's parameter shards and their optimizer state to a directory. All ranks must call it, between steps.
+    /// </summary>
     /// <exception cref="InvalidOperationException">No model is attached.</exception>
     [Obsolete("Use Trainer.Checkpoints, or TrainingCheckpoints in a custom loop."), EditorBrowsable(EditorBrowsableState.Never)]
     public void Save(string directory, optim.Optimizer optimizer)
@@ -19,7 +21,7 @@ public sealed partial class ShardedDataParallel
         ShardedFiles.Write(new FolderStorage(directory), Group, units, optimizer);
     }
 
-    /// <summary>Reads what <see cref="Save"/> wrote into the attached model and the optimizer over its shards. Collective.</summary>
+    /// <summary>Loads the shards that <see cref="Save"/> wrote into the attached model and its optimizer. All ranks must call it.</summary>
     /// <exception cref="InvalidOperationException">No model is attached.</exception>
     /// <exception cref="InvalidDataException">The files are incomplete, damaged, or of another model.</exception>
     [Obsolete("Use Trainer.Checkpoints with Resume, which also reads this format."), EditorBrowsable(EditorBrowsableState.Never)]

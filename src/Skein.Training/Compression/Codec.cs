@@ -33,7 +33,7 @@ public abstract class Codec
     /// </summary>
     public abstract int MaxEncodedLength(int count);
 
-    /// <summary>Encodes <paramref name="values"/>.</summary>
+    /// <summary>Compresses <paramref name="values"/> into a byte payload, and returns the payload's length in bytes.</summary>
     /// <param name="values">The finite values to encode; may be empty.</param>
     /// <param name="payload">At least <see cref="MaxEncodedLength"/> bytes.</param>
     /// <returns>The bytes used.</returns>

@@ -7,14 +7,16 @@ public sealed record CompressionOptions
     public required CompressionRules Rules { get; init; }
 
     /// <summary>
-    /// Momentum that each rank applies to its gradient before compression, in [0, 1) (momentum correction; Lin et al. 2018, equation 4).
-    /// With sparse methods, use this instead of the optimizer's momentum, which reaches delayed values too late. Default 0.
+    /// The momentum that each rank applies to its gradient before compression, in [0, 1) (momentum correction; Lin et al. 2018, equation
+    /// 4). With sparse methods such as top-k, use this instead of the optimizer's momentum, which sees a gradient value only after
+    /// sparsification has delayed it. Default 0.
     /// </summary>
     public double Momentum { get; init; }
 
     /// <summary>
-    /// The maximum norm of a bucket's gradients over all ranks, greater than 0. Each rank clips its local gradient to this value divided by
-    /// √(world size) before adding its residual (Lin et al. 2018, section 3.2). Null disables clipping.
+    /// The gradient clipping threshold: the maximum norm of a gradient bucket over all ranks, greater than 0. Each rank clips its local
+    /// gradient to this value divided by √(world size) before adding its error-feedback residual (Lin et al. 2018, section 3.2). Null
+    /// disables clipping.
     /// </summary>
     public double? ClipNorm { get; init; }
 
@@ -28,7 +30,8 @@ public sealed record CompressionOptions
     internal TimeProvider Clock { get; init; } = TimeProvider.System;
 
     /// <summary>
-    /// Moves the optimizer's momentum into the compression if any method is sparse; otherwise leaves it in the optimizer.
+    /// Returns the compression options and the optimizer momentum to use together. If any method is sparse (such as top-k), the momentum is
+    /// applied before compression and the optimizer gets 0; otherwise both are unchanged.
     /// </summary>
     /// <param name="momentum">The momentum that an optimizer without compression would have, from 0 to below 1.</param>
     /// <returns>The compression to use, and the momentum to give the optimizer with it.</returns>

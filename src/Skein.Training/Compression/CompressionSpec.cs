@@ -35,7 +35,9 @@ public sealed partial record CompressionSpec
     /// <summary>No compression.</summary>
     public static CompressionSpec None { get; } = Parse("none");
 
-    /// <summary>Selects a method automatically from the measured all-reduce time, and selects again when that time changes.</summary>
+    /// <summary>
+    /// Selects a compression method automatically from the measured all-reduce time, and selects again when that time changes.
+    /// </summary>
     public static CompressionSpec Auto { get; } = Parse("auto");
 
     /// <summary>The method's name without its parameter, for example <c>topk</c>.</summary>

@@ -45,7 +45,7 @@ public partial class DataPartition
             + "positive integer");
     }
 
-    /// <summary>Returns the sample indices of each partition, in ascending order.</summary>
+    /// <summary>Partitions the samples among ranks by their labels, and returns each rank's sample indices in ascending order.</summary>
     /// <param name="labels">The class of each sample.</param>
     /// <param name="ranks">The number of partitions, from 1 to the number of samples.</param>
     /// <param name="seed">The same seed gives the same division.</param>
@@ -73,7 +73,7 @@ public partial class DataPartition
         return shares;
     }
 
-    /// <summary>Returns the sample indices of each partition, in ascending order.</summary>
+    /// <summary>Partitions a dataset among ranks, and returns each rank's sample indices in ascending order.</summary>
     /// <param name="data">The samples.</param>
     /// <param name="ranks">The number of partitions, from 1 to the number of samples.</param>
     /// <param name="seed">The same seed gives the same division.</param>

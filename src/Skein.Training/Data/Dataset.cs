@@ -31,9 +31,9 @@ public abstract class Dataset<TBatch>
     }
 
     /// <summary>
-    /// Marks the dataset as already sharded: each rank supplies different samples, in any number, except that ranks holding parts of one
-    /// model replica supply the same. An epoch is as long as all shards together. Every rank takes the same number of samples per step, so
-    /// those of a small shard are seen more often. Evaluation counts each sample once.
+    /// Returns this dataset marked as the local rank's shard, so that the trainer does not shard it again. Shards may differ in size, but
+    /// ranks that hold parts of one model replica must supply the same samples. An epoch is as long as all shards combined. Every rank
+    /// takes the same number of samples per step, so samples in a small shard repeat more often. Evaluation counts each sample once.
     /// </summary>
     public Dataset<TBatch> OfThisRank() => new Shard(this);
 

@@ -65,7 +65,8 @@ public sealed class DistributedSampler
     public int Epoch { get; private set; }
 
     /// <summary>
-    /// The epoch's sample indices in order: batch t is the range [t·B, (t+1)·B). Valid until the next <see cref="SetEpoch"/>.
+    /// The current epoch's sample indices in order. With global batch size B, batch t is the range [t·B, (t+1)·B). Valid until the next
+    /// <see cref="SetEpoch"/>.
     /// </summary>
     public ReadOnlyMemory<long> Order => order.AsMemory(0, length);
 

@@ -2,13 +2,12 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Data;
 
-/// <summary>Changes how images lie in memory.</summary>
+/// <summary>Converts image tensors to the channels-last memory format.</summary>
 public static class ImageLayout
 {
     /// <summary>
-    /// Returns the same images [n, c, h, w] with the channels of a pixel side by side in memory. Convolutions keep the layout,
-    /// and LibTorch pools it with vector instructions: on a CPU, max pooling is ten times as fast. With one channel
-    /// nothing is copied.
+    /// Returns the images [n, c, h, w] in channels-last memory format, like <c>torch.channels_last</c>. Convolutions preserve this format,
+    /// and LibTorch vectorizes pooling over it: on a CPU, max pooling is ten times as fast. Single-channel images are not copied.
     /// </summary>
     public static Tensor ChannelsLast(Tensor images)
     {

@@ -6,8 +6,8 @@ using static TorchSharp.torch;
 namespace Skein.Training.Elastic;
 
 /// <summary>
-/// Makes a custom training loop elastic. <see cref="Step"/> replaces <c>optimizer.step()</c>; when ranks fail or join, it re-forms the
-/// group and synchronizes models and optimizers.
+/// Makes a custom training loop elastic, so that it continues when ranks fail or join. Call <see cref="Step"/> instead of
+/// <c>optimizer.step()</c>; after a membership change, it re-forms the process group and synchronizes models and optimizers.
 /// </summary>
 /// <remarks>
 /// For strategies that leave the whole model on each rank, such as <see cref="DataParallel"/>; for the others there is
@@ -37,13 +37,15 @@ public sealed class ElasticGroup : IAsyncDisposable
         Strategy = Meet([], before: long.MaxValue);
     }
 
-    /// <summary>The current generation's strategy, which splits batches among the ranks; replaced after each change of ranks.</summary>
+    /// <summary>
+    /// The strategy for the current set of ranks, which splits batches among them. It is replaced whenever ranks fail or join.
+    /// </summary>
     public Strategy Strategy { get; private set; }
 
     /// <summary>The number of steps that the job has completed, which is also the index of the next one.</summary>
     public long Steps { get; private set; }
 
-    /// <summary>Joins the job, at the other ranks' step if it is already running.</summary>
+    /// <summary>Joins the elastic job. If training is already under way, this rank starts at the other ranks' current step.</summary>
     /// <param name="create">Makes the strategy of each generation, as in <c>group => new DataParallel(group)</c>.</param>
     /// <param name="model">What is trained.</param>
     /// <param name="optimizer">Over the model's parameters.</param>
@@ -70,8 +72,9 @@ public sealed class ElasticGroup : IAsyncDisposable
     }
 
     /// <summary>
-    /// Lets the group own a per-step learning-rate scheduler: it is advanced in <see cref="Step"/>, and replayed up to <see cref="Steps"/>
-    /// on a rank that joins late. A scheduler that the loop advances itself is right only while some rank has run from the first step.
+    /// Registers a learning-rate scheduler that <see cref="Step"/> advances after every step. On a rank that joins late, the scheduler is
+    /// fast-forwarded to <see cref="Steps"/>. A scheduler that the loop advances itself stays correct only while at least one rank has been
+    /// running since the first step.
     /// </summary>
     /// <param name="createScheduler">Makes the scheduler over the optimizer; called again after each change of ranks.</param>
     /// <exception cref="InvalidOperationException">The group already has a scheduler.</exception>
@@ -85,8 +88,8 @@ public sealed class ElasticGroup : IAsyncDisposable
     }
 
     /// <summary>
-    /// Takes an optimizer step on all ranks after the backward pass, like <c>Strategy.Step</c>. If a rank fails during it,
-    /// nothing changes and the step must be repeated: <see cref="Steps"/> says which comes next.
+    /// Takes an optimizer step on all ranks after the backward pass, like <c>Strategy.Step</c>. If a rank fails during the step, no update
+    /// is applied and the loop must repeat it; read <see cref="Steps"/> for the index of the next step to run.
     /// </summary>
     /// <param name="weight">The weight of this rank's gradients, 0 or more, such as its number of samples.</param>
     /// <exception cref="PeerLostException">A rank failed during this rank's update, so this process must be restarted.</exception>

@@ -1,6 +1,6 @@
 namespace Skein.Training.Elastic;
 
-/// <summary>The cost of rank failures and joins in an elastic run.</summary>
+/// <summary>Statistics of an elastic run: the ranks that failed or joined, the steps repeated, recovery times and goodput.</summary>
 /// <param name="Generations">The generations in order.</param>
 public sealed record ElasticReport(IReadOnlyList<TrainingGeneration> Generations)
 {
@@ -10,10 +10,13 @@ public sealed record ElasticReport(IReadOnlyList<TrainingGeneration> Generations
     /// <summary>The number of ranks that joined after the start.</summary>
     public int MembersJoined => Generations.Sum(static generation => generation.Joined);
 
-    /// <summary>The number of steps that were done more than once.</summary>
+    /// <summary>The number of completed steps that were lost to failures and had to be repeated.</summary>
     public long StepsLost => Generations.Sum(static generation => generation.StepsLost);
 
-    /// <summary>For each failure, the time from the last step before it (or the start) to the end of the next step.</summary>
+    /// <summary>
+    /// The recovery time of each failure: from the last step completed before it (or the start of training) to the end of the first step
+    /// after it.
+    /// </summary>
     public IReadOnlyList<TimeSpan> Recoveries
     {
         get
@@ -34,7 +37,8 @@ public sealed record ElasticReport(IReadOnlyList<TrainingGeneration> Generations
     }
 
     /// <summary>
-    /// Overall samples per second, divided by the rate of the largest generations: 1 without failures. NaN if there were too few steps.
+    /// The run's overall throughput as a fraction of its throughput while the most ranks were training; 1 without failures. NaN if there
+    /// were too few steps to measure.
     /// </summary>
     public double Goodput
     {

@@ -6,8 +6,8 @@ using Skein.Training.Data;
 namespace Skein.Training.Elastic;
 
 /// <summary>
-/// Keeps training when ranks fail or join. After each change the ranks form a new generation, create a new trainer, and continue from the
-/// survivors' state after the last complete step.
+/// A trainer that continues when ranks fail or join. After each membership change, the ranks form a new process group (a generation),
+/// create a new trainer, and resume from the surviving ranks' state after the last completed step.
 /// </summary>
 /// <remarks>
 /// For programs under <c>skein launch --elastic LEAST:MOST</c>. State that only the failed rank held, as with
@@ -29,7 +29,9 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
     private volatile bool isSavingToStop;
     private bool hasStopped;
 
-    /// <summary>Creates an elastic trainer from a factory of trainers.</summary>
+    /// <summary>
+    /// Creates an elastic trainer. The factory is called to build a new trainer at the start, and whenever ranks fail or join.
+    /// </summary>
     /// <param name="create">
     /// Makes a trainer, with a new model and a strategy over the given group, in each generation. The group is disposed when the next one
     /// is formed, after the trainer's strategy.
@@ -46,29 +48,32 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
         this.options = options;
     }
 
-    /// <summary>The current generation's trainer; null before the first fit.</summary>
+    /// <summary>The trainer for the current set of ranks, replaced when ranks fail or join; null before the first fit.</summary>
     public Trainer<TBatch>? Trainer { get; private set; }
 
     /// <summary>
-    /// Mirrors each rank's state into other ranks' memory, for strategies that shard it; after a failure, training continues from the last
-    /// mirrored step. Default null: only the survivors' own state is available.
+    /// Settings for backing up each rank's state in other ranks' memory, for strategies that shard the state. After a failure, training
+    /// resumes from the last backed-up step. Null (the default) keeps no backups, so only the surviving ranks' own state is available.
     /// </summary>
     public Redundancy? Redundancy { get; init; }
 
-    /// <summary>Called on rank 0 when a generation starts training.</summary>
+    /// <summary>Called on rank 0 whenever a new set of ranks (a generation) starts training.</summary>
     public Action<TrainingGeneration>? GenerationBegan { get; init; }
 
     /// <summary>
-    /// Frees what the factory made besides the trainer, such as the model, when a generation ends: after its strategy and before its group.
+    /// A callback that frees whatever else the trainer factory created, such as the model. It runs when a generation (a period with a fixed
+    /// set of ranks) ends, after the trainer's strategy is disposed and before its process group is.
     /// </summary>
     public Func<Trainer<TBatch>, ValueTask>? Released { get; init; }
 
-    /// <summary>The cost of failures and joins so far; equal on all ranks.</summary>
+    /// <summary>
+    /// Statistics of the rank failures and joins so far, such as repeated steps and recovery times; the same on all ranks.
+    /// </summary>
     public ElasticReport Report => log?.Report ?? new ElasticReport([]);
 
     /// <summary>
-    /// Trains for <paramref name="epochs"/> epochs in total, across all generations. Every rank calls it once; a restarted or late rank
-    /// joins at the others' position.
+    /// Trains for <paramref name="epochs"/> epochs in total, continuing through rank failures and joins. Every rank calls it once; a
+    /// restarted or late rank joins at the other ranks' current step.
     /// </summary>
     /// <param name="trainingData">The same on every rank.</param>
     /// <param name="epochs">Passes over them, from the beginning, 1 or more.</param>
@@ -125,7 +130,8 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
     }
 
     /// <summary>
-    /// Asks for a checkpoint as <see cref="Trainer{TBatch}.RequestCheckpoint"/> does, also between two generations; from any thread.
+    /// Requests a checkpoint, like <see cref="Trainer{TBatch}.RequestCheckpoint"/>. It can be called from any thread, even while the ranks
+    /// are regrouping after a failure or join.
     /// </summary>
     public void RequestCheckpoint()
     {

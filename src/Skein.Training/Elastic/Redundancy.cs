@@ -3,7 +3,8 @@ using System.Globalization;
 namespace Skein.Training.Elastic;
 
 /// <summary>
-/// Mirrors each rank's state into other ranks' memory, so that failed ranks are rebuilt without storage. Immutable; the same on every rank.
+/// Settings for backing up each rank's state in other ranks' memory, so that a failed rank's state can be recovered without a checkpoint on
+/// disk. Immutable; must be the same on every rank.
 /// </summary>
 public sealed record Redundancy
 {
@@ -18,18 +19,18 @@ public sealed record Redundancy
         (Losses, UseParity) = (losses, useParity);
     }
 
-    /// <summary>The number of ranks that may fail at once.</summary>
+    /// <summary>The number of simultaneous rank failures that the in-memory backups can recover from.</summary>
     public int Losses { get; }
 
     /// <summary>
-    /// Whether ranks keep Reed-Solomon parity instead of copies. Surviving R failures among N ranks then takes R / (N - R) times a rank's
-    /// state instead of R times, for the same traffic and some computation.
+    /// Whether the backups are Reed-Solomon parity instead of full copies. To survive R failures among N ranks, parity needs memory of R /
+    /// (N - R) times a rank's state, while copies need R times. Parity sends the same traffic but costs some computation.
     /// </summary>
     public bool UseParity { get; }
 
     /// <summary>
-    /// The steps between mirrors, 1 or more, and so the most that a failure repeats. Null (the default) picks an interval that costs about
-    /// 2% of the time.
+    /// The interval between in-memory backups in steps, 1 or more, which bounds the steps repeated after a failure. Null (the default)
+    /// picks an interval at which backups take about 2% of the training time.
     /// </summary>
     public int? EverySteps
     {
@@ -54,6 +55,6 @@ public sealed record Redundancy
                 $"the redundancy is '{text}': expected the number of simultaneous rank failures to survive, as in 1 or 2:{ParityName}");
     }
 
-    /// <summary>Returns the text that <see cref="Parse"/> reads.</summary>
+    /// <summary>Formats this value in the syntax that <see cref="Parse"/> accepts.</summary>
     public override string ToString() => UseParity ? $"{Losses}:{ParityName}" : $"{Losses}";
 }

@@ -3,7 +3,7 @@ using Skein.Collectives.Files;
 
 namespace Skein.Training.LibTorch;
 
-/// <summary>The NuGet package that holds LibTorch for this machine, in the version that TorchSharp was built for.</summary>
+/// <summary>Locates the NuGet package that provides LibTorch for this platform, in the version that TorchSharp was built for.</summary>
 public static class LibTorchPackage
 {
     /// <summary>The LibTorch version that TorchSharp requires.</summary>
@@ -14,7 +14,9 @@ public static class LibTorchPackage
     /// </summary>
     public static string? Name { get; } = FindName();
 
-    /// <summary>The command that adds the package to a project.</summary>
+    /// <summary>
+    /// The <c>dotnet add package</c> command that installs LibTorch in a project, or an explanation if this platform has no package.
+    /// </summary>
     public static string Remedy => Name is { } name
         ? $"dotnet add package {name} --version {Version}"
         : $"LibTorch is not available for {RuntimeInformation.RuntimeIdentifier}: use x64 Linux or Windows, or an ARM Mac";

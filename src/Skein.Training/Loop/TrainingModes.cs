@@ -21,7 +21,7 @@ public sealed class TrainingModes : IDisposable
         return modes;
     }
 
-    /// <summary>Puts all modules into evaluation mode.</summary>
+    /// <summary>Puts all modules into evaluation mode. Disposing the result restores their previous modes.</summary>
     public static TrainingModes Evaluate(nn.Module model)
     {
         var modes = new TrainingModes(model);

@@ -34,7 +34,10 @@ public sealed record Validation<TBatch>(Dataset<TBatch> Data)
         init => field = value is null or > 0 ? value : throw new ArgumentOutOfRangeException(nameof(value), value, "must be at least 1");
     }
 
-    /// <summary>The margin, 0 or more, by which the metric must beat its last improvement to reset <see cref="Patience"/>.</summary>
+    /// <summary>
+    /// The minimum change in the monitored metric, 0 or more, that counts as an improvement for early stopping. It is measured from the
+    /// last improvement, and each improvement resets <see cref="Patience"/>.
+    /// </summary>
     public double MinimumChange
     {
         get;

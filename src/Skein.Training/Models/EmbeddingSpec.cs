@@ -1,9 +1,10 @@
 namespace Skein.Training;
 
 /// <summary>
-/// Describes an embedding table that a model needs. The model creates its tables through a <c>Func&lt;EmbeddingSpec, nn.Module&lt;Tensor,
-/// Tensor&gt;&gt;</c>: <see cref="LocalEmbedding.Create"/> stores them in the model, and other factories may store them remotely. The
-/// module maps int64 indices of any shape to rows, adding a dimension of size <paramref name="Dimension"/>.
+/// Describes an embedding table that a model needs: its name, size and initialization. The model passes it to a factory
+/// (<c>Func&lt;EmbeddingSpec, nn.Module&lt;Tensor, Tensor&gt;&gt;</c>) to create the table: <see cref="LocalEmbedding.Create"/> stores it
+/// in the model, and other factories may store it remotely. Like <c>nn.Embedding</c>, the resulting module maps int64 indices of any shape
+/// to vectors of size <paramref name="Dimension"/>.
 /// </summary>
 /// <param name="Name">Unique within the model.</param>
 /// <param name="Rows">How many indices there are, 1 or more: from 0 to <paramref name="Rows"/> - 1.</param>

@@ -9,8 +9,8 @@ namespace Skein.Training;
 public interface ILayeredModel
 {
     /// <summary>
-    /// The layers, each mapping one tensor to one. The model's forward calls them in this order and does nothing else. Entries
-    /// may be replaced by modules of the same function.
+    /// The model's layers, each mapping one tensor to one tensor. The model's <c>forward</c> must call them in this order and do nothing
+    /// else. Skein may replace an entry with an equivalent module.
     /// </summary>
     ModuleList<nn.Module<Tensor, Tensor>> Layers { get; }
 }

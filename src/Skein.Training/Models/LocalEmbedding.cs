@@ -3,7 +3,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>Makes embedding tables that are parameters of the model, with dense gradients.</summary>
+/// <summary>Creates embedding tables that are stored in the model as ordinary parameters, with dense gradients.</summary>
 public static class LocalEmbedding
 {
     /// <summary>Creates an embedding table, initialized from LibTorch's random generator.</summary>

@@ -8,9 +8,9 @@ using static TorchSharp.torch;
 namespace Skein.Training.Optimizers;
 
 /// <summary>
-/// Updates parameters by Adam with decoupled weight decay (Loshchilov and Hutter 2019; without decay it is Adam, Kingma and Ba 2015). Every
-/// rank holds the whole state: given the averaged gradients of <see cref="DataParallel"/>, all make the same update and stay bitwise equal.
-/// Hyper-parameters, state and results are those of <c>torch.optim.AdamW</c>.
+/// The AdamW optimizer (Loshchilov and Hutter 2019), with the same hyperparameters, state and results as <c>torch.optim.AdamW</c>. Without
+/// weight decay it is Adam (Kingma and Ba 2015). Every rank holds the full optimizer state, so with the averaged gradients of
+/// <see cref="DataParallel"/> all ranks apply the same update and stay bitwise equal.
 /// </summary>
 /// <remarks>
 /// For single and double precision on the CPU each parameter is updated in one pass over its memory, where torch
@@ -20,7 +20,7 @@ public sealed class DistributedAdam : AdamW
 {
     private readonly bool amsgrad;
 
-    /// <summary>Makes an optimizer over <paramref name="parameters"/>.</summary>
+    /// <summary>Creates an AdamW optimizer for <paramref name="parameters"/>.</summary>
     /// <param name="parameters">The parameters to train.</param>
     /// <param name="learningRate">The step size, at least 0.</param>
     /// <param name="beta1">How much of the gradient's mean is kept in each step, from 0 to below 1.</param>

@@ -22,7 +22,9 @@ public sealed class CollectiveCosts
     /// <summary>Whether the ranks communicate through shared memory, which affects how many bytes they send.</summary>
     public bool SharedMemory { get; }
 
-    /// <summary>Creates a cost model for a network with the given bandwidth and latency. Small all-reduces are simulated.</summary>
+    /// <summary>
+    /// Creates a cost model for a network with the given bandwidth and latency. The time of small all-reduces is estimated by simulation.
+    /// </summary>
     /// <param name="bytesPerSecond">The bandwidth per rank, greater than 0.</param>
     /// <param name="latency">Seconds of each message, 0 or more.</param>
     public static CollectiveCosts OfLink(double bytesPerSecond, double latency)

@@ -3,27 +3,29 @@ namespace Skein.Training.Planning;
 /// <summary>The communication operations that the planner models.</summary>
 public enum CollectiveKind
 {
-    /// <summary>Every rank gets the sum.</summary>
+    /// <summary>An all-reduce: every rank receives the sum of all ranks' buffers.</summary>
     AllReduce,
 
-    /// <summary>Every rank gets all parts.</summary>
+    /// <summary>An all-gather: every rank receives the shards of all ranks.</summary>
     AllGather,
 
-    /// <summary>Every rank gets its part of the sum.</summary>
+    /// <summary>A reduce-scatter: every rank receives its shard of the sum of all ranks' buffers.</summary>
     ReduceScatter,
 
-    /// <summary>One rank sends to another.</summary>
+    /// <summary>A point-to-point transfer from one rank to another.</summary>
     SendReceive,
 }
 
 /// <summary>
-/// Counts the messages and bytes of a collective, as <c>docs/explanation/collectives.md</c> lists them:
-/// over a network those of a ring (Patarasuk and Yuan
-/// 2009, "Bandwidth optimal all-reduce algorithms"), in one host those of memory that the ranks share.
+/// Computes how many messages and bytes a collective sends. It assumes the ring algorithm over a network (Patarasuk and Yuan 2009,
+/// "Bandwidth optimal all-reduce algorithms"), and shared memory within one host. The formulas are in
+/// <c>docs/explanation/collectives.md</c>.
 /// </summary>
 public static class CollectiveVolume
 {
-    /// <summary>Returns the number of messages that wait for one another.</summary>
+    /// <summary>
+    /// Returns the number of sequential communication rounds in a collective, such as 2 · (ranks - 1) for a ring all-reduce.
+    /// </summary>
     public static int Steps(CollectiveKind kind, int ranks) => ranks == 1 ? 0 : kind switch
     {
         CollectiveKind.AllReduce => 2 * (ranks - 1),
@@ -31,7 +33,7 @@ public static class CollectiveVolume
         _ => ranks - 1,
     };
 
-    /// <summary>Returns the bytes that each rank sends.</summary>
+    /// <summary>Returns the number of bytes that each rank sends in one collective on a buffer of the given size.</summary>
     /// <param name="kind">What they do.</param>
     /// <param name="ranks">How many they are.</param>
     /// <param name="bytes">Of the whole buffer: all parts together for an all-gather.</param>

@@ -87,7 +87,10 @@ public sealed record ModelProfile
     [JsonInclude]
     internal bool IsLayered { get; init; }
 
-    /// <summary>Whether the model can be evaluated while it is sharded, with no worker holding all of it.</summary>
+    /// <summary>
+    /// Whether the planner may choose plans in which no worker holds the whole model (pipeline or tensor parallelism, or ZeRO stage 3). Set
+    /// it to false if evaluation needs the whole model on one worker. Default true.
+    /// </summary>
     public bool MayBeDivided { get; init; } = true;
 
     /// <summary>The lengths that tensor-parallel ranks have to share; null: there is no plan for them.</summary>

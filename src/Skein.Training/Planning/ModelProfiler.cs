@@ -8,8 +8,8 @@ using static TorchSharp.torch;
 namespace Skein.Training.Planning;
 
 /// <summary>
-/// Profiles a model's time and memory per layer at two micro-batch sizes. One process per worker of a host (up to its core count) runs
-/// concurrently, to capture contention for memory and caches. Requires Linux with glibc. Not thread-safe.
+/// Profiles a model's time and memory per layer at two micro-batch sizes. To capture contention for memory and caches, it runs concurrently
+/// in as many processes as a host has workers, up to the core count. Requires Linux with glibc. Not thread-safe.
 /// </summary>
 public sealed class ModelProfiler
 {

@@ -11,7 +11,7 @@ public sealed record ParallelPlan(MeshShape Mesh, ZeroStage? Zero = null, Pipeli
     /// <summary>The data-parallel degree.</summary>
     public int Data => Mesh[MeshShape.Data];
 
-    /// <summary>The number of a pipeline's stages.</summary>
+    /// <summary>The number of pipeline stages.</summary>
     public int Stages => Mesh[MeshShape.Pipeline];
 
     /// <summary>The tensor-parallel degree.</summary>

@@ -24,7 +24,7 @@ public static class Planner
             .ThenBy(static prediction => prediction.MemoryBytes)];
     }
 
-    /// <summary>Predicts the costs of one plan.</summary>
+    /// <summary>Predicts the memory use, traffic and speed of one parallelization plan.</summary>
     /// <exception cref="ArgumentException">The model cannot be cut into as many chunks as the plan has.</exception>
     public static PlanPrediction Predict(ModelProfile profile, CollectiveCosts collectives, ParallelPlan plan, int batchSize)
     {

@@ -1,8 +1,8 @@
 namespace Skein.Training.Planning;
 
 /// <summary>
-/// Computes the memory that a model's state takes on each of several data-parallel ranks (Rajbhandari et al. 2020, "ZeRO", section 5 and
-/// figure 1), in closed form, without activations and buffers.
+/// Estimates the per-rank memory of parameters, gradients and optimizer state under ZeRO, from their bytes per parameter (Rajbhandari et
+/// al. 2020, "ZeRO", section 5 and figure 1). Activations and buffers are not included.
 /// </summary>
 /// <param name="ParameterBytes">Of one parameter: 4 in single precision, 2 in half.</param>
 /// <param name="GradientBytes">Of its gradient.</param>
@@ -11,7 +11,7 @@ namespace Skein.Training.Planning;
 /// </param>
 public readonly record struct ZeroMemory(double ParameterBytes, double GradientBytes, double OptimizerBytes)
 {
-    /// <summary>Returns the bytes on each rank.</summary>
+    /// <summary>Returns the bytes of parameters, gradients and optimizer state that each rank holds at the given ZeRO stage.</summary>
     /// <param name="parameters">The number of parameters.</param>
     /// <param name="ranks">That share them, 1 or more.</param>
     /// <param name="stage">What they divide; null: nothing.</param>

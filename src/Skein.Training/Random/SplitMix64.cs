@@ -17,7 +17,9 @@ public struct SplitMix64
         set => state = value;
     }
 
-    /// <summary>Creates a generator for a seed and a stream number. Adjacent pairs give unrelated sequences.</summary>
+    /// <summary>
+    /// Creates a generator from a seed and a stream number. Even consecutive seeds or stream numbers give unrelated sequences.
+    /// </summary>
     public SplitMix64(long seed, long stream) => state = Mix((ulong)seed + GoldenGamma) + (ulong)stream;
 
     /// <summary>Returns an unbiased uniform integer in [0, bound), by multiplication with rejection (Lemire 2019).</summary>

@@ -17,10 +17,10 @@ public sealed class ReplicaMismatchException : SkeinException
     private ReplicaMismatchException(long step, string tensor, IReadOnlyList<(int Rank, ulong Hash)> copies, int[] odd)
         : base(Describe(step, tensor, copies, odd)) => (Step, Tensor, OddRanks) = (step, tensor, odd);
 
-    /// <summary>The step after which the ranks were compared, counted from the beginning of the training.</summary>
+    /// <summary>The step after which the mismatch was detected, counted from the start of training.</summary>
     public long Step { get; }
 
-    /// <summary>The name of the first tensor that differs, as <see cref="Checkpointing.StateTensor.Name"/> has it.</summary>
+    /// <summary>The name (<see cref="Checkpointing.StateTensor.Name"/>) of the first tensor that differs between ranks.</summary>
     public string Tensor { get; }
 
     /// <summary>The ranks that differ from the majority; empty if there is no majority, as with two ranks.</summary>

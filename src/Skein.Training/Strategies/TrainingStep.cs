@@ -5,8 +5,8 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// One training step as seen by a <see cref="Strategy"/>: the backward passes over this rank's samples, then the optimizer update. It hides
-/// whether a <see cref="Trainer"/> or a custom training loop runs the model, and whether the model is one partition of a larger model.
+/// One training step as seen by a <see cref="Strategy"/>: the backward passes over this rank's samples, then the optimizer update. A
+/// strategy uses it the same way under a <see cref="Trainer"/> or a custom training loop, and for a whole model or one partition of it.
 /// </summary>
 public class TrainingStep
 {
@@ -35,7 +35,7 @@ public class TrainingStep
     /// <summary>The optimizer that updates the parameters.</summary>
     internal optim.Optimizer Optimizer { get; }
 
-    /// <summary>The step's position in a trainer's run; null in a custom training loop.</summary>
+    /// <summary>The training progress (epoch, step and sample counts) at this step; null in a custom training loop.</summary>
     public TrainingPosition? Position { get; internal init; }
 
     /// <summary>True if this rank wants the training to end after this step.</summary>
@@ -51,7 +51,7 @@ public class TrainingStep
     /// </summary>
     public double ScaleOfOwn => batch is null || batch.LocalSize == 0 ? 1 : (double)batch.GlobalSize / batch.LocalSize;
 
-    /// <summary>True if this rank has a part of the global batch.</summary>
+    /// <summary>Whether this rank has at least one sample of the step's global batch.</summary>
     public bool HasSamples => batch is null || batch.LocalSize > 0;
 
     /// <summary>See <see cref="Trainer{TBatch}.MaxGradientNorm"/>.</summary>

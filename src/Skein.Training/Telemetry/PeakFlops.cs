@@ -4,7 +4,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>Measures how fast a device multiplies matrices, to which a training's speed is compared.</summary>
+/// <summary>Measures a device's peak matrix-multiplication throughput, the baseline against which training FLOP/s are compared.</summary>
 public static class PeakFlops
 {
     private const int ProcessorSize = 1024;
@@ -14,8 +14,8 @@ public static class PeakFlops
     private static readonly TimeSpan Duration = TimeSpan.FromSeconds(0.5);
 
     /// <summary>
-    /// Returns the most floating-point operations in a second that a product of two square float32 matrices reached on
-    /// <paramref name="device"/>, with this process's threads, in a few tries. Whatever else runs on the machine lowers it.
+    /// Returns the peak FLOP/s of <paramref name="device"/>: the best of a few multiplications of square float32 matrices, using this
+    /// process's threads. Other load on the machine lowers the result.
     /// </summary>
     public static double Measure(Device device)
     {

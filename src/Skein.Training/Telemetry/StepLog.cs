@@ -37,7 +37,7 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
     /// </summary>
     public bool IsBatched { get; init; }
 
-    /// <summary>Logs a step.</summary>
+    /// <summary>Writes the JSON line for a completed training step.</summary>
     /// <exception cref="IOException">The line cannot be written.</exception>
     public void Add(StepInfo step)
     {
@@ -65,8 +65,8 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
     }
 
     /// <summary>
-    /// Includes an evaluation in the next step's line, whose loss refers to the same parameters. Call it from
-    /// <see cref="Trainer{TBatch}.EvaluationCompleted"/>.
+    /// Logs an evaluation result as part of the next step's line, because that step's loss is computed with the same parameters. Call it
+    /// from <see cref="Trainer{TBatch}.EvaluationCompleted"/>.
     /// </summary>
     public void Add(EvaluationInfo measured)
     {

@@ -17,7 +17,9 @@ public readonly record struct StepPhases(
     /// <summary>The time during which collectives overlapped with computation. Not included in any phase.</summary>
     public TimeSpan Overlapped { get; init; }
 
-    /// <summary>The part of <see cref="Other"/> in which <see cref="DataParallel"/> moved gradients into their buckets.</summary>
+    /// <summary>
+    /// The time that <see cref="DataParallel"/> spent copying gradients into all-reduce buckets. Included in <see cref="Other"/>.
+    /// </summary>
     public TimeSpan Copies { get; init; }
 
     /// <summary>Returns the times of both together.</summary>

@@ -18,8 +18,8 @@ public sealed class Turn : IDisposable
     private Turn(FileStream file) => this.file = file;
 
     /// <summary>
-    /// Acquires the lock. Waits while another holder is changing the directory's size, and times out after <paramref name="limit"/> without
-    /// change.
+    /// Acquires the directory lock. If another process holds it, waits as long as the directory's size keeps changing (as during a
+    /// download), and times out after <paramref name="limit"/> without a change.
     /// </summary>
     /// <param name="folder">The directory to lock; it must exist.</param>
     /// <param name="limit">For how long the other process may do nothing.</param>

@@ -14,11 +14,11 @@ namespace Skein.Workloads.Language;
 /// </param>
 public sealed class TextGenerator(nn.Module<Tensor, Tensor> model, TextTokenizer tokenizer, int context)
 {
-    /// <summary>Returns the continuation of <paramref name="prompt"/>, without it.</summary>
+    /// <summary>Generates a continuation of <paramref name="prompt"/>, and returns only the new text.</summary>
     /// <exception cref="ArgumentException">The prompt is empty, or an option out of range.</exception>
     public string Generate(string prompt, GenerationOptions options) => Generate(prompt, options, 1)[0];
 
-    /// <summary>Returns several continuations of <paramref name="prompt"/>, which are computed together.</summary>
+    /// <summary>Generates several continuations of <paramref name="prompt"/> in one batch.</summary>
     /// <param name="prompt">The text to continue; it is not included in the results.</param>
     /// <param name="options">The sampling settings. The first continuation equals the one generated without batching.</param>
     /// <param name="count">How many, 1 or more.</param>

@@ -4,9 +4,10 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Ratings;
 
 /// <summary>
-/// Biased matrix factorization (Koren, Bell and Volinsky 2009, "Matrix factorization techniques for recommender systems"): the mean, a
-/// bias of the user, one of the item, one of the context (the department, the age and the service of the lecture, taken together), and
-/// the product of the embeddings of user and item. Maps features of a <see cref="RatingShape"/> to ratings [n].
+/// A recommender that uses biased matrix factorization (Koren, Bell and Volinsky 2009, "Matrix factorization techniques for recommender
+/// systems"). The predicted rating is the dot product of the user and item embeddings, plus the mean rating, a user bias, an item bias and
+/// a context bias (one per combination of a lecture's department, age and service flag). Maps the features described by a
+/// <see cref="RatingShape"/> to ratings [n].
 /// </summary>
 public sealed class MatrixFactorization : nn.Module<Tensor, Tensor>
 {
@@ -25,7 +26,8 @@ public sealed class MatrixFactorization : nn.Module<Tensor, Tensor>
     private readonly int services;
 
     /// <summary>
-    /// Creates the model, using <paramref name="embedding"/> for its tables: users, items, user-biases, item-biases and context-biases.
+    /// Creates the model, calling the <paramref name="embedding"/> factory for each of its embedding tables: users, items, user-biases,
+    /// item-biases and context-biases.
     /// </summary>
     /// <param name="shape">The number of values of each feature.</param>
     /// <param name="dimension">The length of an embedding, 1 or more.</param>

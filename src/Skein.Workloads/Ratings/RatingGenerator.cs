@@ -47,7 +47,7 @@ public sealed class RatingGenerator
         items = new ZipfDistribution(shape.Items, itemExponent);
     }
 
-    /// <summary>The number of users, items and values of other features.</summary>
+    /// <summary>The number of users and items, and the cardinality of each other categorical feature.</summary>
     public RatingShape Shape { get; }
 
     /// <summary>The standard deviation of the noise.</summary>

@@ -1,8 +1,8 @@
 namespace Skein.Workloads.Ratings;
 
 /// <summary>
-/// The cardinality of each categorical feature of a rating. Features are int64 [n, 6], with one column of zero-based indices per parameter
-/// in this order; ratings are float32 [n].
+/// The cardinality of each categorical feature in a dataset of students' ratings of lecturers. The features of n ratings are an int64
+/// tensor [n, 6] of zero-based indices, with columns in the order of this record's parameters; the ratings are float32 [n].
 /// </summary>
 /// <param name="Users">Who rates: the students.</param>
 /// <param name="Items">What is rated: the lecturers.</param>

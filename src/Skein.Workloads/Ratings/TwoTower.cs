@@ -24,8 +24,8 @@ public sealed class TwoTower : nn.Module<Tensor, Tensor>
     private readonly nn.Module<Tensor, Tensor> itemTower;
 
     /// <summary>
-    /// Creates the model, using <paramref name="embedding"/> for its tables: users, user-ages, items, departments, lecture-ages, services,
-    /// user-biases and item-biases.
+    /// Creates the model, calling the <paramref name="embedding"/> factory for each of its embedding tables: users, user-ages, items,
+    /// departments, lecture-ages, services, user-biases and item-biases.
     /// </summary>
     /// <param name="shape">The number of values of each feature.</param>
     /// <param name="dimension">The length of an embedding of a user or an item, and of what a tower returns, 1 or more.</param>

@@ -53,7 +53,7 @@ public sealed partial class DataParallel : GroupStrategy
     public CompressionRules? Compression =>
         choice is null ? options.Compression?.Rules : options.Compression!.Rules.With(choice.Method);
 
-    /// <summary>The statistics of compression on this rank so far.</summary>
+    /// <summary>Cumulative gradient compression statistics of this rank: bytes sent, compute time and error.</summary>
     public CompressionStatistics CompressionStatistics =>
         CompressedAverage.Sum([.. buckets.OfType<CompressedBucket>().Select(static bucket => bucket.Average)]);
 

@@ -15,8 +15,8 @@ public sealed record DataParallelOptions
 
     /// <summary>
     /// Whether all-reduces overlap with the backward pass. If null (the default), a <see cref="Trainer"/> overlaps them unless all ranks
-    /// are on one host and keep its cores busy, and a custom training loop does not. If true, a custom loop must run all but the last
-    /// backward pass of a step inside <see cref="Strategy.NoSync"/>.
+    /// are on one host and already occupy all its CPU cores, and a custom training loop does not. If true, a custom loop must run all but
+    /// the last backward pass of a step inside <see cref="Strategy.NoSync"/>.
     /// </summary>
     public bool? Overlap { get; init; }
 

@@ -22,7 +22,10 @@ internal sealed class ConsensusHistory(int every)
     }
 }
 
-/// <summary>The root-mean-square distance of the peers' parameters from their mean at one step: √(1/n Σ_i ‖x_i - x̄‖²).</summary>
+/// <summary>
+/// The consensus distance at one step: the root-mean-square distance of the peers' parameters from their mean. For n peers with parameter
+/// vectors x_i and mean x̄, it is √(1/n Σ_i ‖x_i - x̄‖²).
+/// </summary>
 /// <param name="Step">After how many steps.</param>
 /// <param name="Distance">The distance.</param>
 public readonly record struct ConsensusDistance(long Step, double Distance);

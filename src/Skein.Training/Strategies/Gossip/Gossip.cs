@@ -9,10 +9,10 @@ using TensorPrimitives = System.Numerics.Tensors.TensorPrimitives;
 namespace Skein.Training;
 
 /// <summary>
-/// Decentralized training: every rank runs its own optimizer and, in each step, averages its parameters with its neighbours in a graph.
-/// Implements D-PSGD (Lian et al. 2017, algorithm 1): x_i ← Σ_j W_ij x_j - γ ∇F_i(x_i), with the optimizer's update in place of the
-/// gradient step. The exchange overlaps with gradient computation. With compression it is CHOCO-SGD (Koloskova et al. 2019, algorithm 2),
-/// which sends compressed differences.
+/// Decentralized training: every rank runs its own optimizer and, in each step, averages its parameters with its neighbours in a graph. The
+/// exchange overlaps with gradient computation. This is D-PSGD (Lian et al. 2017, algorithm 1): rank i sets its parameters x_i to the
+/// weighted average Σ_j W_ij x_j (W is the mixing matrix) plus its optimizer's update. With compression it is CHOCO-SGD (Koloskova et al.
+/// 2019, algorithm 2), which sends compressed parameter differences.
 /// </summary>
 /// <remarks>
 /// A step's loss covers only this rank's samples, before the update. A stop request spreads through the graph, and all ranks stop after the
@@ -50,7 +50,9 @@ public sealed class Gossip : GroupStrategy
     /// <summary>The mixing weights used to average with neighbours.</summary>
     public MixingMatrix Mixing { get; }
 
-    /// <summary>The bytes this rank has sent to its neighbours. They are not included in the group's count for collectives.</summary>
+    /// <summary>
+    /// The bytes this rank has sent to its neighbours. They are not included in the process group's own count of bytes sent.
+    /// </summary>
     public long BytesSent => exchange?.BytesSent ?? 0;
 
     /// <summary>Cumulative compression statistics of this rank, relative to uncompressed float32 messages.</summary>
@@ -58,11 +60,15 @@ public sealed class Gossip : GroupStrategy
         BytesSent, steps * neighbours.Count * own.Length * sizeof(float), copies?.ComputeTime ?? default, copies?.RelativeError ?? 0);
 
     /// <summary>
-    /// The RMS distance of the ranks' parameters from their mean, just before the last fit's final average; NaN until then.
+    /// The RMS distance of the ranks' parameters from their mean at the end of the last fit, just before they were averaged into the final
+    /// model; NaN until a fit has ended.
     /// </summary>
     public double ConsensusDistance { get; private set; } = double.NaN;
 
-    /// <summary>The consensus distances measured during training, at the interval <see cref="GossipOptions.MeasureEvery"/>.</summary>
+    /// <summary>
+    /// The consensus distances (the RMS distance of the ranks' parameters from their mean) measured during training, at the interval
+    /// <see cref="GossipOptions.MeasureEvery"/>.
+    /// </summary>
     public IReadOnlyList<ConsensusDistance> ConsensusHistory => history.Values;
 
     // Ranks may begin apart, if their program has attached the model by itself before.

@@ -14,13 +14,16 @@ public sealed record GossipOptions
     public long Seed { get; init; }
 
     /// <summary>
-    /// The initial interval, in steps, between measurements of the consensus distance; 0 (the default) measures only at the end. Each
-    /// measurement costs one all-reduce of the model. When the history reaches <see cref="HistoryLimit"/> values, every second value is
-    /// dropped and the interval doubles.
+    /// The initial interval, in steps, between measurements of the consensus distance (how far the ranks' parameters are from their mean);
+    /// 0 (the default) measures only at the end. Each measurement costs one all-reduce of the model. When the history reaches
+    /// <see cref="HistoryLimit"/> values, every second value is dropped and the interval doubles.
     /// </summary>
     public int MeasureEvery { get; init; }
 
-    /// <summary>The compression of messages between peers (CHOCO-SGD); the method must have a codec. Default: none (D-PSGD).</summary>
+    /// <summary>
+    /// The compression of messages between peers (CHOCO-SGD). The method must support <c>CompressionSpec.CreateCodec</c>. Default: no
+    /// compression (D-PSGD).
+    /// </summary>
     public CompressionSpec Compression { get; init; } = CompressionSpec.None;
 
     /// <summary>

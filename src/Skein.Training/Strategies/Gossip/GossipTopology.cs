@@ -9,11 +9,14 @@ public enum GossipTopologyKind
     /// <summary>A ring in which each peer has two neighbours.</summary>
     Ring,
 
-    /// <summary>A torus, as square as the number of peers allows; for a prime number of peers a ring.</summary>
+    /// <summary>
+    /// A two-dimensional torus, as close to square as the number of peers allows. With a prime number of peers, it is a ring.
+    /// </summary>
     Grid,
 
     /// <summary>
-    /// Peer i is connected to peers i ± 2^k (Ying et al. 2021, "Exponential graph is provably efficient for decentralized deep training").
+    /// An exponential graph: each peer is connected to the peers 1, 2, 4, 8, … ranks away in both directions (Ying et al. 2021,
+    /// "Exponential graph is provably efficient for decentralized deep training").
     /// </summary>
     Exponential,
 
@@ -40,7 +43,7 @@ public sealed record GossipTopology
     /// <summary>The number of neighbours per peer in a random graph; 0 for the other shapes.</summary>
     public int Degree { get; }
 
-    /// <summary>Reads <c>ring</c>, <c>grid</c>, <c>exponential</c>, <c>random:DEGREE</c> or <c>complete</c>.</summary>
+    /// <summary>Parses a topology: <c>ring</c>, <c>grid</c>, <c>exponential</c>, <c>random:DEGREE</c> or <c>complete</c>.</summary>
     /// <exception cref="FormatException">The text is not a known topology.</exception>
     public static GossipTopology Parse(string text)
     {
@@ -97,8 +100,8 @@ public sealed record GossipTopology
     }
 
     /// <summary>
-    /// Returns each peer's neighbours in a symmetric, connected graph without self-loops. Neighbours are ordered by their offset on the
-    /// ring of ranks, so in the regular shapes the k-th neighbours of all peers form a permutation.
+    /// Returns each peer's list of neighbours. The graph is undirected, connected and has no self-loops. Each list is sorted by rank offset
+    /// from the peer (modulo the number of peers), so in the regular topologies no two peers have the same k-th neighbour.
     /// </summary>
     /// <param name="peers">How many peers there are, 1 or more.</param>
     /// <param name="seed">Draws the random graph; the same on every peer.</param>
@@ -112,8 +115,8 @@ public sealed record GossipTopology
     }
 
     /// <summary>
-    /// Returns the neighbour that <paramref name="peer"/> pushes to at <paramref name="step"/>; the target rotates from step to step. On
-    /// the exponential graph it is peer + 2^(t mod ⌈log₂ n⌉) (Assran et al. 2019, appendix A).
+    /// Returns the neighbour that <paramref name="peer"/> sends its parameters to at <paramref name="step"/>; the target rotates from step
+    /// to step. On the exponential graph it is (peer + 2^(step mod ⌈log₂ peers⌉)) mod peers (Assran et al. 2019, appendix A).
     /// </summary>
     /// <param name="peer">The sending peer.</param>
     /// <param name="step">The zero-based step.</param>

@@ -1,8 +1,8 @@
 namespace Skein.Training;
 
 /// <summary>
-/// The weights W of gossip averaging: peer i moves to Σ_j W_ij x_j. The matrix is symmetric and doubly stochastic, which preserves the
-/// peers' mean. Immutable and thread-safe.
+/// The weight matrix W of gossip averaging: peer i replaces its parameters x_i with the weighted average Σ_j W_ij x_j. The matrix is
+/// symmetric and doubly stochastic, which preserves the mean of the peers' parameters. Immutable and thread-safe.
 /// </summary>
 public sealed class MixingMatrix
 {
@@ -25,8 +25,8 @@ public sealed class MixingMatrix
     public double this[int row, int column] => weights[row, column];
 
     /// <summary>
-    /// Creates Metropolis-Hastings weights (Xiao and Boyd 2004, "Fast linear iterations for distributed averaging"): W_ij = 1 / (1 +
-    /// max(d_i, d_j)) for neighbours, and the remainder on the diagonal.
+    /// Creates a mixing matrix with Metropolis-Hastings weights (Xiao and Boyd 2004, "Fast linear iterations for distributed averaging").
+    /// Neighbours i and j with degrees d_i and d_j get the weight 1 / (1 + max(d_i, d_j)), and the diagonal makes each row sum to 1.
     /// </summary>
     /// <param name="neighbours">Each peer's neighbours, from <see cref="GossipTopology.Neighbours"/>.</param>
     /// <exception cref="ArgumentException">The graph is not symmetric.</exception>
@@ -51,8 +51,8 @@ public sealed class MixingMatrix
     }
 
     /// <summary>
-    /// Returns the spectral gap, 1 - max(|λ₂|, |λ_n|). Each exchange shrinks the peers' distance from their mean to at most (1 - gap) of
-    /// its value: 1 means immediate consensus, and 0 means no convergence.
+    /// Returns the spectral gap: 1 minus the second-largest absolute eigenvalue of the matrix. Each exchange shrinks the peers' distance
+    /// from their mean to at most (1 - gap) of its value, so 1 means immediate consensus and 0 means no convergence.
     /// </summary>
     public double SpectralGap()
     {

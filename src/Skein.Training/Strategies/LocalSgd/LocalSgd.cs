@@ -7,9 +7,9 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Local SGD: every rank trains with its own optimizer on its slice of each global batch, and the ranks synchronize only every H steps
-/// (Stich 2019, "Local SGD converges fast and communicates little"). This sends H times fewer bytes than <see cref="DataParallel"/>.
-/// Synchronization either averages the parameters or takes an outer optimizer step (DiLoCo).
+/// Local SGD: every rank trains with its own optimizer on its slice of each global batch, and the ranks synchronize only every H steps,
+/// where H is <c>LocalSgdOptions.LocalSteps</c> (Stich 2019, "Local SGD converges fast and communicates little"). This sends H times fewer
+/// bytes than <see cref="DataParallel"/>. Synchronization either averages the parameters or takes an outer optimizer step (DiLoCo).
 /// </summary>
 /// <remarks>
 /// A step's loss covers only this rank's samples, before the update, because averaging it would cost a round trip per step. A stop request
@@ -38,7 +38,7 @@ public sealed class LocalSgd : GroupStrategy
     // A rank that has steps to bring to the next meeting, as after one is restored, has parameters of its own.
     private protected override bool IsTogether => fragments.TrueForAll(static fragment => !fragment.HasStepped);
 
-    /// <summary>The statistics of compression on this rank so far.</summary>
+    /// <summary>Cumulative compression statistics of this rank: bytes sent, compute time and error.</summary>
     public CompressionStatistics CompressionStatistics =>
         CompressedAverage.Sum([.. fragments.Select(static fragment => fragment.Compressed).OfType<CompressedAverage>()]);
 

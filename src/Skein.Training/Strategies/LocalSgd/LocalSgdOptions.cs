@@ -29,9 +29,9 @@ public sealed record LocalSgdOptions
     public double OuterMomentum { get; init; }
 
     /// <summary>
-    /// The number of roughly equal parameter fragments, from 1 to <see cref="LocalSteps"/>. Each synchronizes every
-    /// <see cref="LocalSteps"/> steps at its own offset, which divides the peak traffic by this number (Douillard et al. 2025, "Streaming
-    /// DiLoCo"). Default 1.
+    /// The number of roughly equal fragments that the parameters are split into, from 1 to <see cref="LocalSteps"/>. Each fragment is
+    /// synchronized every <see cref="LocalSteps"/> steps, staggered against the others, which divides the peak traffic by this number
+    /// (Douillard et al. 2025, "Streaming DiLoCo"). Default 1.
     /// </summary>
     public int Fragments { get; init; } = 1;
 

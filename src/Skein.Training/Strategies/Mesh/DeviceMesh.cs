@@ -4,8 +4,8 @@ using Skein.Collectives;
 namespace Skein.Training;
 
 /// <summary>
-/// Arranges the ranks of a process group in a grid with named axes, like PyTorch's <c>DeviceMesh</c>. For each axis, this rank has a
-/// subgroup of the ranks that differ from it only in that coordinate (the whole group, if that is all ranks). Not thread-safe.
+/// Arranges the ranks of a process group in a grid with named axes, like PyTorch's <c>DeviceMesh</c>. For each axis, this rank gets a
+/// subgroup of the ranks along that axis; an axis that spans all ranks reuses the parent group. Not thread-safe.
 /// </summary>
 public sealed class DeviceMesh : IAsyncDisposable
 {

@@ -8,13 +8,13 @@ namespace Skein.Training;
 /// </summary>
 public sealed partial record MeshShape
 {
-    /// <summary>Data parallel: ranks that see different samples.</summary>
+    /// <summary>The name of the data-parallel axis, along which ranks see different samples.</summary>
     public const string Data = "dp";
 
-    /// <summary>Pipeline parallel: ranks that hold different layers.</summary>
+    /// <summary>The name of the pipeline-parallel axis, along which ranks hold different layers.</summary>
     public const string Pipeline = "pp";
 
-    /// <summary>Tensor parallel: ranks that hold different parts of the same layers.</summary>
+    /// <summary>The name of the tensor-parallel axis, along which ranks hold different shards of the same layers.</summary>
     public const string Tensor = "tp";
 
     /// <summary>Creates a mesh shape. All three axes always exist; each defaults to size 1.</summary>
@@ -37,7 +37,7 @@ public sealed partial record MeshShape
     /// <summary>The number of ranks.</summary>
     public int WorldSize => Axes.Aggregate(1, static (product, axis) => checked(product * axis.Size));
 
-    /// <summary>The size of the axis of that name.</summary>
+    /// <summary>The number of ranks along the named axis.</summary>
     /// <exception cref="ArgumentException">There is no such axis.</exception>
     public int this[string name] => Axes[IndexOf(name)].Size;
 
@@ -62,7 +62,7 @@ public sealed partial record MeshShape
         return new MeshShape(sizes.GetValueOrDefault(Data, 1), sizes.GetValueOrDefault(Pipeline, 1), sizes.GetValueOrDefault(Tensor, 1));
     }
 
-    /// <summary>Checks that the axes multiply to the number of ranks.</summary>
+    /// <summary>Checks that the product of the axis sizes equals the world size.</summary>
     /// <exception cref="ArgumentException">The product of the axes differs from the world size.</exception>
     public void Validate(int worldSize)
     {

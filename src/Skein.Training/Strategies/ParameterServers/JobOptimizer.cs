@@ -7,9 +7,9 @@ using Adagrad = TorchSharp.Modules.Adagrad;
 namespace Skein.Training;
 
 /// <summary>
-/// Creates the TorchSharp optimizer that matches a job's server optimizer. A <see cref="Trainer"/> must use a matching optimizer, so that
-/// the program behaves the same in a single process. The servers take the learning rate and per-group settings from the trainer's
-/// optimizer.
+/// Creates a local TorchSharp optimizer that matches the optimizer running on the parameter servers. A <see cref="Trainer"/> must use a
+/// matching optimizer, so that the program behaves the same in a single process. The servers take the learning rate and per-group settings
+/// from the trainer's optimizer.
 /// </summary>
 public static class JobOptimizer
 {

@@ -10,21 +10,21 @@ public sealed record ParameterServerOptions
     /// <summary>The environment variable that names the coordinator, as HOST:PORT.</summary>
     public const string CoordinatorVariable = CoordinatorClient.AddressVariable;
 
-    /// <summary>The coordinator's host.</summary>
+    /// <summary>The host name or IP address of the parameter-server job's coordinator.</summary>
     public required string CoordinatorHost { get; init; }
 
-    /// <summary>The coordinator's port.</summary>
+    /// <summary>The TCP port of the parameter-server job's coordinator.</summary>
     public required int CoordinatorPort { get; init; }
 
-    /// <summary>The job's secret.</summary>
+    /// <summary>The shared key that authenticates the job's connections.</summary>
     public required JobSecret Secret { get; init; }
 
-    /// <summary>This worker's rank; null joins a running elastic job as one more worker.</summary>
+    /// <summary>This worker's rank. Null joins a running elastic job as an additional worker.</summary>
     public int? Rank { get; init; }
 
     /// <summary>
-    /// Whether a <see cref="Trainer"/> pushes gradients during the backward pass. If null (the default), it does unless all servers are on
-    /// this host and the job keeps its cores busy.
+    /// Whether a <see cref="Trainer"/> overlaps pushing gradients to the servers with the backward pass. If null (the default), it does,
+    /// unless all servers are on this host and the job already occupies all its CPU cores.
     /// </summary>
     public bool? Overlap { get; init; }
 

@@ -16,7 +16,7 @@ public enum PipelineOperationKind
     BackwardWeight,
 }
 
-/// <summary>One entry of a stage's schedule.</summary>
+/// <summary>One entry of a pipeline stage's schedule: a forward or backward pass of one micro-batch through one model chunk.</summary>
 /// <param name="Kind">The operation to run.</param>
 /// <param name="Chunk">The zero-based index of the chunk within the stage.</param>
 /// <param name="MicroBatch">The zero-based micro-batch index.</param>

@@ -24,8 +24,8 @@ public sealed record PipelineOptions
     public PipelineSchedule Schedule { get; init; } = PipelineSchedule.OneForwardOneBackward;
 
     /// <summary>
-    /// The number of consecutive layers in each chunk, at least 1 each. Null chooses the split that minimizes the cost of the most
-    /// expensive chunk.
+    /// The number of consecutive layers in each model chunk (a stage, or a virtual stage when interleaving), at least 1 each. Null chooses
+    /// the split that minimizes the cost of the most expensive chunk.
     /// </summary>
     public IReadOnlyList<int>? LayersPerChunk { get; init; }
 

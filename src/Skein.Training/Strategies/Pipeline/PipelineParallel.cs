@@ -52,19 +52,20 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
     }
 
     /// <summary>
-    /// The number of consecutive layers of each chunk, once a model is attached; chunk c is on stage c modulo the number of stages.
+    /// The number of consecutive layers in each model chunk, available once a model is attached. Chunks are assigned to pipeline stages
+    /// round-robin: chunk c runs on stage c modulo the number of stages.
     /// </summary>
     public IReadOnlyList<int> LayersPerChunk { get; private set; } = [];
 
     /// <summary>
-    /// The measured fraction of a step that a stage is idle, averaged over all stages and all steps but the first; NaN until measured. The
-    /// same on all stages.
+    /// The measured pipeline bubble: the fraction of a step that a stage is idle, averaged over all stages and steps. It excludes the first
+    /// two steps (warm-up) and the latest step, and is NaN until measured. The same on all stages.
     /// </summary>
     public double BubbleFraction => times.BubbleFraction;
 
     /// <summary>
-    /// The <see cref="BubbleFraction"/> simulated with zero communication time and each pass's measured mean duration; NaN until measured.
-    /// For chunks of equal cost it equals <see cref="PipelineSchedule.BubbleFraction"/>.
+    /// The pipeline bubble (<see cref="BubbleFraction"/>) predicted by simulating the schedule with the measured mean pass times and no
+    /// communication cost; NaN until measured. If all model chunks cost the same, it equals <see cref="PipelineSchedule.BubbleFraction"/>.
     /// </summary>
     public double SimulatedBubbleFraction =>
         PipelineSimulation.Run(options.Schedule, Group.WorldSize, microBatches, times.Costs).BubbleFraction;

@@ -36,8 +36,9 @@ public sealed record PipelineSchedule
     public static PipelineSchedule GPipe { get; } = new(Order.GPipe);
 
     /// <summary>
-    /// 1F1B: stage s keeps at most stages - s micro-batches in flight, and then does one backward pass for each forward pass
-    /// (Narayanan et al. 2019, "PipeDream"; with a flush after each step, Narayanan et al. 2021, section 2.2.1).
+    /// The 1F1B schedule: after a warm-up, each stage alternates one forward and one backward pass. With P stages, stage s (from 0) keeps
+    /// at most P - s micro-batches in flight (Narayanan et al. 2019, "PipeDream"; with a flush after each step, Narayanan et al. 2021,
+    /// section 2.2.1).
     /// </summary>
     public static PipelineSchedule OneForwardOneBackward { get; } = new(Order.OneForwardOneBackward);
 
@@ -51,8 +52,8 @@ public sealed record PipelineSchedule
     public int Chunks { get; }
 
     /// <summary>
-    /// True if backward passes are in two parts, <see cref="PipelineOperationKind.BackwardInput"/> and
-    /// <see cref="PipelineOperationKind.BackwardWeight"/>.
+    /// Whether the schedule splits each backward pass into an input-gradient pass (<see cref="PipelineOperationKind.BackwardInput"/>) and a
+    /// weight-gradient pass (<see cref="PipelineOperationKind.BackwardWeight"/>).
     /// </summary>
     public bool SplitsBackward => order == Order.ZeroBubble;
 
@@ -69,7 +70,9 @@ public sealed record PipelineSchedule
         return new PipelineSchedule(Order.Interleaved, chunks);
     }
 
-    /// <summary>Reads <c>gpipe</c>, <c>1f1b</c>, <c>interleaved:V</c> or <c>zero-bubble</c>.</summary>
+    /// <summary>
+    /// Parses a schedule: <c>gpipe</c>, <c>1f1b</c>, <c>interleaved:V</c> (V model chunks per stage) or <c>zero-bubble</c>.
+    /// </summary>
     /// <exception cref="FormatException">The text is not a known schedule.</exception>
     public static PipelineSchedule Parse(string text)
     {

@@ -1,21 +1,31 @@
 namespace Skein.Training;
 
-/// <summary>The time that one micro-batch takes in one chunk, in any one unit.</summary>
+/// <summary>
+/// The forward, backward and communication times of one micro-batch in one model chunk, for simulating a pipeline. Any time unit works if
+/// it is used consistently.
+/// </summary>
 /// <param name="Forward">The forward pass.</param>
 /// <param name="BackwardInput">The gradient of the input; all of the backward pass where it is not split.</param>
 /// <param name="BackwardWeight">The gradients of the weights; 0 where the backward pass is not split.</param>
 /// <param name="Communication">From the end of a pass here to where the next chunk has what it needs.</param>
 public readonly record struct PipelineCosts(double Forward, double BackwardInput, double BackwardWeight = 0, double Communication = 0);
 
-/// <summary>The times of one step of a pipeline, worked out from a schedule and given costs, without training anything.</summary>
+/// <summary>
+/// The simulated timing of one pipeline step: its total duration and each stage's busy time. It is computed from a schedule and given
+/// costs, without running a model.
+/// </summary>
 /// <param name="Duration">From the step's begin until the last stage is done.</param>
 /// <param name="Busy">How long each stage computes.</param>
 public sealed record PipelineSimulation(double Duration, IReadOnlyList<double> Busy)
 {
-    /// <summary>The part of the step in which a stage waits, on average over the stages. NaN without work.</summary>
+    /// <summary>
+    /// The pipeline bubble: the fraction of the step that a stage is idle, averaged over the stages. NaN if the step has no work.
+    /// </summary>
     public double BubbleFraction => 1 - (Busy.Average() / Duration);
 
-    /// <summary>Works through the stages' lists, each operation as soon as what it needs is there.</summary>
+    /// <summary>
+    /// Simulates one pipeline step: each stage runs its scheduled operations in order, each as soon as its inputs are ready.
+    /// </summary>
     /// <param name="schedule">The order of operations.</param>
     /// <param name="stages">The number of stages.</param>
     /// <param name="microBatches">The number of micro-batches.</param>

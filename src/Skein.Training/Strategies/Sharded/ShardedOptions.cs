@@ -31,11 +31,13 @@ public sealed record ShardedOptions
     public Func<string, nn.Module, bool>? Units { get; init; }
 
     /// <summary>
-    /// Whether gathering the next unit and reducing the previous one overlap with computation. If null (the default), they do unless all
-    /// ranks are on one host and keep its cores busy.
+    /// Whether all-gathering the next sharding unit's parameters and reducing the previous unit's gradients overlap with computation. If
+    /// null (the default), they do, unless all ranks are on one host and already occupy all its CPU cores.
     /// </summary>
     public bool? Overlap { get; init; }
 
-    /// <summary>True if shards and the optimizer's state stay in the host's memory when the model is on another device.</summary>
+    /// <summary>
+    /// Whether to keep parameter shards and optimizer state in CPU memory when the model is on another device (CPU offload).
+    /// </summary>
     public bool OffloadOptimizer { get; init; }
 }

@@ -13,9 +13,9 @@ public sealed record TensorParallelPlan
     public IReadOnlyList<TensorParallelRule> Rules { get; }
 
     /// <summary>
-    /// Whether the layers between sharded layers work on slices of the sequence (Korthikanti et al. 2022). Traffic is unchanged, and their
-    /// activation memory is divided by the number of ranks. Activations must be [batch, sequence, width], with a sequence length divisible
-    /// by the number of ranks.
+    /// Whether to enable sequence parallelism: the layers between tensor-parallel layers, such as norms and dropout, process only this
+    /// rank's slice of the sequence (Korthikanti et al. 2022). This divides their activation memory by the number of ranks without extra
+    /// traffic. Activations must be [batch, sequence, width], with a sequence length divisible by the number of ranks.
     /// </summary>
     public bool SequenceParallel { get; init; }
 

@@ -73,7 +73,10 @@ public sealed class GossipPush : Strategy
     /// <summary>The bytes that this rank has pushed to others.</summary>
     public long BytesSent => sender?.BytesSent ?? 0;
 
-    /// <summary>The RMS distance of the ranks' parameters (x / w) from their mean at the end of the last fit; NaN until then.</summary>
+    /// <summary>
+    /// The RMS distance of the ranks' parameters (each divided by its push-sum weight) from their mean at the end of the last fit; NaN
+    /// until a fit has ended.
+    /// </summary>
     public double ConsensusDistance { get; private set; } = double.NaN;
 
     /// <summary>
@@ -84,7 +87,10 @@ public sealed class GossipPush : Strategy
     /// <summary>The number of times a failed rank has rejoined. Counted on rank 0; always 0 on other ranks.</summary>
     public int Restarts => host?.Restarts ?? 0;
 
-    /// <summary>Joins the job described by <paramref name="place"/>, without waiting for the other ranks.</summary>
+    /// <summary>
+    /// Joins the job described by the process group options in <paramref name="place"/> and returns the strategy, without waiting for the
+    /// other ranks.
+    /// </summary>
     /// <exception cref="ArgumentException">The topology is impossible for this number of ranks, or an option is out of range.</exception>
     /// <exception cref="SkeinException">The store was not reached, or this process cannot listen.</exception>
     public static async Task<GossipPush> JoinAsync(
