@@ -49,7 +49,8 @@ public sealed class FixedPointSum
         if (!(largest < Limit))
         {
             throw new ArgumentException(
-                $"a value has the magnitude {largest}, but the fixed-point sum needs values below {Limit}", nameof(values));
+                $"cannot add the vector to the fixed-point sum: its largest absolute value is {largest}, but must be finite and " +
+                $"below {Limit}; clip the vector, or check whether training diverged", nameof(values));
         }
 
         CheckWeight(weight);

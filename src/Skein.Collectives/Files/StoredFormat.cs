@@ -11,7 +11,7 @@ namespace Skein.Collectives.Files;
 /// <param name="version">The version that is written, from 1.</param>
 public sealed class StoredFormat(string name, int version)
 {
-    /// <summary>The file that states the format of a whole folder.</summary>
+    /// <summary>The name of the JSON file that records a directory's storage format and version.</summary>
     public const string MarkerName = "format.json";
 
     /// <summary>The storage format of a run directory, which holds a run's configuration, summary, metrics and event logs.</summary>

@@ -202,7 +202,7 @@ public sealed class RankMembership : IAsyncDisposable
             error);
     }
 
-    /// <summary>Stops listening, and closes the connection to the store. Connections of other ranks belong to their handlers.</summary>
+    /// <summary>Stops listening and disconnects from the rendezvous store. Sockets already passed to a handler stay open.</summary>
     public async ValueTask DisposeAsync()
     {
         await joining.CancelAsync().ConfigureAwait(false);

@@ -145,7 +145,7 @@ public sealed class RoundLedger : IDisposable
             string hash = Hash(head, line[..text]);
             if (!line[text..].SequenceEqual(Encoding.UTF8.GetBytes(HashName + hash + End))) throw Changed(round);
             var entry = JsonSerializer.Deserialize<LedgerEntry>([.. line[..text], (byte)'}'], Format)!;
-            if (entry.Round != round) throw new InvalidDataException($"line {round} of the ledger holds round {entry.Round}");
+            if (entry.Round != round) throw new InvalidDataException($"{path} is damaged: line {round} records round {entry.Round}");
             entries.Add(entry);
             head = hash;
             content = content[(length + 1)..];

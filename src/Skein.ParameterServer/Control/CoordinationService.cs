@@ -58,7 +58,7 @@ internal sealed class CoordinationService(CoordinatorState state) : Protocol.Coo
         GuardAsync(async () =>
         {
             Identify(request.Worker, context);
-            if (request.Chunks < 0) throw new ParameterServerException($"an epoch cannot have {request.Chunks} chunks");
+            if (request.Chunks < 0) throw new ParameterServerException($"cannot split an epoch into {request.Chunks} chunks of work");
             WorkItem item = await state.TakeWorkAsync(
                 request.Worker, request.Epoch, request.Chunks, request.Completed, request.Last,
                 context.CancellationToken).ConfigureAwait(false);
