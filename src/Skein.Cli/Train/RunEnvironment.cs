@@ -11,9 +11,9 @@ internal abstract record RunEnvironment
 {
     public IReadOnlyList<string> Command { get; } = ThisCommand.Read().Arguments[ThisCommand.HostArguments..];
     public string? SkeinVersion { get; } = typeof(Trainer).Assembly.GetName().Version?.ToString(3);
-    public string? LibtorchVersion => NativeLibTorch.Status.Version;
+    public string? LibtorchVersion => field ??= NativeLibTorch.Status.Version;
     public string Runtime { get; } = RuntimeInformation.FrameworkDescription;
     public string OperatingSystem { get; } = RuntimeInformation.OSDescription;
     public int ProcessorCount { get; } = Environment.ProcessorCount;
-    public int ThreadsPerWorker => get_num_threads();
+    public int? ThreadsPerWorker => field ??= get_num_threads();
 }
