@@ -27,11 +27,18 @@ internal static unsafe class HandleLifetimes
     /// <summary>Changes the loaded TorchSharp assembly. Does nothing on systems other than Linux.</summary>
     internal static void Extend()
     {
-        if (!OperatingSystem.IsLinux() || !typeof(Scalar).Assembly.TryGetRawMetadata(out byte* metadata, out int length)) return;
+        // By name, not through a type: the runtime decides when it loads a type whether its methods may be inlined into optimized callers.
+        if (!OperatingSystem.IsLinux() || !Assembly.Load("TorchSharp").TryGetRawMetadata(out byte* metadata, out int length)) return;
         if (MappedImage.Containing(metadata) is not { } image) return;
+        DisableOptimization(image, new MetadataReader(metadata, length));
+        KeepNormOrders(image);
+    }
+
+    [MethodImpl(MethodImplOptions.NoInlining)]
+    private static void KeepNormOrders(MappedImage image)
+    {
         KeepNormOrder(image, typeof(torch.linalg).GetMethod(nameof(torch.linalg.vector_norm), NormParameters));
         KeepNormOrder(image, typeof(torch.linalg).GetMethod(nameof(torch.linalg.matrix_norm), NormParameters));
-        DisableOptimization(image, new MetadataReader(metadata, length));
     }
 
     private static Type[] NormParameters => [typeof(torch.Tensor), typeof(double), typeof(long[]), typeof(bool)];
