@@ -11,20 +11,25 @@ public sealed class RepositoryTests
     // Which project may depend on which, itself or through others.
     private static readonly Dictionary<string, string[]> Allowed = new()
     {
-        ["Skein.Collectives"] = [],
+        ["Skein.Core"] = [],
+        ["Skein.Collectives"] = ["Skein.Core"],
+        ["Skein.Data"] = ["Skein.Core"],
+        ["Skein.Edge"] = ["Skein.Core"],
         ["Skein.ParameterServer"] = ["Skein.Collectives"],
         ["Skein.Training"] = ["Skein.Collectives", "Skein.ParameterServer"],
         ["Skein.Training.S3"] = ["Skein.Training"],
         ["Skein.Federated"] = ["Skein.Training"],
         ["Skein.Federated.Server"] = ["Skein.Federated"],
         ["Skein.Hosting"] = ["Skein.Collectives", "Skein.ParameterServer"],
-        ["Skein.Workloads"] = ["Skein.Training"],
+        ["Skein.Workloads"] = ["Skein.Data", "Skein.Training"],
+        ["Skein.Export"] = ["Skein.Edge", "Skein.Workloads"],
+        ["Skein.Jobs"] = ["Skein.Hosting", "Skein.Training.S3", "Skein.Workloads"],
         ["Skein.Workloads.LectureRatings"] = [],
         ["Skein.Templates"] = [],
         ["Skein.Cli"] =
         [
             "Skein.Collectives", "Skein.ParameterServer", "Skein.Training", "Skein.Training.S3", "Skein.Federated",
-            "Skein.Federated.Server", "Skein.Hosting", "Skein.Workloads", "Skein.Workloads.LectureRatings",
+            "Skein.Federated.Server", "Skein.Hosting", "Skein.Workloads", "Skein.Workloads.LectureRatings", "Skein.Export", "Skein.Jobs",
         ],
     };
 

@@ -1,5 +1,6 @@
 using System.Diagnostics;
 using System.Globalization;
+using Skein.Collectives.Files;
 
 namespace Skein.Collectives.Chaos;
 
@@ -12,14 +13,11 @@ public sealed class InjectedFaults
     /// <summary>The environment variable in which the launcher passes the <see cref="FaultPlan"/> to its ranks.</summary>
     public const string Variable = "SKEIN_CHAOS";
 
-    private const int NoSpace = 28;
-
     private readonly FaultPlan? plan;
     private readonly int rank;
     private readonly string directory = "";
     private readonly List<Fault> atSteps = [];
     private volatile TaskCompletionSource? cut;
-    private volatile bool diskIsFull;
     private double slowdown = 1;
     private Fault? corruption;
 
@@ -66,12 +64,6 @@ public sealed class InjectedFaults
         if (Interlocked.Exchange(ref corruption, null) is { } flip) plan.Log(directory, flip, rank, flipBit(flip.Draw));
     }
 
-    /// <exception cref="IOException">There is no space for the file, as the system would say it.</exception>
-    internal void ThrowIfDiskIsFull(string path)
-    {
-        if (diskIsFull) throw new IOException($"No space left on device : '{path}'", NoSpace);
-    }
-
     // The launcher sees to what befalls processes at a time.
     private bool IsOwn(Fault fault) =>
         (fault.Rank ?? rank) == rank && (fault.Step is not null || fault.Kind is not (FaultKind.Kill or FaultKind.Stop));
@@ -101,8 +93,8 @@ public sealed class InjectedFaults
                 corruption = fault;
                 break;
             case FaultKind.DiskFull:
-                diskIsFull = true;
-                _ = EndAsync(fault, () => diskIsFull = false);
+                DurableFile.SimulatesFullDisk = true;
+                _ = EndAsync(fault, () => DurableFile.SimulatesFullDisk = false);
                 break;
             case FaultKind.Stop:
             default:

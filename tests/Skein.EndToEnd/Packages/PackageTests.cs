@@ -22,6 +22,11 @@ public sealed class PackageTests(PackageFeed feed)
             ["Skein.Templates"] = "MIT",
             ["Skein.Training"] = "MIT",
             ["Skein.Training.S3"] = "MIT",
+            ["Skein.Core"] = "MIT",
+            ["Skein.Data"] = "MIT",
+            ["Skein.Edge"] = "MIT",
+            ["Skein.Export"] = "MIT",
+            ["Skein.Jobs"] = "MIT",
             ["Skein.Workloads"] = "MIT AND CC-BY-4.0",
             ["Skein.Workloads.LectureRatings"] = "GPL-2.0-or-later",
         };

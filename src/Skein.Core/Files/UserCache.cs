@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Runtime.InteropServices;
 
 namespace Skein.Collectives.Files;
@@ -38,7 +39,9 @@ public static class UserCache
 
     private static string Temporary => Path.Combine(Path.GetTempPath(), OperatingSystem.IsWindows() ? "skein" : $"skein-{GetUserId()}");
 
-    internal static string? Usual()
+    /// <summary>Returns the cache directory in the user's home, whether or not it exists; null if there is no home.</summary>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public static string? Usual()
     {
         if (Environment.GetEnvironmentVariable("XDG_CACHE_HOME") is { Length: > 0 } given)
         {

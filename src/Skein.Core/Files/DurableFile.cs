@@ -1,7 +1,7 @@
+using System.ComponentModel;
 using System.Runtime.InteropServices;
 using System.Text;
 using Microsoft.Win32.SafeHandles;
-using Skein.Collectives.Chaos;
 
 namespace Skein.Collectives.Files;
 
@@ -13,12 +13,19 @@ public static unsafe class DurableFile
     private const int Append = 0x1 | 0x40 | 0x400 | CloseOnExec;
     private const int ReadableByAll = 0x1A4;
     private const int StartWriting = 2;
+    private const int NoSpace = 28;
 
     // Large enough for the disk, and small enough that it soon has something to do.
     private const int PieceBytes = 8 << 20;
 
     // Made anew for each file, however small; larger pieces pass it by.
     private const int BufferBytes = 16 << 10;
+
+    private static volatile bool simulatesFullDisk;
+
+    /// <summary>Whether every write of a whole file in this process fails as on a full disk. Fault injection sets it.</summary>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public static bool SimulatesFullDisk { get => simulatesFullDisk; set => simulatesFullDisk = value; }
 
     /// <summary>
     /// Writes a temporary file, flushes it to disk and renames it over <paramref name="path"/>, creating the directory if necessary.
@@ -43,7 +50,7 @@ public static unsafe class DurableFile
             using (var file = new FileStream(temporary, options))
             {
                 write(file);
-                InjectedFaults.OfThisProcess.ThrowIfDiskIsFull(path);
+                if (SimulatesFullDisk) throw new IOException($"No space left on device : '{path}'", NoSpace);
                 file.Flush(flushToDisk: true);
             }
 

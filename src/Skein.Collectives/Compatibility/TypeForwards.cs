@@ -1,0 +1,7 @@
+using System.Runtime.CompilerServices;
+
+// Released types that are now in Skein.Core, for programs that were compiled against a release.
+[assembly: TypeForwardedTo(typeof(Skein.Collectives.Erasure.ReedSolomon))]
+[assembly: TypeForwardedTo(typeof(Skein.Collectives.Files.DurableFile))]
+[assembly: TypeForwardedTo(typeof(Skein.Collectives.Files.UserCache))]
+[assembly: TypeForwardedTo(typeof(Skein.Collectives.SkeinException))]
