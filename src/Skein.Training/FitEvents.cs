@@ -32,4 +32,7 @@ public enum FitEnd
 
     /// <summary>The fit's cancellation token was cancelled on at least one rank.</summary>
     Cancellation,
+
+    /// <summary>A callback called <see cref="FitContext.RequestStop"/> on at least one rank.</summary>
+    Requested,
 }

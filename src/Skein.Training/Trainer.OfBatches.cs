@@ -209,7 +209,16 @@ public partial class Trainer<TBatch>
         hasExplained = false;
         try
         {
-            return body();
+            try
+            {
+                return body();
+            }
+            catch (Exception error)
+            {
+                foreach (ITrainerCallback callback in active) callback.OnFitInterrupted(context!, error);
+                active = [];
+                throw;
+            }
         }
         catch (PeerLostException)
         {

@@ -51,6 +51,13 @@ public readonly record struct StepInfo(
     /// set.
     /// </summary>
     public double? TimesPlanned { get; init; }
+
+    /// <summary>The values that this rank logged for the step with <see cref="Trainer{TBatch}.Log"/>, by name.</summary>
+    public IReadOnlyDictionary<string, double> Metrics
+    {
+        get => field ?? ReadOnlyDictionary<string, double>.Empty;
+        init => field = value is { Count: > 0 } ? value : null;
+    }
 }
 
 /// <summary>The results of one <c>FitAsync</c> call. Losses are over all ranks; times are measured on this rank.</summary>

@@ -22,7 +22,7 @@ internal static class ResumeNotice
         string? KindOf(string tensor) => tensor.Split('.') switch
         {
             ["strategy", FitTally.Losses or FitTally.Sums or FitEvaluations.Kind or FitHistory.Kind or CommonModel.Kind, ..] => null,
-            ["strategy", "schedule", ..] => null,
+            ["strategy", "schedule" or ExtraState.Kind, ..] => null,
             ["optimizer", ..] or ["strategy", "table", ..] when strategy is IServedModel => null,
             ["optimizer", .., var field] => $"optimizer.{field}",
             ["strategy", var field, ..] => $"strategy.{field}",

@@ -122,3 +122,21 @@ internal sealed class StreamedSamples<TBatch>(
         : last ?? throw new InvalidOperationException(
             "this rank's data stream is empty: every rank needs at least one batch to participate in the collectives");
 }
+
+/// <summary>A whole step's batch that the caller has collated. Its loss is a mean, so it counts as one sample.</summary>
+internal sealed class GivenBatch<TBatch> : StepSamples<TBatch>
+{
+    public TBatch Batch { get; set; } = default!;
+
+    public override int Count => 1;
+
+    public override int GlobalCount => 1;
+
+    public override int MicroBatches => 1;
+
+    public override int MostMicroBatches(int ranks) => 1;
+
+    public override int SizeOf(int index) => 1;
+
+    public override TBatch Read(int index) => Batch;
+}

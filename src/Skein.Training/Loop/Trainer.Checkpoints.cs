@@ -108,7 +108,7 @@ public partial class Trainer<TBatch>
     }
 
     private Wishes OwnWishes(CancellationToken cancellationToken) =>
-        (cancellationToken.IsCancellationRequested ? Wishes.Stop : Wishes.None)
+        (cancellationToken.IsCancellationRequested || context!.IsStopRequested ? Wishes.Stop : Wishes.None)
         | (checkpointAsked && checkpoints is not null ? Wishes.Save : Wishes.None)
         | (Generation is { HasNewcomers: true } ? Wishes.Meet : Wishes.None);
 
@@ -116,6 +116,7 @@ public partial class Trainer<TBatch>
     /// <returns>Why the fit is to end; null if it goes on.</returns>
     private FitEnd? Heed(CancellationToken cancellationToken)
     {
+        if (Callbacks.Count > 0 && LargestOfRanks(context!.IsStopRequested ? 1 : 0) > 0) return FitEnd.Requested;
         if (checkpoints is null && Generation is null) return FitEnd.Cancellation;
         granted = AgreeOnWishes(cancellationToken);
         IsSavingToStop = granted.HasFlag(Wishes.Stop | Wishes.Save);
@@ -144,6 +145,7 @@ public partial class Trainer<TBatch>
     /// <exception cref="RanksHaveComeException">It goes on with more ranks.</exception>
     private void BetweenSteps(FitEnd? end)
     {
+        foreach (ITrainerCallback callback in active) callback.OnStepBoundary(context!);
         (Wishes wishes, granted) = (granted, Wishes.None);
         if (wishes.HasFlag(Wishes.Save) || Position.TotalSteps % Checkpoints?.EverySteps == 0) Save();
         if (end is not null || !wishes.HasFlag(Wishes.Meet)) return;
@@ -160,6 +162,7 @@ public partial class Trainer<TBatch>
         StepPhase before = clock!.Enter(StepPhase.Checkpoint);
         checkpoints!.Save(Memory, Position);
         clock!.Enter(before);
+        foreach (ITrainerCallback callback in active) callback.OnCheckpoint(context!, Position.TotalSteps);
     }
 
     /// <returns>The step of the fit's end, if it is saved.</returns>

@@ -49,6 +49,7 @@ public partial class Trainer<TBatch>
         int passes = start.Fit.Step == 0 ? start.Rank.Epoch - start.Fit.Epoch : (int)(steps / sampler.BatchesPerEpoch);
         tally = new FitTally(Strategy, objective.IsSum);
         BeginTally();
+        StartCallbacks(epochs, steps, Math.Min(limit, (long)epochs * sampler.BatchesPerEpoch));
         FitEnd? end = CatchUp(steps, cancellationToken);
         clock!.Take();
         // Where a resumed training is further on than this fit goes, the next one begins where this one would have ended.
@@ -145,6 +146,8 @@ public partial class Trainer<TBatch>
         FitEnd why = end ?? (steps == MaxSteps && passes < epochs ? FitEnd.MaxSteps : FitEnd.Epochs);
         EndValidation(why, steps);
         TrainingReport report = tally!.Report(steps, passes) with { End = why, Evaluations = evaluations?.All ?? [] };
+        foreach (ITrainerCallback callback in active) callback.OnFitEnd(context!, report);
+        active = [];
         if (end == FitEnd.Cancellation)
         {
             throw new TrainingCanceledException($"training was cancelled after step {steps}", report, savedStep, cancellationToken);

@@ -63,7 +63,7 @@ public partial class Trainer<TBatch>
     }
 
     private IReadOnlyList<StateTensor> Parts(TrainingState? saved = null) => isPrepared
-        ? [.. LearnedState.Of(Strategy, model, Optimizer!, saved), PositionTensor()]
+        ? [.. LearnedState.Of(Strategy, model, Optimizer!, saved), PositionTensor(), .. ExtraState.State()]
         : throw new InvalidOperationException("the trainer has no state yet: call FitAsync first");
 
     private StateTensor PositionTensor()
@@ -86,6 +86,7 @@ public partial class Trainer<TBatch>
         if (checkpoints is null) LearnedState.Take(saved, parts, Strategy, model);
         else checkpoints.Take(saved, parts, model);
         Schedules.Restore(saved);
+        ExtraState.Restored = saved;
     }
 
     /// <summary>Tells whether a part is gone with the ranks that had it. Collective.</summary>

@@ -27,6 +27,7 @@ public partial class Trainer<TBatch>
             : null;
         KeepForLosses();
         SufferFaults(batch);
+        foreach (ITrainerCallback callback in active) callback.OnStepStart(context!);
         anomalies?.Begin(Position.TotalSteps + 1);
         long start = Stopwatch.GetTimestamp();
         TimeSpan communicationBefore = Strategy.CommunicationTime;
@@ -72,7 +73,9 @@ public partial class Trainer<TBatch>
         modules?.EndStep();
         TrainingInstruments.Record(info);
         activity?.SetTag("skein.training.step", Position.TotalSteps);
-        StepCompleted?.Invoke(info);
+        foreach (ITrainerCallback callback in active) callback.OnStepEnd(context!, info with { Metrics = metrics.Values });
+        StepCompleted?.Invoke(info with { Metrics = metrics.Values });
+        metrics.Clear();
 
         Schedules.EndStep(Position, outcome.Loss);
         return outcome;

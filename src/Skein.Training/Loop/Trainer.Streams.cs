@@ -41,6 +41,7 @@ public partial class Trainer<TBatch>
         clock!.Take();
         (long steps, int passes) =
             goesOn ? (Position.TotalSteps - begins.TotalSteps, Position.Epoch - begins.Epoch) : (0, 0);
+        StartCallbacks(epochs, steps, MaxSteps);
         FitEnd? end = CatchUp(steps, cancellationToken);
         while (end is null && passes < epochs)
         {

@@ -87,6 +87,7 @@ public partial class Trainer<TBatch>
         if (Validation is null) Schedules.Measured(epoch.Loss);
         else if (Validation.EverySteps is null && end is null) end = Validate(steps, epoch.Epoch, cancellationToken);
         if (Strategy.IsMain) Logger?.LogInformation("epoch {Epoch}: loss {Loss:0.0000} after {Steps} steps", epoch.Epoch, loss, steps);
+        foreach (ITrainerCallback callback in active) callback.OnEpochEnd(context!, epoch);
         EpochCompleted?.Invoke(epoch);
         return end;
     }
@@ -106,7 +107,9 @@ public partial class Trainer<TBatch>
             Schedules.Measured(value);
             string best = info.IsBest ? ", the best so far" : "";
             if (Strategy.IsMain) Logger?.LogInformation("evaluation after {Steps} steps: {Value:0.0000}{Best}", steps, value, best);
+            foreach (ITrainerCallback callback in active) callback.OnEvaluation(context!, info);
             EvaluationCompleted?.Invoke(info);
+            if (Callbacks.Count > 0 && LargestOfRanks(context!.IsStopRequested ? 1 : 0) > 0) return FitEnd.Requested;
             return evaluations.IsOver ? FitEnd.Patience : null;
         }
     }

@@ -63,6 +63,9 @@ public class TrainingStep
     /// <summary>Looks at what the ranks have agreed on, before anything is updated.</summary>
     internal Action<StepOutcome>? Agreed { get; init; }
 
+    /// <summary>Changes the normalized gradients before they are clipped.</summary>
+    internal Action? AdjustGradients { get; init; }
+
     /// <summary>True if the norm is to be known even where nothing is clipped.</summary>
     internal bool MeasuresNorm { get; init; }
 
@@ -172,6 +175,7 @@ public class TrainingStep
         Agreed?.Invoke(agreed);
         StepPhase before = batch?.Clock?.Enter(StepPhase.Optimizer) ?? default;
         if (IsSum) Divide(agreed.Weight);
+        AdjustGradients?.Invoke();
         if (MaxValue is { } value) nn.utils.clip_grad_value_(updated, value);
         if (MaxNorm is { } norm) GradientNorm = Clip(norm);
         else if (MeasuresNorm) GradientNorm = Math.Sqrt(Owner.Layout.SquaredGradientNorm(static _ => 1));

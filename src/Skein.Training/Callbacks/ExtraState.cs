@@ -1,0 +1,70 @@
+using Skein.Training.Checkpointing;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// State that a program keeps besides the model and optimizer, such as an EMA model, pruning masks or counters. Registered state is saved
+/// in checkpoints, and restored on resume and after an elastic job's membership changes.
+/// </summary>
+/// <remarks>
+/// Register the same names on every rank, before the fit or in <see cref="ITrainerCallback.OnFitStart"/>. Values must be equal on all
+/// ranks, because one copy is saved. Registering a name again replaces it. State that a checkpoint lacks keeps its current value.
+/// </remarks>
+public sealed class ExtraState
+{
+    internal const string Kind = "extra";
+
+    private readonly SortedDictionary<string, Func<IEnumerable<StateTensor>>> entries = new(StringComparer.Ordinal);
+
+    internal ExtraState() { }
+
+    /// <summary>The state that the trainer has just restored, for entries that are registered before the next step.</summary>
+    internal TrainingState? Restored { get; set; }
+
+    /// <summary>Registers a module's parameters and persistent buffers, which are restored in place.</summary>
+    public void Register(string name, nn.Module module)
+    {
+        ArgumentNullException.ThrowIfNull(module);
+        Add(name, () => module.state_dict().Select(entry => View($"{name}.{entry.Key}", entry.Value)));
+    }
+
+    /// <summary>Registers a tensor, which is restored in place. Update it in place too, and do not dispose it during training.</summary>
+    public void Register(string name, Tensor value)
+    {
+        ArgumentNullException.ThrowIfNull(value);
+        Add(name, () => [View(name, value)]);
+    }
+
+    /// <summary>Registers a number, such as a counter. Integers up to 2^53 are restored exactly.</summary>
+    /// <param name="name">Identifies the number in checkpoints.</param>
+    /// <param name="save">Returns the current value.</param>
+    /// <param name="restore">Receives the saved value.</param>
+    public void Register(string name, Func<double> save, Action<double> restore)
+    {
+        ArgumentNullException.ThrowIfNull(save);
+        ArgumentNullException.ThrowIfNull(restore);
+        Add(name, () =>
+        {
+            Tensor value = tensor(save(), float64).DetachFromDisposeScope();
+            return [new StateTensor(Kind, name, value, Placement.Whole()) { Restored = () => restore(value.item<double>()) }];
+        });
+    }
+
+    /// <summary>Returns views of all registered state, which the caller disposes.</summary>
+    internal IEnumerable<StateTensor> State() => entries.Values.SelectMany(static parts => parts());
+
+    private void Add(string name, Func<IEnumerable<StateTensor>> parts)
+    {
+        ArgumentException.ThrowIfNullOrWhiteSpace(name);
+        entries[name] = parts;
+        if (Restored is null) return;
+        StateTensor[] targets = [.. parts()];
+        Restored.Restore(targets);
+        foreach (StateTensor target in targets) target.Value.Dispose();
+    }
+
+    private static StateTensor View(string name, Tensor value) => value.IsInvalid
+        ? throw new ObjectDisposedException(name, $"the registered state '{name}' was disposed: keep it alive, and update it in place")
+        : new(Kind, name, value.detach().DetachFromDisposeScope(), Placement.Whole(value.shape));
+}

@@ -1,0 +1,46 @@
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>A running fit, as an <see cref="ITrainerCallback"/> sees it.</summary>
+public abstract class FitContext
+{
+    private protected FitContext() { }
+
+    /// <summary>The model being trained. With a sharding strategy, it holds only this rank's part.</summary>
+    public abstract nn.Module Model { get; }
+
+    /// <summary>The optimizer.</summary>
+    public abstract optim.Optimizer Optimizer { get; }
+
+    /// <summary>The distribution strategy, which also identifies this rank.</summary>
+    public abstract Strategy Strategy { get; }
+
+    /// <summary>The progress across all fits of the trainer.</summary>
+    public abstract TrainingPosition Position { get; }
+
+    /// <summary>The number of steps completed in this fit, including those before a resume.</summary>
+    public abstract long Steps { get; }
+
+    /// <summary>The number of epochs that the fit was called with.</summary>
+    public abstract int Epochs { get; }
+
+    /// <summary>The value of <see cref="Steps"/> at which the fit is expected to end; null if it is unknown, as for streams.</summary>
+    public abstract long? PlannedSteps { get; }
+
+    /// <summary>Additional state to include in checkpoints; the same object as <see cref="Trainer{TBatch}.ExtraState"/>.</summary>
+    public abstract ExtraState ExtraState { get; }
+
+    /// <summary>The values logged since the last step was reported, by name.</summary>
+    public abstract IReadOnlyDictionary<string, double> Metrics { get; }
+
+    /// <inheritdoc cref="Trainer{TBatch}.Log"/>
+    public abstract void Log(string name, double value);
+
+    /// <summary>
+    /// Ends the fit normally on all ranks, with <see cref="FitEnd.Requested"/>. Any one rank may call it. A request in
+    /// <see cref="ITrainerCallback.OnEvaluation"/> takes effect at once; any other travels with the next step's gradients, so that step is
+    /// the last.
+    /// </summary>
+    public abstract void RequestStop();
+}

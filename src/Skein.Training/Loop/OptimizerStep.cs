@@ -1,0 +1,94 @@
+using Skein.Training.Data;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// One optimization step: forward pass, backward pass, gradient clipping and update. <see cref="Trainer{TBatch}"/> runs it for every
+/// batch. Use it directly for many short local fits, as on a federated client: it runs on the calling thread and does not communicate,
+/// save checkpoints or record telemetry. Not thread-safe.
+/// </summary>
+/// <typeparam name="TBatch">The batch type, which is passed to the loss function.</typeparam>
+public sealed class OptimizerStep<TBatch>
+{
+    // The norm takes a pass over all gradients, and on a GPU a wait for it.
+    private const int StepsBetweenNorms = 100;
+
+    private readonly Strategy strategy;
+    private readonly IReadOnlyList<Parameter> optimized;
+    private readonly GivenBatch<TBatch> given = new();
+
+    /// <summary>Creates a step for a model in this process. The caller keeps ownership of both, and sets the training mode.</summary>
+    /// <param name="model">The model; its trainable parameters must not change afterwards.</param>
+    /// <param name="optimizer">An optimizer over the model's parameters.</param>
+    /// <param name="loss">Runs the model on a batch, and returns the mean loss over its samples.</param>
+    public OptimizerStep(nn.Module model, optim.Optimizer optimizer, Func<TBatch, Tensor> loss)
+    {
+        ArgumentNullException.ThrowIfNull(model);
+        ArgumentNullException.ThrowIfNull(optimizer);
+        ArgumentNullException.ThrowIfNull(loss);
+        strategy = new SingleProcess();
+        strategy.Attach(model);
+        (Optimizer, optimized) = (optimizer, strategy.Trained);
+        Batch = new StepBatch<TBatch>(new BatchObjective<TBatch>(loss, null)) { Trained = optimized };
+    }
+
+    internal OptimizerStep(Strategy strategy, optim.Optimizer optimizer, IReadOnlyList<Parameter> optimized, StepBatch<TBatch> batch) =>
+        (this.strategy, Optimizer, this.optimized, Batch) = (strategy, optimizer, optimized, batch);
+
+    /// <summary>The optimizer. Replace it with a new one over the same parameters to reset its state.</summary>
+    public optim.Optimizer Optimizer { get; set => field = value ?? throw new ArgumentNullException(nameof(value)); }
+
+    /// <summary>
+    /// Called after the backward pass, before clipping and the update. It may change the parameters' gradients, for example to add a
+    /// proximal term. Unused parameters have no gradient. Default null.
+    /// </summary>
+    public Action? AdjustGradients { get; set; }
+
+    /// <inheritdoc cref="Trainer{TBatch}.MaxGradientNorm"/>
+    public double? MaxGradientNorm { get; set; }
+
+    /// <inheritdoc cref="Trainer{TBatch}.MaxGradientValue"/>
+    public double? MaxGradientValue { get; set; }
+
+    internal StepBatch<TBatch> Batch { get; }
+
+    /// <summary>Inspects the outcome that the ranks agreed on, before the update.</summary>
+    internal Action<StepOutcome>? Agreed { get; init; }
+
+    /// <summary>The last step's gradient norm before clipping, if it was measured.</summary>
+    internal double? GradientNorm { get; private set; }
+
+    /// <summary>Trains on one batch. Tensors that the loss function creates are disposed; the batch is not.</summary>
+    /// <returns>The mean loss before the update.</returns>
+    public float Run(TBatch batch)
+    {
+        given.Batch = batch;
+        Batch.MoveTo(given);
+        using TorchSharp.DisposeScope scope = NewDisposeScope();
+        return Run(default(TrainingPosition)).Loss;
+    }
+
+    /// <summary>Trains on the samples that <see cref="Batch"/> was moved to. Collective.</summary>
+    internal StepOutcome Run(TrainingPosition position)
+    {
+        // Dropped rather than zeroed: the backward pass then hands its fresh gradients over instead of adding to zeros.
+        foreach (Parameter parameter in Batch.Trained) parameter.grad = null;
+        var step = new TrainingStep(Batch, Optimizer, optimized)
+        {
+            Position = position,
+            MaxNorm = MaxGradientNorm,
+            MaxValue = MaxGradientValue,
+            // The norm of a sharded model would take a collective.
+            MeasuresNorm = (position.TotalSteps + 1) % StepsBetweenNorms == 0 && !strategy.DividesParameters,
+            Agreed = Agreed,
+            AdjustGradients = AdjustGradients,
+        };
+        StepOutcome outcome = strategy.Run(step);
+        GradientNorm = step.GradientNorm;
+        return Batch.IsSum
+            ? outcome with { Loss = outcome.Weight > 0 ? outcome.Loss / outcome.Weight : 0 }
+            : outcome with { Weight = outcome.Weight > 0 ? 1 : 0 };
+    }
+}
