@@ -1,0 +1,127 @@
+using Microsoft.ML.OnnxRuntime;
+using Skein.Collectives.Files;
+using Skein.Edge.Runtime;
+
+namespace Skein.Edge;
+
+/// <summary>An ONNX model, checked and loaded into ONNX Runtime on the CPU with telemetry off. <see cref="Run"/> is thread-safe.</summary>
+public sealed class OnnxModel : IDisposable
+{
+    // Protocol Buffers cannot represent a larger message; larger models keep their weights in external data.
+    private const int LargestFileBytes = 0x7FFFFFC7;
+
+    private readonly InferenceSession session;
+    private readonly string[] outputNames;
+
+    private OnnxModel(string name, InferenceSession session)
+    {
+        (Name, this.session, outputNames) = (name, session, [.. session.OutputNames]);
+        try
+        {
+            Inputs = [.. session.InputNames.Select(input => Describe(input, session.InputMetadata[input]))];
+            Outputs = [.. outputNames.Select(output => Describe(output, session.OutputMetadata[output]))];
+            Metadata = session.ModelMetadata.CustomMetadataMap;
+        }
+        catch
+        {
+            session.Dispose();
+            throw;
+        }
+    }
+
+    /// <summary>The file's path, or the name given to <see cref="FromBytes"/>.</summary>
+    public string Name { get; }
+
+    /// <summary>The inputs, in the graph's order.</summary>
+    public IReadOnlyList<OnnxValueInfo> Inputs { get; }
+
+    /// <summary>The outputs, in the graph's order.</summary>
+    public IReadOnlyList<OnnxValueInfo> Outputs { get; }
+
+    /// <summary>The model's metadata properties, such as <c>labels</c>.</summary>
+    public IReadOnlyDictionary<string, string> Metadata { get; }
+
+    /// <summary>Opens an <c>.onnx</c> file of up to 2 GiB. Its external data, if any, must be in its folder or below.</summary>
+    /// <param name="path">The file.</param>
+    /// <param name="threads">The most threads that one <see cref="Run"/> uses. Default 0: one for each available processor.</param>
+    /// <exception cref="IOException">The file cannot be read.</exception>
+    /// <exception cref="InvalidDataException">
+    /// The file is truncated or not ONNX, refers to data outside its folder, has NaN weights, or is refused by ONNX Runtime.
+    /// </exception>
+    public static OnnxModel Open(string path, int threads = 0)
+    {
+        ArgumentException.ThrowIfNullOrEmpty(path);
+        if (Directory.Exists(path)) throw new InvalidDataException($"{path} is a folder: name an .onnx file");
+        byte[] content = BoundedFile.ReadAllBytes(path, LargestFileBytes);
+        bool hasExternalData = OnnxFileCheck.Run(content, path, Path.GetDirectoryName(Path.GetFullPath(path)));
+        return new OnnxModel(path, hasExternalData ? Sessions.Open(path, threads) : Sessions.Open(content, path, threads));
+    }
+
+    /// <summary>Loads a serialized model that has no external data.</summary>
+    /// <param name="content">The bytes of an <c>.onnx</c> file.</param>
+    /// <param name="name">What error messages call the model.</param>
+    /// <param name="threads">The most threads that one <see cref="Run"/> uses. Default 0: one for each available processor.</param>
+    /// <exception cref="InvalidDataException">The bytes are refused, for the same reasons as in <see cref="Open"/>.</exception>
+    public static OnnxModel FromBytes(byte[] content, string name = "the model", int threads = 0)
+    {
+        ArgumentNullException.ThrowIfNull(content);
+        OnnxFileCheck.Run(content, name, folder: null);
+        return new OnnxModel(name, Sessions.Open(content, name, threads));
+    }
+
+    /// <summary>Runs the model.</summary>
+    /// <param name="inputs">A tensor for each of <see cref="Inputs"/>, by name. Other entries are ignored.</param>
+    /// <returns>All outputs, by name.</returns>
+    /// <exception cref="ArgumentException">An input is missing, or has another type or shape than the model declares.</exception>
+    /// <exception cref="InvalidDataException">An operator fails on these inputs, for example on an index out of range.</exception>
+    public IReadOnlyDictionary<string, OnnxTensor> Run(IReadOnlyDictionary<string, OnnxTensor> inputs)
+    {
+        ArgumentNullException.ThrowIfNull(inputs);
+        var values = new List<OrtValue>(Inputs.Count);
+        try
+        {
+            foreach (OnnxValueInfo input in Inputs) values.Add(Select(inputs, input).ToNative());
+            using var options = new RunOptions();
+            using IDisposableReadOnlyCollection<OrtValue> results = session.Run(options, session.InputNames, values, outputNames);
+            return outputNames.Zip(results).ToDictionary(static one => one.First, static one => OnnxTensor.CopyOf(one.Second));
+        }
+        catch (OnnxRuntimeException error)
+        {
+            throw new InvalidDataException($"{Name} fails on these inputs: {Sessions.ReasonOf(error)}", error);
+        }
+        finally
+        {
+            foreach (OrtValue value in values) value.Dispose();
+        }
+    }
+
+    /// <summary>Frees the model's native memory.</summary>
+    public void Dispose() => session.Dispose();
+
+    private OnnxTensor Select(IReadOnlyDictionary<string, OnnxTensor> inputs, OnnxValueInfo input)
+    {
+        if (!inputs.TryGetValue(input.Name, out OnnxTensor? tensor))
+        {
+            throw new ArgumentException($"{Name} needs the input '{input.Name}', {Format(input.ElementType, input.Shape)}");
+        }
+
+        // ONNX Runtime reports an undeclared rank like a scalar's, and checks that case itself.
+        bool fits = input.Shape.Count == 0 || (input.Shape.Count == tensor.Shape.Count
+            && input.Shape.Zip(tensor.Shape).All(static size => size.First < 0 || size.First == size.Second));
+        return fits && tensor.ElementType == input.ElementType
+            ? tensor
+            : throw new ArgumentException(
+                $"the input '{input.Name}' of {Name} must be {Format(input.ElementType, input.Shape)}, "
+                + $"but is {Format(tensor.ElementType, tensor.Shape)}");
+
+        static string Format(Type type, IEnumerable<long> shape) =>
+            $"{type.Name} [{string.Join(", ", shape.Select(static size => size < 0 ? "any" : $"{size}"))}]";
+    }
+
+    private OnnxValueInfo Describe(string name, NodeMetadata value) =>
+        value.IsTensor && OnnxTensor.ManagedTypeOf(value.ElementDataType) is { } type
+            ? new OnnxValueInfo(name, type, [.. value.Dimensions.Select(static size => (long)size)])
+            : throw new InvalidDataException(
+                $"'{name}' of {Name} has the type {(value.IsTensor ? value.ElementDataType : value.OnnxValueType)}, but Skein runs only "
+                + "models whose inputs and outputs are tensors of numbers, Booleans or strings");
+}

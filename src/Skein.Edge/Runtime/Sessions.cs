@@ -1,0 +1,59 @@
+using System.Runtime.InteropServices;
+using Microsoft.ML.OnnxRuntime;
+
+namespace Skein.Edge.Runtime;
+
+/// <summary>The only place that creates ONNX Runtime sessions, so that the library never loads with its telemetry on.</summary>
+internal static partial class Sessions
+{
+    private const string TelemetrySwitch = "ORT_DISABLE_TELEMETRY";
+
+    static Sessions()
+    {
+        // ONNX Runtime reads the switch once, with getenv. On Unix, .NET keeps its own copy of the environment, which child processes get.
+        Environment.SetEnvironmentVariable(TelemetrySwitch, "1");
+        if (!OperatingSystem.IsWindows() && SetNativeVariable(TelemetrySwitch, "1", overwrite: 1) != 0)
+        {
+            throw new InvalidOperationException($"cannot set {TelemetrySwitch}, so ONNX Runtime is not loaded");
+        }
+    }
+
+    /// <summary>Opens a model from memory.</summary>
+    /// <exception cref="InvalidDataException">ONNX Runtime refuses the model.</exception>
+    public static InferenceSession Open(byte[] content, string name, int threads) =>
+        Create(name, threads, options => new InferenceSession(content, options));
+
+    /// <summary>Opens a model by path, which ONNX Runtime needs to find external data.</summary>
+    /// <exception cref="InvalidDataException">ONNX Runtime refuses the model.</exception>
+    public static InferenceSession Open(string path, int threads) => Create(path, threads, options => new InferenceSession(path, options));
+
+    /// <summary>Returns the message of an ONNX Runtime error on one line, without its error code.</summary>
+    public static string ReasonOf(OnnxRuntimeException error) =>
+        error.Message[(error.Message.IndexOf("] ", StringComparison.Ordinal) + 1)..].Trim().ReplaceLineEndings(" ");
+
+    private static InferenceSession Create(string name, int threads, Func<SessionOptions, InferenceSession> create)
+    {
+        ArgumentOutOfRangeException.ThrowIfNegative(threads);
+        OrtEnv.Instance().DisableTelemetryEvents();
+        using var options = new SessionOptions
+        {
+            // ONNX Runtime's own default ignores a container's CPU limit.
+            IntraOpNumThreads = threads == 0 ? Environment.ProcessorCount : threads,
+            InterOpNumThreads = 1,
+            // Errors arrive as exceptions, and need not be printed as well.
+            LogSeverityLevel = OrtLoggingLevel.ORT_LOGGING_LEVEL_FATAL,
+        };
+        options.AddSessionConfigEntry("session.intra_op.allow_spinning", "0");
+        try
+        {
+            return create(options);
+        }
+        catch (OnnxRuntimeException error)
+        {
+            throw new InvalidDataException($"ONNX Runtime cannot load {name}: {ReasonOf(error)}", error);
+        }
+    }
+
+    [LibraryImport("libc", EntryPoint = "setenv", StringMarshalling = StringMarshalling.Utf8)]
+    private static partial int SetNativeVariable(string name, string value, int overwrite);
+}
