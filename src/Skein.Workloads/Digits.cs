@@ -1,5 +1,6 @@
 using System.Globalization;
 using System.IO.Compression;
+using System.Text.Json.Nodes;
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads.Models;
@@ -25,6 +26,14 @@ internal static class Digits
         Models = [new("mlp", _ => nn.Sequential(Mlp.Layers(Pixels, 128, 10)), TensorPlan: TensorParallelPlan.Mlp)],
         LoadDataAsync = _ => Task.FromResult(Load()),
         Defaults = new Hyperparameters(Epochs: 20, BatchSize: 48, Optimizer: "momentum", LearningRate: 0.05),
+        DescribeModel = static model => new()
+        {
+            Architecture = new("digits", model),
+            Task = ModelTasks.Classification,
+            Preprocessing = new() { ["kind"] = "standardize", ["mean"] = new JsonArray(0), ["std"] = new JsonArray(16) },
+            Labels = ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"],
+            Input = new("float32", [Pixels]),
+        },
     };
 
     private static WorkloadData Load()

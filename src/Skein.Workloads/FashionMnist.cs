@@ -1,3 +1,4 @@
+using System.Text.Json.Nodes;
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads.Models;
@@ -29,6 +30,22 @@ internal static class FashionMnist
         SampleShape = [1, 28, 28],
         External = FashionMnistFiles.Data,
         Defaults = new Hyperparameters(Epochs: 3, BatchSize: 96, Optimizer: "momentum", LearningRate: 0.04, WarmupSteps: 400),
+        DescribeModel = static model => new()
+        {
+            Architecture = new("fashion-mnist", model),
+            Task = ModelTasks.Classification,
+            Preprocessing = new()
+            {
+                ["kind"] = "image",
+                ["height"] = 28,
+                ["width"] = 28,
+                ["channels"] = 1,
+                ["mean"] = new JsonArray(Mean),
+                ["std"] = new JsonArray(StandardDeviation),
+            },
+            Labels = ["T-shirt/top", "Trouser", "Pullover", "Dress", "Coat", "Sandal", "Shirt", "Sneaker", "Bag", "Ankle boot"],
+            Input = new("float32", [1, 28, 28]),
+        },
     };
 
     private static async Task<WorkloadData> LoadAsync(CancellationToken cancellationToken)

@@ -1,5 +1,6 @@
 using System.Globalization;
 using System.IO.Compression;
+using System.Text.Json.Nodes;
 using Skein.Training.Data;
 using Skein.Workloads.Models;
 using static TorchSharp.torch;
@@ -31,9 +32,31 @@ internal static class Hospitals
         Defaults = new Hyperparameters(Epochs: 30, BatchSize: 24, Optimizer: "sgd", LearningRate: 0.1),
         // Where a tumour is stands behind its measurements, and no model sees it.
         NaturalClients = static data => ClientColumn.Divide(data, Measurements, Shares[0].Length),
+        DescribeModel = Describe,
     };
 
-    private static WorkloadData Load()
+    private static ModelDescription Describe(string model)
+    {
+        float[][] training = [.. Read().Features.Chunk(Measurements + 1).Where(static (_, row) => row % TestEvery != 0)];
+        JsonArray means = [], deviations = [];
+        for (int column = 0; column < Measurements; column++)
+        {
+            double mean = training.Average(row => (double)row[column]);
+            means.Add(mean);
+            deviations.Add(Math.Sqrt(training.Average(row => Math.Pow(row[column] - mean, 2))));
+        }
+
+        return new ModelDescription
+        {
+            Architecture = new("hospitals", model),
+            Task = ModelTasks.Classification,
+            Preprocessing = new() { ["kind"] = "standardize", ["mean"] = means, ["std"] = deviations },
+            Labels = ["0", "1"],
+            Input = new("float32", [Measurements]),
+        };
+    }
+
+    private static (float[] Features, long[] Labels) Read()
     {
         using Stream resource = typeof(Hospitals).Assembly.GetManifestResourceStream("breast_cancer.csv.gz")!;
         using var reader = new StreamReader(new GZipStream(resource, CompressionMode.Decompress));
@@ -51,6 +74,12 @@ internal static class Hospitals
             feature[Measurements] = HospitalOf(label, seen[label]++);
         }
 
+        return (features, labels);
+    }
+
+    private static WorkloadData Load()
+    {
+        (float[] features, long[] labels) = Read();
         using var scope = NewDisposeScope();
         Tensor isTest = arange(Count).remainder(TestEvery).eq(0), isTraining = isTest.logical_not();
         Tensor all = tensor(features, Count, Measurements + 1);

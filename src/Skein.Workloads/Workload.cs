@@ -62,6 +62,12 @@ public sealed record Workload
     /// <summary>The text and tokenizer settings of a language-model workload; null for other workloads.</summary>
     public LanguageOptions? Language { get; init; }
 
+    /// <summary>
+    /// Describes the named model for <c>model.json</c>, with its task, preprocessing and labels. Null records only the names and the input
+    /// shape.
+    /// </summary>
+    public Func<string, ModelDescription>? DescribeModel { get; init; }
+
     /// <summary>Returns the built-in workload with the given name, or null.</summary>
     public static Workload? Find(string name) => All.FirstOrDefault(workload => workload.Name == name);
 

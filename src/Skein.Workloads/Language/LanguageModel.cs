@@ -1,3 +1,5 @@
+using System.Text.Json;
+using Skein.Collectives.Files;
 using Skein.Training;
 using static TorchSharp.torch;
 
@@ -6,6 +8,8 @@ namespace Skein.Workloads.Language;
 /// <summary>A <see cref="Gpt"/> that learns to continue a text: the King James Bible, or any other.</summary>
 internal static class LanguageModel
 {
+    internal const string PreprocessingKind = "tokens", TokenizerFile = "tokenizer.tiktoken";
+
     private static readonly Size[] Sizes =
     [
         new(
@@ -42,8 +46,38 @@ internal static class LanguageModel
                 ? windows => BibleBooks.Divide(windows, TextTokenizer.Create(chosen.Tokenizer!))
                 : null,
             Language = chosen,
+            DescribeModel = name => Describe(name, Array.Find(Sizes, size => size.Name == name)!.Fill(options)),
         };
     }
+
+    /// <summary>Returns the tokenizer and context length that a model folder records.</summary>
+    /// <exception cref="JsonException">The description has neither.</exception>
+    internal static LanguageOptions OptionsOf(ModelDescription description) =>
+        description.Preprocessing.Deserialize<LanguageOptions>(ModelDescription.Json) is { Tokenizer: not null, Context: not null } options
+            ? options with { TextFile = null }
+            : throw new JsonException("'preprocessing' lacks the tokenizer or the context length");
+
+    /// <summary>Writes the vocabulary into a model folder, so that other programs can tokenize. Bytes need none.</summary>
+    internal static void WriteTokenizer(ModelDescription description, string folder)
+    {
+        if (OptionsOf(description).Tokenizer != "gpt2") return;
+        DurableFile.Write(Path.Combine(folder, TokenizerFile), static file =>
+        {
+            using var lines = new StreamWriter(file, leaveOpen: true);
+            foreach ((ReadOnlyMemory<byte> token, int rank) in BytePairEncoder.ReadGpt2().OrderBy(static entry => entry.Value))
+            {
+                lines.Write($"{Convert.ToBase64String(token.Span)} {rank}\n");
+            }
+        });
+    }
+
+    private static ModelDescription Describe(string model, LanguageOptions options) => new()
+    {
+        Architecture = new("language-model", model),
+        Task = ModelTasks.LanguageModel,
+        Preprocessing = new() { ["kind"] = PreprocessingKind, ["tokenizer"] = options.Tokenizer, ["context"] = options.Context },
+        Input = new("int64", [options.Context!.Value]),
+    };
 
     /// <summary>The mean over all positions, in float32: sums of small probabilities are no good in fewer bits.</summary>
     private static Tensor CrossEntropy(Tensor logits, Tensor labels) =>

@@ -44,6 +44,7 @@ internal static class LectureRatings
         Loss = static (ratings, labels) => nn.functional.mse_loss(ratings, labels),
         Evaluate = static (model, data) => RatingMetrics.Measure(model, data, Shape),
         NaturalClients = static data => ClientColumn.Divide(data, RatingShape.Department, Shape.Departments),
+        DescribeModel = static model => RatingShape.Describe("lecture-ratings", model),
     };
 
     // The ratings have another licence than this assembly: they are an assembly of their own, which a program may leave out.

@@ -14,4 +14,7 @@ public sealed record RatingShape(long Users, long Items, int Departments = 14, i
 {
     internal const int User = 0, Item = 1, Department = 2, UserAge = 3, LectureAge = 4, Service = 5;
     internal const int Columns = 6;
+
+    internal static ModelDescription Describe(string workload, string model) =>
+        new() { Architecture = new(workload, model), Task = ModelTasks.Regression, Input = new("int64", [Columns]) };
 }

@@ -24,6 +24,7 @@ internal static class SyntheticRatings
         LoadDataAsync = static _ => Task.FromResult(Load()),
         Defaults = new Hyperparameters(Epochs: 1, BatchSize: 1920, Optimizer: "sgd", LearningRate: 3),
         Loss = static (ratings, labels) => nn.functional.mse_loss(ratings, labels),
+        DescribeModel = static model => RatingShape.Describe("synthetic-ratings", model),
     };
 
     private static WorkloadData Load()

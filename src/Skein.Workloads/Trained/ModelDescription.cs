@@ -1,0 +1,134 @@
+using System.Text.Json;
+using System.Text.Json.Nodes;
+using System.Text.Json.Serialization;
+using Skein.Collectives.Files;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads;
+
+/// <summary>The content of <c>model.json</c>: everything but the weights that is needed to rebuild a model and to feed it.</summary>
+public sealed record ModelDescription
+{
+    /// <summary>The largest <c>model.json</c> that is read, in bytes.</summary>
+    internal const int SizeLimit = 256 << 20;
+
+    internal static readonly JsonSerializerOptions Json = new()
+    {
+        PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower,
+        RespectNullableAnnotations = true,
+        RespectRequiredConstructorParameters = true,
+        WriteIndented = true,
+    };
+
+    private const string FormatName = "skein-model";
+    private static readonly StoredFormat Format = new(FormatName, 1);
+
+    /// <summary>Identifies the code that builds the network.</summary>
+    public required ModelArchitecture Architecture { get; init; }
+
+    /// <summary>One of <see cref="ModelTasks"/>. Default: <see cref="ModelTasks.Custom"/>.</summary>
+    public string Task { get; init; } = ModelTasks.Custom;
+
+    /// <summary>
+    /// How raw data becomes the network's input, or null if it is passed unchanged. The field <c>kind</c> is <c>table</c>, <c>image</c>,
+    /// <c>standardize</c> or <c>tokens</c>; docs/reference/model-folder.md describes each.
+    /// </summary>
+    public JsonObject? Preprocessing { get; init; }
+
+    /// <summary>The classes in the order of the network's outputs, spelled as in the training data. Empty for other tasks.</summary>
+    public IReadOnlyList<string> Labels { get; init; } = [];
+
+    /// <summary>The network's input after preprocessing, or null if it is unknown.</summary>
+    public ModelInput? Input { get; init; }
+
+    /// <summary>The <c>kind</c> of <see cref="Preprocessing"/>, or null.</summary>
+    [JsonIgnore]
+    public string? PreprocessingKind => Preprocessing?["kind"] is JsonValue kind && kind.TryGetValue(out string? name) ? name : null;
+
+    /// <summary>The SHA-256 of <c>model.safetensors</c>. Null skips the check.</summary>
+    [JsonInclude]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    internal string? WeightsSha256 { get; init; }
+
+    /// <summary>Describes one of a workload's models.</summary>
+    /// <param name="workload">A built-in workload or your own.</param>
+    /// <param name="model">The name of one of its models.</param>
+    /// <param name="data">Supplies the input shape and the task of a workload without <see cref="Workload.DescribeModel"/>.</param>
+    public static ModelDescription Of(Workload workload, string model, WorkloadData? data = null)
+    {
+        ArgumentNullException.ThrowIfNull(workload);
+        if (workload.DescribeModel is { } describe) return describe(model);
+        var description = new ModelDescription { Architecture = new(workload.Name, model) };
+        if (data is null) return description;
+
+        using var scope = NewDisposeScope();
+        (Tensor features, Tensor labels) = data.Train.Gather([0L], CPU);
+        bool isClass = labels.dtype == ScalarType.Int64;
+        return description with
+        {
+            Input = new(features.dtype.ToString().ToLowerInvariant(), features.shape[1..]),
+            Task = labels.numel() != 1 ? ModelTasks.Custom : isClass ? ModelTasks.Classification : ModelTasks.Regression,
+        };
+    }
+
+    /// <summary>Parses the content of a <c>model.json</c>. Does not load LibTorch.</summary>
+    /// <param name="json">The content, in UTF-8.</param>
+    /// <param name="source">The name of the file, for error messages.</param>
+    /// <exception cref="InvalidDataException">The content is damaged, of another format, or from a newer version of Skein.</exception>
+    public static ModelDescription Parse(ReadOnlySpan<byte> json, string source)
+    {
+        try
+        {
+            if (json.StartsWith("\uFEFF"u8)) json = json[3..];
+            JsonNode? root = JsonNode.Parse(json, documentOptions: new() { AllowDuplicateProperties = false });
+            if (root is not JsonObject fields || fields["format"]?.ToString() != FormatName)
+            {
+                throw new InvalidDataException($"{source} does not describe a Skein model: its 'format' is not \"{FormatName}\"");
+            }
+
+            Format.Check(source, json);
+            ModelDescription description = fields.Deserialize<ModelDescription>(Json)!;
+            return description.Labels.Contains(null) ? throw new JsonException("a label is null") : description;
+        }
+        catch (Exception error) when (error is JsonException or InvalidOperationException)
+        {
+            throw new InvalidDataException($"{source} is damaged: {error.Message}", error);
+        }
+    }
+
+    /// <summary>Returns the content of <c>model.json</c> in UTF-8, with the format's name and version.</summary>
+    public byte[] ToJson()
+    {
+        JsonObject root = JsonSerializer.SerializeToNode(this, Json)!.AsObject();
+        root.Insert(0, "format", FormatName);
+        root.Insert(1, "version", Format.Version);
+        return JsonSerializer.SerializeToUtf8Bytes(root, Json);
+    }
+}
+
+/// <summary>Identifies the code that builds a network.</summary>
+/// <param name="Workload">The workload's name; <c>table</c> for a model trained on a table; any name for your own module.</param>
+/// <param name="Model">The name of the model within the workload, such as <c>mlp</c>.</param>
+/// <param name="Options">The sizes that the names do not determine, or null.</param>
+public sealed record ModelArchitecture(string Workload, string Model, JsonObject? Options = null);
+
+/// <summary>The tensor that a network takes.</summary>
+/// <param name="Dtype">The element type in lower case, such as <c>float32</c> or <c>int64</c>.</param>
+/// <param name="Shape">The shape of one sample, without the batch dimension.</param>
+public sealed record ModelInput(string Dtype, IReadOnlyList<long> Shape);
+
+/// <summary>The values of <see cref="ModelDescription.Task"/>.</summary>
+public static class ModelTasks
+{
+    /// <summary>The network returns one logit for each class: [n, classes].</summary>
+    public const string Classification = "classification";
+
+    /// <summary>The network returns one number for each sample: [n].</summary>
+    public const string Regression = "regression";
+
+    /// <summary>The network maps token ids [n, t] to the logits of the next tokens [n, t, vocabulary].</summary>
+    public const string LanguageModel = "language-model";
+
+    /// <summary>Skein does not know the meaning of the network's output.</summary>
+    public const string Custom = "custom";
+}

@@ -1,0 +1,120 @@
+using System.Text.Json;
+using Skein.Training.Checkpointing;
+using Skein.Workloads.Language;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads;
+
+/// <summary>A model loaded from the folder that a finished run leaves. Owns its network.</summary>
+public sealed class TrainedModel : IDisposable
+{
+    private TrainedModel(string folder, ModelDescription description, nn.Module<Tensor, Tensor> module) =>
+        (Folder, Description, Module) = (folder, description, module);
+
+    /// <summary>The model folder.</summary>
+    public string Folder { get; }
+
+    /// <summary>The architecture, task, preprocessing and labels.</summary>
+    public ModelDescription Description { get; }
+
+    /// <summary>The network with its trained weights, in evaluation mode. It takes preprocessed input.</summary>
+    public nn.Module<Tensor, Tensor> Module { get; }
+
+    /// <summary>Loads a model that Skein can build: of a table, or of a workload that <see cref="Workload.Find"/> knows.</summary>
+    /// <param name="path">A run directory, or its <c>model</c> folder.</param>
+    /// <exception cref="FileNotFoundException">There is no model; the message says why.</exception>
+    /// <exception cref="InvalidDataException">
+    /// The folder is damaged or from a newer version of Skein, a weight is NaN or infinite, or the architecture is unknown.
+    /// </exception>
+    public static TrainedModel Load(string path) => Load(path, Build);
+
+    /// <summary>Loads a model of your own workload.</summary>
+    /// <param name="path">A run directory, or its <c>model</c> folder.</param>
+    /// <param name="workload">The workload that was trained.</param>
+    /// <inheritdoc cref="Load(string)" path="/exception"/>
+    public static TrainedModel Load(string path, Workload workload)
+    {
+        ArgumentNullException.ThrowIfNull(workload);
+        return Load(path, description => Build(workload, description.Architecture.Model));
+    }
+
+    /// <summary>Loads the weights into your own module.</summary>
+    /// <param name="path">A run directory, or its <c>model</c> folder.</param>
+    /// <param name="create">Builds the network, with any weights. The result owns it.</param>
+    /// <inheritdoc cref="Load(string)" path="/exception"/>
+    public static TrainedModel Load(string path, Func<ModelDescription, nn.Module<Tensor, Tensor>> create)
+    {
+        ArgumentNullException.ThrowIfNull(create);
+        string folder = ModelFolder.Find(path), weights = Path.Combine(folder, ModelFolder.WeightsFile);
+        ModelDescription description = ModelFolder.Describe(folder);
+        if (!File.Exists(weights)) throw new InvalidDataException($"{folder} is incomplete: {ModelFolder.WeightsFile} is missing");
+        nn.Module<Tensor, Tensor> module;
+        try
+        {
+            module = create(description);
+        }
+        catch (Exception error) when (error is ArgumentException or JsonException)
+        {
+            throw new InvalidDataException($"cannot build the model in {folder}: {error.Message}", error);
+        }
+
+        try
+        {
+            SafeTensors.Load(weights, module);
+            Verify(weights, description, module);
+            module.eval();
+            return new TrainedModel(folder, description, module);
+        }
+        catch
+        {
+            module.Dispose();
+            throw;
+        }
+    }
+
+    /// <summary>Frees the network.</summary>
+    public void Dispose() => Module.Dispose();
+
+    private static nn.Module<Tensor, Tensor> Build(ModelDescription description)
+    {
+        (string name, string model, _) = description.Architecture;
+        Workload workload = Workload.Find(name) ?? throw new ArgumentException(
+            $"its architecture '{name}' is defined by the program that trained it: load it there, with TrainedModel.Load(path, workload) "
+            + "or TrainedModel.Load(path, _ => new YourModule())");
+        return Build(workload.Language is null ? workload : workload.WithLanguage(model, LanguageModel.OptionsOf(description)), model);
+    }
+
+    // Loading must not change the random numbers that the caller's program draws afterwards.
+    private static nn.Module<Tensor, Tensor> Build(Workload workload, string model)
+    {
+        using Tensor generator = random.get_rng_state();
+        try
+        {
+            return workload.CreateModel(model, seed: 0);
+        }
+        finally
+        {
+            random.set_rng_state(generator);
+        }
+    }
+
+    private static void Verify(string weights, ModelDescription description, nn.Module module)
+    {
+        foreach ((string name, Tensor parameter) in module.named_parameters())
+        {
+            using var scope = NewDisposeScope();
+            if (!parameter.isfinite().all().item<bool>())
+            {
+                throw new InvalidDataException(
+                    $"{weights} has NaN or infinite values in {name}: the file is damaged, or the training diverged");
+            }
+        }
+
+        if (description.WeightsSha256 is { } expected && ModelFolder.Sha256(weights) != expected)
+        {
+            throw new InvalidDataException(
+                $"{weights} is damaged or belongs to another model: its checksum differs from 'weights_sha256' in "
+                + $"{ModelFolder.DescriptionFile}. If you changed the weights on purpose, remove that field");
+        }
+    }
+}
