@@ -44,6 +44,12 @@ public abstract class FederatedStrategy
         ? $"it changes the clients' gradients with custom code, which devices do not have (override {nameof(TermOf)} instead)"
         : null;
 
+    /// <summary>
+    /// The reason that the strategy's mathematics assume plain SGD on the clients, which rules out other optimizers; null if any optimizer
+    /// works.
+    /// </summary>
+    public virtual string? NeedsSgd => null;
+
     /// <summary>The strategy's hyperparameters. A coordinator refuses to resume with different values. Default: none.</summary>
     public virtual IReadOnlyList<float> Settings => [];
 

@@ -1,11 +1,30 @@
 namespace Skein.Federated;
 
-/// <summary>The settings of a client's local SGD in one round.</summary>
+/// <summary>The settings of a client's local training in one round.</summary>
 /// <param name="Epochs">The number of local epochs, 1 or more.</param>
 /// <param name="BatchSize">The batch size, 1 or more. A client with fewer samples uses all of them.</param>
 /// <param name="LearningRate">The learning rate, above 0.</param>
 public sealed record LocalTraining(int Epochs, int BatchSize, double LearningRate)
 {
+    /// <summary>The name of plain SGD, the default <see cref="Optimizer"/>.</summary>
+    public const string Sgd = "sgd";
+
+    /// <summary>The values of <see cref="Optimizer"/>: <c>sgd</c>, <c>momentum</c> (0.9), <c>adam</c> and <c>adamw</c>.</summary>
+    public static IReadOnlyList<string> Optimizers { get; } = [Sgd, "momentum", "adam", "adamw"];
+
     /// <summary>The maximum number of local steps, 1 or more. Default: no limit.</summary>
     public int MaxSteps { get; init; } = int.MaxValue;
+
+    /// <summary>
+    /// The clients' optimizer, one of <see cref="Optimizers"/>. Each round starts with a fresh optimizer state. For any other optimizer,
+    /// set <see cref="FederatedSimulation.CreateOptimizer"/> or <see cref="FederatedClient.CreateOptimizer"/>. Default: <c>sgd</c>.
+    /// </summary>
+    /// <exception cref="ArgumentException">The name is unknown.</exception>
+    public string Optimizer
+    {
+        get;
+        init => field = Optimizers.Contains(value)
+            ? value
+            : throw new ArgumentException($"unknown optimizer '{value}'; choose one of: {string.Join(", ", Optimizers)}", nameof(value));
+    } = Sgd;
 }

@@ -72,6 +72,9 @@ public sealed class FederatedClient : IDisposable
     /// </summary>
     public Dataset<(Tensor Features, Tensor Labels)>? TestData { get; init; }
 
+    /// <summary>Creates the optimizer of each round, in place of the one that the coordinator names. Default null.</summary>
+    public LocalOptimizer? CreateOptimizer { get => global.CreateOptimizer; init => global.CreateOptimizer = value; }
+
     /// <summary>The indices into <see cref="TestData"/> to use, for experiments. Null: all.</summary>
     public IReadOnlyList<int>? TestSamples { get; init; }
 
@@ -258,13 +261,14 @@ public sealed class FederatedClient : IDisposable
             bool isHidden = task.Protection is not null;
             Evaluation? evaluation = isHidden ? null : Measure(model, parameters);
             GradientTerm? term = task.Proximity == 0 && correction.Length == 0 ? null : new GradientTerm(task.Proximity, correction);
+            var plan = new LocalTraining(task.Epochs, task.BatchSize, task.LearningRate);
             (ClientUpdate update, double losses, long seen) = task.Protection?.Steps is { } steps
                 ? model.TrainPrivately(
-                    client, parameters, parameters, data, samples, task.LearningRate, new GivenTerm(term),
+                    client, parameters, parameters, data, samples, plan, new GivenTerm(term),
                     new RoundPrivacy(PrivacyScope.Samples, steps.SamplingRate, steps.Multiplier, steps.Count, steps.Clip, 0, 0),
                     steps.ExpectedBatch > 0 ? steps.ExpectedBatch : task.BatchSize, random: null, cancellationToken)
                 : model.Train(
-                    client, parameters, parameters, data, samples, new LocalTraining(task.Epochs, task.BatchSize, task.LearningRate),
+                    client, parameters, parameters, data, samples, plan,
                     new GivenTerm(term), ClientDraw.OrderOf(task.Seed, task.Round, client), cancellationToken);
             double loss = losses / Math.Max(1, seen);
             options.Logger.LogInformation(

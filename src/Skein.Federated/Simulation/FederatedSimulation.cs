@@ -81,6 +81,12 @@ public sealed partial class FederatedSimulation : IDisposable
             : throw new ArgumentOutOfRangeException(nameof(value), $"{value} is invalid: all of its values must be positive");
     } = new(Epochs: 1, BatchSize: 16, LearningRate: 0.1);
 
+    /// <summary>
+    /// Creates each client's optimizer, in place of the one that <see cref="Local"/> names. Called by several threads at once. Default
+    /// null.
+    /// </summary>
+    public LocalOptimizer? CreateOptimizer { get; init; }
+
     /// <summary>The fraction of the clients that each round selects, above 0 and at most 1. Default 1.</summary>
     public double Fraction
     {
@@ -202,7 +208,7 @@ public sealed partial class FederatedSimulation : IDisposable
     private int ClientsAsked => (int)Math.Min(clients.Count, Math.Ceiling(ClientsPerRound * OverSelection));
 
     private WorkerThreads Threads => threads ??= new WorkerThreads(
-        [.. Enumerable.Range(0, Workers).Select(_ => new ClientModel(createModel(), loss))]);
+        [.. Enumerable.Range(0, Workers).Select(_ => new ClientModel(createModel(), loss) { CreateOptimizer = CreateOptimizer })]);
 
     /// <summary>Returns the number of clients that a round selects: the total times the fraction, rounded, and at least 1.</summary>
     public static int ClientsOf(int clients, double fraction) => Math.Clamp((int)Math.Round(fraction * clients), 1, clients);
@@ -293,12 +299,20 @@ public sealed partial class FederatedSimulation : IDisposable
                 (ClientUpdate learnt, double losses, long seen) = samplePrivacy is null
                     ? model.Train(client, first, common, data, clients[client], plan, strategy, random, cancellationToken)
                     : model.TrainPrivately(
-                        client, first, common, data, clients[client], plan.LearningRate, strategy, samplePrivacy.Round!,
+                        client, first, common, data, clients[client], plan, strategy, samplePrivacy.Round!,
                         samplePrivacy.Round!.SamplingRate * SamplesPerClient, samplePrivacy.GeneratorOf(client), cancellationToken);
                 trained[index] = (losses, seen, learnt.Steps, vectorBytes, 0);
                 return learnt;
             }
         }
+    }
+
+    /// <summary>Checks the model and the options as the first round does, without training.</summary>
+    /// <exception cref="NotSupportedException">Options conflict, or the model has batch normalization that is not frozen.</exception>
+    /// <exception cref="ArgumentException">The model has too few layers for the strategy's personal layers.</exception>
+    public void Validate()
+    {
+        if (timeline is null) Prepare();
     }
 
     /// <summary>Stops the threads and disposes the model.</summary>
@@ -312,6 +326,11 @@ public sealed partial class FederatedSimulation : IDisposable
     private void Prepare()
     {
         global.CheckLayers();
+        if ((CreateOptimizer is not null || Local.Optimizer != LocalTraining.Sgd) && Strategy.NeedsSgd is { } assumption)
+        {
+            throw new NotSupportedException($"{Strategy.GetType().Name} works only with plain SGD on the clients, because {assumption}");
+        }
+
         if ((Privacy is ClientPrivacy || SecureAggregation) && Strategy.NeedsSingleUpdates is { } reason)
         {
             throw new NotSupportedException(
@@ -329,8 +348,8 @@ public sealed partial class FederatedSimulation : IDisposable
             throw new NotSupportedException("secure aggregation masks every value, so it cannot be used with update compression");
         }
 
-        timeline = new Timeline(Seed, clients.Count, ClientsPerRound, Dropout, Profiles, SecondsOf);
         personal = PersonalModels.Of(Strategy, global);
+        timeline = new Timeline(Seed, clients.Count, ClientsPerRound, Dropout, Profiles, SecondsOf);
         if (Compression is not null) uplink = new VectorCompression(Compression, Seed, Compression.HasErrorFeedback);
         if (ModelCompression is not null) downlink = new VectorCompression(ModelCompression, ~Seed, keepsRest: false);
     }

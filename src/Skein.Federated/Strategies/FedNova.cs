@@ -14,6 +14,9 @@ public sealed class FedNova : FedAvg
     public override string? NeedsSingleUpdates => "it divides each client's change by its number of steps";
 
     /// <inheritdoc/>
+    public override string? NeedsSgd => "it assumes that every local step contributes equally to the change";
+
+    /// <inheritdoc/>
     protected override void Add(ClientUpdate update)
     {
         ArgumentNullException.ThrowIfNull(update);

@@ -6,6 +6,9 @@ namespace Skein.Federated;
 /// </summary>
 public sealed class FedSgd : FedAvg
 {
+    /// <inheritdoc/>
+    public override string? NeedsSgd => "each client's change must be proportional to its gradient";
+
     /// <summary>Returns the settings for one full-batch step at the requested learning rate.</summary>
     public override LocalTraining Configure(LocalTraining asked)
     {

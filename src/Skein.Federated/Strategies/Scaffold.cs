@@ -29,6 +29,9 @@ public sealed class Scaffold : FedAvg
     public override int VectorsSent => 2;
 
     /// <inheritdoc/>
+    public override string? NeedsSgd => "it recovers each client's mean gradient from its change and learning rate";
+
+    /// <inheritdoc/>
     public override IReadOnlyList<float> Settings => [clients];
 
     /// <inheritdoc/>

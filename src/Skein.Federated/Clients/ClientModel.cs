@@ -10,7 +10,7 @@ using Tensor = TorchSharp.torch.Tensor;
 
 namespace Skein.Federated;
 
-/// <summary>A model that trains for one client after the other. Its trained parameters are read and written as one vector.</summary>
+/// <summary>A model that trains for one client at a time. Its trainable parameters are read and written as one vector.</summary>
 internal sealed partial class ClientModel : IDisposable
 {
     private const int EvaluationBatch = 1000;
@@ -22,6 +22,7 @@ internal sealed partial class ClientModel : IDisposable
     private readonly FrozenBuffers buffers;
     private readonly float[] local;
     private readonly float[] gradient;
+    private OptimizerStep<(Tensor Features, Tensor Labels)>? step;
 
     /// <summary>Takes the model over.</summary>
     /// <exception cref="NotSupportedException">It has something that a vector of changes does not hold; names it.</exception>
@@ -36,8 +37,11 @@ internal sealed partial class ClientModel : IDisposable
         (local, gradient) = (new float[length], new float[length]);
     }
 
-    /// <summary>The number of trained parameters.</summary>
+    /// <summary>The number of trainable parameters.</summary>
     public int Length => local.Length;
+
+    /// <summary>Replaces the optimizer that a round names; null to use that one.</summary>
+    public LocalOptimizer? CreateOptimizer { get; set; }
 
     /// <summary>Copies the parameters into <paramref name="vector"/>.</summary>
     public void Read(Span<float> vector)
@@ -61,33 +65,38 @@ internal sealed partial class ClientModel : IDisposable
         }
     }
 
-    /// <summary>Does a client's part in a round.</summary>
-    /// <param name="client">The client.</param>
-    /// <param name="begin">The model that it begins with.</param>
-    /// <param name="global">The global model, for the strategy.</param>
-    /// <param name="data">The data of all clients.</param>
-    /// <param name="samples">The client's own.</param>
-    /// <param name="plan">What it does.</param>
-    /// <param name="strategy">Changes its gradients.</param>
-    /// <param name="random">Puts its samples into order.</param>
-    /// <param name="cancellationToken">Ends it after a step.</param>
+    /// <summary>Runs a client's local training for one round.</summary>
+    /// <param name="client">The client's number.</param>
+    /// <param name="begin">The initial parameters.</param>
+    /// <param name="global">The global parameters, for the strategy.</param>
+    /// <param name="data">The data set.</param>
+    /// <param name="samples">The indices of the client's samples.</param>
+    /// <param name="plan">The epochs, batch size and optimizer.</param>
+    /// <param name="strategy">Adjusts the gradients.</param>
+    /// <param name="random">Shuffles the samples.</param>
+    /// <param name="cancellationToken">Stops the training after the current step.</param>
     /// <returns>
-    /// The update, which is only there until this model is used again, the sum of the losses of all samples, and their number: each counts
-    /// in every epoch.
+    /// The update, which is valid until this model is used again; the sum of the samples' losses; and the number of samples in all epochs.
     /// </returns>
     public (ClientUpdate Update, double Loss, long Seen) Train(
-        int client, ReadOnlySpan<float> begin, ReadOnlySpan<float> global, Dataset<(Tensor Features, Tensor Labels)> data,
+        int client, ReadOnlySpan<float> begin, ReadOnlyMemory<float> global, Dataset<(Tensor Features, Tensor Labels)> data,
         IReadOnlyList<int> samples, LocalTraining plan, FederatedStrategy strategy, SplitMix64 random,
         CancellationToken cancellationToken)
     {
         long[] order = [.. samples];
-        begin.CopyTo(local);
-        Write(local);
-        buffers.EnterTraining();
+        Write(begin);
+        using optim.Optimizer optimizer = NewOptimizer(plan);
+        step ??= new(model, optimizer, batch => loss(model.call(batch.Features), batch.Labels));
+        step.Optimizer = optimizer;
         GradientTerm? term = strategy.TermOf(client);
+        // Flattening the gradients takes a tenth of a step's time.
+        step.AdjustGradients = term is null && !strategy.AdjustsGradients ? null : () =>
+        {
+            ReadGradients();
+            AdjustGradients(client, global.Span, term, strategy);
+        };
+        buffers.EnterTraining();
         double losses = 0;
-        // Vectors of all parameters take a tenth of the time.
-        bool adjusts = term is not null || strategy.AdjustsGradients;
         long seen = 0;
         int steps = 0;
         for (int epoch = 0; epoch < plan.Epochs && steps < plan.MaxSteps; epoch++)
@@ -97,24 +106,14 @@ internal sealed partial class ClientModel : IDisposable
             {
                 cancellationToken.ThrowIfCancellationRequested();
                 ReadOnlySpan<long> batch = order.AsSpan(start, Math.Min(plan.BatchSize, order.Length - start));
-                losses += batch.Length * (adjusts ? ComputeGradient(data, batch) : Step(data, batch, (float)plan.LearningRate));
-                if (adjusts)
-                {
-                    term?.AddTo(gradient, local, global);
-                    strategy.AdjustGradient(client, gradient, local, global);
-                    TensorPrimitives.MultiplyAdd(gradient, -(float)plan.LearningRate, local, local);
-                    Write(local);
-                }
-
+                using DisposeScope scope = NewDisposeScope();
+                losses += batch.Length * (double)step.Run(data.Gather(batch, CPU));
                 start += batch.Length;
                 seen += batch.Length;
             }
         }
 
-        buffers.CheckUnchanged();
-        if (!adjusts) Read(local);
-        TensorPrimitives.Subtract(local, begin, local);
-        return (new ClientUpdate(client, order.Length, steps, plan.LearningRate, local), losses, seen);
+        return (new ClientUpdate(client, order.Length, steps, plan.LearningRate, ChangeSince(begin)), losses, seen);
     }
 
     /// <summary>Measures a model on some samples.</summary>
@@ -169,11 +168,20 @@ internal sealed partial class ClientModel : IDisposable
 
     public void Dispose() => model.Dispose();
 
-    /// <summary>Leaves the gradient in <see cref="gradient"/>, and returns the mean loss.</summary>
-    private double ComputeGradient(Dataset<(Tensor Features, Tensor Labels)> data, ReadOnlySpan<long> batch)
+    private optim.Optimizer NewOptimizer(LocalTraining plan) =>
+        (CreateOptimizer ?? LocalOptimizers.Find(plan.Optimizer)!)(parameters, plan.LearningRate);
+
+    private float[] ChangeSince(ReadOnlySpan<float> begin)
     {
-        using DisposeScope scope = NewDisposeScope();
-        double mean = Backward(data, batch);
+        buffers.CheckUnchanged();
+        Read(local);
+        TensorPrimitives.Subtract(local, begin, local);
+        return local;
+    }
+
+    /// <summary>Copies the parameters' gradients into <see cref="gradient"/>, with zeros for unused parameters.</summary>
+    private void ReadGradients()
+    {
         Span<float> rest = gradient;
         foreach (Parameter parameter in parameters)
         {
@@ -182,32 +190,24 @@ internal sealed partial class ClientModel : IDisposable
             else values.Clear();
             rest = rest[values.Length..];
         }
-
-        return mean;
     }
 
-    /// <summary>Makes a step with the gradient as it is, and returns the mean loss before it.</summary>
-    private double Step(Dataset<(Tensor Features, Tensor Labels)> data, ReadOnlySpan<long> batch, float learningRate)
+    /// <summary>Applies the strategy's corrections to <see cref="gradient"/>, and makes the result the parameters' gradients.</summary>
+    private void AdjustGradients(int client, ReadOnlySpan<float> global, GradientTerm? term, FederatedStrategy strategy)
     {
-        using DisposeScope scope = NewDisposeScope();
-        double mean = Backward(data, batch);
+        Read(local);
+        term?.AddTo(gradient, local, global);
+        strategy.AdjustGradient(client, gradient, local, global);
+        ReadOnlySpan<float> rest = gradient;
         foreach (Parameter parameter in parameters)
         {
-            if (parameter.grad is not { } computed) continue;
-            Span<float> values = ValuesOf(parameter);
-            TensorPrimitives.MultiplyAdd(ValuesOf(computed.contiguous()), -learningRate, values, values);
+            using Tensor? computed = parameter.grad;
+            using Tensor? created = computed?.is_contiguous() == true ? null : empty_like(parameter);
+            Span<float> values = ValuesOf(created ?? computed!);
+            rest[..values.Length].CopyTo(values);
+            rest = rest[values.Length..];
+            if (created is not null) parameter.grad = created;
         }
-
-        return mean;
-    }
-
-    private double Backward(Dataset<(Tensor Features, Tensor Labels)> data, ReadOnlySpan<long> batch)
-    {
-        (Tensor features, Tensor labels) = data.Gather(batch, CPU);
-        model.zero_grad();
-        Tensor mean = loss(model.call(features), labels);
-        mean.backward();
-        return mean.ReadNumber();
     }
 
     private static (string Name, Parameter Parameter)[] TrainedParameters(nn.Module<Tensor, Tensor> model)

@@ -1,0 +1,79 @@
+using System.Numerics.Tensors;
+using Skein.Federated.Privacy;
+using Skein.Federated.Privacy.Noise;
+using Skein.Training.Data;
+using Skein.Training.LibTorch;
+using TorchSharp;
+using static TorchSharp.torch;
+using Tensor = TorchSharp.torch.Tensor;
+
+namespace Skein.Federated;
+
+/// <summary>Local training with DP-SGD.</summary>
+internal sealed partial class ClientModel
+{
+    /// <summary>Runs a client's local training like <see cref="Train"/>, with Poisson sampling, per-sample clipping and noise.</summary>
+    /// <param name="client">The client's number.</param>
+    /// <param name="begin">The initial parameters.</param>
+    /// <param name="global">The global parameters, for the strategy.</param>
+    /// <param name="data">The data set.</param>
+    /// <param name="samples">The indices of the client's samples.</param>
+    /// <param name="plan">The optimizer and its learning rate.</param>
+    /// <param name="strategy">Adjusts the gradients.</param>
+    /// <param name="round">The number of steps, and the sampling rate and noise of each.</param>
+    /// <param name="batchSize">
+    /// The public number by which each step's sum is divided. With the client's own count, the size of the noise would reveal that count.
+    /// </param>
+    /// <param name="random">The source of sampling and noise; null for the system's cryptographic generator.</param>
+    /// <param name="cancellationToken">Stops the training after the current step.</param>
+    /// <returns>As <see cref="Train"/> does.</returns>
+    public (ClientUpdate Update, double Loss, long Seen) TrainPrivately(
+        int client, ReadOnlySpan<float> begin, ReadOnlySpan<float> global, Dataset<(Tensor Features, Tensor Labels)> data,
+        IReadOnlyList<int> samples, LocalTraining plan, FederatedStrategy strategy, RoundPrivacy round, double batchSize,
+        RandomBytes? random, CancellationToken cancellationToken)
+    {
+        var source = new RandomSource(random);
+        var noise = new GaussianNoise(source.Fill);
+        float[] sum = new float[Length];
+        GradientTerm? term = strategy.TermOf(client);
+        double losses = 0;
+        int drawn = 0;
+        Write(begin);
+        using optim.Optimizer optimizer = NewOptimizer(plan);
+        buffers.EnterTraining();
+        for (int taken = 0; taken < round.Steps; taken++)
+        {
+            cancellationToken.ThrowIfCancellationRequested();
+            sum.AsSpan().Clear();
+            foreach (int sample in samples)
+            {
+                if (!source.NextIsBelow(round.SamplingRate)) continue;
+                losses += ComputeGradient(data, sample);
+                drawn++;
+                Clipping.ToNormOrZero(gradient, round.Clip);
+                TensorPrimitives.Add(sum, gradient, sum);
+            }
+
+            noise.AddTo(sum, round.NoiseMultiplier * round.Clip);
+            TensorPrimitives.Multiply(sum, (float)(1 / batchSize), gradient);
+            AdjustGradients(client, global, term, strategy);
+            using DisposeScope scope = NewDisposeScope();
+            optimizer.step();
+        }
+
+        Clipping.ToSumRange(ChangeSince(begin));
+        return (new ClientUpdate(client, samples.Count, (int)round.Steps, plan.LearningRate, local), losses, drawn);
+    }
+
+    /// <summary>Leaves one sample's gradient in <see cref="gradient"/>, and returns its loss.</summary>
+    private double ComputeGradient(Dataset<(Tensor Features, Tensor Labels)> data, long sample)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        (Tensor features, Tensor labels) = data.Gather([sample], CPU);
+        model.zero_grad();
+        Tensor value = loss(model.call(features), labels);
+        value.backward();
+        ReadGradients();
+        return value.ReadNumber();
+    }
+}
