@@ -75,6 +75,6 @@ internal static class LabelPlot
         plot.Axes.Right.FrameLineStyle.Width = 0;
         plot.Legend.OutlineWidth = 0;
         plot.Legend.ShadowColor = Colors.Transparent;
-        plot.ShowLegend(Edge.Right);
+        plot.ShowLegend(ScottPlot.Edge.Right);
     }
 }
