@@ -99,7 +99,7 @@ public sealed class FederatedServer : IAsyncDisposable
         var global = new GlobalModel(model, loss);
         CoordinatorLimits.CheckModel(model.parameters().Where(static one => one.requires_grad).Sum(static one => one.numel()), options);
         if (options.TestData is { } test) DataCheck.Run(model, loss, test, Enumerable.Range(0, test.Count), "the test data");
-        var signature = new ModelSignature(model);
+        ModelSignature signature = ModuleSignature.Of(model);
         byte[] digest = Encoding.ASCII.GetBytes(signature.Digest);
         CoordinatorStore store = await CoordinatorStore.OpenAsync(options).ConfigureAwait(false);
         CoordinatorHost? host = null;

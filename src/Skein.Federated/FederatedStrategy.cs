@@ -1,5 +1,3 @@
-using System.Numerics.Tensors;
-
 namespace Skein.Federated;
 
 /// <summary>
@@ -156,18 +154,6 @@ public abstract class FederatedStrategy
     public static void Check(ClientUpdate update)
     {
         ArgumentNullException.ThrowIfNull(update);
-        if (update is { Client: < 0 } or { Samples: < 1 } or { Steps: < 1 } or { Staleness: < 0 } or { Change.Length: 0 }
-            || !(update.LearningRate > 0))
-        {
-            throw new ArgumentException(
-                $"an update of client {update.Client} after {update.Steps} steps of size {update.LearningRate} on {update.Samples} "
-                + $"samples, with {update.Change.Length} values, is invalid: all of these must be positive", nameof(update));
-        }
-
-        float largest = TensorPrimitives.MaxMagnitude(update.Change.Span);
-        if (Math.Abs(largest) < FixedPointSum.Limit) return;
-        throw new ArgumentException(
-            $"the update of client {update.Client} changes a parameter by {largest}, and the limit is {FixedPointSum.Limit}: "
-            + "its training has diverged (scale the features or lower the learning rate), or it is malicious", nameof(update));
+        update.Check();
     }
 }

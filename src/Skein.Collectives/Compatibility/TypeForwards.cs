@@ -5,3 +5,5 @@ using System.Runtime.CompilerServices;
 [assembly: TypeForwardedTo(typeof(Skein.Collectives.Files.DurableFile))]
 [assembly: TypeForwardedTo(typeof(Skein.Collectives.Files.UserCache))]
 [assembly: TypeForwardedTo(typeof(Skein.Collectives.SkeinException))]
+[assembly: TypeForwardedTo(typeof(Skein.Collectives.BFloat16))]
+[assembly: TypeForwardedTo(typeof(Skein.Collectives.Reduction.ReducedPrecision))]

@@ -42,7 +42,7 @@ internal sealed class DeviceSessions(IGrainFactory grains, ModelSignature model,
         if (request.Model != model.Digest)
         {
             await WarnAsync(client, "was refused: its model has other tensor names, shapes or frozen values").ConfigureAwait(false);
-            return new JoinReply { Expected = model.Tensors };
+            return new JoinReply { Expected = ModelTensors.Parser.ParseFrom(model.ToBytes()) };
         }
 
         if (request.HasOwnData) await grains.GetGrain<IPopulationGrain>(0).NoteOwnDataAsync().ConfigureAwait(false);

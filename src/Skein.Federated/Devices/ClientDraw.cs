@@ -1,5 +1,3 @@
-using Skein.Training;
-
 namespace Skein.Federated;
 
 /// <summary>Samples the devices of each round, in the same way as a simulation with the same seed.</summary>
@@ -16,7 +14,4 @@ public static class ClientDraw
         int count = FederatedSimulation.ClientsOf(present.Count, fraction);
         return [.. ClientSampler.Draw(seed, round, present.Count, count, dropout: 0).Select(entry => present[entry.Client])];
     }
-
-    /// <summary>Returns what puts a client's samples into order in a round.</summary>
-    internal static SplitMix64 OrderOf(long seed, int round, int client) => new(seed, ((long)round << 32) + client);
 }

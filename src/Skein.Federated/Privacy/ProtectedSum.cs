@@ -81,7 +81,7 @@ public sealed class ProtectedSum
             update, privacy?.Noise, members, privacy?.GeneratorOf(update.Client), out bool isWithin);
         if (secure is not null)
         {
-            secure.Add(update.Client, [.. share.Numbers, share.Weight]);
+            secure.Add(update.Client, share.ToArray());
             return;
         }
 

@@ -1,5 +1,6 @@
 using System.Diagnostics.CodeAnalysis;
 using System.Numerics.Tensors;
+using Skein.Federated.Devices;
 using Skein.Federated.Privacy;
 using Skein.Federated.Privacy.SecureAggregation;
 using Skein.Training;
@@ -294,7 +295,7 @@ public sealed partial class FederatedSimulation : IDisposable
 
             ClientUpdate Learn(float[] first, float[] common, FederatedStrategy strategy)
             {
-                SplitMix64 random = ClientDraw.OrderOf(Seed, round, client);
+                SplitMix64 random = LocalRound.OrderOf(Seed, round, client);
                 LocalTraining plan = PlanOf(client);
                 (ClientUpdate learnt, double losses, long seen) = samplePrivacy is null
                     ? model.Train(client, first, common, data, clients[client], plan, strategy, random, cancellationToken)

@@ -71,7 +71,7 @@ internal sealed class CompressedAverage
         options.Clock.GetElapsedTime(0, ticks) - earlierExchanges - allReduce.CommunicationTime,
         observations == 0 ? 0 : errors / observations);
 
-    private bool KeepsRest => Spec.Method.KeepsRest;
+    private bool KeepsRest => Spec.HasErrorFeedback;
 
     /// <summary>Goes on with another method between two steps. What has not been sent yet comes with the next average.</summary>
     public void Use(CompressionSpec spec)
@@ -126,7 +126,7 @@ internal sealed class CompressedAverage
             if (wanted > 0) errors += TensorPrimitives.Norm<float>(kept) / wanted;
         }
 
-        if (velocity.Length > 0 && Spec.Method.IsSparse) MaskVelocity();
+        if (velocity.Length > 0 && Spec.IsSparse) MaskVelocity();
         LastExchange = allReduce.CommunicationTime - before;
         ticks += options.Clock.GetTimestamp() - start;
         return finite;
@@ -167,7 +167,7 @@ internal sealed class CompressedAverage
 
     private CompressedAllReduce CreateAllReduce()
     {
-        CompressedAllReduce made = Spec.Method.AllReduce(new CompressedVector(group, Spec, options, places, length, index));
+        CompressedAllReduce made = new CompressedVector(group, Spec, options, places, length, index).CreateAllReduce();
         made.Clock = options.Clock;
         return made;
     }

@@ -36,7 +36,7 @@ public sealed record CompressionOptions
     /// <param name="momentum">The momentum that an optimizer without compression would have, from 0 to below 1.</param>
     /// <returns>The compression to use, and the momentum to give the optimizer with it.</returns>
     public (CompressionOptions Compression, double Momentum) MoveMomentum(double momentum) =>
-        Rules.Specs.Any(static spec => spec.Method.IsSparse)
+        Rules.Specs.Any(static spec => spec.IsSparse)
             ? (this with { Momentum = momentum }, 0)
             : (this, momentum);
 

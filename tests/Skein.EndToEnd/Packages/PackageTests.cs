@@ -16,6 +16,7 @@ public sealed class PackageTests(PackageFeed feed)
             ["Skein.Cli"] = "MIT AND CC-BY-4.0 AND GPL-2.0-or-later AND Apache-2.0 AND BSD-3-Clause",
             ["Skein.Collectives"] = "MIT",
             ["Skein.Federated"] = "MIT",
+            ["Skein.Federated.Devices"] = "MIT",
             ["Skein.Federated.Server"] = "MIT",
             ["Skein.Hosting"] = "MIT",
             ["Skein.ParameterServer"] = "MIT",

@@ -54,7 +54,7 @@ public sealed class ModelAgreementTests : IDisposable
     {
         using var first = nn.Sequential(("a", nn.Linear(2, 2)), ("b", nn.Linear(2, 2)));
         using var second = nn.Sequential(("b", nn.Linear(2, 2)), ("a", nn.Linear(2, 2)));
-        Assert.NotEqual(new ModelSignature(first).Digest, new ModelSignature(second).Digest);
+        Assert.NotEqual(ModuleSignature.Of(first).Digest, ModuleSignature.Of(second).Digest);
     }
 
     [Fact]

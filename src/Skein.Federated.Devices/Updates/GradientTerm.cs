@@ -1,3 +1,5 @@
+using System.ComponentModel;
+
 namespace Skein.Federated;
 
 /// <summary>
@@ -10,7 +12,8 @@ namespace Skein.Federated;
 public sealed record GradientTerm(float Proximity, ReadOnlyMemory<float> Correction)
 {
     /// <summary>Adds it to a gradient.</summary>
-    internal void AddTo(Span<float> gradient, ReadOnlySpan<float> parameters, ReadOnlySpan<float> model)
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public void AddTo(Span<float> gradient, ReadOnlySpan<float> parameters, ReadOnlySpan<float> model)
     {
         ReadOnlySpan<float> correction = Correction.Span;
         for (int i = 0; i < correction.Length; i++) gradient[i] += correction[i];

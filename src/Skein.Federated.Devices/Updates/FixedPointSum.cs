@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Numerics;
 using System.Numerics.Tensors;
 
@@ -16,7 +17,8 @@ public sealed class FixedPointSum
     public const long LargestWeight = (1L << 24) - 1;
 
     /// <summary>The unit that every value is rounded to a multiple of.</summary>
-    internal const double Unit = 1 / Scale;
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public const double Unit = 1 / Scale;
 
     private const double Scale = 1L << 32;
 
@@ -29,7 +31,8 @@ public sealed class FixedPointSum
     public long Weight { get; private set; }
 
     /// <summary>The sums, in units of 2⁻³²; empty before the first vector.</summary>
-    internal Span<long> Numbers => sums;
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public Span<long> Numbers => sums;
 
     /// <summary>Adds the values, scaled by <paramref name="factor"/>, to the sum with the given <paramref name="weight"/>.</summary>
     /// <param name="values">As many as in the first vector after <see cref="TakeMean"/>.</param>
@@ -62,7 +65,8 @@ public sealed class FixedPointSum
     /// <param name="numbers">In units of 2⁻³².</param>
     /// <param name="weight">The sum of their weights, 1 or more.</param>
     /// <exception cref="ArgumentException">The weights are too large; nothing is added then.</exception>
-    internal void Add(ReadOnlySpan<long> numbers, long weight)
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public void Add(ReadOnlySpan<long> numbers, long weight)
     {
         CheckWeight(weight);
         if (Weight == 0 && sums.Length != numbers.Length) sums = new long[numbers.Length];

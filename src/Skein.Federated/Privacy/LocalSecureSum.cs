@@ -9,6 +9,8 @@ namespace Skein.Federated.Privacy.SecureAggregation;
 /// </summary>
 internal sealed class LocalSecureSum
 {
+    private const int KeyBytes = 32;
+
     private readonly SecureSumServer server;
     private readonly Dictionary<int, SecureSumClient> clients;
     private readonly IReadOnlyDictionary<int, IReadOnlyDictionary<int, byte[]>> shares;
@@ -21,7 +23,7 @@ internal sealed class LocalSecureSum
     public LocalSecureSum(IReadOnlyCollection<int> members, int length, ThreatModel threatModel)
     {
         Dictionary<int, ClientIdentity> identities = members.ToDictionary(
-            static member => member, static _ => new ClientIdentity(RandomNumberGenerator.GetBytes(ClientIdentity.KeyLength)));
+            static member => member, static _ => new ClientIdentity(RandomNumberGenerator.GetBytes(KeyBytes)));
         var plan = new SecureSumPlan(
             Guid.NewGuid(), 2 * length, identities.ToDictionary(static entry => entry.Key, static entry => entry.Value.PublicKey))
         {

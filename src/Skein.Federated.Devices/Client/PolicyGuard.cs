@@ -27,6 +27,7 @@ internal sealed class PolicyGuard
     {
         (path, knowsMembers) = (Path.Combine(options.StateDirectory, "privacy.json"), options.Members is not null);
         account = Load();
+        Measure();
         DevicePolicy asked = options.Policy, stored = account.Policy;
         DevicePolicy policy = asked with
         {
@@ -44,10 +45,12 @@ internal sealed class PolicyGuard
 
         state.Forget();
         Save(account with { Policy = policy });
+        Measure();
     }
 
     /// <summary>The ε that the device has spent since it got a maximum; null without one.</summary>
-    public double? Epsilon => account.Policy.MaximumEpsilon is null ? null : accountant.CostAt(Delta).Epsilon;
+    /// <remarks>Stored rather than computed, so that another thread can read it while the device runs.</remarks>
+    public double? Epsilon { get; private set; }
 
     private double Delta => account.Policy.Delta ?? DefaultDelta;
 
@@ -93,7 +96,10 @@ internal sealed class PolicyGuard
                 : [.. account.Spent, release],
         });
         accountant.Spend(release.ToMechanism(), release.Steps);
+        Measure();
     }
+
+    private void Measure() => Epsilon = account.Policy.MaximumEpsilon is null ? null : accountant.CostAt(Delta).Epsilon;
 
     private static void CheckSum(TrainingTask task, DevicePolicy policy)
     {

@@ -1,13 +1,14 @@
+using System.ComponentModel;
 using Skein.Federated.Privacy.Noise;
 
 namespace Skein.Federated.Privacy;
 
-/// <summary>The noise that hides clients' updates, and what each of them does for it before anybody else sees its update.
-/// Immutable.</summary>
+/// <summary>The clipping and noise that a client applies before anyone else sees its update. Immutable.</summary>
 /// <param name="Clip">The norm that updates are scaled down to.</param>
 /// <param name="Multiplier">The noise's standard deviation over that norm.</param>
 /// <param name="IsLocal">Whether it hides each update, rather than the sum of all.</param>
-internal sealed record UpdateNoise(double Clip, double Multiplier, bool IsLocal)
+[EditorBrowsable(EditorBrowsableState.Never)]
+public sealed record UpdateNoise(double Clip, double Multiplier, bool IsLocal)
 {
     /// <summary>The variance that a secure sum's members add together, over the variance needed: a third of them may drop out.</summary>
     public const double Surplus = 1.5;
@@ -40,18 +41,19 @@ internal sealed record UpdateNoise(double Clip, double Multiplier, bool IsLocal)
     /// <exception cref="ArgumentException">The update is none, or has a value that no sum can hold.</exception>
     public static FixedPointSum Share(ClientUpdate update, UpdateNoise? noise, int? members, RandomBytes? random, out bool isWithin)
     {
+        ArgumentNullException.ThrowIfNull(update);
         var share = new FixedPointSum();
         isWithin = false;
         if (noise is null)
         {
-            FederatedStrategy.Check(update);
+            update.Check();
             share.Add(update.Change.Span, update.Samples);
             return share;
         }
 
         float[] change = update.Change.ToArray();
         isWithin = noise.Apply(change, random);
-        FederatedStrategy.Check(update with { Change = change });
+        (update with { Change = change }).Check();
         share.Add(change, 1);
         if (members is { } count && !noise.IsLocal) noise.AddPart(share.Numbers, count, random);
         return share;

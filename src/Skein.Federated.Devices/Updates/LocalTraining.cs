@@ -17,7 +17,7 @@ public sealed record LocalTraining(int Epochs, int BatchSize, double LearningRat
 
     /// <summary>
     /// The clients' optimizer, one of <see cref="Optimizers"/>. Each round starts with a fresh optimizer state. For any other optimizer,
-    /// set <see cref="FederatedSimulation.CreateOptimizer"/> or <see cref="FederatedClient.CreateOptimizer"/>. Default: <c>sgd</c>.
+    /// set <c>CreateOptimizer</c> on the simulation or the client. Default: <c>sgd</c>.
     /// </summary>
     /// <exception cref="ArgumentException">The name is unknown.</exception>
     public string Optimizer

@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Globalization;
 
 namespace Skein.Training.Compression;
@@ -23,7 +24,7 @@ public sealed partial record CompressionSpec
     {
         ArgumentException.ThrowIfNullOrWhiteSpace(name);
         ArgumentNullException.ThrowIfNull(codec);
-        Method = new CompressionMethod(name) { Codec = (_, seed, _) => codec(seed), KeepsRest = errorFeedback };
+        Method = new CompressionMethod(name) { Codec = (_, seed, _) => codec(seed), HasErrorFeedback = errorFeedback };
     }
 
     private CompressionSpec(CompressionMethod method, double parameter)
@@ -44,12 +45,21 @@ public sealed partial record CompressionSpec
     public string Name => Method.Name;
 
     /// <summary>Whether the method uses error feedback, adding the compression error to the next gradient.</summary>
-    public bool HasErrorFeedback => Method.KeepsRest;
+    public bool HasErrorFeedback => Method.HasErrorFeedback;
 
-    internal CompressionMethod Method { get; }
+    /// <summary>Whether the method sends only some of the values.</summary>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public bool IsSparse => Method.IsSparse;
+
+    /// <summary>Whether the method wraps a custom codec, even one with a built-in method's name.</summary>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public bool IsCustom => !CompressionMethod.All.Contains(Method);
+
+    private CompressionMethod Method { get; }
 
     /// <summary>The method's number; 0 where it has none.</summary>
-    internal double Parameter { get; }
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public double Parameter { get; }
 
     /// <summary>
     /// Parses a compression method: <c>none</c>, <c>fp16</c>, <c>bf16</c>, <c>int8</c>, <c>qsgd:BITS</c>, <c>topk:RATIO</c>,
@@ -79,7 +89,9 @@ public sealed partial record CompressionSpec
     public override string ToString() =>
         Method.Parameter is null ? Name : string.Create(CultureInfo.InvariantCulture, $"{Name}:{Parameter}");
 
-    internal Codec CreateCodec(long seed, int warmupSteps) => Method.Codec?.Invoke(Parameter, seed, warmupSteps)
+    /// <summary>Creates a codec whose sparsity rises over its first <paramref name="warmupSteps"/> payloads, if it is top-k.</summary>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public Codec CreateCodec(long seed, int warmupSteps) => Method.Codec?.Invoke(Parameter, seed, warmupSteps)
         ?? throw new NotSupportedException(
             $"compression {this} cannot encode individual messages: choose fp16, bf16, int8, qsgd, topk, randomk or signsgd");
 }

@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Numerics.Tensors;
 
 namespace Skein.Federated.Privacy.Noise;
@@ -31,7 +32,8 @@ public static class Clipping
     }
 
     /// <summary>Clips like <see cref="ToNorm"/>, but zeroes a contribution with NaN or infinite values: an error would reveal it.</summary>
-    internal static bool ToNormOrZero(Span<float> update, double norm)
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public static bool ToNormOrZero(Span<float> update, double norm)
     {
         if (float.IsFinite(TensorPrimitives.MaxMagnitude(update))) return ToNorm(update, norm);
         update.Clear();
@@ -42,7 +44,8 @@ public static class Clipping
     /// Clamps noisy values to the range of a <see cref="FixedPointSum"/>, so that large noise is not rejected as divergence. This is
     /// post-processing, which costs no privacy.
     /// </summary>
-    internal static void ToSumRange(Span<float> noisy)
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public static void ToSumRange(Span<float> noisy)
     {
         float largest = float.BitDecrement(FixedPointSum.Limit);
         TensorPrimitives.Clamp(noisy, -largest, largest, noisy);

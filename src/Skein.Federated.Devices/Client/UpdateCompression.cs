@@ -13,7 +13,7 @@ internal static class UpdateCompression
     {
         try
         {
-            FederatedStrategy.Check(update);
+            update.Check();
         }
         catch (ArgumentException error)
         {

@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Text.Json.Serialization;
 using Skein.Federated.Privacy.Accounting;
 
@@ -58,10 +59,12 @@ public sealed record RoundPrivacy(
     /// Returns the number of steps of sensitivity 1 that cost as much as these. Two clipped updates can be 2 × clip apart, and one Gaussian
     /// release of sensitivity 2 is exactly four of sensitivity 1.
     /// </summary>
-    internal static long AccountedSteps(PrivacyScope scope, long steps) => scope == PrivacyScope.Updates ? 4 * steps : steps;
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public static long AccountedSteps(PrivacyScope scope, long steps) => scope == PrivacyScope.Updates ? 4 * steps : steps;
 
     /// <summary>Adds this round to an accountant, and returns the accountant.</summary>
-    internal PrivacyAccountant SpendOn(PrivacyAccountant accountant)
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public PrivacyAccountant SpendOn(PrivacyAccountant accountant)
     {
         accountant.Spend(new SampledGaussian(SamplingRate, NoiseMultiplier), AccountedSteps(Scope, Steps));
         return accountant;

@@ -1,4 +1,5 @@
 using System.Buffers.Binary;
+using System.ComponentModel;
 using System.Security.Cryptography;
 
 namespace Skein.Federated.Privacy.Noise;
@@ -10,8 +11,9 @@ namespace Skein.Federated.Privacy.Noise;
 /// <param name="destination">The memory to fill.</param>
 public delegate void RandomBytes(Span<byte> destination);
 
-/// <summary>Makes numbers of random bytes, of which it fetches many at a time. Not thread-safe.</summary>
-internal sealed class RandomSource(RandomBytes? bytes)
+/// <summary>Draws numbers from a buffered source of random bytes. Not thread-safe.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
+public sealed class RandomSource(RandomBytes? bytes)
 {
     private readonly byte[] fetched = new byte[4096];
     private int used = 4096;
@@ -22,6 +24,7 @@ internal sealed class RandomSource(RandomBytes? bytes)
     /// <summary>Returns true with that probability.</summary>
     public bool NextIsBelow(double probability) => (NextWord() >> 11) < probability * (1L << 53);
 
+    /// <summary>Returns 64 random bits.</summary>
     public ulong NextWord()
     {
         if (used == fetched.Length)

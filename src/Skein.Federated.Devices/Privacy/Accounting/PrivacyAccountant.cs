@@ -1,3 +1,5 @@
+using System.ComponentModel;
+
 namespace Skein.Federated.Privacy.Accounting;
 
 /// <summary>
@@ -46,7 +48,8 @@ public abstract class PrivacyAccountant
     }
 
     /// <summary>Returns what all steps and some more would have cost.</summary>
-    internal PrivacyCost CostWith(SampledGaussian next, long steps, double delta)
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public PrivacyCost CostWith(SampledGaussian next, long steps, double delta)
     {
         Spend(next, steps);
         try

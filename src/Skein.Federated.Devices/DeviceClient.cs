@@ -1,0 +1,238 @@
+using System.ComponentModel;
+using System.Runtime.InteropServices;
+using Grpc.Core;
+using Microsoft.Extensions.Logging;
+using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Privacy;
+using Skein.Training.Compression;
+
+namespace Skein.Federated.Devices;
+
+/// <summary>
+/// The federated client behind both the LibTorch and the ONNX Runtime device: it fetches each round's task, has an
+/// <see cref="ILocalTrainer"/> train, then protects, compresses, stores and delivers the update. Not thread-safe.
+/// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
+public sealed class DeviceClient : IDisposable
+{
+    private readonly FederatedClientOptions options;
+    private readonly DeviceState state;
+    private readonly PolicyGuard policy;
+    private readonly CoordinatorConnection coordinator;
+
+    /// <summary>Locks the device's state directory and loads its privacy account. It does not connect yet.</summary>
+    /// <exception cref="FederatedException">The directory is in use or damaged, or the address or certificate is invalid.</exception>
+    public DeviceClient(FederatedClientOptions options)
+    {
+        ArgumentNullException.ThrowIfNull(options);
+        this.options = options;
+        state = new DeviceState(options.StateDirectory);
+        try
+        {
+            policy = new PolicyGuard(options, state);
+            coordinator = new CoordinatorConnection(options, state);
+        }
+        catch
+        {
+            state.Dispose();
+            throw;
+        }
+    }
+
+    /// <summary>The client's number; null before enrolment.</summary>
+    public int? Client => state.Identity.Client;
+
+    /// <summary>The ε that the device has spent; null unless it has a <see cref="DevicePolicy.MaximumEpsilon"/>.</summary>
+    public double? Epsilon => policy.Epsilon;
+
+    /// <summary>Enrols if necessary, and trains whenever selected until the coordinator's last round has ended.</summary>
+    /// <returns>The number of rounds that accepted its update.</returns>
+    /// <exception cref="FederatedException">The coordinator refuses the device, its model or its update, or stays unreachable.</exception>
+    public async Task<int> RunAsync(ILocalTrainer trainer, CancellationToken cancellationToken)
+    {
+        ArgumentNullException.ThrowIfNull(trainer);
+        await coordinator.EnrolAsync(cancellationToken).ConfigureAwait(false);
+        await coordinator.JoinAsync(trainer.Signature, trainer.HasOwnData, cancellationToken).ConfigureAwait(false);
+        try
+        {
+            return await RunRoundsAsync(trainer, cancellationToken).ConfigureAwait(false);
+        }
+        catch (Exception error) when (error is not OperationCanceledException)
+        {
+            await coordinator.WithdrawAsync().ConfigureAwait(false);
+            throw;
+        }
+    }
+
+    /// <summary>Closes the connection and unlocks the state directory.</summary>
+    public void Dispose()
+    {
+        coordinator.Dispose();
+        state.Dispose();
+    }
+
+    private async Task<int> RunRoundsAsync(ILocalTrainer trainer, CancellationToken cancellationToken)
+    {
+        // An earlier process may have left an update.
+        int accepted = await DeliverAsync(cancellationToken).ConfigureAwait(false) ? 1 : 0;
+        int missedRound = 0;
+        // No evaluation is reported until a task shows that the run is not private.
+        bool isPrivate = true;
+        while (true)
+        {
+            TaskReply task = await coordinator.NextTaskAsync(missedRound, cancellationToken).ConfigureAwait(false);
+            if (task.Finished is { } finished)
+            {
+                float[]? last = await coordinator.DownloadAsync(finished.Model, trainer.Length, null, cancellationToken)
+                    .ConfigureAwait(false);
+                if (last is null) continue;
+                trainer.Finish(last);
+                Evaluation? evaluation = isPrivate ? null : await EvaluateAsync(trainer, last, cancellationToken).ConfigureAwait(false);
+                await coordinator.LeaveAsync(evaluation, cancellationToken).ConfigureAwait(false);
+                return accepted;
+            }
+
+            policy.Approve(task.Training);
+            isPrivate = task.Training.Protection is not null;
+            using var training = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
+            Task<bool> work = TakePartAsync(task.Training, trainer, training.Token, cancellationToken);
+            await coordinator.AttendAsync(work, training).ConfigureAwait(false);
+            if (await work.ConfigureAwait(false)) accepted++;
+            else missedRound = task.Training.Round;
+        }
+    }
+
+    /// <summary>Does the device's part in a round. The token <c>finished</c> stops the training, but not a delivery.</summary>
+    /// <returns>Whether its update counts.</returns>
+    private async Task<bool> TakePartAsync(
+        TrainingTask task, ILocalTrainer trainer, CancellationToken finished, CancellationToken cancellationToken)
+    {
+        (ClientUpdate, Update)? trained;
+        try
+        {
+            trained = await TrainAsync(task, trainer, finished).ConfigureAwait(false);
+        }
+        catch (OperationCanceledException) when (!cancellationToken.IsCancellationRequested && finished.IsCancellationRequested)
+        {
+            options.Logger.LogWarning("the last round ended before this client finished training for round {Round}", task.Round);
+            return false;
+        }
+
+        if (trained is null) return false;
+        (ClientUpdate update, Update message) = trained.Value;
+        if (task.HasMaxWeight) update = update with { Samples = Math.Min(update.Samples, task.MaxWeight) };
+        UpdateNoise? noise = task.Protection?.Noise is { } asked ? new UpdateNoise(asked.Clip, asked.Multiplier, asked.IsLocal) : null;
+        if (task.Protection?.Sum is null)
+        {
+            float[] change = update.Change.ToArray();
+            noise?.Apply(change, random: null);
+            return await SendAsync(task.HasCompression
+                ? UpdateCompression.Encode(task, update with { Change = change }, state)
+                : MemoryMarshal.AsBytes(change.AsSpan()).ToArray()).ConfigureAwait(false);
+        }
+
+        var sum = new SumMember(coordinator, task, state.Identity, options.Members);
+        try
+        {
+            byte[]? masked = await sum.HideAsync(
+                members => UpdateNoise.Share(update, noise, members, random: null, out _).ToArray(), cancellationToken)
+                .ConfigureAwait(false);
+            if (masked is null || !await SendAsync(masked).ConfigureAwait(false)) return false;
+            await sum.RevealAsync(cancellationToken).ConfigureAwait(false);
+            return true;
+        }
+        catch (Exception error) when (error is InvalidOperationException or InvalidDataException)
+        {
+            // The coordinator has at most the masked vector, which reveals nothing.
+            options.Logger.LogWarning("round {Round} continues without this client: {Reason}", task.Round, error.Message);
+            return false;
+        }
+
+        Task<bool> SendAsync(byte[] content)
+        {
+            message.Hash = CoordinatorConnection.HashOf(content);
+            message.Bytes = content.Length;
+            state.Keep(message, content);
+            return DeliverAsync(cancellationToken);
+        }
+    }
+
+    private async Task<bool> DeliverAsync(CancellationToken cancellationToken)
+    {
+        if (state.OpenUpdate() is not var (update, change)) return false;
+        try
+        {
+            bool accepted = await coordinator.DeliverAsync(update, change, cancellationToken).ConfigureAwait(false);
+            if (!accepted) options.Logger.LogWarning("round {Round} ended before this client's update arrived", update.Round);
+            state.Forget();
+            return accepted;
+        }
+        catch (FederatedException error) when (error.InnerException is RpcException { StatusCode: StatusCode.InvalidArgument })
+        {
+            // A retry would be refused too, and would keep the device out of later rounds.
+            state.Forget();
+            throw;
+        }
+        finally
+        {
+            await change.DisposeAsync().ConfigureAwait(false);
+        }
+    }
+
+    /// <returns>The update and its announcement; null if the round is over.</returns>
+    private async Task<(ClientUpdate Update, Update Message)?> TrainAsync(
+        TrainingTask task, ILocalTrainer trainer, CancellationToken cancellationToken)
+    {
+        if (await DownloadRoundAsync(task, trainer.Length, cancellationToken).ConfigureAwait(false) is not { } round) return null;
+        bool isPrivate = task.Protection is not null;
+        Evaluation? evaluation = isPrivate ? null : await EvaluateAsync(trainer, round.Parameters, cancellationToken).ConfigureAwait(false);
+        (ClientUpdate update, double loss) = await trainer.TrainAsync(round, cancellationToken).ConfigureAwait(false);
+        options.Logger.LogInformation(
+            "round {Round}: client {Client} has trained on {Samples} samples, loss {Loss:0.0000}", task.Round, Client, update.Samples,
+            loss);
+        // Under differential privacy the sample count is withheld, and so is a number of steps that follows from it.
+        bool isCounted = task.Protection is null or { Sum: not null, Noise: null, Steps: null };
+        var message = new Update
+        {
+            Round = task.Round,
+            Model = task.Model,
+            Samples = isCounted ? update.Samples : 1,
+            Steps = isCounted || round.PrivateSteps is not null ? update.Steps : 1,
+            LearningRate = update.LearningRate,
+            Loss = isPrivate ? 0 : loss,
+            Evaluation = evaluation,
+        };
+        return (update with { Samples = message.Samples }, message);
+    }
+
+    private async Task<LocalRound?> DownloadRoundAsync(TrainingTask task, int length, CancellationToken cancellationToken)
+    {
+        if (task.Length != length)
+        {
+            throw new FederatedException(
+                $"the coordinator at {options.Server} trains a model of {task.Length} parameters, but this client's model has "
+                + $"{length}: use the same model on both");
+        }
+
+        CompressionSpec? compression = task.HasModelCompression ? CompressionSpec.Parse(task.ModelCompression) : null;
+        float[]? parameters = await coordinator.DownloadAsync(task.Model, length, compression, cancellationToken).ConfigureAwait(false);
+        float[]? correction = task.HasCorrection
+            ? await coordinator.DownloadAsync(task.Correction, length, null, cancellationToken).ConfigureAwait(false)
+            : [];
+        if (parameters is null || correction is null) return null;
+        NoisySteps? steps = task.Protection?.Steps;
+        return new LocalRound(
+            task.Round, Client!.Value, task.Seed, parameters, new LocalTraining(task.Epochs, task.BatchSize, task.LearningRate),
+            task.Proximity == 0 && correction.Length == 0 ? null : new GradientTerm(task.Proximity, correction),
+            steps is null ? null : new(PrivacyScope.Samples, steps.SamplingRate, steps.Multiplier, steps.Count, steps.Clip, 0, 0),
+            steps?.ExpectedBatch > 0 ? steps.ExpectedBatch : task.BatchSize);
+    }
+
+    private static async Task<Evaluation?> EvaluateAsync(ILocalTrainer trainer, float[] parameters, CancellationToken cancellationToken)
+    {
+        if (await trainer.EvaluateAsync(parameters, cancellationToken).ConfigureAwait(false) is not { } local) return null;
+        var evaluation = new Evaluation { Loss = local.Loss, Samples = local.Samples };
+        if (local.Accuracy is { } accuracy) evaluation.Accuracy = accuracy;
+        return evaluation;
+    }
+}

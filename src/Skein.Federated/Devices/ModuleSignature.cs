@@ -1,0 +1,41 @@
+using System.ComponentModel;
+using System.Security.Cryptography;
+using static TorchSharp.torch;
+
+namespace Skein.Federated.Devices;
+
+/// <summary>Reads the <see cref="ModelSignature"/> of a TorchSharp module.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
+public static class ModuleSignature
+{
+    /// <summary>Describes a module's parameters and persistent buffers.</summary>
+    public static ModelSignature Of(nn.Module model)
+    {
+        ArgumentNullException.ThrowIfNull(model);
+        // Non-persistent buffers are computed, and may differ in the last bit between processors.
+        HashSet<string> persistent = [.. model.state_dict().Keys];
+        return new ModelSignature(model.named_parameters()
+            .Select(static one => Describe(one.name, one.parameter, one.parameter.requires_grad ? TensorRole.Trainable : TensorRole.Frozen))
+            .Concat(model.named_buffers().Where(one => persistent.Contains(one.name))
+                .Select(static one => Describe(one.name, one.buffer, TensorRole.Buffer))));
+    }
+
+    private static (string, TensorRole, long[], string, byte[]) Describe(string name, Tensor tensor, TensorRole role) =>
+        (name, role, tensor.shape, tensor.dtype.ToString(), role == TensorRole.Trainable ? [] : HashOf(tensor));
+
+    private static byte[] HashOf(Tensor tensor)
+    {
+        // A span cannot cover a tensor above 2 GiB.
+        const long PieceValues = 1 << 24;
+        using var scope = NewDisposeScope();
+        using var hash = IncrementalHash.CreateHash(HashAlgorithmName.SHA256);
+        Tensor values = tensor.detach().cpu().contiguous().flatten();
+        for (long start = 0; start < values.numel(); start += PieceValues)
+        {
+            using Tensor piece = values.narrow(0, start, Math.Min(PieceValues, values.numel() - start)).clone();
+            hash.AppendData(piece.bytes);
+        }
+
+        return hash.GetHashAndReset();
+    }
+}

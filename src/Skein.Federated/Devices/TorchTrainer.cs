@@ -1,0 +1,59 @@
+using Skein.Training.Data;
+using static TorchSharp.torch;
+
+namespace Skein.Federated.Devices;
+
+/// <summary>Trains a device's TorchSharp model on a worker thread. It owns none of its arguments.</summary>
+internal sealed class TorchTrainer(
+    ClientModel global, WorkerThreads thread, Dataset<(Tensor Features, Tensor Labels)> data, IReadOnlyList<int> samples) : ILocalTrainer
+{
+    public required ModelSignature Signature { get; init; }
+
+    public required bool HasOwnData { get; init; }
+
+    public required Dataset<(Tensor Features, Tensor Labels)>? TestData { get; init; }
+
+    public required IReadOnlyList<int>? TestSamples { get; init; }
+
+    public int Length => global.Length;
+
+    public Task<(ClientUpdate Update, double Loss)> TrainAsync(LocalRound round, CancellationToken cancellationToken) => RunAsync(
+        model =>
+        {
+            var strategy = new GivenTerm(round.Term);
+            (ClientUpdate update, double losses, long seen) = round.PrivateSteps is { } steps
+                ? model.TrainPrivately(
+                    round.Client, round.Parameters, round.Parameters, data, samples, round.Plan, strategy, steps,
+                    round.ExpectedBatch, random: null, cancellationToken)
+                : model.Train(
+                    round.Client, round.Parameters, round.Parameters, data, samples, round.Plan, strategy,
+                    LocalRound.OrderOf(round.Seed, round.Round, round.Client), cancellationToken);
+            return (update with { Change = update.Change.ToArray() }, losses / Math.Max(1, seen));
+        },
+        cancellationToken);
+
+    public Task<LocalEvaluation?> EvaluateAsync(float[] parameters, CancellationToken cancellationToken) => RunAsync(
+        model =>
+        {
+            if (TestData is null) return null;
+            IEnumerable<int> tested = TestSamples ?? Enumerable.Range(0, TestData.Count);
+            Measurement sum = model.Measure(parameters, TestData, [.. tested.Select(static sample => (long)sample)]);
+            return sum.Samples == 0 ? null : new LocalEvaluation(sum.Loss / sum.Samples, sum.Accuracy, sum.Samples);
+        },
+        cancellationToken);
+
+    public void Finish(float[] parameters) => global.Write(parameters);
+
+    private async Task<T> RunAsync<T>(Func<ClientModel, T> body, CancellationToken cancellationToken)
+    {
+        T result = default!;
+        await thread.RunAsync(1, (model, _) => result = body(model), cancellationToken).ConfigureAwait(false);
+        return result;
+    }
+
+    /// <summary>Stands in for the coordinator's strategy.</summary>
+    private sealed class GivenTerm(GradientTerm? term) : FedAvg
+    {
+        public override GradientTerm? TermOf(int client) => term;
+    }
+}
