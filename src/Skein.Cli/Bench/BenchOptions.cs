@@ -1,6 +1,6 @@
 using System.CommandLine;
-using System.Globalization;
 using Skein.Collectives;
+using Skein.Core.Units;
 
 namespace Skein.Cli.Bench;
 
@@ -22,8 +22,6 @@ internal sealed record BenchOptions
         ["int64"] = ElementType.Int64,
         ["uint8"] = ElementType.UInt8,
     };
-
-    private static readonly (string Unit, long Bytes)[] Units = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
     private static readonly Argument<string> CollectiveSyntax =
         new("COLLECTIVE") { Description = $"Collective to benchmark: {string.Join(", ", Collectives)}" };
@@ -113,26 +111,17 @@ internal sealed record BenchOptions
 
     private static long ParseSize(string text, string typeName, int elementSize)
     {
-        foreach ((string unit, long bytes) in Units)
+        long size = Quantity.ParseBytes(text)
+            ?? throw new UsageException(
+                $"--sizes contains the invalid size '{text}': use sizes like 4KiB,1MiB, with the unit B, KiB, MiB or GiB");
+        if (size % elementSize != 0)
         {
-            if (!text.EndsWith(unit, StringComparison.Ordinal)) continue;
-            bool isNumber = long.TryParse(text[..^unit.Length], NumberStyles.None, CultureInfo.InvariantCulture, out long count);
-            if (!isNumber || count > long.MaxValue / bytes) break;
-            long size = count * bytes;
-            if (size % elementSize != 0)
-            {
-                throw new UsageException(
-                    $"--sizes contains {text}, which is not a multiple of the {typeName} element size ({elementSize} bytes)");
-            }
-
-            if (size / elementSize > int.MaxValue / 4)
-            {
-                throw new UsageException($"--sizes contains {text}, which exceeds the limit of {int.MaxValue / 4:N0} elements per buffer");
-            }
-
-            return size;
+            throw new UsageException(
+                $"--sizes contains {text}, which is not a multiple of the {typeName} element size ({elementSize} bytes)");
         }
 
-        throw new UsageException($"--sizes contains the invalid size '{text}': use sizes like 4KiB,1MiB, with the unit B, KiB, MiB or GiB");
+        return size / elementSize <= int.MaxValue / 4
+            ? size
+            : throw new UsageException($"--sizes contains {text}, which exceeds the limit of {int.MaxValue / 4:N0} elements per buffer");
     }
 }

@@ -1,6 +1,7 @@
 using System.Globalization;
 using System.Text.Json;
 using Skein.Collectives.Files;
+using Skein.Core.Runs;
 
 namespace Skein.Collectives.Chaos;
 
@@ -11,7 +12,7 @@ namespace Skein.Collectives.Chaos;
 public sealed class FaultPlan
 {
     /// <summary>The name of the file in the run directory that logs each injected fault.</summary>
-    public const string LogName = "faults.jsonl";
+    public const string LogName = RunFiles.Faults;
 
     private readonly FaultRule[] rules;
 

@@ -1,4 +1,5 @@
 using System.Globalization;
+using Skein.Core.Units;
 
 namespace Skein.Collectives.Chaos;
 
@@ -9,8 +10,6 @@ internal sealed class FaultRule
 
     // Eleven days: what timers can wait for.
     private const double LongestSeconds = 1e6;
-
-    private static readonly (string Suffix, double Seconds)[] Times = [("ms", 1e-3), ("min", 60), ("s", 1)];
 
     private static readonly string[] Whens = ["every", "at", "step"];
 
@@ -125,10 +124,10 @@ internal sealed class FaultRule
     private TimeSpan? Time(string name)
     {
         if (!values.TryGetValue(name, out string? value)) return null;
-        double? seconds = Quantity.Parse(value, Times);
+        double? seconds = Quantity.ParseSeconds(value);
         return seconds is > 0 and <= LongestSeconds
             ? TimeSpan.FromSeconds(seconds.Value)
-            : throw Wrong(name, "a positive duration with a unit (ms, s or min)");
+            : throw Wrong(name, "a positive duration with a unit (us, ms, s or min)");
     }
 
     private long? Number(string name, long least, long most)

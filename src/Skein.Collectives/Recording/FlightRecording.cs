@@ -2,6 +2,7 @@ using System.Diagnostics;
 using System.Runtime.InteropServices;
 using System.Text.Json;
 using Skein.Collectives.Files;
+using Skein.Core.Runs;
 
 namespace Skein.Collectives.Recording;
 
@@ -111,7 +112,7 @@ public sealed record FlightRecording
     public static IReadOnlyList<FlightRecording> ReadAll(string directory, Action<string>? unreadable = null)
     {
         var all = new List<FlightRecording>();
-        foreach (string path in Directory.EnumerateFiles(LocalPath.Checked(directory), "rank-*.recorder"))
+        foreach (string path in RunFiles.Find(directory, RunFiles.RankRecorder).Values)
         {
             try
             {

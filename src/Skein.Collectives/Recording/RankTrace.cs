@@ -2,6 +2,7 @@ using System.Runtime.InteropServices;
 using System.Text;
 using System.Text.Json;
 using Skein.Collectives.Files;
+using Skein.Core.Runs;
 
 namespace Skein.Collectives.Recording;
 
@@ -37,7 +38,7 @@ public sealed record RankTrace(int Rank, string Host, int ProcessId, IReadOnlyLi
     public static IReadOnlyList<RankTrace> ReadAll(string directory, Action<string>? unreadable = null)
     {
         var all = new List<RankTrace>();
-        foreach (string path in Directory.EnumerateFiles(LocalPath.Checked(directory), "rank-*.trace"))
+        foreach (string path in RunFiles.Find(directory, RunFiles.RankTrace).Values)
         {
             try
             {

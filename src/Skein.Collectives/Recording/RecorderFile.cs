@@ -6,6 +6,7 @@ using System.Security.Cryptography;
 using System.Text;
 using Microsoft.Extensions.Logging;
 using Skein.Collectives.Files;
+using Skein.Core.Runs;
 
 namespace Skein.Collectives.Recording;
 
@@ -63,7 +64,7 @@ internal sealed unsafe class RecorderFile
     public static RecorderFile Open(string? directory, int rank, int worldSize, string host, bool isSuccessor, ILogger logger)
     {
         RecorderFile? file = null;
-        string path = Path.Combine(directory ?? "", $"rank-{rank}.recorder");
+        string path = Path.Combine(directory ?? "", RunFiles.RankRecorder(rank));
         byte[] description = RecordLayout.Describe(rank, worldSize, host, Started);
         try
         {

@@ -3,6 +3,7 @@ using System.Diagnostics.CodeAnalysis;
 using System.Globalization;
 using Microsoft.Extensions.Logging;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Runs;
 
 namespace Skein.Collectives.Recording;
 
@@ -64,17 +65,17 @@ public sealed class TraceLog
     internal TraceLog(Func<string, string?> read)
     {
         if (read(Variable) is not { Length: > 0 } told || read("SKEIN_RUN_DIR") is not { Length: > 0 } directory) return;
-        string rank = read("RANK") ?? "0";
         try
         {
             steps = TraceSteps.Parse(told);
+            int rank = int.Parse(read("RANK") ?? "0", CultureInfo.InvariantCulture);
             file = new TraceFile(
-                Path.Combine(directory, $"rank-{rank}.trace"), int.Parse(rank, CultureInfo.InvariantCulture),
+                Path.Combine(directory, RunFiles.RankTrace(rank)), rank,
                 int.Parse(read("WORLD_SIZE") ?? "1", CultureInfo.InvariantCulture));
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException or FormatException)
         {
-            LauncherEnvironment.CreateLogger().LogWarning("rank {Rank} cannot write a trace: {Message}", rank, error.Message);
+            LauncherEnvironment.CreateLogger().LogWarning("rank {Rank} cannot write a trace: {Message}", read("RANK") ?? "0", error.Message);
             return;
         }
 

@@ -2,6 +2,7 @@ using System.Security.Cryptography;
 using System.Text;
 using System.Text.Json;
 using Skein.Collectives.Files;
+using Skein.Core.Runs;
 using Skein.Federated.Privacy;
 using Skein.Federated.Privacy.Accounting;
 
@@ -17,7 +18,7 @@ namespace Skein.Federated;
 public sealed class RoundLedger : IDisposable
 {
     /// <summary>The file's name in the directory of a run.</summary>
-    public const string FileName = "ledger.jsonl";
+    public const string FileName = RunFiles.Ledger;
 
     private const int HashDigits = 64;
     private const string HashName = ",\"hash\":\"", End = "\"}";

@@ -146,10 +146,3 @@ public sealed record LaunchOutcome(int ExitCode, int? FailedRank, string? Failur
     /// <summary>All ranks have heeded a SIGTERM and say that they can go on later (EX_TEMPFAIL of sysexits.h).</summary>
     internal static LaunchOutcome Saved { get; } = new(Signals.TryAgain, null, "stopped after saving") { IsInterrupted = true };
 }
-
-/// <summary>The job could not be started: a missing program, a port in use, nodes that disagree.</summary>
-public sealed class LaunchException : Exception
-{
-    /// <summary>Creates the exception with a message that gives the problem, the offending value and the remedy.</summary>
-    public LaunchException(string message, Exception? inner = null) : base(message, inner) { }
-}

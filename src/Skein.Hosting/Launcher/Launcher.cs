@@ -4,6 +4,7 @@ using Microsoft.Extensions.Logging;
 using Skein.Collectives.Chaos;
 using Skein.Collectives.Files;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Runs;
 using Skein.Hosting.Observability;
 using Skein.Hosting.ParameterServers;
 
@@ -30,7 +31,8 @@ public static partial class Launcher
         options = options with { Program = ProgramPath.Find(options.Program) };
         // Nodes may share the folder, with logs of their own.
         using RunDirectoryLock? held = options is { RunDirectory: { } directory, NodeRank: 0 } ? RunDirectoryLock.Take(directory) : null;
-        held?.Clear(logs: options.Nodes == 1, options.Nodes * options.ProcessesPerNode);
+        using RunWriter? run = held is null ? null : new RunWriter(options.RunDirectory!);
+        run?.ClearLaunch(options.Nodes * options.ProcessesPerNode, logs: options.Nodes == 1);
 
         using var workers = new WorkerGroup();
         using var interruption = new Interruption(cancellationToken);

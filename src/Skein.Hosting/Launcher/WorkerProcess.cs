@@ -1,6 +1,7 @@
 using System.ComponentModel;
 using System.Diagnostics;
 using System.Runtime.InteropServices;
+using Skein.Core.Runs;
 
 namespace Skein.Hosting;
 
@@ -47,13 +48,13 @@ internal sealed class WorkerProcess : IDisposable
     public static WorkerProcess Start(int rank, int restarts, LaunchOptions options, Dictionary<string, string> environment) =>
         Start(
             rank, restarts, $"rank {rank}", options.Program, options.Arguments, environment,
-            new WorkerOutput($"{rank}", $"rank-{rank}.log", rank == 0, options, append: restarts > 0));
+            new WorkerOutput($"{rank}", RunFiles.RankLog(rank), rank == 0, options, append: restarts > 0));
 
     /// <exception cref="LaunchException">The program cannot be started.</exception>
     public static WorkerProcess Start(CompanionProcess companion, LaunchOptions options, Dictionary<string, string> environment) =>
         Start(
             null, 0, companion.Name, companion.Program ?? options.Program, companion.Arguments, environment,
-            new WorkerOutput(companion.Name, $"{companion.Name}.log", false, options));
+            new WorkerOutput(companion.Name, RunFiles.ProcessLog(companion.Name), false, options));
 
     private static WorkerProcess Start(
         int? rank, int restarts, string name, string program, IReadOnlyList<string> arguments, Dictionary<string, string> environment,

@@ -1,3 +1,5 @@
+using Skein.Core.Runs;
+
 namespace Skein.Hosting.Observability;
 
 /// <summary>Explains why a run is slow, hung or failed, from the files in its run directory. Reports nothing for a healthy run.</summary>
@@ -17,7 +19,7 @@ public static class Diagnosis
         if (run.Recordings.Count == 0 && run.Steps.Count == 0 && run.Rounds.Count == 0)
         {
             throw new InvalidDataException(
-                $"{directory} is not a run directory: it has neither flight recorders (rank-N.recorder) nor metrics (metrics.jsonl)");
+                $"{directory} is not a run directory: it has neither flight recorders (rank-N.recorder) nor metrics ({RunFiles.Metrics})");
         }
 
         Finding[] found = [.. EndChecks.Find(run), .. ClientChecks.Find(run.Rounds)];

@@ -1,6 +1,7 @@
 using System.Globalization;
 using System.Text.RegularExpressions;
 using Skein.Collectives.Recording;
+using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;
 
@@ -127,7 +128,7 @@ internal static partial class EndChecks
             ? null
             : new Finding(
                 "error", $"rank {first.Rank} failed first, with this error: {first.Ending}",
-                $"see rank-{first.Rank}.log; the other ranks stopped because this one failed")
+                $"see {RunFiles.RankLog(first.Rank)}; the other ranks stopped because this one failed")
             { Rank = first.Rank };
     }
 

@@ -1,3 +1,5 @@
+using Skein.Core.Runs;
+
 namespace Skein.Hosting.Observability;
 
 /// <summary>A snapshot of one rank's recent performance, read from its latest step metrics. Immutable.</summary>
@@ -40,22 +42,24 @@ public sealed class RankState
     /// <summary>Reads the latest state of every rank of a run.</summary>
     /// <exception cref="DirectoryNotFoundException">There is no such folder.</exception>
     public static IReadOnlyList<RankState> ReadAll(string directory) =>
-        [.. StepLine.Files(directory).Select(static file => Read(file.Key, file.Value)).OfType<RankState>()];
+        [.. RunReader.MetricFiles(directory).Select(static file => Read(file.Key, file.Value)).OfType<RankState>()];
 
     private static RankState? Read(int rank, string path)
     {
-        IReadOnlyList<StepLine> lines = StepLine.ReadEnd(path);
+        IReadOnlyList<StepLine> lines = RunReader.ReadLastSteps(path);
         if (lines.Count == 0 || lines[^1].Step is not { } step) return null;
-        double seconds = Math.Max(lines.Sum(static line => line.StepSeconds), 1e-9);
+        double seconds = Math.Max(Total(static line => line.StepSeconds), 1e-9);
         return new RankState
         {
             Rank = rank,
             Step = step,
-            StepSeconds = seconds / lines.Count,
-            Phases = PhasesOfStep.ToDictionary(static phase => phase.Name, phase => lines.Sum(phase.Seconds) / seconds),
-            Cores = lines.Sum(static line => line.CpuSeconds) / seconds,
+            StepSeconds = seconds / lines.Sum(static line => (double)line.Steps),
+            Phases = PhasesOfStep.ToDictionary(static phase => phase.Name, phase => Total(phase.Seconds) / seconds),
+            Cores = Total(static line => line.CpuSeconds) / seconds,
             MemoryBytes = lines[^1].RssBytes,
             Silence = TimeProvider.System.GetUtcNow() - File.GetLastWriteTimeUtc(path),
         };
+
+        double Total(Func<StepLine, double> perStep) => lines.Sum(line => perStep(line) * line.Steps);
     }
 }

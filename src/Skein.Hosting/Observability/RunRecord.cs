@@ -1,6 +1,7 @@
 using System.Text.Json;
 using Skein.Collectives.Files;
 using Skein.Collectives.Recording;
+using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;
 
@@ -16,6 +17,9 @@ internal sealed record RunRecord(
 {
     private const int LogEnd = 1 << 20;
 
+    // Over all ranks: about a hundred thousand lines, and half a second.
+    private const long MostRead = 64 << 20;
+
     /// <param name="directory">The folder.</param>
     /// <param name="leftOut">Told of what is not read.</param>
     public static RunRecord Read(string directory, Action<string>? leftOut)
@@ -24,13 +28,18 @@ internal sealed record RunRecord(
         IReadOnlyList<FlightRecording> recordings = RankClock.Align(FlightRecording.ReadAll(directory, leftOut));
         var steps = new SortedDictionary<int, IReadOnlyList<StepLine>>();
         var rounds = new List<StepLine>();
-        foreach ((int rank, IReadOnlyList<StepLine> lines) in StepLine.ReadAll(directory, leftOut))
+        IReadOnlyDictionary<int, string> files = RunReader.MetricFiles(directory);
+        // The same part of each file covers about the same steps.
+        double part = Math.Min(1, (double)MostRead / files.Values.Sum(static path => new FileInfo(path).Length));
+        if (part < 1) leftOut?.Invoke($"only the last {part:0.#%} of this run's steps were analysed: a problem may have started earlier");
+        foreach ((int rank, string path) in files)
         {
+            IReadOnlyList<StepLine> lines = RunReader.ReadSteps(path, (long)((1 - part) * new FileInfo(path).Length));
             if (lines.Where(static line => line.Step is not null).ToArray() is { Length: > 0 } own) steps[rank] = own;
             rounds.AddRange(lines.Where(static line => line.Round is not null));
         }
 
-        return new RunRecord(directory, recordings, steps, rounds, ReadObject(Path.Combine(directory, "config.json")));
+        return new RunRecord(directory, recordings, steps, rounds, RunReader.ReadObject(directory, RunFiles.Configuration));
     }
 
     /// <summary>A number of the configuration.</summary>
@@ -44,33 +53,12 @@ internal sealed record RunRecord(
     /// <summary>The last lines that ranks have written, from the end.</summary>
     public IEnumerable<(int Rank, string Line)> LogLines()
     {
-        foreach (string path in System.IO.Directory.EnumerateFiles(Directory, "rank-*.log"))
+        foreach ((int rank, string path) in RunFiles.Find(Directory, RunFiles.RankLog))
         {
-            if (!int.TryParse(Path.GetFileNameWithoutExtension(path).AsSpan("rank-".Length), out int rank)) continue;
             using var file = new FileStream(path, FileMode.Open, FileAccess.Read, FileShare.ReadWrite | FileShare.Delete);
             if (file.Length > LogEnd) file.Seek(-LogEnd, SeekOrigin.End);
             using var lines = new StreamReader(file);
             foreach (string line in lines.ReadToEnd().Split('\n').Reverse()) yield return (rank, line);
         }
-    }
-
-    /// <summary>Reads a file of one JSON object; an empty one where there is none, or something else.</summary>
-    public static JsonElement ReadObject(string path)
-    {
-        try
-        {
-            if (File.Exists(path))
-            {
-                using var document = JsonDocument.Parse(BoundedFile.ReadAllBytes(path));
-                if (document.RootElement.ValueKind == JsonValueKind.Object) return document.RootElement.Clone();
-            }
-        }
-        catch (JsonException)
-        {
-            // It is not one of Skein's.
-        }
-
-        using var empty = JsonDocument.Parse("{}");
-        return empty.RootElement.Clone();
     }
 }

@@ -2,6 +2,7 @@ using System.Text.Json;
 using System.Text.Json.Serialization;
 using Skein.Collectives.Files;
 using Skein.Collectives.Recording;
+using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;
 
@@ -79,8 +80,7 @@ public sealed class RunState
     public DateTimeOffset Changed { get; private init; }
 
     /// <summary>Returns whether a directory is a run directory.</summary>
-    public static bool IsRun(string directory) =>
-        File.Exists(Path.Combine(directory, "metrics.jsonl")) || Directory.EnumerateFiles(directory, "rank-*").Any();
+    public static bool IsRun(string directory) => RunReader.IsRun(directory);
 
     /// <summary>Reads the state from a run directory.</summary>
     /// <exception cref="DirectoryNotFoundException">There is no such folder.</exception>
@@ -90,18 +90,18 @@ public sealed class RunState
         StoredFormat.RunDirectory.CheckFolder(directory);
         if (!IsRun(directory))
         {
-            throw new InvalidDataException($"{directory} is not a run directory: it has no metrics.jsonl and no per-rank files");
+            throw new InvalidDataException($"{directory} is not a run directory: it has no {RunFiles.Metrics} and no per-rank files");
         }
 
-        JsonElement asked = RunRecord.ReadObject(Path.Combine(directory, "config.json"));
-        JsonElement result = RunRecord.ReadObject(Path.Combine(directory, "summary.json"));
-        string? metrics = StepLine.Files(directory).Values.FirstOrDefault();
-        IReadOnlyList<StepLine> lines = metrics is null ? [] : StepLine.ReadEnd(metrics);
-        StepLine last = lines.Count > 0 ? lines[^1] : new StepLine();
+        JsonElement asked = RunReader.ReadObject(directory, RunFiles.Configuration);
+        JsonElement result = RunReader.ReadObject(directory, RunFiles.Summary);
+        string? metrics = RunReader.MetricFiles(directory).Values.FirstOrDefault();
+        IReadOnlyList<StepLine> lines = metrics is null ? [] : RunReader.ReadLastSteps(metrics);
+        StepLine? last = lines.Count > 0 ? lines[^1] : null;
         DateTimeOffset changed = File.GetLastWriteTimeUtc(metrics ?? directory);
-        double step = lines.Count == 0 ? 0 : lines.Average(static line => line.StepSeconds);
+        double step = lines.Count == 0 ? 0 : Mean(static line => line.StepSeconds);
         long? steps = StepsOf(asked);
-        long done = last.Step ?? last.Round ?? 0;
+        long done = last?.Step ?? last?.Round ?? 0;
         RunPhase phase = PhaseOf(directory, result, changed);
         bool goesOn = phase == RunPhase.Running;
         return new RunState
@@ -113,17 +113,20 @@ public sealed class RunState
             Workers = (int?)(Number(asked, "world_size") ?? Number(asked, "clients")),
             Step = done,
             Steps = steps,
-            Epoch = last.Step is null ? null : last.Epoch + 1,
+            Epoch = last?.Step is null ? null : last.Epoch + 1,
             Epochs = (int?)Number(asked, "epochs"),
-            Loss = Number(result, "test_loss") ?? last.Loss,
-            Accuracy = Number(result, "test_accuracy") ?? last.TestAccuracy,
+            Loss = Number(result, "test_loss") ?? last?.Loss,
+            Accuracy = Number(result, "test_accuracy") ?? last?.TestAccuracy,
             SamplesPerSecond = Number(result, "samples_per_second")
-                ?? (step > 0 ? lines.Average(static line => line.Samples) / step : null),
-            Elapsed = TimeSpan.FromSeconds(Number(result, "wall_seconds") ?? last.ElapsedSeconds),
+                ?? (step > 0 ? Mean(static line => line.Samples) / step : null),
+            Elapsed = TimeSpan.FromSeconds(Number(result, "wall_seconds") ?? last?.ElapsedSeconds ?? 0),
             Remaining = goesOn && step > 0 && steps > done ? TimeSpan.FromSeconds((steps.Value - done) * step) : null,
             Generation = RunTimeline.Generations(directory) is [.., var now] ? now.Number : null,
             Changed = changed,
         };
+
+        double Mean(Func<StepLine, double> perStep) =>
+            lines.Sum(line => perStep(line) * line.Steps) / lines.Sum(static line => (double)line.Steps);
     }
 
     private static RunPhase PhaseOf(string directory, JsonElement result, DateTimeOffset changed)
@@ -132,7 +135,7 @@ public sealed class RunState
         DateTimeOffset silent = TimeProvider.System.GetUtcNow() - Silence;
         try
         {
-            string recorder = Path.Combine(directory, "rank-0.recorder");
+            string recorder = Path.Combine(directory, RunFiles.RankRecorder(0));
             if (File.Exists(recorder))
             {
                 FlightRecording leader = FlightRecording.Read(recorder);

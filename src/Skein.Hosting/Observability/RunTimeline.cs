@@ -1,31 +1,27 @@
-using System.Text.Json;
 using System.Text.Json.Serialization;
-using Skein.Collectives.Chaos;
-using Skein.Collectives.Files;
+using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;
 
 /// <summary>The events of a run besides its steps: who came and went, what went wrong on purpose, and what was saved.</summary>
 internal static class RunTimeline
 {
-    private static readonly JsonSerializerOptions Names = new() { PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower };
-
     /// <summary>Since when which ranks have trained together.</summary>
-    public static IReadOnlyList<Generation> Generations(string directory) => Lines<Generation>(Path.Combine(directory, "membership.jsonl"));
+    public static IReadOnlyList<Generation> Generations(string directory) => RunReader.ReadLog<Generation>(directory, RunFiles.Membership);
 
     /// <summary>The faults that were asked for, as they happened.</summary>
-    public static IReadOnlyList<Fault> Faults(string directory) => Lines<Fault>(Path.Combine(directory, FaultPlan.LogName));
+    public static IReadOnlyList<Fault> Faults(string directory) => RunReader.ReadLog<Fault>(directory, RunFiles.Faults);
 
     /// <summary>The checkpoints that the run has noted, and those in its folder, which a program of one's own does not note.</summary>
     public static IReadOnlyList<SavedStep> Checkpoints(string directory)
     {
         var saved = new SortedDictionary<long, SavedStep>();
-        foreach (SavedStep noted in Lines<SavedStep>(Path.Combine(directory, "checkpoints.jsonl")))
+        foreach (SavedStep noted in RunReader.ReadLog<SavedStep>(directory, RunFiles.CheckpointLog))
         {
             saved[noted.Step] = noted with { State = noted.Place is null ? SavedState.Deleted : SavedState.Elsewhere };
         }
 
-        var folder = new DirectoryInfo(Path.Combine(directory, "checkpoints"));
+        var folder = new DirectoryInfo(Path.Combine(directory, RunFiles.CheckpointFolder));
         foreach (DirectoryInfo checkpoint in folder.Exists ? folder.GetDirectories("step-*") : [])
         {
             if (!long.TryParse(checkpoint.Name.AsSpan("step-".Length), out long step)) continue;
@@ -44,25 +40,6 @@ internal static class RunTimeline
         }
 
         return [.. saved.Values];
-    }
-
-    private static List<T> Lines<T>(string path)
-    {
-        var lines = new List<T>();
-        if (!File.Exists(path)) return lines;
-        foreach (string line in BoundedFile.ReadLines(path))
-        {
-            try
-            {
-                if (JsonSerializer.Deserialize<T>(line, Names) is { } read) lines.Add(read);
-            }
-            catch (JsonException)
-            {
-                // Half a line, or somebody else's.
-            }
-        }
-
-        return lines;
     }
 
     /// <summary>A stretch of a training with the same ranks, as <c>membership.jsonl</c> has it.</summary>

@@ -1,3 +1,5 @@
+using Skein.Core.Runs;
+
 namespace Skein.Hosting.Observability;
 
 /// <summary>

@@ -1,64 +1,60 @@
-using System.Text.Json;
-using Skein.Collectives.Files;
+using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;
 
-/// <summary>Reads the per-step values of one metric of a run.</summary>
+/// <summary>Reads the per-step values of one metric of a run. Steps that a resume abandoned are omitted.</summary>
 public static class StepSeries
 {
-    private static readonly string[] Axes = ["step", "round"];
-
     /// <summary>Reads one metric from the first rank's metrics file, which may still be being written.</summary>
     /// <param name="directory">The run's folder.</param>
     /// <param name="field">The metric's field name.</param>
-    /// <returns>The steps, their values (NaN where missing), and the name of the axis: <c>step</c> or <c>round</c>.</returns>
+    /// <returns>
+    /// The steps, their values (NaN for null), and the name of the axis: <c>step</c> or <c>round</c>. A line of aggregated steps gives its
+    /// last step and its mean.
+    /// </returns>
     /// <exception cref="InvalidDataException">The field does not exist; the message lists the available fields.</exception>
     /// <exception cref="FileNotFoundException">The run has no metrics.</exception>
     public static (double[] Steps, double[] Values, string Axis) Read(string directory, string field)
     {
-        var (steps, values) = (new List<double>(), new List<double>());
-        string[] known = [];
-        string axis = Axes[0];
-        string path = StepLine.Files(directory).Values.FirstOrDefault()
-            ?? throw new FileNotFoundException(
-                $"{directory} has no metrics.jsonl; check that it is a run directory and that training has started");
-        foreach (string line in BoundedFile.ReadLines(path))
-        {
-            if (Parse(line) is not (var step, var name)) continue;
-            axis = name;
-            if (!step.TryGetProperty(field, out JsonElement value))
-            {
-                known =
-                [
-                    .. step.EnumerateObject().Where(static entry => entry.Value.ValueKind == JsonValueKind.Number)
-                        .Select(static entry => entry.Name),
-                ];
-                continue;
-            }
-
-            steps.Add(step.GetProperty(axis).GetDouble());
-            values.Add(value.ValueKind == JsonValueKind.Number ? value.GetDouble() : double.NaN);
-        }
-
-        if (steps.Count > 0) return ([.. steps], [.. values], axis);
-        throw new InvalidDataException(
-            known.Length == 0
-                ? $"{path} has no steps yet"
-                : $"the steps in {path} have no field {field}: choose one of {string.Join(", ", known)}");
+        (double[] steps, double[] values, _, _, string axis) = ReadWithExtremes(directory, field);
+        return (steps, values, axis);
     }
 
-    private static (JsonElement Step, string Axis)? Parse(string line)
+    /// <summary>Like <see cref="Read"/>, with the smallest and largest value among the steps that each point covers.</summary>
+    /// <exception cref="InvalidDataException">The field does not exist; the message lists the available fields.</exception>
+    /// <exception cref="FileNotFoundException">The run has no metrics.</exception>
+    public static (double[] Steps, double[] Values, double[] Min, double[] Max, string Axis) ReadWithExtremes(
+        string directory, string field)
     {
-        try
+        string path = RunReader.MetricFiles(directory).Values.FirstOrDefault()
+            ?? throw new FileNotFoundException(
+                $"{directory} has no {RunFiles.Metrics}; check that it is a run directory and that training has started");
+        var parser = new MetricParser();
+        var known = new HashSet<string>();
+        (double Step, MetricValue Metric)[] points = [.. RunReader.ReadMetrics(path, 0, parser, Find).OfType<(double, MetricValue)>()];
+        if (points.Length == 0)
         {
-            using var document = JsonDocument.Parse(line);
-            JsonElement root = document.RootElement;
-            if (root.ValueKind != JsonValueKind.Object) return null;
-            string? axis = Array.Find(Axes, name => root.TryGetProperty(name, out JsonElement at) && at.ValueKind == JsonValueKind.Number);
-            return axis is null ? null : (root.Clone(), axis);
+            throw new InvalidDataException(
+                known.Count == 0
+                    ? $"{path} has no steps yet"
+                    : $"the steps in {path} have no field {field}: choose one of {string.Join(", ", known)}");
         }
-        catch (JsonException)
+
+        return (
+            Array.ConvertAll(points, static point => point.Step), Array.ConvertAll(points, static point => point.Metric.Value),
+            Array.ConvertAll(points, static point => point.Metric.Min), Array.ConvertAll(points, static point => point.Metric.Max),
+            parser.Axis);
+
+        (double, MetricValue)? Find(MetricParser line)
         {
+            if (field == line.Axis) return (line.Step, new MetricValue(0, field, line.Step, line.FirstStep, line.Step));
+            foreach (MetricValue value in line.Values)
+            {
+                if (value.Name == field) return (line.Step, value);
+            }
+
+            known.Add(line.Axis);
+            foreach (MetricValue value in line.Values) known.Add(value.Name);
             return null;
         }
     }

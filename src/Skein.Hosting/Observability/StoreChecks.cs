@@ -1,4 +1,5 @@
 using System.Text.RegularExpressions;
+using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;
 
@@ -17,7 +18,7 @@ internal static partial class StoreChecks
         ];
         if (said is not [var (first, line), ..]) return null;
         bool hasServedOthers = RunTimeline.Generations(run.Directory).Count > 1
-            && (File.Exists(Path.Combine(run.Directory, "summary.json"))
+            && (File.Exists(Path.Combine(run.Directory, RunFiles.Summary))
                 || run.Recordings.Any(rank => rank.Ending == EndChecks.RecorderFarewell && said.All(entry => entry.Rank != rank.Rank)));
         return hasServedOthers
             ? new Finding(

@@ -1,3 +1,5 @@
+using Skein.Core.Runs;
+
 namespace Skein.Hosting.Observability;
 
 /// <summary>Finds what comes slowly or once, and shows only beside other steps: memory or a loss that grows, and wrong samples.</summary>

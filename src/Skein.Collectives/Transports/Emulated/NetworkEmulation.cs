@@ -1,3 +1,5 @@
+using Skein.Core.Units;
+
 namespace Skein.Collectives;
 
 /// <summary>
@@ -9,21 +11,17 @@ public sealed record NetworkEmulation(double BytesPerSecond, TimeSpan Latency)
 {
     private static readonly TimeSpan LongestLatency = TimeSpan.FromMinutes(1);
 
-    private static readonly (string Suffix, double Bits)[] Rates = [("Gbit", 1e9), ("Mbit", 1e6), ("Kbit", 1e3), ("bit", 1)];
-
-    private static readonly (string Suffix, double Seconds)[] Times = [("ms", 1e-3), ("us", 1e-6), ("s", 1)];
-
     /// <summary>Reads <c>--emulate-bandwidth</c> and <c>--emulate-latency</c>; null when both are null.</summary>
     /// <param name="bandwidth">
     /// Bits per second with a unit, as in <c>100Mbit</c>; <c>bit</c>, <c>Kbit</c>, <c>Mbit</c> and <c>Gbit</c> count in powers
     /// of 1000.
     /// </param>
-    /// <param name="latency">With a unit, as in <c>20ms</c>; <c>us</c>, <c>ms</c> or <c>s</c>.</param>
+    /// <param name="latency">With a unit, as in <c>20ms</c>; <c>us</c>, <c>ms</c>, <c>s</c> or <c>min</c>.</param>
     /// <exception cref="FormatException">The text is malformed.</exception>
     public static NetworkEmulation? Parse(string? bandwidth, string? latency)
     {
         if (bandwidth is null && latency is null) return null;
-        double rate = bandwidth is null ? double.PositiveInfinity : Quantity.Parse(bandwidth, Rates) / 8 ?? 0;
+        double rate = bandwidth is null ? double.PositiveInfinity : Quantity.ParseBytesPerSecond(bandwidth) ?? 0;
         if (rate <= 0)
         {
             throw new FormatException(
@@ -31,11 +29,11 @@ public sealed record NetworkEmulation(double BytesPerSecond, TimeSpan Latency)
                 + "example 100Mbit");
         }
 
-        double seconds = latency is null ? 0 : Quantity.Parse(latency, Times) ?? -1;
+        double seconds = latency is null ? 0 : Quantity.ParseSeconds(latency) ?? -1;
         if (seconds < 0 || seconds > LongestLatency.TotalSeconds)
         {
             throw new FormatException(
-                $"the emulated latency is '{latency}': expected at most one minute, with a unit (us, ms or s), for example 20ms");
+                $"the emulated latency is '{latency}': expected at most one minute, with a unit (us, ms, s or min), for example 20ms");
         }
 
         return new NetworkEmulation(rate, TimeSpan.FromTicks((long)Math.Round(seconds * TimeSpan.TicksPerSecond)));

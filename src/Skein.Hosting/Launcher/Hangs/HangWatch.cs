@@ -1,6 +1,7 @@
 using Microsoft.Extensions.Logging;
 using Skein.Collectives.Files;
 using Skein.Collectives.Recording;
+using Skein.Core.Runs;
 using Skein.Hosting.Observability;
 
 namespace Skein.Hosting;
@@ -76,10 +77,10 @@ internal sealed class HangWatch : IAsyncDisposable
     {
         long[] calls =
             [.. FlightRecording.ReadAll(directory).Select(static rank => rank.Calls + (rank.Messages is [.., var last] ? last.Number : 0))];
-        string[] steps = Directory.GetFiles(directory, "*metrics.jsonl");
+        string[] steps = [.. RunReader.MetricFiles(directory).Values];
         if (calls.Length + steps.Length == 0) return "";
         // A program that tells of no steps may say something.
-        string[] told = steps.Length > 0 ? steps : Directory.GetFiles(directory, "rank-*.log");
+        string[] told = steps.Length > 0 ? steps : [.. RunFiles.Find(directory, RunFiles.RankLog).Values];
         return string.Join(' ', calls.Concat(told.Order(StringComparer.Ordinal).Select(static path => new FileInfo(path).Length)));
     }
 
@@ -101,7 +102,7 @@ internal sealed class HangWatch : IAsyncDisposable
         try
         {
             IReadOnlyList<ManagedThread> threads = ManagedStacks.Of(process);
-            string path = Path.Combine(directory, $"rank-{rank}.stacks");
+            string path = Path.Combine(directory, RunFiles.RankStacks(rank));
             DurableFile.Write(path, file =>
             {
                 using var text = new StreamWriter(file, leaveOpen: true);

@@ -4,6 +4,7 @@ using System.Text.Json.Nodes;
 using System.Text.Json.Serialization;
 using Microsoft.AspNetCore.Http;
 using Microsoft.Extensions.Primitives;
+using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;
 
@@ -90,7 +91,7 @@ internal sealed class DashboardAnswers(RunLibrary library)
     {
         MetricFile? leader = run.Leader;
         IReadOnlyList<RunTimeline.Generation> generations = RunTimeline.Generations(run.Directory);
-        JsonObject? result = JsonObject.Create(RunRecord.ReadObject(Path.Combine(run.Directory, "summary.json")));
+        JsonObject? result = JsonObject.Create(RunReader.ReadObject(run.Directory, RunFiles.Summary));
         // The curve has it.
         result?.Remove("loss_history");
         return new
@@ -99,7 +100,7 @@ internal sealed class DashboardAnswers(RunLibrary library)
             run.Directory,
             run.Ranks,
             Axis = leader?.Axis ?? "step",
-            Configuration = RunRecord.ReadObject(Path.Combine(run.Directory, "config.json")),
+            Configuration = RunReader.ReadObject(run.Directory, RunFiles.Configuration),
             Result = result,
             Generations = generations,
             Faults = RunTimeline.Faults(run.Directory)

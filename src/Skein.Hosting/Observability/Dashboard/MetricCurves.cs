@@ -15,7 +15,10 @@ internal sealed record MetricCurve
     {
         MetricBucket[] all = [.. buckets];
         Mean = Of(static bucket => bucket.Mean);
-        if (width > 1) (Low, High) = (Of(static bucket => bucket.Low), Of(static bucket => bucket.High));
+        if (width > 1 || Array.Exists(all, static bucket => bucket.Low < bucket.High))
+        {
+            (Low, High) = (Of(static bucket => bucket.Low), Of(static bucket => bucket.High));
+        }
 
         float?[] Of(Func<MetricBucket, float> value) =>
             [.. all.Select(bucket => bucket.Count > 0 ? value(bucket) : (float?)null)];

@@ -1,5 +1,6 @@
 using System.Buffers;
 using Microsoft.Win32.SafeHandles;
+using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;
 
@@ -22,7 +23,10 @@ internal sealed class MetricFile(string path, int detail)
 
     private readonly Lock gate = new();
     private readonly List<Piece> pieces = [];
-    private MetricTable table = new(_ => new MetricSeries(detail));
+    private MetricTable table = new(() => new MetricSeries(detail));
+    private ResumePoints resumes = new();
+    private bool hasAbandonedSteps;
+    private long previous = -1;
     private int pieceBytes = PieceBytes;
     private byte[] beginning = [];
     private long position;
@@ -37,7 +41,7 @@ internal sealed class MetricFile(string path, int detail)
     public long Last => last;
 
     /// <summary>The name of a step.</summary>
-    public string Axis => table.Axis;
+    public string Axis => table.Line.Axis;
 
     /// <summary>Returns the names of all numbers.</summary>
     /// <param name="withZeros">Also of what has been 0 throughout.</param>
@@ -56,8 +60,13 @@ internal sealed class MetricFile(string path, int detail)
             if (!File.Exists(path)) return false;
             using SafeFileHandle file = Open();
             length = RandomAccess.GetLength(file);
-            if (length < position || !HasSameBeginning(file)) Forget();
-            if (length == position) return false;
+            if (length < position || !HasSameBeginning(file))
+            {
+                resumes = new();
+                Restart();
+            }
+
+            if (length == position) return RestartIfAbandoned();
             byte[] buffer = ArrayPool<byte>.Shared.Rent(pieceBytes);
             try
             {
@@ -65,17 +74,17 @@ internal sealed class MetricFile(string path, int detail)
                 int whole = buffer.AsSpan(0, count).LastIndexOf((byte)'\n') + 1;
                 if (whole > 0)
                 {
-                    Piece piece = AddLines(buffer.AsSpan(0, whole), table) with { Offset = position };
+                    Piece piece = AddLines(buffer.AsSpan(0, whole));
                     if (position == 0) beginning = buffer[..Math.Min(whole, BeginningBytes)];
                     position += whole;
                     if (piece.First <= piece.Last) pieces.Add(piece);
                     first = Math.Min(first, piece.First);
                     last = Math.Max(last, piece.Last);
-                    return position < length;
+                    return position < length || RestartIfAbandoned();
                 }
 
                 // Half a line is left for later, unless it is longer than any.
-                if (count < pieceBytes) return false;
+                if (count < pieceBytes) return RestartIfAbandoned();
                 if (pieceBytes >= LongestLine)
                 {
                     position += count;
@@ -120,8 +129,8 @@ internal sealed class MetricFile(string path, int detail)
         }
 
         int count = (int)((to - from) / width) + 1;
-        var detailed = new MetricTable(name => names.Contains(name) ? new MetricSeries(count, from, width) : null, from, to, names.Count);
-        ReadAgain(again, detailed);
+        var detailed = new MetricTable(() => new MetricSeries(count, from, width), names);
+        ReadAgain(again, detailed, from, to);
         lock (gate) return Collect(detailed, names, from, to, width);
     }
 
@@ -182,6 +191,8 @@ internal sealed class MetricFile(string path, int detail)
         if (table.Find(MetricTable.Clock) is not { } clock) return null;
         int at = (int)Math.Min((long)(step / clock.Width), clock.Buckets.Length - 1);
         while (at > 0 && clock.Buckets[at].Count == 0) at--;
+        // A point can lie before the first step, whose number is 1 or more.
+        while (at >= 0 && at < clock.Buckets.Length - 1 && clock.Buckets[at].Count == 0) at++;
         if (at < 0 || clock.Buckets[at] is not { Count: > 0 } bucket) return null;
         double within = clock.Width == 1 ? 0 : ((step - (at * clock.Width)) / (clock.Width - 1)) - 0.5;
         return bucket.Mean + (Math.Clamp(within, -0.5, 0.5) * (bucket.High - bucket.Low));
@@ -214,7 +225,7 @@ internal sealed class MetricFile(string path, int detail)
             curves.ToDictionary(static curve => curve.Key, curve => new MetricCurve(filled.Select(at => curve.Value[at]), width)));
     }
 
-    private void ReadAgain(Piece[] again, MetricTable detailed)
+    private void ReadAgain(Piece[] again, MetricTable detailed, long from, long to)
     {
         using SafeFileHandle file = Open();
         byte[] buffer = ArrayPool<byte>.Shared.Rent(again.Max(static piece => piece.Length));
@@ -223,7 +234,12 @@ internal sealed class MetricFile(string path, int detail)
             foreach (Piece piece in again)
             {
                 int count = RandomAccess.Read(file, buffer.AsSpan(0, piece.Length), piece.Offset);
-                AddLines(buffer.AsSpan(0, count), detailed);
+                ReadOnlySpan<byte> lines = buffer.AsSpan(0, count);
+                foreach (Range line in lines.Split((byte)'\n'))
+                {
+                    if (!detailed.Line.Parse(lines[line])) continue;
+                    detailed.Add(from, Math.Min(to, resumes.LastKeptStep(piece.Offset + line.Start.Value)));
+                }
             }
         }
         finally
@@ -232,16 +248,30 @@ internal sealed class MetricFile(string path, int detail)
         }
     }
 
-    private static Piece AddLines(ReadOnlySpan<byte> lines, MetricTable table)
+    private Piece AddLines(ReadOnlySpan<byte> lines)
     {
-        var piece = new Piece(0, lines.Length, long.MaxValue, long.MinValue);
-        foreach (Range line in lines.Split((byte)'\n'))
+        var piece = new Piece(position, lines.Length, long.MaxValue, long.MinValue);
+        foreach (Range range in lines.Split((byte)'\n'))
         {
-            if (table.Add(lines[line]) is not { } step) continue;
-            piece = piece with { First = Math.Min(piece.First, step), Last = Math.Max(piece.Last, step) };
+            MetricParser line = table.Line;
+            if (!line.Parse(lines[range])) continue;
+            long offset = position + range.Start.Value;
+            if (line.FirstStep <= previous && resumes.Add(offset, line.FirstStep)) hasAbandonedSteps = true;
+            previous = line.Step;
+            long end = Math.Min(line.Step, resumes.LastKeptStep(offset));
+            table.Add(0, end);
+            if (line.FirstStep <= end) piece = piece with { First = Math.Min(piece.First, line.FirstStep), Last = Math.Max(piece.Last, end) };
         }
 
         return piece;
+    }
+
+    // Buckets cannot give back a step, so the file is read a second time, now that all its resumes are known.
+    private bool RestartIfAbandoned()
+    {
+        if (!hasAbandonedSteps) return false;
+        Restart();
+        return true;
     }
 
     // Another run in the folder may have written more than this one by the time somebody looks again.
@@ -251,11 +281,11 @@ internal sealed class MetricFile(string path, int detail)
         return now[..RandomAccess.Read(file, now, 0)].SequenceEqual(beginning);
     }
 
-    private void Forget()
+    private void Restart()
     {
-        table = new(_ => new MetricSeries(detail));
+        table = new(() => new MetricSeries(detail));
         pieces.Clear();
-        (position, first, last, beginning) = (0, long.MaxValue, 0, []);
+        (position, first, last, previous, beginning, hasAbandonedSteps) = (0, long.MaxValue, 0, -1, [], false);
     }
 
     private SafeFileHandle Open() => File.OpenHandle(path, FileMode.Open, FileAccess.Read, FileShare.ReadWrite | FileShare.Delete);

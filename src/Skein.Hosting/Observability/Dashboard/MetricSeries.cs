@@ -25,16 +25,25 @@ internal sealed class MetricSeries(int capacity, long start = 0, long width = 1)
     public ReadOnlySpan<MetricBucket> Buckets => buckets.AsSpan(0, count);
 
     /// <summary>Adds the value of a step.</summary>
+    public void Add(long step, float value) => Add(step, step, new MetricBucket(value));
+
+    /// <summary>Adds the same mean and extremes for each of the steps <paramref name="first"/> to <paramref name="last"/>.</summary>
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-    public void Add(long step, float value)
+    public void Add(long first, long last, MetricBucket value)
     {
-        if (step < start) return;
-        long at = (step - start) / Width;
-        for (; at >= capacity; at /= 2) Widen();
-        if (at >= buckets.Length) Array.Resize(ref buckets, (int)Math.Min(capacity, Math.Max(at + 1, 2L * buckets.Length)));
-        count = Math.Max(count, (int)at + 1);
-        buckets[at].Add(new MetricBucket(value));
-        Sum += value;
+        first = Math.Max(first, start);
+        if (last < first) return;
+        long end = (last - start) / Width;
+        for (; end >= capacity; end /= 2) Widen();
+        if (end >= buckets.Length) Array.Resize(ref buckets, (int)Math.Min(capacity, Math.Max(end + 1, 2L * buckets.Length)));
+        count = Math.Max(count, (int)end + 1);
+        Sum += (double)value.Mean * (last - first + 1);
+        for (long at = first == last ? end : (first - start) / Width; at <= end; at++)
+        {
+            long through = at == end ? last : start + ((at + 1) * Width) - 1;
+            buckets[at].Add(value with { Count = (int)(through - first + 1) });
+            first = through + 1;
+        }
     }
 
     /// <summary>Adds what is here to other buckets.</summary>

@@ -1,107 +1,69 @@
 using System.Runtime.CompilerServices;
-using System.Text;
-using System.Text.Json;
+using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;
 
-/// <summary>The numbers of lines of JSON, by name. Not thread-safe.</summary>
-/// <param name="create">Makes what keeps the numbers of a name; null for those that nobody wants.</param>
-/// <param name="from">The first step that is wanted.</param>
-/// <param name="to">The last step that is wanted.</param>
-/// <param name="wanted">How many names are: the rest of a line that has had them is not looked at.</param>
-internal sealed class MetricTable(
-    Func<string, MetricSeries?> create, long from = 0, long to = long.MaxValue, int wanted = int.MaxValue)
+/// <summary>The series of a run's metrics, by name. Not thread-safe.</summary>
+/// <param name="create">Creates the series for a new name.</param>
+/// <param name="only">The names to keep; null for all.</param>
+internal sealed class MetricTable(Func<MetricSeries> create, IReadOnlyCollection<string>? only = null)
 {
-    /// <summary>The time since the rank's process began to train, from which a time axis is made.</summary>
+    /// <summary>The time since the rank's process started training, from which the time axis is made.</summary>
     public const string Clock = "elapsed_seconds";
 
-    /// <summary>More names than anybody has; what comes after them is left out.</summary>
-    private const int MostNames = 50_000;
-
-    private static readonly Column Unwanted = new([], null);
-
-    private readonly Dictionary<string, Column> columns = [];
-    // Lines mostly have the same names in the same order.
-    private readonly List<Column> order = [];
-    private readonly List<(MetricSeries Series, float Value)> values = [];
+    private readonly Dictionary<string, MetricSeries> byName = [];
+    private readonly List<MetricSeries?> byId = [];
     private MetricSeries? clock;
-    private float passed;
-    private float before;
+    private double earlierProcesses;
+    private double lastTime;
 
-    /// <summary>The name of a step: those of a federation are rounds.</summary>
-    public string Axis { get; private set; } = "step";
+    /// <summary>The parser whose current line <see cref="Add"/> takes.</summary>
+    public MetricParser Line { get; } = new(only);
 
-    /// <summary>The names in the order in which they came, and whether there is anything but 0.</summary>
+    /// <summary>The names in order of appearance, and whether their sum is 0.</summary>
     public IEnumerable<(string Name, bool IsZero)> Names =>
-        columns.Where(static column => column.Value.Series?.Buckets.Length > 0)
-            .Select(static column => (column.Key, column.Value.Series!.Sum == 0));
+        byName.Where(static series => series.Value.Buckets.Length > 0).Select(static series => (series.Key, series.Value.Sum == 0));
 
-    /// <summary>The numbers of a name; null where there are none.</summary>
-    public MetricSeries? Find(string name) => columns.TryGetValue(name, out Column? column) ? column.Series : null;
+    /// <summary>Returns the series of a name; null if there is none.</summary>
+    public MetricSeries? Find(string name) => byName.GetValueOrDefault(name);
 
-    /// <summary>Adds a line.</summary>
-    /// <returns>Its step; null where it is about none, or is no whole line.</returns>
-    // Whoever opens a dashboard that has just been started waits for this.
+    /// <summary>Adds those steps of the current <see cref="Line"/> that lie in a range.</summary>
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-    public long? Add(ReadOnlySpan<byte> line)
+    public void Add(long from, long to)
     {
-        values.Clear();
-        long? step = null;
-        var json = new Utf8JsonReader(line);
-        try
+        (from, to) = (Math.Max(from, Line.FirstStep), Math.Min(to, Line.Step));
+        foreach (ref readonly MetricValue value in Line.Values)
         {
-            if (!json.Read() || json.TokenType != JsonTokenType.StartObject) return null;
-            for (int at = 0; json.Read() && json.TokenType == JsonTokenType.PropertyName; at++)
+            // A line with a non-finite step has no mean, but still has the extremes of its other steps.
+            float mean = (float)(double.IsNaN(value.Value) ? (value.Min + value.Max) / 2 : value.Value);
+            if (!float.IsFinite(mean)) continue;
+            MetricSeries series = SeriesOf(value);
+            if (series == clock)
             {
-                if (step is not null && (step < from || step > to || values.Count == wanted)) break;
-                bool isAxis = step is null && (json.ValueTextEquals("step"u8) || json.ValueTextEquals("round"u8));
-                if (isAxis) Axis = json.GetString()!;
-                Column column = isAxis ? Unwanted : Next(ref json, at);
-                json.Read();
-                if (json.TokenType != JsonTokenType.Number) json.Skip();
-                else if (isAxis) step = json.TryGetInt64(out long number) ? number : null;
-                else if (column.Series is { } series) values.Add((series, (float)json.GetDouble()));
+                float time = Continue(value.Value);
+                if (from <= to) series.Add(to, time);
+            }
+            else if (from <= to)
+            {
+                series.Add(from, to, new MetricBucket((float)value.Min, (float)value.Max, mean, 1));
             }
         }
-        // The latter for a name that is no UTF-8.
-        catch (Exception error) when (error is JsonException or InvalidOperationException)
-        {
-            return null;
-        }
-
-        if (step is null || step < from || step > to) return step;
-        foreach ((MetricSeries series, float value) in values)
-        {
-            if (float.IsFinite(value)) series.Add(step.Value, series == clock ? Continue(value) : value);
-        }
-
-        return step;
     }
 
-    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-    private Column Next(ref Utf8JsonReader json, int at)
+    private MetricSeries SeriesOf(in MetricValue value)
     {
-        if (at < order.Count && json.ValueTextEquals(order[at].Name)) return order[at];
-        string name = json.GetString()!;
-        if (!columns.TryGetValue(name, out Column? column))
-        {
-            if (columns.Count == MostNames) return Unwanted;
-            columns.Add(name, column = new Column(Encoding.UTF8.GetBytes(name), create(name)));
-            if (name == Clock) clock = column.Series;
-        }
-
-        if (at < order.Count) order[at] = column;
-        else if (at == order.Count) order.Add(column);
-        return column;
+        while (byId.Count <= value.Id) byId.Add(null);
+        if (byId[value.Id] is { } known) return known;
+        MetricSeries series = byName[value.Name] = byId[value.Id] = create();
+        if (value.Name == Clock) clock = series;
+        return series;
     }
 
-    // A process that goes on with the training begins at 0 again.
-    private float Continue(float time)
+    // A process that resumes the run starts its clock at 0 again.
+    private float Continue(double time)
     {
-        if (time < before) passed += before;
-        before = time;
-        return passed + time;
+        if (time < lastTime) earlierProcesses += lastTime;
+        lastTime = time;
+        return (float)(earlierProcesses + time);
     }
-
-    private sealed record Column(byte[] Name, MetricSeries? Series);
 }

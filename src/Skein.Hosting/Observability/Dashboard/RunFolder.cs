@@ -1,5 +1,6 @@
 using System.Collections.Concurrent;
 using System.Diagnostics;
+using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;
 
@@ -29,7 +30,7 @@ internal sealed class RunFolder(string name, string directory)
 
     public string Directory => directory;
 
-    private string Result => Path.Combine(directory, "summary.json");
+    private string Result => Path.Combine(directory, RunFiles.Summary);
 
     /// <summary>Changes whenever something is written there.</summary>
     public long Stamp
@@ -66,7 +67,7 @@ internal sealed class RunFolder(string name, string directory)
     }
 
     /// <summary>The ranks that have written metrics.</summary>
-    public int[] Ranks => [.. StepLine.Files(directory).Keys];
+    public int[] Ranks => [.. RunReader.MetricFiles(directory).Keys];
 
     /// <summary>The metrics of the first rank, read on by a little; null where there are none.</summary>
     public MetricFile? Leader => Metrics(Ranks.Take(1).ToArray(), TimeSpan.Zero).Files.FirstOrDefault();
@@ -77,7 +78,7 @@ internal sealed class RunFolder(string name, string directory)
     /// <returns>The files, and how much of them is read, from 0 to 1.</returns>
     public (MetricFile[] Files, double Read) Metrics(ReadOnlySpan<int> ranks, TimeSpan? time = null)
     {
-        IReadOnlyDictionary<int, string> paths = StepLine.Files(directory);
+        IReadOnlyDictionary<int, string> paths = RunReader.MetricFiles(directory);
         var all = new List<MetricFile>();
         foreach (int rank in ranks)
         {

@@ -3,6 +3,7 @@ using System.Text.Json;
 using Skein.Collectives.Chaos;
 using Skein.Collectives.Files;
 using Skein.Collectives.Recording;
+using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;
 
@@ -10,7 +11,7 @@ namespace Skein.Hosting.Observability;
 public static class ChromeTrace
 {
     /// <summary>The file's name in the run's folder.</summary>
-    public const string FileName = "trace.json";
+    public const string FileName = RunFiles.Trace;
 
     /// <summary>Writes the merged trace to the run directory, replacing any previous one.</summary>
     /// <param name="directory">The run's folder, with <c>rank-N.trace</c>.</param>

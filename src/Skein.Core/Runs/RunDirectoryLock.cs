@@ -1,6 +1,5 @@
-using Skein.Collectives.Chaos;
 using Skein.Collectives.Files;
-using Skein.Hosting.Observability;
+using Skein.Core.Runs;
 
 namespace Skein.Hosting;
 
@@ -10,7 +9,8 @@ namespace Skein.Hosting;
 /// </summary>
 public sealed class RunDirectoryLock : IDisposable
 {
-    private const string FileName = "run.lock";
+    // The launcher sets it for every process that it starts.
+    private const string LaunchVariable = "SKEIN_LAUNCH_ID";
 
     private readonly FileStream file;
 
@@ -28,10 +28,10 @@ public sealed class RunDirectoryLock : IDisposable
             StoredFormat.RunDirectory.CheckFolder(directory);
             Directory.CreateDirectory(directory);
             StoredFormat.RunDirectory.MarkFolder(directory);
-            string path = Path.Combine(directory, FileName);
+            string path = Path.Combine(directory, RunFiles.Lock);
             return new RunDirectoryLock(new FileStream(path, FileMode.OpenOrCreate, FileAccess.ReadWrite, FileShare.None));
         }
-        catch (IOException) when (File.Exists(Path.Combine(directory, FileName)))
+        catch (IOException) when (File.Exists(Path.Combine(directory, RunFiles.Lock)))
         {
             throw new LaunchException(
                 $"the run directory {directory} is in use by a running job: choose another --run-dir, or wait until that job ends");
@@ -51,10 +51,10 @@ public sealed class RunDirectoryLock : IDisposable
         try
         {
             Directory.CreateDirectory(directory);
-            new FileStream(Path.Combine(directory, FileName), FileMode.CreateNew).Dispose();
+            new FileStream(Path.Combine(directory, RunFiles.Lock), FileMode.CreateNew).Dispose();
             return true;
         }
-        catch (IOException) when (File.Exists(Path.Combine(directory, FileName)))
+        catch (IOException) when (File.Exists(Path.Combine(directory, RunFiles.Lock)))
         {
             return false;
         }
@@ -64,8 +64,7 @@ public sealed class RunDirectoryLock : IDisposable
     /// Returns whether the launcher that started this process already holds the lock on this run directory for its workers.
     /// </summary>
     public static bool IsKeptByLauncher(string directory) =>
-        Environment.GetEnvironmentVariable(Sweeper.Mark) is not null
-        && Environment.GetEnvironmentVariable("SKEIN_RUN_DIR") == Path.GetFullPath(directory);
+        Environment.GetEnvironmentVariable(LaunchVariable) is not null && RunFiles.LauncherDirectory == Path.GetFullPath(directory);
 
     /// <summary>
     /// Appends <c>.earlier</c> to the names of metrics and flight-recorder files left by ranks that are not in this job, so that they are
@@ -76,10 +75,10 @@ public sealed class RunDirectoryLock : IDisposable
     public static void ForgetOthers(string directory, IEnumerable<int> ranks)
     {
         HashSet<int> own = [.. ranks];
-        foreach (string path in Directory.GetFiles(directory, "rank-*"))
+        foreach ((int rank, string path) in RunFiles.Find(directory, RunFiles.RankMetrics).Concat(
+            RunFiles.Find(directory, RunFiles.RankRecorder)))
         {
-            if (Path.GetFileName(path).Split(['-', '.'], 3) is not [_, var number, "metrics.jsonl" or "recorder"]) continue;
-            if (!int.TryParse(number, out int rank) || own.Contains(rank)) continue;
+            if (own.Contains(rank)) continue;
             try
             {
                 File.Move(path, $"{path}.earlier", overwrite: true);
@@ -88,21 +87,6 @@ public sealed class RunDirectoryLock : IDisposable
             {
                 // Another node's launcher has been faster.
             }
-        }
-    }
-
-    /// <summary>Deletes what the launcher of an earlier job has left: it may have had more ranks.</summary>
-    /// <param name="logs">Whether no other node's launcher may be writing logs already.</param>
-    /// <param name="ranks">The number of this job's.</param>
-    internal void Clear(bool logs, int ranks)
-    {
-        string directory = Path.GetDirectoryName(file.Name)!;
-        ForgetOthers(directory, Enumerable.Range(0, ranks));
-        string[] ofRanks =
-            logs ? ["rank-*.log", "rank-*.recorder", "server-*.log", "rank-*.trace", "rank-*.stacks", ChromeTrace.FileName] : [];
-        foreach (string pattern in (string[])[FaultPlan.LogName, .. ofRanks])
-        {
-            foreach (string log in Directory.EnumerateFiles(directory, pattern)) File.Delete(log);
         }
     }
 

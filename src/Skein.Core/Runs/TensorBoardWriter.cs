@@ -4,6 +4,7 @@ using System.Numerics;
 using Google.Protobuf;
 using Google.Protobuf.WellKnownTypes;
 using Skein.Collectives.Files;
+using Skein.Core.Runs;
 using Skein.Hosting.Observability.Events;
 
 namespace Skein.Hosting.Observability;
@@ -17,6 +18,7 @@ public sealed class TensorBoardWriter : IDisposable
     // "Masked": a checksum of what contains checksums would else be a weak one.
     private const uint MaskDelta = 0xA282EAD8;
     private const int StringType = 7;
+    private const int SessionStart = 1;
     private const double FirstBucket = 1e-12;
     private const double BucketGrowth = 1.1;
 
@@ -40,7 +42,7 @@ public sealed class TensorBoardWriter : IDisposable
         Directory.CreateDirectory(LocalPath.Checked(directory));
         string name = string.Create(
             CultureInfo.InvariantCulture,
-            $"events.out.tfevents.{Seconds:F0}.{System.Environment.MachineName}.{System.Environment.ProcessId}");
+            $"{RunFiles.EventsPrefix}{Seconds:F0}.{System.Environment.MachineName}.{System.Environment.ProcessId}");
         file = new FileStream(Path.Combine(directory, name), FileMode.Append, FileAccess.Write, FileShare.ReadWrite | FileShare.Delete,
             BufferBytes);
         Write(new Event { WallTime = Seconds, FileVersion = "brain.Event:2" });
@@ -60,6 +62,19 @@ public sealed class TensorBoardWriter : IDisposable
         {
             scalars.Enqueue((DateTime.UtcNow, step, values.ToArray()));
             if (scalars.Count >= ScalarsAtOnce) WriteScalars();
+        }
+    }
+
+    /// <summary>
+    /// Makes TensorBoard discard the earlier events from <paramref name="step"/> on, like <c>purge_step</c> in PyTorch. Call it when a run
+    /// resumes.
+    /// </summary>
+    public void Purge(long step)
+    {
+        lock (gate)
+        {
+            WriteScalars();
+            Write(new Event { WallTime = Seconds, Step = step, SessionLog = new SessionLog { Status = SessionStart } });
         }
     }
 

@@ -1,0 +1,108 @@
+using System.ComponentModel;
+using System.Globalization;
+using Skein.Collectives.Files;
+
+namespace Skein.Core.Runs;
+
+/// <summary>The names of the files in a run directory. docs/reference/run-directory.md describes their contents.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
+public static class RunFiles
+{
+    /// <summary>The environment variable in which a launcher passes the run directory to its workers.</summary>
+    public const string DirectoryVariable = "SKEIN_RUN_DIR";
+
+    /// <summary>The resolved settings and software versions.</summary>
+    public const string Configuration = "config.json";
+
+    /// <summary>The job specification, a valid <c>--config</c>.</summary>
+    public const string Job = "job.json";
+
+    /// <summary>The result of a finished run.</summary>
+    public const string Summary = "summary.json";
+
+    /// <summary>The steps of rank 0, or the rounds of a federated run.</summary>
+    public const string Metrics = "metrics.jsonl";
+
+    /// <summary>The generations of workers.</summary>
+    public const string Membership = "membership.jsonl";
+
+    /// <summary>The log of completed checkpoints.</summary>
+    public const string CheckpointLog = "checkpoints.jsonl";
+
+    /// <summary>The default folder for checkpoints.</summary>
+    public const string CheckpointFolder = "checkpoints";
+
+    /// <summary>The folder of the trained model.</summary>
+    public const string ModelFolder = "model";
+
+    /// <summary>The weights, in <see cref="ModelFolder"/>. Language-model runs also have this file at the top level.</summary>
+    public const string ModelWeights = "model.safetensors";
+
+    /// <summary>The description of the model, in <see cref="ModelFolder"/>.</summary>
+    public const string ModelDescription = "model.json";
+
+    /// <summary>The log of injected faults.</summary>
+    public const string Faults = "faults.jsonl";
+
+    /// <summary>A federated run's audit ledger.</summary>
+    public const string Ledger = "ledger.jsonl";
+
+    /// <summary>A private federated run's exact figures, which its epsilon does not cover.</summary>
+    public const string OutsideGuarantee = "outside-guarantee.jsonl";
+
+    /// <summary>The merged trace of all ranks.</summary>
+    public const string Trace = "trace.json";
+
+    /// <summary>The start of the names of TensorBoard event files.</summary>
+    public const string EventsPrefix = "events.out.tfevents.";
+
+    /// <summary>The file that the running job locks.</summary>
+    public const string Lock = "run.lock";
+
+    internal const string ServerLogs = "server-*.log";
+
+    private const string RankPrefix = "rank-";
+
+    /// <summary>The run directory that the launcher chose for this process; null if there is none.</summary>
+    public static string? LauncherDirectory => Environment.GetEnvironmentVariable(DirectoryVariable) is { Length: > 0 } path ? path : null;
+
+    /// <summary>Returns the name of the step metrics of a rank other than the first.</summary>
+    public static string RankMetrics(int rank) => OfRank(rank, Metrics);
+
+    /// <summary>Returns the name of a rank's captured output.</summary>
+    public static string RankLog(int rank) => OfRank(rank, "log");
+
+    /// <summary>Returns the name of a rank's flight recorder.</summary>
+    public static string RankRecorder(int rank) => OfRank(rank, "recorder");
+
+    /// <summary>Returns the name of a rank's trace.</summary>
+    public static string RankTrace(int rank) => OfRank(rank, "trace");
+
+    /// <summary>Returns the name of a rank's thread stacks.</summary>
+    public static string RankStacks(int rank) => OfRank(rank, "stacks");
+
+    /// <summary>Returns the name of the captured output of a process that is not a rank, such as a parameter server.</summary>
+    public static string ProcessLog(string process) => $"{process}.log";
+
+    /// <summary>Returns the paths of one kind of per-rank file, sorted by rank.</summary>
+    /// <param name="directory">The run directory.</param>
+    /// <param name="name">The kind of file, such as <see cref="RankLog"/>.</param>
+    /// <exception cref="DirectoryNotFoundException">The directory does not exist.</exception>
+    public static SortedDictionary<int, string> Find(string directory, Func<int, string> name)
+    {
+        ArgumentNullException.ThrowIfNull(name);
+        var found = new SortedDictionary<int, string>();
+        foreach (string path in OfRanks(directory))
+        {
+            string file = Path.GetFileName(path), number = file[RankPrefix.Length..].Split('.')[0];
+            if (int.TryParse(number, CultureInfo.InvariantCulture, out int rank) && name(rank) == file) found[rank] = path;
+        }
+
+        return found;
+    }
+
+    internal static IEnumerable<string> OfRanks(string directory) =>
+        Directory.EnumerateFiles(LocalPath.Checked(directory), $"{RankPrefix}*");
+
+    private static string OfRank(int rank, string kind) => string.Create(CultureInfo.InvariantCulture, $"{RankPrefix}{rank}.{kind}");
+}

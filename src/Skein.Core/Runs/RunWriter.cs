@@ -1,0 +1,136 @@
+using System.ComponentModel;
+using System.Globalization;
+using System.Text.Json;
+using System.Text.Json.Serialization;
+using Skein.Collectives.Files;
+using Skein.Hosting;
+
+namespace Skein.Core.Runs;
+
+/// <summary>
+/// Writes the files of a run directory. Creating a writer changes nothing; <see cref="Begin"/> takes the directory over for a run, so call
+/// it only after the run's options have been validated.
+/// </summary>
+/// <param name="directory">The run directory.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
+public sealed class RunWriter(string directory) : IDisposable
+{
+    private static readonly string[] Results = [RunFiles.Summary, RunFiles.ModelWeights, RunFiles.Ledger, RunFiles.OutsideGuarantee];
+
+    private static readonly string[] Model =
+        [Path.Combine(RunFiles.ModelFolder, RunFiles.ModelWeights), Path.Combine(RunFiles.ModelFolder, RunFiles.ModelDescription)];
+
+    private RunDirectoryLock? held;
+
+    /// <summary>The JSON format of a run's files: snake_case names, and null for NaN and infinity.</summary>
+    public static JsonSerializerOptions Json { get; } = new()
+    {
+        PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower,
+        Converters = { new FiniteOrNull<double>(), new FiniteOrNull<float>() },
+    };
+
+    /// <summary>The format of event logs such as <see cref="RunFiles.Membership"/>: as <see cref="Json"/>, without null fields.</summary>
+    public static JsonSerializerOptions LogJson { get; } = new(Json) { DefaultIgnoreCondition = JsonIgnoreCondition.WhenWritingNull };
+
+    /// <summary>The directory's absolute path.</summary>
+    public string FullPath { get; } = Path.GetFullPath(LocalPath.Checked(directory));
+
+    /// <summary>Creates <c>runs/NAME-TIME</c>, with a suffix if another job has already claimed that name, and returns its path.</summary>
+    public static string CreateDefaultDirectory(string name)
+    {
+        string time = TimeProvider.System.GetLocalNow().ToString("yyyyMMdd-HHmmss", CultureInfo.InvariantCulture);
+        for (int attempt = 1; ; attempt++)
+        {
+            string path = Path.Combine("runs", attempt == 1 ? $"{name}-{time}" : $"{name}-{time}-{attempt}");
+            if (!Directory.Exists(path) && RunDirectoryLock.TryMake(path)) return path;
+        }
+    }
+
+    /// <summary>
+    /// Locks the directory until disposal, unless the launcher holds the lock, and removes the previous run's results, which would be
+    /// mistaken for this run's. Only the first rank calls it.
+    /// </summary>
+    /// <param name="resumes">Whether this run continues the previous one, whose history is then kept.</param>
+    /// <param name="ranks">The launch ranks that write their own files.</param>
+    /// <exception cref="LaunchException">Another job is using the directory, or it is not writable.</exception>
+    public void Begin(bool resumes, params IEnumerable<int> ranks)
+    {
+        if (!RunDirectoryLock.IsKeptByLauncher(FullPath)) held ??= RunDirectoryLock.Take(FullPath);
+        Delete(Results);
+        // Weights without a description are another program's.
+        if (Model.Select(PathOf).All(File.Exists)) Delete(Model);
+        if (!resumes) ClearHistory(ranks);
+    }
+
+    /// <summary>Removes the previous run's event logs and TensorBoard files, and sets aside the files of ranks that are gone.</summary>
+    /// <param name="ranks">The launch ranks of this run, whose files stay.</param>
+    public void ClearHistory(IEnumerable<int> ranks)
+    {
+        Delete([RunFiles.Membership, RunFiles.CheckpointLog, .. Directory.GetFiles(FullPath, $"{RunFiles.EventsPrefix}*")]);
+        RunDirectoryLock.ForgetOthers(FullPath, ranks);
+    }
+
+    /// <summary>Removes the files that a previous launch left. The launcher calls it before it starts the workers.</summary>
+    /// <param name="ranks">The number of ranks in this job.</param>
+    /// <param name="logs">Whether to remove per-process files too. False if other nodes may already be writing theirs.</param>
+    public void ClearLaunch(int ranks, bool logs)
+    {
+        RunDirectoryLock.ForgetOthers(FullPath, Enumerable.Range(0, ranks));
+        Delete([RunFiles.Faults]);
+        if (!logs) return;
+        Func<int, string>[] kinds = [RunFiles.RankLog, RunFiles.RankRecorder, RunFiles.RankTrace, RunFiles.RankStacks];
+        Delete(kinds.SelectMany(kind => RunFiles.Find(FullPath, kind).Values));
+        Delete([RunFiles.Trace, .. Directory.GetFiles(FullPath, RunFiles.ServerLogs)]);
+    }
+
+    /// <summary>Opens a metrics file for unbuffered writing, while others may read it. The caller disposes the stream.</summary>
+    /// <param name="name"><see cref="RunFiles.Metrics"/> or <see cref="RunFiles.RankMetrics"/>.</param>
+    /// <param name="append">Whether to keep the existing lines.</param>
+    public FileStream OpenMetrics(string name, bool append)
+    {
+        Directory.CreateDirectory(FullPath);
+        var file = new FileStream(
+            PathOf(name), append ? FileMode.OpenOrCreate : FileMode.Create, FileAccess.ReadWrite, FileShare.ReadWrite | FileShare.Delete,
+            bufferSize: 0);
+        if (file.Length == 0) return file;
+        // A crash may have left half a line, which must not swallow the next one.
+        file.Seek(-1, SeekOrigin.End);
+        if (file.ReadByte() != '\n') file.WriteByte((byte)'\n');
+        return file;
+    }
+
+    /// <summary>Writes a file of one JSON value atomically.</summary>
+    /// <param name="name">The file's name, from <see cref="RunFiles"/>.</param>
+    /// <param name="content">The value.</param>
+    /// <param name="format">Null for <see cref="Json"/>.</param>
+    public void Write<T>(string name, T content, JsonSerializerOptions? format = null) => DurableFile.Write(PathOf(name), file =>
+    {
+        JsonSerializer.Serialize(file, content, format ?? Json);
+        file.WriteByte((byte)'\n');
+    });
+
+    /// <summary>Appends a line of JSON in a single write. Thread-safe, also across processes.</summary>
+    /// <param name="name">The file's name, from <see cref="RunFiles"/>.</param>
+    /// <param name="line">The value.</param>
+    /// <param name="format">Null for <see cref="LogJson"/>.</param>
+    public void Append<T>(string name, T line, JsonSerializerOptions? format = null) =>
+        DurableFile.AppendLine(PathOf(name), JsonSerializer.Serialize(line, format ?? LogJson));
+
+    /// <summary>Records a completed checkpoint, so that it is still listed after it has been deleted. Thread-safe.</summary>
+    /// <param name="step">The checkpoint's step.</param>
+    /// <param name="bytes">The size of its files.</param>
+    /// <param name="place">Its location; null for the run directory.</param>
+    public void AddCheckpoint(long step, long bytes, string? place) => Append(
+        RunFiles.CheckpointLog, new { Step = step, Time = TimeProvider.System.GetUtcNow().UtcDateTime, Bytes = bytes, Place = place });
+
+    /// <summary>Returns the absolute path of a file of the run.</summary>
+    public string PathOf(string name) => Path.Combine(FullPath, name);
+
+    /// <summary>Releases the lock, if <see cref="Begin"/> took it.</summary>
+    public void Dispose() => held?.Dispose();
+
+    private void Delete(IEnumerable<string> names)
+    {
+        foreach (string path in names.Select(PathOf).Where(File.Exists)) File.Delete(path);
+    }
+}

@@ -1,0 +1,54 @@
+using System.ComponentModel;
+using System.Globalization;
+
+namespace Skein.Core.Units;
+
+/// <summary>Parses and formats sizes, durations and bandwidths. Numbers are decimal, unsigned, and directly followed by their unit.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
+public static class Quantity
+{
+    // The first matching suffix counts, so longer suffixes come first.
+    private static readonly (string Suffix, double Factor)[] Sizes =
+        [("TiB", 1L << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
+
+    private static readonly (string Suffix, double Factor)[] Durations = [("us", 1e-6), ("ms", 1e-3), ("min", 60), ("s", 1)];
+
+    private static readonly (string Suffix, double Factor)[] Rates = [("Gbit", 1e9), ("Mbit", 1e6), ("Kbit", 1e3), ("bit", 1)];
+
+    /// <summary>Parses a size in B, KiB, MiB, GiB or TiB, such as <c>1.5GiB</c>. Case matters, because <c>b</c> usually means bits.</summary>
+    /// <returns>The number of bytes, rounded down; null if the text is invalid or the size overflows.</returns>
+    public static long? ParseBytes(string text) =>
+        Parse(text, Sizes, StringComparison.Ordinal) is < long.MaxValue and var bytes ? (long)bytes : null;
+
+    /// <summary>Parses a duration in us, ms, s or min, such as <c>20ms</c>.</summary>
+    /// <returns>The number of seconds; null if the text is invalid.</returns>
+    public static double? ParseSeconds(string text) => Parse(text, Durations, StringComparison.OrdinalIgnoreCase);
+
+    /// <summary>Parses a bandwidth in bit, Kbit, Mbit or Gbit per second (powers of 1000), such as <c>100Mbit</c>.</summary>
+    /// <returns>The number of bytes per second; null if the text is invalid.</returns>
+    public static double? ParseBytesPerSecond(string text) => Parse(text, Rates, StringComparison.OrdinalIgnoreCase) / 8;
+
+    /// <summary>Formats a size for display, in KiB, MiB or GiB.</summary>
+    public static string FormatBytes(double bytes) => bytes switch
+    {
+        >= 1L << 30 => string.Create(CultureInfo.InvariantCulture, $"{bytes / (1L << 30):0.00} GiB"),
+        >= 1L << 20 => string.Create(CultureInfo.InvariantCulture, $"{bytes / (1L << 20):0} MiB"),
+        _ => string.Create(CultureInfo.InvariantCulture, $"{bytes / (1L << 10):0} KiB"),
+    };
+
+    private static double? Parse(string text, (string Suffix, double Factor)[] units, StringComparison comparison)
+    {
+        ArgumentNullException.ThrowIfNull(text);
+        foreach ((string suffix, double factor) in units)
+        {
+            if (!text.EndsWith(suffix, comparison)) continue;
+            ReadOnlySpan<char> digits = text.AsSpan(0, text.Length - suffix.Length);
+            return double.TryParse(digits, NumberStyles.AllowDecimalPoint, CultureInfo.InvariantCulture, out double number)
+                && double.IsFinite(number)
+                ? number * factor
+                : null;
+        }
+
+        return null;
+    }
+}
