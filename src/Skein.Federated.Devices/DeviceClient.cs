@@ -45,6 +45,18 @@ public sealed class DeviceClient : IDisposable
     /// <summary>The ε that the device has spent; null unless it has a <see cref="DevicePolicy.MaximumEpsilon"/>.</summary>
     public double? Epsilon => policy.Epsilon;
 
+    /// <summary>Enrols if necessary, and downloads the package that a device needs to train without LibTorch.</summary>
+    /// <param name="known">The package that the device has, or an empty array. It is returned if it is still current.</param>
+    /// <param name="largest">The size limit in bytes.</param>
+    /// <param name="cancellationToken">Stops the download.</param>
+    /// <exception cref="FederatedException">The coordinator has no package for its model, or stays unreachable.</exception>
+    public async Task<byte[]> DownloadPackageAsync(byte[] known, long largest, CancellationToken cancellationToken)
+    {
+        ArgumentNullException.ThrowIfNull(known);
+        await coordinator.EnrolAsync(cancellationToken).ConfigureAwait(false);
+        return await coordinator.DownloadPackageAsync(known, largest, cancellationToken).ConfigureAwait(false);
+    }
+
     /// <summary>Enrols if necessary, and trains whenever selected until the coordinator's last round has ended.</summary>
     /// <returns>The number of rounds that accepted its update.</returns>
     /// <exception cref="FederatedException">The coordinator refuses the device, its model or its update, or stays unreachable.</exception>
@@ -81,6 +93,12 @@ public sealed class DeviceClient : IDisposable
         while (true)
         {
             TaskReply task = await coordinator.NextTaskAsync(missedRound, cancellationToken).ConfigureAwait(false);
+            if (await coordinator.PauseForAsync(BytesOf(task.Training, trainer.Length), cancellationToken).ConfigureAwait(false))
+            {
+                await coordinator.JoinAsync(trainer.Signature, trainer.HasOwnData, cancellationToken).ConfigureAwait(false);
+                continue;
+            }
+
             if (task.Finished is { } finished)
             {
                 float[]? last = await coordinator.DownloadAsync(finished.Model, trainer.Length, null, cancellationToken)
@@ -226,6 +244,20 @@ public sealed class DeviceClient : IDisposable
             task.Proximity == 0 && correction.Length == 0 ? null : new GradientTerm(task.Proximity, correction),
             steps is null ? null : new(PrivacyScope.Samples, steps.SamplingRate, steps.Multiplier, steps.Count, steps.Clip, 0, 0),
             steps?.ExpectedBatch > 0 ? steps.ExpectedBatch : task.BatchSize);
+    }
+
+    /// <summary>Returns the most bytes that a round transfers; for null, those of the final model.</summary>
+    private static long BytesOf(TrainingTask? task, int length)
+    {
+        // A member's keys, shares and signatures, sent and received.
+        const long MemberBytes = 1024;
+        long plain = (long)sizeof(float) * length;
+        if (task is null) return plain;
+        long down = (task.HasModelCompression ? Compressed(task.ModelCompression) : plain) + (task.HasCorrection ? plain : 0);
+        return down + (task.Protection?.Sum is { } sum ? (2 * plain) + (MemberBytes * sum.Members.Count)
+            : task.HasCompression ? Compressed(task.Compression) : plain);
+
+        long Compressed(string method) => CompressedVector.LargestLength(CompressionSpec.Parse(method), length);
     }
 
     private static async Task<Evaluation?> EvaluateAsync(ILocalTrainer trainer, float[] parameters, CancellationToken cancellationToken)

@@ -49,6 +49,21 @@ public sealed record FederatedClientOptions
     /// <summary>How long the device retries an unreachable coordinator. Default: one day.</summary>
     public TimeSpan Patience { get; init; } = TimeSpan.FromDays(1);
 
+    /// <summary>
+    /// The most bytes that the device sends and receives in a UTC day, counting TLS but not TCP/IP headers; at least 64 KiB. When the next
+    /// round does not fit, the device pauses until the next day. The count survives restarts. Default null: no limit.
+    /// </summary>
+    public long? MaxBytesPerDay
+    {
+        get;
+        init => field = value is null or >= 64 << 10
+            ? value
+            : throw new ArgumentOutOfRangeException(nameof(value), $"the daily traffic limit is {value} bytes: it must be at least 65536");
+    }
+
+    /// <summary>The clock of <see cref="MaxBytesPerDay"/>. Default: the system's.</summary>
+    public TimeProvider TimeProvider { get; init; } = TimeProvider.System;
+
     /// <summary>Receives a message for each round, and warnings about the connection. Default: none.</summary>
     public ILogger Logger { get; init; } = NullLogger.Instance;
 }

@@ -9,7 +9,6 @@ namespace Skein.Collectives.Files;
 public static unsafe class DurableFile
 {
     private const int CloseOnExec = 0x80000;
-    private const int DirectoryOnly = 0x10000 | CloseOnExec;
     private const int Append = 0x1 | 0x40 | 0x400 | CloseOnExec;
     private const int ReadableByAll = 0x1A4;
     private const int StartWriting = 2;
@@ -121,7 +120,8 @@ public static unsafe class DurableFile
     private static void FlushDirectory(string path)
     {
         int descriptor;
-        fixed (byte* name = Encoding.UTF8.GetBytes(path + '\0')) descriptor = Open(name, DirectoryOnly, 0);
+        // Without O_DIRECTORY, whose x64 value means O_DIRECT on Arm.
+        fixed (byte* name = Encoding.UTF8.GetBytes(path + '\0')) descriptor = Open(name, CloseOnExec, 0);
         if (descriptor < 0) return;
         _ = Synchronize(descriptor);
         _ = Close(descriptor);

@@ -14,9 +14,8 @@ using Skein.Training.Compression;
 namespace Skein.Federated.Devices;
 
 /// <summary>
-/// A device's calls to its coordinator. Each goes on until there is an answer: what is lost is asked again, after pauses that double and
-/// are
-/// of random length, so that many devices do not come back at once.
+/// A device's calls to its coordinator. Each is retried until it is answered, with exponential backoff and jitter, so that many devices do
+/// not reconnect at once.
 /// </summary>
 internal sealed class CoordinatorConnection : IDisposable
 {
@@ -37,6 +36,7 @@ internal sealed class CoordinatorConnection : IDisposable
 
     private readonly FederatedClientOptions options;
     private readonly DeviceState state;
+    private readonly TrafficBudget? budget;
     private readonly GrpcChannel channel;
     private readonly Federation.FederationClient calls;
     private readonly Stopwatch sinceAnswer = Stopwatch.StartNew();
@@ -62,6 +62,12 @@ internal sealed class CoordinatorConnection : IDisposable
             byte[] expected = ReadCertificate(path);
             handler.SslOptions.RemoteCertificateValidationCallback =
                 (_, presented, _, _) => presented is not null && presented.GetRawCertData().AsSpan().SequenceEqual(expected);
+        }
+
+        if (options.MaxBytesPerDay is { } limit)
+        {
+            budget = new TrafficBudget(options, limit);
+            handler.ConnectCallback = budget.ConnectAsync;
         }
 
         channel = GrpcChannel.ForAddress(
@@ -113,10 +119,57 @@ internal sealed class CoordinatorConnection : IDisposable
     }
 
     /// <summary>Tells the coordinator, if it answers promptly, not to wait for this device.</summary>
-    public async Task WithdrawAsync()
+    public async Task WithdrawAsync(bool isPause = false)
     {
-        using var call = calls.WithdrawAsync(new Nothing(), Headers, TimeProvider.System.GetUtcNow().UtcDateTime + WithdrawalTimeout);
+        using var call = calls.WithdrawAsync(
+            new Withdrawal { IsPause = isPause }, Headers, TimeProvider.System.GetUtcNow().UtcDateTime + WithdrawalTimeout);
         await ((Task)call.ResponseAsync).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+    }
+
+    /// <summary>Withdraws and waits for the next day if today's traffic limit has no room for a transfer.</summary>
+    /// <returns>Whether the device paused, and must join again.</returns>
+    /// <exception cref="FederatedException">The transfer exceeds a whole day's limit.</exception>
+    public async Task<bool> PauseForAsync(long bytes, CancellationToken cancellationToken)
+    {
+        // The reserve lets the device announce its next pause.
+        bytes += (bytes / 64) + (2 * TrafficBudget.OverheadBytes);
+        if (budget is null || budget.Allows(bytes)) return false;
+        await WithdrawAsync(isPause: true).ConfigureAwait(false);
+        await budget.WaitAsync(bytes, cancellationToken).ConfigureAwait(false);
+        return true;
+    }
+
+    /// <summary>Downloads the training package, resuming after an interruption.</summary>
+    /// <param name="known">The package that the device has, or an empty array. It is returned if it is still current.</param>
+    /// <param name="largest">The size limit in bytes.</param>
+    /// <param name="cancellationToken">Stops the download.</param>
+    /// <exception cref="FederatedException">The coordinator has no package, or it is too large or damaged.</exception>
+    public async Task<byte[]> DownloadPackageAsync(byte[] known, long largest, CancellationToken cancellationToken)
+    {
+        (byte[] content, string hash, int received) = (known, HashOf(known), known.Length);
+        await AskAsync(
+            async limit =>
+            {
+                using var call = calls.DownloadPackage(new() { Hash = hash, Offset = received }, Headers, cancellationToken: limit);
+                await foreach (PackagePart part in call.ResponseStream.ReadAllAsync(limit).ConfigureAwait(false))
+                {
+                    if (part.Hash.Length > 0 && part.Hash != hash) (content, hash, received) = (Allocate(part.Bytes), part.Hash, 0);
+                    if (part.Content.Length > content.Length - received) break;
+                    part.Content.Span.CopyTo(content.AsSpan(received));
+                    received += part.Content.Length;
+                    sinceAnswer.Restart();
+                }
+
+                return true;
+            },
+            cancellationToken).ConfigureAwait(false);
+        return HashOf(content) == hash
+            ? content
+            : throw new FederatedException($"the coordinator at {options.Server} sent a package that does not match the hash {hash}");
+
+        byte[] Allocate(long bytes) => bytes >= 0 && bytes <= largest
+            ? new byte[bytes]
+            : throw new FederatedException($"the training package of {options.Server} has {bytes} bytes, and the limit is {largest}");
     }
 
     /// <summary>Waits for something to do.</summary>
@@ -141,6 +194,12 @@ internal sealed class CoordinatorConnection : IDisposable
     {
         while (!work.IsCompleted)
         {
+            if (budget?.Allows(TrafficBudget.OverheadBytes) == false)
+            {
+                await Task.WhenAny(work, PauseAfterAsync(Task.CompletedTask)).ConfigureAwait(false);
+                continue;
+            }
+
             using AsyncServerStreamingCall<Nothing> call = calls.Attend(new AttendRequest(), Headers);
             Task<bool> notice = call.ResponseStream.MoveNext();
             await Task.WhenAny(work, notice).ConfigureAwait(false);
@@ -244,7 +303,11 @@ internal sealed class CoordinatorConnection : IDisposable
         return AskAsync(limit => calls.LeaveAsync(farewell, Headers, Deadline, limit).ResponseAsync, cancellationToken);
     }
 
-    public void Dispose() => channel.Dispose();
+    public void Dispose()
+    {
+        channel.Dispose();
+        budget?.Dispose();
+    }
 
     /// <summary>Returns the SHA-256 of what is sent, in lower-case hexadecimal.</summary>
     public static string HashOf(ReadOnlySpan<byte> content) => Convert.ToHexStringLower(SHA256.HashData(content));
@@ -285,6 +348,12 @@ internal sealed class CoordinatorConnection : IDisposable
         sinceAnswer.Restart();
         for (TimeSpan pause = FirstPause; ; pause = pause * 2 < LongestPause ? pause * 2 : LongestPause)
         {
+            if (budget?.Allows(TrafficBudget.OverheadBytes) == false)
+            {
+                await budget.WaitAsync(TrafficBudget.OverheadBytes, cancellationToken).ConfigureAwait(false);
+                sinceAnswer.Restart();
+            }
+
             try
             {
                 return await ask(cancellationToken).ConfigureAwait(false);

@@ -30,6 +30,7 @@ internal sealed class DeviceState : IDisposable
             Directory.CreateDirectory(folder);
             Format.MarkFolder(folder);
             held = new FileStream(PathOf("lock"), FileMode.OpenOrCreate, FileAccess.ReadWrite, FileShare.None);
+            DeviceFiles.DeleteUnfinished(folder);
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
@@ -50,7 +51,7 @@ internal sealed class DeviceState : IDisposable
         get => identity;
         set
         {
-            DurableFile.Write(PathOf("identity.json"), file => JsonSerializer.Serialize(file, value), ownerOnly: true);
+            DeviceFiles.Write(PathOf("identity.json"), file => JsonSerializer.Serialize(file, value), ownerOnly: true);
             identity = value;
         }
     }
@@ -59,7 +60,7 @@ internal sealed class DeviceState : IDisposable
     public void Keep(Update update, ReadOnlySpan<byte> change)
     {
         byte[] content = change.ToArray();
-        DurableFile.Write(
+        DeviceFiles.Write(
             PathOf("update"),
             file =>
             {
@@ -77,9 +78,9 @@ internal sealed class DeviceState : IDisposable
     /// <summary>Keeps what compression has lost in a round, beside that before it: the round may have to be done again.</summary>
     public void KeepRest(int round, ReadOnlySpan<float> rest)
     {
-        foreach (string old in RestsBefore(round).Skip(1)) File.Delete(old);
+        foreach (string old in RestsBefore(round).Skip(1)) DeviceFiles.Delete(old);
         byte[] content = MemoryMarshal.AsBytes(rest).ToArray();
-        DurableFile.Write(PathOf($"{RestName}{round}"), file => file.Write(content), ownerOnly: true);
+        DeviceFiles.Write(PathOf($"{RestName}{round}"), file => file.Write(content), ownerOnly: true);
     }
 
     /// <summary>Opens the update that is kept; null when there is none, or what is there is none.</summary>
@@ -109,7 +110,7 @@ internal sealed class DeviceState : IDisposable
     }
 
     /// <summary>Forgets the update.</summary>
-    public void Forget() => File.Delete(PathOf("update"));
+    public void Forget() => DeviceFiles.Delete(PathOf("update"));
 
     public void Dispose() => held.Dispose();
 
@@ -117,7 +118,7 @@ internal sealed class DeviceState : IDisposable
     public void Publish(int client, ClientIdentity signer)
     {
         string line = $"{client} {Convert.ToHexStringLower(signer.PublicKey.Span)}\n";
-        DurableFile.Write(PathOf("member"), file => file.Write(Encoding.ASCII.GetBytes(line)));
+        DeviceFiles.Write(PathOf("member"), file => file.Write(Encoding.ASCII.GetBytes(line)));
     }
 
     // The latest first. What a crash has left half written has no such name.

@@ -1,6 +1,5 @@
 using System.Text.Json;
 using Microsoft.Extensions.Logging;
-using Skein.Collectives.Files;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy;
 using Skein.Federated.Privacy.Accounting;
@@ -168,7 +167,7 @@ internal sealed class PolicyGuard
 
     private void Save(Account next)
     {
-        DurableFile.Write(path, file => JsonSerializer.Serialize(file, next), ownerOnly: true);
+        DeviceFiles.Write(path, file => JsonSerializer.Serialize(file, next), ownerOnly: true);
         account = next;
     }
 

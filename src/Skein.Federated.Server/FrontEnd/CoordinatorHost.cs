@@ -79,7 +79,7 @@ internal sealed class CoordinatorHost : IAsyncDisposable
         builder.Services.AddRouting();
         // Vectors travel in small parts, but a message of a secure sum may have an entry for each member.
         builder.Services.AddGrpc(grpc => grpc.MaxReceiveMessageSize = (options.SecureAggregation ? 32 : 1) << 20);
-        builder.Services.AddSingleton(signature).AddSingleton<DeviceSessions>()
+        builder.Services.AddSingleton(signature).AddSingleton<DeviceSessions>().AddSingleton<PackageSource>()
             .AddSingleton(new FinalDelivery(options.RoundTime, static () => Stopwatch.GetElapsedTime(0)));
         var origin = TrainingOrigin.Of(model, options);
         builder.Services.AddSingleton(store).AddSingleton(model).AddSingleton(options).AddSingleton(origin).AddSingleton<TrainingMemory>()

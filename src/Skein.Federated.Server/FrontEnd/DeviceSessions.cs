@@ -62,7 +62,8 @@ internal sealed class DeviceSessions(IGrainFactory grains, ModelSignature model,
     public async Task WarnAsync(int client, string text) =>
         options.Logger.LogWarning("{Client} {Event}", await grains.LabelAsync(client).ConfigureAwait(false), text);
 
-    private async Task<int> AuthenticateAsync(ServerCallContext context, string? session)
+    /// <summary>Returns the client that made a call, without requiring a session unless one is given.</summary>
+    public async Task<int> AuthenticateAsync(ServerCallContext context, string? session)
     {
         string[] words = context.RequestHeaders.GetValue("authorization")?.Split(' ', '.') ?? [];
         if (words is ["Bearer", var number, var secret] && int.TryParse(number, out int client) && client >= 0)

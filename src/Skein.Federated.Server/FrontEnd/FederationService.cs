@@ -15,7 +15,7 @@ namespace Skein.Federated.Server.FrontEnd;
 /// </summary>
 internal sealed class FederationService(
     IGrainFactory grains, TrainingWatch watch, CoordinatorStore store, Reception reception, Aggregation aggregation,
-    DeviceSessions sessions, FinalDelivery delivery, FederatedServerOptions options)
+    DeviceSessions sessions, FinalDelivery delivery, PackageSource package, FederatedServerOptions options)
     : Federation.FederationBase
 {
     // Devices ask again before anything on the way takes the connection for dead.
@@ -47,13 +47,23 @@ internal sealed class FederationService(
 
     public override Task<JoinReply> Join(JoinRequest request, ServerCallContext context) => sessions.JoinAsync(request, context);
 
-    public override async Task<Nothing> Withdraw(Nothing request, ServerCallContext context)
+    public override async Task<Nothing> Withdraw(Withdrawal request, ServerCallContext context)
     {
         int client = await IdentifyAsync(context).ConfigureAwait(false);
         await Training.RemoveAsync(client, isRevoked: false).ConfigureAwait(false);
-        await sessions.WarnAsync(client, "has stopped with an error; the device's own log has the reason").ConfigureAwait(false);
+        string reason = request.IsPause
+            ? "pauses until its daily traffic limit resets"
+            : "has stopped with an error; the device's own log has the reason";
+        await sessions.WarnAsync(client, reason).ConfigureAwait(false);
         await sessions.EndAsync(client).ConfigureAwait(false);
         return new Nothing();
+    }
+
+    public override async Task DownloadPackage(
+        PackageRequest request, IServerStreamWriter<PackagePart> responseStream, ServerCallContext context)
+    {
+        await sessions.AuthenticateAsync(context, session: null).ConfigureAwait(false);
+        await package.SendAsync(request, responseStream, context.CancellationToken).ConfigureAwait(false);
     }
 
     public override async Task<TaskReply> NextTask(NextTaskRequest request, ServerCallContext context)
