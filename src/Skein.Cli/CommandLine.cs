@@ -9,18 +9,18 @@ namespace Skein.Cli;
 internal static class CommandLine
 {
     /// <summary>The beginning of the line of an error.</summary>
-    public const string Prefix = "skein: ";
+    public const string Prefix = Messages.Prefix;
 
-    public const int Failed = 1;
-    public const int BadUsage = 2;
+    public const int Failed = ExitCodes.Failed;
+    public const int BadUsage = ExitCodes.BadUsage;
 
     /// <summary>A diagnosis has found something.</summary>
     public const int Found = 3;
 
     /// <summary>A SIGTERM ended a training that has been saved, and can go on. In sysexits.h: try again later.</summary>
-    public const int Saved = 75;
-    public const int Interrupted = 130;
-    public const int Terminated = 143;
+    public const int Saved = ExitCodes.Saved;
+    public const int Interrupted = ExitCodes.Interrupted;
+    public const int Terminated = ExitCodes.Terminated;
 
     public static async Task<int> RunAsync(RootCommand root, string[] args)
     {
@@ -37,6 +37,7 @@ internal static class CommandLine
         try
         {
             PathOptions.Check(parsed);
+            WorkloadOption.Load(parsed);
             return await parsed.InvokeAsync(
                 new InvocationConfiguration { EnableDefaultExceptionHandler = false, ProcessTerminationTimeout = null });
         }
@@ -52,11 +53,7 @@ internal static class CommandLine
         }
     }
 
-    // .NET appends the name of a method's parameter, which a user of the command has never seen.
-    public static string Describe(Exception error) =>
-        error is ArgumentException { ParamName: { } name }
-            ? error.Message.Replace($" (Parameter '{name}')", "", StringComparison.Ordinal)
-            : error.Message;
+    public static string Describe(Exception error) => Messages.Describe(error);
 
     private static string Describe(ParseResult parsed)
     {
@@ -74,9 +71,5 @@ internal static class CommandLine
     }
 
     /// <summary>Writes the one line of an error.</summary>
-    public static void Report(string message)
-    {
-        var lines = message.Split('\n', StringSplitOptions.RemoveEmptyEntries | StringSplitOptions.TrimEntries);
-        Console.Error.WriteLine($"{Prefix}{LocalPath.HidePasswords(string.Join(' ', lines))}");
-    }
+    public static void Report(string message) => Messages.Report(message);
 }

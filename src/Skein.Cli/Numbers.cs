@@ -1,6 +1,5 @@
 using System.CommandLine;
 using System.CommandLine.Parsing;
-using System.Globalization;
 using System.Numerics;
 
 namespace Skein.Cli;
@@ -19,12 +18,8 @@ internal static class Numbers
     }
 
     /// <summary>Reads a number of that type.</summary>
-    public static bool TryParse<T>(ReadOnlySpan<char> text, out T value) where T : struct, INumber<T>
-    {
-        NumberStyles style = NumberStyles.AllowLeadingSign;
-        if (!IsWhole<T>()) style |= NumberStyles.AllowDecimalPoint | NumberStyles.AllowExponent;
-        return T.TryParse(text, style, CultureInfo.InvariantCulture, out value) && T.IsFinite(value);
-    }
+    public static bool TryParse<T>(ReadOnlySpan<char> text, out T value) where T : struct, INumber<T> =>
+        Usage.TryParseNumber(text, out value);
 
     private static void ReadBy(Option option)
     {

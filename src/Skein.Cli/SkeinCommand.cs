@@ -45,6 +45,7 @@ internal static class SkeinCommand
             CommonOptions.Verbose,
             CommonOptions.Seed,
             CommonOptions.RunDirectory,
+            WorkloadOption.Assemblies,
         };
         root.Options.OfType<HelpOption>().Single().Action = new ShowHelp();
         return root;

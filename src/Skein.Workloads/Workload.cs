@@ -9,12 +9,17 @@ namespace Skein.Workloads;
 /// <summary>A dataset with suitable models and default hyperparameters. Immutable and thread-safe.</summary>
 public sealed record Workload
 {
+    private static readonly Lock Registration = new();
+
     /// <summary>All built-in workloads.</summary>
     public static IReadOnlyList<Workload> All { get; } =
     [
         Digits.Workload, FashionMnist.Workload, Hospitals.Workload, LectureRatings.Workload,
         SyntheticRatings.Workload, LanguageModel.Workload,
     ];
+
+    /// <summary>The custom workloads that <see cref="Register"/> has added.</summary>
+    public static IReadOnlyList<Workload> Registered { get; private set; } = [];
 
     /// <summary>The name that selects this workload on the command line.</summary>
     public required string Name { get; init; }
@@ -26,7 +31,20 @@ public sealed record Workload
     public required IReadOnlyList<ModelChoice> Models { get; init; }
 
     /// <summary>Loads the data, first downloading any <see cref="External"/> files that are missing.</summary>
-    public required Func<CancellationToken, Task<WorkloadData>> LoadDataAsync { get; init; }
+    /// <remarks>Set either this or <see cref="PrepareAsync"/>.</remarks>
+    public Func<CancellationToken, Task<WorkloadData>> LoadDataAsync { get => field ?? LoadPreparedAsync; init; }
+
+    /// <summary>
+    /// Loads data that <see cref="LoadDataAsync"/> cannot describe: datasets that are not in memory, a validation split, or a model that
+    /// depends on the data. Every rank calls it, and must get the same data.
+    /// </summary>
+    public Func<CancellationToken, Task<TrainingData>>? PrepareAsync { get; init; }
+
+    /// <summary>
+    /// Maps the zero-based step and the number of steps in all epochs to a factor for the learning rate, applied on top of the warm-up.
+    /// Null keeps the rate constant.
+    /// </summary>
+    public Func<long, long, double>? LearningRateSchedule { get; init; }
 
     /// <summary>The shape of one sample's features; empty for a vector.</summary>
     public IReadOnlyList<long> SampleShape { get; init; } = [];
@@ -68,8 +86,36 @@ public sealed record Workload
     /// </summary>
     public Func<string, ModelDescription>? DescribeModel { get; init; }
 
-    /// <summary>Returns the built-in workload with the given name, or null.</summary>
-    public static Workload? Find(string name) => All.FirstOrDefault(workload => workload.Name == name);
+    /// <summary>Returns the built-in or registered workload with the given name, or null.</summary>
+    public static Workload? Find(string name) => All.Concat(Registered).FirstOrDefault(workload => workload.Name == name);
+
+    /// <summary>Makes a custom workload available by its name in this process. Registering the same one again has no effect.</summary>
+    /// <exception cref="ArgumentException">The name is taken or is not a simple word, or the workload has no model.</exception>
+    public static void Register(Workload workload)
+    {
+        ArgumentNullException.ThrowIfNull(workload);
+        string name = workload.Name;
+        if (name is not [not '-', ..] || !name.All(static letter => char.IsLetterOrDigit(letter) || letter is '-' or '_'))
+        {
+            throw new ArgumentException($"the workload name '{name}' is not valid: use letters, digits, dashes and underscores");
+        }
+
+        if (workload.Models.Count == 0) throw new ArgumentException($"the workload '{name}' has no model: add one to {nameof(Models)}");
+        lock (Registration)
+        {
+            Workload? known = Find(name);
+            if (known is null) Registered = [.. Registered, workload];
+            else if (!ReferenceEquals(known, workload)) throw new ArgumentException($"a workload named '{name}' exists already: rename yours");
+        }
+    }
+
+    /// <summary>Loads the data for training, through <see cref="PrepareAsync"/> or else <see cref="LoadDataAsync"/>.</summary>
+    public async Task<TrainingData> LoadAsync(CancellationToken cancellationToken = default)
+    {
+        if (PrepareAsync is not null) return await PrepareAsync(cancellationToken).ConfigureAwait(false);
+        WorkloadData data = await LoadDataAsync(cancellationToken).ConfigureAwait(false);
+        return new TrainingData(data.Train, data.Test);
+    }
 
     /// <summary>Creates the named model with parameters determined only by the seed. Reseeds LibTorch's generator.</summary>
     /// <param name="name">One of <see cref="Models"/>.</param>
@@ -104,6 +150,10 @@ public sealed record Workload
     public ModelChoice Choice(string name) => Models.FirstOrDefault(model => model.Name == name)
         ?? throw new ArgumentException(
             $"{Name} has no model '{name}', only {string.Join(", ", Models.Select(model => model.Name))}", nameof(name));
+
+    private async Task<WorkloadData> LoadPreparedAsync(CancellationToken cancellationToken) => PrepareAsync is null
+        ? throw new InvalidOperationException($"the workload '{Name}' has no data: set {nameof(LoadDataAsync)} or {nameof(PrepareAsync)}")
+        : (await PrepareAsync(cancellationToken).ConfigureAwait(false)).InMemory();
 }
 
 /// <summary>One of a workload's models: its name, factory and default hyperparameters.</summary>

@@ -96,8 +96,8 @@ public sealed class DocumentedCommandTests
         switch (parsed.CommandResult.Command.Name)
         {
             case "train" when parsed.CommandResult.Parent is CommandResult { Command: RootCommand }:
-                if (ranks is { } known) TrainSyntax.Read(parsed, known);
-                else TrainSyntax.Read(parsed);
+                if (ranks is { } known) JobResolver.Resolve(TrainSyntax.Read(parsed), known);
+                else TrainSyntax.Read(parsed).Validate();
                 break;
             case "plan":
                 PlanSyntax.Read(parsed);

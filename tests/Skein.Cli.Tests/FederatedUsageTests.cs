@@ -1,6 +1,6 @@
 using System.Text;
 using System.Text.Json;
-using Skein.Cli.Train.Strategies;
+using Skein.Cli.Train;
 
 namespace Skein.Cli.Tests;
 
@@ -104,9 +104,9 @@ public sealed class FederatedUsageTests
             "--seed", "2",
             "--json",
         ];
-        IEnumerable<string> words = FederatedTraining.Translate(SkeinCommand.Create().Parse(typed));
+        IEnumerable<string> words = FederatedTraining.Translate(TrainSyntax.Read(SkeinCommand.Create().Parse(typed)));
         Assert.Equal(
-            "federated simulate --workload hospitals --strategy fedprox:0.1 --rounds 3 --partition natural --compare --json --seed 2",
+            "federated simulate --workload hospitals --strategy fedprox:0.1 --rounds 3 --seed 2 --partition natural --compare",
             string.Join(' ', words));
     }
 

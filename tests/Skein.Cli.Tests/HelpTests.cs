@@ -37,7 +37,7 @@ public sealed class HelpTests
         Assert.Equal(10, Section("Common options:").Count());
         string[] examples = [.. Section("Examples:").Where(static line => !line.StartsWith("  #", StringComparison.Ordinal))];
         Assert.Equal(2, examples.Length);
-        Assert.All(examples, static line => Assert.Equal(2, TrainSyntax.Read(SkeinCommand.Create().Parse(line.Trim()[6..])).WorldSize));
+        Assert.All(examples, static line => Assert.Equal(2, TrainSyntax.Read(SkeinCommand.Create().Parse(line.Trim()[6..])).Workers));
 
         IEnumerable<string> Section(string title) =>
             lines.SkipWhile(line => line != title).Skip(1).TakeWhile(static line => line.Length > 0);

@@ -1,7 +1,6 @@
 using System.CommandLine;
 using System.Text.RegularExpressions;
 using Skein.Cli.Train;
-using Skein.Cli.Train.Strategies;
 
 namespace Skein.Cli.Tests;
 
@@ -23,7 +22,7 @@ public sealed partial class StrategyOptionTests
     public void Help_of_a_strategy_shows_its_options_and_those_of_any_training(string strategy)
     {
         string[] all = Shown("train", "--help"), shown = Shown("train", "--strategy", strategy, "--help");
-        IEnumerable<Option> strange = StrategyTable.Options.Except(StrategyTable.Find(strategy).Options);
+        IEnumerable<Option> strange = OptionsOfOthers(strategy);
         Assert.Equal(all.Except(strange.Select(static option => option.Name)).Order(), shown.Order());
         Assert.Contains("--epochs", shown);
         Assert.Contains("--json", shown);
@@ -34,12 +33,12 @@ public sealed partial class StrategyOptionTests
     [Trait("Tier", "Full")]
     public void An_option_that_help_of_a_strategy_does_not_show_is_refused_with_it(string strategy)
     {
-        IEnumerable<Option> strange = StrategyTable.Options.Except(StrategyTable.Find(strategy).Options);
+        IEnumerable<Option> strange = OptionsOfOthers(strategy);
         foreach (Option option in strange.Where(static option => !Accepted.Contains(option.Name)))
         {
             string[] value = option is Option<bool> ? [] : [Values.GetValueOrDefault(option.Name, "3")];
             ParseResult parsed = SkeinCommand.Create().Parse(["train", "--strategy", strategy, option.Name, .. value]);
-            string message = Assert.Throws<UsageException>(() => Usage.Of(() => TrainSyntax.Read(parsed, worldSize: 1))).Message;
+            string message = Assert.Throws<UsageException>(() => Resolve(parsed, 1)).Message;
             Assert.Matches($"^{option.Name} .*(needs|--strategy)", message);
         }
     }
@@ -52,7 +51,7 @@ public sealed partial class StrategyOptionTests
     [InlineData("--algorithm", "ring")]
     [InlineData("--bucket-mib", "1")]
     public void An_option_that_asks_for_nothing_goes_with_one_process(string option, string value) =>
-        Assert.Equal("single", TrainSyntax.Read(SkeinCommand.Create().Parse(["train", option, value]), worldSize: 1).Strategy.Name);
+        Assert.Equal("single", Resolve(SkeinCommand.Create().Parse(["train", option, value]), worldSize: 1).Strategy.Name);
 
     [Theory]
     [InlineData("--optimizer adam", 0.001)]
@@ -62,7 +61,7 @@ public sealed partial class StrategyOptionTests
     public void The_workloads_learning_rate_is_for_its_own_kind_of_optimizer(string options, double expected)
     {
         ParseResult parsed = SkeinCommand.Create().Parse(["train", "digits", .. options.Split(' ')]);
-        Assert.Equal(expected, TrainSyntax.Read(parsed, worldSize: 1).LearningRate);
+        Assert.Equal(expected, Resolve(parsed, worldSize: 1).LearningRate);
     }
 
     [Theory]
@@ -73,7 +72,7 @@ public sealed partial class StrategyOptionTests
         ParseResult parsed = SkeinCommand.Create().Parse(["train", "lecture-ratings", "--strategy", "tensor"]);
         Assert.Equal(
             "the model mf has no plan for tensor parallelism",
-            Assert.Throws<UsageException>(() => TrainSyntax.Read(parsed, workers)).Message);
+            Assert.Throws<UsageException>(() => Resolve(parsed, workers)).Message);
     }
 
     [Theory]
@@ -89,6 +88,12 @@ public sealed partial class StrategyOptionTests
     [InlineData("parameter-server", "placement")]
     public void Help_tells_a_default_once(params string[] command) =>
         Assert.All(Help([.. command, "--help"]).Split('\n'), static line => Assert.InRange(Default().Count(line), 0, 1));
+
+    private static TrainOptions Resolve(ParseResult parsed, int worldSize) => JobResolver.Resolve(TrainSyntax.Read(parsed), worldSize);
+
+    private static IEnumerable<Option> OptionsOfOthers(string strategy) => JobFlags
+        .Named(StrategyTable.Options.Except(StrategyTable.Find(strategy).Options))
+        .Concat(strategy == "federated" ? [] : FederatedTraining.Options);
 
     private static string[] Shown(params string[] arguments) =>
         [.. Help(arguments).Split('\n').SelectMany(static line => Option().Matches(line)).Select(static match => match.Value)];

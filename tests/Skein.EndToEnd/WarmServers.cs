@@ -3,6 +3,7 @@ using Skein.Cli.Train;
 using Skein.Collectives.Rendezvous;
 using Skein.Hosting;
 using Skein.Hosting.ParameterServers;
+using Skein.Jobs;
 using Skein.ParameterServer;
 using Skein.ParameterServer.Control;
 
@@ -27,8 +28,9 @@ internal sealed class WarmServers : IAsyncDisposable
     public static async Task<WarmServers?> StartAsync(string[] command, JobSecret secret)
     {
         if (!command.Contains("parameter-server")) return null;
-        TrainOptions asked = TrainSyntax.Read(SkeinCommand.Create().Parse(command));
-        ServerLaunch launch = asked.Strategy.Launch(new LaunchOptions { Program = "", ProcessesPerNode = asked.WorldSize }).Servers!;
+        TrainOptions asked = JobResolver.Resolve(TrainSyntax.Read(SkeinCommand.Create().Parse(command)));
+        ServerLaunch launch =
+            asked.Strategy.Launch(["skein"], new LaunchOptions { Program = "", ProcessesPerNode = asked.WorldSize }).Servers!;
         JobSettings settings = launch.Settings;
         CoordinatorHost coordinator = await CoordinatorHost.StartAsync(
             new CoordinatorOptions

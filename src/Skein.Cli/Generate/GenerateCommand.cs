@@ -65,10 +65,10 @@ internal static class GenerateCommand
         (string directory, string prompt, GenerationOptions options, int count, bool json) = asked;
         StoredFormat.RunDirectory.CheckFolder(directory);
         (Workload workload, string modelName) = ReadConfiguration(directory);
-        string file = Path.Combine(directory, LanguageUsage.ModelFile);
+        string file = Path.Combine(directory, ModelFolder.WeightsFile);
         if (!File.Exists(file))
         {
-            throw new UsageException($"{directory} has no {LanguageUsage.ModelFile}: the run has not finished training");
+            throw new UsageException($"{directory} has no {ModelFolder.WeightsFile}: the run has not finished training");
         }
 
         await LibTorchFetch.EnsureLoadedAsync();

@@ -1,6 +1,5 @@
 using System.CommandLine;
 using Skein.Cli.Train;
-using Skein.Cli.Train.Strategies;
 
 namespace Skein.Cli.Help;
 
@@ -28,6 +27,7 @@ internal static class TrainHelp
         ]),
         ("Training",
             ["--max-steps", "--gradient-accumulation", "--precision", "--device", "--seed", "--evaluate-every", "--allow-non-finite"]),
+        ("Job files and custom workloads", ["--config", "--workloads"]),
         ("Language models", ["--text", "--tokenizer", "--context"]),
         ("Checkpoints", ["--checkpoint-dir", "--resume-from", "--keep", "--keep-every", "--checkpoint-sync", "--grace", "--s3-endpoint"]),
         ("Communication",
@@ -65,13 +65,17 @@ internal static class TrainHelp
 
     public static bool IsFor(Command command) => command.Options.Contains(TrainSyntax.Strategy);
 
+    /// <summary>Returns whether the help of a strategy lists an option.</summary>
+    public static bool Applies(Option option, string strategy) => JobOption.Find(option.Name)?.AppliesTo(strategy)
+        ?? (FederatedTraining.IsNamed(strategy) || !FederatedTraining.Options.Contains(option));
+
     /// <summary>Sorts options into their groups, and omits empty groups.</summary>
     /// <param name="options">All options of the command.</param>
     /// <param name="strategy">The strategy whose options to show; null for all.</param>
     /// <exception cref="UsageException">The strategy is unknown.</exception>
     public static IEnumerable<(string Title, Option[] Options)> Arrange(IEnumerable<Option> options, string? strategy)
     {
-        if (strategy is not null) options = options.Except(StrategyTable.Options.Except(StrategyTable.Find(strategy).Options));
+        if (strategy is not null) options = options.Where(option => Applies(option, strategy));
         ILookup<string, Option> byName = options.ToLookup(static option => option.Name);
         (string Title, Option[] Options)[] groups =
             [.. Groups.Select(group => (group.Title, group.Names.SelectMany(name => byName[name]).ToArray()))];

@@ -1,6 +1,5 @@
 using System.CommandLine;
 using Skein.Cli.Servers;
-using Skein.Cli.Train;
 using Skein.Collectives;
 using Skein.Collectives.Chaos;
 using Skein.Collectives.Rendezvous;
@@ -69,14 +68,16 @@ internal static class LaunchCommand
         CaptureRemainingTokens = true,
     };
 
+    private static readonly string[] Watching = ["--chaos", "--chaos-seed", "--trace", "--hang-after", "--on-hang"];
+
     public static Command Create()
     {
         var command = new Command("launch", "Run a program as N ranks, like torchrun; by default, all ranks stop when one fails")
         {
-            Processes, Nodes, NodeRank, Rendezvous, ElasticSyntax.Size, CheckpointSyntax.Grace, TolerateLosses, Restarts, EmulateBandwidth,
+            Processes, Nodes, NodeRank, Rendezvous, TolerateLosses, Restarts, EmulateBandwidth,
             EmulateLatency, Program,
         };
-        Option[] shared = [.. ServerSyntax.All, .. ChaosSyntax.All, TraceSyntax.Trace, .. HangSyntax.All];
+        Option[] shared = [.. JobFlags.Named("--elastic", "--grace"), .. ServerSyntax.All, .. JobFlags.Named(Watching)];
         foreach (var option in shared) command.Add(option);
         command.SetAction(ReadOptions, RunAsync);
         return command;
@@ -111,8 +112,11 @@ internal static class LaunchCommand
         }
 
         var tolerates = parsed.GetValue(TolerateLosses);
-        var size = ElasticSyntax.Read(parsed, nodes * processes);
-        var restarts = size is not null && !parsed.IsWritten(Restarts) ? ElasticSyntax.UsualRestarts : Usage.AtLeast(parsed, Restarts, 0);
+        var spec = JobFlags.Read(parsed);
+        var size = LaunchSettings.ReadElastic(spec, nodes * processes);
+        var restarts = size is not null && !parsed.IsWritten(Restarts)
+            ? LaunchSettings.DefaultRestarts
+            : Usage.AtLeast(parsed, Restarts, 0);
         if (restarts > 0 && !tolerates && size is null)
         {
             throw new UsageException(
@@ -125,25 +129,25 @@ internal static class LaunchCommand
         var timeout = settings.Timeout;
         var servers = ReadServers(parsed, nodes * processes, timeout, settings.Secret is not null);
         var directory = parsed.GetValue(CommonOptions.RunDirectory);
-        var faults = ChaosSyntax.Read(parsed, nodes * processes);
+        var faults = LaunchSettings.ReadFaults(spec, nodes * processes);
         if (faults is not null && directory is null)
         {
             throw new UsageException(
                 $"--chaos needs {CommonOptions.RunDirectory.Name} DIR, where injected faults are logged to {FaultPlan.LogName}");
         }
 
-        var trace = TraceSyntax.Read(parsed);
-        var hangs = HangSyntax.Read(parsed);
+        var trace = LaunchSettings.ReadTrace(spec);
+        var hangs = LaunchSettings.ReadHangs(spec);
         if (directory is null && (trace is not null || hangs is not null))
         {
-            string name = trace is null ? HangSyntax.After.Name : TraceSyntax.Trace.Name;
+            string name = trace is null ? "--hang-after" : "--trace";
             throw new UsageException($"{name} needs {CommonOptions.RunDirectory.Name} DIR, where the ranks record their activity");
         }
 
         if (size is not null && (tolerates || servers is not null))
         {
             throw new UsageException(
-                $"{ElasticSyntax.Size.Name} re-forms the process group when ranks fail, so it cannot be combined with "
+                "--elastic re-forms the process group when ranks fail, so it cannot be combined with "
                 + $"{(tolerates ? TolerateLosses.Name : ServerSyntax.ServersName)}");
         }
 
@@ -172,9 +176,9 @@ internal static class LaunchCommand
             Environment = ReadEmulation(parsed),
         };
         // Programs whose ranks come and go are made to save.
-        return size is null && !parsed.IsWritten(CheckpointSyntax.Grace)
+        return size is null && spec.Grace is null
             ? launch
-            : launch with { Grace = CheckpointSyntax.ReadGrace(parsed) };
+            : launch with { Grace = LaunchSettings.ReadGrace(spec) };
     }
 
     private static ServerLaunch? ReadServers(ParseResult parsed, int ranks, TimeSpan timeout, bool canBeJoined)
@@ -201,7 +205,7 @@ internal static class LaunchCommand
             EmulatedBandwidth = parsed.GetValue(EmulateBandwidth),
             EmulatedLatency = parsed.GetValue(EmulateLatency),
         };
-        return ServerSyntax.ToLaunch(options, settings, coordinator =>
+        return options.ToLaunch(ThisCommand.Prefix(), settings, coordinator =>
         {
             if (!settings.Elastic || !canBeJoined) return;
             Console.Error.WriteLine(

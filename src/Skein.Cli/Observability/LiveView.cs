@@ -4,7 +4,7 @@ using Spectre.Console;
 namespace Skein.Cli.Observability;
 
 /// <summary>Keeps a run in the last lines of the terminal up to date, until it is disposed; then they are gone. Thread-safe.</summary>
-internal sealed class LiveView : IAsyncDisposable
+internal sealed class LiveView : IJobView
 {
     private static readonly TimeSpan Interval = TimeSpan.FromMilliseconds(500);
 

@@ -1,47 +1,37 @@
 using System.CommandLine;
-using Skein.Cli.LibTorch;
 using Skein.Collectives.Rendezvous;
 using Skein.Training.Planning;
 
 namespace Skein.Cli.Plan;
 
-/// <summary>
-/// Runs <c>skein plan</c>: it measures the model and this machine in processes of this same command, predicts what each way to share the
-/// training takes, and ranks them.
-/// </summary>
+/// <summary><c>skein plan</c>: prints the ranking of a <see cref="JobPlanner"/>.</summary>
 internal static class PlanCommand
 {
     public static Command Create() => PlanSyntax.Create(RunAsync);
 
     private static async Task<int> RunAsync(PlanOptions options)
     {
-        if (LauncherEnvironment.HasRank()) return await PlanWorker.RunAsync(options);
-        await LibTorchFetch.EnsureThereAsync();
-        ModelProfile profile = await Measurements.ProfileAsync(options);
-        CollectiveCosts collectives = await Measurements.CollectivesAsync(options, sizeof(float) * profile.ParameterCount);
-        int batch = options.Training.BatchSize;
-        (IReadOnlyList<ParallelPlan> possible, IReadOnlyList<ImpossiblePlan> impossible) = PlanCandidates.Of(
-            profile, options.Workers, batch);
-        if (possible.Count == 0)
+        (JobPlanner planner, JobRunner runner, JobSpec spec) = (options.Planner, options.Runner, options.Planner.Spec);
+        if (LauncherEnvironment.HasRank())
         {
-            throw new InvalidOperationException(
-                $"no parallelization plan is possible with {options.Workers} workers: "
-                + $"{string.Join("; ", impossible.Select(static entry => $"{entry.Plan.Mesh}: {entry.Reason}"))}");
+            await planner.ProfileAsRankAsync();
+            return 0;
         }
 
-        IReadOnlyList<PlanPrediction> ranked = Planner.Rank(profile, collectives, possible, batch, options.MemoryBytes);
+        (IReadOnlyList<PlanPrediction> ranked, IReadOnlyList<ImpossiblePlan> impossible) =
+            await planner.RankAsync(runner, options.MemoryBytes, options.Link);
         PlanPrediction best = ranked[0];
         bool fits = best.MemoryBytes <= options.MemoryBytes;
-        PlanCheck? check = fits && options.CheckSteps is { } steps ? await TrialRun.CheckAsync(best, options, steps) : null;
+        PlanCheck? check = fits && options.CheckSteps is { } steps ? await planner.CheckAsync(runner, best, steps) : null;
         var report = new PlanReport(
-            options.Training.Workload.Name, options.Training.Model, options.Workers, options.MemoryBytes, batch,
+            spec.Workload!, spec.Model!, spec.Workers!.Value, options.MemoryBytes, spec.BatchSize!.Value,
             [.. ranked.Select(prediction => PlanReport.Row(prediction, options))],
-            options.Verbose
+            runner.Verbose
                 ? [.. impossible.Select(static entry => new ImpossibleRow(entry.Plan.Mesh.ToString(), (int?)entry.Plan.Zero, entry.Reason))]
                 : null,
             check);
-        if (options.Json) Console.WriteLine(report.ToJson());
-        else report.WriteForPeople(Console.Out, options.Verbose);
+        if (runner.Json) Console.WriteLine(report.ToJson());
+        else report.WriteForPeople(Console.Out, runner.Verbose);
         return fits
             ? 0
             : throw new InvalidOperationException(

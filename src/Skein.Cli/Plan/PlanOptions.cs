@@ -1,30 +1,13 @@
-using Skein.Cli.Train;
 using Skein.Collectives;
 
 namespace Skein.Cli.Plan;
 
-/// <summary>The checked options of <c>skein plan</c>.</summary>
-internal sealed record PlanOptions
-{
-    /// <summary>The training that is planned, as one worker would do it.</summary>
-    public required TrainOptions Training { get; init; }
-
-    /// <summary>The options of <c>skein train</c> that every plan's command has.</summary>
-    public required IReadOnlyList<string> TrainArguments { get; init; }
-
-    /// <summary>The number of workers on this machine.</summary>
-    public required int Workers { get; init; }
-
-    /// <summary>The bytes that each worker may have.</summary>
-    public required long MemoryBytes { get; init; }
-
-    /// <summary>The link between them; null: as it is measured here.</summary>
-    public NetworkEmulation? Link { get; init; }
-
-    /// <summary>The number of steps of the best plan to run; null: none.</summary>
-    public int? CheckSteps { get; init; }
-
-    public required bool Json { get; init; }
-
-    public required bool Verbose { get; init; }
-}
+/// <summary>The validated options of <c>skein plan</c>.</summary>
+/// <param name="Planner">Holds the job to plan.</param>
+/// <param name="MemoryBytes">The memory limit per worker.</param>
+/// <param name="Link">The network between the workers; null measures this machine's.</param>
+/// <param name="CheckSteps">The number of steps of the best plan to run; null for none.</param>
+/// <param name="Runner">Starts the measuring processes.</param>
+/// <param name="WorkloadArguments">The <c>--workloads</c> options that the printed commands need.</param>
+internal sealed record PlanOptions(
+    JobPlanner Planner, long MemoryBytes, NetworkEmulation? Link, int? CheckSteps, JobRunner Runner, string[] WorkloadArguments);

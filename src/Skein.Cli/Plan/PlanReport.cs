@@ -14,9 +14,6 @@ internal sealed record PlanRow(
 /// <summary>A plan that is not possible, and the reason.</summary>
 internal sealed record ImpossibleRow(string Mesh, int? Zero, string Reason);
 
-/// <summary>The predicted costs of a plan beside the measured ones.</summary>
-internal sealed record PlanCheck(int Steps, double PredictedStepSeconds, double StepSeconds, long PredictedMemoryBytes, long MemoryBytes);
-
 /// <summary>The output of <c>skein plan</c>.</summary>
 internal sealed record PlanReport(
     string Workload, string Model, int Workers, long MemoryBytes, int BatchSize,
@@ -36,7 +33,7 @@ internal sealed record PlanReport(
         prediction.Plan.Schedule is null ? null : prediction.Plan.MicroBatches,
         (long)prediction.MemoryBytes, prediction.MemoryBytes <= options.MemoryBytes,
         prediction.BubbleFraction, (long)prediction.BytesPerStep,
-        prediction.StepSeconds, prediction.SamplesPerSecond, TrainArguments.Command(prediction, options));
+        prediction.StepSeconds, prediction.SamplesPerSecond, CommandOf(prediction, options));
 
     public string ToJson() => JsonSerializer.Serialize(this, Format);
 
@@ -80,6 +77,24 @@ internal sealed record PlanReport(
             $"step: predicted {check.PredictedStepSeconds:0.0000} s, measured {check.StepSeconds:0.0000} s ({steps:0.00} times)"));
         writer.WriteLine(Invariant($"memory: predicted {predicted}, measured {measured} ({bytes:0.00} times)"));
     }
+
+    /// <summary>Returns the shell command that trains with a plan.</summary>
+    private static string CommandOf(PlanPrediction prediction, PlanOptions options)
+    {
+        JobSpec spec = options.Planner.Apply(prediction.Plan);
+        // The job first, then the plan.
+        string[] last = ["--workers", "--strategy", "--mesh", "--zero", "--schedule", "--micro-batches"];
+        IEnumerable<string> flags = JobOption.All.OrderBy(option => Array.IndexOf(last, option.Name))
+            .SelectMany(option => option.ToArguments(spec with { Workload = null }));
+        string step = Invariant($"{prediction.StepSeconds:0.######}");
+        string[] words = ["skein", "train", spec.Workload!, .. options.WorkloadArguments, .. flags, "--planned-step", step];
+        return string.Join(' ', words.Select(Quote));
+    }
+
+    private static string Quote(string argument) =>
+        argument.All(static letter => char.IsAsciiLetterOrDigit(letter) || "-_./:=,".Contains(letter, StringComparison.Ordinal))
+            ? argument
+            : $"'{argument.Replace("'", "'\\''", StringComparison.Ordinal)}'";
 
     private static string Invariant(FormattableString text) => text.ToString(CultureInfo.InvariantCulture);
 }

@@ -12,7 +12,6 @@ internal static class PlanSyntax
     private const int FewestCheckSteps = 4;
 
     private static readonly Argument<string> Workload = new("WORKLOAD") { Description = "Workload to plan for, as in skein train" };
-    private static readonly Option<int> Workers = NewOption.Count("--workers", "N", "Number of worker processes on this machine");
     private static readonly Option<string?> Memory = NewOption.Text(
         "--memory", "SIZE", "Memory limit per worker, for example 24GiB [default: this machine's memory divided by the number of workers]");
     private static readonly Option<string?> Bandwidth = NewOption.Text(
@@ -30,30 +29,24 @@ internal static class PlanSyntax
     {
         var command = new Command("plan", "Predict the memory use and step time of each parallelization plan, and rank the plans")
         {
-            Workload, TrainSyntax.Model, Workers, Memory, Bandwidth, Latency, TrainSyntax.BatchSize, TrainSyntax.Optimizer, Check,
+            Workload, Memory, Bandwidth, Latency, Check,
         };
-        foreach (Option option in LanguageSyntax.All) command.Add(option);
+        string[] shared = ["--model", "--workers", "--batch-size", "--optimizer", "--text", "--tokenizer", "--context"];
+        foreach (Option option in JobFlags.Named(shared)) command.Add(option);
         command.SetAction(Read, (options, _) => run(options));
         return command;
     }
 
     internal static PlanOptions Read(ParseResult parsed)
     {
-        int workers = Usage.AtLeast(parsed, Workers, 1);
-        TrainOptions training = TrainSyntax.Read(parsed, parsed.GetRequiredValue(Workload), worldSize: 1);
-        return new PlanOptions
-        {
-            Training = training,
-            TrainArguments = Arguments(parsed, training),
-            Workers = workers,
-            MemoryBytes = parsed.GetValue(Memory) is { } memory
-                ? ByteSize.Parse(Memory.Name, memory)
-                : GC.GetGCMemoryInfo().TotalAvailableMemoryBytes / workers,
-            Link = ReadLink(parsed),
-            CheckSteps = parsed.GetResult(Check) is null ? null : ReadSteps(parsed.GetValue(Check) ?? DefaultCheckSteps),
-            Json = parsed.GetValue(CommonOptions.Json),
-            Verbose = parsed.GetValue(CommonOptions.Verbose),
-        };
+        JobSpec spec = JobFlags.Read(parsed, JobFlags.Inherited()) with { Workload = parsed.GetRequiredValue(Workload) };
+        var planner = new JobPlanner(spec);
+        long memoryBytes = parsed.GetValue(Memory) is { } memory
+            ? ByteSize.Parse(Memory.Name, memory)
+            : GC.GetGCMemoryInfo().TotalAvailableMemoryBytes / planner.Spec.Workers!.Value;
+        int? steps = parsed.GetResult(Check) is null ? null : ReadSteps(parsed.GetValue(Check) ?? DefaultCheckSteps);
+        return new PlanOptions(
+            planner, memoryBytes, ReadLink(parsed), steps, TrainCommand.CreateRunner(parsed), [.. WorkloadOption.Arguments(parsed)]);
     }
 
     private static int ReadSteps(int steps) =>
@@ -70,16 +63,5 @@ internal static class PlanSyntax
         }
 
         return NetworkEmulation.Parse(parsed.GetValue(Bandwidth), parsed.GetValue(Latency));
-    }
-
-    private static string[] Arguments(ParseResult parsed, TrainOptions training)
-    {
-        var arguments = new List<string> { training.Workload.Name, "--model", training.Model, "--batch-size", $"{training.BatchSize}" };
-        foreach (Option option in LanguageSyntax.All.Append(TrainSyntax.Optimizer))
-        {
-            if (parsed.GetResult(option) is { Tokens: [var token, ..] }) arguments.AddRange([option.Name, token.Value]);
-        }
-
-        return [.. arguments];
     }
 }

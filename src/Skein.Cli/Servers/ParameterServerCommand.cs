@@ -74,7 +74,7 @@ internal static class ParameterServerCommand
             throw new UsageException($"no coordinator: give --coordinator HOST:PORT, or set {ParameterServerOptions.CoordinatorVariable}");
         }
 
-        (string host, int port) = ServerSyntax.ParseCoordinator(address);
+        (string host, int port) = ShardServerOptions.ParseCoordinator(address);
         IPAddress listen = ParseListen(parsed);
         JobSecret secret = RequireSecret();
         using TelemetryExport? export = TelemetrySyntax.Read(parsed).Start();
@@ -86,7 +86,7 @@ internal static class ParameterServerCommand
             Secret = secret,
             Address = listen,
             Number = parsed.GetValue(Number),
-            Timeout = ServerSyntax.ReadTimeout(),
+            Timeout = ShardServerOptions.ReadTimeout(),
             Decoder = static method => CompressionSpec.Parse(method).CreateCodec(seed: 0).Decode,
             Logger = LauncherEnvironment.CreateLogger(),
         }, interruption.Token);
@@ -99,7 +99,7 @@ internal static class ParameterServerCommand
         int workers = Usage.AtLeast(parsed, Workers, 1);
         ShardServerOptions server = ServerSyntax.Read(parsed);
         JobSettings settings = Usage.Of(
-            () => server.ToSettings(workers, "sgd", 0, parsed.GetValue(CommonOptions.Seed), ServerSyntax.ReadTimeout()));
+            () => server.ToSettings(workers, "sgd", 0, parsed.GetValue(CommonOptions.Seed), ShardServerOptions.ReadTimeout()));
         settings = JobCheckpointSyntax.Apply(parsed, settings);
         var listen = new IPEndPoint(ParseListen(parsed), ParsePort(parsed));
         JobSecret secret = RequireSecret();

@@ -2,7 +2,6 @@ using System.CommandLine;
 using System.Text.Json;
 using Skein.Cli.Observability;
 using Skein.Cli.Plan;
-using Skein.Cli.Train;
 using Skein.Collectives;
 using Skein.Collectives.Simulation;
 
@@ -43,7 +42,7 @@ internal static class ClusterCommand
         allReduce.SetAction(static (parsed, _) => RunAsync(() => ShowAllReduce(parsed)));
         var train = new Command("train", "Simulate the step time of data-parallel training as the number of ranks grows")
         {
-            Ranks, Hosts, Bandwidth, Latency, Loss, Algorithm, Parameters, StepSeconds, BucketMib, TrainSyntax.Straggler, Plot,
+            Ranks, Hosts, Bandwidth, Latency, Loss, Algorithm, Parameters, StepSeconds, BucketMib, JobFlags.Get("--straggler"), Plot,
         };
         train.SetAction(static (parsed, _) => RunAsync(() => ShowTraining(parsed)));
         return new Command("simulate", "Simulate collectives on a virtual cluster") { allReduce, train };
@@ -130,7 +129,7 @@ internal static class ClusterCommand
             BytesPerSecond = line.BytesPerSecond,
             Latency = line.Latency,
             Loss = parsed.GetValue(Loss),
-            Straggler = parsed.GetValue(TrainSyntax.Straggler) is { } slow ? TrainSyntax.ReadStraggler(slow, all) : null,
+            Straggler = JobFlags.Read(parsed).Straggler is { } slow ? LaunchSettings.ReadStraggler(slow, all) : null,
         };
     }
 

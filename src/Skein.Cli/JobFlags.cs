@@ -1,0 +1,50 @@
+using System.CommandLine;
+
+namespace Skein.Cli;
+
+/// <summary>Exposes the options of a <see cref="JobSpec"/> as command-line flags, for every command that has some of them.</summary>
+internal static class JobFlags
+{
+    private static readonly Dictionary<JobOption, Option> Flags = JobOption.All.ToDictionary(static option => option, Create);
+
+    public static Option Get(string name) => Flags[JobOption.Get(name)];
+
+    public static Option<T> Get<T>(string name) => (Option<T>)Get(name);
+
+    public static IReadOnlyList<Option> Named(params IEnumerable<string> names) => [.. names.Select(Get)];
+
+    /// <summary>Returns <paramref name="spec"/>, or an empty specification, overridden by the flags on the command line.</summary>
+    public static JobSpec Read(ParseResult parsed, JobSpec? spec = null)
+    {
+        spec ??= new JobSpec();
+        foreach ((JobOption option, Option flag) in Flags)
+        {
+            if (parsed.GetResult(flag) is not { Implicit: false } written) continue;
+            spec = spec.With(option.Name, option.ValueIsOptional && written.Tokens is [] ? "" : written.GetValueOrDefault<object?>());
+        }
+
+        return spec;
+    }
+
+    /// <summary>Returns the specification that a parent process has passed to this one, or null.</summary>
+    public static JobSpec? Inherited() =>
+        Environment.GetEnvironmentVariable(JobSpec.Variable) is { Length: > 0 } text ? JobSpec.Parse(text, JobSpec.Variable) : null;
+
+    private static Option Create(JobOption option)
+    {
+        if (CommonOptions.All.FirstOrDefault(common => common.Name == option.Name) is { } shared) return shared;
+        Option flag = Type.GetTypeCode(option.ValueType) switch
+        {
+            TypeCode.Boolean => new Option<bool>(option.Name),
+            TypeCode.Int32 => new Option<int?>(option.Name),
+            TypeCode.Int64 => new Option<long?>(option.Name),
+            TypeCode.Single => new Option<float>(option.Name),
+            TypeCode.Double => new Option<double?>(option.Name),
+            TypeCode.String => new Option<string?>(option.Name),
+            _ => new Option<string[]>(option.Name),
+        };
+        (flag.HelpName, flag.Description) = (option.ValueName, option.Description);
+        if (option.ValueIsOptional) flag.Arity = ArgumentArity.ZeroOrOne;
+        return flag;
+    }
+}

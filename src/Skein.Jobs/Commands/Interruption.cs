@@ -1,0 +1,51 @@
+using System.ComponentModel;
+using System.Runtime.InteropServices;
+using Skein.Collectives.Rendezvous;
+
+namespace Skein.Jobs;
+
+/// <summary>Cancels a token on SIGINT and SIGTERM, for as long as this is not disposed.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
+public sealed class Interruption : IDisposable
+{
+    // Never disposed: a second signal may race with Dispose.
+    private readonly CancellationTokenSource cancellation;
+    private readonly PosixSignalRegistration[] signals;
+    private volatile int exitCode = ExitCodes.Interrupted;
+
+    /// <summary>Starts handling the signals.</summary>
+    /// <param name="grace">The time after a signal at which the process exits if it has ignored the token. Null: never.</param>
+    /// <param name="graceToSave">The same after a SIGTERM that <see cref="Terminating"/> handles. Null: <paramref name="grace"/>.</param>
+    /// <param name="cancellationToken">Also cancels <see cref="Token"/>.</param>
+    public Interruption(TimeSpan? grace = null, TimeSpan? graceToSave = null, CancellationToken cancellationToken = default)
+    {
+        cancellation = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
+        signals = [PosixSignalRegistration.Create(PosixSignal.SIGINT, Stop), PosixSignalRegistration.Create(PosixSignal.SIGTERM, Stop)];
+
+        void Stop(PosixSignalContext context)
+        {
+            context.Cancel = true;
+            bool terminates = context.Signal == PosixSignal.SIGTERM;
+            if (terminates && LauncherEnvironment.HasRank()) exitCode = ExitCodes.Terminated;
+            if (terminates) Terminating?.Invoke();
+            cancellation.Cancel();
+            if ((terminates && Terminating is not null ? graceToSave ?? grace : grace) is not { } time) return;
+            _ = Task.Delay(time, CancellationToken.None).ContinueWith(_ => Environment.Exit(exitCode), TaskScheduler.Default);
+        }
+    }
+
+    /// <summary>Called on a SIGTERM, before the token is cancelled.</summary>
+    public Action? Terminating { get; set; }
+
+    /// <summary>Cancelled by the first signal.</summary>
+    public CancellationToken Token => cancellation.Token;
+
+    /// <summary>The exit code of a command that was interrupted. A launcher tells by it which signal ended one of its ranks.</summary>
+    public int ExitCode => exitCode;
+
+    /// <inheritdoc/>
+    public void Dispose()
+    {
+        foreach (PosixSignalRegistration signal in signals) signal.Dispose();
+    }
+}

@@ -1,0 +1,32 @@
+using System.ComponentModel;
+using Skein.Collectives.Files;
+
+namespace Skein.Jobs;
+
+/// <summary>Writes errors and warnings to standard error as single lines, and finds them in a worker's output.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
+public static class Messages
+{
+    /// <summary>The start of every such line.</summary>
+    public const string Prefix = "skein: ";
+
+    /// <summary>Writes a message as one line, with passwords hidden.</summary>
+    public static void Report(string message)
+    {
+        ArgumentNullException.ThrowIfNull(message);
+        string[] lines = message.Split('\n', StringSplitOptions.RemoveEmptyEntries | StringSplitOptions.TrimEntries);
+        Console.Error.WriteLine($"{Prefix}{LocalPath.HidePasswords(string.Join(' ', lines))}");
+    }
+
+    /// <summary>Returns an exception's message without the parameter name that .NET appends, which means nothing to a user.</summary>
+    public static string Describe(Exception error)
+    {
+        ArgumentNullException.ThrowIfNull(error);
+        return error is ArgumentException { ParamName: { } name }
+            ? error.Message.Replace($" (Parameter '{name}')", "", StringComparison.Ordinal)
+            : error.Message;
+    }
+
+    internal static string? LastIn(IEnumerable<string> lines) =>
+        lines.LastOrDefault(static line => line.StartsWith(Prefix, StringComparison.Ordinal))?[Prefix.Length..];
+}

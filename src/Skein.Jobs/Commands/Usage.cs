@@ -1,0 +1,63 @@
+using System.ComponentModel;
+using System.Globalization;
+using System.Numerics;
+using Skein.Collectives;
+
+namespace Skein.Jobs;
+
+/// <summary>An option or input is invalid, so the job was refused. <c>skein</c> prints the message and exits with 2.</summary>
+/// <param name="message">Names the value and the remedy.</param>
+public sealed class UsageException(string message) : Exception(message);
+
+/// <summary>Validates option values. A failed check throws a <see cref="UsageException"/>.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
+public static class Usage
+{
+    /// <summary>Calls a parser, and turns the format and range errors of libraries into a <see cref="UsageException"/>.</summary>
+    public static T Of<T>(Func<T> read)
+    {
+        ArgumentNullException.ThrowIfNull(read);
+        try
+        {
+            return read();
+        }
+        catch (Exception error) when (error is FormatException or ArgumentException or OverflowException)
+        {
+            throw new UsageException(Messages.Describe(error));
+        }
+    }
+
+    /// <summary>Returns <paramref name="value"/> if it is one of <paramref name="known"/>.</summary>
+    public static string OneOf(string what, string value, IEnumerable<string> known) =>
+        known.Contains(value) ? value : throw new UsageException($"unknown {what} '{value}'; choose one of: {string.Join(", ", known)}");
+
+    /// <summary>Returns <paramref name="value"/> if it is at least <paramref name="minimum"/>.</summary>
+    public static long AtLeast(string option, long value, long minimum) =>
+        value >= minimum ? value : throw new UsageException($"{option} is {value}: it must be at least {minimum}");
+
+    /// <summary>Returns <paramref name="value"/> if it is positive and in the range.</summary>
+    public static double Within(string option, double value, double minimum, double maximum)
+    {
+        if (value > 0 && value >= minimum && value <= maximum) return value;
+        string range = minimum > 0 ? $"between {minimum} and {maximum}" : $"greater than 0 and at most {maximum}";
+        throw new UsageException($"{option} is {value}: it must be {range}");
+    }
+
+    /// <summary>Checks a requested number of processes against the world size that a launcher such as srun or mpirun has set.</summary>
+    public static void CheckWorld(string option, int asked, ProcessGroupOptions place)
+    {
+        ArgumentNullException.ThrowIfNull(place);
+        if (asked == place.WorldSize) return;
+        throw new UsageException(
+            $"{option} is {asked}, but this process was started as rank {place.Rank} of {place.WorldSize}: remove {option}, or start "
+            + $"{asked} ranks");
+    }
+
+    /// <summary>Parses a finite number the same way in every culture: with a decimal point, and without digit separators.</summary>
+    public static bool TryParseNumber<T>(ReadOnlySpan<char> text, out T value) where T : struct, INumber<T>
+    {
+        NumberStyles style = NumberStyles.AllowLeadingSign;
+        if (typeof(T) == typeof(float) || typeof(T) == typeof(double)) style |= NumberStyles.AllowDecimalPoint | NumberStyles.AllowExponent;
+        return T.TryParse(text, style, CultureInfo.InvariantCulture, out value) && T.IsFinite(value);
+    }
+}

@@ -1,0 +1,35 @@
+namespace Skein.Jobs;
+
+/// <summary>The outcome of a job.</summary>
+/// <param name="ExitCode">One of <see cref="ExitCodes"/>.</param>
+/// <param name="RunDirectory">The absolute path of the run directory; null on a rank that was not given one.</param>
+public sealed record JobResult(int ExitCode, string? RunDirectory)
+{
+    /// <summary>The content of <c>summary.json</c>; null if the job did not finish, and on ranks other than 0.</summary>
+    public TrainSummary? Summary { get; init; }
+
+    /// <summary>Why the job failed; null if it finished or was interrupted.</summary>
+    public string? Failure { get; init; }
+}
+
+/// <summary>The exit codes of <c>skein</c> and of a <see cref="JobResult"/>.</summary>
+public static class ExitCodes
+{
+    /// <summary>The job finished.</summary>
+    public const int Done = 0;
+
+    /// <summary>The job failed.</summary>
+    public const int Failed = 1;
+
+    /// <summary>An option or input was invalid.</summary>
+    public const int BadUsage = 2;
+
+    /// <summary>SIGTERM stopped the job after a checkpoint was saved, so it can be resumed (<c>EX_TEMPFAIL</c>).</summary>
+    public const int Saved = 75;
+
+    /// <summary>The job was interrupted or cancelled.</summary>
+    public const int Interrupted = 130;
+
+    /// <summary>SIGTERM ended this rank.</summary>
+    public const int Terminated = 143;
+}

@@ -1,0 +1,109 @@
+using System.ComponentModel;
+using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
+using Skein.Training;
+
+namespace Skein.Jobs;
+
+/// <summary>Runs a <see cref="JobSpec"/> as <c>skein train</c> does. Progress and warnings go to standard error. Immutable.</summary>
+public sealed record JobRunner
+{
+    private static readonly TimeSpan InterruptGrace = TimeSpan.FromSeconds(3);
+
+    /// <summary>
+    /// The program and leading arguments that start <c>skein</c>, for workers and parameter servers. Default: <c>skein</c> on the PATH. A
+    /// local tool is <c>["dotnet", "skein"]</c>; append <c>"--workloads"</c> and an assembly for a custom workload.
+    /// </summary>
+    public IReadOnlyList<string> Command { get; init; } = ["skein"];
+
+    /// <summary>Whether to report every step, instead of one every two seconds.</summary>
+    public bool Verbose { get; init; }
+
+    /// <summary>Whether a rank 0 in another process prints its summary as JSON, instead of as text.</summary>
+    public bool Json { get; init; }
+
+    /// <summary>The complete command line of a worker, if it should differ from <see cref="Command"/> followed by <c>train</c>.</summary>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public IReadOnlyList<string>? WorkerCommand { get; init; }
+
+    /// <summary>Starts a live display of a run directory, or returns null if there is no terminal.</summary>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public Func<string, IJobView?> StartView { get; init; } = static _ => null;
+
+    /// <summary>Installs LibTorch if it is missing. Called once the specification has been validated.</summary>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public Func<Task> InstallLibTorch { get; init; } = static () => Task.CompletedTask;
+
+    /// <summary>Prints the summary of a job whose rank 0 is this process.</summary>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public Action<TrainSummary> Finished { get; init; } = static _ => { };
+
+    /// <summary>
+    /// Runs a job to its end. If a launcher started this process, it joins as one rank. Otherwise a job of one worker runs in this process,
+    /// and any other is launched with <see cref="Command"/>. SIGINT and SIGTERM are handled while it runs. A process can run only one job
+    /// at a time, because LibTorch's random generator is global; see <see cref="RunIsolatedAsync"/>.
+    /// </summary>
+    /// <returns>The outcome. A failure in this process is thrown; one in a launched worker is returned.</returns>
+    /// <exception cref="UsageException">The specification or its data is invalid. No file has changed.</exception>
+    public async Task<JobResult> RunAsync(JobSpec spec, CancellationToken cancellationToken = default)
+    {
+        ArgumentNullException.ThrowIfNull(spec);
+        TrainOptions options = JobResolver.Resolve(spec) with { Runner = this };
+        if (StrategyTable.IsFederated(spec.Strategy))
+        {
+            throw new UsageException($"--strategy {spec.Strategy} runs only in the skein command: use {nameof(RunIsolatedAsync)}");
+        }
+
+        if (LauncherEnvironment.HasRank()) return await WorkAsync(options, cancellationToken);
+        CheckpointSettings.CheckUnused(options);
+        // Faults, traces and hang detection all need a launcher process.
+        bool isWatched = options.Faults is not null || options.Trace is not null || options.Hangs is not null;
+        bool isLaunched = isWatched || options.Elastic is not null || options.Strategy.IsLaunched(options.WorldSize);
+        return await (isLaunched ? JobLaunch.RunAsync(options, cancellationToken) : WorkAsync(options, cancellationToken));
+    }
+
+    /// <summary>
+    /// Runs a job in a new <c>skein train</c> process, so that several can run at once, as the trials of a search do. Nothing is printed.
+    /// </summary>
+    /// <param name="spec">The job. Without a <see cref="JobSpec.RunDirectory"/>, a new directory under <c>runs</c> is used.</param>
+    /// <param name="environment">Additional environment variables, such as <c>OMP_NUM_THREADS</c>.</param>
+    /// <param name="cancellationToken">Kills the job's processes.</param>
+    /// <exception cref="OperationCanceledException">The token was cancelled.</exception>
+    public Task<JobResult> RunIsolatedAsync(
+        JobSpec spec, IReadOnlyDictionary<string, string>? environment = null, CancellationToken cancellationToken = default)
+    {
+        ArgumentNullException.ThrowIfNull(spec);
+        return JobProcess.RunAsync(this, spec, environment, JobOutput.None, cancellationToken);
+    }
+
+    /// <summary>The arguments of a <c>skein train</c> process that reads its specification from <see cref="JobSpec.Variable"/>.</summary>
+    internal string[] TrainCommand() => [.. Command, "train", .. Json ? ["--json"] : (string[])[], .. Verbose ? ["--verbose"] : (string[])[]];
+
+    private static async Task<JobResult> WorkAsync(TrainOptions options, CancellationToken cancellationToken)
+    {
+        // A step that waits for a peer does not see the cancellation, so the process exits after a grace period.
+        using var interruption = new Interruption(InterruptGrace, options.Checkpoints.Grace, cancellationToken);
+        string? directory = options.RunDirectory is { } run ? Path.GetFullPath(run) : null;
+        try
+        {
+            TrainSummary? summary = await TrainWorker.RunAsync(options, interruption);
+            return new JobResult(ExitCodes.Done, summary?.RunDirectory ?? directory) { Summary = summary };
+        }
+        catch (TrainingCanceledException error) when (error.SavedStep is { } step)
+        {
+            Messages.Report($"training was stopped after step {step} and a checkpoint was saved: rerun with --resume to continue");
+            return new JobResult(ExitCodes.Saved, directory);
+        }
+        catch (Exception error) when (interruption.Token.IsCancellationRequested && error is SkeinException or OperationCanceledException)
+        {
+            // The peers were interrupted too, so losing them is expected.
+            return new JobResult(interruption.ExitCode, directory);
+        }
+        catch (OperationCanceledException) when (LauncherEnvironment.HasRank())
+        {
+            // Another rank was signalled. It must exit first, so that the launcher names it rather than this one.
+            await Task.Delay(InterruptGrace, CancellationToken.None);
+            return new JobResult(ExitCodes.Interrupted, directory);
+        }
+    }
+}

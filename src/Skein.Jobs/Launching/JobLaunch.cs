@@ -1,0 +1,77 @@
+using Skein.Collectives.Rendezvous;
+using Skein.Hosting;
+using Skein.Hosting.Observability;
+
+namespace Skein.Jobs;
+
+/// <summary>Launches a job's workers on this machine, and reports how they ended.</summary>
+internal static class JobLaunch
+{
+    public static async Task<JobResult> RunAsync(TrainOptions options, CancellationToken cancellationToken)
+    {
+        JobRunner runner = options.Runner;
+        // Downloads happen here because only rank 0's progress would be shown.
+        await runner.InstallLibTorch();
+        using (var interruption = new Interruption(cancellationToken: cancellationToken))
+        {
+            await ExternalFiles.FetchAsync(options.Workload, interruption.Token);
+        }
+
+        string directory = options.RunDirectory ?? RunDirectory.NewPath(options.Workload.Name);
+        await using IJobView? view = runner.StartView(directory);
+        IReadOnlyList<string> command = runner.WorkerCommand ?? runner.TrainCommand();
+        LaunchOptions launch = options.Strategy.Launch(runner.Command, new LaunchOptions
+        {
+            Program = command[0],
+            Arguments = [.. command.Skip(1)],
+            // Not a file: it could change before a failed worker is restarted.
+            Environment = new Dictionary<string, string> { [JobSpec.Variable] = options.Spec.ToJson() },
+            ProcessesPerNode = options.WorldSize,
+            RunDirectory = directory,
+            Output = LaunchOutput.RankZero,
+            Grace = options.Checkpoints.Grace,
+            Faults = options.Faults,
+            Trace = options.Trace,
+            Hangs = options.Hangs,
+            Elastic = options.Elastic,
+            Restarts = options.Elastic is null ? 0 : LaunchSettings.DefaultRestarts,
+            Show = view is null ? null : line => { if (!TrainProgress.IsLine(line)) view.Write(line); },
+            LossSurvived = view is null ? Messages.Report : message => view.Write($"{Messages.Prefix}{message}"),
+            Logger = LauncherEnvironment.CreateLogger(),
+        });
+        LaunchOutcome outcome = await Launcher.RunAsync(launch, cancellationToken);
+        if (view is not null) await view.DisposeAsync();
+        string trace = Path.Combine(directory, ChromeTrace.FileName);
+        if (options.Trace is not null && File.Exists(trace))
+        {
+            await Console.Error.WriteLineAsync($"trace written to {trace}: open it at ui.perfetto.dev");
+        }
+
+        var result = new JobResult(outcome.ExitCode, Path.GetFullPath(directory));
+        if (outcome.ExitCode == ExitCodes.Done) return result with { Summary = TrainSummary.Read(directory) };
+        if (outcome.ExitCode == ExitCodes.Saved || outcome.IsInterrupted) return result;
+        return result with
+        {
+            ExitCode = outcome.ExitCode == ExitCodes.BadUsage ? ExitCodes.BadUsage : ExitCodes.Failed,
+            Failure = ReportFailure(outcome, directory, launch.Servers is not null),
+        };
+    }
+
+    private static string ReportFailure(LaunchOutcome outcome, string directory, bool hasServers)
+    {
+        string message = outcome.Failure!;
+        if (outcome.FailedRank is { } failed)
+        {
+            // The last line of a rank that a signal killed is an earlier warning, not the cause.
+            bool isKilled = outcome.ExitCode > 128;
+            string? cause = isKilled ? null : Messages.LastIn(outcome.LastLines[failed]);
+            // Rank 0's error has been printed already. It may quote the failed rank's, or name a failed parameter server.
+            string? printed = isKilled && failed == 0 ? null : Messages.LastIn(outcome.LastLines[0]);
+            if (printed is not null && (cause is null ? hasServers : printed.Contains(cause, StringComparison.Ordinal))) return printed;
+            message += $"{(cause is null ? "" : $": {cause}")}; its output is in {Path.Combine(directory, $"rank-{failed}.log")}";
+        }
+
+        Messages.Report(message);
+        return message;
+    }
+}

@@ -1,0 +1,65 @@
+using System.ComponentModel;
+using System.Diagnostics;
+
+namespace Skein.Jobs;
+
+/// <summary>Selects which output of a job's process reaches this process's console.</summary>
+internal enum JobOutput
+{
+    None,
+    Progress,
+    All,
+}
+
+/// <summary>Runs a job as a child <c>skein train</c> process.</summary>
+internal static class JobProcess
+{
+    public static async Task<JobResult> RunAsync(
+        JobRunner runner, JobSpec spec, IReadOnlyDictionary<string, string>? environment, JobOutput output,
+        CancellationToken cancellationToken)
+    {
+        string directory = Path.GetFullPath(spec.RunDirectory ?? RunDirectory.NewPath("job"));
+        string[] command = runner.TrainCommand();
+        var start = new ProcessStartInfo(command[0], command[1..])
+        {
+            RedirectStandardOutput = output != JobOutput.All,
+            RedirectStandardError = output == JobOutput.None,
+        };
+        foreach ((string name, string value) in environment ?? new Dictionary<string, string>()) start.Environment[name] = value;
+        start.Environment[JobSpec.Variable] = (spec with { RunDirectory = spec.RunDirectory ?? directory }).ToJson();
+        using Process process = Start(start);
+        string? error = null;
+        process.ErrorDataReceived += (_, line) => error = Messages.LastIn([line.Data ?? ""]) ?? error;
+        try
+        {
+            if (start.RedirectStandardOutput) process.BeginOutputReadLine();
+            if (start.RedirectStandardError) process.BeginErrorReadLine();
+            await process.WaitForExitAsync(cancellationToken);
+        }
+        finally
+        {
+            if (!process.HasExited) process.Kill(entireProcessTree: true);
+        }
+
+        var result = new JobResult(process.ExitCode, directory);
+        return process.ExitCode switch
+        {
+            ExitCodes.Done => result with { Summary = TrainSummary.Read(directory) },
+            ExitCodes.Saved or ExitCodes.Interrupted => result,
+            _ => result with { Failure = error ?? $"skein train exited with code {process.ExitCode}" },
+        };
+    }
+
+    private static Process Start(ProcessStartInfo start)
+    {
+        try
+        {
+            return Process.Start(start)!;
+        }
+        catch (Win32Exception error)
+        {
+            throw new InvalidOperationException(
+                $"cannot start {start.FileName}: install the skein tool, or set {nameof(JobRunner)}.{nameof(JobRunner.Command)}", error);
+        }
+    }
+}

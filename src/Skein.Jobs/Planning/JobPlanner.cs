@@ -1,0 +1,129 @@
+using System.ComponentModel;
+using System.Text.Json;
+using Skein.Collectives;
+using Skein.Training.Planning;
+
+namespace Skein.Jobs;
+
+/// <summary>The plans for a job: the possible ones with their predictions, best first, and the impossible ones with the reason.</summary>
+/// <param name="Ranked">The predictions; plans that fit into memory come first, fastest first.</param>
+/// <param name="Impossible">The plans that the model or batch size rules out.</param>
+public sealed record JobPlans(IReadOnlyList<PlanPrediction> Ranked, IReadOnlyList<ImpossiblePlan> Impossible);
+
+/// <summary>A plan's predicted costs beside the measured ones.</summary>
+/// <param name="Steps">The number of steps that were run.</param>
+/// <param name="PredictedStepSeconds">The predicted step time.</param>
+/// <param name="StepSeconds">The measured median step time.</param>
+/// <param name="PredictedMemoryBytes">The predicted peak memory of a worker.</param>
+/// <param name="MemoryBytes">The measured peak memory of the largest worker.</param>
+public sealed record PlanCheck(int Steps, double PredictedStepSeconds, double StepSeconds, long PredictedMemoryBytes, long MemoryBytes);
+
+/// <summary>Measures a job's model and this machine, and ranks the ways to parallelize the job, as <c>skein plan</c> does.</summary>
+public sealed class JobPlanner
+{
+    // The first steps compile code and touch memory for the first time.
+    private const int WarmUpSteps = 2;
+
+    private readonly TrainOptions options;
+
+    /// <summary>Validates a job. It names the workload, model, batch size, optimizer and number of workers, but no strategy.</summary>
+    /// <exception cref="UsageException">The specification is invalid.</exception>
+    public JobPlanner(JobSpec spec)
+    {
+        ArgumentNullException.ThrowIfNull(spec);
+        int workers = (int)Usage.AtLeast("--workers", spec.Workers ?? 1, 1);
+        options = JobResolver.Resolve(spec, worldSize: 1);
+        Spec = spec with
+        {
+            Workload = spec.Workload ?? WorkloadChoice.Default,
+            Model = options.Model,
+            BatchSize = options.BatchSize,
+            Workers = workers,
+            RunDirectory = null,
+        };
+    }
+
+    /// <summary>The job, with its workload, model, batch size and number of workers filled in.</summary>
+    public JobSpec Spec { get; }
+
+    /// <summary>Measures the model and the workers' communication in other processes, and predicts the costs of every plan.</summary>
+    /// <param name="runner">Starts the processes.</param>
+    /// <param name="memoryBytes">The memory limit per worker.</param>
+    /// <param name="link">The network between the workers; null measures this machine's.</param>
+    /// <exception cref="InvalidOperationException">A measurement failed, or no plan is possible.</exception>
+    public async Task<JobPlans> RankAsync(JobRunner runner, long memoryBytes, NetworkEmulation? link = null)
+    {
+        ArgumentNullException.ThrowIfNull(runner);
+        int workers = Spec.Workers!.Value;
+        await runner.InstallLibTorch();
+        ModelProfile profile = await Measurements.ProfileAsync(runner, Spec);
+        CollectiveCosts collectives = link is null
+            ? await Measurements.CollectivesAsync(runner, workers, sizeof(float) * profile.ParameterCount)
+            : CollectiveCosts.OfLink(link.BytesPerSecond, link.Latency.TotalSeconds);
+        (IReadOnlyList<ParallelPlan> possible, IReadOnlyList<ImpossiblePlan> impossible) =
+            PlanCandidates.Of(profile, workers, options.BatchSize);
+        return possible.Count > 0
+            ? new JobPlans(Planner.Rank(profile, collectives, possible, options.BatchSize, memoryBytes), impossible)
+            : throw new InvalidOperationException(
+                $"no parallelization plan is possible with {workers} workers: "
+                + $"{string.Join("; ", impossible.Select(static entry => $"{entry.Plan.Mesh}: {entry.Reason}"))}");
+    }
+
+    /// <summary>Returns the job that trains with a plan.</summary>
+    public JobSpec Apply(ParallelPlan plan)
+    {
+        ArgumentNullException.ThrowIfNull(plan);
+        if (Spec.Workers == 1) return Spec with { Workers = null };
+        string strategy = (plan.Data > 1, plan.Stages > 1, plan.Tensor > 1) switch
+        {
+            (true, false, false) => plan.Zero is null ? DataParallelTraining.Ddp : MeshTraining.Sharded,
+            (false, true, false) => MeshTraining.Pipeline,
+            (false, false, true) => MeshTraining.Tensor,
+            _ => MeshTraining.Mesh,
+        };
+        return Spec with
+        {
+            Strategy = strategy,
+            Mesh = strategy == MeshTraining.Mesh ? plan.Mesh.ToString() : null,
+            Zero = (int?)plan.Zero,
+            Schedule = plan.Schedule?.ToString(),
+            MicroBatches = plan.Schedule is null ? null : plan.MicroBatches,
+        };
+    }
+
+    /// <summary>Trains with a plan for <paramref name="steps"/> steps, 4 or more, in a temporary directory, and measures them.</summary>
+    /// <exception cref="InvalidOperationException">The trial run failed.</exception>
+    public async Task<PlanCheck> CheckAsync(
+        JobRunner runner, PlanPrediction prediction, int steps, CancellationToken cancellationToken = default)
+    {
+        ArgumentNullException.ThrowIfNull(runner);
+        ArgumentNullException.ThrowIfNull(prediction);
+        string directory = Directory.CreateTempSubdirectory("skein-plan-").FullName;
+        try
+        {
+            // Enough epochs for the steps, however few samples there are.
+            JobSpec trial = Apply(prediction.Plan) with { Epochs = steps, MaxSteps = steps, RunDirectory = directory };
+            JobResult result = await runner.RunIsolatedAsync(trial, null, cancellationToken);
+            if (result.Summary is not { } summary)
+            {
+                throw new InvalidOperationException($"the trial run of the best plan failed: {result.Failure ?? "it was interrupted"}");
+            }
+
+            double[] ends = [.. File.ReadLines(Path.Combine(directory, "metrics.jsonl"))
+                .Select(static line => JsonDocument.Parse(line).RootElement)
+                .Where(static line => line.TryGetProperty("elapsed_seconds", out _))
+                .Select(static line => line.GetProperty("elapsed_seconds").GetDouble())];
+            double[] durations = [.. ends.Skip(1).Zip(ends, static (end, start) => end - start).Skip(WarmUpSteps - 1).Order()];
+            return new PlanCheck(
+                steps, prediction.StepSeconds, durations[durations.Length / 2], (long)prediction.MemoryBytes, summary.PeakRssBytes);
+        }
+        finally
+        {
+            Directory.Delete(directory, recursive: true);
+        }
+    }
+
+    /// <summary>Profiles the model, in a process that <see cref="RankAsync"/> has started.</summary>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public Task ProfileAsRankAsync() => PlanWorker.RunAsync(options, Spec.Workers!.Value);
+}

@@ -1,0 +1,93 @@
+using System.Text.Json;
+using Skein.Hosting;
+using Skein.Training.Planning;
+
+namespace Skein.Jobs;
+
+/// <summary>Measures the inputs of a plan on this machine, in <c>skein</c> processes.</summary>
+internal static class Measurements
+{
+    private const int SmallKib = 4;
+
+    // What is larger than caches takes longer for each byte.
+    private const int LeastLargeKib = 4 << 10;
+    private const int MostLargeKib = 64 << 10;
+
+    private const string Iterations = "30";
+
+    private static readonly (CollectiveKind Kind, string Name, string Buffers)[] Collectives =
+    [
+        // As buckets of gradients, and as what strategies pass through staging areas.
+        (CollectiveKind.AllReduce, "allreduce", "shared"),
+        (CollectiveKind.AllGather, "allgather", "ordinary"),
+        (CollectiveKind.ReduceScatter, "reducescatter", "ordinary"),
+        (CollectiveKind.SendReceive, "sendrecv", "ordinary"),
+    ];
+
+    /// <summary>Profiles the model in one process per worker, up to the number of cores, so that they compete as workers will.</summary>
+    public static async Task<ModelProfile> ProfileAsync(JobRunner runner, JobSpec spec)
+    {
+        int processes = Math.Min(spec.Workers!.Value, Environment.ProcessorCount);
+        return JsonSerializer.Deserialize<ModelProfile>(
+            await RunAsync([.. runner.Command, "plan", spec.Workload!], spec, processes, PlanWorker.ProfileFile))!;
+    }
+
+    /// <summary>Measures the collectives at a small size and at about <paramref name="modelBytes"/>.</summary>
+    public static async Task<CollectiveCosts> CollectivesAsync(JobRunner runner, int workers, long modelBytes)
+    {
+        var measured = new Dictionary<CollectiveKind, ((double, double), (double, double))>();
+        bool sharedMemory = true;
+        if (workers > 1)
+        {
+            foreach ((CollectiveKind kind, string name, string buffers) in Collectives)
+            {
+                string sizes = $"{SmallKib}KiB,{Math.Clamp(modelBytes >> 10, LeastLargeKib, MostLargeKib)}KiB";
+                string[] arguments = ["bench", name, "--sizes", sizes, "--iterations", Iterations, "--buffers", buffers];
+                string json = await RunAsync([.. runner.Command, .. arguments], new JobSpec(), workers, "bench.json");
+                BenchReport report = JsonSerializer.Deserialize<BenchReport>(json, TrainSummary.Json)!;
+                // What each rank contributes is a part of what an all-gather collects.
+                double factor = kind == CollectiveKind.AllGather ? workers : 1;
+                measured[kind] = (Row(report.Results[0]), Row(report.Results[1]));
+                sharedMemory = report.Transport == "shm";
+
+                (double, double) Row(BenchResult result) => (factor * result.Bytes, result.MedianSeconds);
+            }
+        }
+
+        return CollectiveCosts.Measured(workers, sharedMemory, measured);
+    }
+
+    private static async Task<string> RunAsync(string[] command, JobSpec spec, int processes, string file)
+    {
+        string directory = Directory.CreateTempSubdirectory("skein-plan-").FullName;
+        try
+        {
+            LaunchOutcome outcome = await Launcher.RunAsync(new LaunchOptions
+            {
+                Program = command[0],
+                Arguments = command[1..],
+                Environment = new Dictionary<string, string> { [JobSpec.Variable] = spec.ToJson() },
+                ProcessesPerNode = processes,
+                RunDirectory = directory,
+                Output = LaunchOutput.None,
+            });
+            if (outcome.ExitCode == ExitCodes.Interrupted) throw new OperationCanceledException();
+            if (outcome.ExitCode != 0)
+            {
+                string cause = (outcome.FailedRank is { } failed ? Messages.LastIn(outcome.LastLines[failed]) : null)
+                    ?? $"the measurement run failed: {outcome.Failure}";
+                throw outcome.ExitCode == ExitCodes.BadUsage ? new UsageException(cause) : new InvalidOperationException(cause);
+            }
+
+            return await File.ReadAllTextAsync(Path.Combine(directory, file));
+        }
+        finally
+        {
+            Directory.Delete(directory, recursive: true);
+        }
+    }
+
+    private sealed record BenchReport(string Transport, BenchResult[] Results);
+
+    private sealed record BenchResult(long Bytes, double MedianSeconds);
+}

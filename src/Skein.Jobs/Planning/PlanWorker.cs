@@ -1,0 +1,37 @@
+using System.Text.Json;
+using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
+using Skein.Training;
+using Skein.Training.LibTorch;
+using Skein.Training.Planning;
+using Skein.Workloads;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>Measures the model as one of the processes of <c>skein plan</c>, with the environment and the threads of a worker.</summary>
+internal static class PlanWorker
+{
+    public const string ProfileFile = "profile.json";
+
+    public static async Task RunAsync(TrainOptions training, int workers)
+    {
+        NativeLibTorch.Load();
+        using TrainingData data = await training.Workload.LoadAsync(CancellationToken.None);
+        if (data.Fitted is { } fitted) training = training with { Workload = fitted };
+        using nn.Module<Tensor, Tensor> model = training.Workload.CreateModel(training.Model, training.Seed);
+        await using ProcessGroup group = await ProcessGroup.InitializeAsync(LauncherEnvironment.Read());
+        TensorParallelPlan? rules = training.Workload.Choice(training.Model).TensorPlan?.Invoke(model);
+        ModelProfile profile = await ModelProfiler.MeasureAsync(
+            group, model, training.Workload.Loss, data.Train, parameters => OptimizerChoice.Create(training, parameters), rules,
+            Math.Max(2, training.BatchSize / workers));
+        if (group.Rank == 0)
+        {
+            string directory = Environment.GetEnvironmentVariable("SKEIN_RUN_DIR")
+                ?? throw new InvalidOperationException(
+                    "SKEIN_RUN_DIR is not set: skein plan starts its own workers and cannot run under another launcher");
+            string json = JsonSerializer.Serialize(profile with { MayBeDivided = training.Workload.Evaluate is null });
+            await File.WriteAllTextAsync(Path.Combine(directory, ProfileFile), json);
+        }
+    }
+}

@@ -1,0 +1,193 @@
+using System.Globalization;
+using System.Text.Json;
+using System.Text.Json.Nodes;
+using Skein.Collectives.Files;
+using Skein.Training.Elastic;
+
+namespace Skein.Jobs;
+
+/// <summary>
+/// Repeats a run with the world size that it had in each step, but without its failures. The replay ends with the same parameters, bit for
+/// bit, unless a step was lost or counted twice when workers left or joined.
+/// </summary>
+public sealed class JobReplay
+{
+    // An interval so long that only a fit's last step is saved.
+    private const long OnlyAtEnd = 1L << 40;
+
+    // Marks a folder as a replay's, whose results the next replay may replace.
+    private const string Mark = "replay-of";
+
+    private readonly string run, directory;
+    private readonly int threads;
+    private readonly List<Segment> segments;
+    private readonly JobSpec[] jobs;
+
+    /// <summary>Reads a run and checks that it can be replayed. Changes no file.</summary>
+    /// <param name="run">The run directory.</param>
+    /// <param name="directory">The replay's run directory. Default: <c>replay</c> in <paramref name="run"/>.</param>
+    /// <param name="parseCommand">Converts the recorded command line of a run that is too old to have a <c>job.json</c>.</param>
+    /// <exception cref="UsageException">The run is incomplete or not reproducible, or the directory holds other files.</exception>
+    public JobReplay(string run, string? directory = null, Func<string[], JobSpec>? parseCommand = null)
+    {
+        StoredFormat.RunDirectory.CheckFolder(run);
+        (this.run, this.directory) = (run, directory ?? Path.Combine(run, "replay"));
+        (string[] command, threads) = ReadConfiguration(Path.Combine(run, "config.json"));
+        string file = Path.Combine(run, JobSpec.FileName);
+        JobSpec spec = File.Exists(file) || parseCommand is null ? JobSpec.Load(file) : parseCommand(command);
+        spec = spec with { RunDirectory = this.directory };
+        foreach (string option in CheckpointSettings.Options) spec = spec.With(option, null);
+        TrainingGeneration[] generations = ReadGenerations(Path.Combine(run, RunDirectory.Membership));
+        segments = SegmentsOf(generations);
+        CheckReproducible(JobResolver.Resolve(spec, segments[0].Workers), generations);
+        if (Directory.Exists(this.directory) && Directory.EnumerateFileSystemEntries(this.directory).Any()
+            && !File.Exists(Path.Combine(this.directory, Mark)))
+        {
+            throw new UsageException($"{this.directory} has files that are not from a replay: choose another --run-dir");
+        }
+
+        jobs = [.. segments.Select((segment, index) => JobOf(spec, segment, segments.ElementAtOrDefault(index + 1)?.From))];
+        foreach (JobSpec job in jobs) job.Validate();
+    }
+
+    /// <summary>Runs the replay, one process per world size, and compares its checksum with the run's.</summary>
+    /// <returns>The last process's result; <see cref="ExitCodes.Failed"/> if the checksums differ.</returns>
+    public async Task<JobResult> RunAsync(JobRunner runner, CancellationToken cancellationToken = default)
+    {
+        ArgumentNullException.ThrowIfNull(runner);
+        string mark = Path.Combine(directory, Mark), checkpoints = Path.Combine(directory, $"checkpoints-{Guid.NewGuid():N}");
+        bool existed = Directory.Exists(directory), wasMarked = File.Exists(mark);
+        Directory.CreateDirectory(directory);
+        if (!wasMarked) await File.WriteAllLinesAsync(mark, [Path.GetFullPath(run)], cancellationToken);
+        JobResult? result = null;
+        try
+        {
+            foreach ((Segment segment, JobSpec job) in segments.Zip(jobs))
+            {
+                string steps = job.MaxSteps is { } end ? $"steps {segment.From + 1} to {end}" : $"from step {segment.From + 1} on";
+                await Console.Error.WriteLineAsync($"{steps}: {segment.Workers} worker{(segment.Workers == 1 ? "" : "s")}");
+                // The thread count and the transport's algorithms both decide the order of floating-point sums.
+                Dictionary<string, string> environment = new() { ["OMP_NUM_THREADS"] = threads.ToString(CultureInfo.InvariantCulture) };
+                if (segment.Transport is "tcp" or "shm") environment["SKEIN_TRANSPORT"] = segment.Transport;
+                JobOutput output = segment == segments[^1] ? JobOutput.All : JobOutput.Progress;
+                JobSpec placed = jobs.Length > 1 ? job with { CheckpointDirectory = checkpoints } : job;
+                result = await JobProcess.RunAsync(runner, placed, environment, output, cancellationToken);
+                if (result.ExitCode != ExitCodes.Done) return result;
+            }
+        }
+        finally
+        {
+            if (Directory.Exists(checkpoints)) Directory.Delete(checkpoints, recursive: true);
+            // A replay that its workers refused leaves nothing behind.
+            if (!wasMarked && Directory.GetFileSystemEntries(directory).Length == 1)
+            {
+                File.Delete(mark);
+                if (!existed) Directory.Delete(directory);
+            }
+        }
+
+        return Compare(result!);
+    }
+
+    private JobResult Compare(JobResult result)
+    {
+        string summary = Path.Combine(run, "summary.json");
+        string? original = File.Exists(summary) ? (string?)JsonNode.Parse(BoundedFile.ReadAllBytes(summary))?["parameter_checksum"] : null;
+        string? replayed = result.Summary?.ParameterChecksum;
+        if (original is null || original == replayed) return result;
+        string advice = segments.Any(static segment => segment.Transport == "shm+tcp")
+            ? "several hosts sum gradients in another order than one host, unless the run uses --transport tcp --algorithm ring"
+            : "compare their metrics.jsonl";
+        string failure = $"the replay's parameter checksum is {replayed}, but the run's is {original}: {advice}";
+        Messages.Report(failure);
+        return result with { ExitCode = ExitCodes.Failed, Failure = failure };
+    }
+
+    /// <summary>Returns the job that trains a segment from the previous one's checkpoint, up to step <paramref name="end"/>.</summary>
+    private static JobSpec JobOf(JobSpec spec, Segment segment, long? end)
+    {
+        TrainOptions sized = JobResolver.Resolve(spec, segment.Workers);
+        if (spec.ElasticBatch is not null) spec = spec with { BatchSize = sized.BatchSize, LearningRate = sized.LearningRate };
+        foreach (string option in (string[])[.. ElasticSettings.Options, "--chaos", "--chaos-seed", "--verify-replicas", "--straggler"])
+        {
+            spec = spec.With(option, null);
+        }
+
+        return spec with
+        {
+            Workers = segment.Workers,
+            // Only an elastic job accepts a batch size that its workers cannot share equally.
+            Elastic = sized.Strategy.IsElastic ? $"{segment.Workers}:{segment.Workers}" : null,
+            MaxSteps = end ?? spec.MaxSteps,
+            CheckpointEvery = end is null ? null : OnlyAtEnd,
+            Keep = end is null ? null : 1,
+            Resume = segment.From > 0,
+        };
+    }
+
+    private static void CheckReproducible(TrainOptions options, TrainingGeneration[] generations)
+    {
+        TrainStrategy strategy = options.Strategy;
+        if (strategy.WhyNotRepeatable is { } reason)
+        {
+            throw new UsageException($"the run used --strategy {strategy.Name}, {reason}, so it cannot be reproduced bit for bit");
+        }
+
+        if (options.Compression is { Rules: var rules } && rules.Specs.Any(static spec => spec.HasErrorFeedback)
+            && options.Redundancy is null && !strategy.DividesState && generations.Any(static generation => generation.Lost > 0))
+        {
+            throw new UsageException(
+                $"the run used --compression {rules} without --redundancy: a failed worker's residuals were lost, "
+                + "so it cannot be reproduced bit for bit");
+        }
+    }
+
+    private static (string[] Command, int Threads) ReadConfiguration(string path)
+    {
+        try
+        {
+            using JsonDocument configuration = JsonDocument.Parse(BoundedFile.ReadAllBytes(path));
+            JsonElement run = configuration.RootElement;
+            return (
+                [.. run.GetProperty("command").EnumerateArray().Select(static word => word.GetString()!)],
+                run.GetProperty("threads_per_worker").GetInt32());
+        }
+        catch (Exception error) when (
+            error is IOException or UnauthorizedAccessException or JsonException or KeyNotFoundException or InvalidOperationException)
+        {
+            throw new UsageException($"{path} is not a valid run configuration ({error.Message}): pass a run directory of skein train");
+        }
+    }
+
+    private static TrainingGeneration[] ReadGenerations(string path)
+    {
+        try
+        {
+            return [.. BoundedFile.ReadLines(path).Select(static line =>
+                JsonSerializer.Deserialize<TrainingGeneration>(line, RunDirectory.MembershipJson)!)];
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException or JsonException)
+        {
+            throw new UsageException($"{path} is not a valid membership log ({error.Message}): pass a run directory of skein train");
+        }
+    }
+
+    /// <summary>Returns the world size of each range of steps. Of steps that were repeated, only the last attempt counts.</summary>
+    private static List<Segment> SegmentsOf(IReadOnlyList<TrainingGeneration> generations)
+    {
+        var segments = new List<Segment>();
+        foreach (TrainingGeneration generation in generations)
+        {
+            segments.RemoveAll(before => before.From >= generation.Step);
+            var segment = new Segment(generation.Step, generation.WorldSize, generation.Transport);
+            if (segments is not [.., var last] || last with { From = segment.From } != segment) segments.Add(segment);
+        }
+
+        return segments is [{ From: 0 }, ..]
+            ? segments
+            : throw new UsageException($"the run's {RunDirectory.Membership} does not start at step 0: only a whole run can be replayed");
+    }
+
+    /// <summary>The steps after <paramref name="From"/> that one set of workers made.</summary>
+    private sealed record Segment(long From, int Workers, string? Transport);
+}

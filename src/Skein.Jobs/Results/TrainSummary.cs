@@ -1,0 +1,408 @@
+using System.Text.Json;
+using System.Text.Json.Serialization;
+using System.Text.Json.Serialization.Metadata;
+using Skein.Collectives;
+using Skein.Collectives.Files;
+using Skein.Training;
+using Skein.Training.Compression;
+using Skein.Training.Elastic;
+
+namespace Skein.Jobs;
+
+/// <summary>The result of <c>skein train</c>, as it is printed and kept in <c>summary.json</c>. Unused fields are null.</summary>
+public sealed record TrainSummary
+{
+    /// <summary>The serializer settings of a run's files: snake_case names, and null for NaN.</summary>
+    public static readonly JsonSerializerOptions Json = new()
+    {
+        TypeInfoResolver = JsonTypeInfoResolver.Combine(RunJson.Default, new DefaultJsonTypeInfoResolver()),
+        PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower,
+        Converters = { new FiniteOrNull<double>(), new FiniteOrNull<float>() },
+    };
+
+    /// <summary>The workload's name.</summary>
+    public required string Workload { get; init; }
+
+    /// <summary>The model's name.</summary>
+    public required string Model { get; init; }
+
+    /// <summary>The strategy's name.</summary>
+    public required string Strategy { get; init; }
+
+    /// <summary>The number of workers.</summary>
+    public required int Workers { get; init; }
+
+    /// <summary>The number of ranks at the end.</summary>
+    public required int WorldSize { get; init; }
+
+    /// <summary>The random seed.</summary>
+    public required long Seed { get; init; }
+
+    /// <summary>The number of epochs completed.</summary>
+    public required int Epochs { get; init; }
+
+    /// <summary>The number of optimizer steps.</summary>
+    public required long Steps { get; init; }
+
+    /// <summary>The samples per step across all workers.</summary>
+    public required int GlobalBatchSize { get; init; }
+
+    /// <summary>The number of parameter elements.</summary>
+    public required long ParameterCount { get; init; }
+
+    /// <summary>The final training loss.</summary>
+    public required double TrainLoss { get; init; }
+
+    /// <summary>The loss on the test data.</summary>
+    public required double TestLoss { get; init; }
+
+    /// <summary>The accuracy on the test data, for classification.</summary>
+    public required double? TestAccuracy { get; init; }
+
+    /// <summary>The root mean squared error on the test data, for ratings.</summary>
+    public double? TestRmse { get; init; }
+
+    /// <summary>The RMSE of predicting the mean rating.</summary>
+    public double? BaselineRmseGlobalMean { get; init; }
+
+    /// <summary>The RMSE of predicting from user and item biases.</summary>
+    public double? BaselineRmseBiases { get; init; }
+
+    /// <summary>The recall of the top ten recommendations.</summary>
+    // The naming policy puts no underscore before a number.
+    [JsonPropertyName("recall_at_10")]
+    public double? RecallAt10 { get; init; }
+
+    /// <summary>A language model's perplexity on the test data.</summary>
+    public double? Perplexity { get; init; }
+
+    /// <summary>A language model's throughput.</summary>
+    public double? TokensPerSecond { get; init; }
+
+    /// <summary>The fraction of the measured peak FLOPS that a language model used.</summary>
+    public double? ModelFlopsUtilization { get; init; }
+
+    /// <summary>The training loss by step.</summary>
+    public required IReadOnlyList<float> LossHistory { get; init; }
+
+    /// <summary>The throughput of all workers together.</summary>
+    public required double SamplesPerSecond { get; init; }
+
+    /// <summary>The duration of training.</summary>
+    public required double WallSeconds { get; init; }
+
+    /// <summary>The time that rank 0 computed.</summary>
+    public required double ComputeSeconds { get; init; }
+
+    /// <summary>The time that rank 0 waited for communication.</summary>
+    public required double CommunicationSeconds { get; init; }
+
+    /// <summary>The mean number of bytes that a worker sent.</summary>
+    public required long BytesSentPerWorker { get; init; }
+
+    /// <summary>The peak resident memory of the largest worker.</summary>
+    public required long PeakRssBytes { get; init; }
+
+    /// <summary>The SHA-256 of the final parameters.</summary>
+    public required string ParameterChecksum { get; init; }
+
+    /// <summary>The transport between ranks.</summary>
+    public required string? Transport { get; init; }
+
+    /// <summary>The all-reduce algorithm.</summary>
+    public required string? Algorithm { get; init; }
+
+    /// <summary>The compression rules.</summary>
+    public string? Compression { get; init; }
+
+    /// <summary>The ratio of uncompressed to compressed bytes.</summary>
+    public double? CompressionRatio { get; init; }
+
+    /// <summary>The time that rank 0 spent compressing.</summary>
+    public double? CompressionSeconds { get; init; }
+
+    /// <summary>The relative error of compression.</summary>
+    public double? CompressionError { get; init; }
+
+    /// <summary>The number of steps skipped for non-finite gradients.</summary>
+    public long? SkippedSteps { get; init; }
+
+    /// <summary>The device mesh.</summary>
+    public string? Mesh { get; init; }
+
+    /// <summary>The ZeRO stage.</summary>
+    public int? Zero { get; init; }
+
+    /// <summary>The pipeline schedule.</summary>
+    public string? Schedule { get; init; }
+
+    /// <summary>The micro-batches per pipeline step.</summary>
+    public int? MicroBatches { get; init; }
+
+    /// <summary>The measured idle fraction of the pipeline.</summary>
+    public double? BubbleFraction { get; init; }
+
+    /// <summary>The idle fraction simulated from measured stage times.</summary>
+    public double? SimulatedBubbleFraction { get; init; }
+
+    /// <summary>The schedule's idle fraction for equal stages.</summary>
+    public double? TheoreticalBubbleFraction { get; init; }
+
+    /// <summary>The gossip mode.</summary>
+    public string? Gossip { get; init; }
+
+    /// <summary>The gossip graph.</summary>
+    public string? Topology { get; init; }
+
+    /// <summary>The spectral gap of the mixing matrix.</summary>
+    public double? SpectralGap { get; init; }
+
+    /// <summary>The workers' final distance from their mean.</summary>
+    public double? ConsensusDistance { get; init; }
+
+    /// <summary>Pairs of a step and the consensus distance after it.</summary>
+    public IReadOnlyList<double[]>? ConsensusHistory { get; init; }
+
+    /// <summary>The number of parameter-server shards.</summary>
+    public int? Servers { get; init; }
+
+    /// <summary>The parameter servers' consistency model.</summary>
+    public string? Consistency { get; init; }
+
+    /// <summary>The mean staleness of gradients.</summary>
+    public double? MeanStaleness { get; init; }
+
+    /// <summary>The largest staleness of a gradient.</summary>
+    public long? MaxStaleness { get; init; }
+
+    /// <summary>The number of gradients by staleness.</summary>
+    public IReadOnlyList<long>? StalenessHistogram { get; init; }
+
+    /// <summary>The number of updates by shard.</summary>
+    public IReadOnlyList<long>? ServerUpdates { get; init; }
+
+    /// <summary>The step of the checkpoint that the run resumed from.</summary>
+    public long? ResumedFromStep { get; init; }
+
+    /// <summary>The number of checkpoints written.</summary>
+    public int? CheckpointsWritten { get; init; }
+
+    /// <summary>The time that checkpoints blocked training.</summary>
+    public double? CheckpointPauseSeconds { get; init; }
+
+    /// <summary>The number of process groups that an elastic job formed.</summary>
+    public int? Generations { get; init; }
+
+    /// <summary>The number of workers that failed.</summary>
+    public int? MembersLost { get; init; }
+
+    /// <summary>The number of workers that joined later.</summary>
+    public int? MembersJoined { get; init; }
+
+    /// <summary>The number of steps that were repeated.</summary>
+    public long? StepsLost { get; init; }
+
+    /// <summary>The duration of each recovery.</summary>
+    public IReadOnlyList<double>? RecoverySeconds { get; init; }
+
+    /// <summary>The fraction of time spent on steps that were kept.</summary>
+    public double? Goodput { get; init; }
+
+    /// <summary>The number of worker restarts.</summary>
+    public int Restarts { get; init; }
+
+    /// <summary>The number of federated rounds.</summary>
+    public int? Rounds { get; init; }
+
+    /// <summary>The number of federated clients.</summary>
+    public int? Clients { get; init; }
+
+    /// <summary>The number of clients selected per round.</summary>
+    public int? ClientsPerRound { get; init; }
+
+    /// <summary>The test accuracy by round.</summary>
+    public IReadOnlyList<double?>? AccuracyHistory { get; init; }
+
+    /// <summary>The bytes that clients uploaded.</summary>
+    public long? BytesUp { get; init; }
+
+    /// <summary>The bytes that clients downloaded.</summary>
+    public long? BytesDown { get; init; }
+
+    /// <summary>The privacy budget spent.</summary>
+    public double? Epsilon { get; init; }
+
+    /// <summary>The delta at which epsilon holds.</summary>
+    public double? Delta { get; init; }
+
+    /// <summary>The noise multiplier of differential privacy.</summary>
+    public double? NoiseMultiplier { get; init; }
+
+    /// <summary>The accuracy for the worst tenth of the clients.</summary>
+    public double? WorstDecileAccuracy { get; init; }
+
+    /// <summary>The origin of a federation's test data.</summary>
+    public string? TestData { get; init; }
+
+    /// <summary>The clients that the per-client lists describe.</summary>
+    public IReadOnlyList<int>? ClientIds { get; init; }
+
+    /// <summary>The clients' names.</summary>
+    public IReadOnlyList<string>? ClientNames { get; init; }
+
+    /// <summary>The final loss by client.</summary>
+    public IReadOnlyList<double>? ClientLosses { get; init; }
+
+    /// <summary>The final accuracy by client.</summary>
+    public IReadOnlyList<double>? ClientAccuracies { get; init; }
+
+    /// <summary>The accuracy of local-only training by client.</summary>
+    public IReadOnlyList<double>? LocalAccuracies { get; init; }
+
+    /// <summary>The accuracy of centralized training by client.</summary>
+    public IReadOnlyList<double>? PooledAccuracies { get; init; }
+
+    /// <summary>The number of client updates that did not arrive.</summary>
+    public long? UpdatesDropped { get; init; }
+
+    /// <summary>The simulated duration of a federation.</summary>
+    public double? VirtualSeconds { get; init; }
+
+    /// <summary>The run directory.</summary>
+    public required string RunDirectory { get; init; }
+
+    /// <summary>The folder with the trained model.</summary>
+    public string? ModelDirectory { get; init; }
+
+    /// <summary>Reads the <c>summary.json</c> of a run directory; null if there is none or it lacks fields, as under privacy.</summary>
+    public static TrainSummary? Read(string directory)
+    {
+        try
+        {
+            return JsonSerializer.Deserialize<TrainSummary>(
+                BoundedFile.ReadAllBytes(Path.Combine(directory, "summary.json"), Array.MaxLength), Json);
+        }
+        catch (Exception error) when (error is FileNotFoundException or DirectoryNotFoundException or JsonException)
+        {
+            return null;
+        }
+    }
+
+    /// <summary>Returns the fields that any training has; its strategy adds the rest.</summary>
+    internal static TrainSummary Of(
+        TrainOptions asked, ProcessGroup? group, long parameterCount, TrainingReport report, EvaluationReport evaluation,
+        IReadOnlyDictionary<string, double>? metrics, IReadOnlyList<RankUsage> usage, string checksum, string directory)
+    {
+        return new TrainSummary
+        {
+            Workload = asked.Workload.Name,
+            Model = asked.Model,
+            Strategy = asked.Strategy.Name,
+            Workers = usage.Count,
+            WorldSize = usage.Count,
+            Seed = asked.Seed,
+            Epochs = report.Epochs,
+            Steps = report.Steps,
+            GlobalBatchSize = asked.BatchSize,
+            ParameterCount = parameterCount,
+            TrainLoss = report.TrainLoss,
+            TestLoss = evaluation.Loss,
+            TestAccuracy = evaluation.Accuracy,
+            LossHistory = report.LossHistory,
+            SamplesPerSecond = report.SamplesPerSecond,
+            WallSeconds = report.WallTime.TotalSeconds,
+            ComputeSeconds = report.ComputeTime.TotalSeconds,
+            CommunicationSeconds = report.CommunicationTime.TotalSeconds,
+            BytesSentPerWorker = (long)usage.Average(static rank => rank.BytesSent),
+            PeakRssBytes = usage.Max(static rank => rank.PeakRssBytes),
+            ParameterChecksum = checksum,
+            Transport = group?.TransportName,
+            Algorithm = group?.AlgorithmName,
+            Compression = "none",
+            RunDirectory = directory,
+        }.WithMetrics(metrics);
+    }
+
+    /// <summary>Adds the workload's own test metrics, if any.</summary>
+    public TrainSummary WithMetrics(IReadOnlyDictionary<string, double>? metrics)
+    {
+        return this with
+        {
+            TestRmse = Metric("test_rmse"),
+            BaselineRmseGlobalMean = Metric("baseline_rmse_global_mean"),
+            BaselineRmseBiases = Metric("baseline_rmse_biases"),
+            RecallAt10 = Metric("recall_at_10"),
+        };
+
+        double? Metric(string name) => metrics is not null && metrics.TryGetValue(name, out double value) ? value : null;
+    }
+
+    /// <summary>Adds the checkpoint statistics.</summary>
+    internal TrainSummary WithCheckpoints(Trainer trainer) => this with
+    {
+        ResumedFromStep = trainer.ResumedFromStep,
+        CheckpointsWritten = trainer.CheckpointsWritten,
+        CheckpointPauseSeconds = trainer.CheckpointPause.TotalSeconds,
+    };
+
+    /// <summary>Adds the costs of resizing; the times then cover all generations.</summary>
+    internal TrainSummary WithGenerations(ElasticReport elastic)
+    {
+        DateTime begin = elastic.Generations[0].Time;
+        double wall = ((elastic.Generations.Select(static generation => generation.Last?.Time).Max() ?? begin) - begin).TotalSeconds;
+        long samples = elastic.Generations.Select(static generation => generation.Last?.Samples).Max() ?? 0;
+        return this with
+        {
+            WallSeconds = wall,
+            SamplesPerSecond = (samples - elastic.Generations[0].Samples) / wall,
+            Generations = elastic.Generations.Count,
+            MembersLost = elastic.MembersLost,
+            MembersJoined = elastic.MembersJoined,
+            StepsLost = elastic.StepsLost,
+            RecoverySeconds = [.. elastic.Recoveries.Select(static time => time.TotalSeconds)],
+            Goodput = elastic.Goodput,
+        };
+    }
+
+    /// <summary>Adds what compression did on rank 0.</summary>
+    internal TrainSummary WithCompression(string rules, CompressionStatistics statistics) => this with
+    {
+        Compression = rules,
+        CompressionRatio = statistics.Ratio,
+        CompressionSeconds = statistics.ComputeTime.TotalSeconds,
+        CompressionError = statistics.RelativeError,
+    };
+
+    private string Recommendation => TestRmse is null
+        ? ""
+        : $"\ntest RMSE {TestRmse:0.0000} (global-mean baseline {BaselineRmseGlobalMean:0.0000}, biases only {BaselineRmseBiases:0.0000}), "
+            + $"recall at 10 {RecallAt10:0.0000}";
+
+    private string Federation => Rounds is null
+        ? ""
+        : $"\n{Rounds} rounds with {ClientsPerRound} of {Clients} clients, {BytesUp / 1e6:0.0} MB up, {BytesDown / 1e6:0.0} MB down"
+            + (WorstDecileAccuracy is { } worst
+                ? $"; client accuracy {ClientAccuracies!.Average():0.0000} on average, {worst:0.0000} for the worst 10%"
+                : "")
+            + (Epsilon is { } spent ? $"\nepsilon {spent:0.####} at delta {Delta}, noise multiplier {NoiseMultiplier:0.#####}" : "");
+
+    private string Language => Perplexity is null
+        ? ""
+        : $"\nperplexity {Perplexity:0.00} ({TestLoss / Math.Log(2):0.000} bits per token); {TokensPerSecond:0} tokens/s, "
+            + $"{ModelFlopsUtilization:P0} model FLOPs utilization";
+
+    /// <summary>Returns the main results as a few lines of text.</summary>
+    public string ForPeople()
+    {
+        string workers = $"{Workers} worker{(Workers == 1 ? "" : "s")}";
+        string accuracy = TestAccuracy is { } right ? $", test accuracy {right:0.0000}" : "";
+        string test = Rounds is not null && double.IsNaN(TestLoss)
+            ? ", not tested"
+            : $", test loss {TestLoss:0.0000}{accuracy}{(TestData == "devices" ? " on the devices' test data" : "")}";
+        return """
+            {Workload} {Model}, {Strategy} on {workers}: {Steps} steps in {WallSeconds:0.00} s, {SamplesPerSecond:0} samples/s
+            train loss {TrainLoss:0.0000}{test}{Recommendation}{Language}{Federation}
+            results in {RunDirectory}
+            """;
+    }
+}

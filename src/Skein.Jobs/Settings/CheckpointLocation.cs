@@ -1,0 +1,57 @@
+using System.ComponentModel;
+using System.Globalization;
+using Skein.Collectives.Files;
+using Skein.Training.Checkpointing;
+
+namespace Skein.Jobs;
+
+/// <summary>Resolves the paths and <c>s3://</c> URLs that name checkpoints.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
+public static class CheckpointLocation
+{
+    /// <summary>The name of the checkpoints' folder in a run directory.</summary>
+    public const string FolderName = "checkpoints";
+
+    private const string StepPrefix = "step-";
+
+    /// <summary>Returns the storage at a local path or an <c>s3://</c> URL.</summary>
+    /// <param name="place">A folder, or a bucket with a prefix.</param>
+    /// <param name="endpoint">The value of <c>--s3-endpoint</c>.</param>
+    /// <exception cref="UsageException">The scheme is not supported, or the endpoint is invalid.</exception>
+    public static CheckpointStorage Open(string place, string? endpoint)
+    {
+        if (LocalPath.SchemeOf(place) is not { } scheme) return new FolderStorage(place);
+        if (scheme != "s3")
+        {
+            throw new UsageException(
+                $"{scheme}:// storage is not supported: give a local folder or s3://BUCKET/PREFIX, "
+                + "with --s3-endpoint for an S3-compatible service");
+        }
+
+        Uri? address = null;
+        if (endpoint is not null && !(Uri.TryCreate(endpoint, UriKind.Absolute, out address) && address.Scheme is "http" or "https"))
+        {
+            throw new UsageException($"--s3-endpoint is '{endpoint}': give http://HOST:PORT or https://HOST:PORT");
+        }
+
+        return Usage.Of(() => S3Storage.Open(place, address, ShardServerOptions.ReadTimeout()));
+    }
+
+    /// <summary>Separates a trailing <c>step-N</c> from the storage that holds it.</summary>
+    public static (string Storage, long? Step) Split(string place)
+    {
+        int name = place.LastIndexOf('/') + 1;
+        return name > 0 && place[name..].StartsWith(StepPrefix, StringComparison.Ordinal)
+            && long.TryParse(place[(name + StepPrefix.Length)..], NumberStyles.None, CultureInfo.InvariantCulture, out long step)
+                ? (place[..(name - 1)], step)
+                : (place, null);
+    }
+
+    /// <summary>Returns the one checkpoint that a path or URL names, without opening it.</summary>
+    internal static CheckpointSource Source(string place, string? endpoint)
+    {
+        if (!place.Contains("://", StringComparison.Ordinal)) return new CheckpointSource(place);
+        (string storage, long? step) = Split(place.TrimEnd('/'));
+        return new CheckpointSource(Open(storage, endpoint), step);
+    }
+}

@@ -1,0 +1,97 @@
+using Skein.Hosting;
+using Skein.Training.Checkpointing;
+
+namespace Skein.Jobs;
+
+/// <summary>A job's validated checkpoint options.</summary>
+/// <param name="Storage">Where checkpoints are; null for the run directory.</param>
+/// <param name="Resume">Whether to resume from the latest checkpoint.</param>
+/// <param name="ResumeFrom">The one checkpoint to resume from; null for none.</param>
+/// <param name="Grace">The time allowed for saving after SIGTERM.</param>
+internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resume, CheckpointSource? ResumeFrom, TimeSpan Grace)
+{
+    public static IReadOnlyList<string> Options { get; } =
+    [
+        "--checkpoint-dir", "--s3-endpoint", "--checkpoint-every", "--resume", "--resume-from", "--checkpoint-sync", "--keep",
+        "--keep-every", "--grace",
+    ];
+
+    /// <exception cref="UsageException">A value is out of range, or needs another option.</exception>
+    public static CheckpointSettings Of(JobSpec spec)
+    {
+        Usage.AtLeast("--checkpoint-every", spec.CheckpointEvery ?? 1, 1);
+        Usage.AtLeast("--keep", spec.Keep ?? 1, 1);
+        Usage.AtLeast("--keep-every", spec.KeepEvery ?? 1, 1);
+        var settings = new CheckpointSettings(
+            spec.CheckpointDirectory is { } directory ? CheckpointLocation.Open(directory, spec.S3Endpoint) : null, spec.Resume,
+            spec.ResumeFrom is { } source ? CheckpointLocation.Source(source, spec.S3Endpoint) : null, LaunchSettings.ReadGrace(spec));
+        if (spec.S3Endpoint is not null && settings.Storage is null or FolderStorage
+            && settings.ResumeFrom?.Storage is null or FolderStorage)
+        {
+            throw new UsageException("--s3-endpoint needs --checkpoint-dir s3://BUCKET/PREFIX");
+        }
+
+        return spec is { KeepEvery: not null, Keep: null }
+            ? throw new UsageException("--keep-every needs --keep N: without it all checkpoints are kept")
+            : settings;
+    }
+
+    /// <summary>Returns the options unless they resume without a location.</summary>
+    public static TrainOptions Checked(TrainOptions options) =>
+        options.Checkpoints is { Resume: true, Storage: null } && RunOf(options.RunDirectory) is null
+            ? throw new UsageException("--resume needs --run-dir DIR (the run to resume) or --checkpoint-dir DIR (its checkpoints)")
+            : options;
+
+    /// <summary>Refuses, before any worker starts, a job that would overwrite checkpoints or cannot resume.</summary>
+    public static void CheckUnused(TrainOptions options)
+    {
+        CheckpointSettings settings = options.Checkpoints;
+        try
+        {
+            // Without a run directory there will be a new one, which has no checkpoints.
+            if (settings.Storage is null && options.RunDirectory is null) settings.ResumeFrom?.Open();
+            else settings.ToOptions(options.RunDirectory ?? "", options).CheckResume();
+        }
+        catch (InvalidDataException error)
+        {
+            throw new UsageException(error.Message);
+        }
+
+        if (options is not { Checkpoints.Storage: null, RunDirectory: { } run } || settings.Continues(run)) return;
+        if (Checkpoint.CompletedSteps(settings.StorageOf(run)) is not [> 0 and var last, ..]) return;
+
+        // If the earlier job is still running, report that instead.
+        RunDirectoryLock.Take(run).Dispose();
+        throw new UsageException(
+            $"{run} has the checkpoints of an earlier run, up to step {last}: continue it with --resume, or choose another --run-dir");
+    }
+
+    public CheckpointStorage StorageOf(string runDirectory) =>
+        Storage ?? new FolderStorage(Path.Combine(runDirectory, CheckpointLocation.FolderName));
+
+    /// <summary>Returns whether the job continues the run in its directory, whose metrics are then kept.</summary>
+    /// <param name="runDirectory">The requested directory; null for the launcher's, or a new one.</param>
+    public bool Continues(string? runDirectory) => Resume || (RunOf(runDirectory) is { } run && ResumeFrom?.IsIn(StorageOf(run)) == true);
+
+    /// <summary>Converts these settings to <see cref="CheckpointOptions"/>.</summary>
+    public CheckpointOptions ToOptions(string runDirectory, TrainOptions options) =>
+        new(StorageOf(runDirectory))
+        {
+            EverySteps = options.Spec.CheckpointEvery,
+            Resume = Resume,
+            ResumeFrom = ResumeFrom,
+            IsSynchronous = options.Spec.CheckpointSync,
+            Keep = options.Spec.Keep,
+            KeepEvery = options.Spec.KeepEvery,
+            Note = new CheckpointNote(
+                options.Workload.Name, options.Model, string.Join(' ', ThisCommand.Read().Arguments[ThisCommand.HostArguments..]),
+                options.Strategy.Name, TrainConfiguration.Of(options).Mesh),
+            Warned = Messages.Report,
+            // A resume is progress; finding nothing may be a mistake.
+            Resumed = static result => Console.Error.WriteLine(result.Step is null ? $"{Messages.Prefix}{result}" : $"{result}"),
+            Completed = index => RunDirectory.AddCheckpoint(runDirectory, index, Storage?.Name),
+        };
+
+    private static string? RunOf(string? requested) =>
+        (requested ?? Environment.GetEnvironmentVariable("SKEIN_RUN_DIR")) is { Length: > 0 } run ? run : null;
+}

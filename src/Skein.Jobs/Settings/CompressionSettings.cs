@@ -1,0 +1,43 @@
+using Skein.Training.Compression;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>Validates the options of gradient compression.</summary>
+internal static class CompressionSettings
+{
+    private const int NamesShown = 6;
+
+    public static IReadOnlyList<string> Options { get; } = ["--compression", "--compression-warmup", "--compression-clip"];
+
+    /// <summary>Returns the compression that was asked for; null for none.</summary>
+    /// <exception cref="UsageException">An option needs compression.</exception>
+    public static CompressionOptions? Read(JobSpec spec)
+    {
+        CompressionRules rules = CompressionRules.Parse(spec.Compression ?? "none");
+        bool compresses = rules.Specs.Any(static rule => rule != CompressionSpec.None);
+        if (!compresses && spec.CompressionWarmup is not null) throw new UsageException("--compression-warmup needs --compression");
+        if (!compresses && spec.CompressionClip is not null) throw new UsageException("--compression-clip needs --compression");
+        if (!compresses) return null;
+        var options = new CompressionOptions
+        {
+            Rules = rules,
+            WarmupSteps = spec.CompressionWarmup ?? 0,
+            ClipNorm = spec.CompressionClip,
+            Seed = spec.Seed ?? 0,
+        };
+        options.Validate();
+        return options;
+    }
+
+    /// <summary>Checks that each rule matches some parameter of the model.</summary>
+    public static void CheckRules(TrainOptions asked, nn.Module model)
+    {
+        string[] names = [.. model.named_parameters().Select(static entry => entry.name)];
+        if (asked.Compression?.Rules.Unmatched(names).FirstOrDefault() is not { } text) return;
+        string some = string.Join(", ", names.Take(NamesShown)) + (names.Length > NamesShown ? ", …" : "");
+        throw new UsageException(
+            $"--compression is {asked.Compression.Rules}, but no parameter name of {asked.Model} contains '{text}'; the parameters are "
+            + $"{some}");
+    }
+}

@@ -1,0 +1,88 @@
+using Skein.Collectives;
+using Skein.Collectives.Files;
+using Skein.Collectives.Rendezvous;
+using Skein.Workloads;
+
+namespace Skein.Jobs;
+
+/// <summary>Validates a <see cref="JobSpec"/> and fills in its defaults, without loading LibTorch or data.</summary>
+internal static class JobResolver
+{
+    private const double SmallestBucketMib = 0.001, LargestBucketMib = 1024, DefaultBucketMib = 25;
+
+    // An update with this rate is still finite.
+    private const double LargestLearningRate = 1e30;
+
+    /// <summary>Resolves the job for the world size of this process's launcher, or else for the requested number of workers.</summary>
+    /// <exception cref="UsageException">A value is unknown or out of range, or two options conflict.</exception>
+    public static TrainOptions Resolve(JobSpec spec) => Resolve(spec, Usage.Of(() => WorldSizeOf(spec)));
+
+    /// <summary>Resolves the job for a given world size.</summary>
+    /// <param name="spec">The job.</param>
+    /// <param name="worldSize">The number of workers.</param>
+    /// <param name="workload">The workload, if it has been resolved or fitted to its data already.</param>
+    /// <exception cref="UsageException">A value is unknown or out of range, or two options conflict.</exception>
+    public static TrainOptions Resolve(JobSpec spec, int worldSize, Workload? workload = null) => Usage.Of(() =>
+    {
+        if (spec.RunDirectory is { } run) LocalPath.Checked(run, "--run-dir");
+        if (spec.RunDirectory is "") throw new UsageException("--run-dir is empty: pass a directory");
+        workload ??= WorkloadChoice.Of(spec);
+        string model = WorkloadChoice.ModelOf(workload, spec.Model);
+        Hyperparameters defaults = workload.DefaultsOf(model);
+        bool isAlone = worldSize == 1 && LaunchSettings.ReadElastic(spec, null) is null;
+        StrategyKind strategy = StrategyTable.Find(spec.Strategy ?? (isAlone ? SingleTraining.Kind : DataParallelTraining.Kind).Name);
+        ElasticSize? elastic = ElasticSettings.Read(spec, strategy, worldSize);
+        int processes = Math.Max(worldSize, elastic?.Most ?? 1);
+        string optimizer = Usage.OneOf("optimizer", spec.Optimizer ?? defaults.Optimizer, OptimizerChoice.Names);
+        (double batchFactor, double rateFactor) = ElasticSettings.ReadGrowth(spec, elastic, worldSize);
+        long batch = Usage.AtLeast("--batch-size", spec.BatchSize ?? defaults.BatchSize, 1);
+        double bucketMib = spec.BucketMib ?? DefaultBucketMib;
+        Usage.AtLeast("--max-steps", spec.MaxSteps ?? 1, 1);
+        Usage.AtLeast("--verify-replicas", spec.VerifyReplicas ?? 1, 1);
+        Usage.AtLeast("--evaluate-every", spec.EvaluateEvery ?? 1, 1);
+        Usage.Within("--planned-step", spec.PlannedStep ?? 1, 1e-6, 1e9);
+        var asked = new TrainOptions
+        {
+            Spec = spec,
+            Workload = workload,
+            Model = model,
+            Defaults = defaults,
+            WorldSize = worldSize,
+            Elastic = elastic,
+            Redundancy = ElasticSettings.ReadRedundancy(spec),
+            Epochs = (int)Usage.AtLeast("--epochs", spec.Epochs ?? defaults.Epochs, 1),
+            BatchSize = Math.Max(1, (int)Math.Round(batch * batchFactor)),
+            Optimizer = optimizer,
+            LearningRate = rateFactor * (spec.LearningRate is { } rate
+                ? Usage.Within("--learning-rate", rate, 0, LargestLearningRate)
+                : OptimizerChoice.LearningRateOf(optimizer, defaults)),
+            Precision = Usage.OneOf("precision", spec.Precision ?? "fp32", ["fp32", "bf16"]),
+            GradientAccumulation = (int)Usage.AtLeast("--gradient-accumulation", spec.GradientAccumulation ?? 1, 1),
+            Device = Usage.OneOf("device", spec.Device ?? "cpu", ["cpu", "cuda"]),
+            Transport = spec.Transport is { } transport ? OptionNames.ParseTransport(transport) : null,
+            Algorithm = spec.Algorithm is { } algorithm ? OptionNames.ParseAlgorithm(algorithm) : null,
+            BucketBytes = (int)(Usage.Within("--bucket-mib", bucketMib, SmallestBucketMib, LargestBucketMib) * (1 << 20)),
+            Compression = CompressionSettings.Read(spec),
+            Checkpoints = CheckpointSettings.Of(spec),
+            Seed = Usage.AtLeast("--seed", spec.Seed ?? 0, 0),
+            Straggler = spec.Straggler is { } straggler ? LaunchSettings.ReadStraggler(straggler, processes) : null,
+            Faults = LaunchSettings.ReadFaults(spec, processes),
+            Trace = LaunchSettings.ReadTrace(spec),
+            Hangs = LaunchSettings.ReadHangs(spec),
+            Telemetry = TelemetrySettings.Of(spec),
+            RunDirectory = spec.RunDirectory,
+        };
+        StrategyTable.Check(spec, asked, strategy);
+        return ElasticSettings.Checked(spec, CheckpointSettings.Checked(strategy.Read(spec, asked).Checked()));
+    });
+
+    private static int WorldSizeOf(JobSpec spec)
+    {
+        // An elastic job starts with its maximum unless fewer workers are requested.
+        int workers = (int)Usage.AtLeast("--workers", spec.Workers ?? LaunchSettings.ReadElastic(spec, null)?.Most ?? 1, 1);
+        if (!LauncherEnvironment.HasRank()) return workers;
+        ProcessGroupOptions place = LauncherEnvironment.Read();
+        if (spec.Workers is not null) Usage.CheckWorld("--workers", workers, place);
+        return place.WorldSize;
+    }
+}

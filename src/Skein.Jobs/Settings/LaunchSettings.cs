@@ -1,0 +1,103 @@
+using System.ComponentModel;
+using Skein.Collectives;
+using Skein.Collectives.Chaos;
+using Skein.Collectives.Recording;
+using Skein.Collectives.Rendezvous;
+using Skein.Hosting;
+using Skein.Hosting.Observability;
+
+namespace Skein.Jobs;
+
+/// <summary>
+/// Parses the options of a <see cref="JobSpec"/> that concern the launcher, which <c>skein launch</c> has too. Invalid values throw a
+/// <see cref="UsageException"/> or a <see cref="FormatException"/>.
+/// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
+public static class LaunchSettings
+{
+    /// <summary>How often an elastic job restarts workers that exit with an error.</summary>
+    public const int DefaultRestarts = 3;
+
+    private const double DefaultGrace = 30, LongestGrace = 86_400, LongestSilence = 1e6, MostSlowdown = 1000;
+
+    /// <summary>Returns the range of world sizes; null for a fixed size.</summary>
+    /// <param name="spec">The job.</param>
+    /// <param name="started">The number of workers that are started, which must be in the range; null skips the check.</param>
+    public static ElasticSize? ReadElastic(JobSpec spec, int? started)
+    {
+        // A worker's launcher has checked the range, and may have started more workers since.
+        if (spec.Elastic is not { } text) return LauncherEnvironment.HasRank() ? LauncherEnvironment.Read().Elastic : null;
+        var size = ElasticSize.Parse(text);
+        return started is not { } count || (count >= size.Least && count <= size.Most) || LauncherEnvironment.HasRank()
+            ? size
+            : throw new UsageException($"--elastic is {size}, but {count} workers are started: start from {size.Least} to {size.Most}");
+    }
+
+    /// <summary>Returns the time allowed for saving after SIGTERM.</summary>
+    public static TimeSpan ReadGrace(JobSpec spec) =>
+        TimeSpan.FromSeconds(Usage.Within("--grace", spec.Grace ?? DefaultGrace, 0, LongestGrace));
+
+    /// <summary>Returns the faults to inject into a job of <paramref name="ranks"/> ranks; null for none.</summary>
+    public static FaultPlan? ReadFaults(JobSpec spec, int ranks)
+    {
+        if (spec.Chaos is not { } text)
+        {
+            return spec.ChaosSeed is null
+                ? null
+                : throw new UsageException("--chaos-seed needs --chaos, which specifies the faults to inject");
+        }
+
+        RequireLauncher("--chaos", InjectedFaults.Variable);
+        return FaultPlan.Parse(text, spec.ChaosSeed ?? spec.Seed ?? 0, ranks);
+    }
+
+    /// <summary>Returns the steps to trace; null for none.</summary>
+    public static TraceSteps? ReadTrace(JobSpec spec)
+    {
+        if (spec.Trace is not { } steps) return null;
+        RequireLauncher("--trace", TraceLog.Variable);
+        return steps.Length == 0 ? TraceSteps.All : TraceSteps.Parse(steps);
+    }
+
+    /// <summary>Returns the settings of hang detection; null if it is off.</summary>
+    public static HangOptions? ReadHangs(JobSpec spec)
+    {
+        if (spec.HangAfter is not { } seconds)
+        {
+            return spec.OnHang is null ? null : throw new UsageException("--on-hang needs --hang-after SECONDS");
+        }
+
+        bool ends = Usage.OneOf("--on-hang", spec.OnHang ?? "end", ["end", "go-on"]) == "end";
+        return new HangOptions(TimeSpan.FromSeconds(Usage.Within("--hang-after", seconds, 1, LongestSilence)), ends, Print);
+    }
+
+    /// <summary>Parses the value of <c>--straggler</c>.</summary>
+    public static (int Rank, double Factor) ReadStraggler(string text, int worldSize)
+    {
+        if (text.Split(':') is [var first, var second] && Usage.TryParseNumber(first, out int rank)
+            && Usage.TryParseNumber(second, out double factor) && rank >= 0 && rank < worldSize && factor is >= 1 and <= MostSlowdown)
+        {
+            return (rank, factor);
+        }
+
+        throw new UsageException(
+            $"--straggler is '{text}': expected RANK:FACTOR, with a rank from 0 to {worldSize - 1} and a factor from 1 to {MostSlowdown}");
+    }
+
+    private static void RequireLauncher(string option, string variable)
+    {
+        if (!LauncherEnvironment.HasRank() || Environment.GetEnvironmentVariable(variable) is not null) return;
+        throw new UsageException($"{option} must be passed to the launcher (skein launch), not to an individual rank");
+    }
+
+    private static void Print(HangReport report)
+    {
+        Messages.Report($"no rank has made progress for {report.Silence.TotalSeconds:0} s");
+        foreach (Finding finding in report.Findings) Console.Error.WriteLine($"  {finding.Cause}: {finding.Evidence}");
+        foreach (HungRank rank in report.Ranks)
+        {
+            Console.Error.WriteLine($"  rank {rank.Rank} is in{(rank.StacksFile is null ? "" : $" (all threads: {rank.StacksFile})")}");
+            foreach (string frame in rank.At) Console.Error.WriteLine($"    {frame}");
+        }
+    }
+}

@@ -1,0 +1,149 @@
+using Skein.Collectives;
+using Skein.Collectives.Chaos;
+using Skein.Collectives.Recording;
+using Skein.Hosting;
+using Skein.Training.Compression;
+using Skein.Training.Elastic;
+using Skein.Workloads;
+
+namespace Skein.Jobs;
+
+/// <summary>A validated <see cref="JobSpec"/>, with its values parsed and the workload's defaults filled in.</summary>
+internal sealed record TrainOptions
+{
+    /// <summary>The job as specified. Options that need no parsing or default are read from here.</summary>
+    public required JobSpec Spec { get; init; }
+
+    public JobRunner Runner { get; init; } = new();
+
+    public required Workload Workload { get; init; }
+
+    /// <summary>The name of one of the workload's models.</summary>
+    public required string Model { get; init; }
+
+    /// <summary>The settings that train the model well.</summary>
+    public required Hyperparameters Defaults { get; init; }
+
+    /// <summary>The distribution strategy, with its own options.</summary>
+    public TrainStrategy Strategy { get; init; } = new SingleTraining();
+
+    /// <summary>The number of workers in the job, 1 or more.</summary>
+    public required int WorldSize { get; init; }
+
+    /// <summary>The range of world sizes of an elastic job. Null: always <see cref="WorldSize"/>.</summary>
+    public required ElasticSize? Elastic { get; init; }
+
+    /// <summary>The copies that workers keep of each other's state. Null: the strategy's default.</summary>
+    public required Redundancy? Redundancy { get; init; }
+
+    /// <summary>The number of passes over the training data, 1 or more.</summary>
+    public required int Epochs { get; init; }
+
+    /// <summary>The number of samples per optimizer step over all workers; those that share it divide it.</summary>
+    public required int BatchSize { get; init; }
+
+    /// <summary>The optimizer, one of <see cref="OptimizerChoice.Names"/>.</summary>
+    public required string Optimizer { get; init; }
+
+    /// <summary>The learning rate after the workload's warm-up, above 0.</summary>
+    public required double LearningRate { get; init; }
+
+    /// <summary>The precision: <c>fp32</c> or <c>bf16</c>.</summary>
+    public required string Precision { get; init; }
+
+    /// <summary>The number of micro-batches per worker and step, 1 or more.</summary>
+    public required int GradientAccumulation { get; init; }
+
+    /// <summary>The device: <c>cpu</c> or <c>cuda</c>.</summary>
+    public required string Device { get; init; }
+
+    /// <summary>Null: as the environment says, else automatic.</summary>
+    public required TransportKind? Transport { get; init; }
+
+    /// <summary>Null: as the environment says, else automatic.</summary>
+    public required AllReduceAlgorithm? Algorithm { get; init; }
+
+    /// <summary>The largest size of a gradient bucket in bytes.</summary>
+    public required int BucketBytes { get; init; }
+
+    /// <summary>The compression of gradients. Null: none.</summary>
+    public required CompressionOptions? Compression { get; init; }
+
+    /// <summary>The settings for saving and resuming.</summary>
+    public required CheckpointSettings Checkpoints { get; init; }
+
+    /// <summary>The seed of the initial parameters and of the order of the samples, 0 or more.</summary>
+    public required long Seed { get; init; }
+
+    /// <summary>The rank that is slowed down, and the factor by which its computation takes longer. Null: none.</summary>
+    public required (int Rank, double Factor)? Straggler { get; init; }
+
+    /// <summary>The faults to inject. Null: none.</summary>
+    public required FaultPlan? Faults { get; init; }
+
+    /// <summary>The steps to trace. Null: none.</summary>
+    public required TraceSteps? Trace { get; init; }
+
+    /// <summary>Hang detection. Null: off.</summary>
+    public required HangOptions? Hangs { get; init; }
+
+    /// <summary>The destinations of live metrics.</summary>
+    public required TelemetrySettings Telemetry { get; init; }
+
+    /// <summary>The folder of the run's files. Null: <c>SKEIN_RUN_DIR</c>, else <c>runs/WORKLOAD-TIME</c>.</summary>
+    public required string? RunDirectory { get; init; }
+
+    /// <summary>Returns the same job for another world size, or with its workload fitted to the data.</summary>
+    public TrainOptions For(int worldSize, Workload? fitted = null) =>
+        JobResolver.Resolve(Spec, worldSize, fitted ?? Workload) with { Runner = Runner, RunDirectory = RunDirectory };
+
+    /// <summary>Returns the content of <c>job.json</c>, which also pins the choices that depend on how the job was launched.</summary>
+    public JobSpec ToRecord(string directory) => (Spec with
+    {
+        Workload = Spec.Workload ?? WorkloadChoice.Default,
+        Model = Model,
+        Strategy = Strategy.Name,
+        Workers = WorldSize,
+        Elastic = Elastic?.ToString(),
+        Seed = Seed,
+        // Resuming from the run's own checkpoint gives the result of an uninterrupted run.
+        ResumeFrom = Checkpoints.ResumeFrom?.IsIn(Checkpoints.StorageOf(directory)) == true ? null : Spec.ResumeFrom,
+    }).ToRepeatable();
+
+    /// <summary>Returns the number of samples per step of each data-parallel worker.</summary>
+    /// <exception cref="UsageException">They cannot share it equally; shows the arithmetic.</exception>
+    public int ShareOf(int sharing)
+    {
+        (int share, int rest) = Math.DivRem(BatchSize, sharing);
+        // Elastic workers share it as evenly as possible.
+        if (rest == 0 || (Elastic is not null && share > 0)) return share;
+        string workers = sharing == WorldSize ? $"{sharing} workers" : $"{sharing} data-parallel workers";
+        string nearest = share == 0 ? $"{sharing}" : $"{share * sharing} or {(share + 1) * sharing}";
+        throw new UsageException(
+            $"the batch size {BatchSize} is not divisible by {workers} ({BatchSize} = {sharing} * {share} + {rest}): use --batch-size "
+            + $"{nearest}, or a different number of workers");
+    }
+
+    /// <summary>Checks the options for workers that do not synchronize during training.</summary>
+    /// <param name="reason">The option that makes them so.</param>
+    /// <exception cref="UsageException">They are to measure the model together.</exception>
+    public void RefuseEvaluations(string reason)
+    {
+        if (Spec.EvaluateEvery is not { } every) return;
+        throw new UsageException(
+            $"--evaluate-every is {every}, but with {reason} the workers do not synchronize until the end: remove the option");
+    }
+
+    /// <summary>Returns these options once it is known that the strategy's workers can share a step.</summary>
+    /// <exception cref="UsageException">They cannot; shows the arithmetic.</exception>
+    public TrainOptions Checked()
+    {
+        int sharing = Strategy.DataWorkers(WorldSize);
+        int share = ShareOf(sharing);
+        return GradientAccumulation <= share
+            ? this
+            : throw new UsageException(
+                $"--gradient-accumulation is {GradientAccumulation}, but each worker has only {share} samples per step ({BatchSize} / "
+                + $"{sharing})");
+    }
+}

@@ -1,0 +1,39 @@
+using System.ComponentModel;
+using Skein.Workloads;
+using Skein.Workloads.Language;
+
+namespace Skein.Jobs;
+
+/// <summary>Finds the workload and the model that a job names.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
+public static class WorkloadChoice
+{
+    /// <summary>The workload of a job that names none.</summary>
+    public const string Default = "digits";
+
+    /// <summary>Returns a built-in or registered workload.</summary>
+    /// <exception cref="UsageException">There is none of that name; the message lists the choices.</exception>
+    public static Workload Find(string name) =>
+        Workload.Find(Usage.OneOf("workload", name, Workload.All.Concat(Workload.Registered).Select(static known => known.Name)))!;
+
+    /// <summary>Returns the name of one of a workload's models; null selects the first.</summary>
+    /// <exception cref="UsageException">There is none of that name; the message lists the choices.</exception>
+    public static string ModelOf(Workload workload, string? name) =>
+        Usage.OneOf($"model of {workload.Name}", name ?? workload.Models[0].Name, workload.Models.Select(static known => known.Name));
+
+    /// <summary>Returns a job's workload, configured by the job's options. Loads no data.</summary>
+    internal static Workload Of(JobSpec spec)
+    {
+        Workload workload = Find(spec.Workload ?? Default);
+        string model = ModelOf(workload, spec.Model);
+        if (workload.Language is not null)
+        {
+            return workload.WithLanguage(
+                model, new LanguageOptions { TextFile = spec.Text, Tokenizer = spec.Tokenizer, Context = spec.Context });
+        }
+
+        return ((string[])["--text", "--tokenizer", "--context"]).FirstOrDefault(spec.Has) is { } given
+            ? throw new UsageException($"{given} applies only to language models, and {workload.Name} is not one")
+            : workload;
+    }
+}

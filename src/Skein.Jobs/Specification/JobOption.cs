@@ -1,0 +1,171 @@
+using System.Globalization;
+using System.Numerics;
+using System.Reflection;
+using System.Text.Json;
+
+namespace Skein.Jobs;
+
+/// <summary>Describes one option of a <see cref="JobSpec"/>, for command lines, tuners and other code that works by name.</summary>
+public sealed class JobOption
+{
+    private readonly PropertyInfo property;
+    private readonly JobOptionAttribute declared;
+
+    private JobOption(PropertyInfo property, JobOptionAttribute declared)
+    {
+        (this.property, this.declared) = (property, declared);
+        Key = KeyOf(declared.Name);
+    }
+
+    /// <summary>All options.</summary>
+    public static IReadOnlyList<JobOption> All { get; } =
+    [
+        .. from property in typeof(JobSpec).GetProperties()
+           let declared = property.GetCustomAttribute<JobOptionAttribute>()
+           where declared is not null
+           select new JobOption(property, declared),
+    ];
+
+    /// <summary>The flag, such as <c>--learning-rate</c>.</summary>
+    public string Name => declared.Name;
+
+    /// <summary>The key in a file, such as <c>learning_rate</c>.</summary>
+    public string Key { get; }
+
+    /// <summary>The placeholder for the value in the help text; null for a flag without a value.</summary>
+    public string? ValueName => declared.ValueName;
+
+    /// <summary>The help text.</summary>
+    public string Description => declared.Description;
+
+    /// <summary>The type of the value: bool, string, a list of strings, int, long, float or double.</summary>
+    public Type ValueType => Nullable.GetUnderlyingType(property.PropertyType) ?? property.PropertyType;
+
+    /// <summary>Whether the flag may be written without a value, which is stored as an empty string.</summary>
+    public bool ValueIsOptional => declared.ValueIsOptional;
+
+    internal bool IsPath => declared.IsPath;
+
+    internal bool IsRecorded => declared.IsRecorded;
+
+    internal bool IsList => ValueType == typeof(IReadOnlyList<string>);
+
+    internal string Expected =>
+        ValueType == typeof(bool) ? "true or false"
+        : ValueType == typeof(int) || ValueType == typeof(long) ? "a whole number"
+        : ValueType == typeof(float) || ValueType == typeof(double) ? "a number such as 0.05"
+        : IsList ? "a list of strings" : "a string";
+
+    /// <summary>Returns the option named <c>learning-rate</c>, <c>--learning-rate</c> or <c>learning_rate</c>, or null.</summary>
+    public static JobOption? Find(string name)
+    {
+        ArgumentNullException.ThrowIfNull(name);
+        string key = KeyOf(name);
+        return All.FirstOrDefault(option => option.Key == key);
+    }
+
+    /// <summary>Returns the option with this name, in any spelling that <see cref="Find"/> accepts.</summary>
+    /// <exception cref="UsageException">There is none; the message suggests the nearest.</exception>
+    public static JobOption Get(string name) =>
+        Find(name) ?? throw new UsageException($"unknown option '{name}'; did you mean '{Nearest(name).Name[2..]}'?");
+
+    /// <summary>Returns the option's value in a specification; null if it is not set, or is a flag that is off.</summary>
+    public object? ValueIn(JobSpec spec) => property.GetValue(spec) is { } value and not false ? value : null;
+
+    /// <summary>Returns the command-line arguments that set this option as the specification does; none if it is not set.</summary>
+    public IEnumerable<string> ToArguments(JobSpec spec) => ValueIn(spec) switch
+    {
+        null => [],
+        true => [Name],
+        "" when ValueIsOptional => [Name],
+        IEnumerable<string> values => values.SelectMany(value => (string[])[Name, value]),
+        var value => [Name, Convert.ToString(value, CultureInfo.InvariantCulture)!],
+    };
+
+    /// <summary>Returns whether the help of a strategy lists this option.</summary>
+    /// <exception cref="UsageException">The strategy is unknown.</exception>
+    public bool AppliesTo(string strategy) => StrategyTable.Find(strategy).Options.Contains(Name) || !StrategyTable.Options.Contains(Name);
+
+    internal static string KeyOf(string name) => name.TrimStart('-').Replace('-', '_');
+
+    /// <summary>Returns the option whose key is most like a misspelt one; a key that contains it wins, as for "batch".</summary>
+    internal static JobOption Nearest(string name)
+    {
+        string key = KeyOf(name[..Math.Min(name.Length, 64)]).ToLowerInvariant();
+        return All.MinBy(option =>
+            key == string.Concat(option.Key.Split('_').Select(static word => word[0])) && key.Length > 1 ? 1
+            : Math.Min(
+                Distance(key, option.Key),
+                key.Length > 3 && (option.Key.Contains(key, StringComparison.Ordinal) || key.Contains(option.Key, StringComparison.Ordinal))
+                    ? 2.5
+                    : double.MaxValue))!;
+    }
+
+    /// <summary>Changes a specification in place, so it must be a fresh copy.</summary>
+    internal void SetValue(JobSpec spec, object? value)
+    {
+        if (value is not null && !ValueType.IsInstanceOfType(value))
+        {
+            string text = Convert.ToString(value, CultureInfo.InvariantCulture)!;
+            value = Parse(text) ?? throw new UsageException($"{Name} is '{text}': expected {Expected}");
+        }
+
+        property.SetValue(spec, value);
+    }
+
+    /// <summary>Converts text to the option's type; null if it is not a valid value.</summary>
+    internal object? Parse(string text)
+    {
+        return ValueType == typeof(string) ? text
+            : IsList ? new[] { text }
+            : ValueType == typeof(int) ? Number<int>()
+            : ValueType == typeof(long) ? Number<long>()
+            : ValueType == typeof(float) ? Number<float>()
+            : ValueType == typeof(double) ? Number<double>()
+            : ParseFlag(text);
+
+        object? Number<T>() where T : struct, INumber<T> => Usage.TryParseNumber(text, out T number) ? number : null;
+    }
+
+    internal static bool? ParseFlag(string text) => text.ToUpperInvariant() switch
+    {
+        "TRUE" or "YES" or "ON" => true,
+        "FALSE" or "NO" or "OFF" => false,
+        _ => null,
+    };
+
+    internal void Write(Utf8JsonWriter json, JobSpec spec)
+    {
+        switch (ValueIn(spec))
+        {
+            case null: break;
+            case true: json.WriteBoolean(Key, true); break;
+            case string text: json.WriteString(Key, text); break;
+            case int number: json.WriteNumber(Key, number); break;
+            case long number: json.WriteNumber(Key, number); break;
+            case float number: json.WriteNumber(Key, number); break;
+            case double number: json.WriteNumber(Key, number); break;
+            case var values:
+                json.WriteStartArray(Key);
+                foreach (string value in (IEnumerable<string>)values) json.WriteStringValue(value);
+                json.WriteEndArray();
+                break;
+        }
+    }
+
+    // Levenshtein distance, one row at a time.
+    private static int Distance(string first, string second)
+    {
+        int[] row = [.. Enumerable.Range(0, second.Length + 1)];
+        foreach (char letter in first)
+        {
+            int diagonal = row[0]++;
+            for (int i = 1; i < row.Length; i++)
+            {
+                (diagonal, row[i]) = (row[i], Math.Min(Math.Min(row[i], row[i - 1]) + 1, diagonal + (letter == second[i - 1] ? 0 : 1)));
+            }
+        }
+
+        return row[^1];
+    }
+}

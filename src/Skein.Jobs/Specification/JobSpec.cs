@@ -1,0 +1,97 @@
+using System.Text;
+using System.Text.Json;
+using Skein.Collectives.Files;
+
+namespace Skein.Jobs;
+
+/// <summary>
+/// Describes a training run: everything that <c>skein train</c> takes, as an immutable value. Each property corresponds to the flag of the
+/// same name, and null selects that flag's default. A specification holds no secret; those come from the environment.
+/// </summary>
+public sealed partial record JobSpec
+{
+    /// <summary>The name of the file in which every run records its specification.</summary>
+    public const string FileName = "job.json";
+
+    /// <summary>The environment variable that passes a specification, as JSON, to a <c>skein train</c> process.</summary>
+    public const string Variable = "SKEIN_JOB_SPEC";
+
+    internal const string FormatName = "skein-job", FederatedKey = "federated";
+
+    internal static StoredFormat Format { get; } = new(FormatName, 1);
+
+    /// <summary>Reads a JSON or YAML file of at most 1 MiB. Relative paths in it are relative to the working directory.</summary>
+    /// <exception cref="UsageException">The file is missing or invalid; the message names the line and the key.</exception>
+    public static JobSpec Load(string path) => JobFile.Load(path);
+
+    /// <summary>Parses JSON or YAML text.</summary>
+    /// <param name="text">The specification.</param>
+    /// <param name="source">The name by which error messages refer to the text.</param>
+    /// <exception cref="UsageException">The text is invalid; the message names the line and the key.</exception>
+    public static JobSpec Parse(string text, string source = "the job specification")
+    {
+        ArgumentNullException.ThrowIfNull(text);
+        return JobFile.Parse(text, source);
+    }
+
+    /// <summary>Returns a copy with one option changed.</summary>
+    /// <param name="option">The option's name: <c>learning-rate</c>, <c>--learning-rate</c> or <c>learning_rate</c>.</param>
+    /// <param name="value">A value of the option's type, or its text as on the command line. Null restores the default.</param>
+    /// <exception cref="UsageException">The option is unknown, or the value has the wrong type.</exception>
+    public JobSpec With(string option, object? value)
+    {
+        JobSpec copy = this with { };
+        JobOption.Get(option).SetValue(copy, value);
+        return copy;
+    }
+
+    /// <summary>Checks the options against each other and the workload, without loading LibTorch or data.</summary>
+    /// <exception cref="UsageException">A value is unknown or out of range, or two options conflict.</exception>
+    public void Validate() => JobResolver.Resolve(this);
+
+    /// <summary>Returns the options that are set as a JSON object, which <see cref="Parse"/> and <c>--config</c> read.</summary>
+    public string ToJson()
+    {
+        using var bytes = new MemoryStream();
+        using (var json = new Utf8JsonWriter(bytes, new JsonWriterOptions { Indented = true }))
+        {
+            json.WriteStartObject();
+            json.WriteString("format", FormatName);
+            json.WriteNumber("version", Format.Version);
+            foreach (JobOption option in JobOption.All) option.Write(json, this);
+            if (Federated is { Count: > 0 })
+            {
+                json.WriteStartObject(FederatedKey);
+                foreach ((string name, string value) in Federated) json.WriteString(JobOption.KeyOf(name), value);
+                json.WriteEndObject();
+            }
+
+            json.WriteEndObject();
+        }
+
+        return $"{Encoding.UTF8.GetString(bytes.ToArray())}\n";
+    }
+
+    /// <summary>Writes <see cref="ToJson"/> to a file, atomically.</summary>
+    public void Save(string path) => DurableFile.Write(path, file => file.Write(Encoding.UTF8.GetBytes(ToJson())));
+
+    /// <summary>
+    /// Returns the specification that repeats this run from any directory: paths are absolute, and the options that tie it to one
+    /// execution, such as <see cref="RunDirectory"/> and <see cref="Resume"/>, are removed.
+    /// </summary>
+    public JobSpec ToRepeatable()
+    {
+        JobSpec copy = this with { S3Endpoint = ResumeFrom is not null && LocalPath.SchemeOf(ResumeFrom) is not null ? S3Endpoint : null };
+        foreach (JobOption option in JobOption.All)
+        {
+            if (!option.IsRecorded) option.SetValue(copy, null);
+            else if (option.IsPath && option.ValueIn(this) is string path) option.SetValue(copy, Absolute(path));
+        }
+
+        return Workload is null || Workloads.Workload.Find(Workload) is not null ? copy : copy with { Workload = Absolute(Workload) };
+
+        static string Absolute(string path) => path.Length > 0 && LocalPath.SchemeOf(path) is null ? Path.GetFullPath(path) : path;
+    }
+
+    internal bool Has(string option) => JobOption.Get(option).ValueIn(this) is not null;
+}

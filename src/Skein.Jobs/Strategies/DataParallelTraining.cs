@@ -1,0 +1,75 @@
+using Skein.Training;
+using Skein.Training.Compression;
+
+namespace Skein.Jobs;
+
+/// <summary>The strategy <c>ddp</c>: each worker has the whole model, and all average their gradients.</summary>
+internal sealed class DataParallelTraining(TrainOptions asked, int backups) : TrainStrategy(Ddp)
+{
+    public const string Ddp = "ddp";
+
+    public static StrategyKind Kind { get; } = new(
+        Ddp,
+        [
+            "--precision", "--transport", "--algorithm", "--bucket-mib", "--backup-workers",
+            .. CompressionSettings.Options, .. CheckpointSettings.Options, .. ElasticSettings.Options,
+        ],
+        static (spec, asked) => OptimizerChoice.MoveMomentum(asked, asked.WorldSize) with
+        {
+            Strategy = new DataParallelTraining(asked, ReadBackups(spec, asked)),
+        });
+
+    public override bool SharesLosses => true;
+
+    public override bool IsElastic => backups == 0;
+
+    public override string? WhyNotRepeatable => backups == 0 ? null : "whose steps use the gradients of whichever workers finish first";
+
+    // With compression all workers go on without such a step.
+    public override bool LeavesOutNonFinite { get; } = Compresses(asked);
+
+    /// <summary>Tells whether gradients are compressed.</summary>
+    /// <exception cref="UsageException">They are to be, and cannot.</exception>
+    public static bool Compresses(TrainOptions asked) => asked is { Compression.Rules: var rules, Precision: not "fp32" }
+        ? throw new UsageException(
+            $"--compression is {rules}, which requires fp32 gradients, but --precision is {asked.Precision}: remove one of the two options")
+        : asked.Compression is not null;
+
+    /// <summary>Returns the library's options.</summary>
+    public static DataParallelOptions Options(TrainOptions asked) =>
+        new() { BucketBytes = asked.BucketBytes, Compression = asked.Compression };
+
+    public override async Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken)
+    {
+        if (backups > 0) return new JoinedStrategy(worker, await BackupWorkers.CreateAsync(worker.Group!, backups));
+        var strategy = new DataParallel(worker.Group!, Options(worker.Options));
+        return new JoinedStrategy(worker, strategy)
+        {
+            Choice = () => Choice(worker.Options, strategy),
+            Report = summary => worker.Options.Compression is null ? summary : Report(summary, strategy),
+        };
+    }
+
+    private static int ReadBackups(JobSpec spec, TrainOptions asked)
+    {
+        if (spec.BackupWorkers is not { } backups) return 0;
+        if (backups < 0 || backups >= asked.WorldSize)
+        {
+            throw new UsageException(
+                $"--backup-workers is {backups}, but with {asked.WorldSize} workers it must be between 0 and {asked.WorldSize - 1}");
+        }
+
+        return backups == 0 || asked.Compression is null
+            ? backups
+            : throw new UsageException($"--backup-workers is {backups}, but backup workers do not support compression: remove --compression");
+    }
+
+    /// <summary>Returns the compression in use where that was left to the strategy.</summary>
+    public static string? Choice(TrainOptions asked, DataParallel strategy) =>
+        asked.Compression?.Rules.Common == CompressionSpec.Auto ? $"compression {strategy.Compression}" : null;
+
+    /// <summary>Adds what compression did.</summary>
+    public static TrainSummary Report(TrainSummary summary, DataParallel strategy) => summary
+        .WithCompression($"{strategy.Compression}", strategy.CompressionStatistics) with
+    { SkippedSteps = strategy.SkippedSteps };
+}

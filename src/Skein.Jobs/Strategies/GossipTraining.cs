@@ -1,0 +1,117 @@
+using System.Globalization;
+using Skein.Training;
+using Skein.Training.Compression;
+using Skein.Training.Data;
+
+namespace Skein.Jobs;
+
+/// <summary><c>--strategy gossip</c>: workers average parameters with their neighbours, in step with each other.</summary>
+internal sealed class GossipTraining : TrainStrategy
+{
+    public const string Gossip = "gossip";
+
+    private const string Average = "average";
+    private const string Push = "push";
+
+    // The history thins itself out, so this bounds what measuring costs in a long run.
+    private const int MeasureEvery = 10;
+
+    public static StrategyKind Kind { get; } = new(
+        Gossip,
+        [
+            "--gossip", "--topology", "--consensus-step", "--partition", "--restarts",
+            "--precision", "--transport", "--algorithm", .. CompressionSettings.Options,
+            .. CheckpointSettings.Options, .. ElasticSettings.Options,
+        ],
+        static (spec, asked) => asked with { Strategy = Read(spec, asked) });
+
+    private readonly GossipOptions options;
+
+    private GossipTraining(GossipOptions options, DataPartition? partition, TrainOptions asked)
+        : base(Gossip)
+    {
+        CompressionRules? rules = asked.Compression?.Rules;
+        bool changes = asked.Compression is { WarmupSteps: > 0 } or { ClipNorm: not null };
+        if (rules is not null && (changes || rules.Specs.Distinct().Count() > 1))
+        {
+            throw new UsageException(
+                $"--compression is {rules}, but gossip does not support per-parameter rules, warm-up or clipping");
+        }
+
+        this.options = options with { Compression = rules?.Common ?? CompressionSpec.None };
+        this.options.Validate(asked.WorldSize);
+        Partition = partition;
+    }
+
+    public override DataPartition? Partition { get; }
+
+    public override bool IsElastic => true;
+
+    public override TrainConfiguration Describe(TrainConfiguration configuration) => Describe(configuration, Average, options, Partition);
+
+    /// <summary>Adds what both ways to gossip have in <c>config.json</c>.</summary>
+    public static TrainConfiguration Describe(
+        TrainConfiguration configuration, string mode, GossipOptions options, DataPartition? partition) =>
+        configuration with
+        {
+            Gossip = mode,
+            Topology = options.Topology.ToString(),
+            ConsensusStep = options.ConsensusStep,
+            Partition = partition?.ToString() ?? configuration.Partition,
+        };
+
+    public override Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken)
+    {
+        var strategy = new Gossip(worker.Group!, options);
+        double gap = strategy.Mixing.SpectralGap();
+        return Task.FromResult(new JoinedStrategy(worker, strategy)
+        {
+            Notice = string.Create(
+                CultureInfo.InvariantCulture, $"gossip over {options.Topology} of {strategy.WorldSize}: spectral gap {gap:0.0000}"),
+            BytesSent = () => worker.Group!.BytesSent + strategy.BytesSent,
+            Report = summary => Report(summary, strategy, gap, worker.Options.Compression is not null),
+        });
+    }
+
+    /// <summary>Returns what is wrong with restarts that nobody can make; null: nothing.</summary>
+    public static string? RestartsNeedPush(JobSpec spec) => Usage.AtLeast("--restarts", spec.Restarts ?? 0, 0) is > 0 and var restarts
+        ? $"--restarts is {restarts}, which needs --strategy gossip --gossip push: only that mode lets workers rejoin"
+        : null;
+
+    private static TrainStrategy Read(JobSpec spec, TrainOptions asked)
+    {
+        bool pushes = spec.Gossip switch
+        {
+            null or Average => false,
+            Push when spec.ConsensusStep is not null =>
+                throw new UsageException("--consensus-step needs --compression, which --gossip push does not support"),
+            Push => true,
+            var other => throw new UsageException($"unknown gossip mode '{other}'; choose one of: {Average}, {Push}"),
+        };
+        var options = new GossipOptions
+        {
+            Topology = GossipTopology.Parse(spec.Topology ?? (pushes ? "exponential" : "ring")),
+            ConsensusStep = spec.ConsensusStep ?? new GossipOptions().ConsensusStep,
+            Seed = asked.Seed,
+            MeasureEvery = MeasureEvery,
+        };
+        DataPartition? partition = spec.Partition is { } text ? DataPartition.Parse(text) : null;
+        int restarts = (int)Usage.AtLeast("--restarts", spec.Restarts ?? 0, 0);
+        if (pushes) return new PushTraining(options, partition, restarts, asked);
+        return RestartsNeedPush(spec) is { } refusal ? throw new UsageException(refusal) : new GossipTraining(options, partition, asked);
+    }
+
+    /// <summary>Adds the fields of gossip; the history is of pairs of a step and the distance after it.</summary>
+    private TrainSummary Report(TrainSummary summary, Gossip strategy, double gap, bool compresses)
+    {
+        if (compresses) summary = summary.WithCompression($"{options.Compression}", strategy.CompressionStatistics);
+        return summary with
+        {
+            Gossip = Average,
+            Topology = options.Topology.ToString(),
+            SpectralGap = gap,
+            ConsensusDistance = strategy.ConsensusDistance,
+            ConsensusHistory = [.. strategy.ConsensusHistory.Select(static value => new[] { value.Step, value.Distance })],
+        };
+    }
+}

@@ -1,0 +1,65 @@
+using Skein.Training;
+
+namespace Skein.Jobs;
+
+/// <summary><c>--strategy local-sgd</c>: workers train independently and synchronize periodically.</summary>
+internal sealed class LocalSgdTraining : TrainStrategy
+{
+    private const string LocalSgd = "local-sgd";
+
+    public static StrategyKind Kind { get; } = new(
+        LocalSgd,
+        [
+            "--local-steps", "--outer", "--outer-learning-rate", "--outer-momentum", "--synchronous-steps", "--fragments",
+            "--precision", "--transport", "--algorithm", .. CompressionSettings.Options,
+            .. CheckpointSettings.Options, .. ElasticSettings.Options,
+        ],
+        static (spec, asked) => asked with { Strategy = new LocalSgdTraining(spec, asked) });
+
+    private readonly LocalSgdOptions options;
+
+    private LocalSgdTraining(JobSpec spec, TrainOptions asked)
+        : base(LocalSgd)
+    {
+        LocalSgdOptions chosen = ReadOuter(spec);
+        options = chosen with
+        {
+            OuterLearningRate = spec.OuterLearningRate ?? chosen.OuterLearningRate,
+            OuterMomentum = spec.OuterMomentum ?? chosen.OuterMomentum,
+            SynchronousSteps = spec.SynchronousSteps ?? chosen.SynchronousSteps,
+            Fragments = spec.Fragments ?? chosen.Fragments,
+            Compression = asked.Compression,
+        };
+        options.Validate();
+    }
+
+    public override bool IsElastic => true;
+
+    public override TrainConfiguration Describe(TrainConfiguration configuration) => configuration with { LocalSgd = options };
+
+    public override Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken)
+    {
+        var strategy = new LocalSgd(worker.Group!, options);
+        return Task.FromResult(new JoinedStrategy(worker, strategy)
+        {
+            Report = summary => options.Compression is { Rules: var rules }
+                ? summary.WithCompression($"{rules}", strategy.CompressionStatistics)
+                : summary,
+        });
+    }
+
+    private static LocalSgdOptions ReadOuter(JobSpec spec)
+    {
+        int steps = spec.LocalSteps ?? new LocalSgdOptions().LocalSteps;
+        return spec.Outer switch
+        {
+            null or "average" when spec.OuterLearningRate is not null =>
+                throw new UsageException("--outer-learning-rate needs --outer diloco"),
+            null or "average" when spec.OuterMomentum is not null =>
+                throw new UsageException("--outer-momentum needs --outer diloco"),
+            null or "average" => new LocalSgdOptions { LocalSteps = steps },
+            "diloco" => LocalSgdOptions.DiLoCo(steps),
+            var other => throw new UsageException($"unknown outer optimizer '{other}'; choose one of: average, diloco"),
+        };
+    }
+}

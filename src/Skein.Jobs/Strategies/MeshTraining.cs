@@ -1,0 +1,306 @@
+using System.Globalization;
+using Skein.Training;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>The strategies <c>sharded</c>, <c>pipeline</c>, <c>tensor</c> and <c>mesh</c>: workers partition the model.</summary>
+internal sealed class MeshTraining : TrainStrategy
+{
+    public const string Sharded = "sharded";
+    public const string Pipeline = "pipeline";
+    public const string Tensor = "tensor";
+    public const string Mesh = "mesh";
+
+    private const string Estimated = "estimated";
+    private const string Profiled = "profiled";
+
+    // As many as keep a pipeline three quarters full or more.
+    private const int MicroBatchesPerStage = 4;
+
+    // Options that apply only if the mesh has a certain axis.
+    private static readonly Dictionary<string, string> Needs = new()
+    {
+        ["--schedule"] = "a pipeline: --strategy pipeline, or a mesh with pp above 1",
+        ["--micro-batches"] = "a pipeline (elsewhere --gradient-accumulation splits a step)",
+        ["--split"] = "a pipeline: --strategy pipeline, or a mesh with pp above 1",
+        ["--sequence-parallel"] = "tensor parallel workers: --strategy tensor, or a mesh with tp above 1",
+        ["--offload-optimizer"] = "--zero",
+    };
+
+    public static IReadOnlyList<StrategyKind> Kinds { get; } =
+    [
+        KindOf(Sharded, static (_, workers) => new MeshShape(data: workers), ["--zero", "--offload-optimizer"]),
+        KindOf(
+            Pipeline, static (_, workers) => new MeshShape(pipeline: workers),
+            ["--bucket-mib", "--schedule", "--micro-batches", "--split"]),
+        KindOf(Tensor, static (_, workers) => new MeshShape(tensor: workers), ["--bucket-mib", "--sequence-parallel"]),
+        KindOf(
+            Mesh, ReadShape,
+            [
+                "--mesh", "--zero", "--offload-optimizer", "--bucket-mib", "--schedule", "--micro-batches", "--split",
+                "--sequence-parallel", .. CompressionSettings.Options,
+            ]),
+    ];
+
+    private readonly MeshShape shape;
+    private readonly ZeroStage? zero;
+    private readonly PipelineSchedule? schedule;
+    private readonly IReadOnlyList<int>? split;
+    private readonly PipelineBalance balance;
+    private readonly bool sequenceParallel;
+    private readonly bool checkpointing;
+    private readonly bool offloadOptimizer;
+
+    private MeshTraining(string name, MeshShape shape, JobSpec spec, TrainOptions asked)
+        : base(name)
+    {
+        this.shape = shape;
+        zero = spec.Zero is { } stage
+            ? Enum.IsDefined((ZeroStage)stage) ? (ZeroStage)stage : throw new UsageException($"--zero is {stage}: it must be 1, 2 or 3")
+            : name == Sharded ? ZeroStage.Parameters : null;
+        bool pipelined = shape[MeshShape.Pipeline] > 1 || name == Pipeline;
+        DividesLayers = shape[MeshShape.Tensor] > 1 || name == Tensor;
+        CheckNeeded(spec, pipelined, ["--schedule", "--micro-batches", "--split"]);
+        CheckNeeded(spec, DividesLayers, ["--sequence-parallel"]);
+        CheckNeeded(spec, zero is not null, ["--offload-optimizer"]);
+        schedule = pipelined ? PipelineSchedule.Parse(spec.Schedule ?? "1f1b") : null;
+        string? layers = spec.Split;
+        split = layers is null or Estimated or Profiled ? null : ReadSplit(layers, shape[MeshShape.Pipeline], schedule!.Chunks);
+        balance = layers == Profiled ? PipelineBalance.Profiled : PipelineBalance.Estimated;
+        sequenceParallel = spec.SequenceParallel;
+        checkpointing = spec.ActivationCheckpointing;
+        offloadOptimizer = spec.OffloadOptimizer;
+        LeavesOutNonFinite = DataParallelTraining.Compresses(asked);
+        if (LeavesOutNonFinite && zero is not null)
+        {
+            throw new UsageException(
+                $"--compression is {asked.Compression!.Rules}, but --zero shards the gradients, and sharded gradients cannot be "
+                + "compressed: remove one of the two options");
+        }
+    }
+
+    public override bool SharesLosses => true;
+
+    public override bool LeavesOutNonFinite { get; }
+
+    public override bool IsElastic => true;
+
+    public override string? WhyNotRepeatable => null;
+
+    public override bool DividesState => zero is not null || DividesModel;
+
+    private bool DividesLayers { get; }
+
+    // No worker has the whole model between two steps.
+    private bool DividesModel => zero == ZeroStage.Parameters || shape[MeshShape.Pipeline] > 1 || shape[MeshShape.Tensor] > 1;
+
+    public override int DataWorkers(int worldSize) => shape[MeshShape.Data];
+
+    public override TrainConfiguration Describe(TrainConfiguration configuration) => configuration with
+    {
+        Mesh = shape.ToString(),
+        Zero = zero,
+        Schedule = schedule?.ToString(),
+        Split = split,
+        SequenceParallel = sequenceParallel,
+        ActivationCheckpointing = checkpointing,
+        OffloadOptimizer = offloadOptimizer,
+    };
+
+    public override async Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken)
+    {
+        DeviceMesh mesh = await DeviceMesh.CreateAsync(worker.Group!, shape);
+        try
+        {
+            Strategy strategy = MeshStrategy.Create(mesh, worker.Model, Options(worker));
+            return new JoinedStrategy(worker, strategy)
+            {
+                Notice = worker.Options.Runner.Verbose ? mesh.ToString() : null,
+                BytesSent = () => mesh.BytesSent,
+                Choice = () => worker.Options.Compression is null ? null : DataParallelTraining.Choice(worker.Options, Copies(strategy)),
+                Report = summary => Report(summary, strategy, worker.Options),
+                Beneath = mesh,
+            };
+        }
+        catch
+        {
+            await mesh.DisposeAsync();
+            throw;
+        }
+    }
+
+    private static StrategyKind KindOf(string name, Func<JobSpec, int, MeshShape> shapeOf, string[] options) => new(
+        name,
+        [
+            "--precision", "--transport", "--algorithm", .. options, "--activation-checkpointing", .. CheckpointSettings.Options,
+            .. ElasticSettings.Options,
+        ],
+        (spec, asked) => Read(new MeshTraining(name, shapeOf(spec, asked.WorldSize), spec, asked), spec, asked))
+    {
+        Needs = Needs,
+    };
+
+    private static TrainOptions Read(MeshTraining training, JobSpec spec, TrainOptions asked)
+    {
+        training.CheckModel(asked);
+        return OptimizerChoice.MoveMomentum(asked, training.shape[MeshShape.Data]) with
+        {
+            Strategy = training,
+            GradientAccumulation = training.schedule is null ? asked.GradientAccumulation : training.ReadMicroBatches(spec, asked),
+        };
+    }
+
+    private void CheckModel(TrainOptions asked)
+    {
+        if (asked.Compression is { Rules: var rules } && shape[MeshShape.Data] == 1)
+        {
+            throw new UsageException(
+                $"--compression is {rules}, which applies only between data-parallel workers, but the mesh is {shape}: use a mesh with dp "
+                + "above 1, or remove --compression");
+        }
+
+        if (Name is Pipeline or Tensor && asked.Elastic is { } size && size.Least < size.Most)
+        {
+            throw new UsageException(
+                $"--elastic is {size}, but --strategy {Name} needs a fixed number of workers: use {size.Most}:{size.Most} "
+                + $"to replace failed workers, or --strategy {Mesh} to vary the number of data-parallel replicas");
+        }
+
+        if (DividesLayers && asked.Workload.Choice(asked.Model).TensorPlan is null)
+        {
+            string[] divisible =
+                [.. asked.Workload.Models.Where(static model => model.TensorPlan is not null).Select(static model => model.Name)];
+            string others = divisible.Length > 0 ? $"; in {asked.Workload.Name}, it is supported by {string.Join(", ", divisible)}" : "";
+            throw new UsageException($"the model {asked.Model} has no plan for tensor parallelism{others}");
+        }
+
+        if (DividesModel && asked.Workload.Evaluate is not null)
+        {
+            throw new UsageException(
+                $"evaluating {asked.Workload.Name} needs the whole model on one worker, which this strategy does not provide: use "
+                + "--strategy ddp, or sharded with --zero 1 or 2");
+        }
+    }
+
+    /// <summary>Returns the number of micro-batches into which each data-parallel worker's samples of a step are split.</summary>
+    private int ReadMicroBatches(JobSpec spec, TrainOptions asked)
+    {
+        int share = asked.ShareOf(shape[MeshShape.Data]);
+        int accumulation = asked.GradientAccumulation;
+        if (spec.MicroBatches is not { } chosen)
+        {
+            return accumulation > 1 ? accumulation : Math.Min(share, MicroBatchesPerStage * shape[MeshShape.Pipeline]);
+        }
+
+        if (accumulation > 1)
+        {
+            throw new UsageException(
+                $"--micro-batches is {chosen} and --gradient-accumulation is {accumulation}, but in a pipeline they mean the same: pass "
+                + "only one");
+        }
+
+        return chosen >= 1 && chosen <= share
+            ? chosen
+            : throw new UsageException(
+                $"--micro-batches is {chosen}: it must be between 1 and {share}, the number of samples per pipeline step");
+    }
+
+    private static MeshShape ReadShape(JobSpec spec, int workers)
+    {
+        string text = spec.Mesh
+            ?? throw new UsageException($"--strategy {Mesh} needs --mesh, for example --mesh dp={workers},pp=1,tp=1");
+        var shape = MeshShape.Parse(text);
+        int copy = shape[MeshShape.Pipeline] * shape[MeshShape.Tensor];
+        // Workers come and go by whole copies of the model.
+        if (spec.Elastic is not null && workers % copy == 0)
+        {
+            return new MeshShape(workers / copy, shape[MeshShape.Pipeline], shape[MeshShape.Tensor]);
+        }
+
+        shape.Validate(workers);
+        return shape;
+    }
+
+    private static void CheckNeeded(JobSpec spec, bool has, ReadOnlySpan<string> options)
+    {
+        foreach (string option in options)
+        {
+            if (!has && spec.Has(option)) throw new UsageException($"{option} needs {Needs[option]}");
+        }
+    }
+
+    private static int[] ReadSplit(string text, int stages, int chunks)
+    {
+        int[] layers =
+        [
+            .. text.Split(',').Select(part =>
+                int.TryParse(part, NumberStyles.None, CultureInfo.InvariantCulture, out int count) && count > 0
+                    ? count
+                    : throw new UsageException(
+                        $"--split is '{text}': expected {Estimated}, {Profiled}, or the number of layers in each stage (or chunk), for "
+                        + "example 3,4")),
+        ];
+        int all = stages * chunks;
+        return layers.Length == all
+            ? layers
+            : throw new UsageException(
+                $"--split is '{text}', which lists {layers.Length} chunks, but there are {stages} stages * {chunks} chunks each = {all}: "
+                + "pass one layer count per chunk");
+    }
+
+    private MeshOptions Options(Worker worker)
+    {
+        TrainOptions asked = worker.Options;
+        return new MeshOptions
+        {
+            Data = DataParallelTraining.Options(asked),
+            Sharded = zero is { } stage ? new ShardedOptions { Stage = stage, OffloadOptimizer = offloadOptimizer } : null,
+            Tensor = DividesLayers
+                ? asked.Workload.Choice(asked.Model).TensorPlan!(worker.Model) with { SequenceParallel = sequenceParallel }
+                : null,
+            Pipeline = schedule is null
+                ? null
+                : new PipelineOptions { Schedule = schedule, LayersPerChunk = split, Balance = balance, Sample = MicroBatch(worker) },
+            ActivationCheckpointing = checkpointing,
+        };
+    }
+
+    private Tensor MicroBatch(Worker worker)
+    {
+        TrainOptions asked = worker.Options;
+        int count = Math.Max(1, asked.BatchSize / shape[MeshShape.Data] / asked.GradientAccumulation);
+        Parameter first = worker.Model.parameters().First();
+        long[] indices = [.. Enumerable.Range(0, Math.Min(count, worker.Data.Count)).Select(static index => (long)index)];
+        Tensor features = worker.Data.Gather(indices, first.device).Features;
+        return features.is_floating_point() ? features.to(first.dtype) : features;
+    }
+
+    private TrainSummary Report(TrainSummary summary, Strategy strategy, TrainOptions asked)
+    {
+        var pipeline = strategy as PipelineParallel;
+        if (asked.Compression is not null) summary = DataParallelTraining.Report(summary, Copies(strategy));
+        return summary with
+        {
+            Mesh = shape.ToString(),
+            Zero = (int?)zero,
+            Schedule = schedule?.ToString(),
+            MicroBatches = schedule is null ? null : asked.GradientAccumulation,
+            BubbleFraction = Measured(pipeline?.BubbleFraction),
+            SimulatedBubbleFraction = Measured(pipeline?.SimulatedBubbleFraction),
+            TheoreticalBubbleFraction = schedule?.BubbleFraction(shape[MeshShape.Pipeline], asked.GradientAccumulation),
+        };
+    }
+
+    /// <summary>Returns the strategy of the data-parallel workers, which is within the others.</summary>
+    private static DataParallel Copies(Strategy strategy) => strategy switch
+    {
+        PipelineParallel pipeline => Copies(pipeline.Inner),
+        TensorParallel tensor => Copies(tensor.Inner),
+        _ => (DataParallel)strategy,
+    };
+
+    // The first steps are not measured, and there may be no others.
+    private static double? Measured(double? fraction) => fraction is double.NaN ? null : fraction;
+}

@@ -1,0 +1,79 @@
+using Skein.Collectives;
+using Skein.Hosting;
+using Skein.Training;
+using Skein.Training.Data;
+
+namespace Skein.Jobs;
+
+/// <summary>
+/// The strategy <c>gossip</c> with <c>--gossip push</c>: nobody waits, and workers other than rank 0 may be lost and come back.
+/// </summary>
+internal sealed class PushTraining : TrainStrategy
+{
+    private const string Push = "push";
+
+    private readonly GossipOptions options;
+    private readonly int restarts;
+
+    /// <exception cref="UsageException">Something does not go with it.</exception>
+    public PushTraining(GossipOptions options, DataPartition? partition, int restarts, TrainOptions asked)
+        : base(GossipTraining.Gossip)
+    {
+        if (asked.Compression is { Rules: var rules })
+        {
+            throw new UsageException(
+                $"--compression is {rules}, but --gossip push does not support compression: remove it, or use --gossip average");
+        }
+
+        if (asked.Transport is not (null or TransportKind.Auto or TransportKind.Tcp))
+        {
+            throw new UsageException($"--transport is {OptionNames.Of(asked.Transport.Value)}, but --gossip push supports only tcp");
+        }
+
+        if (asked.Algorithm is not (null or AllReduceAlgorithm.Auto))
+        {
+            throw new UsageException(
+                $"--algorithm is {OptionNames.Of(asked.Algorithm.Value)}, but --gossip push does not use all-reduce: remove the option");
+        }
+
+        asked.RefuseEvaluations("--gossip push");
+        options.Validate(asked.WorldSize);
+        this.options = options;
+        this.restarts = restarts;
+        Partition = partition;
+    }
+
+    public override bool HasGroup => false;
+
+    public override bool CanValidate => false;
+
+    public override DataPartition? Partition { get; }
+
+    public override LaunchOptions Launch(IReadOnlyList<string> command, LaunchOptions launch) => launch with
+    {
+        SurvivesLossOf = static rank => rank != 0,
+        Restarts = restarts,
+        // Rank 0 itself says who was lost and who is back.
+        LossSurvived = Messages.Report,
+    };
+
+    public override TrainConfiguration Describe(TrainConfiguration configuration) =>
+        GossipTraining.Describe(configuration, Push, options, Partition);
+
+    public override async Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken)
+    {
+        GossipPush strategy = await GossipPush.JoinAsync(worker.Place, options, cancellationToken);
+        return new JoinedStrategy(worker, strategy)
+        {
+            BytesSent = () => strategy.BytesSent,
+            Report = summary => summary with
+            {
+                Transport = "tcp",
+                Gossip = Push,
+                Topology = options.Topology.ToString(),
+                ConsensusDistance = strategy.ConsensusDistance,
+                Restarts = strategy.Restarts,
+            },
+        };
+    }
+}

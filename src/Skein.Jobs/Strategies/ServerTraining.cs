@@ -1,0 +1,178 @@
+using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
+using Skein.Hosting;
+using Skein.ParameterServer;
+using Skein.ParameterServer.Control;
+using Skein.Training;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>
+/// The strategy <c>parameter-server</c>: the parameters live on servers, to which workers push gradients and from which they pull.
+/// </summary>
+internal sealed class ServerTraining : TrainStrategy
+{
+    private const string ParameterServer = "parameter-server";
+
+    public static StrategyKind Kind { get; } = new(
+        ParameterServer,
+        [
+            "--coordinator", .. ShardServerOptions.Options, "--precision", "--transport", .. CheckpointSettings.Options,
+            "--redundancy",
+        ],
+        static (spec, asked) =>
+        {
+            ShardServerOptions server = ShardServerOptions.Of(spec);
+            if (asked.Redundancy is { } redundancy)
+            {
+                server = redundancy is { Losses: 1, UseParity: false }
+                    ? server with { Replicas = 2 }
+                    : throw new UsageException(
+                        $"--redundancy is {redundancy}, but a parameter server can have only one backup: use 1");
+            }
+
+            // The servers' optimizer makes the step.
+            if (server.Optimizer is { } optimizer && spec.LearningRate is null)
+            {
+                asked = asked with { LearningRate = OptimizerChoice.LearningRateOf(optimizer, asked.Defaults) };
+            }
+
+            return asked with { Redundancy = null, Strategy = new ServerTraining(server, spec.Coordinator, asked) };
+        });
+
+    private readonly ShardServerOptions server;
+    private readonly string? coordinator;
+    private readonly JobSettings settings;
+    private readonly Func<int, IEnumerable<string>> telemetry;
+
+    private ServerTraining(ShardServerOptions server, string? coordinator, TrainOptions asked)
+        : base(ParameterServer)
+    {
+        if (coordinator is not null) ShardServerOptions.ParseCoordinator(coordinator);
+        if (asked.Transport is not (null or TransportKind.Auto or TransportKind.Tcp))
+        {
+            throw new UsageException($"--transport is {OptionNames.Of(asked.Transport.Value)}, but parameter servers support only tcp");
+        }
+
+        if (asked.Algorithm is not (null or AllReduceAlgorithm.Auto))
+        {
+            throw new UsageException("--algorithm needs --strategy ddp: parameter servers do not use all-reduce");
+        }
+
+        if (server.Balance) asked.RefuseEvaluations("--balance");
+        settings = server.ToSettings(
+            asked.WorldSize, asked.Optimizer, asked.Defaults.WeightDecay ?? 0, asked.Seed, ShardServerOptions.ReadTimeout());
+        this.server = server;
+        this.coordinator = coordinator;
+        // Behind those of the ranks.
+        telemetry = number => asked.Telemetry.ToArguments(asked.WorldSize + number);
+    }
+
+    public override bool HasGroup => server.Aggregate > 1;
+
+    public override bool CanValidate => !server.Balance;
+
+    // Servers refuse non-finite gradients.
+    public override bool LeavesOutNonFinite => true;
+
+    // Ranks that push as one have tables of their own.
+    public override Func<EmbeddingSpec, nn.Module<Tensor, Tensor>>? Embedding =>
+        server.Aggregate > 1 ? null : static spec => new RemoteEmbedding(spec);
+
+    /// <exception cref="UsageException">Several workers are to join a job at once.</exception>
+    public override bool IsLaunched(int worldSize)
+    {
+        string? joined = coordinator ?? Environment.GetEnvironmentVariable(ParameterServerOptions.CoordinatorVariable);
+        if (string.IsNullOrEmpty(joined)) return true;
+        return worldSize == 1
+            ? false
+            : throw new UsageException(
+                $"--workers is {worldSize}, but workers join a running job one at a time: run skein train once for each worker");
+    }
+
+    public override LaunchOptions Launch(IReadOnlyList<string> command, LaunchOptions launch)
+    {
+        JobSecret? given = JobSecret.FromEnvironment();
+        return launch with
+        {
+            Secret = given,
+            Servers = server.ToLaunch(command, settings, started =>
+            {
+                if (!settings.Elastic || given is null) return;
+                Console.Error.WriteLine($"to add workers, start them with the same SKEIN_JOB_SECRET and --coordinator {started}");
+            }, telemetry),
+            SurvivesLossOf = rank => settings.Elastic && rank != 0,
+        };
+    }
+
+    public override TrainConfiguration Describe(TrainConfiguration configuration) => configuration with { Servers = settings };
+
+    public override async Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken)
+    {
+        ParameterServerOptions job = coordinator is null
+            ? ParameterServerOptions.FromEnvironment()
+            : ParameterServerOptions.FromEnvironment(coordinator);
+        if (server.Aggregate == 1)
+        {
+            ParameterServerStrategy alone = await ParameterServerStrategy.JoinAsync(job, cancellationToken);
+            return Joined(worker, alone, alone, alone.Settings);
+        }
+
+        HostAggregatedServers hosts = await HostAggregatedServers.JoinAsync(worker.Group!, server.Aggregate, job, cancellationToken);
+        return Joined(worker, hosts, hosts.Leader, hosts.Settings);
+    }
+
+    /// <param name="worker">The worker.</param>
+    /// <param name="strategy">Its strategy.</param>
+    /// <param name="servers">What talks to the servers; null on a rank for which another one does.</param>
+    /// <param name="job">What the members of the job agree on, which may be another's to choose.</param>
+    private static JoinedStrategy Joined(
+        Worker worker, Skein.Training.Strategy strategy, ParameterServerStrategy? servers, JobSettings job) =>
+        new(worker, strategy)
+        {
+            CreateOptimizer = parameters => JobOptimizer.Create(job.Optimizer, parameters, worker.Options.LearningRate),
+            BytesSent = () => (worker.Group?.BytesSent ?? 0) + (servers?.BytesSent ?? 0),
+            ReportAsync = (summary, usage, cancellationToken) => ReportAsync(summary, usage, servers!, cancellationToken),
+        };
+
+    /// <summary>
+    /// Adds the servers' fields. Staleness is counted as the consistency bounds it. With a bound it is the number of clocks by which a pull
+    /// was ahead of the slowest worker, else the number of updates between a worker's pull and its push.
+    /// </summary>
+    private static async Task<TrainSummary> ReportAsync(
+        TrainSummary summary, IReadOnlyList<RankUsage> usage, ParameterServerStrategy servers, CancellationToken cancellationToken)
+    {
+        IReadOnlyList<ShardStatistics> shards = await servers.GetStatisticsAsync(cancellationToken);
+        bool bounded = Consistency.Parse(servers.Settings.Consistency) is { Bound: > 0 };
+        long[] histogram = Add(shards.Select(shard => bounded ? shard.ClockStaleness : shard.UpdateStaleness));
+        long count = histogram.Sum();
+        return summary with
+        {
+            Transport = summary.Transport ?? "tcp",
+            // In an elastic job each worker knows its own only.
+            SamplesPerSecond = servers.Settings.Elastic
+                ? usage.Sum(static rank => rank.Samples) / summary.WallSeconds
+                : summary.SamplesPerSecond,
+            Servers = servers.Settings.Servers,
+            Consistency = servers.Settings.Consistency,
+            Compression = servers.Settings.Compression,
+            MeanStaleness = count == 0 ? 0 : histogram.Index().Sum(static entry => (double)entry.Index * entry.Item) / count,
+            MaxStaleness = Array.FindLastIndex(histogram, static seen => seen > 0) is >= 0 and var last ? last : 0,
+            StalenessHistogram = histogram,
+            ServerUpdates = [.. shards.Select(static shard => shard.Updates)],
+        };
+    }
+
+    private static long[] Add(IEnumerable<IReadOnlyList<long>> histograms)
+    {
+        IReadOnlyList<long>[] all = [.. histograms];
+        var sum = new long[all.Max(static histogram => histogram.Count)];
+        foreach (IReadOnlyList<long> histogram in all)
+        {
+            for (int i = 0; i < histogram.Count; i++) sum[i] += histogram[i];
+        }
+
+        return sum;
+    }
+}

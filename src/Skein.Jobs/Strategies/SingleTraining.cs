@@ -1,0 +1,21 @@
+using Skein.Training;
+
+namespace Skein.Jobs;
+
+/// <summary>The strategy <c>single</c>: one process.</summary>
+internal sealed class SingleTraining() : TrainStrategy("single")
+{
+    public static StrategyKind Kind { get; } = new(
+        "single", ["--precision", .. CheckpointSettings.Options], static (_, asked) => asked.WorldSize == 1
+            ? asked with { Strategy = new SingleTraining() }
+            : throw new UsageException(
+                $"--strategy single uses one process, but there are {asked.WorldSize} workers: use --strategy ddp, or one worker"));
+
+    public override bool HasGroup => false;
+
+    public override string? WhyNotRepeatable => null;
+
+    public override Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken) =>
+        // It sends nothing that could be compressed.
+        Task.FromResult(new JoinedStrategy(worker, new SingleProcess()) { Report = static summary => summary with { Compression = null } });
+}

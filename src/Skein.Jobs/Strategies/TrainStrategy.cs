@@ -1,0 +1,69 @@
+using Skein.Collectives;
+using Skein.Hosting;
+using Skein.Training;
+using Skein.Training.Data;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>A strategy of <c>skein train</c> with its options, checked. Immutable.</summary>
+/// <param name="name">As <c>--strategy</c> names it.</param>
+internal abstract class TrainStrategy(string name)
+{
+    /// <summary>The strategy's name after <c>--strategy</c>.</summary>
+    public string Name => name;
+
+    /// <summary>Returns the number of workers, or of groups of workers that divide the model, that share each global batch.</summary>
+    public virtual int DataWorkers(int worldSize) => worldSize;
+
+    /// <summary>Returns whether this command starts processes as the workers, rather than being the only one.</summary>
+    public virtual bool IsLaunched(int worldSize) => worldSize > 1;
+
+    /// <summary>Adds to the options of the launched job; <paramref name="command"/> starts <c>skein</c>.</summary>
+    public virtual LaunchOptions Launch(IReadOnlyList<string> command, LaunchOptions launch) => launch;
+
+    /// <summary>True when the workers are a process group.</summary>
+    public virtual bool HasGroup => true;
+
+    /// <summary>True when the workers can evaluate the model together during training.</summary>
+    public virtual bool CanValidate => true;
+
+    /// <summary>True when every worker learns the losses of all in every step.</summary>
+    public virtual bool SharesLosses => false;
+
+    /// <summary>True when a step with a non-finite loss is skipped.</summary>
+    public virtual bool LeavesOutNonFinite => false;
+
+    /// <summary>True when training can continue with another world size.</summary>
+    public virtual bool IsElastic => false;
+
+    /// <summary>The reason why no other run ends with the same bits, after the strategy's name; null where one does.</summary>
+    public virtual string? WhyNotRepeatable =>
+        "in which a failed worker loses its local progress since the last synchronization";
+
+    /// <summary>True when a worker has parts of the model or the optimizer's state that no other has.</summary>
+    public virtual bool DividesState => false;
+
+    /// <summary>The division of the data among the workers; null: each has a part of each global batch.</summary>
+    public virtual DataPartition? Partition => null;
+
+    /// <summary>The factory of the model's embedding tables; null: they are its parameters.</summary>
+    public virtual Func<EmbeddingSpec, nn.Module<Tensor, Tensor>>? Embedding => null;
+
+    /// <summary>Adds its part of <c>config.json</c>.</summary>
+    public virtual TrainConfiguration Describe(TrainConfiguration configuration) => configuration;
+
+    /// <summary>Joins the job as this worker.</summary>
+    public abstract Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken);
+}
+
+/// <summary>A worker that joins, with all that it brings.</summary>
+/// <param name="Options">What was asked for.</param>
+/// <param name="Place">Its place in the job.</param>
+/// <param name="Group">The workers, if the strategy says that they are one.</param>
+/// <param name="Device">Where it computes.</param>
+/// <param name="Model">The whole model.</param>
+/// <param name="Data">What it is trained on.</param>
+internal sealed record Worker(
+    TrainOptions Options, ProcessGroupOptions Place, ProcessGroup? Group, Device Device,
+    nn.Module<Tensor, Tensor> Model, Dataset<(Tensor Features, Tensor Labels)> Data);

@@ -1,0 +1,68 @@
+using Skein.Collectives;
+using Skein.Training;
+using Skein.Training.LibTorch;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>Ends a run whose loss is no number any more, and says in which step and on which rank that began.</summary>
+/// <param name="group">The ranks, where all learn the loss of all in every step; null: each learns its own.</param>
+/// <param name="rank">This one.</param>
+/// <param name="learningRate">For the error.</param>
+/// <param name="leavesOut">Whether such a step changes nothing, so that training goes on.</param>
+internal sealed class DivergenceGuard(ProcessGroup? group, int rank, double learningRate, bool leavesOut = false)
+{
+    /// <summary>Told of a step that is not finished because of its loss.</summary>
+    public Action<long>? Diverging { get; set; }
+
+    private bool began;
+    private long steps;
+
+    /// <summary>Looks at the loss of each batch.</summary>
+    /// <exception cref="InvalidOperationException">
+    /// It is NaN or infinite in training, and other ranks do not hear of it otherwise.
+    /// </exception>
+    public void Watch(Tensor loss)
+    {
+        double number = loss.ReadNumber();
+        if (double.IsFinite(number)) return;
+        began = true;
+        // After the step the others may have it in their parameters, and take themselves for the first.
+        if (group is not null || !is_grad_enabled() || leavesOut) return;
+        Diverging?.Invoke(steps + 1);
+        throw Diverged(number, steps + 1);
+    }
+
+    /// <summary>Called after each step, on every rank.</summary>
+    /// <exception cref="InvalidOperationException">The step's loss is NaN or infinite.</exception>
+    public void Check(StepInfo step)
+    {
+        steps = step.Step;
+        if (float.IsFinite(step.Loss)) began = false;
+        else if (!leavesOut) throw Diverged(step.Loss, step.Step);
+    }
+
+    /// <summary>Called after training: what the last update has spoilt shows only here.</summary>
+    /// <exception cref="InvalidOperationException">The loss is NaN or infinite.</exception>
+    public void Check(EvaluationReport evaluation, long steps)
+    {
+        if (double.IsFinite(evaluation.Loss)) return;
+        throw new InvalidOperationException(
+            $"training diverged: the loss on the test data is {evaluation.Loss} after step {steps}; {Remedy}");
+    }
+
+    private string Remedy => $"use a --learning-rate below {learningRate}, or pass --allow-non-finite to continue anyway";
+
+    private InvalidOperationException Diverged(double value, long step) =>
+        new($"training diverged: the loss is {value} in step {step}{Where()}; {Remedy}");
+
+    private string Where()
+    {
+        if (group is null) return $" on rank {rank}";
+        var all = new byte[group.WorldSize];
+        group.AllGather([began ? (byte)1 : (byte)0], all.AsSpan());
+        int[] where = [.. Enumerable.Range(0, all.Length).Where(other => all[other] != 0)];
+        // A loss that ranks compute together is no one's own.
+        return where.Length == 0 || where.Length == all.Length ? " on every rank" : $" on rank {string.Join(", ", where)}";
+    }
+}

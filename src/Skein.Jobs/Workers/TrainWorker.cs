@@ -1,0 +1,104 @@
+using System.Runtime.InteropServices;
+using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
+using Skein.Hosting.Observability;
+using Skein.Training;
+using Skein.Training.Elastic;
+using Skein.Training.LibTorch;
+using Skein.Workloads;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>One worker of <c>skein train</c>: the whole job when it runs alone, one rank of it when a launcher started it.</summary>
+internal static class TrainWorker
+{
+    /// <summary>Trains, and returns the summary on rank 0.</summary>
+    /// <param name="options">The job.</param>
+    /// <param name="interruption">Stops it; after a SIGTERM, it saves first.</param>
+    public static async Task<TrainSummary?> RunAsync(TrainOptions options, Interruption interruption)
+    {
+        ProcessGroupOptions place = LauncherEnvironment.Read();
+        if (options.RunDirectory is { } run) place = place with { FlightRecorderDirectory = run };
+        place = place with { Transport = options.Transport ?? place.Transport, Algorithm = options.Algorithm ?? place.Algorithm };
+        using TelemetryExport? export = options.Telemetry.Start(place);
+        await options.Runner.InstallLibTorch();
+        NativeLibTorch.Load();
+        Device device = DeviceChoice.Find(options.Device, place.LocalRank);
+
+        // Before the rendezvous, so that every rank reports missing data at once.
+        await ExternalFiles.FetchAsync(options.Workload, interruption.Token);
+        using TrainingData data = await options.Workload.LoadAsync(interruption.Token);
+        if (data.Fitted is { } fitted) options = options.For(options.WorldSize, fitted);
+        return await (place.Elastic is null
+            ? TrainAsync(options, place, device, data, interruption)
+            : TrainElasticAsync(options, place, device, data, interruption));
+    }
+
+    private static async Task<TrainSummary?> TrainAsync(
+        TrainOptions options, ProcessGroupOptions place, Device device, TrainingData data, Interruption interruption)
+    {
+        await using ProcessGroup? group =
+            options.Strategy.HasGroup ? await ProcessGroup.InitializeAsync(place, interruption.Token) : null;
+        try
+        {
+            await using WorkerTraining training =
+                await WorkerTraining.JoinAsync(options, place, group, device, data, goesOn: false, interruption.Token);
+            using PosixSignalRegistration save = SaveOnSignal(training.Trainer.RequestCheckpoint, interruption);
+            TrainingReport report = await training.FitAsync(interruption.Token);
+            return await training.ReportAsync(report, null, interruption.Token);
+        }
+        catch (Exception error) when (error is not (SkeinException or OperationCanceledException))
+        {
+            group?.ExplainLeaving(error);
+            throw;
+        }
+    }
+
+    private static async Task<TrainSummary?> TrainElasticAsync(
+        TrainOptions options, ProcessGroupOptions place, Device device, TrainingData data, Interruption interruption)
+    {
+        WorkerTraining? training = null;
+        ElasticTrainer<(Tensor Features, Tensor Labels)>? job = null;
+        int together = options.WorldSize / options.Strategy.DataWorkers(options.WorldSize);
+        await using var trainer = job = new ElasticTrainer<(Tensor Features, Tensor Labels)>(
+            async group =>
+            {
+                // The first group may have failed before its first step.
+                bool goesOn = job!.Report.Generations.Count > 0;
+                TrainOptions sized = options.For(group.WorldSize);
+                // Or every worker that had trained failed at once, leaving only checkpoints.
+                if (!goesOn && group.Generation > 0 && group.GatherObjects(RunDirectory.HasTrained(options.RunDirectory))[0])
+                {
+                    sized = sized with { Checkpoints = sized.Checkpoints with { Resume = true } };
+                }
+
+                training = await WorkerTraining.JoinAsync(sized, place, group, device, data, goesOn, interruption.Token);
+                return training.Trainer;
+            },
+            place with { Elastic = place.Elastic! with { Multiple = together } })
+        {
+            Redundancy = options.Redundancy ?? (options.Strategy.DividesState ? new Redundancy(1) : null),
+            GenerationBegan = generation => training!.Add(generation),
+            Released = _ => training!.DisposeAsync(),
+        };
+        using PosixSignalRegistration save = SaveOnSignal(trainer.RequestCheckpoint, interruption);
+        TrainSummary? summary = null;
+        await trainer.FitAsync(
+            data.Train, options.Epochs, async report => summary = await training!.ReportAsync(report, trainer.Report, interruption.Token),
+            interruption.Token);
+        return summary;
+    }
+
+    /// <summary>Saves on a SIGUSR1, and on a SIGTERM before it ends.</summary>
+    private static PosixSignalRegistration SaveOnSignal(Action save, Interruption interruption)
+    {
+        const PosixSignal User1 = (PosixSignal)10;
+        interruption.Terminating = save;
+        return PosixSignalRegistration.Create(User1, context =>
+        {
+            context.Cancel = true;
+            save();
+        });
+    }
+}

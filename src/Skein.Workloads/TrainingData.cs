@@ -1,0 +1,38 @@
+using Skein.Training;
+using Skein.Training.Data;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads;
+
+/// <summary>The loaded data of a workload, in datasets of any kind. Owns those that are disposable.</summary>
+/// <param name="Train">The training split.</param>
+/// <param name="Test">The split on which the final model is evaluated.</param>
+public sealed record TrainingData(Dataset<(Tensor Features, Tensor Labels)> Train, Dataset<(Tensor Features, Tensor Labels)> Test)
+    : IDisposable
+{
+    /// <summary>
+    /// The validation split and its early-stopping rule; null for none. <c>--evaluate-every</c> overrides its interval. Strategies whose
+    /// workers never synchronize skip it, and parameter servers ignore <see cref="Validation{TBatch}.KeepBest"/>.
+    /// </summary>
+    public Validation<(Tensor Features, Tensor Labels)>? Validation { get; init; }
+
+    /// <summary>
+    /// The workload as fitted to this data, or null if nothing depends on the data. It replaces the original once the data is loaded, so
+    /// its models, loss, description and default epochs, batch size and learning rate may depend on the data. Its model names and default
+    /// optimizer must be the original's, and it must be the same on every rank.
+    /// </summary>
+    public Workload? Fitted { get; init; }
+
+    /// <summary>Returns a view of the splits as in-memory tensors. Dispose either the view or this object.</summary>
+    /// <exception cref="NotSupportedException">A split is not an <see cref="InMemoryDataset"/>.</exception>
+    public WorkloadData InMemory() => (Train, Test) is (InMemoryDataset train, InMemoryDataset test)
+        ? new WorkloadData(train, test)
+        : throw new NotSupportedException(
+            $"federated training and {nameof(Workload)}.{nameof(Workload.Evaluate)} need the data as {nameof(InMemoryDataset)}s");
+
+    /// <summary>Disposes the datasets.</summary>
+    public void Dispose()
+    {
+        foreach (IDisposable owned in new[] { Train, Test, Validation?.Data }.OfType<IDisposable>().Distinct()) owned.Dispose();
+    }
+}
