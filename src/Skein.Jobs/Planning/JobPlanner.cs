@@ -1,6 +1,6 @@
 using System.ComponentModel;
-using System.Text.Json;
 using Skein.Collectives;
+using Skein.Core.Runs;
 using Skein.Training.Planning;
 
 namespace Skein.Jobs;
@@ -109,11 +109,8 @@ public sealed class JobPlanner
                 throw new InvalidOperationException($"the trial run of the best plan failed: {result.Failure ?? "it was interrupted"}");
             }
 
-            double[] ends = [.. File.ReadLines(Path.Combine(directory, "metrics.jsonl"))
-                .Select(static line => JsonDocument.Parse(line).RootElement)
-                .Where(static line => line.TryGetProperty("elapsed_seconds", out _))
-                .Select(static line => line.GetProperty("elapsed_seconds").GetDouble())];
-            double[] durations = [.. ends.Skip(1).Zip(ends, static (end, start) => end - start).Skip(WarmUpSteps - 1).Order()];
+            IReadOnlyList<StepLine> lines = RunReader.ReadSteps(Path.Combine(directory, RunFiles.Metrics));
+            double[] durations = [.. lines.Skip(WarmUpSteps).DefaultIfEmpty(lines[^1]).Select(static line => line.StepSeconds).Order()];
             return new PlanCheck(
                 steps, prediction.StepSeconds, durations[durations.Length / 2], (long)prediction.MemoryBytes, summary.PeakRssBytes);
         }

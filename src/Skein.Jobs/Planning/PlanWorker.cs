@@ -2,6 +2,7 @@ using System.Text.Json;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Training;
+using Skein.Training.Data;
 using Skein.Training.LibTorch;
 using Skein.Training.Planning;
 using Skein.Workloads;
@@ -21,9 +22,11 @@ internal static class PlanWorker
         if (data.Fitted is { } fitted) training = training with { Workload = fitted };
         using nn.Module<Tensor, Tensor> model = training.Workload.CreateModel(training.Model, training.Seed);
         await using ProcessGroup group = await ProcessGroup.InitializeAsync(LauncherEnvironment.Read());
+        using InMemoryDataset sample = DataSample.Of(data.Train, training.BatchSize);
         TensorParallelPlan? rules = training.Workload.Choice(training.Model).TensorPlan?.Invoke(model);
         ModelProfile profile = await ModelProfiler.MeasureAsync(
-            group, model, training.Workload.Loss, data.Train, parameters => OptimizerChoice.Create(training, parameters), rules,
+            group, model, training.Workload.Loss, data.Train as InMemoryDataset ?? sample,
+            parameters => OptimizerChoice.Create(training, parameters), rules,
             Math.Max(2, training.BatchSize / workers));
         if (group.Rank == 0)
         {

@@ -82,7 +82,7 @@ internal sealed record ConfigNode(long Line)
             if (!yaml.TryConsume<DocumentStart>(out _)) return new ConfigNode(1);
             ConfigNode root = Read(0);
             yaml.Consume<DocumentEnd>();
-            return yaml.TryConsume(out DocumentStart? second) && !Read(0).IsNull
+            return yaml.TryConsume<DocumentStart>(out var second) && !Read(0).IsNull
                 ? throw Error(source, second.Start.Line, "a second YAML document begins here: keep one job in a file")
                 : root;
         }

@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.Training;
+using Skein.Training.Data;
 using Skein.Training.Elastic;
 using Skein.Workloads;
 using TorchSharp;
@@ -182,12 +183,13 @@ internal sealed class WorkerTraining : IAsyncDisposable
         int restarts = elastic is null ? 0 : worker.Group!.GatherObjects(worker.Place.Restarts).Sum();
         // The last moment at which all ranks can still save after a SIGTERM.
         await Trainer.ThrowIfCanceledAsync(cancellationToken);
+        string? saved = SaveModel();
         if (directory is null) return null;
 
         foreach (RankUsage cost in usage) directory.AddMetrics(cost);
         TrainSummary summary = TrainSummary.Of(
             options, worker.Group, parameterCount, report, evaluation, metrics, usage, checksum, directory.FullPath);
-        summary = summary.WithCheckpoints(Trainer);
+        summary = summary.WithCheckpoints(Trainer) with { ModelDirectory = saved };
         if (elastic is not null) summary = summary.WithGenerations(elastic) with { Restarts = restarts };
         summary = LanguageUsage.Add(await job.ReportAsync(summary, usage, cancellationToken), options.Workload, peak);
         directory.Write("summary.json", summary);
@@ -207,6 +209,16 @@ internal sealed class WorkerTraining : IAsyncDisposable
         events?.Dispose();
         await job.DisposeAsync();
         worker.Model.Dispose();
+    }
+
+    /// <summary>Gathers the model and writes its folder on rank 0, where it returns the path. All workers call it.</summary>
+    private string? SaveModel()
+    {
+        string? folder = directory is null ? null : Path.Combine(directory.FullPath, ModelFolder.Name);
+        using InMemoryDataset sample = DataSample.Of(data.Train, 1);
+        var description = ModelDescription.Of(worker.Options.Workload, worker.Options.Model, new WorkloadData(sample, sample));
+        ModelFolder.Write(folder, description, worker.Model, job.Strategy);
+        return folder;
     }
 
     private static Func<long, double> ScheduleOf(TrainOptions options, TrainingData data)
