@@ -1,5 +1,5 @@
-using Skein.Cli.Train;
 using Skein.Collectives;
+using Skein.Jobs;
 using Skein.Training;
 using Skein.Training.Data;
 using static TorchSharp.torch;
