@@ -15,6 +15,7 @@
     - href: how-to/install.md
     - href: how-to/upgrade.md
     - href: how-to/load-data.md
+    - href: how-to/use-callbacks.md
     - href: how-to/custom-loop.md
     - href: how-to/save-a-model.md
     - href: how-to/train-a-language-model.md

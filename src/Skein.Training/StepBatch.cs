@@ -48,10 +48,10 @@ public abstract class StepBatch
     internal StepClock? Clock { get; init; }
 
     /// <summary>True if this rank wants the training to end after this step.</summary>
-    public bool StopRequested => Wishes != Wishes.None;
+    public bool StopRequested => Requests != ControlRequests.None;
 
-    /// <summary>The things that the ranks are to stop for.</summary>
-    internal Wishes Wishes { get; set; }
+    /// <summary>This rank's requests to all ranks.</summary>
+    internal ControlRequests Requests { get; set; }
 
     /// <summary>
     /// Returns the fraction of the global batch in micro-batch <paramref name="index"/>, which is the weight of its mean loss. An index of

@@ -240,7 +240,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     /// <summary>Leaves the job cleanly and frees the strategy's memory. A process group supplied by the caller stays open.</summary>
     public async ValueTask DisposeAsync()
     {
-        await LeaveAsync().ConfigureAwait(false);
+        await OnLeaveAsync().ConfigureAwait(false);
         Dispose(true);
         if (joined is not null) await joined.DisposeAsync().ConfigureAwait(false);
         GC.SuppressFinalize(this);
@@ -249,7 +249,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     /// <inheritdoc cref="DisposeAsync"/>
     public void Dispose()
     {
-        LeaveAsync().AsTask().Block();
+        OnLeaveAsync().AsTask().Block();
         Dispose(true);
         joined?.DisposeAsync().AsTask().Block();
         GC.SuppressFinalize(this);

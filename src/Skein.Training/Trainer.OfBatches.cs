@@ -1,7 +1,7 @@
 using System.Runtime.CompilerServices;
-using Skein.Collectives;
+using Microsoft.Extensions.Logging;
+using Skein.Training.Checkpointing;
 using Skein.Training.Data;
-using TorchSharp.Modules;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
@@ -16,17 +16,9 @@ namespace Skein.Training;
 /// and <see cref="TensorParallel"/> with a sharded head. Use <see cref="Trainer"/> for those, and for any model that maps one tensor to
 /// another.
 /// </remarks>
-public partial class Trainer<TBatch>
+public class Trainer<TBatch>
 {
-    private readonly nn.Module model;
-    private Func<OptimizedParameters, optim.Optimizer>? createOptimizer;
-    private Func<OptimizedParameters, optim.Optimizer>? move;
-    private readonly Objective<TBatch> objective;
-    private readonly HashSet<Parameter> offered = new(ModelParameters.Identity);
-    private IReadOnlyList<Parameter> optimized = [];
-    private IReadOnlyList<Parameter> withGradients = [];
-    private IReadOnlyList<BackwardFailure> failures = [];
-    private bool hasExplained;
+    private readonly TrainerCalls calls;
 
     /// <summary>Creates a trainer for <paramref name="model"/>. The caller keeps ownership of all arguments.</summary>
     /// <param name="model">The model; training runs on the device of its parameters.</param>
@@ -71,17 +63,15 @@ public partial class Trainer<TBatch>
         Objective<TBatch> objective)
     {
         ArgumentNullException.ThrowIfNull(model);
-        this.model = model;
-        Optimizer = optimizer;
-        this.createOptimizer = createOptimizer;
-        this.objective = objective;
+        Core = new TrainerState(model, new OptimizerBinding(optimizer, createOptimizer));
+        (Objective, calls) = (objective, new TrainerCalls(Core));
     }
 
     /// <summary>The optimizer, which the caller must dispose. With an optimizer factory, it is null until the first fit.</summary>
-    public optim.Optimizer? Optimizer { get; private set; }
+    public optim.Optimizer? Optimizer => Core.Optimizer.Current;
 
     /// <summary>The distribution strategy. Default: a single process.</summary>
-    public Strategy Strategy { get; init; } = new SingleProcess();
+    public Strategy Strategy { get => Core.Strategy; init => Core.Strategy = value; }
 
     /// <summary>The global batch size: samples per optimizer step across all ranks, 1 or more. Default 64.</summary>
     public int BatchSize { get; init; } = 64;
@@ -107,7 +97,7 @@ public partial class Trainer<TBatch>
     /// The position from which the next fit continues: it determines the next samples, learning rate and epoch. Setting it does not restore
     /// the model or optimizer; <see cref="Restore"/> restores everything. Do not set it during a call. Must be the same on every rank.
     /// </summary>
-    public TrainingPosition Position { get; set; }
+    public TrainingPosition Position { get => Core.Position; set => Core.Position = value; }
 
     /// <summary>Seeds the order of the samples; the same on every rank.</summary>
     public long Seed { get; init; }
@@ -129,17 +119,25 @@ public partial class Trainer<TBatch>
     /// Maps the zero-based step, counted across all fits, to the learning rate of every parameter group. Null leaves the optimizer's rate
     /// unchanged.
     /// </summary>
-    public Func<long, double>? LearningRate { get; init; }
+    public Func<long, double>? LearningRate { get => Core.Schedules.Rate; init => Core.Schedules.Rate = value; }
 
     /// <summary>Creates a TorchSharp learning-rate scheduler that advances after every step. Null for none.</summary>
-    public Func<optim.Optimizer, optim.lr_scheduler.LRScheduler>? Scheduler { get; init; }
+    public Func<optim.Optimizer, optim.lr_scheduler.LRScheduler>? Scheduler
+    {
+        get => Core.Schedules.PerStep;
+        init => Core.Schedules.PerStep = value;
+    }
 
     /// <summary>
     /// Creates a TorchSharp learning-rate scheduler that advances after every epoch. A <c>ReduceLROnPlateau</c> monitors each
     /// <see cref="Validation"/> result or, without validation, each epoch's mean loss (this rank's, if ranks train independently). Null for
     /// none.
     /// </summary>
-    public Func<optim.Optimizer, optim.lr_scheduler.LRScheduler>? EpochScheduler { get; init; }
+    public Func<optim.Optimizer, optim.lr_scheduler.LRScheduler>? EpochScheduler
+    {
+        get => Core.Schedules.PerEpoch;
+        init => Core.Schedules.PerEpoch = value;
+    }
 
     /// <summary>Slows each step's computation by this factor, 1 or more, to emulate a straggler. Default 1.</summary>
     public double Slowdown { get; init; } = 1;
@@ -151,11 +149,11 @@ public partial class Trainer<TBatch>
     /// <exception cref="ArgumentOutOfRangeException">The value is less than 1.</exception>
     public long? VerifyReplicas
     {
-        get;
+        get => Core.Replicas.EverySteps;
         init
         {
             if (value is { } steps) ArgumentOutOfRangeException.ThrowIfLessThan(steps, 1, nameof(VerifyReplicas));
-            field = value;
+            Core.Replicas.EverySteps = value;
         }
     }
 
@@ -170,6 +168,48 @@ public partial class Trainer<TBatch>
 
     /// <summary>Called on the training thread after every optimizer step, once <see cref="Position"/> has advanced.</summary>
     public Action<StepInfo>? StepCompleted { get; init; }
+
+    /// <summary>The validation to run during each fit, with its early-stopping settings. Null disables validation.</summary>
+    public Validation<TBatch>? Validation { get; init; }
+
+    /// <summary>
+    /// Called on the training thread after every validation, while the model still has the evaluated parameters. To save the best model
+    /// here, make the call on every rank.
+    /// </summary>
+    public Action<EvaluationInfo>? EvaluationCompleted { get; init; }
+
+    /// <summary>Called on the training thread after every epoch, following that epoch's validation.</summary>
+    public Action<EpochInfo>? EpochCompleted { get; init; }
+
+    /// <summary>An optional logger for epochs, evaluations and the end of each fit. Only the main rank logs.</summary>
+    public ILogger? Logger { get; init; }
+
+    /// <summary>Callbacks that extend the loop. They are called in order, before <see cref="StepCompleted"/> and its siblings.</summary>
+    public IList<ITrainerCallback> Callbacks { get; init; } = [];
+
+    /// <summary>Additional state to include in checkpoints and elastic recovery, such as an EMA model or counters.</summary>
+    public ExtraState ExtraState => Core.Extra;
+
+    /// <summary>
+    /// When and where to save checkpoints, and whether to resume. If null (the default), the first fit takes the checkpoint options of
+    /// <c>skein launch</c>, if there are any.
+    /// </summary>
+    public CheckpointOptions? Checkpoints { get => Core.Checkpoints.Options; init => Core.Checkpoints.Options = value; }
+
+    /// <summary>The step that the first fit resumed from; null if it did not resume.</summary>
+    public long? ResumedFromStep => Core.Checkpoints.Total.ResumedFrom;
+
+    /// <summary>The number of checkpoints completed; known on the first rank.</summary>
+    public int CheckpointsWritten => Core.Checkpoints.Total.Written;
+
+    /// <summary>The time that this rank was blocked by checkpoints.</summary>
+    public TimeSpan CheckpointPause => Core.Checkpoints.Total.Pause;
+
+    internal TrainerState Core { get; }
+
+    internal Objective<TBatch> Objective { get; }
+
+    internal Evaluator<TBatch> Evaluator => new(Core, Objective, BatchSize, StepsAhead);
 
     /// <summary>
     /// Trains for <paramref name="epochs"/> epochs over <paramref name="trainingData"/>, or until <see cref="MaxSteps"/>. Every rank must
@@ -186,8 +226,23 @@ public partial class Trainer<TBatch>
     public Task<TrainingReport> FitAsync(Dataset<TBatch> trainingData, int epochs = 1, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(trainingData);
-        ArgumentOutOfRangeException.ThrowIfLessThan(epochs, 1);
-        return Run("train", () => Fit(trainingData, epochs, cancellationToken), cancellationToken);
+        return Fit(new IndexedSource<TBatch>(this, trainingData), epochs, cancellationToken);
+    }
+
+    /// <summary>
+    /// Trains for <paramref name="epochs"/> passes over the ranks' streams, or until <see cref="MaxSteps"/>. A step takes
+    /// <see cref="GradientAccumulation"/> batches from each rank, weighted by their sample counts; <see cref="BatchSize"/> is ignored.
+    /// Otherwise it works like <see cref="FitAsync(Dataset{TBatch}, int, CancellationToken)"/>.
+    /// </summary>
+    /// <exception cref="NotSupportedException">The strategy does not synchronize the ranks in every step.</exception>
+    /// <exception cref="InvalidDataException">
+    /// The fit resumes mid-epoch with another world size, and the streams are not <see cref="IterableDataset{TBatch}.IsRoundRobin"/>.
+    /// </exception>
+    public Task<TrainingReport> FitAsync(
+        IterableDataset<TBatch> trainingData, int epochs = 1, CancellationToken cancellationToken = default)
+    {
+        ArgumentNullException.ThrowIfNull(trainingData);
+        return Fit(new StreamSource<TBatch>(this, trainingData), epochs, cancellationToken);
     }
 
     /// <summary>
@@ -196,41 +251,95 @@ public partial class Trainer<TBatch>
     public Task<EvaluationReport> EvaluateAsync(Dataset<TBatch> data, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(data);
-        return Run("evaluate", () => Evaluate(data, cancellationToken), cancellationToken);
+        return calls.Run("evaluate", token => Evaluator.Evaluate(data, token), cancellationToken);
     }
 
-    // The others may only see that this rank is gone.
-    private Task<T> Run<T>(string name, Func<T> body, CancellationToken cancellationToken) =>
-        TrainingThread.Run($"skein-{name}-{Strategy.Rank}", () => Guarded(body, cancellationToken));
-
-    private T Guarded<T>(Func<T> body, CancellationToken cancellationToken)
+    /// <summary>
+    /// Runs the model on <paramref name="data"/>, in evaluation mode and without gradients. Each global batch of
+    /// <see cref="BatchSize"/> samples is split across the ranks. The model may be frozen or untrained.
+    /// </summary>
+    /// <param name="data">The same dataset on every rank. All ranks must call this method.</param>
+    /// <param name="predict">Runs the model on a batch, and returns a row for each of its samples, of the same shape for all.</param>
+    /// <param name="cancellationToken">Cancels the prediction on all ranks.</param>
+    /// <returns>
+    /// A CPU tensor with one row per sample, in dataset order, on every rank. The caller disposes it.
+    /// </returns>
+    /// <exception cref="NotSupportedException">The strategy runs the model itself: use <see cref="Trainer"/>'s overload.</exception>
+    /// <exception cref="InvalidOperationException">The rows differ in dtype or shape.</exception>
+    public Task<Tensor> PredictAsync<TInput>(
+        Dataset<TInput> data, Func<TInput, Tensor> predict, CancellationToken cancellationToken = default)
     {
-        if (hasExplained) Strategy.Others.ExplainLeaving(null);
-        hasExplained = false;
-        try
+        ArgumentNullException.ThrowIfNull(predict);
+        return Predict(data, Begin, predict, cancellationToken);
+
+        void Begin()
         {
-            try
-            {
-                return body();
-            }
-            catch (Exception error)
-            {
-                foreach (ITrainerCallback callback in active) callback.OnFitInterrupted(context!, error);
-                active = [];
-                throw;
-            }
+            if (!Strategy.Layout.RunsModel) return;
+            throw new NotSupportedException(
+                $"{Strategy.GetType().Name} runs the forward pass itself, so it cannot take a predict function: use the overload of " +
+                $"{nameof(Trainer)} that takes only the data");
         }
-        catch (PeerLostException)
-        {
-            if (SaveAlone(cancellationToken) is { } saved) throw saved;
-            throw;
-        }
-        catch (Exception error) when (error is not (SkeinException or OperationCanceledException))
-        {
-            Strategy.Others.ExplainLeaving(error);
-            hasExplained = true;
-            throw;
-        }
+    }
+
+    /// <summary>
+    /// Records this rank's value of a custom metric, which is reported in <see cref="StepInfo.Metrics"/> of the current step or, between
+    /// steps, of the next one. Call it from the loss function or a callback. A later value for the same name and step replaces it.
+    /// </summary>
+    /// <param name="name">The metric's name, at most 128 characters. A step has at most 256 metrics.</param>
+    /// <param name="value">The value.</param>
+    public void Log(string name, double value) => Core.Metrics.Set(name, value);
+
+    /// <summary>
+    /// Requests a checkpoint after the next step; callable from any thread of any rank. On preemption, call it and then cancel: the fit,
+    /// or an evaluation or prediction after it, saves and throws <see cref="TrainingCanceledException"/>.
+    /// </summary>
+    public void RequestCheckpoint() => Core.Checkpoints.IsRequested = true;
+
+    /// <summary>
+    /// Ends the job if any rank's token is cancelled, after writing the checkpoint that <see cref="RequestCheckpoint"/> asked for. Fits,
+    /// evaluations and predictions do this themselves; call it on every rank after other long work that follows a fit.
+    /// </summary>
+    /// <exception cref="TrainingCanceledException">A token is cancelled, and the last fit is saved.</exception>
+    /// <exception cref="OperationCanceledException">A token is cancelled, and nothing was saved.</exception>
+    public Task ThrowIfCanceledAsync(CancellationToken cancellationToken) => calls.Run(
+        "cancel",
+        token => Core.LargestOfRanks(token.IsCancellationRequested ? 1 : 0) == 0
+            ? true
+            : throw Preemption.SaveTogether(Core, "the job", token),
+        cancellationToken);
+
+    /// <summary>
+    /// Returns this rank's part of the training state: model, optimizer, strategy, <see cref="ExtraState"/> and <see cref="Position"/>. The
+    /// tensors are views that the caller disposes; use <see cref="StateTensor.Copy"/> to keep them beyond the next step. Call it between
+    /// fits or in <see cref="StepCompleted"/>, after the same step on all ranks.
+    /// </summary>
+    /// <exception cref="InvalidOperationException">No fit has started, or the strategy has messages in flight.</exception>
+    /// <exception cref="NotSupportedException">The optimizer does not expose its state.</exception>
+    public IReadOnlyList<StateTensor> State() => Core.State();
+
+    /// <summary>
+    /// Makes the next call start from <paramref name="state"/>, which may come from another world size or strategy. Every rank calls it
+    /// with the same state. Settings such as learning rates are not restored, and missing optimizer state is initialized.
+    /// </summary>
+    public void Restore(TrainingState state) => Core.Restore(Checked(state));
+
+    /// <summary>Trains like <c>FitAsync</c>, but pauses when new ranks are waiting to join an elastic job.</summary>
+    internal Task<FitResult> FitUntilResizeAsync(Dataset<TBatch> data, int epochs, CancellationToken cancellationToken) => calls.Fit(
+        token => new FitRunner<TBatch>(this, new IndexedSource<TBatch>(this, data), epochs).Run(mayResize: true, token), cancellationToken);
+
+    /// <inheritdoc cref="Predictor.Predict"/>
+    private protected Task<Tensor> Predict<TInput>(
+        Dataset<TInput> data, Action begin, Func<TInput, Tensor?> predict, CancellationToken cancellationToken)
+    {
+        Predictor.Check(data);
+        var predictor = new Predictor(Core, BatchSize, StepsAhead);
+        return calls.Run("predict", token => predictor.Predict(data, begin, predict, token), cancellationToken);
+    }
+
+    private Task<TrainingReport> Fit(BatchSource<TBatch> source, int epochs, CancellationToken cancellationToken)
+    {
+        ArgumentOutOfRangeException.ThrowIfLessThan(epochs, 1);
+        return calls.Fit(token => new FitRunner<TBatch>(this, source, epochs).Run(mayResize: false, token).Report!, cancellationToken);
     }
 
     private protected static T Checked<T>(T argument, [CallerArgumentExpression(nameof(argument))] string? name = null) where T : class =>

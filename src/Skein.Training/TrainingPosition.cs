@@ -41,7 +41,7 @@ public readonly record struct TrainingPosition
         ArgumentOutOfRangeException.ThrowIfNegative(steps);
         ArgumentNullException.ThrowIfNull(sampler);
         (long epochs, long step) = Math.DivRem(Step + steps, sampler.BatchesPerEpoch);
-        long length = sampler.Order.Length, samples = Math.Min(length, step * sampler.GlobalBatchSize(0));
+        long length = sampler.Length, samples = Math.Min(length, step * sampler.GlobalBatchSize(0));
         return new TrainingPosition
         {
             Epoch = checked(Epoch + (int)epochs),
@@ -78,7 +78,7 @@ public readonly record struct TrainingPosition
     };
 }
 
-/// <summary>The places in the data at which a fit begins.</summary>
-/// <param name="Fit">Where the ranks begin it: epochs and steps of the fit count from here.</param>
-/// <param name="Rank">Where this rank comes in: the same, or later where the others are under way.</param>
-internal readonly record struct FitStart(TrainingPosition Fit, TrainingPosition Rank);
+/// <summary>The positions at which a fit starts.</summary>
+/// <param name="Fit">Where the job started the fit; its epochs and steps count from here.</param>
+/// <param name="Rank">Where this rank starts: the same position, or a later one if it joins a running fit.</param>
+public readonly record struct FitStart(TrainingPosition Fit, TrainingPosition Rank);

@@ -106,7 +106,10 @@ public sealed record TrainingReport
 
 /// <summary>The result of an evaluation, over all ranks.</summary>
 /// <param name="Loss">The mean loss per sample, or per unit of weight of a <see cref="LossSum"/>; NaN if all of it has none.</param>
-/// <param name="Accuracy">The top-1 accuracy over samples with a non-negative label; null if the labels are not class indices.</param>
+/// <param name="Accuracy">
+/// The top-1 accuracy over samples with a non-negative label, or the accuracy of a single logit or probability for labels of 0 and 1; null
+/// for other labels.
+/// </param>
 /// <param name="Samples">The number of samples.</param>
 public sealed record EvaluationReport(double Loss, double? Accuracy, long Samples)
 {

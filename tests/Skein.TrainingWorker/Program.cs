@@ -3,6 +3,12 @@
 using Skein.Collectives;
 using Skein.TrainingWorker;
 
+if (args is ["plain", string program, string mode])
+{
+    await PlainProgram.RunAsync(isElastic: program == "elastic", waits: mode == "wait");
+    return 0;
+}
+
 try
 {
     if (args is ["elastic" or "remember", string kind, string directory])

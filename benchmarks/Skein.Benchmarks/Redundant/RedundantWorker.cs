@@ -62,7 +62,8 @@ internal static class RedundantWorker
                 MaxSteps = WarmUp + work.Steps,
                 StepCompleted = info =>
                 {
-                    var step = new RedundantStep(Stopwatch.GetElapsedTime(start).TotalSeconds, info.Step - 1 - trainer!.Mirror?.LastStep);
+                    long? mirrored = (trainer!.Core.Membership as ElasticCallback)?.Mirror?.LastStep;
+                    var step = new RedundantStep(Stopwatch.GetElapsedTime(start).TotalSeconds, info.Step - 1 - mirrored);
                     if (info.Step > WarmUp) result.Add(step);
                     start = Stopwatch.GetTimestamp();
                 },

@@ -77,7 +77,8 @@ internal static class LaunchCommand
             Processes, Nodes, NodeRank, Rendezvous, TolerateLosses, Restarts, EmulateBandwidth,
             EmulateLatency, Program,
         };
-        Option[] shared = [.. JobFlags.Named("--elastic", "--grace"), .. ServerSyntax.All, .. JobFlags.Named(Watching)];
+        Option[] shared =
+            [.. JobFlags.Named("--elastic", "--grace"), .. LaunchCheckpointSyntax.All, .. ServerSyntax.All, .. JobFlags.Named(Watching)];
         foreach (var option in shared) command.Add(option);
         command.SetAction(ReadOptions, RunAsync);
         return command;
@@ -152,6 +153,7 @@ internal static class LaunchCommand
         }
 
         var elastic = servers is { Settings.Elastic: true };
+        var checkpoints = LaunchCheckpointSyntax.Read(parsed, directory, isFirstNode: nodeRank == 0);
         var launch = new LaunchOptions
         {
             Program = program[0],
@@ -173,10 +175,10 @@ internal static class LaunchCommand
             Restarts = restarts,
             LossSurvived = CommandLine.Report,
             Logger = settings.Logger,
-            Environment = ReadEmulation(parsed),
+            Environment = ReadEmulation(parsed).Concat(checkpoints).ToDictionary(),
         };
-        // Programs whose ranks come and go are made to save.
-        return size is null && spec.Grace is null
+        // Only programs that save on SIGTERM need a grace period.
+        return size is null && checkpoints.Count == 0 && spec.Grace is null
             ? launch
             : launch with { Grace = LaunchSettings.ReadGrace(spec) };
     }

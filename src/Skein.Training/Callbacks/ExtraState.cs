@@ -13,7 +13,7 @@ namespace Skein.Training;
 /// </remarks>
 public sealed class ExtraState
 {
-    internal const string Kind = "extra";
+    private const string Kind = StateKinds.Extra;
 
     private readonly SortedDictionary<string, Func<IEnumerable<StateTensor>>> entries = new(StringComparer.Ordinal);
 

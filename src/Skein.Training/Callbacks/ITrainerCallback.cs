@@ -22,7 +22,8 @@ public interface ITrainerCallback
     void OnEpochEnd(FitContext fit, EpochInfo epoch) { }
 
     /// <summary>
-    /// Called once a step and the validation and epoch end that follow it are complete. Checkpoints capture the state at this point.
+    /// Called between steps, after any validation and epoch end, and just before a checkpoint that is due. With streams, whose end is
+    /// not known in advance, it is called both before and after an epoch's end.
     /// </summary>
     void OnStepBoundary(FitContext fit) { }
 

@@ -21,7 +21,8 @@ internal sealed class LoggedMetrics
         ArgumentException.ThrowIfNullOrWhiteSpace(name);
         if (name.Length > MaxNameLength || name.Any(char.IsControl))
         {
-            throw new ArgumentException($"a metric name must have at most {MaxNameLength} characters and no control character", nameof(name));
+            throw new ArgumentException(
+                $"a metric name must have at most {MaxNameLength} characters and no control character", nameof(name));
         }
 
         if (values.Count >= MaxNames && !values.ContainsKey(name))
@@ -30,6 +31,12 @@ internal sealed class LoggedMetrics
         }
 
         ImmutableInterlocked.Update(ref values, static (all, entry) => all.SetItem(entry.name, entry.value), (name, value));
+    }
+
+    public void SetAll(IReadOnlyDictionary<string, double> metrics)
+    {
+        if (metrics.Count == 0) return;
+        foreach ((string name, double value) in metrics) Set(name, value);
     }
 
     public void Clear() => values = None;

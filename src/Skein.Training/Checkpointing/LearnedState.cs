@@ -59,7 +59,7 @@ internal static class LearnedState
         using var noGradient = no_grad();
         IReadOnlySet<string> restored = saved.Restore(parts);
         (strategy as IServedModel)?.PushState(saved);
-        strategy.Restored(model, restored);
+        strategy.OnRestored(model, restored);
         return restored;
     }
 

@@ -21,8 +21,7 @@ internal static class ResumeNotice
         // Trainers and servers take theirs by themselves.
         string? KindOf(string tensor) => tensor.Split('.') switch
         {
-            ["strategy", FitTally.Losses or FitTally.Sums or FitEvaluations.Kind or FitHistory.Kind or CommonModel.Kind, ..] => null,
-            ["strategy", "schedule" or ExtraState.Kind, ..] => null,
+            ["strategy", var kind, ..] when StateKinds.IsOfTrainer(kind) => null,
             ["optimizer", ..] or ["strategy", "table", ..] when strategy is IServedModel => null,
             ["optimizer", .., var field] => $"optimizer.{field}",
             ["strategy", var field, ..] => $"strategy.{field}",

@@ -78,6 +78,10 @@ public sealed record StateTensor(string Kind, string Parameter, Tensor Value, Pl
         };
     }
 
+    /// <summary>Whole numbers that are the same on all ranks.</summary>
+    internal static StateTensor OfNumbers(string kind, long[] numbers) =>
+        new(kind, "", tensor(numbers, [numbers.Length]).DetachFromDisposeScope(), Placement.Whole(numbers.Length));
+
     /// <summary>A whole number.</summary>
     internal static StateTensor OfNumber(string kind, string parameter, long number, Placement placement, Action<long> restored)
     {

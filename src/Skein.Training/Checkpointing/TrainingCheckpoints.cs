@@ -203,13 +203,16 @@ public sealed class TrainingCheckpoints : IDisposable
     /// <param name="position">Where the training is.</param>
     internal void Save(Func<IReadOnlyList<StateTensor>> parts, TrainingPosition position)
     {
-        if (saved == position.TotalSteps) return;
+        if (HasSaved(position)) return;
         saved = position.TotalSteps;
         if (!IsWriting) return;
         Hold(othersWait: false);
         writer.Begin(parts(), Describe(position), index => folder.Finish(index, options));
         if (options.IsSynchronous) Wait();
     }
+
+    /// <summary>Returns whether that step has been saved or resumed from, so that saving it would do nothing.</summary>
+    internal bool HasSaved(TrainingPosition position) => saved == position.TotalSteps;
 
     private string StrategyName => options.Note.Strategy ?? strategy.GetType().Name;
 

@@ -44,6 +44,13 @@ public sealed class TrainingState
     /// <summary>All ranks' parts of a tensor; none if there is no such one.</summary>
     internal IReadOnlyList<SavedPart> this[string name] => parts.GetValueOrDefault(name) ?? [];
 
+    /// <summary>Reads the values of <see cref="StateTensor.OfNumbers"/>; none if they were not saved.</summary>
+    internal long[] Numbers(string kind)
+    {
+        using Tensor? values = this[StateTensor.NameOf(kind)] is [var part, ..] ? part.Read() : null;
+        return values?.data<long>().ToArray() ?? [];
+    }
+
     /// <summary>Returns the same state with a tied parameter also under its first name, if it was saved only under another.</summary>
     internal TrainingState WithTiedNames(nn.Module model)
     {

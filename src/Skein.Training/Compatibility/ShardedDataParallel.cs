@@ -33,7 +33,7 @@ public sealed partial class ShardedDataParallel
         var files = new ShardedFiles(new FolderStorage(directory));
         if (files.TryReadShards(Group, units, optimizer))
         {
-            Restored(model, new HashSet<string>());
+            OnRestored(model, new HashSet<string>());
             return;
         }
 

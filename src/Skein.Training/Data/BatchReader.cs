@@ -1,11 +1,12 @@
 using Skein.Collectives;
+using Skein.Training.Checkpointing;
 using TorchSharp;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Data;
 
 /// <summary>A batch of a stream, with what was made for it.</summary>
-internal sealed record ReadBatch<TBatch>(TBatch Batch, int Size, IReadOnlyList<IDisposable> Made) : IDisposable
+internal sealed record ReadBatch<TBatch>(TBatch Batch, int Size, uint Checksum, IReadOnlyList<IDisposable> Made) : IDisposable
 {
     public void Dispose()
     {
@@ -16,14 +17,30 @@ internal sealed record ReadBatch<TBatch>(TBatch Batch, int Size, IReadOnlyList<I
 /// <summary>Reads the batches of a stream on other threads, one at a time, some of them before they are asked for.</summary>
 internal sealed class BatchReader<TBatch>(IterableDataset<TBatch> stream, int ahead, CancellationToken cancellationToken) : IDisposable
 {
+    // Enough to tell batches apart, at a cost that does not grow with their size.
+    private const int ChecksumElements = 1024;
+
     private readonly Queue<Task<ReadBatch<TBatch>?>> underWay = [];
     private IAsyncEnumerator<TBatch>? source;
     private Task latest = Task.CompletedTask;
+    private ReadBatch<TBatch>? returned;
     private bool hasEnded;
 
-    /// <summary>Gives the next batch; null when the stream has ended, or the training is cancelled.</summary>
-    public ReadBatch<TBatch>? Next()
+    /// <summary>Returns the next batches; fewer if the stream ends, or training is cancelled.</summary>
+    public List<ReadBatch<TBatch>> Take(int count)
     {
+        var batches = new List<ReadBatch<TBatch>>(count);
+        while (batches.Count < count && Next() is { } next) batches.Add(next);
+        return batches;
+    }
+
+    /// <summary>Makes the batch that was just taken the next one again.</summary>
+    public void PutBack(ReadBatch<TBatch> batch) => returned = batch;
+
+    /// <summary>Gives the next batch; null when the stream has ended, or the training is cancelled.</summary>
+    private ReadBatch<TBatch>? Next()
+    {
+        if (Interlocked.Exchange(ref returned, null) is { } again) return again;
         while (underWay.Count <= ahead)
         {
             Task<ReadBatch<TBatch>?> reading = latest.ContinueWith(_ => Read(), TaskScheduler.Default);
@@ -50,6 +67,7 @@ internal sealed class BatchReader<TBatch>(IterableDataset<TBatch> stream, int ah
                 .Block()?.Dispose();
         }
 
+        returned?.Dispose();
         source?.DisposeAsync().AsTask().Block();
     }
 
@@ -66,7 +84,7 @@ internal sealed class BatchReader<TBatch>(IterableDataset<TBatch> stream, int ah
                 int size = stream.SizeOf(batch);
                 IReadOnlyList<IDisposable> made = scope.DisposablesView;
                 scope.Detach(made);
-                return new ReadBatch<TBatch>(batch, size, made);
+                return new ReadBatch<TBatch>(batch, size, ChecksumOf(batch, size), made);
             }
         }
         catch (OperationCanceledException) when (cancellationToken.IsCancellationRequested)
@@ -77,5 +95,22 @@ internal sealed class BatchReader<TBatch>(IterableDataset<TBatch> stream, int ah
         source.DisposeAsync().AsTask().Block();
         (source, hasEnded) = (null, true);
         return null;
+    }
+
+    private static uint ChecksumOf(TBatch batch, int size)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        IEnumerable<Tensor> tensors = batch is IEnumerable<KeyValuePair<string, Tensor>> named
+            ? named.Select(static entry => entry.Value)
+            : ModuleCalls.TensorsOf(batch);
+        uint checksum = (uint)size;
+        foreach (Tensor values in tensors.Where(static values => !values.IsInvalid && !values.is_sparse && values.numel() > 0))
+        {
+            Tensor some = values.detach().reshape(-1).slice(0, 0, values.numel(), 1 + (values.numel() / ChecksumElements));
+            checksum = Crc32C.Of(some.cpu().contiguous().bytes, checksum);
+        }
+
+        // A CRC is linear, so the sums of different sets of similar batches would often be equal.
+        return (uint)Fingerprint.Of(BitConverter.GetBytes(checksum));
     }
 }

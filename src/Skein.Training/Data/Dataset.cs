@@ -37,6 +37,15 @@ public abstract class Dataset<TBatch>
     /// </summary>
     public Dataset<TBatch> OfThisRank() => new Shard(this);
 
+    /// <summary>
+    /// Returns the order in which a shuffling trainer reads an epoch. Override it for data that is slow to read at random, for example to
+    /// shuffle blocks. The order must be a permutation that depends only on the arguments, so that it is the same on every rank.
+    /// </summary>
+    /// <param name="seed">The trainer's seed.</param>
+    /// <param name="epoch">The epoch, from 0.</param>
+    /// <returns>The order; null (the default) for a uniform shuffle, which takes 8 bytes per sample.</returns>
+    protected internal virtual EpochOrder? Shuffle(long seed, int epoch) => null;
+
     /// <summary>True if the other ranks have different samples.</summary>
     internal virtual bool IsOfThisRank => false;
 
@@ -65,6 +74,8 @@ public abstract class Dataset<TBatch>
         public override int Count => source.Count;
 
         public override TOther Gather(ReadOnlySpan<long> samples, Device device) => transform(source.Gather(samples, device));
+
+        protected internal override EpochOrder? Shuffle(long seed, int epoch) => source.Shuffle(seed, epoch);
 
         internal override bool IsOfThisRank => source.IsOfThisRank;
 

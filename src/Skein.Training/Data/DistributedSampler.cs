@@ -12,7 +12,7 @@ namespace Skein.Training.Data;
 /// </remarks>
 public sealed class DistributedSampler
 {
-    private readonly long[] order;
+    private readonly int count;
     // Of an epoch: samples of a smaller last batch may be left out, others each time.
     private readonly int length;
     private readonly int batchSize;
@@ -20,6 +20,10 @@ public sealed class DistributedSampler
     private readonly int worldSize;
     private readonly long seed;
     private readonly bool shuffle;
+
+    // Built on first use: a dataset with its own order never needs an index for every sample.
+    private long[]? order;
+    private bool isOrdered;
 
     // Where the epoch goes on with batches of this size, after others.
     private int firstBatch;
@@ -47,7 +51,7 @@ public sealed class DistributedSampler
         this.worldSize = worldSize;
         this.seed = seed;
         this.shuffle = shuffle;
-        order = new long[count];
+        this.count = count;
         length = dropLast ? count - (count % batchSize) : count;
         if (length == 0)
         {
@@ -68,20 +72,33 @@ public sealed class DistributedSampler
     /// The current epoch's sample indices in order. With global batch size B, batch t is the range [t·B, (t+1)·B). Valid until the next
     /// <see cref="SetEpoch"/>.
     /// </summary>
-    public ReadOnlyMemory<long> Order => order.AsMemory(0, length);
+    public ReadOnlyMemory<long> Order
+    {
+        get
+        {
+            order ??= new long[count];
+            if (!isOrdered)
+            {
+                for (int i = 0; i < order.Length; i++) order[i] = i;
+                // Fisher-Yates. The generator is our own, so that the order never changes with the runtime's version.
+                var random = new SplitMix64(seed, Epoch);
+                if (shuffle) random.Shuffle<long>(order);
+                isOrdered = true;
+            }
+
+            return order.AsMemory(0, length);
+        }
+    }
+
+    /// <summary>The number of samples in an epoch, without a dropped last batch.</summary>
+    public int Length => length;
 
     /// <summary>Shuffles the samples for <paramref name="epoch"/>. Epochs may be set in any order.</summary>
     public void SetEpoch(int epoch)
     {
         ArgumentOutOfRangeException.ThrowIfNegative(epoch);
         Epoch = epoch;
-        (firstBatch, firstSample) = (0, 0);
-        for (int i = 0; i < order.Length; i++) order[i] = i;
-        if (!shuffle) return;
-
-        // Fisher-Yates. The generator is our own, so that the order never changes with the runtime's version.
-        var random = new SplitMix64(seed, epoch);
-        random.Shuffle<long>(order);
+        (firstBatch, firstSample, isOrdered) = (0, 0, false);
     }
 
     /// <summary>
@@ -126,8 +143,8 @@ public sealed class DistributedSampler
     /// <summary>Returns this rank's sample indices in global batch <paramref name="batch"/>; may be empty.</summary>
     public ReadOnlySpan<long> LocalIndices(int batch)
     {
-        (int start, int count) = LocalSlice(batch);
-        return order.AsSpan(start, count);
+        (int start, int size) = LocalSlice(batch);
+        return Order.Span.Slice(start, size);
     }
 
     /// <summary>

@@ -52,6 +52,13 @@ public sealed class IterableDataset<TBatch>
     /// <summary>How an epoch ends when ranks have different numbers of batches. Must be the same on every rank.</summary>
     public UnevenEnds Ends { get; init; } = UnevenEnds.Join;
 
+    /// <summary>
+    /// Declares that batch i of one fixed sequence goes to rank i % world size, which resuming mid-epoch with another world size requires.
+    /// By default the trainer verifies this by a checksum of the batches' tensors, and refuses to resume if it differs; set this for batches
+    /// that are randomly augmented. Must be the same on every rank.
+    /// </summary>
+    public bool IsRoundRobin { get; init; }
+
     internal Func<TBatch, int> SizeOf { get; }
 
     internal IAsyncEnumerator<TBatch> Open(CancellationToken cancellationToken) => batches.GetAsyncEnumerator(cancellationToken);

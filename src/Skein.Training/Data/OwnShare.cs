@@ -28,7 +28,7 @@ internal sealed class OwnShare
     /// <summary>The epoch's order, where the places that this rank takes hold its own samples; the other places mean nothing.</summary>
     public long[] Arrange(DistributedSampler sampler)
     {
-        var order = new long[sampler.Order.Length];
+        var order = new long[sampler.Length];
         int each = 0;
         for (int batch = 0; batch < sampler.BatchesPerEpoch; batch++) each += sampler.LocalSlice(batch).Count;
         long next = (long)sampler.Epoch * each;

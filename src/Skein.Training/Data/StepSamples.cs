@@ -40,13 +40,14 @@ internal abstract class StepSamples<TBatch> : IDisposable
 /// <summary>A part of a global batch, out of a data set.</summary>
 /// <param name="data">The data.</param>
 /// <param name="device">The model's.</param>
-/// <param name="order">The epoch's samples; not changed as long as this is in use.</param>
+/// <param name="order">The epoch's order.</param>
 /// <param name="share">This rank's part of the step.</param>
 /// <param name="accumulation">Into how many micro-batches it is cut.</param>
 internal sealed class SharedSamples<TBatch>(
-    Dataset<TBatch> data, Device device, ReadOnlyMemory<long> order, SampleRange share, int accumulation)
+    Dataset<TBatch> data, Device device, EpochOrder order, SampleRange share, int accumulation)
     : StepSamples<TBatch>
 {
+    private readonly long[] indices = IndicesAt(order, share.Start, share.Count);
     private TBatch[] read = [];
     private IReadOnlyList<IDisposable> made = [];
 
@@ -59,14 +60,15 @@ internal sealed class SharedSamples<TBatch>(
     public override int MostMicroBatches(int ranks) =>
         Math.Min(accumulation, DistributedSampler.Split(share.GlobalBatchSize, ranks, 0).Count);
 
-    public override int SizeOf(int index) => Slice(index).Count;
+    public override int SizeOf(int index) => index < MicroBatches ? Slice(index).Count : 1;
 
     public override TBatch Read(int index) => index < read.Length ? read[index] : data.Gather(PlacesOf(index), device);
 
     public override ReadOnlySpan<long> PlacesOf(int index)
     {
+        if (index >= MicroBatches) return IndicesAt(order, 0, 1);
         (int first, int count) = Slice(index);
-        return order.Span.Slice(first, count);
+        return indices.AsSpan(first, count);
     }
 
     /// <summary>Begins to read all micro-batches on another thread.</summary>
@@ -89,11 +91,13 @@ internal sealed class SharedSamples<TBatch>(
         read = batches;
     }
 
-    private (int First, int Count) Slice(int index)
+    private (int First, int Count) Slice(int index) => DistributedSampler.Split(share.Count, MicroBatches, index);
+
+    private static long[] IndicesAt(EpochOrder order, int start, int count)
     {
-        if (index >= MicroBatches) return (0, 1);
-        (int offset, int length) = DistributedSampler.Split(share.Count, MicroBatches, index);
-        return (share.Start + offset, length);
+        var samples = new long[count];
+        if (count > 0) order(start, samples);
+        return samples;
     }
 }
 

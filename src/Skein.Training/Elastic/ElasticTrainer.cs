@@ -25,7 +25,8 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
     private Task leaving = Task.CompletedTask;
     private LiveState? learned;
     private EmergencyCheckpoint? emergency;
-    private volatile bool isCheckpointAsked;
+    private CheckpointOptions? ofLauncher;
+    private volatile bool isCheckpointRequested;
     private volatile bool isSavingToStop;
     private bool hasStopped;
 
@@ -99,34 +100,10 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
     {
         ArgumentNullException.ThrowIfNull(trainingData);
         ArgumentOutOfRangeException.ThrowIfLessThan(epochs, 1);
-        SkeinException? interruption = null;
-        TrainingReport? report = null;
-        while (true)
-        {
-            try
-            {
-                await MeetAsync(interruption, cancellationToken).ConfigureAwait(false);
-                report = log!.Completed(await Trainer!.FitAsync(trainingData, epochs, cancellationToken).ConfigureAwait(false), report);
-                if (ended is null) return report;
-                await ended(report).ConfigureAwait(false);
-                // Who left now could not do it again if one is lost who has not written its results yet.
-                await group!.BarrierAsync();
-                return report;
-            }
-            catch (SkeinException error) when (error is PeerLostException or RanksHaveComeException or ReplicaMismatchException)
-            {
-                interruption = error;
-                // Started again, this process takes over what others have.
-                if (!Remember(error)) throw;
-            }
-            catch (OperationCanceledException error) when (error is not TrainingCanceledException { SavedStep: not null }
-                && !hasStopped && (Trainer?.Emergency ?? emergency) is not null && MustSave(cancellationToken))
-            {
-                // A rank failed during the save, or the cancellation hit code that cannot save: the survivors do it from memory.
-                interruption = null;
-                if (!Remember(null)) throw;
-            }
-        }
+        return await (LauncherCheckpoints.AreRequested
+            ? LauncherCheckpoints.RunAsync(
+                token => TrainAsync(trainingData, epochs, ended, token), RequestCheckpoint, () => group?.Rank == 0, cancellationToken)
+            : TrainAsync(trainingData, epochs, ended, cancellationToken)).ConfigureAwait(false);
     }
 
     /// <summary>
@@ -136,7 +113,7 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
     public void RequestCheckpoint()
     {
         if (Trainer is { } trainer) trainer.RequestCheckpoint();
-        else isCheckpointAsked = true;
+        else isCheckpointRequested = true;
     }
 
     /// <summary>Leaves the job.</summary>
@@ -149,8 +126,49 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
         Keep(null);
     }
 
+    private async Task<TrainingReport> TrainAsync(
+        Dataset<TBatch> data, int epochs, Func<TrainingReport, Task>? ended, CancellationToken cancellationToken)
+    {
+        SkeinException? interruption = null;
+        TrainingReport? report = null;
+        while (true)
+        {
+            try
+            {
+                await RegroupAsync(interruption, cancellationToken).ConfigureAwait(false);
+                FitResult result = await Trainer!.FitUntilResizeAsync(data, epochs, cancellationToken).ConfigureAwait(false);
+                if (result.Report is null)
+                {
+                    interruption = null;
+                    Keep(LiveState.Of(Trainer.Core.Snapshot(), Trainer.Position.TotalSteps, group!.WorldSize));
+                    continue;
+                }
+
+                report = log!.Completed(result.Report, report);
+                if (ended is null) return report;
+                await ended(report).ConfigureAwait(false);
+                // A rank that left now could not repeat the final work if another failed before writing its results.
+                await group!.BarrierAsync();
+                return report;
+            }
+            catch (SkeinException error) when (error is PeerLostException or ReplicaMismatchException)
+            {
+                interruption = error;
+                // Once restarted, this process takes the other ranks' state.
+                if (!Remember(error)) throw;
+            }
+            catch (OperationCanceledException error) when (error is not TrainingCanceledException { SavedStep: not null }
+                && !hasStopped && (Trainer?.Core.Checkpoints.Emergency ?? emergency) is not null && MustSave(cancellationToken))
+            {
+                // A rank failed during the save, or the cancellation hit code that cannot save: the survivors do it from memory.
+                interruption = null;
+                if (!Remember(null)) throw;
+            }
+        }
+    }
+
     /// <summary>Forms the next generation with all ranks, and makes what trains in it.</summary>
-    private async Task MeetAsync(SkeinException? interruption, CancellationToken cancellationToken)
+    private async Task RegroupAsync(SkeinException? interruption, CancellationToken cancellationToken)
     {
         // The failed group ends when its successor is there, so that no rank takes this one for lost as well.
         ProcessGroup next;
@@ -178,7 +196,7 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
         if (Redundancy is not null) mirror ??= new StateMirror(Redundancy);
         TrainingState? memory = await TrainingThread.Run($"skein-meet-{group.Rank}", () =>
         {
-            log.Meet(group, interruption is RanksHaveComeException ? null : interruption?.Message);
+            log.Meet(group, interruption?.Message);
             TrainingState? state = mirror is null
                 ? SurvivingState.Exchange(group, learned?.Parts ?? [], learned?.Step ?? -1)
                 : mirror.Recover(group, learned);
@@ -189,15 +207,17 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
         if (mirror is not null) await mirror.MeetAsync(group).ConfigureAwait(false);
 
         Trainer = await create(group).ConfigureAwait(false);
-        (Trainer.Mirror, Trainer.Generation, Trainer.SavedBefore) = (mirror, log, log.Saved);
-        if (isCheckpointAsked) Trainer.RequestCheckpoint();
-        isCheckpointAsked = false;
-        Trainer.GoOn(memory);
+        TrainerState core = Trainer.Core;
+        (core.Membership, core.Checkpoints.Earlier) = (new ElasticCallback(core, log, mirror), log.Saved);
+        core.Checkpoints.Options ??= ofLauncher ??= LauncherCheckpoints.ForNextTrainer();
+        if (isCheckpointRequested) Trainer.RequestCheckpoint();
+        isCheckpointRequested = false;
+        core.Resume(memory);
     }
 
     private bool MustSave(CancellationToken cancellationToken) => group is not null
-        && (isSavingToStop || Trainer is { IsSavingToStop: true }
-            || (cancellationToken.IsCancellationRequested && (isCheckpointAsked || Trainer is { IsCheckpointAsked: true })));
+        && (isSavingToStop || Trainer is { Core.Checkpoints.IsSavingToStop: true }
+            || (cancellationToken.IsCancellationRequested && (isCheckpointRequested || Trainer is { Core.Checkpoints.IsRequested: true })));
 
     /// <summary>Lets one survivor write the combined state, since the ranks may be too few for a trainer. Collective.</summary>
     private TrainingCanceledException SaveAndStop(TrainingState? state, CancellationToken cancellationToken)
@@ -220,11 +240,12 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
     {
         if (Trainer is not { } trainer) return;
         // Before the trainer is gone, because a signal handler may look at both.
-        if (trainer.IsCheckpointAsked) isCheckpointAsked = true;
-        if (trainer.IsSavingToStop) isSavingToStop = true;
-        (Trainer, emergency) = (null, trainer.Emergency ?? emergency);
-        log!.Saved = trainer.Saved;
-        trainer.ForgetBest();
+        CheckpointCallback checkpoints = trainer.Core.Checkpoints;
+        if (checkpoints.IsRequested) isCheckpointRequested = true;
+        if (checkpoints.IsSavingToStop) isSavingToStop = true;
+        (Trainer, emergency) = (null, checkpoints.Emergency ?? emergency);
+        log!.Saved = checkpoints.Total;
+        trainer.Core.Fit?.CommonModel?.Dispose();
         await trainer.Strategy.DisposeAsync().ConfigureAwait(false);
         if (Released is not null) await Released(trainer).ConfigureAwait(false);
     }
@@ -234,13 +255,12 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
     private bool Remember(SkeinException? interruption)
     {
         // Of a training that had not begun again, what it was to go on from still counts.
-        if (Trainer is not { HasState: true } trainer) return true;
+        if (Trainer?.Core is not { HasState: true } trainer) return true;
         if (interruption is ReplicaMismatchException { OddRanks: var odd } && (odd.Count == 0 || odd.Contains(group!.Rank))) return false;
-        if (interruption is RanksHaveComeException) Keep(LiveState.Of(trainer.Memory(), trainer.Position.TotalSteps, group!.WorldSize));
-        else if (mirror is not null) Keep(null);
+        if (mirror is not null) Keep(null);
         // What has come of wrong values since the last comparison would be in all ranks' by now.
-        else if (trainer.Agreed is { } agreed) Keep(agreed);
-        else if (trainer.Strategy.IsConsistent) Keep(LiveState.Of(trainer.Memory(), trainer.Position.TotalSteps));
+        else if (trainer.Membership is ElasticCallback { Verified: { } verified }) Keep(verified);
+        else if (trainer.Strategy.IsConsistent) Keep(LiveState.Of(trainer.Snapshot(), trainer.Position.TotalSteps));
         else return false;
         return true;
     }

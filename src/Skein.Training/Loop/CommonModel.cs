@@ -13,7 +13,7 @@ namespace Skein.Training;
 internal sealed class CommonModel : IDisposable
 {
     /// <summary>The kind of state that a kept model is.</summary>
-    public const string Kind = "best";
+    public const string Kind = StateKinds.Best;
 
     private const int PieceElements = 64 << 20;
 
@@ -28,7 +28,7 @@ internal sealed class CommonModel : IDisposable
         bool hasOwn = strategy.Layout.Holders(model)
             .Any(static holder => holder.Pieces.Any(static piece => piece.Placement.Rule == StateRule.Averaged));
         if (hasOwn) apart = strategy.Others.Groups is [var all, ..] ? all : null;
-        if (strategy.SharesOutEpochs || (hasOwn && apart is null))
+        if (strategy.AssignsSamplesDynamically || (hasOwn && apart is null))
         {
             throw new NotSupportedException(
                 $"the ranks of this {strategy.GetType().Name} can join and leave, and synchronize only at the end of a fit, so they cannot "
@@ -88,7 +88,7 @@ internal sealed class CommonModel : IDisposable
         Dispose(parts);
         Dispose();
         using var noGradient = no_grad();
-        strategy.Restored(model, new HashSet<string>());
+        strategy.OnRestored(model, new HashSet<string>());
     }
 
     public void Dispose()

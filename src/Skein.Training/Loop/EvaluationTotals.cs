@@ -56,6 +56,13 @@ internal sealed class EvaluationTotals
         labelled += (long)labels.ge(0).sum().ReadNumber();
     }
 
+    /// <summary>Counts labels of 0 or 1 that agree with whether the sample's single output exceeds a threshold.</summary>
+    public void Classify(Tensor output, Tensor labels, float threshold)
+    {
+        correct += (long)output.flatten().gt(threshold).eq(labels.flatten().ne(0)).sum().ReadNumber();
+        labelled += labels.numel();
+    }
+
     /// <summary>Adds up over all ranks. Collective.</summary>
     /// <param name="strategy">The ranks'.</param>
     /// <param name="isCancelled">Whether this rank was; true afterwards if any was.</param>

@@ -10,7 +10,7 @@ namespace Skein.Training;
 internal sealed class FitEvaluations(bool largerIsBetter, int? patience, double minimumChange)
 {
     /// <summary>The kind of state that they are.</summary>
-    public const string Kind = "evaluations";
+    public const string Kind = StateKinds.Evaluations;
 
     private const uint FewestBytes = 16 << 10;
 

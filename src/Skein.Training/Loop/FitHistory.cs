@@ -10,7 +10,7 @@ namespace Skein.Training;
 internal sealed class FitHistory
 {
     /// <summary>The kind of state that it is.</summary>
-    public const string Kind = "fits";
+    public const string Kind = StateKinds.Fits;
 
     private const int Numbers = 2 + TrainingPosition.Numbers;
 

@@ -7,8 +7,8 @@ namespace Skein.Training;
 /// <summary>Adds up what the steps of a fit have found.</summary>
 internal sealed class FitTally(Strategy strategy, bool isSum)
 {
-    public const string Losses = "losses";
-    public const string Sums = "epoch-loss";
+    private const string Losses = StateKinds.Losses;
+    private const string Sums = StateKinds.EpochLoss;
 
     private readonly LossHistory history = new(TrainingReport.LossHistoryLimit);
     private readonly TimeSpan communicationAtStart = strategy.CommunicationTime;

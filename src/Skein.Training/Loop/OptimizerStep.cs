@@ -18,6 +18,7 @@ public sealed class OptimizerStep<TBatch>
     private readonly Strategy strategy;
     private readonly IReadOnlyList<Parameter> optimized;
     private readonly GivenBatch<TBatch> given = new();
+    private Action<StepOutcome>? check;
 
     /// <summary>Creates a step for a model in this process. The caller keeps ownership of both, and sets the training mode.</summary>
     /// <param name="model">The model; its trainable parameters must not change afterwards.</param>
@@ -54,8 +55,11 @@ public sealed class OptimizerStep<TBatch>
 
     internal StepBatch<TBatch> Batch { get; }
 
-    /// <summary>Inspects the outcome that the ranks agreed on, before the update.</summary>
-    internal Action<StepOutcome>? Agreed { get; init; }
+    /// <summary>The errors that hooks record during a backward pass, where they must not throw.</summary>
+    internal BackwardFailure[] Failures { get; init; } = [];
+
+    /// <summary>Called once the ranks have agreed on a step, just before the parameters change.</summary>
+    internal Action? BeforeUpdate { get; init; }
 
     /// <summary>The last step's gradient norm before clipping, if it was measured.</summary>
     internal double? GradientNorm { get; private set; }
@@ -73,6 +77,7 @@ public sealed class OptimizerStep<TBatch>
     /// <summary>Trains on the samples that <see cref="Batch"/> was moved to. Collective.</summary>
     internal StepOutcome Run(TrainingPosition position)
     {
+        Batch.Anomalies?.Begin(position.TotalSteps + 1);
         // Dropped rather than zeroed: the backward pass then hands its fresh gradients over instead of adding to zeros.
         foreach (Parameter parameter in Batch.Trained) parameter.grad = null;
         var step = new TrainingStep(Batch, Optimizer, optimized)
@@ -82,13 +87,21 @@ public sealed class OptimizerStep<TBatch>
             MaxValue = MaxGradientValue,
             // The norm of a sharded model would take a collective.
             MeasuresNorm = (position.TotalSteps + 1) % StepsBetweenNorms == 0 && !strategy.DividesParameters,
-            Agreed = Agreed,
+            Agreed = check ??= Check,
             AdjustGradients = AdjustGradients,
         };
         StepOutcome outcome = strategy.Run(step);
+        foreach (BackwardFailure failure in Failures) failure.ThrowIfAny();
         GradientNorm = step.GradientNorm;
         return Batch.IsSum
             ? outcome with { Loss = outcome.Weight > 0 ? outcome.Loss / outcome.Weight : 0 }
             : outcome with { Weight = outcome.Weight > 0 ? 1 : 0 };
+    }
+
+    private void Check(StepOutcome agreed)
+    {
+        foreach (BackwardFailure failure in Failures) failure.ThrowIfAny();
+        if (!float.IsFinite(agreed.Loss)) strategy.Layout.ExplainNonFinite(() => Batch.HasFiniteLoss(strategy));
+        BeforeUpdate?.Invoke();
     }
 }

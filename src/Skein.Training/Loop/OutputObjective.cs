@@ -7,6 +7,7 @@ namespace Skein.Training;
 internal sealed class OutputObjective(nn.Module<Tensor, Tensor> model, Objective loss) : Objective<(Tensor Features, Tensor Labels)>
 {
     private Objective? here;
+    private BinaryThreshold? binary;
     private ScalarType? half;
 
     public override bool IsSum => loss.Sum is not null;
@@ -14,6 +15,7 @@ internal sealed class OutputObjective(nn.Module<Tensor, Tensor> model, Objective
     public override void Begin(Strategy strategy)
     {
         here = strategy.Layout.LossOf(loss);
+        binary = new BinaryThreshold(here.Mean ?? ((output, labels) => here.Sum!(output, labels).Sum));
         // A model in half precision takes features of its own type. A model's parameters may all be elsewhere.
         Parameter? any = model.parameters().FirstOrDefault();
         half = any?.dtype is ScalarType.BFloat16 or ScalarType.Float16 ? any.dtype : null;
@@ -35,7 +37,8 @@ internal sealed class OutputObjective(nn.Module<Tensor, Tensor> model, Objective
         Tensor wide = LossTerm.Wide(output);
         if (here!.Mean is { } mean) totals.Add(LossTerm.Of(mean(wide, batch.Labels), batch.Labels).Value * samples, samples, samples);
         else totals.Add(here.Sum!(wide, batch.Labels), samples);
-        totals.Classify(output, batch.Labels);
+        if (binary!.Of(wide, batch.Labels) is { } threshold) totals.Classify(wide, batch.Labels, threshold);
+        else totals.Classify(output, batch.Labels);
     }
 
     /// <summary>The model's output for a batch; null where another rank has it.</summary>

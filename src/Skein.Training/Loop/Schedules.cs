@@ -12,8 +12,8 @@ namespace Skein.Training;
 /// <param name="byEpoch">Makes one that advances after every epoch, or after what it waits for was measured.</param>
 internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func<optim.Optimizer, LRScheduler>? byEpoch)
 {
-    private const string Kind = "schedule.measured";
-    private const string EpochsKind = "schedule.epochs";
+    private const string Kind = $"{StateKinds.Schedule}.measured";
+    private const string EpochsKind = $"{StateKinds.Schedule}.epochs";
 
     // What a schedule that waits for a plateau has seen, with the number of steps before.
     private List<(long Steps, double Value)> measured = [];
@@ -26,12 +26,19 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
     private LRScheduler? step;
     private LRScheduler? epoch;
 
+    /// <summary>Maps the zero-based step to the learning rate; null for none.</summary>
+    public Func<long, double>? Rate { get; set; }
+
+    public Func<optim.Optimizer, LRScheduler>? PerStep { get; set; } = byStep;
+
+    public Func<optim.Optimizer, LRScheduler>? PerEpoch { get; set; } = byEpoch;
+
     private bool WaitsForPlateau => epoch is optim.lr_scheduler.impl.ReduceLROnPlateau;
 
     /// <summary>Brings them to where a fit begins.</summary>
     public void GoTo(optim.Optimizer optimizer, TrainingPosition position)
     {
-        if (byStep is null && byEpoch is null) return;
+        if (PerStep is null && PerEpoch is null) return;
         bool isBack = position.TotalSteps < at.TotalSteps || position.Epoch < at.Epoch;
         bool replays = initialRates is null || isRestored || isBack;
         if (replays) Begin(optimizer, position);
@@ -53,6 +60,13 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
 
     /// <summary>Makes the next <see cref="GoTo"/> start from the initial rates, after the current ones were overwritten.</summary>
     public void Invalidate() => isRestored = true;
+
+    /// <summary>Applies <see cref="Rate"/> for the step after <paramref name="position"/>.</summary>
+    public void BeginStep(optim.Optimizer optimizer, TrainingPosition position)
+    {
+        if (Rate?.Invoke(position.TotalSteps) is not { } rate) return;
+        foreach (optim.ILearningRateController group in optimizer.ParamGroups) group.LearningRate = rate;
+    }
 
     /// <summary>A step is done.</summary>
     public void EndStep(TrainingPosition position, double loss)
@@ -115,7 +129,7 @@ internal sealed class Schedules(Func<optim.Optimizer, LRScheduler>? byStep, Func
     {
         initialRates ??= [.. optimizer.ParamGroups.Select(static group => group.LearningRate)];
         foreach ((optim.ILearningRateController group, double rate) in optimizer.ParamGroups.Zip(initialRates)) group.LearningRate = rate;
-        (step, epoch, at, isRestored) = (byStep?.Invoke(optimizer), byEpoch?.Invoke(optimizer), default, false);
+        (step, epoch, at, isRestored) = (PerStep?.Invoke(optimizer), PerEpoch?.Invoke(optimizer), default, false);
         if (step is optim.lr_scheduler.impl.ReduceLROnPlateau)
         {
             throw new InvalidOperationException(

@@ -24,4 +24,26 @@ internal static class TrainingAgreement
         throw new InvalidOperationException(
             $"the ranks' training setups differ: {difference}; use the same data and settings on every rank");
     }
+
+    /// <summary>Returns each rank's number of samples, or a single number if all ranks have the same dataset. Collective.</summary>
+    public static int[] CountsOfRanks<TBatch>(Strategy strategy, Dataset<TBatch> data)
+    {
+        if (!data.IsOfThisRank) return [data.Count];
+        CheckSynchronous(strategy, "per-rank datasets");
+        var counts = new double[strategy.WorldSize + 1];
+        (counts[strategy.Rank], counts[^1]) = (data.Count, 1);
+        strategy.Sum(counts);
+        // Ranks that hold parts of one model replica have the same samples.
+        double copies = counts[^1] / strategy.WorldSize;
+        return [.. counts.SkipLast(1).Select(count => (int)(count / copies))];
+    }
+
+    /// <exception cref="NotSupportedException">The ranks do not synchronize in every step, which the feature requires.</exception>
+    public static void CheckSynchronous(Strategy strategy, string feature)
+    {
+        if (strategy.WorldSize == 1 || strategy.Others.Groups.Any()) return;
+        throw new NotSupportedException(
+            $"{strategy.GetType().Name} does not synchronize the ranks in every step, which {feature} require: " +
+            $"pass the same {nameof(Dataset)} on every rank");
+    }
 }

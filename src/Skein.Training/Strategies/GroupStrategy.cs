@@ -52,9 +52,10 @@ public abstract partial class GroupStrategy
     }
 
     /// <summary>
-    /// True if ranks have equal parameters between two fits, so that values which a program puts into them are those of rank 0.
+    /// Whether all ranks currently have equal parameters. If so (the default), attaching the model again broadcasts rank 0's values, which
+    /// picks up weights that the program has loaded; if not, each rank keeps its own.
     /// </summary>
-    private protected virtual bool IsTogether => true;
+    protected virtual bool ReplicasAreEqual => true;
 
     /// <summary>
     /// Checks that all ranks have the same model, and broadcasts rank 0's parameters and buffers. Overrides must call this first.
@@ -65,7 +66,7 @@ public abstract partial class GroupStrategy
         ArgumentNullException.ThrowIfNull(model);
         if (WorldSize > 1)
         {
-            if (this.model is null || IsTogether) Replicas.Unify(Group, model);
+            if (this.model is null || ReplicasAreEqual) Replicas.Unify(Group, model);
             else Replicas.Check(Group, model);
         }
 
@@ -90,7 +91,8 @@ public abstract partial class GroupStrategy
         CommunicationTime += Stopwatch.GetElapsedTime(start);
     }
 
-    private protected sealed override void ShareBuffers()
+    /// <inheritdoc/>
+    protected sealed override void BroadcastBuffers()
     {
         if (WorldSize > 1) Replicas.Broadcast(Group, model!.buffers());
     }

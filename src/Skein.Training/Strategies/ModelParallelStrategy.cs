@@ -33,7 +33,8 @@ public abstract partial class ModelParallelStrategy
     /// <inheritdoc/>
     public override int WorldSize => Inner.WorldSize;
 
-    internal override TimeSpan CopyTime => Inner.CopyTime;
+    /// <inheritdoc/>
+    protected internal override TimeSpan GradientCopyTime => Inner.GradientCopyTime;
 
     /// <summary>The ranks that divide a model.</summary>
     private protected ProcessGroup Group { get; }

@@ -2,20 +2,23 @@ using Skein.Collectives;
 
 namespace Skein.Training;
 
-/// <summary>The things that a rank can ask all ranks to do between two steps.</summary>
+/// <summary>The actions that one rank can ask all ranks to take between two steps. Strategies send these values over the network.</summary>
 [Flags]
-internal enum Wishes
+internal enum ControlRequests
 {
     None = 0,
 
-    /// <summary>To end the fit.</summary>
-    Stop = 1,
+    /// <summary>Cancel the fit.</summary>
+    Cancel = 1,
 
-    /// <summary>To write a checkpoint.</summary>
+    /// <summary>Write a checkpoint.</summary>
     Save = 2,
 
-    /// <summary>To form a new generation with those who have come.</summary>
-    Meet = 4,
+    /// <summary>Re-form the process group with the ranks that are waiting to join.</summary>
+    Resize = 4,
+
+    /// <summary>End the fit normally, as a callback has asked.</summary>
+    Finish = 8,
 }
 
 /// <summary>The others of a job, beside the steps that a strategy makes with them: whom this rank asks and tells.</summary>
@@ -37,8 +40,8 @@ internal interface IOtherRanks
     /// <summary>The first rank's value, on all ranks. Collective.</summary>
     long OfFirst(long own);
 
-    /// <summary>The wishes of all ranks together, after a step in which one had any. Collective.</summary>
-    Wishes OfAny(Wishes own);
+    /// <summary>The requests of all ranks together, after a step in which one had any. Collective.</summary>
+    ControlRequests OfAny(ControlRequests own);
 }
 
 /// <summary>The others in process groups.</summary>
@@ -65,5 +68,5 @@ internal sealed class RanksOfGroups(IReadOnlyList<ProcessGroup> groups, Action<E
     public long OfFirst(long own) =>
         Agreement.Gather(groups, groups.All(static group => group.Rank == 0) ? own : long.MinValue).All.Max();
 
-    public Wishes OfAny(Wishes own) => Agreement.Gather(groups, (long)own).All.Aggregate(own, static (all, one) => all | (Wishes)one);
+    public ControlRequests OfAny(ControlRequests own) => Agreement.Gather(groups, (long)own).All.Aggregate(own, static (all, one) => all | (ControlRequests)one);
 }

@@ -1,3 +1,4 @@
+using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Training.Optimizers;
@@ -8,7 +9,7 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <content>
-/// The attached model, the others of the job, and the moments at which strategies of this library have more to do than a step.
+/// The attached model, the other ranks, and the optional hooks of a strategy.
 /// </content>
 public abstract partial class Strategy
 {
@@ -25,26 +26,35 @@ public abstract partial class Strategy
     /// <summary>The others of the job; none by default.</summary>
     internal IOtherRanks Others { get; private protected init; } = new RanksOfGroups([]);
 
-    /// <summary>True if ranks have parameters of their own while they train, which come together by averaging.</summary>
-    internal bool AveragesParameters { get; private protected init; }
+    /// <summary>
+    /// The process groups whose ranks run every step together, the outermost first. The trainer uses them to compare settings and to write
+    /// checkpoints. <see cref="GroupStrategy"/> sets its group; without any, several ranks cannot use checkpoints or streams.
+    /// </summary>
+    protected IReadOnlyList<ProcessGroup> ProcessGroups { get => Others.Groups; init => Others = new RanksOfGroups(value); }
 
     /// <summary>
-    /// True if ranks share out an epoch's samples as they go. A fit then ends with an epoch, and what is left of its first one counts as
-    /// one.
+    /// Whether each rank has its own parameters between synchronizations, as in local SGD. Checkpoints then store every rank's copy, and
+    /// validation evaluates their mean. Default false.
     /// </summary>
-    internal bool SharesOutEpochs { get; private protected init; }
+    protected internal bool AveragesParameters { get; protected init; }
 
-    /// <summary>True if a step has some use for the samples of the next one.</summary>
-    internal bool LooksAhead { get; private protected set; }
+    /// <summary>
+    /// Whether <see cref="AssignSamples"/> hands out an epoch's samples on demand, so that ranks take different numbers of steps. The
+    /// trainer then does not prefetch or validate, and counts the rest of a partly trained epoch as a whole one. Default false.
+    /// </summary>
+    protected internal bool AssignsSamplesDynamically { get; protected init; }
+
+    /// <summary>Whether a step inspects the next step's batch, so that even in-memory data must be prefetched.</summary>
+    internal bool UsesNextBatch { get; private protected set; }
 
     /// <summary>The time that this rank has spent in collectives, beside its computation too.</summary>
     internal TimeSpan CollectiveTime => Others.Groups.Aggregate(TimeSpan.Zero, static (sum, group) => sum + group.CollectiveTime);
 
-    /// <summary>The time that this rank has spent moving gradients to where they are sent from.</summary>
-    internal virtual TimeSpan CopyTime => TimeSpan.Zero;
+    /// <summary>The total time that this rank has spent copying gradients into send buffers, for the step's time breakdown.</summary>
+    protected internal virtual TimeSpan GradientCopyTime => TimeSpan.Zero;
 
-    /// <summary>Adds what only this strategy knows of the step that it has just made.</summary>
-    internal virtual StepInfo WithMeasurements(StepInfo step) => step;
+    /// <summary>Adds the strategy's own measurements, such as <see cref="StepInfo.Metrics"/>, to the step that it has just run.</summary>
+    protected internal virtual StepInfo WithMeasurements(StepInfo step) => step;
 
     /// <summary>
     /// Set by a strategy around this one whose ranks divide the model: makes what backward passes have left in some parameters' gradients
@@ -83,13 +93,13 @@ public abstract partial class Strategy
     /// Disables gradient synchronization until the result is disposed, like PyTorch's <c>no_sync</c>. Use it for all but the last
     /// micro-batch of a step.
     /// </summary>
-    public IDisposable NoSync() => Pause();
+    public IDisposable NoSync() => BeginNoSync();
 
     /// <summary>
     /// Broadcasts rank 0's buffers, such as running statistics, to all ranks. All ranks must call it. <see cref="Complete"/> and a
     /// <see cref="Trainer"/>'s evaluations do this automatically; in a custom training loop, call it before evaluating or saving the model.
     /// </summary>
-    public void SynchronizeBuffers() => ShareBuffers();
+    public void SynchronizeBuffers() => BroadcastBuffers();
 
     /// <summary>
     /// Enumerates the full, unsharded parameters by name in <c>state_dict</c> order. Each tensor is valid only until the next one is
@@ -111,20 +121,24 @@ public abstract partial class Strategy
     /// All-gathers <paramref name="values"/> in rank order, omitting failed ranks if the strategy tolerates failures. All ranks must call
     /// it with the same number of values.
     /// </summary>
-    public double[][] Gather(ReadOnlySpan<double> values) => CollectValues(values);
+    public double[][] Gather(ReadOnlySpan<double> values) => GatherValues(values);
 
     /// <summary>
-    /// Says where a fit begins, once a model is attached: at the trainer's position, or later where the job is further on, as one that
-    /// others have begun or that its servers went on with.
+    /// Called before the first step of a fit over a <see cref="Dataset{TBatch}"/>. Returns where the fit starts: by default at the
+    /// trainer's position, but later for a rank that joins a running job.
     /// </summary>
     /// <param name="at">The trainer's position.</param>
-    /// <param name="sampler">The fit's.</param>
-    internal virtual FitStart Begin(TrainingPosition at, DistributedSampler sampler) => new(at, at);
+    /// <param name="sampler">The fit's sampler.</param>
+    protected internal virtual FitStart StartFit(TrainingPosition at, DistributedSampler sampler) => new(at, at);
 
-    /// <summary>The steps of an epoch, and which of its samples this rank takes in each.</summary>
-    /// <param name="sampler">Set to the epoch.</param>
-    internal virtual IEnumerable<SampleRange> Samples(DistributedSampler sampler)
+    /// <summary>
+    /// Enumerates this rank's samples for each step of an epoch, from its first step. By default they are an equal slice of each global
+    /// batch.
+    /// </summary>
+    /// <param name="sampler">The sampler, set to the epoch.</param>
+    protected internal virtual IEnumerable<SampleRange> AssignSamples(DistributedSampler sampler)
     {
+        ArgumentNullException.ThrowIfNull(sampler);
         for (int i = 0; i < sampler.BatchesPerEpoch; i++)
         {
             (int start, int count) = sampler.LocalSlice(i);
@@ -132,20 +146,25 @@ public abstract partial class Strategy
         }
     }
 
-    private protected virtual IDisposable Pause() => new Pausing(static () => { });
-
-    /// <summary>All ranks go on after the step in which they had agreed to stop. Every rank calls it.</summary>
-    internal virtual void GoOn() { }
+    /// <summary>Implements <see cref="NoSync"/>, for strategies that communicate during the backward pass.</summary>
+    protected virtual IDisposable BeginNoSync() => new Pausing(static () => { });
 
     /// <summary>
-    /// Told when <see cref="IModelLayout.Holders"/> and <see cref="State"/> have got values: what follows from them has to be made anew.
-    /// Collective.
+    /// Called on every rank when training continues after a step whose <see cref="StepOutcome.Stop"/> was true, as after a requested
+    /// checkpoint. A strategy that remembers stop requests across steps must reset them here.
+    /// </summary>
+    protected internal virtual void ClearStopRequest() { }
+
+    /// <summary>
+    /// Called on every rank after the parameters and <see cref="State"/> were restored, to rebuild whatever is derived from them.
+    /// Overrides must call the base method first.
     /// </summary>
     /// <param name="model">The attached model.</param>
-    /// <param name="names">Of what has got values (<see cref="StateTensor.Name"/>).</param>
-    internal virtual void Restored(nn.Module model, IReadOnlySet<string> names) => GiveParameters();
+    /// <param name="names">The names of the restored tensors (<see cref="StateTensor.Name"/>); none if only the best model was.</param>
+    protected internal virtual void OnRestored(nn.Module model, IReadOnlySet<string> names) => GiveParameters();
 
-    private protected virtual void ShareBuffers()
+    /// <summary>Implements <see cref="SynchronizeBuffers"/>. The default uses <see cref="Sum"/>.</summary>
+    protected virtual void BroadcastBuffers()
     {
         if (WorldSize == 1) return;
         using DisposeScope scope = NewDisposeScope();
@@ -159,7 +178,8 @@ public abstract partial class Strategy
         }
     }
 
-    private protected virtual double[][] CollectValues(ReadOnlySpan<double> values)
+    /// <summary>Implements <see cref="Gather"/>. The default uses <see cref="Sum"/>.</summary>
+    protected virtual double[][] GatherValues(ReadOnlySpan<double> values)
     {
         var all = new double[WorldSize * values.Length];
         values.CopyTo(all.AsSpan(Rank * values.Length));
@@ -167,8 +187,8 @@ public abstract partial class Strategy
         return [.. all.Chunk(values.Length)];
     }
 
-    /// <summary>Tells others that this rank has done its part.</summary>
-    private protected virtual ValueTask LeaveAsync() => default;
+    /// <summary>Called first when the strategy is disposed, to notify other processes that this rank has finished.</summary>
+    protected virtual ValueTask OnLeaveAsync() => default;
 
     /// <summary>Ends a pause, once.</summary>
     private protected sealed class Pausing(Action end) : IDisposable
@@ -178,9 +198,3 @@ public abstract partial class Strategy
         public void Dispose() => Interlocked.Exchange(ref end, null)?.Invoke();
     }
 }
-
-/// <summary>One rank's share of a step.</summary>
-/// <param name="Start">Where it begins in the epoch's order.</param>
-/// <param name="Count">Its number of samples; may be 0.</param>
-/// <param name="GlobalBatchSize">The number of samples in the step, over all ranks.</param>
-internal readonly record struct SampleRange(int Start, int Count, int GlobalBatchSize);

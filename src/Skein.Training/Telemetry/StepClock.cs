@@ -29,7 +29,7 @@ internal sealed class StepClock(Strategy strategy, ModuleSpans? modules = null)
     private readonly TimeSpan[] spent = new TimeSpan[Enum.GetValues<StepPhase>().Length];
     private TimeSpan communicated = strategy.CommunicationTime;
     private TimeSpan collective = strategy.CollectiveTime;
-    private TimeSpan copied = strategy.CopyTime;
+    private TimeSpan copied = strategy.GradientCopyTime;
     private TimeSpan waited;
     private TimeSpan copies;
     private long since = Stopwatch.GetTimestamp();
@@ -40,7 +40,7 @@ internal sealed class StepClock(Strategy strategy, ModuleSpans? modules = null)
     public StepPhase Enter(StepPhase next)
     {
         long now = Stopwatch.GetTimestamp();
-        TimeSpan communication = strategy.CommunicationTime, wait = communication - communicated, copy = strategy.CopyTime - copied;
+        TimeSpan communication = strategy.CommunicationTime, wait = communication - communicated, copy = strategy.GradientCopyTime - copied;
         spent[(int)phase] += Stopwatch.GetElapsedTime(since, now) - wait - copy;
         (waited, copies, copied) = (waited + wait, copies + copy, copied + copy);
         if (modules is not null) Trace(now, next);

@@ -21,12 +21,10 @@ public sealed class OwnStrategyTests
     }
 
     [Fact]
-    public void Eight_members_are_all_that_one_can_override() => Assert.Equal(
-        ["Dispose", "Finish", "Prepare", "State", "Step", "Sum", "get_Rank", "get_WorldSize"],
-        typeof(Strategy).GetMethods(BindingFlags.Instance | BindingFlags.Public | BindingFlags.NonPublic | BindingFlags.DeclaredOnly)
-            .Where(static method => method is { IsVirtual: true, IsFinal: false } and (
-                { IsPublic: true } or { IsFamily: true } or { IsFamilyOrAssembly: true }))
-            .Select(static method => method.Name).Order(StringComparer.Ordinal));
+    public void Every_hook_can_be_overridden_outside_the_assembly() => Assert.DoesNotContain(
+        ((Type[])[typeof(Strategy), typeof(GroupStrategy)]).SelectMany(static type =>
+            type.GetMethods(BindingFlags.Instance | BindingFlags.NonPublic | BindingFlags.DeclaredOnly)),
+        static method => method is { IsVirtual: true } and ({ IsAssembly: true } or { IsFamilyAndAssembly: true }));
 
     private static async Task<(float[] Average, IReadOnlyList<StateTensor> State)> TrainAsync(
         Collectives.ProcessGroup group, TrainingState? from, int epochs)

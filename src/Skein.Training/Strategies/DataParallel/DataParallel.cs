@@ -57,7 +57,8 @@ public sealed partial class DataParallel : GroupStrategy
     public CompressionStatistics CompressionStatistics =>
         CompressedAverage.Sum([.. buckets.OfType<CompressedBucket>().Select(static bucket => bucket.Average)]);
 
-    internal override TimeSpan CopyTime => copyTime;
+    /// <inheritdoc/>
+    protected internal override TimeSpan GradientCopyTime => copyTime;
 
     /// <inheritdoc/>
     protected override void Prepare(nn.Module model, bool isChanged)
@@ -79,7 +80,8 @@ public sealed partial class DataParallel : GroupStrategy
         MakeBuckets(model);
     }
 
-    private protected override IDisposable Pause()
+    /// <inheritdoc/>
+    protected override IDisposable BeginNoSync()
     {
         paused++;
         return new Pausing(() =>

@@ -72,9 +72,11 @@ public sealed class Gossip : GroupStrategy
     public IReadOnlyList<ConsensusDistance> ConsensusHistory => history.Values;
 
     // Ranks may begin apart, if their program has attached the model by itself before.
-    private protected override bool IsTogether => steps > 0 && !apart;
+    /// <inheritdoc/>
+    protected override bool ReplicasAreEqual => steps > 0 && !apart;
 
-    internal override StepInfo WithMeasurements(StepInfo step) =>
+    /// <inheritdoc/>
+    protected internal override StepInfo WithMeasurements(StepInfo step) =>
         history.Values is [.., var last] && last.Step == steps ? step with { ConsensusDistance = last.Distance } : step;
 
     /// <inheritdoc/>
@@ -102,9 +104,10 @@ public sealed class Gossip : GroupStrategy
         .. copies?.State(Rank, WorldSize, parameters!) ?? [],
     ];
 
-    internal override void Restored(nn.Module model, IReadOnlySet<string> names)
+    /// <inheritdoc/>
+    protected internal override void OnRestored(nn.Module model, IReadOnlySet<string> names)
     {
-        base.Restored(model, names);
+        base.OnRestored(model, names);
         apart = true;
         // Those of a rank that was lost are gone, and were part of its neighbours' sums.
         bool hasCopies = names.Any(static name => name.StartsWith(StateTensor.NameOf(PublicCopies.Kind), StringComparison.Ordinal));
@@ -116,7 +119,8 @@ public sealed class Gossip : GroupStrategy
         copies.Begin(own);
     }
 
-    internal override void GoOn() => exchange!.ForgetStop();
+    /// <inheritdoc/>
+    protected internal override void ClearStopRequest() => exchange!.ForgetStop();
 
     /// <inheritdoc/>
     protected override StepOutcome Step(TrainingStep step)

@@ -36,7 +36,8 @@ public sealed class LocalSgd : GroupStrategy
     }
 
     // A rank that has steps to bring to the next meeting, as after one is restored, has parameters of its own.
-    private protected override bool IsTogether => fragments.TrueForAll(static fragment => !fragment.HasStepped);
+    /// <inheritdoc/>
+    protected override bool ReplicasAreEqual => fragments.TrueForAll(static fragment => !fragment.HasStepped);
 
     /// <summary>Cumulative compression statistics of this rank: bytes sent, compute time and error.</summary>
     public CompressionStatistics CompressionStatistics =>
@@ -87,7 +88,8 @@ public sealed class LocalSgd : GroupStrategy
         return last with { Stop = stops };
     }
 
-    internal override void GoOn() => stopRequested = stopAgreed = false;
+    /// <inheritdoc/>
+    protected internal override void ClearStopRequest() => stopRequested = stopAgreed = false;
 
     /// <inheritdoc/>
     protected internal override void Finish()
@@ -95,7 +97,7 @@ public sealed class LocalSgd : GroupStrategy
         ThrowIfLost();
         // A second meeting after the same step would be an outer step of momentum alone.
         Meet([.. fragments.Where(static fragment => fragment.HasStepped)], steps <= options.SynchronousSteps);
-        GoOn();
+        ClearStopRequest();
     }
 
     /// <inheritdoc/>

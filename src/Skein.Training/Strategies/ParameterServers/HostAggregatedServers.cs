@@ -110,7 +110,8 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         (this.model, held, trained) = (model, now, trainable);
     }
 
-    internal override FitStart Begin(TrainingPosition at, DistributedSampler sampler)
+    /// <inheritdoc/>
+    protected internal override FitStart StartFit(TrainingPosition at, DistributedSampler sampler)
     {
         if (leader is not null) leader.IsFitting = true;
         return new FitStart(at, at);
@@ -123,7 +124,8 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
 
     void IServedModel.PushState(TrainingState saved) => ((IServedModel?)leader)?.PushState(saved);
 
-    internal override void GoOn() => leader?.GoOn();
+    /// <inheritdoc/>
+    protected internal override void ClearStopRequest() => leader?.ClearStopRequest();
 
     // Synchronous servers divide by the weight of all hosts' samples; otherwise each host divides by that of its own.
     /// <inheritdoc/>
@@ -178,12 +180,14 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         GiveParameters();
     }
 
-    private protected override void ShareBuffers() => Replicas.Broadcast(world, model!.buffers());
+    /// <inheritdoc/>
+    protected override void BroadcastBuffers() => Replicas.Broadcast(world, model!.buffers());
 
     /// <inheritdoc/>
     protected internal override void Sum(Span<double> values) => world.AllReduce(values);
 
-    private protected override async ValueTask LeaveAsync()
+    /// <inheritdoc/>
+    protected override async ValueTask OnLeaveAsync()
     {
         buffer?.Dispose();
         buffer = null;

@@ -8,7 +8,7 @@ namespace Skein.Training;
 /// <summary>A worker among the others of its job: its place, what it adds up with them, and how it leaves. Not thread-safe.</summary>
 internal sealed class JobMember(CoordinatorClient coordinator, JobSettings settings) : IOtherRanks, IAsyncDisposable
 {
-    private const Wishes SaveAndStop = Wishes.Save | Wishes.Stop;
+    private const ControlRequests SaveAndStop = ControlRequests.Save | ControlRequests.Cancel;
 
     private readonly CancellationTokenSource leaving = new();
     private Task<bool>? preemption;
@@ -73,17 +73,19 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
         return own;
     });
 
-    public Wishes OfAny(Wishes own)
+    public ControlRequests OfAny(ControlRequests own)
     {
         if (!Consistency.Parse(settings.Consistency).Synchronous)
         {
-            // Workers that do not wait for one another hear of no other wish than this.
+            // Workers that do not wait for one another share no other request than this.
             if (own == SaveAndStop) coordinator.KeepAsync(CoordinatorClient.Preemption, default).Block();
             return IsPreempted ? SaveAndStop : own;
         }
 
-        var counts = AddUp([(int)(own & Wishes.Stop), (int)(own & Wishes.Save)]).Sums;
-        return (counts[0] > 0 ? Wishes.Stop : Wishes.None) | (counts[1] > 0 ? Wishes.Save : Wishes.None);
+        var counts = AddUp([(int)(own & ControlRequests.Cancel), (int)(own & ControlRequests.Save), (int)(own & ControlRequests.Finish)]).Sums;
+        return (counts[0] > 0 ? ControlRequests.Cancel : ControlRequests.None)
+            | (counts[1] > 0 ? ControlRequests.Save : ControlRequests.None)
+            | (counts[2] > 0 ? ControlRequests.Finish : ControlRequests.None);
     }
 
     public void ExplainLeaving(Exception? error) => coordinator.ExplainLeavingAsync(error).Block();

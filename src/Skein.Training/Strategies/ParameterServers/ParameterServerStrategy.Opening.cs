@@ -70,7 +70,7 @@ public sealed partial class ParameterServerStrategy
     {
         held = HeldParameters.Of(model, OptimizedOf);
         embeddings = [.. model.modules().OfType<RemoteEmbedding>()];
-        LooksAhead = embeddings.Length > 0;
+        UsesNextBatch = embeddings.Length > 0;
         var names = embeddings.GroupBy(static embedding => embedding.Spec.Name);
         if (names.FirstOrDefault(static same => same.Count() > 1) is { Key: { } twice })
         {

@@ -52,7 +52,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
         work = Settings.Elastic ? new WorkChunks(coordinator, Settings.Workers) : null;
         member = new JobMember(coordinator, Settings);
         Others = member;
-        SharesOutEpochs = work is not null;
+        AssignsSamplesDynamically = work is not null;
     }
 
     /// <inheritdoc/>
@@ -112,7 +112,8 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
         return statistics;
     }
 
-    internal override FitStart Begin(TrainingPosition at, DistributedSampler sampler)
+    /// <inheritdoc/>
+    protected internal override FitStart StartFit(TrainingPosition at, DistributedSampler sampler)
     {
         IsFitting = true;
         if (work is null) return new FitStart(at, at);
@@ -150,9 +151,11 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
         NoteResumed(saved);
     });
 
-    internal override StepInfo WithMeasurements(StepInfo step) => step with { UpdateStaleness = staleness };
+    /// <inheritdoc/>
+    protected internal override StepInfo WithMeasurements(StepInfo step) => step with { UpdateStaleness = staleness };
 
-    internal override void GoOn()
+    /// <inheritdoc/>
+    protected internal override void ClearStopRequest()
     {
         member.Failed = false;
         // Makes the servers forget who wanted to stop.
@@ -160,8 +163,9 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
     }
 
     // An elastic job's workers take chunks of the epoch from the coordinator's queue, each counted once.
-    internal override IEnumerable<SampleRange> Samples(DistributedSampler sampler) =>
-        work is null ? base.Samples(sampler) : work.Take(sampler, waited => CommunicationTime += waited);
+    /// <inheritdoc/>
+    protected internal override IEnumerable<SampleRange> AssignSamples(DistributedSampler sampler) =>
+        work is null ? base.AssignSamples(sampler) : work.Take(sampler, waited => CommunicationTime += waited);
 
     /// <inheritdoc/>
     protected override StepOutcome Step(TrainingStep step)
@@ -330,7 +334,8 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
         IsFitting = taking = false;
     }
 
-    private protected override void ShareBuffers()
+    /// <inheritdoc/>
+    protected override void BroadcastBuffers()
     {
         using var buffers = FixedState.OfBuffers(model!, coordinator.Id);
         buffers.Unify(member.AddUp);
@@ -340,7 +345,8 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
     protected internal override void Sum(Span<double> values) => member.AddUp(values.ToArray()).Sums.ToArray().CopyTo(values);
 
     // Waits for at most 5 s until the coordinator knows.
-    private protected override async ValueTask LeaveAsync()
+    /// <inheritdoc/>
+    protected override async ValueTask OnLeaveAsync()
     {
         member.Failed |= IsFitting;
         if (taking && !member.Failed) StopPushing();

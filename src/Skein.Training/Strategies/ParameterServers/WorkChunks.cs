@@ -55,7 +55,7 @@ internal sealed class WorkChunks(CoordinatorClient coordinator, int workers)
                 pushed = null;
                 if (chunk is not { } taken) break;
                 Current = (epoch, taken);
-                int first = start + (taken * size), count = Math.Min(size, sampler.Order.Length - first);
+                int first = start + (taken * size), count = Math.Min(size, sampler.Length - first);
                 yield return new SampleRange(first, count, count);
             }
         }
@@ -72,8 +72,8 @@ internal sealed class WorkChunks(CoordinatorClient coordinator, int workers)
 
     private (int Start, int Size, int Chunks) Divide(DistributedSampler sampler, int of)
     {
-        int start = of == skipped.Epoch ? Math.Min(skipped.Samples, sampler.Order.Length) : 0;
+        int start = of == skipped.Epoch ? Math.Min(skipped.Samples, sampler.Length) : 0;
         int size = Math.Max(1, sampler.GlobalBatchSize(0) / workers);
-        return (start, size, (sampler.Order.Length - start + size - 1) / size);
+        return (start, size, (sampler.Length - start + size - 1) / size);
     }
 }

@@ -34,7 +34,8 @@ public sealed partial class PipelineParallel : IModelLayout
         ];
     }
 
-    internal override void Restored(nn.Module model, IReadOnlySet<string> names) => Inner.Restored(Stage.Module, names);
+    /// <inheritdoc/>
+    protected internal override void OnRestored(nn.Module model, IReadOnlySet<string> names) => Inner.OnRestored(Stage.Module, names);
 
     Objective IModelLayout.LossOf(Objective loss) => Inner.Layout.LossOf(loss);
 
@@ -103,10 +104,12 @@ public sealed partial class PipelineParallel : IModelLayout
         return squares[0];
     }
 
-    private protected override void ShareBuffers() => Inner.SynchronizeBuffers();
+    /// <inheritdoc/>
+    protected override void BroadcastBuffers() => Inner.SynchronizeBuffers();
 
     // In the order of a mesh whose dimensions are data, pipeline and, innermost, tensor.
-    private protected override double[][] CollectValues(ReadOnlySpan<double> values)
+    /// <inheritdoc/>
+    protected override double[][] GatherValues(ReadOnlySpan<double> values)
     {
         var pipeline = new double[Group.WorldSize * values.Length];
         Group.AllGather(values, pipeline.AsSpan());

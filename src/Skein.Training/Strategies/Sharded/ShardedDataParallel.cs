@@ -124,7 +124,8 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
         return new Gathering(Group, units);
     }
 
-    private protected override IDisposable Pause()
+    /// <inheritdoc/>
+    protected override IDisposable BeginNoSync()
     {
         UnitPasses? those = passes;
         those?.Pause();
@@ -189,7 +190,8 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
 
     IReadOnlyList<ParameterHolder> IModelLayout.Holders(nn.Module model) => [.. units.SelectMany(static unit => unit.Shard.Holders)];
 
-    internal override void Restored(nn.Module model, IReadOnlySet<string> names)
+    /// <inheritdoc/>
+    protected internal override void OnRestored(nn.Module model, IReadOnlySet<string> names)
     {
         using var noGradient = no_grad();
         foreach (ShardedUnit unit in units) unit.TakeShards();

@@ -99,7 +99,8 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout
         return divided = new DividedModel(model, plan, region);
     }
 
-    private protected override IDisposable Pause() => Inner.NoSync();
+    /// <inheritdoc/>
+    protected override IDisposable BeginNoSync() => Inner.NoSync();
 
     /// <inheritdoc/>
     protected override StepOutcome Step(TrainingStep step)
@@ -118,7 +119,8 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout
     /// <inheritdoc/>
     public override IEnumerable<StateTensor> State(nn.Module model) => Inner.State(model).Select(Placed);
 
-    internal override void Restored(nn.Module model, IReadOnlySet<string> names) => Inner.Restored(model, names);
+    /// <inheritdoc/>
+    protected internal override void OnRestored(nn.Module model, IReadOnlySet<string> names) => Inner.OnRestored(model, names);
 
     private StateTensor Placed(StateTensor part)
     {
@@ -175,7 +177,8 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout
         return sum[0];
     }
 
-    private protected override void ShareBuffers()
+    /// <inheritdoc/>
+    protected override void BroadcastBuffers()
     {
         Inner.SynchronizeBuffers();
         if (Group.WorldSize > 1) Replicas.Broadcast(Group, model!.buffers());
@@ -200,7 +203,8 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout
         }
     }
 
-    private protected override double[][] CollectValues(ReadOnlySpan<double> values)
+    /// <inheritdoc/>
+    protected override double[][] GatherValues(ReadOnlySpan<double> values)
     {
         double[] mine = [.. Inner.Gather(values).SelectMany(static row => row)];
         var all = new double[Group.WorldSize * mine.Length];

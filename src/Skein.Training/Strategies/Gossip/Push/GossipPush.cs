@@ -142,14 +142,17 @@ public sealed class GossipPush : Strategy
         this.model = model;
     }
 
-    internal override FitStart Begin(TrainingPosition at, DistributedSampler sampler)
+    /// <inheritdoc/>
+    protected internal override FitStart StartFit(TrainingPosition at, DistributedSampler sampler)
     {
         // Who comes back is told rank 0's step from the beginning of the training, which may have gone on from a checkpoint.
         if (!comesBack) beganAt = steps - at.TotalSteps;
+        meeting?.ForgetFinish();
         return new FitStart(at, at.After(comesBack ? steps - at.TotalSteps : 0, sampler));
     }
 
-    internal override void Restored(nn.Module model, IReadOnlySet<string> names)
+    /// <inheritdoc/>
+    protected internal override void OnRestored(nn.Module model, IReadOnlySet<string> names)
     {
         if (comesBack)
         {
@@ -157,7 +160,7 @@ public sealed class GossipPush : Strategy
                 $"cannot restore state on rank {network.Rank}: it has rejoined a running fit and already received the model from rank 0");
         }
 
-        base.Restored(model, names);
+        base.OnRestored(model, names);
         TakeChanges();
     }
 
@@ -169,9 +172,9 @@ public sealed class GossipPush : Strategy
         comesBack = false;
         isOwnLoop = step.Batch is null;
         meeting!.ThrowIfLost();
-        if (step.StopRequested) meeting.Request(step.Batch?.Wishes ?? Wishes.Stop);
+        if (step.StopRequested) meeting.Request(step.Batch?.Requests ?? ControlRequests.Cancel);
         if (step.HasSamples) last = step.Backward(step.ScaleOfOwn);
-        bool stop = meeting.Wishes != Wishes.None;
+        bool stop = meeting.Requests != ControlRequests.None;
         long start = Stopwatch.GetTimestamp();
         parameters!.Read(own);
         CommunicationTime += Stopwatch.GetElapsedTime(start);
@@ -220,7 +223,8 @@ public sealed class GossipPush : Strategy
         average.Mean.CopyTo(own, 0);
     }
 
-    private protected override void ShareBuffers()
+    /// <inheritdoc/>
+    protected override void BroadcastBuffers()
     {
         CheckFitted();
         Tensor[] buffers = [.. model!.buffers()];
@@ -242,14 +246,16 @@ public sealed class GossipPush : Strategy
         MemoryMarshal.Cast<byte, double>(answer).CopyTo(values);
     }
 
-    private protected override double[][] CollectValues(ReadOnlySpan<double> values)
+    /// <inheritdoc/>
+    protected override double[][] GatherValues(ReadOnlySpan<double> values)
     {
         // Ranks that were lost have left zeros, also in front.
-        double[][] all = base.CollectValues([1, .. values]);
+        double[][] all = base.GatherValues([1, .. values]);
         return [.. all.Where(static row => row[0] > 0).Select(static row => row[1..])];
     }
 
-    private protected override async ValueTask LeaveAsync()
+    /// <inheritdoc/>
+    protected override async ValueTask OnLeaveAsync()
     {
         // The others need rank 0 until they are done, also where its own loop has ended without a word.
         if (training && isOwnLoop && host is not null) WaitForOthers();
@@ -370,10 +376,10 @@ public sealed class GossipPush : Strategy
             push.comesBack ? own : new FrameReader(push.meeting!.Round(
                 "a broadcast from rank 0", [], _ => BitConverter.GetBytes(own))).ReadInt64();
 
-        public Wishes OfAny(Wishes own)
+        public ControlRequests OfAny(ControlRequests own)
         {
             push.meeting!.Request(own);
-            return push.meeting.TakeWishes();
+            return push.meeting.TakeRequests();
         }
     }
 }

@@ -10,7 +10,7 @@ namespace Skein.Training;
 internal abstract class Meeting : IAsyncDisposable
 {
     private protected const byte Bring = 1;
-    private protected const byte Wish = 2;
+    private protected const byte RequestFrame = 2;
     private protected const byte Lost = 3;
     private protected const byte Alive = 4;
     private protected const byte Leaving = 5;
@@ -18,7 +18,7 @@ internal abstract class Meeting : IAsyncDisposable
     // A process that ends of its error may do so at once.
     private static readonly TimeSpan ToSayWhy = TimeSpan.FromSeconds(1);
 
-    private int wishes;
+    private int requests;
 
     private protected Meeting(PushNetwork network, int maximumLength)
     {
@@ -26,8 +26,8 @@ internal abstract class Meeting : IAsyncDisposable
         MaximumLength = checked(maximumLength + 64);
     }
 
-    /// <summary>The wishes of all peers that have come here.</summary>
-    public Wishes Wishes => (Wishes)Volatile.Read(ref wishes);
+    /// <summary>The requests of all peers that have been received.</summary>
+    public ControlRequests Requests => (ControlRequests)Volatile.Read(ref requests);
 
     private protected PushNetwork Network { get; }
 
@@ -38,13 +38,16 @@ internal abstract class Meeting : IAsyncDisposable
     private protected long Rounds { get; set; }
 
     /// <summary>Tells all peers what one wants, unless that is known. From any thread.</summary>
-    public void Request(Wishes wanted)
+    public void Request(ControlRequests wanted)
     {
-        if (Hear(wanted)) _ = Send(Frame(Wish, (long)Wishes));
+        if (Hear(wanted)) _ = Send(Frame(RequestFrame, (long)Requests));
     }
 
-    /// <summary>Returns the wishes, of which only that to stop stays.</summary>
-    public Wishes TakeWishes() => (Wishes)Interlocked.And(ref wishes, (int)Wishes.Stop);
+    /// <summary>Returns and clears the requests; a cancellation stays.</summary>
+    public ControlRequests TakeRequests() => (ControlRequests)Interlocked.And(ref requests, (int)ControlRequests.Cancel);
+
+    /// <summary>Forgets an earlier fit's request to finish, which a peer may have echoed after it was taken.</summary>
+    public void ForgetFinish() => Interlocked.And(ref requests, ~(int)ControlRequests.Finish);
 
     /// <summary>
     /// Tells why this peer may be lost soon; an empty reason takes it back. Returns when it is on its way, or after a second.
@@ -52,10 +55,10 @@ internal abstract class Meeting : IAsyncDisposable
     public void ExplainLeaving(string reason) => Send(Frame(Leaving, 0, content: Encoding.UTF8.GetBytes(reason))).Wait(ToSayWhy);
 
     /// <summary>
-    /// A wish to stop is not for the next fit. Called between the two rounds at a fit's end: all wishes have come before the
+    /// A wish to stop is not for the next fit. Called between the two rounds at a fit's end: all requests have come before the
     /// first one's answer, and nobody is in the next fit before the second one's.
     /// </summary>
-    public void ForgetStop() => Volatile.Write(ref wishes, 0);
+    public void ForgetStop() => Volatile.Write(ref requests, 0);
 
     /// <summary>Ends training without rank 0, which would otherwise go on to the end in vain.</summary>
     /// <exception cref="Skein.Collectives.PeerLostException">Rank 0 is lost.</exception>
@@ -72,13 +75,13 @@ internal abstract class Meeting : IAsyncDisposable
     public abstract ValueTask DisposeAsync();
 
     /// <returns>True if it is news.</returns>
-    private protected bool Hear(Wishes wanted) => !((Wishes)Interlocked.Or(ref wishes, (int)wanted)).HasFlag(wanted);
+    private protected bool Hear(ControlRequests wanted) => !((ControlRequests)Interlocked.Or(ref requests, (int)wanted)).HasFlag(wanted);
 
     /// <summary>Sends a frame to those whom this peer is connected with; ends when it is out, or they are gone.</summary>
     private protected abstract Task Send(byte[] frame);
 
     /// <param name="kind">What is said.</param>
-    /// <param name="number">Of the round, or of the rank that is lost or alive; or the wishes.</param>
+    /// <param name="number">Of the round, or of the rank that is lost or alive; or the requests.</param>
     /// <param name="incarnation">Which process of that rank.</param>
     /// <param name="content">What is brought, or answered.</param>
     internal static byte[] Frame(byte kind, long number, long incarnation = 0, ReadOnlySpan<byte> content = default)

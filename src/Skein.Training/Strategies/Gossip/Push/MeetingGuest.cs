@@ -92,7 +92,7 @@ internal sealed class MeetingGuest : Meeting
             while (await host.ReceiveAsync().ConfigureAwait(false) is { } frame)
             {
                 (byte kind, long number, long incarnation, byte[] content) = Read(frame);
-                if (kind == Wish) Hear((Wishes)number);
+                if (kind == RequestFrame) Hear((ControlRequests)number);
                 else if (kind == Leaving) Network.Explain(0, Encoding.UTF8.GetString(content));
                 else if (kind == Bring) answers.Writer.TryWrite((number, content));
                 else if (number <= 0 || number >= Network.WorldSize)

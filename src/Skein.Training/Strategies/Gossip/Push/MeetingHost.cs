@@ -173,7 +173,7 @@ internal sealed class MeetingHost : Meeting
     private void Seat(Guest guest)
     {
         Restarts++;
-        if (Wishes != Wishes.None) _ = guest.Connection.SendAsync(Frame(Wish, (long)Wishes));
+        if (Requests != ControlRequests.None) _ = guest.Connection.SendAsync(Frame(RequestFrame, (long)Requests));
         foreach (Guest other in guests.OfType<Guest>().Where(other => other != guest))
         {
             _ = guest.Connection.SendAsync(Frame(other.IsSeated ? Alive : Lost, other.Peer, other.Incarnation));
@@ -187,9 +187,9 @@ internal sealed class MeetingHost : Meeting
     private void Take(Guest guest, byte[] frame)
     {
         (byte kind, long number, _, byte[] content) = Read(frame);
-        if (kind == Wish)
+        if (kind == RequestFrame)
         {
-            Request((Wishes)number);
+            Request((ControlRequests)number);
             return;
         }
 

@@ -5,42 +5,34 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <content>The evaluation.</content>
-public partial class Trainer<TBatch>
+/// <summary>Evaluates a trainer's model on a dataset, shared among the ranks.</summary>
+internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> objective, int batchSize, int prefetch)
 {
-    // A model's parameters may all be elsewhere.
-    private Device ModelDevice => model.parameters().FirstOrDefault()?.device ?? CPU;
+    private Strategy Strategy => state.Strategy;
 
-    private int OwnBatchSize => Math.Max(1, BatchSize / Strategy.WorldSize);
+    private int OwnBatchSize => Math.Max(1, batchSize / Strategy.WorldSize);
 
-    private EvaluationReport Evaluate(Dataset<TBatch> data, CancellationToken cancellationToken)
+    /// <summary>Attaches and evaluates the model. Collective.</summary>
+    public EvaluationReport Evaluate(Dataset<TBatch> data, CancellationToken cancellationToken)
     {
-        PrepareToMeasure(data);
-        return Measure(data, cancellationToken) ?? throw Canceled("the evaluation", cancellationToken);
+        state.PrepareForInference(data, batchSize);
+        return Measure(data, cancellationToken) ?? throw Preemption.SaveTogether(state, "the evaluation", cancellationToken);
     }
 
-    private void PrepareToMeasure<TInput>(Dataset<TInput> data)
-    {
-        Attach();
-        TrainingAgreement.Check(Strategy, data, ("the batch size", BatchSize));
-        if (restoring is not null) PrepareOptimizer();
-        ApplyRestored();
-    }
-
-    /// <summary>Measures the attached model; null if any rank was cancelled.</summary>
-    private EvaluationReport? Measure(Dataset<TBatch> data, CancellationToken cancellationToken)
+    /// <summary>Evaluates the attached model; null if any rank was cancelled. Collective.</summary>
+    public EvaluationReport? Measure(Dataset<TBatch> data, CancellationToken cancellationToken)
     {
         Strategy.SynchronizeBuffers();
-        using var modes = TrainingModes.Evaluate(model);
+        using var modes = TrainingModes.Evaluate(state.Model);
         using var noGradient = no_grad();
         objective.Begin(Strategy);
-        Device device = ModelDevice;
-        int[] counts = CountsOfRanks(data);
+        Device device = state.Device;
+        int[] counts = TrainingAgreement.CountsOfRanks(Strategy, data);
         DistributedSampler sampler = data.IsOfThisRank
             ? new DistributedSampler(data.Count, OwnBatchSize, 0, 1, shuffle: false)
-            : new DistributedSampler(data.Count, BatchSize, Strategy.Rank, Strategy.WorldSize, shuffle: false);
+            : new DistributedSampler(data.Count, batchSize, Strategy.Rank, Strategy.WorldSize, shuffle: false);
         var totals = new EvaluationTotals();
-        foreach (SharedSamples<TBatch> step in ReadAhead.Of(Steps(), data.IsInMemory ? 0 : StepsAhead))
+        foreach (SharedSamples<TBatch> step in ReadAhead.Of(Steps(), data.IsInMemory ? 0 : prefetch))
         {
             // Where a forward pass needs other ranks, they would wait for this one.
             if (cancellationToken.IsCancellationRequested && !Strategy.Layout.ForwardIsCollective) break;
@@ -69,7 +61,7 @@ public partial class Trainer<TBatch>
             .Concat(Enumerable.Repeat(
                 default(SampleRange), data.IsOfThisRank ? ((counts.Max() - 1) / OwnBatchSize) + 1 - sampler.BatchesPerEpoch : 0))
             .Where(share => share.Count > 0 || Strategy.Layout.ForwardIsCollective)
-            .Select(share => new SharedSamples<TBatch>(data, device, sampler.Order, share, 1));
+            .Select(share => new SharedSamples<TBatch>(data, device, EpochOrders.Sequential, share, 1));
 
         void Measure(SharedSamples<TBatch> step, EvaluationTotals sums)
         {

@@ -5,80 +5,51 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <content>Inference over all ranks.</content>
-public partial class Trainer<TBatch>
+/// <summary>Runs a trainer's model over a dataset, shared among the ranks, and gathers the outputs in dataset order.</summary>
+internal sealed class Predictor(TrainerState state, int batchSize, int prefetch)
 {
     private const int MostDimensions = 8;
     private const int PieceElements = 1 << 20;
 
-    private protected Objective<TBatch> Objective => objective;
+    private Strategy Strategy => state.Strategy;
 
-    /// <summary>
-    /// Runs the model on <paramref name="data"/>, in evaluation mode and without gradients. Each global batch of
-    /// <see cref="BatchSize"/> samples is split across the ranks. The model may be frozen or untrained.
-    /// </summary>
-    /// <param name="data">The same dataset on every rank. All ranks must call this method.</param>
-    /// <param name="predict">Runs the model on a batch, and returns a row for each of its samples, of the same shape for all.</param>
-    /// <param name="cancellationToken">Cancels the prediction on all ranks.</param>
-    /// <returns>
-    /// A CPU tensor with one row per sample, in dataset order, on every rank. The caller disposes it.
-    /// </returns>
-    /// <exception cref="NotSupportedException">The strategy runs the model itself: use <see cref="Trainer"/>'s overload.</exception>
-    /// <exception cref="InvalidOperationException">The rows differ in dtype or shape.</exception>
-    public Task<Tensor> PredictAsync<TInput>(
-        Dataset<TInput> data, Func<TInput, Tensor> predict, CancellationToken cancellationToken = default)
-    {
-        ArgumentNullException.ThrowIfNull(predict);
-        return Predict(data, Begin, predict, cancellationToken);
-
-        void Begin()
-        {
-            if (!Strategy.Layout.RunsModel) return;
-            throw new NotSupportedException(
-                $"{Strategy.GetType().Name} runs the forward pass itself, so it cannot take a predict function: use the overload of " +
-                $"{nameof(Trainer)} that takes only the data");
-        }
-    }
-
-    /// <param name="data">The same on every rank.</param>
-    /// <param name="begin">Called when the model is attached.</param>
-    /// <param name="predict">Runs it; null where another rank has the output.</param>
-    /// <param name="cancellationToken">Cancels the prediction on all ranks.</param>
-    private protected Task<Tensor> Predict<TInput>(
-        Dataset<TInput> data, Action begin, Func<TInput, Tensor?> predict, CancellationToken cancellationToken)
+    /// <exception cref="NotSupportedException">The ranks have different samples.</exception>
+    public static void Check<TInput>(Dataset<TInput> data)
     {
         ArgumentNullException.ThrowIfNull(data);
-        if (data.IsOfThisRank)
-        {
-            throw new NotSupportedException(
-                "predictions over per-rank datasets have no global order: pass the same dataset on every rank, " +
-                "or call the model directly");
-        }
+        if (!data.IsOfThisRank) return;
+        throw new NotSupportedException(
+            "predictions over per-rank datasets have no global order: pass the same dataset on every rank, or call the model directly");
+    }
 
-        return Run("predict", () =>
-        {
-            PrepareToMeasure(data);
-            Strategy.SynchronizeBuffers();
-            using var modes = TrainingModes.Evaluate(model);
-            using var noGradient = no_grad();
-            using DisposeScope scope = NewDisposeScope();
-            begin();
-            List<(int Start, Tensor Rows)> own = RunOwn(data, predict, cancellationToken);
-            return Gather(own, data.Count, cancellationToken).DetachFromDisposeScope();
-        }, cancellationToken);
+    /// <summary>Returns one row per sample on every rank. Collective.</summary>
+    /// <param name="data">The same on every rank.</param>
+    /// <param name="begin">Called when the model is attached.</param>
+    /// <param name="predict">Runs the model; returns null if another rank has the output.</param>
+    /// <param name="cancellationToken">Cancels the prediction on all ranks.</param>
+    public Tensor Predict<TInput>(Dataset<TInput> data, Action begin, Func<TInput, Tensor?> predict, CancellationToken cancellationToken)
+    {
+        state.PrepareForInference(data, batchSize);
+        Strategy.SynchronizeBuffers();
+        using var modes = TrainingModes.Evaluate(state.Model);
+        using var noGradient = no_grad();
+        using DisposeScope scope = NewDisposeScope();
+        begin();
+        return Gather(RunOwn(data, predict, cancellationToken), data.Count, cancellationToken).DetachFromDisposeScope();
     }
 
     /// <summary>Returns this rank's part of the output, and its place.</summary>
     private List<(int Start, Tensor Rows)> RunOwn<TInput>(
         Dataset<TInput> data, Func<TInput, Tensor?> predict, CancellationToken cancellationToken)
     {
-        var sampler = new DistributedSampler(data.Count, BatchSize, Strategy.Rank, Strategy.WorldSize, shuffle: false);
-        Device device = ModelDevice;
+        var sampler = new DistributedSampler(data.Count, batchSize, Strategy.Rank, Strategy.WorldSize, shuffle: false);
+        Device device = state.Device;
         SampleRange[] shares = [.. Enumerable.Range(0, sampler.BatchesPerEpoch).Select(sampler.Share)
             .Where(share => share.Count > 0 || Strategy.Layout.ForwardIsCollective)];
-        IEnumerable<SharedSamples<TInput>> steps = shares.Select(share => new SharedSamples<TInput>(data, device, sampler.Order, share, 1));
+        IEnumerable<SharedSamples<TInput>> steps =
+            shares.Select(share => new SharedSamples<TInput>(data, device, EpochOrders.Sequential, share, 1));
         var own = new List<(int, Tensor)>();
-        foreach ((SampleRange share, SharedSamples<TInput> step) in shares.Zip(ReadAhead.Of(steps, data.IsInMemory ? 0 : StepsAhead)))
+        foreach ((SampleRange share, SharedSamples<TInput> step) in shares.Zip(ReadAhead.Of(steps, data.IsInMemory ? 0 : prefetch)))
         {
             // Where a forward pass needs other ranks, they would wait for this one.
             if (cancellationToken.IsCancellationRequested && !Strategy.Layout.ForwardIsCollective) break;
@@ -113,7 +84,7 @@ public partial class Trainer<TBatch>
         }
 
         double[][] all = Strategy.Gather(like);
-        if (all.Any(static rank => rank[0] > 0)) throw Canceled("the prediction", cancellationToken);
+        if (all.Any(static rank => rank[0] > 0)) throw Preemption.SaveTogether(state, "the prediction", cancellationToken);
         double[][] kinds =
         [
             .. all.Where(static rank => rank[1] > 0).Select(static rank => rank[1..]).DistinctBy(static kind => string.Join(' ', kind)),

@@ -1,0 +1,73 @@
+using System.CommandLine;
+using System.Globalization;
+using Skein.Core.Runs;
+using Skein.Training.Checkpointing;
+
+namespace Skein.Cli.Launch;
+
+/// <summary>The checkpoint options of <c>skein launch</c>, which reach the program's trainers as environment variables.</summary>
+internal static class LaunchCheckpointSyntax
+{
+    private static readonly Option<int?> Every = NewOption.Number<int?>(
+        "--checkpoint-every", "K", "Make the program's Trainer save every K steps and on SIGTERM, unless it has its own CheckpointOptions");
+
+    private static readonly Option<string?> Directory = NewOption.Text(
+        "--checkpoint-dir", "DIR", "Checkpoint directory, shared by all nodes [default: checkpoints/ in the run directory]");
+
+    private static readonly Option<int?> Keep = NewOption.Number<int?>("--keep", "N", "Keep only the latest N checkpoints [default: all]");
+
+    private static readonly Option<bool> Resume = NewOption.Flag("--resume", "Resume from the latest checkpoint, if there is one");
+
+    public static IReadOnlyList<Option> All { get; } = [Every, Directory, Keep, Resume];
+
+    /// <summary>Returns the variables for the ranks; none without these options. Changes no file.</summary>
+    /// <param name="parsed">The command line.</param>
+    /// <param name="runDirectory">The value of <c>--run-dir</c>.</param>
+    /// <param name="isFirstNode">Whether to check the directory; other nodes may join a job that has already saved.</param>
+    /// <exception cref="UsageException">A value is invalid, or the directory does not fit <c>--resume</c>.</exception>
+    public static Dictionary<string, string> Read(ParseResult parsed, string? runDirectory, bool isFirstNode)
+    {
+        if (All.FirstOrDefault(parsed.IsWritten) is not { } given) return [];
+        string directory = parsed.GetValue(Directory)
+            ?? (runDirectory is null ? null : Path.Combine(runDirectory, RunFiles.CheckpointFolder))
+            ?? throw new UsageException($"{given.Name} needs {CommonOptions.RunDirectory.Name} DIR or {Directory.Name} DIR");
+        if (directory.Length == 0 || directory.Contains("://", StringComparison.Ordinal) || File.Exists(directory))
+        {
+            throw new UsageException(
+                $"{Directory.Name} is '{directory}': it must be a local directory; for S3, set CheckpointOptions with an S3Storage in the "
+                + "program");
+        }
+
+        bool resumes = parsed.GetValue(Resume);
+        var variables = new Dictionary<string, string>
+        {
+            ["SKEIN_CHECKPOINT_DIR"] = Path.GetFullPath(directory),
+            ["SKEIN_CHECKPOINT_EVERY"] = Positive(parsed, Every),
+            ["SKEIN_CHECKPOINT_KEEP"] = Positive(parsed, Keep),
+            ["SKEIN_RESUME"] = resumes ? "1" : "",
+        };
+        if (isFirstNode) Check(new CheckpointOptions(directory) { Resume = resumes });
+        return variables;
+    }
+
+    // The trainers would refuse this too, but only after the launcher has cleared the earlier run's files.
+    private static void Check(CheckpointOptions options)
+    {
+        try
+        {
+            options.CheckResume();
+        }
+        catch (InvalidDataException error)
+        {
+            throw new UsageException(error.Message);
+        }
+
+        if (options.Resume || Checkpoint.CompletedSteps(options.Storage) is not [> 0 and var last, ..]) return;
+        throw new UsageException(
+            $"{options.Storage.Name} has the checkpoints of an earlier run, up to step {last}: continue it with {Resume.Name}, or choose "
+            + "another directory");
+    }
+
+    private static string Positive(ParseResult parsed, Option<int?> option) =>
+        parsed.GetValue(option) is { } value ? Usage.AtLeast(option.Name, value, 1).ToString(CultureInfo.InvariantCulture) : "";
+}

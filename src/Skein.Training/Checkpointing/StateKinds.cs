@@ -1,0 +1,19 @@
+namespace Skein.Training.Checkpointing;
+
+/// <summary>The kinds of state (<see cref="StateTensor.Kind"/>) that a trainer keeps about its own progress. Checkpoints store them.</summary>
+internal static class StateKinds
+{
+    public const string Losses = "losses";
+    public const string EpochLoss = "epoch-loss";
+    public const string Evaluations = "evaluations";
+    public const string Fits = "fits";
+    public const string Best = "best";
+    public const string Schedule = "schedule";
+    public const string Stream = "stream";
+    public const string Stopped = "stopped";
+    public const string Extra = "extra";
+
+    /// <summary>Returns whether <paramref name="kind"/> is one of these.</summary>
+    public static bool IsOfTrainer(string kind) =>
+        kind is Losses or EpochLoss or Evaluations or Fits or Best or Schedule or Stream or Stopped or Extra;
+}

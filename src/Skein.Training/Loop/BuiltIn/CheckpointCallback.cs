@@ -1,0 +1,145 @@
+using System.Diagnostics;
+using Skein.Training.Checkpointing;
+using Skein.Training.Compatibility;
+using Skein.Training.Telemetry;
+
+namespace Skein.Training;
+
+/// <summary>Saves a trainer's checkpoints when they are due or requested, and finds the one to resume from. It spans all fits.</summary>
+internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
+{
+    private volatile bool isRequested;
+    private CheckpointOptions? ofJob;
+    private CheckpointIndex? resumedIndex;
+
+    /// <summary>The effective settings; null for no checkpoints.</summary>
+    public CheckpointOptions? Options { get => (ofJob ??= ReleasedCheckpoints.OfJob(state.Strategy, field)) ?? field; set; }
+
+    /// <summary>The storage of the running fit, or of the last one; null without checkpoints.</summary>
+    public TrainingCheckpoints? Current { get; private set; }
+
+    /// <summary>Whether a request for a checkpoint is outstanding. May be set from any thread.</summary>
+    public bool IsRequested { get => isRequested; set => isRequested = value; }
+
+    /// <summary>Whether the ranks have agreed to save and stop, whichever of them asked.</summary>
+    public bool IsSavingToStop { get; set; }
+
+    /// <summary>The step at which the last fit ended, if that step is saved.</summary>
+    public long? SavedStep { get; private set; }
+
+    /// <summary>Saves this trainer's state without the other ranks; null before the first fit, or without checkpoints.</summary>
+    public EmergencyCheckpoint? Emergency { get; private set; }
+
+    /// <summary>The totals of earlier fits, and of an elastic job's earlier trainers.</summary>
+    public CheckpointTally Earlier { get; set; } = new(0, default, null);
+
+    /// <summary>The totals so far.</summary>
+    public CheckpointTally Total => Current is null
+        ? Earlier
+        : new(Earlier.Written + Current.Written, Earlier.Pause + Current.Pause, Current.ResumedFrom ?? Earlier.ResumedFrom);
+
+    private bool IsSuccessor => state.Membership is { IsFirstGeneration: false };
+
+    /// <summary>Opens the storage for a fit, which must dispose it, and looks for a checkpoint to resume from. Collective.</summary>
+    public TrainingCheckpoints? Open()
+    {
+        if (Options is not { } options) return null;
+        TrainingAgreement.Check(
+            state.Strategy, ("whether to resume", options.Resume), ("the checkpoint to resume from", options.ResumeFrom),
+            ("the steps between checkpoints", options.EverySteps),
+            // If the first rank writes alone, the others need not know where.
+            ("the checkpoint location", options.Resume || state.Strategy.Others.Groups.Any() ? options.Storage.Name : null));
+        (IsSavingToStop, SavedStep) = (false, null);
+        (Earlier, Current) = (Total, TrainingCheckpoints.Begin(options, state.Strategy, IsSuccessor, state.IsNew && !IsSuccessor));
+        if (options.Resumes && state.IsNew) ResumeFromLatest();
+        return Current;
+    }
+
+    /// <summary>Makes the trainer resume from the latest checkpoint, if there is one. Collective.</summary>
+    public void ResumeFromLatest()
+    {
+        if (Current!.Find() is not { } checkpoint) return;
+        state.Resume(checkpoint.State);
+        resumedIndex = checkpoint.Index;
+    }
+
+    /// <summary>Records the sample order in this fit's checkpoints, and warns if the resumed checkpoint had another.</summary>
+    public void RecordOrder(Func<SampleOrder> order)
+    {
+        if (Current is null) return;
+        Current.Order = order();
+        if (state.Strategy.IsMain && resumedIndex is not null && Current.Order.WarningAbout(resumedIndex) is { } warning)
+        {
+            Options!.Warn(warning);
+        }
+    }
+
+    public void OnFitStart(FitContext fit)
+    {
+        resumedIndex = null;
+        if (Current is null) return;
+        HashSet<string> sharded = [];
+        if (state.Membership is not null && fit.Strategy.DividesParameters)
+        {
+            string[] own = [.. fit.Strategy.Layout.Holders(fit.Model).SelectMany(static holder => holder.Pieces).Select(static p => p.Name)];
+            sharded.UnionWith(Agreement.Gather(fit.Strategy.Others.Groups, own).All.SelectMany(static names => names));
+        }
+
+        Emergency = new EmergencyCheckpoint(Options!, Current.Describe, sharded);
+    }
+
+    public void OnStepBoundary(FitContext fit)
+    {
+        if (Current is null) return;
+        FitState running = state.Fit!;
+        if (running.IsSaveDue || fit.Position.TotalSteps % Options!.EverySteps == 0) Save(running);
+        running.IsSaveDue = false;
+    }
+
+    /// <summary>Saves the fit's last step if that is due, and waits for the storage. Collective.</summary>
+    public void SaveFinal(FitState fit)
+    {
+        if (Current is null) return;
+        // A cancellation during an evaluation has had no step to carry its request for a checkpoint.
+        bool isCancelled = fit.End == FitEnd.Cancellation;
+        bool saves = isCancelled
+            ? fit.Combine(fit.OwnRequests() & ControlRequests.Save).HasFlag(ControlRequests.Save)
+            : Options!.EverySteps is not null;
+        IsSavingToStop |= saves && isCancelled;
+        if (saves) Save(fit);
+        Current.Complete();
+        SavedStep = Current.Stored == state.Position.TotalSteps ? state.Position.TotalSteps : null;
+    }
+
+    /// <summary>Saves the state after the last fit, unless that fit already did. Collective.</summary>
+    public void SaveBetweenFits()
+    {
+        if (SavedStep == state.Position.TotalSteps) return;
+        // Neither resuming nor periodic, so that the storage is locked only for this one checkpoint.
+        CheckpointOptions once = Options! with { Resume = false, ResumeFrom = null, EverySteps = null, IsSynchronous = true };
+        using var last = TrainingCheckpoints.Begin(once, state.Strategy, IsSuccessor, isNew: false);
+        (last.Order, Earlier, Current) = (Current!.Order, Total, last);
+        last.Save(state.Snapshot, state.Position);
+        SavedStep = last.Latest;
+    }
+
+    private void Save(FitState fit)
+    {
+        if (Current!.HasSaved(state.Position)) return;
+        state.Replicas.Verify();
+        using (Activity? activity = TrainingInstruments.Activities.StartActivity("checkpoint"))
+        {
+            StepPhase before = fit.Clock.Enter(StepPhase.Checkpoint);
+            Current.Save(state.Snapshot, state.Position);
+            fit.Clock.Enter(before);
+        }
+
+        foreach (ITrainerCallback callback in fit.Callbacks) callback.OnCheckpoint(fit, state.Position.TotalSteps);
+    }
+}
+
+/// <summary>The totals of a run's checkpoints.</summary>
+/// <param name="Written">The number that were completed.</param>
+/// <param name="Pause">The time that training was blocked by them.</param>
+/// <param name="ResumedFrom">The step of the last one that the run resumed from; null for none.</param>
+internal sealed record CheckpointTally(int Written, TimeSpan Pause, long? ResumedFrom);

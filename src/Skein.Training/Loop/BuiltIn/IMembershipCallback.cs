@@ -1,0 +1,14 @@
+namespace Skein.Training;
+
+/// <summary>The callback of an elastic job, whose ranks may fail and join. It runs before all others.</summary>
+internal interface IMembershipCallback : ITrainerCallback
+{
+    /// <summary>Whether no rank of the job has trained before.</summary>
+    bool IsFirstGeneration { get; }
+
+    /// <summary>Whether new ranks are waiting to join.</summary>
+    bool HasNewcomers { get; }
+
+    /// <summary>Called in each step, just before the parameters change.</summary>
+    void BeforeUpdate();
+}

@@ -1,0 +1,26 @@
+using System.Diagnostics;
+using Skein.Training.Telemetry;
+
+namespace Skein.Training;
+
+/// <summary>Reports steps to the OpenTelemetry instruments and the trace.</summary>
+internal sealed class TelemetryCallback(ModuleSpans? modules) : ITrainerCallback
+{
+    // An activity for every step would slow short steps down, and flood a collector.
+    private const int SpansPerSecond = 5;
+
+    private readonly SampledSteps spans = new();
+    private Activity? activity;
+
+    public void OnStepStart(FitContext fit) =>
+        activity = spans.Next(Stopwatch.Frequency / SpansPerSecond) ? TrainingInstruments.Activities.StartActivity("step") : null;
+
+    public void OnStepEnd(FitContext fit, StepInfo info)
+    {
+        modules?.EndStep();
+        TrainingInstruments.Record(info);
+        activity?.SetTag("skein.training.step", fit.Position.TotalSteps).Dispose();
+    }
+
+    public void OnFitInterrupted(FitContext fit, Exception? exception) => activity?.Dispose();
+}

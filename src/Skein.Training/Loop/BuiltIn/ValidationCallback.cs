@@ -1,0 +1,80 @@
+namespace Skein.Training;
+
+/// <summary>Runs a fit's validations, stops it early when they no longer improve, and keeps the best model.</summary>
+internal sealed class ValidationCallback<TBatch> : ITrainerCallback
+{
+    private readonly Validation<TBatch> settings;
+    private readonly Evaluator<TBatch> evaluator;
+    private readonly TrainerState state;
+
+    /// <summary>Checks the settings, and restores the results of a resumed fit. Collective.</summary>
+    public ValidationCallback(Validation<TBatch> settings, Evaluator<TBatch> evaluator, TrainerState state)
+    {
+        (this.settings, this.evaluator, this.state) = (settings, evaluator, state);
+        state.Fit?.CommonModel?.Dispose();
+        if (settings.KeepBest && state.Strategy is IServedModel)
+        {
+            throw new NotSupportedException(
+                $"{state.Strategy.GetType().Name} keeps the parameters on its servers, so the best model cannot be restored: do not set "
+                + $"{nameof(settings.KeepBest)}, and save the best model in {nameof(Trainer.EvaluationCompleted)} instead");
+        }
+
+        TrainingAgreement.Check(
+            state.Strategy, settings.Data, ("the number of steps between evaluations", settings.EverySteps),
+            ("the patience", settings.Patience), ("the minimum change", settings.MinimumChange),
+            ("whether larger is better", settings.LargerIsBetter), ("whether the best model is kept", settings.KeepBest));
+        CommonModel = CommonModel.Of(state.Strategy, state.Model);
+        Evaluations = new(settings.LargerIsBetter, settings.Patience, settings.MinimumChange) { TotalSteps = state.Position.TotalSteps };
+        if (state.Resumed is not { } resumed) return;
+        Evaluations.Restore(resumed);
+        if (settings.KeepBest) CommonModel.Keep(resumed);
+    }
+
+    public FitEvaluations Evaluations { get; }
+
+    public CommonModel CommonModel { get; }
+
+    // Each step is evaluated once, although both its epoch's end and its boundary may ask.
+    private bool IsStepDue => state.Position.TotalSteps % settings.EverySteps == 0 && Evaluations.TotalSteps < state.Position.TotalSteps;
+
+    /// <summary>Before a resumed fit's first step, repeats a validation that a signal or a failure had interrupted.</summary>
+    public void CatchUp()
+    {
+        if (!state.IsContinuation) return;
+        bool isEpochEnd = state.Position.Step == 0;
+        if (Evaluations.IsOver) state.Fit!.End = FitEnd.Patience;
+        else if (settings.EverySteps is null ? isEpochEnd && Evaluations.TotalSteps < state.Position.TotalSteps : IsStepDue)
+        {
+            Validate(state.Position.Epoch - (isEpochEnd ? 1 : 0));
+        }
+    }
+
+    public void OnEpochEnd(FitContext fit, EpochInfo epoch)
+    {
+        if (settings.EverySteps is null || IsStepDue) Validate(epoch.Epoch);
+    }
+
+    public void OnStepBoundary(FitContext fit)
+    {
+        if (IsStepDue) Validate(fit.Position.Epoch);
+    }
+
+    private void Validate(int epoch)
+    {
+        FitState fit = state.Fit!;
+        fit.End ??= CommonModel.Run(() => Evaluate(fit, epoch));
+    }
+
+    private FitEnd? Evaluate(FitState fit, int epoch)
+    {
+        if (evaluator.Measure(settings.Data, fit.CancellationToken) is not { } report) return FitEnd.Cancellation;
+        // All ranks decide by the first rank's value, whatever the function depends on.
+        double value = state.Strategy.Gather([settings.Value(report)])[0][0];
+        EvaluationInfo info = Evaluations.Add(fit.Steps, epoch, report, value);
+        Evaluations.TotalSteps = state.Position.TotalSteps;
+        if (info.IsBest && settings.KeepBest) CommonModel.Keep();
+        state.Schedules.Measured(value);
+        foreach (ITrainerCallback callback in fit.Callbacks) callback.OnEvaluation(fit, info);
+        return Evaluations.IsOver ? FitEnd.Patience : state.LargestOfRanks(fit.IsStopRequested ? 1 : 0) > 0 ? FitEnd.Requested : null;
+    }
+}

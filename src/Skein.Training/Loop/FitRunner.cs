@@ -1,0 +1,121 @@
+using Skein.Collectives.Memory;
+using Skein.Training.Checkpointing;
+using Skein.Training.Telemetry;
+
+namespace Skein.Training;
+
+/// <summary>One call of <c>FitAsync</c>: prepares the model and the callbacks, runs the loop, and reports. Collective.</summary>
+internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBatch> source, int epochs)
+{
+    private readonly TrainerState state = trainer.Core;
+
+    /// <param name="mayResize">Whether the caller re-forms the process group when new ranks are waiting.</param>
+    /// <param name="cancellationToken">This rank's.</param>
+    /// <exception cref="TrainingCanceledException">Some rank's token was cancelled.</exception>
+    public FitResult Run(bool mayResize, CancellationToken cancellationToken)
+    {
+        source.Open();
+        state.Attach();
+        using TrainingCheckpoints? storage = state.Checkpoints.Open();
+        source.CheckAgreement(("the number of epochs", epochs), ("the validation", trainer.Validation is null ? null : "given"));
+        using var modes = TrainingModes.Train(state.Model);
+        // Other ranks' shards lay between this rank's, so later allocations do not fit into the gaps.
+        if (state.Strategy.DividesParameters) NativePages.TrimHeap();
+        state.PrepareOptimizer();
+        trainer.Objective.Begin(state.Strategy);
+        state.Replicas.VerifyAgain();
+        if (state.SkipCompletedFit(epochs) is { } completed) return new FitResult(completed);
+
+        using ModuleSpans? modules = ModuleSpans.Of(state.Model);
+        var clock = new StepClock(state.Strategy, modules);
+        var batch = new StepBatch<TBatch>(trainer.Objective) { Trained = state.Optimizer.WithGradients, Clock = clock };
+        using AnomalyWatch? anomalies = trainer.DetectAnomaly ? AnomalyWatch.Of(state.Model, batch, state.Strategy.Rank) : null;
+        batch.Anomalies = anomalies;
+        ValidationCallback<TBatch>? validation = trainer.Validation is { } settings ? new(settings, trainer.Evaluator, state) : null;
+        FitProgress progress = source.Start(epochs);
+        state.Schedules.GoTo(state.Optimizer.Current!, state.Position);
+        var fit = new FitState(state, epochs, progress, new FitTally(state.Strategy, trainer.Objective.IsSum), clock, cancellationToken)
+        {
+            Evaluations = validation?.Evaluations,
+            CommonModel = validation?.CommonModel,
+            PlannedStepTime = trainer.PlannedStep,
+            MayResize = mayResize,
+        };
+        ITrainerCallback?[] callbacks =
+        [
+            state.Membership, new FaultCallback(batch, trainer.Slowdown), state.Replicas, new TelemetryCallback(modules), validation,
+            trainer.Logger is { } logger && state.Strategy.IsMain ? new LoggerCallback(logger) : null, .. trainer.Callbacks,
+            new DelegateCallback(trainer.StepCompleted, trainer.EvaluationCompleted, trainer.EpochCompleted),
+            .. LauncherCallbacks.For(fit), state.Checkpoints,
+        ];
+        fit.Callbacks = [.. callbacks.OfType<ITrainerCallback>()];
+        return Train(fit, CreateStep(batch), validation);
+    }
+
+    private FitResult Train(FitState fit, OptimizerStep<TBatch> step, ValidationCallback<TBatch>? validation)
+    {
+        TrainingReport? report;
+        try
+        {
+            state.StartFit(fit);
+            validation?.CatchUp();
+            new TrainingLoop<TBatch>(fit, source, step).Run();
+            report = fit.IsResizing ? PrepareResize() : Complete(fit);
+        }
+        catch (Exception error)
+        {
+            foreach (ITrainerCallback callback in fit.Callbacks) callback.OnFitInterrupted(fit, error);
+            throw;
+        }
+
+        foreach (ITrainerCallback callback in fit.Callbacks)
+        {
+            if (report is null) callback.OnFitInterrupted(fit, null);
+            else callback.OnFitEnd(fit, report);
+        }
+
+        if (report is { End: FitEnd.Cancellation })
+        {
+            throw new TrainingCanceledException(
+                $"training was cancelled after step {fit.Steps}", report, state.Checkpoints.SavedStep, fit.CancellationToken);
+        }
+
+        if (report is not null) state.History.Add(new EndedFit(epochs, report.End, state.NextFitStart));
+        return new FitResult(report);
+    }
+
+    private TrainingReport? PrepareResize()
+    {
+        // From here on, one rank's replica stands for all.
+        state.Replicas.Verify();
+        state.Checkpoints.Current?.Wait();
+        return null;
+    }
+
+    private TrainingReport Complete(FitState fit)
+    {
+        state.NextFitStart = source.NextFitStart;
+        // Saved before the strategy completes the fit, because a resumed fit completes it again.
+        state.Checkpoints.SaveFinal(fit);
+        state.Strategy.Complete();
+        fit.CommonModel?.Restore();
+        FitEnd end = fit.End ?? (fit.Steps == trainer.MaxSteps && fit.CompletedEpochs < epochs ? FitEnd.MaxSteps : FitEnd.Epochs);
+        return fit.Report(fit.Steps, fit.CompletedEpochs, end);
+    }
+
+    private OptimizerStep<TBatch> CreateStep(StepBatch<TBatch> batch)
+    {
+        IReadOnlyList<BackwardFailure> failures = BackwardFailure.Of(state.Model);
+        return new(state.Strategy, state.Optimizer.Current!, state.Optimizer.Optimized, batch)
+        {
+            MaxGradientNorm = trainer.MaxGradientNorm,
+            MaxGradientValue = trainer.MaxGradientValue,
+            Failures = batch.Anomalies is { } anomalies ? [.. failures, anomalies.Failure] : [.. failures],
+            BeforeUpdate = state.Membership is { } membership ? membership.BeforeUpdate : null,
+        };
+    }
+}
+
+/// <summary>The outcome of a fit: a report, or an elastic resize.</summary>
+/// <param name="Report">The report; null if all ranks paused after the same step so that new ranks can join.</param>
+internal readonly record struct FitResult(TrainingReport? Report);

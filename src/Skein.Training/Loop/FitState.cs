@@ -1,0 +1,128 @@
+using Skein.Collectives;
+using Skein.Training.Checkpointing;
+using Skein.Training.Telemetry;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>The state of one fit, shared by the loop and its callbacks.</summary>
+internal sealed class FitState(
+    TrainerState trainer, int epochs, FitProgress progress, FitTally tally, StepClock clock, CancellationToken cancellationToken)
+    : FitContext
+{
+    private volatile bool isStopRequested;
+    private bool hasNewcomers;
+
+    /// <summary>The state that outlives the fit.</summary>
+    public TrainerState Trainer => trainer;
+
+    public FitTally Tally => tally;
+
+    public StepClock Clock => clock;
+
+    public CancellationToken CancellationToken => cancellationToken;
+
+    /// <summary>The built-in and the user's callbacks, in calling order.</summary>
+    public ITrainerCallback[] Callbacks { get; set; } = [];
+
+    /// <summary>The validation results; null without validation.</summary>
+    public FitEvaluations? Evaluations { get; init; }
+
+    /// <summary>Holds the best model; null without validation.</summary>
+    public CommonModel? CommonModel { get; init; }
+
+    public TimeSpan? PlannedStepTime { get; init; }
+
+    public bool MayResize { get; init; }
+
+    public int CompletedEpochs { get; set; } = progress.CompletedEpochs;
+
+    /// <summary>Why the fit ends early; null while it does not. The same on all ranks.</summary>
+    public FitEnd? End { get; set; }
+
+    /// <summary>Whether the ranks have agreed to save at the next step boundary.</summary>
+    public bool IsSaveDue { get; set; }
+
+    /// <summary>Whether the ranks have agreed to re-form their group with new ranks.</summary>
+    public bool IsResizing => hasNewcomers && End is null;
+
+    public bool IsRunning => End is null && !hasNewcomers;
+
+    public bool IsStopRequested => isStopRequested;
+
+    public override nn.Module Model => trainer.Model;
+
+    public override optim.Optimizer Optimizer => trainer.Optimizer.Current!;
+
+    public override Strategy Strategy => trainer.Strategy;
+
+    public override TrainingPosition Position => trainer.Position;
+
+    public override long Steps => Position.TotalSteps - progress.StepsBefore;
+
+    public override int Epochs => epochs;
+
+    public override long? PlannedSteps => progress.PlannedSteps;
+
+    public override ExtraState ExtraState => trainer.Extra;
+
+    public override IReadOnlyDictionary<string, double> Metrics => trainer.Metrics.Values;
+
+    public override void Log(string name, double value) => trainer.Metrics.Set(name, value);
+
+    public override void RequestStop() => isStopRequested = true;
+
+    /// <summary>Returns this rank's requests. A step carries only whether any rank has one.</summary>
+    public ControlRequests OwnRequests() =>
+        (cancellationToken.IsCancellationRequested ? ControlRequests.Cancel : ControlRequests.None)
+        | (trainer.Checkpoints is { IsRequested: true, Current: not null } ? ControlRequests.Save : ControlRequests.None)
+        | (MayResize && trainer.Membership is { HasNewcomers: true } ? ControlRequests.Resize : ControlRequests.None)
+        | (isStopRequested ? ControlRequests.Finish : ControlRequests.None);
+
+    /// <summary>Finds out which requests the ranks have, after a step that carried one. Collective.</summary>
+    public void AgreeOnRequests()
+    {
+        ControlRequests agreed = Combine(OwnRequests());
+        IsSaveDue = agreed.HasFlag(ControlRequests.Save);
+        hasNewcomers = agreed.HasFlag(ControlRequests.Resize);
+        trainer.Checkpoints.IsSavingToStop = agreed.HasFlag(ControlRequests.Cancel | ControlRequests.Save);
+        if (agreed.HasFlag(ControlRequests.Cancel)) End = FitEnd.Cancellation;
+        else if (agreed.HasFlag(ControlRequests.Finish)) End = FitEnd.Requested;
+        // Some strategies relay the flag but not the request. Without checkpoints or resizing, it can only mean a stop.
+        else if (trainer.Checkpoints.Current is null && trainer.Membership is null) End = FitEnd.Cancellation;
+        else Strategy.ClearStopRequest();
+    }
+
+    /// <summary>Returns the union of all ranks' requests, and consumes this rank's request for a checkpoint. Collective.</summary>
+    public ControlRequests Combine(ControlRequests own)
+    {
+        if (own.HasFlag(ControlRequests.Save)) trainer.Checkpoints.IsRequested = false;
+        try
+        {
+            return Strategy.Others.OfAny(own);
+        }
+        catch (PeerLostException) when (own.HasFlag(ControlRequests.Save))
+        {
+            trainer.Checkpoints.IsRequested = true;
+            throw;
+        }
+    }
+
+    public TrainingReport Report(long steps, int completedEpochs, FitEnd end) =>
+        tally.Report(steps, completedEpochs) with { End = end, Evaluations = Evaluations?.All ?? [] };
+
+    /// <summary>Returns the state that a resumed fit needs to continue this one.</summary>
+    public IEnumerable<StateTensor> State() =>
+    [
+        .. tally.State(),
+        .. Evaluations is null ? [] : (IEnumerable<StateTensor>)[Evaluations.State(), .. CommonModel!.State()],
+        .. End == FitEnd.Requested ? [StateTensor.OfNumbers(StateKinds.Stopped, [epochs])] : (StateTensor[])[],
+    ];
+
+    /// <summary>Continues the fit that <paramref name="saved"/> was taken from.</summary>
+    public void Restore(TrainingState saved)
+    {
+        tally.Restore(saved);
+        if (saved.Numbers(StateKinds.Stopped) is [long stopped] && stopped == epochs) End = FitEnd.Requested;
+    }
+}

@@ -1,0 +1,116 @@
+using System.Globalization;
+using System.Runtime.InteropServices;
+using Skein.Training.Checkpointing;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Applies the checkpoint options of <c>skein launch</c> to trainers that have none. While it does, SIGTERM saves and cancels their calls,
+/// and SIGUSR1 saves. If the program does not catch the cancellation, it unwinds normally and the process exits with 75.
+/// </summary>
+internal static class LauncherCheckpoints
+{
+    private const int SavedExitCode = 75;
+    private const int TerminatedExitCode = 143;
+    private const PosixSignal User1 = (PosixSignal)10;
+
+    private static readonly Lock Gate = new();
+    private static readonly CancellationTokenSource Terminating = new();
+    private static readonly List<PosixSignalRegistration> Signals = [];
+    private static readonly List<Action> Savers = [];
+    private static int trainers;
+    private static volatile OperationCanceledException? stop;
+
+    /// <summary>Whether the launcher was given checkpoint options.</summary>
+    public static bool AreRequested => Environment.GetEnvironmentVariable("SKEIN_CHECKPOINT_DIR") is { Length: > 0 };
+
+    /// <summary>
+    /// Returns the options for a trainer that is starting its first fit; null if the launcher has none. The program's first trainer uses
+    /// the checkpoint folder itself, and the n-th its subfolder <c>trainer-n</c>.
+    /// </summary>
+    public static CheckpointOptions? ForNextTrainer()
+    {
+        if (Environment.GetEnvironmentVariable("SKEIN_CHECKPOINT_DIR") is not { Length: > 0 } directory) return null;
+        int number = Interlocked.Increment(ref trainers);
+        var options = new CheckpointOptions(number == 1 ? directory : Path.Combine(directory, $"trainer-{number}"))
+        {
+            EverySteps = Positive("SKEIN_CHECKPOINT_EVERY"),
+            Keep = Positive("SKEIN_CHECKPOINT_KEEP"),
+            Resume = Environment.GetEnvironmentVariable("SKEIN_RESUME") == "1",
+        };
+        if (number == 1) HandleSignals();
+        return options;
+    }
+
+    /// <summary>Runs a trainer's call with a token that SIGTERM cancels, after it has called <paramref name="requestCheckpoint"/>.</summary>
+    public static async Task<T> RunAsync<T>(
+        Func<CancellationToken, Task<T>> call, Action requestCheckpoint, Func<bool> isMain, CancellationToken cancellationToken)
+    {
+        using var linked = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
+        using CancellationTokenRegistration terminated = Terminating.Token.Register(() =>
+        {
+            requestCheckpoint();
+            linked.Cancel();
+        });
+        lock (Gate) Savers.Add(requestCheckpoint);
+        try
+        {
+            return await call(linked.Token).ConfigureAwait(false);
+        }
+        // On several nodes, the signal may have reached only other ranks.
+        catch (OperationCanceledException error) when (Terminating.IsCancellationRequested
+            || (trainers > 0 && error is TrainingCanceledException { SavedStep: not null } && !cancellationToken.IsCancellationRequested))
+        {
+            Report(error, isMain());
+            throw;
+        }
+        finally
+        {
+            lock (Gate) Savers.Remove(requestCheckpoint);
+        }
+    }
+
+    private static void HandleSignals()
+    {
+        Signals.Add(PosixSignalRegistration.Create(PosixSignal.SIGTERM, static context =>
+        {
+            context.Cancel = true;
+            Terminating.Cancel();
+        }));
+        if (OperatingSystem.IsLinux())
+        {
+            Signals.Add(PosixSignalRegistration.Create(User1, static context =>
+            {
+                context.Cancel = true;
+                lock (Gate) Savers.ForEach(static save => save());
+            }));
+        }
+
+        // The runtime prints the stack trace and aborts only after this event.
+        AppDomain.CurrentDomain.UnhandledException += static (_, unhandled) =>
+        {
+            if (stop is null || (unhandled.ExceptionObject as Exception)?.GetBaseException() is not OperationCanceledException) return;
+            Environment.Exit(ExitCodeOf(stop));
+        };
+    }
+
+    private static void Report(OperationCanceledException error, bool isMain)
+    {
+        if (Interlocked.CompareExchange(ref stop, error, null) is not null) return;
+        Environment.ExitCode = ExitCodeOf(error);
+        if (!isMain) return;
+        Console.Error.WriteLine(error is TrainingCanceledException { SavedStep: { } step }
+            ? $"skein: stopped by SIGTERM; step {step} is saved: continue with --resume"
+            : "skein: stopped by SIGTERM without a new checkpoint; --resume continues from the latest one, if there is one");
+    }
+
+    private static int ExitCodeOf(OperationCanceledException error) =>
+        error is TrainingCanceledException { SavedStep: not null } ? SavedExitCode : TerminatedExitCode;
+
+    private static int? Positive(string variable) => Environment.GetEnvironmentVariable(variable) switch
+    {
+        null or "" => null,
+        var text when int.TryParse(text, NumberStyles.None, CultureInfo.InvariantCulture, out int value) && value > 0 => value,
+        var text => throw new InvalidOperationException($"{variable} is '{text}': it must be a whole number from 1 to {int.MaxValue}"),
+    };
+}

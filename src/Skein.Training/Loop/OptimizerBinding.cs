@@ -1,0 +1,68 @@
+using Skein.Training.Optimizers;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>Keeps a trainer's optimizer over the parameters or shards that this rank updates, which may change between fits.</summary>
+/// <param name="optimizer">The user's optimizer over the model's parameters; null with a factory.</param>
+/// <param name="factory">Creates the optimizer; null if it is given.</param>
+internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<OptimizedParameters, optim.Optimizer>? factory)
+{
+    private readonly HashSet<Parameter> known = new(ModelParameters.Identity);
+    private Func<OptimizedParameters, optim.Optimizer>? redirect;
+
+    /// <summary>The optimizer; with a factory, null until <see cref="Bind"/>.</summary>
+    public optim.Optimizer? Current { get; private set; } = optimizer;
+
+    /// <summary>The parameters that the optimizer updates.</summary>
+    public IReadOnlyList<Parameter> Optimized { get; private set; } = [];
+
+    /// <summary>The parameters that receive gradients: the model's trainable ones, and any shards or master weights.</summary>
+    public IReadOnlyList<Parameter> WithGradients { get; private set; } = [];
+
+    /// <summary>Records a given optimizer's parameter groups, before a strategy replaces the parameters by shards.</summary>
+    public void PrepareToShard(Strategy strategy, nn.Module model)
+    {
+        if (factory is not null || !strategy.DividesParameters) return;
+        optim.Optimizer given = Current!;
+        redirect ??= ReferenceEquals(given, strategy.AttachedOptimizer) ? _ => given : OptimizerParameters.Move(given, model);
+    }
+
+    /// <summary>Creates the optimizer or adds newly unfrozen parameters to it, and checks that it fits the attached model.</summary>
+    public void Bind(Strategy strategy, nn.Module model)
+    {
+        if (redirect is not null) (factory, Current, redirect) = (redirect, null, null);
+        Parameter[] trained = ModelParameters.Trainable(model);
+        if (trained.Length == 0 && !model.modules().OfType<RemoteEmbedding>().Any())
+        {
+            throw new InvalidOperationException("the model has no parameter that requires a gradient, so there is nothing to train");
+        }
+
+        OptimizedParameters? offered = factory is null ? null : strategy.OptimizedParameters(model);
+        bool isNew = Current is null;
+        Current ??= factory!(offered!);
+        IReadOnlyList<Parameter> now = offered is null ? trained : [.. offered];
+        if (offered is not null && !isNew) OptimizerParameters.Add(Current, [.. now.Where(parameter => !known.Contains(parameter))]);
+        if (factory is null && OptimizerParameters.HasDisposed(Current))
+        {
+            throw new InvalidOperationException(
+                "the optimizer holds a disposed parameter, probably because a layer's weight was replaced: create a new optimizer and "
+                + "Trainer, or pass the Trainer an optimizer factory");
+        }
+
+        Optimized = now;
+        known.UnionWith(factory is null ? model.parameters() : now);
+        IReadOnlySet<Parameter> updated = OptimizerParameters.Distinct(Current);
+        if (updated.FirstOrDefault(parameter => !known.Contains(parameter)) is { } foreign)
+        {
+            throw new InvalidOperationException(
+                $"the optimizer holds a parameter of shape [{string.Join(", ", foreign.shape)}] that the strategy does not train: create "
+                + "the optimizer from the model's parameters, and move any parameters of the loss into the model");
+        }
+
+        // Otherwise the stale gradient of a parameter frozen since the last fit would be applied in every step.
+        foreach (Parameter parameter in updated.Concat(model.parameters())) parameter.grad = null;
+        WithGradients = [.. trained.Concat(now).Distinct(ModelParameters.Identity).Cast<Parameter>()];
+    }
+}

@@ -1,0 +1,49 @@
+using Skein.Training.Checkpointing;
+
+namespace Skein.Training;
+
+/// <summary>Saves on cancellation when there is no next step to carry the request: after a fit, or after a rank has failed.</summary>
+internal static class Preemption
+{
+    /// <summary>Saves the last fit if any rank asked for that, once all ranks know of a cancellation. Collective.</summary>
+    /// <returns>The exception to throw.</returns>
+    public static OperationCanceledException SaveTogether(TrainerState state, string what, CancellationToken cancellationToken)
+    {
+        string message = $"{what} was cancelled";
+        CheckpointCallback checkpoints = state.Checkpoints;
+        if (checkpoints.Emergency is null || !state.HasState || state.LargestOfRanks(checkpoints.IsRequested ? 1 : 0) == 0)
+        {
+            return new(message, cancellationToken);
+        }
+
+        (checkpoints.IsSavingToStop, checkpoints.IsRequested) = (true, false);
+        checkpoints.SaveBetweenFits();
+        // Without a process group only the first rank writes, and the others must not exit before it is done.
+        long steps = state.Position.TotalSteps;
+        return state.LargestOfRanks(state.Strategy.IsMain && checkpoints.SavedStep == steps ? steps : -1) is >= 0 and long saved
+            ? Saved(state, message, saved, cancellationToken)
+            : new OperationCanceledException(message, cancellationToken);
+    }
+
+    /// <summary>Saves this rank's replica, if the job was about to save and stop when another rank failed.</summary>
+    /// <returns>The exception to throw in place of the failure; null if nothing was saved.</returns>
+    public static TrainingCanceledException? SaveAlone(TrainerState state, CancellationToken cancellationToken)
+    {
+        (CheckpointCallback checkpoints, Strategy strategy) = (state.Checkpoints, state.Strategy);
+        bool isRequested = checkpoints.IsSavingToStop || (checkpoints.IsRequested && cancellationToken.IsCancellationRequested);
+        bool hasReplica = state.HasState && state.Replicas.IsTrusted && strategy.IsConsistent && !strategy.DividesParameters
+            && strategy is not IServedModel && strategy.Others.Groups.Any();
+        // The survivors of an elastic job combine their states first.
+        if (!isRequested || !hasReplica || state.Membership is not null || checkpoints.Emergency is not { } emergency) return null;
+        checkpoints.Current!.Wait();
+        // The lock chooses among several survivors.
+        using IDisposable? held = emergency.Options.Storage.TryLock();
+        return held is not null && emergency.Write(new TrainingState([state.Snapshot()])) is { } step
+            ? Saved(state, "training was cancelled, and a rank failed", step, cancellationToken)
+            : null;
+    }
+
+    private static TrainingCanceledException Saved(TrainerState state, string message, long step, CancellationToken cancellationToken) => new(
+        $"{message}; step {step} is saved", state.Fit!.Report(state.Position.TotalSteps, state.Position.Epoch, FitEnd.Cancellation), step,
+        cancellationToken);
+}

@@ -1,0 +1,38 @@
+using Skein.Training.Data;
+
+namespace Skein.Training;
+
+/// <summary>Supplies the steps of one fit, from a position that checkpoints record. Every rank makes the same calls.</summary>
+internal abstract class BatchSource<TBatch>(TrainerState state)
+{
+    /// <summary>Whether the current epoch is known to have no more steps.</summary>
+    public abstract bool IsEpochComplete { get; }
+
+    /// <summary>Where the next fit starts, once this one has ended.</summary>
+    public virtual TrainingPosition NextFitStart => state.Position;
+
+    protected TrainerState State => state;
+
+    /// <summary>Called first, before the model is attached.</summary>
+    public abstract void Open();
+
+    /// <summary>Checks that all ranks have the same data settings, and the same <paramref name="settings"/>.</summary>
+    public abstract void CheckAgreement(params (string What, object? Value)[] settings);
+
+    /// <summary>Determines where the fit starts, once any checkpoint is restored. It may move the position.</summary>
+    public abstract FitProgress Start(int epochs);
+
+    public abstract bool HasNextEpoch(FitState fit);
+
+    /// <summary>Enumerates the rest of the current epoch, up to the fit's step limit. An item is valid until the next one.</summary>
+    public abstract IEnumerable<StepSamples<TBatch>> ReadEpoch(FitState fit);
+
+    /// <summary>Moves the position past a step that has been trained.</summary>
+    public virtual void Advance(StepSamples<TBatch> samples) => state.Position = state.Position.Next(samples.GlobalCount);
+}
+
+/// <summary>How far a fit has already come when it starts, as after a resume.</summary>
+/// <param name="StepsBefore">The steps of all earlier fits.</param>
+/// <param name="CompletedEpochs">The epochs of this fit that are complete.</param>
+/// <param name="PlannedSteps">The expected number of steps of this fit; null if it is unknown.</param>
+internal readonly record struct FitProgress(long StepsBefore, int CompletedEpochs, long? PlannedSteps);

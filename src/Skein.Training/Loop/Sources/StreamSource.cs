@@ -1,0 +1,166 @@
+using Skein.Training.Data;
+
+namespace Skein.Training;
+
+/// <summary>Supplies the steps of the ranks' streams. Before each step, the ranks exchange what they have read.</summary>
+internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableDataset<TBatch> data) : BatchSource<TBatch>(trainer.Core)
+{
+    private readonly Strategy strategy = trainer.Strategy;
+    private bool isExhausted;
+    private bool hasEnded;
+    private StreamCursor cursor = null!;
+
+    public override bool IsEpochComplete => isExhausted;
+
+    public override void Open() => TrainingAgreement.CheckSynchronous(strategy, "streams");
+
+    public override void CheckAgreement(params (string What, object? Value)[] settings) => TrainingAgreement.Check(
+        strategy,
+        [("the most steps", trainer.MaxSteps), ("the micro-batches", trainer.GradientAccumulation), ("uneven ends", data.Ends), .. settings]);
+
+    public override FitProgress Start(int epochs)
+    {
+        TrainingPosition start = State.IsContinuation ? State.NextFitStart : State.Position;
+        return new FitProgress(start.TotalSteps, State.Position.Epoch - start.Epoch, trainer.MaxSteps);
+    }
+
+    public override bool HasNextEpoch(FitState fit) => fit.CompletedEpochs < fit.Epochs;
+
+    public override IEnumerable<StepSamples<TBatch>> ReadEpoch(FitState fit)
+    {
+        int accumulation = trainer.GradientAccumulation;
+        using var reader = new BatchReader<TBatch>(data, trainer.StepsAhead * accumulation, fit.CancellationToken);
+        (isExhausted, hasEnded, cursor) = (false, false, new StreamCursor(0, 0, new long[strategy.WorldSize]));
+        // Kept for the dummy passes of a rank whose stream has ended.
+        ReadBatch<TBatch>? last = null;
+        List<ReadBatch<TBatch>> own = [];
+        try
+        {
+            SkipTrained(reader, fit.CancellationToken, ref last);
+            while (true)
+            {
+                own = Take(reader, accumulation, fit.CancellationToken);
+                Round round = Exchange(own.Count, own.Sum(static batch => batch.Size), ChecksumOf(own), fit.CancellationToken);
+                bool isAtLimit = fit.Steps >= trainer.MaxSteps;
+                // A cancelled read may have been cut short, so its step must not count.
+                if (round.IsCancelled && !isAtLimit) fit.End = FitEnd.Cancellation;
+                isExhausted = round.IsOver && !round.IsCancelled;
+                if (round.IsCancelled || round.IsOver || isAtLimit) yield break;
+                cursor = cursor.After(round.Batches, round.Checksum);
+                yield return new StreamedSamples<TBatch>(own, Math.Max(1, (int)round.Samples.Sum()), accumulation, last);
+                Release(own, ref last);
+            }
+        }
+        finally
+        {
+            Release(own, ref last);
+            last?.Dispose();
+        }
+    }
+
+    public override void Advance(StepSamples<TBatch> samples)
+    {
+        base.Advance(samples);
+        State.StreamCursor = cursor with { TotalSteps = State.Position.TotalSteps };
+    }
+
+    /// <summary>Skips the batches of this epoch that were trained before the fit started. Collective.</summary>
+    private void SkipTrained(BatchReader<TBatch> reader, CancellationToken cancellationToken, ref ReadBatch<TBatch>? last)
+    {
+        TrainingPosition at = State.Position;
+        if (at.Step == 0) return;
+        if (State.StreamCursor is not { } saved || saved.TotalSteps != at.TotalSteps)
+        {
+            SkipWithoutCursor(reader, at, cancellationToken, ref last);
+            return;
+        }
+
+        (long skipped, uint checksum) = (0, 0);
+        for (long due = saved.BatchesOf(strategy.Rank, strategy.WorldSize); skipped < due; skipped++)
+        {
+            if (Take(reader, 1, cancellationToken) is not [var batch] one) break;
+            checksum += batch.Checksum;
+            Release(one, ref last);
+        }
+
+        Round round = Exchange(skipped, 0, checksum, cancellationToken);
+        cursor = cursor.After(round.Batches, round.Checksum);
+        if (round.IsCancelled || data.IsRoundRobin || saved.Batches.Length == strategy.WorldSize || saved.Checksum == cursor.Checksum) return;
+        throw new InvalidDataException(
+            $"cannot resume the stream on {strategy.WorldSize} rank(s): its first {saved.Batches.Sum()} batches are not those that "
+            + $"{saved.Batches.Length} rank(s) trained on in this epoch, so batches would be repeated or skipped. Resume with "
+            + $"{saved.Batches.Length} rank(s), or give batch i to rank i % world size; if the stream does so and its batches are randomly "
+            + $"augmented, set {nameof(data.IsRoundRobin)}");
+    }
+
+    /// <summary>Skips by the position alone, for checkpoints of earlier releases and positions that a program has set.</summary>
+    private void SkipWithoutCursor(
+        BatchReader<TBatch> reader, TrainingPosition at, CancellationToken cancellationToken, ref ReadBatch<TBatch>? last)
+    {
+        // The samples count the batches, whatever the steps were made of. Repeated streams restart only between steps.
+        bool bySamples = at.Samples > 0 && data.Ends != UnevenEnds.Repeat;
+        for (long left = bySamples ? at.Samples : at.Step; left > 0;)
+        {
+            List<ReadBatch<TBatch>> own = Take(reader, bySamples ? 1 : trainer.GradientAccumulation, cancellationToken);
+            Round round = Exchange(own.Count, own.Sum(static batch => batch.Size), ChecksumOf(own), cancellationToken);
+            bool isOver = round.IsOver || round.IsCancelled;
+            if (!isOver && bySamples && round.Samples.Sum() > left)
+            {
+                // Only the first ranks' batches of this round were trained.
+                if (round.Samples.Take(strategy.Rank).Sum() >= left && own is [var untrained])
+                {
+                    reader.PutBack(untrained);
+                    own.Clear();
+                }
+
+                round = Exchange(own.Count, left, ChecksumOf(own), cancellationToken);
+            }
+
+            cursor = cursor.After(round.Batches, round.Checksum);
+            Release(own, ref last);
+            left -= isOver ? left : bySamples ? round.Samples.Sum() : 1;
+        }
+    }
+
+    private List<ReadBatch<TBatch>> Take(BatchReader<TBatch> reader, int count, CancellationToken cancellationToken)
+    {
+        List<ReadBatch<TBatch>> batches = reader.Take(count);
+        hasEnded |= batches.Count == 0;
+        if (batches.Count > 0 || data.Ends != UnevenEnds.Repeat || cancellationToken.IsCancellationRequested) return batches;
+        reader.Restart();
+        return reader.Take(count);
+    }
+
+    private Round Exchange(long batches, long samples, uint checksum, CancellationToken cancellationToken)
+    {
+        const int Scalars = 4;
+        int ranks = strategy.WorldSize;
+        var sums = new double[Scalars + (2 * ranks)];
+        (sums[0], sums[1], sums[2], sums[3]) = (1, hasEnded ? 1 : 0, cancellationToken.IsCancellationRequested ? 1 : 0, checksum);
+        (sums[Scalars + strategy.Rank], sums[Scalars + ranks + strategy.Rank]) = (batches, samples);
+        strategy.Sum(sums);
+        // Ranks that hold parts of one model replica have read the same.
+        double copies = sums[0] / ranks;
+        long[] totals = Array.ConvertAll(sums, sum => (long)(sum / copies));
+        return new Round(
+            totals[Scalars..(Scalars + ranks)], totals[(Scalars + ranks)..], unchecked((uint)totals[3]),
+            IsOver: data.Ends == UnevenEnds.Drop ? sums[1] > 0 : totals[1] == ranks, IsCancelled: sums[2] > 0);
+    }
+
+    private static uint ChecksumOf(List<ReadBatch<TBatch>> batches) => batches.Aggregate(0u, static (sum, batch) => sum + batch.Checksum);
+
+    /// <summary>Disposes all of the batches but the final one, which replaces <paramref name="last"/>.</summary>
+    private static void Release(List<ReadBatch<TBatch>> batches, ref ReadBatch<TBatch>? last)
+    {
+        foreach (ReadBatch<TBatch> batch in batches)
+        {
+            last?.Dispose();
+            last = batch;
+        }
+
+        batches.Clear();
+    }
+
+    /// <summary>What the ranks have read since the last exchange; the arrays are indexed by rank.</summary>
+    private readonly record struct Round(long[] Batches, long[] Samples, uint Checksum, bool IsOver, bool IsCancelled);
+}

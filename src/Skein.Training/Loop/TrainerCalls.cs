@@ -1,0 +1,52 @@
+using Skein.Collectives;
+
+namespace Skein.Training;
+
+/// <summary>Runs a trainer's calls on a training thread, under the launcher's signals, and explains failures to the other ranks.</summary>
+internal sealed class TrainerCalls(TrainerState state)
+{
+    private bool hasExplained;
+    private bool usesLauncher;
+
+    /// <summary>Runs a fit. A trainer without checkpoint settings takes the launcher's; an elastic job does that for its trainers.</summary>
+    public Task<T> Fit<T>(Func<CancellationToken, T> body, CancellationToken cancellationToken)
+    {
+        if (state.Membership is null && state.Checkpoints.Options is null && LauncherCheckpoints.ForNextTrainer() is { } options)
+        {
+            (state.Checkpoints.Options, usesLauncher) = (options, true);
+        }
+
+        return Run("train", body, cancellationToken);
+    }
+
+    public Task<T> Run<T>(string name, Func<CancellationToken, T> body, CancellationToken cancellationToken)
+    {
+        return usesLauncher
+            ? LauncherCheckpoints.RunAsync(Start, () => state.Checkpoints.IsRequested = true, () => state.Strategy.IsMain, cancellationToken)
+            : Start(cancellationToken);
+
+        Task<T> Start(CancellationToken token) => TrainingThread.Run($"skein-{name}-{state.Strategy.Rank}", () => Guard(body, token));
+    }
+
+    private T Guard<T>(Func<CancellationToken, T> body, CancellationToken cancellationToken)
+    {
+        if (hasExplained) state.Strategy.Others.ExplainLeaving(null);
+        hasExplained = false;
+        try
+        {
+            return body(cancellationToken);
+        }
+        catch (PeerLostException)
+        {
+            if (Preemption.SaveAlone(state, cancellationToken) is { } saved) throw saved;
+            throw;
+        }
+        catch (Exception error) when (error is not (SkeinException or OperationCanceledException))
+        {
+            // Otherwise the other ranks would only see that this one is gone.
+            state.Strategy.Others.ExplainLeaving(error);
+            hasExplained = true;
+            throw;
+        }
+    }
+}

@@ -1,0 +1,146 @@
+using Skein.Training.Checkpointing;
+using Skein.Training.Data;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>Everything that a trainer keeps between calls, and how it is captured and restored. Used by one call at a time.</summary>
+internal sealed class TrainerState
+{
+    private TrainingState? pending;
+    private bool isPrepared;
+
+    public TrainerState(nn.Module model, OptimizerBinding optimizer)
+    {
+        (Model, Optimizer) = (model, optimizer);
+        (Checkpoints, Replicas) = (new CheckpointCallback(this), new ReplicaCallback(this));
+    }
+
+    public nn.Module Model { get; }
+
+    /// <summary>The device of the parameters; the CPU if all of them are on servers.</summary>
+    public Device Device => Model.parameters().FirstOrDefault()?.device ?? CPU;
+
+    public OptimizerBinding Optimizer { get; }
+
+    public Strategy Strategy { get; set; } = new SingleProcess();
+
+    public TrainingPosition Position { get; set; }
+
+    /// <summary>The position in the ranks' streams; null unless the last step read from streams.</summary>
+    public StreamCursor? StreamCursor { get; set; }
+
+    public Schedules Schedules { get; } = new(null, null);
+
+    public ExtraState Extra { get; } = new();
+
+    public LoggedMetrics Metrics { get; } = new();
+
+    public FitHistory History { get; } = new();
+
+    public CheckpointCallback Checkpoints { get; }
+
+    public ReplicaCallback Replicas { get; }
+
+    /// <summary>The link to an elastic job; null if the set of ranks is fixed.</summary>
+    public IMembershipCallback? Membership { get; set; }
+
+    /// <summary>The running fit, or the last one; null before the first.</summary>
+    public FitState? Fit { get; private set; }
+
+    /// <summary>The state of the interrupted run that this trainer continues, until a fit has taken it over.</summary>
+    public TrainingState? Resumed { get; private set; }
+
+    /// <summary>Whether the trainer continues an interrupted run, so that its fits count from where they originally started.</summary>
+    public bool IsContinuation { get; private set; }
+
+    /// <summary>Where the next fit originally started, in a run that is continued.</summary>
+    public TrainingPosition NextFitStart { get; set; }
+
+    /// <summary>Whether nothing has been trained or restored yet.</summary>
+    public bool IsNew => !isPrepared && pending is null;
+
+    /// <summary>Whether <see cref="Snapshot"/> is valid: the optimizer exists, and no restore is outstanding.</summary>
+    public bool HasState => isPrepared && pending is null && Resumed is null;
+
+    /// <summary>Makes the next call load <paramref name="saved"/>.</summary>
+    public void Restore(TrainingState saved) => pending = saved;
+
+    /// <summary>Makes the fits continue the run that a snapshot was taken from; null if that run had no state yet.</summary>
+    public void Resume(TrainingState? snapshot) => (pending, Resumed, IsContinuation) = (snapshot, snapshot, true);
+
+    /// <summary>Returns views of this rank's model, optimizer, strategy and schedule state, and the position.</summary>
+    public IReadOnlyList<StateTensor> State() => [.. Parts(), .. Schedules.State(), .. StreamCursor?.State(Position) ?? []];
+
+    /// <summary>Returns <see cref="State"/>, plus what a fit needs to continue exactly as if it had not been interrupted.</summary>
+    public IReadOnlyList<StateTensor> Snapshot() => [.. State(), .. Fit?.State() ?? [], .. History.State(), RankGenerator.State(Strategy)];
+
+    public void Attach()
+    {
+        Optimizer.PrepareToShard(Strategy, Model);
+        Strategy.Attach(Model);
+    }
+
+    /// <summary>Creates or extends the optimizer of the attached model, and applies an outstanding restore. Collective.</summary>
+    public void PrepareOptimizer()
+    {
+        Optimizer.Bind(Strategy, Model);
+        isPrepared = true;
+        if (pending is null) return;
+        if (Membership is not null && Checkpoints.Current is not null && IsIncomplete(pending)) Checkpoints.ResumeFromLatest();
+        TrainingState saved = pending;
+        pending = null;
+        StateTensor[] parts = [.. Parts(saved), RankGenerator.State(Strategy)];
+        if (Checkpoints.Current is { } checkpoints) checkpoints.Take(saved, parts, Model);
+        else LearnedState.Take(saved, parts, Strategy, Model);
+        Schedules.Restore(saved);
+        (StreamCursor, Extra.Restored) = (StreamCursor.Of(saved), saved);
+    }
+
+    /// <summary>Attaches the model for evaluation or prediction, which need an optimizer only to apply a restore. Collective.</summary>
+    public void PrepareForInference<TInput>(Dataset<TInput> data, int batchSize)
+    {
+        Attach();
+        TrainingAgreement.Check(Strategy, data, ("the batch size", batchSize));
+        if (pending is not null) PrepareOptimizer();
+    }
+
+    /// <summary>Returns the report of a fit that the resumed run had already completed; null if the fit has to run.</summary>
+    public TrainingReport? SkipCompletedFit(int epochs)
+    {
+        if (Resumed is not null) History.Restore(Resumed);
+        if (History.PassOver(epochs) is not { } fit) return null;
+        // Restored again for the fit that continues: its optimizer may have more parameters, and the program may change the model first.
+        if (!History.IsAhead) pending = Resumed;
+        Checkpoints.Current?.Complete();
+        (TrainingPosition start, NextFitStart) = (NextFitStart, fit.End);
+        var empty = new FitTally(Strategy, isSum: false);
+        return empty.Report(fit.End.TotalSteps - start.TotalSteps, fit.End.Epoch - start.Epoch) with { End = fit.Why };
+    }
+
+    /// <summary>Starts a fit's callbacks, and hands it the resumed state. Collective.</summary>
+    public void StartFit(FitState fit)
+    {
+        Fit = fit;
+        if (Resumed is not null) fit.Restore(Resumed);
+        foreach (ITrainerCallback callback in fit.Callbacks) callback.OnFitStart(fit);
+        (Resumed, Extra.Restored) = (null, null);
+    }
+
+    /// <summary>Returns the largest of the ranks' values. Collective.</summary>
+    public long LargestOfRanks(long own) => (long)Strategy.Gather([own]).Max(static rank => rank[0]);
+
+    private IReadOnlyList<StateTensor> Parts(TrainingState? saved = null) => isPrepared
+        ? [.. LearnedState.Of(Strategy, Model, Optimizer.Current!, saved), PositionTensor(), .. Extra.State()]
+        : throw new InvalidOperationException("the trainer has no state yet: call FitAsync first");
+
+    private StateTensor PositionTensor()
+    {
+        StateTensor part = StateTensor.OfNumbers("position", Position.ToNumbers());
+        return part with { Restored = () => Position = TrainingPosition.OfNumbers(part.Value.data<long>().ToArray()) };
+    }
+
+    /// <summary>Returns whether some state was lost with the ranks that held it. Collective.</summary>
+    private bool IsIncomplete(TrainingState surviving) =>
+        !Strategy.Others.Groups.Aggregate(Parts(surviving).All(surviving.Covers), static (all, group) => Agreement.All(group, all));
+}

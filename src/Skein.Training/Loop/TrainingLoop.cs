@@ -1,0 +1,96 @@
+using System.Diagnostics;
+using Skein.Training.Data;
+using Skein.Training.Telemetry;
+
+namespace Skein.Training;
+
+/// <summary>
+/// The training loop. A <see cref="BatchSource{TBatch}"/> supplies the batches, the <see cref="Strategy"/> runs each step, and callbacks
+/// do everything else; <see cref="FitRunner{TBatch}"/> lists them in order.
+/// </summary>
+internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> source, OptimizerStep<TBatch> step)
+{
+    private readonly TrainerState state = fit.Trainer;
+
+    /// <summary>Trains until the source is exhausted, or the ranks agree to stop or to resize.</summary>
+    public void Run()
+    {
+        fit.Clock.Take();
+        while (fit.IsRunning && source.HasNextEpoch(fit))
+        {
+            RunEpoch();
+            if (!source.IsEpochComplete) break;
+            EndEpoch();
+            ReachBoundary();
+        }
+    }
+
+    private void RunEpoch()
+    {
+        fit.Tally.BeginEpoch(state.Position.Step);
+        fit.Clock.Enter(StepPhase.Data);
+        foreach (StepSamples<TBatch> samples in source.ReadEpoch(fit))
+        {
+            fit.Clock.Enter(StepPhase.Other);
+            RunStep(samples);
+            // The boundary of an epoch's last step comes after the epoch's end, so that a checkpoint includes it.
+            if (source.IsEpochComplete) break;
+            ReachBoundary();
+            if (!fit.IsRunning) break;
+            fit.Clock.Enter(StepPhase.Data);
+        }
+
+        fit.Clock.Enter(StepPhase.Other);
+    }
+
+    private void RunStep(StepSamples<TBatch> samples)
+    {
+        step.Batch.MoveTo(samples);
+        foreach (ITrainerCallback callback in fit.Callbacks) callback.OnStepStart(fit);
+        step.Batch.Requests = fit.OwnRequests();
+        (long start, TimeSpan waitedBefore) = (Stopwatch.GetTimestamp(), state.Strategy.CommunicationTime);
+        state.Schedules.BeginStep(step.Optimizer, state.Position);
+
+        StepOutcome outcome = step.Run(state.Position);
+
+        source.Advance(samples);
+        fit.Tally.Add(outcome, samples.GlobalCount);
+        StepInfo info = Describe(outcome, Stopwatch.GetElapsedTime(start), state.Strategy.CommunicationTime - waitedBefore);
+        foreach (ITrainerCallback callback in fit.Callbacks) callback.OnStepEnd(fit, info with { Metrics = fit.Metrics });
+        state.Metrics.Clear();
+        state.Schedules.EndStep(state.Position, outcome.Loss);
+        if (outcome.Stop) fit.AgreeOnRequests();
+    }
+
+    private void EndEpoch()
+    {
+        var epoch = new EpochInfo(state.Position.Epoch, fit.Steps, fit.Tally.EpochLoss);
+        fit.CompletedEpochs++;
+        state.Position = state.Position.AtEpoch(epoch.Epoch + 1);
+        state.Schedules.EndEpoch(state.Position);
+        if (fit.Evaluations is null) state.Schedules.Measured(epoch.Loss);
+        foreach (ITrainerCallback callback in fit.Callbacks) callback.OnEpochEnd(fit, epoch);
+    }
+
+    private void ReachBoundary()
+    {
+        foreach (ITrainerCallback callback in fit.Callbacks) callback.OnStepBoundary(fit);
+    }
+
+    private StepInfo Describe(StepOutcome outcome, TimeSpan elapsed, TimeSpan waited)
+    {
+        StepPhases phases = fit.Clock.Take();
+        StepInfo info = state.Strategy.WithMeasurements(new StepInfo(
+            fit.Steps, state.Position.Epoch, outcome.Loss, step.Batch.GlobalSize, step.Optimizer.ParamGroups.First().LearningRate,
+            step.GradientNorm, elapsed - waited, waited)
+        {
+            Phases = phases,
+            TimesPlanned = phases.Total / fit.PlannedStepTime,
+            OwnLossIsFinite = step.Batch.OwnLossIsFinite,
+            OwnLoss = step.Batch.OwnLoss,
+            OwnSamples = step.Batch.LocalSize,
+        });
+        state.Metrics.SetAll(info.Metrics);
+        return info;
+    }
+}

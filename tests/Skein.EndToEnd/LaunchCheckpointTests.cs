@@ -1,0 +1,48 @@
+namespace Skein.EndToEnd;
+
+/// <summary>The checkpoint options of <c>skein launch</c>, with a program that has no code for them.</summary>
+public sealed class LaunchCheckpointTests : IDisposable
+{
+    private readonly string directory = Directory.CreateTempSubdirectory("skein-launch-checkpoints-").FullName;
+
+    public void Dispose() => Directory.Delete(directory, recursive: true);
+
+    [Theory]
+    [InlineData("trainers")]
+    [InlineData("elastic")]
+    public async Task A_terminated_program_exits_with_75_and_resumes_to_the_same_bits(string kind)
+    {
+        string[] saving = ["--run-dir", directory, "--checkpoint-every", "50", "--keep", "2"];
+        await using (SkeinProcess job = SkeinProcess.Start(Launch(kind, saving, "wait")))
+        {
+            await job.WaitForLinesAsync(2, static line => line.Contains("waiting", StringComparison.Ordinal));
+            job.Signal(SkeinProcess.Terminate);
+            Assert.Equal(75, await job.ExitAsync());
+            Assert.Single(job.Errors.Concat(job.Output), static line => line.Contains("--resume", StringComparison.Ordinal));
+            Assert.DoesNotContain(job.Errors.Concat(job.Output), static line => line.Contains("Exception", StringComparison.Ordinal));
+        }
+
+        Assert.Equal(2, (await SkeinProcess.RunAsync(Launch(kind, saving, "run"))).ExitCode);
+        var resumed = await SkeinProcess.RunAsync(Launch(kind, [.. saving, "--resume"], "run"));
+        var whole = await SkeinProcess.RunAsync(Launch(kind, [], "run"));
+        Assert.Equal((0, 0), (resumed.ExitCode, whole.ExitCode));
+        Assert.Equal(kind == "elastic" ? 1 : 2, resumed.Errors.Count(static line => line.Contains("resumed from", StringComparison.Ordinal)));
+        Assert.Equal(Result(whole.Output), Result(resumed.Output));
+    }
+
+    [Theory]
+    [InlineData("--resume")]
+    [InlineData("--checkpoint-dir", "s3://bucket/prefix")]
+    [InlineData("--checkpoint-dir", "unused", "--checkpoint-every", "0")]
+    public async Task Unusable_options_are_refused(params string[] options) =>
+        Assert.Equal(2, (await SkeinProcess.RunAsync(["launch", "-n", "1", .. options, "--", "true"])).ExitCode);
+
+    private static string[] Launch(string kind, string[] options, string mode) =>
+    [
+        "launch", "-n", "2", .. kind == "elastic" ? ["--elastic", "2:2"] : (string[])[], .. options, "--", "dotnet",
+        Path.Combine(AppContext.BaseDirectory, "Skein.TrainingWorker.dll"), "plain", kind, mode,
+    ];
+
+    private static string Result(string[] output) =>
+        Assert.Single(output.SelectMany(static line => line.Split("result ").Skip(1)).Distinct());
+}
