@@ -4,6 +4,7 @@ using Grpc.Core;
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy;
+using Skein.Federated.Statistics;
 using Skein.Training.Compression;
 
 namespace Skein.Federated.Devices;
@@ -64,16 +65,16 @@ public sealed class DeviceClient : IDisposable
     {
         ArgumentNullException.ThrowIfNull(trainer);
         await coordinator.EnrolAsync(cancellationToken).ConfigureAwait(false);
-        await coordinator.JoinAsync(trainer.Signature, trainer.HasOwnData, cancellationToken).ConfigureAwait(false);
-        try
-        {
-            return await RunRoundsAsync(trainer, cancellationToken).ConfigureAwait(false);
-        }
-        catch (Exception error) when (error is not OperationCanceledException)
-        {
-            await coordinator.WithdrawAsync().ConfigureAwait(false);
-            throw;
-        }
+        await coordinator.JoinAsync(trainer.Signature, trainer.HasOwnData, cancellationToken, trainer.Optimizers).ConfigureAwait(false);
+        return await WithdrawOnErrorAsync(RunRoundsAsync(trainer, cancellationToken)).ConfigureAwait(false);
+    }
+
+    /// <inheritdoc cref="DeviceStatistics.ContributeAsync"/>
+    internal async Task<string> ContributeAsync(LocalColumns columns, CancellationToken cancellationToken)
+    {
+        await coordinator.EnrolAsync(cancellationToken).ConfigureAwait(false);
+        var member = new StatisticsMember(coordinator, state, policy, columns, options);
+        return await WithdrawOnErrorAsync(member.RunAsync(cancellationToken)).ConfigureAwait(false);
     }
 
     /// <summary>Closes the connection and unlocks the state directory.</summary>
@@ -81,6 +82,19 @@ public sealed class DeviceClient : IDisposable
     {
         coordinator.Dispose();
         state.Dispose();
+    }
+
+    private async Task<T> WithdrawOnErrorAsync<T>(Task<T> work)
+    {
+        try
+        {
+            return await work.ConfigureAwait(false);
+        }
+        catch (Exception error) when (error is not OperationCanceledException)
+        {
+            await coordinator.WithdrawAsync().ConfigureAwait(false);
+            throw;
+        }
     }
 
     private async Task<int> RunRoundsAsync(ILocalTrainer trainer, CancellationToken cancellationToken)
@@ -232,6 +246,12 @@ public sealed class DeviceClient : IDisposable
                 + $"{length}: use the same model on both");
         }
 
+        string optimizer = task.Optimizer.Length > 0 ? task.Optimizer : LocalTraining.Sgd;
+        if (!LocalTraining.Optimizers.Contains(optimizer))
+        {
+            throw new FederatedException($"the coordinator at {options.Server} asks for the unknown optimizer '{optimizer}': upgrade Skein");
+        }
+
         CompressionSpec? compression = task.HasModelCompression ? CompressionSpec.Parse(task.ModelCompression) : null;
         float[]? parameters = await coordinator.DownloadAsync(task.Model, length, compression, cancellationToken).ConfigureAwait(false);
         float[]? correction = task.HasCorrection
@@ -240,7 +260,8 @@ public sealed class DeviceClient : IDisposable
         if (parameters is null || correction is null) return null;
         NoisySteps? steps = task.Protection?.Steps;
         return new LocalRound(
-            task.Round, Client!.Value, task.Seed, parameters, new LocalTraining(task.Epochs, task.BatchSize, task.LearningRate),
+            task.Round, Client!.Value, task.Seed, parameters,
+            new LocalTraining(task.Epochs, task.BatchSize, task.LearningRate) { Optimizer = optimizer },
             task.Proximity == 0 && correction.Length == 0 ? null : new GradientTerm(task.Proximity, correction),
             steps is null ? null : new(PrivacyScope.Samples, steps.SamplingRate, steps.Multiplier, steps.Count, steps.Clip, 0, 0),
             steps?.ExpectedBatch > 0 ? steps.ExpectedBatch : task.BatchSize);

@@ -19,7 +19,10 @@ public interface ILocalTrainer
     /// <summary>False if the data is a partition of a shared data set, as in an experiment.</summary>
     bool HasOwnData { get; }
 
-    /// <summary>Runs a round's local SGD.</summary>
+    /// <summary>The optimizers that it trains with. A coordinator that needs another refuses the device. Default: plain SGD only.</summary>
+    OptimizerSupport Optimizers => OptimizerSupport.SgdOnly;
+
+    /// <summary>Runs a round's local training.</summary>
     /// <returns>The update, whose memory the trainer does not reuse, and the mean training loss.</returns>
     /// <exception cref="FederatedException">This trainer cannot train as the round asks.</exception>
     Task<(ClientUpdate Update, double Loss)> TrainAsync(LocalRound round, CancellationToken cancellationToken);
@@ -31,12 +34,26 @@ public interface ILocalTrainer
     void Finish(float[] parameters);
 }
 
+/// <summary>How an <see cref="ILocalTrainer"/> treats <see cref="LocalTraining.Optimizer"/>.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
+public enum OptimizerSupport
+{
+    /// <summary>It has plain SGD only.</summary>
+    SgdOnly,
+
+    /// <summary>It has all of <see cref="LocalTraining.Optimizers"/>.</summary>
+    Named,
+
+    /// <summary>It always uses an optimizer that the user supplied.</summary>
+    Custom,
+}
+
 /// <summary>The local training that a coordinator asks of a device.</summary>
 /// <param name="Round">The round, from 1.</param>
 /// <param name="Client">The device's client number.</param>
 /// <param name="Seed">The run's seed.</param>
 /// <param name="Parameters">The global model, which must not be changed.</param>
-/// <param name="Plan">The settings of SGD.</param>
+/// <param name="Plan">The epochs, batch size and optimizer.</param>
 /// <param name="Term">The strategy's addition to every gradient; null for none.</param>
 /// <param name="PrivateSteps">The DP-SGD steps that replace the plan's epochs; null without sample-level privacy.</param>
 /// <param name="ExpectedBatch">The divisor of each DP-SGD step's noisy sum.</param>

@@ -6,11 +6,11 @@ using System.Security.Cryptography;
 using System.Security.Cryptography.X509Certificates;
 using System.Text;
 using Microsoft.Extensions.Logging;
-using Skein.Federated.Devices;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server.FrontEnd;
 using Skein.Federated.Server.Grains;
 using Skein.Federated.Server.Storage;
+using Skein.Federated.Statistics;
 using Skein.Training;
 using static TorchSharp.torch;
 
@@ -23,26 +23,26 @@ namespace Skein.Federated.Server;
 public sealed class FederatedServer : IAsyncDisposable
 {
     private const string TokenFile = "enrolment.token";
-    private const string SignatureName = "model-signature";
     private static readonly TimeSpan Glance = TimeSpan.FromMilliseconds(20);
     private static readonly TimeSpan Pause = TimeSpan.FromSeconds(1);
 
     private readonly CoordinatorHost host;
     private readonly CoordinatorStore store;
-    private readonly GlobalModel model;
+    private readonly ModelSlot model;
     private readonly FederatedServerOptions options;
-    private readonly bool startedFinished;
+    private readonly CancellationTokenSource disposal = new();
+    private Task training = Task.CompletedTask;
+    private bool startedFinished;
 
     private FederatedServer(
-        CoordinatorHost host, CoordinatorStore store, GlobalModel model, FederatedServerOptions options, X509Certificate2 certificate)
+        CoordinatorHost host, CoordinatorStore store, ModelSlot model, FederatedServerOptions options, X509Certificate2 certificate)
     {
         (this.host, this.store, this.model, this.options) = (host, store, model, options);
-        startedFinished = host.Watch.Current.IsFinished;
         Fingerprint = certificate.GetCertHashString(HashAlgorithmName.SHA256);
     }
 
     /// <summary>The model. Do not use it until <see cref="RoundsAsync"/> has finished; it then holds the trained parameters.</summary>
-    public nn.Module<Tensor, Tensor> Model => model.Module;
+    public nn.Module<Tensor, Tensor> Model => model.Value.Global.Module;
 
     /// <summary>The address that devices connect to, with the actual port.</summary>
     public IPEndPoint Endpoint => host.Endpoint;
@@ -78,7 +78,7 @@ public sealed class FederatedServer : IAsyncDisposable
     public static void Validate(FederatedServerOptions options)
     {
         ArgumentNullException.ThrowIfNull(options);
-        Check(options);
+        OptionChecks.Check(options);
         CoordinatorLimits.Check(options);
     }
 
@@ -96,35 +96,33 @@ public sealed class FederatedServer : IAsyncDisposable
         CancellationToken cancellationToken = default)
     {
         Validate(options);
-        var global = new GlobalModel(model, loss);
-        CoordinatorLimits.CheckModel(model.parameters().Where(static one => one.requires_grad).Sum(static one => one.numel()), options);
-        if (options.TestData is { } test) DataCheck.Run(model, loss, test, Enumerable.Range(0, test.Count), "the test data");
-        ModelSignature signature = ModuleSignature.Of(model);
-        byte[] digest = Encoding.ASCII.GetBytes(signature.Digest);
-        CoordinatorStore store = await CoordinatorStore.OpenAsync(options).ConfigureAwait(false);
-        CoordinatorHost? host = null;
-        try
-        {
-            await store.CheckFormatAsync().ConfigureAwait(false);
-            if (await store.ReadAsync(SignatureName).ConfigureAwait(false) is { } known && !known.AsSpan().SequenceEqual(digest))
-            {
-                throw new FederatedException(
-                    "the state belongs to a model with other tensor names, shapes or frozen values: use the same model, or an empty state");
-            }
+        return await OpenAsync(new CoordinatorModel(model, loss, null, options), null, loss, options, cancellationToken)
+            .ConfigureAwait(false);
+    }
 
-            X509Certificate2 certificate = await ServerCertificate.LoadAsync(store, options.Listen.Address).ConfigureAwait(false);
-            host = await CoordinatorHost.StartAsync(certificate, store, global, signature, options, cancellationToken)
-                .ConfigureAwait(false);
-            await WriteTokenAsync(store, host.Grains.GetGrain<IPopulationGrain>(0)).ConfigureAwait(false);
-            await store.AddAsync(SignatureName, digest).ConfigureAwait(false);
-            return new FederatedServer(host, store, global, options, certificate);
-        }
-        catch
-        {
-            if (host is not null) await host.DisposeAsync().ConfigureAwait(false);
-            store.Dispose();
-            throw;
-        }
+    /// <summary>
+    /// Starts a coordinator that first computes column statistics across its devices, with the run's protection, and builds the model from
+    /// them. Devices take part with <see cref="DeviceStatistics.ContributeAsync"/>. The statistics wait for the same number of devices as
+    /// the first round, and survive a restart like a round.
+    /// </summary>
+    /// <param name="preparation">The statistics, and the model that follows from them.</param>
+    /// <param name="loss">Maps outputs and labels to the mean loss over the batch's samples.</param>
+    /// <param name="options">The coordinator's settings.</param>
+    /// <param name="cancellationToken">Cancels the start.</param>
+    /// <exception cref="ArgumentException">
+    /// With differential privacy, a number column has no range or <see cref="DifferentialPrivacy.StatisticsNoiseMultiplier"/> is not set.
+    /// </exception>
+    /// <exception cref="FederatedException">
+    /// The state is invalid, unreachable, in use or from another run, or the address is unavailable.
+    /// </exception>
+    public static async Task<FederatedServer> StartWithStatisticsAsync(
+        FederatedPreparation preparation, Func<Tensor, Tensor, Tensor> loss, FederatedServerOptions options,
+        CancellationToken cancellationToken = default)
+    {
+        ArgumentNullException.ThrowIfNull(preparation);
+        Validate(options);
+        options.CreateSurvey(preparation.Plan);
+        return await OpenAsync(null, preparation, loss, options, cancellationToken).ConfigureAwait(false);
     }
 
     /// <summary>
@@ -134,6 +132,7 @@ public sealed class FederatedServer : IAsyncDisposable
     /// <exception cref="FederatedException">The coordinator's other processes declared this one dead.</exception>
     public async IAsyncEnumerable<RoundRecord> RoundsAsync([EnumeratorCancellation] CancellationToken cancellationToken = default)
     {
+        await this.training.WaitAsync(cancellationToken).ConfigureAwait(false);
         ITrainingGrain training = host.Grains.GetGrain<ITrainingGrain>(0);
         using var ledger = new RoundLedger(Path.Combine(Folder, RoundLedger.FileName));
         HashSet<int> members = [];
@@ -157,7 +156,8 @@ public sealed class FederatedServer : IAsyncDisposable
             }
         }
 
-        model.Write(await AskAsync(() => store.ReadVectorAsync(host.Watch.Current.Model), cancellationToken).ConfigureAwait(false));
+        float[] final = await AskAsync(() => store.ReadVectorAsync(host.Watch.Current.Model), cancellationToken).ConfigureAwait(false);
+        model.Value.Global.Write(final);
         await DeliverFinalModelAsync([.. members], cancellationToken).ConfigureAwait(false);
         try
         {
@@ -178,9 +178,11 @@ public sealed class FederatedServer : IAsyncDisposable
     /// <summary>Stops listening and disposes the model. Devices keep trying to reconnect.</summary>
     public async ValueTask DisposeAsync()
     {
+        await disposal.CancelAsync().ConfigureAwait(false);
+        await training.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
         await host.DisposeAsync().ConfigureAwait(false);
         store.Dispose();
-        model.Dispose();
+        if (model.Filled.IsCompleted) model.Value.Dispose();
     }
 
     /// <summary>Writes the enrolment token to where the operator finds it.</summary>
@@ -188,6 +190,69 @@ public sealed class FederatedServer : IAsyncDisposable
     {
         string token = await population.TokenAsync().ConfigureAwait(false);
         store.Publish(TokenFile, Encoding.ASCII.GetBytes(token + "\n"), ownerOnly: true);
+    }
+
+    // Either the model or its preparation is given.
+    private static async Task<FederatedServer> OpenAsync(
+        CoordinatorModel? given, FederatedPreparation? preparation, Func<Tensor, Tensor, Tensor> loss, FederatedServerOptions options,
+        CancellationToken cancellationToken)
+    {
+        StartChecks.CheckAddress(options.Listen);
+        CoordinatorStore store = await CoordinatorStore.OpenAsync(options).ConfigureAwait(false);
+        CoordinatorHost? host = null;
+        try
+        {
+            await store.CheckFormatAsync().ConfigureAwait(false);
+            await StartChecks.ClaimStatisticsAsync(store, preparation is null ? null : TrainingOrigin.Of(preparation.Plan, options).Text)
+                .ConfigureAwait(false);
+            var model = new ModelSlot(preparation?.Plan);
+            if (given is not null) await FillAsync(model, given, store).ConfigureAwait(false);
+            X509Certificate2 certificate = await ServerCertificate.LoadAsync(store, options.Listen.Address).ConfigureAwait(false);
+            host = await CoordinatorHost.StartAsync(certificate, store, model, options, cancellationToken).ConfigureAwait(false);
+            var server = new FederatedServer(host, store, model, options, certificate);
+            server.training = server.BeginTrainingAsync(preparation, loss);
+            // A run that has its statistics is checked against the stored training now, while a refusal still changes nothing.
+            if (preparation is null || await server.ReadStatisticsAsync(TimeSpan.Zero).ConfigureAwait(false) is not null)
+            {
+                await server.training.ConfigureAwait(false);
+            }
+
+            await store.MarkFormatAsync().ConfigureAwait(false);
+            ServerCertificate.Publish(store, certificate);
+            host.Announce();
+            await WriteTokenAsync(store, host.Grains.GetGrain<IPopulationGrain>(0)).ConfigureAwait(false);
+            return server;
+        }
+        catch
+        {
+            if (host is not null) await host.DisposeAsync().ConfigureAwait(false);
+            store.Dispose();
+            throw;
+        }
+    }
+
+    private static async Task FillAsync(ModelSlot slot, CoordinatorModel model, CoordinatorStore store)
+    {
+        await StartChecks.CheckModelAsync(store, model).ConfigureAwait(false);
+        slot.Fill(model);
+    }
+
+    private Task<PooledStatistics?> ReadStatisticsAsync(TimeSpan limit) =>
+        AskAsync(() => host.Grains.GetGrain<IStatisticsGrain>(0).ResultAsync(limit), disposal.Token);
+
+    private async Task BeginTrainingAsync(FederatedPreparation? preparation, Func<Tensor, Tensor, Tensor> loss)
+    {
+        if (preparation is not null)
+        {
+            PooledStatistics? statistics = null;
+            while (statistics is null) statistics = await ReadStatisticsAsync(10 * Pause).ConfigureAwait(false);
+            (nn.Module<Tensor, Tensor> module, string preprocessing) = preparation.CreateModel(statistics);
+            await FillAsync(model, new CoordinatorModel(module, loss, preprocessing, options), store).ConfigureAwait(false);
+        }
+
+        await host.BeginTrainingAsync(model.Value.Origin).ConfigureAwait(false);
+        startedFinished = host.Watch.Current.IsFinished;
+        await StartChecks.RecordModelAsync(store, model.Value).ConfigureAwait(false);
     }
 
     /// <summary>Retries a call while the database is down or another silo takes over.</summary>
@@ -247,76 +312,6 @@ public sealed class FederatedServer : IAsyncDisposable
                 isKnown = true;
                 await Task.Delay(Pause, cancellationToken).ConfigureAwait(false);
             }
-        }
-    }
-
-    private static void Check(FederatedServerOptions options)
-    {
-        string? problem = options switch
-        {
-            { Rounds: < 1 } => $"Rounds must be at least 1, but is {options.Rounds}",
-            { MinimumClients: < 1 } => $"MinimumClients must be at least 1, but is {options.MinimumClients}",
-            { Fraction: not (> 0 and <= 1) } => $"Fraction must be in (0, 1], but is {options.Fraction}",
-            { OverSelection: not (>= 1 and < double.PositiveInfinity) } =>
-                $"OverSelection must be finite and at least 1, but is {options.OverSelection}",
-            { Local: not { Epochs: >= 1, BatchSize: >= 1, LearningRate: > 0 and < double.PositiveInfinity } } =>
-                $"all settings of {options.Local} must be positive",
-            _ when options.RoundTime <= TimeSpan.Zero => $"RoundTime must be positive, but is {options.RoundTime}",
-            _ => null,
-        };
-        if (problem is not null) throw new ArgumentException(problem, nameof(options));
-        FederatedStrategy strategy = options.CreateStrategy();
-        if (strategy.NeedsSimulation is { } reason)
-        {
-            throw new ArgumentException($"{strategy.GetType().Name} works in simulations only: {reason}", nameof(options));
-        }
-
-        DifferentialPrivacy? privacy = options.CreatePrivacy?.Invoke();
-        bool needsAll = privacy is ClientPrivacy || options.SecureAggregation;
-        if (needsAll && strategy.NeedsSingleUpdates is { } need)
-        {
-            throw new ArgumentException(
-                $"{strategy.GetType().Name} cannot be used with secure aggregation or client-level privacy: {need}", nameof(options));
-        }
-
-        if (options.OverSelection > 1 && needsAll)
-        {
-            throw new ArgumentException(
-                "over-selection cannot be used with secure aggregation or client-level privacy", nameof(options));
-        }
-
-        if (options is { SecureAggregation: true, Compression: not null })
-        {
-            throw new ArgumentException(
-                "compression of updates cannot be used with secure aggregation, which masks every value", nameof(options));
-        }
-
-        if (strategy.BufferSize is not null && (options.Fraction < 1 || options.OverSelection > 1))
-        {
-            throw new ArgumentException(
-                $"{strategy.GetType().Name} is asynchronous and uses all devices: set the fraction and over-selection to 1",
-                nameof(options));
-        }
-
-        if (privacy is SamplePrivacy && options.SamplesPerClient is not >= 1)
-        {
-            throw new ArgumentException(
-                $"sample-level privacy needs the expected number of samples per device: set {nameof(options.SamplesPerClient)}",
-                nameof(options));
-        }
-
-        if (privacy is ClientPrivacy { AdaptiveClip: not null })
-        {
-            throw new ArgumentException(
-                $"{nameof(ClientPrivacy.AdaptiveClip)} works only in simulations: set a fixed {nameof(ClientPrivacy.Clip)}",
-                nameof(options));
-        }
-
-        if (!options.Allow(privacy))
-        {
-            throw new ArgumentException(
-                $"with a noise multiplier of {privacy!.NoiseMultiplier} one round alone costs more than an epsilon of {privacy.Budget}: "
-                + "raise the noise multiplier or the budget", nameof(options));
         }
     }
 }

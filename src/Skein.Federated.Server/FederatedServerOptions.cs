@@ -4,6 +4,7 @@ using Microsoft.Extensions.Logging.Abstractions;
 using Skein.Collectives.Files;
 using Skein.Federated.Privacy;
 using Skein.Federated.Privacy.SecureAggregation;
+using Skein.Federated.Statistics;
 using Skein.Training.Checkpointing;
 using Skein.Training.Compression;
 using Skein.Training.Data;
@@ -97,6 +98,12 @@ public sealed record FederatedServerOptions
     /// <summary>How long a round waits for updates. Progress on any transfer restarts the timer. Default: 10 minutes.</summary>
     public TimeSpan RoundTime { get; init; } = TimeSpan.FromMinutes(10);
 
+    /// <summary>
+    /// A public text that devices can read before they enrol, as <see cref="FederationInfo.Description"/>, such as a table's schema.
+    /// Default null.
+    /// </summary>
+    public string? Description { get; init; }
+
     /// <summary>The data on which each new model is evaluated. Null: no evaluation.</summary>
     public Dataset<(Tensor Features, Tensor Labels)>? TestData { get; init; }
 
@@ -146,6 +153,9 @@ public sealed record FederatedServerOptions
 
     /// <summary>Receives warnings and errors, such as refused updates and database outages. Default: none.</summary>
     public ILogger Logger { get; init; } = NullLogger.Instance;
+
+    /// <summary>Creates the coordinator's side of the column statistics, with this run's protection.</summary>
+    internal StatisticsSurvey CreateSurvey(StatisticsPlan plan) => new(plan, CreatePrivacy?.Invoke().NoiseOfStatistics(SecureAggregation));
 
     /// <summary>Tells whether another round stays within the budget of what has spent so much.</summary>
     internal bool Allow(DifferentialPrivacy? privacy) => privacy switch

@@ -17,17 +17,20 @@ internal static class ServerCertificate
     // Devices compare the certificate itself: to replace it means to visit them all.
     private static readonly TimeSpan Lifetime = TimeSpan.FromDays(3650);
 
-    /// <summary>Returns the coordinator's own, which is made the first time, and writes what devices are given.</summary>
+    /// <summary>Returns the coordinator's own, which is made the first time.</summary>
     public static async Task<X509Certificate2> LoadAsync(CoordinatorStore store, IPAddress address)
     {
         byte[] identity = await store.ReadAsync(Name).ConfigureAwait(false)
             ?? await store.AddAsync(Name, Create(address)).ConfigureAwait(false);
         string text = Encoding.ASCII.GetString(identity);
         using X509Certificate2 read = X509Certificate2.CreateFromPem(text, text);
-        store.Publish(File, Encoding.ASCII.GetBytes(read.ExportCertificatePem()), ownerOnly: false);
         // Some systems use keys only that were imported with their certificate.
         return X509CertificateLoader.LoadPkcs12(read.Export(X509ContentType.Pkcs12), null);
     }
+
+    /// <summary>Writes the file that devices are given.</summary>
+    public static void Publish(CoordinatorStore store, X509Certificate2 certificate) =>
+        store.Publish(File, Encoding.ASCII.GetBytes(certificate.ExportCertificatePem()), ownerOnly: false);
 
     private static byte[] Create(IPAddress address)
     {

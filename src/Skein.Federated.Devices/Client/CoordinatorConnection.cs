@@ -10,6 +10,7 @@ using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy.SecureAggregation;
 using Skein.Training.Compression;
+using static Skein.Federated.Devices.Protocol.JoinRequest.Types;
 
 namespace Skein.Federated.Devices;
 
@@ -35,7 +36,8 @@ internal sealed class CoordinatorConnection : IDisposable
     private static readonly TimeSpan Silence = TimeSpan.FromMinutes(1);
 
     private readonly FederatedClientOptions options;
-    private readonly DeviceState state;
+    private readonly DeviceState? state;
+    private readonly DeviceIdentity? known;
     private readonly TrafficBudget? budget;
     private readonly GrpcChannel channel;
     private readonly Federation.FederationClient calls;
@@ -43,13 +45,17 @@ internal sealed class CoordinatorConnection : IDisposable
     private readonly string session = Guid.NewGuid().ToString("N");
 
     public CoordinatorConnection(FederatedClientOptions options, DeviceState state)
+        : this(options, state.Identity) => this.state = state;
+
+    /// <summary>Creates a connection that cannot enrol, for a device whose state is not open.</summary>
+    public CoordinatorConnection(FederatedClientOptions options, DeviceIdentity? known)
     {
         if (options.Server.Scheme != Uri.UriSchemeHttps)
         {
             throw new FederatedException($"the coordinator's address is {options.Server}: give it as https://HOST:PORT");
         }
 
-        (this.options, this.state) = (options, state);
+        (this.options, this.known) = (options, known);
         var handler = new SocketsHttpHandler
         {
             ConnectTimeout = Silence,
@@ -76,10 +82,28 @@ internal sealed class CoordinatorConnection : IDisposable
         calls = new Federation.FederationClient(channel);
     }
 
+    /// <inheritdoc cref="FederationInfo.FetchAsync"/>
+    public async Task<DescribeReply> DescribeAsync(ModelSignature? model, IEnumerable<string> columns, CancellationToken cancellationToken)
+    {
+        var request = new DescribeRequest { Columns = { columns }, Name = options.Name ?? Environment.MachineName };
+        if (Identity?.Client is null) request.EnrolmentToken = ReadFile(options.TokenFile, "enrolment token").Trim();
+        if (model is not null) request.Model = model.Digest;
+        try
+        {
+            DescribeReply reply = await AskAsync(
+                limit => calls.DescribeAsync(request, Headers, Deadline, limit).ResponseAsync, cancellationToken).ConfigureAwait(false);
+            return model is not null && reply.Expected is { } expected ? throw Differs(model, expected) : reply;
+        }
+        catch (FederatedException error) when (error.InnerException is RpcException { StatusCode: StatusCode.Unimplemented })
+        {
+            return new DescribeReply();
+        }
+    }
+
     /// <summary>Makes the device known, if it is not yet.</summary>
     public async Task EnrolAsync(CancellationToken cancellationToken)
     {
-        if (state.Identity.Client is not null) return;
+        if (state!.Identity.Client is not null) return;
         ClientIdentity signer = state.Identity.ToSigner();
         var request = new EnrolRequest
         {
@@ -98,18 +122,16 @@ internal sealed class CoordinatorConnection : IDisposable
 
     /// <summary>Starts this process's session, which ends any other with the same identity.</summary>
     /// <exception cref="FederatedException">The coordinator's model differs; the message names the tensor.</exception>
-    public async Task JoinAsync(ModelSignature model, bool hasOwnData, CancellationToken cancellationToken)
+    public async Task JoinAsync(
+        ModelSignature model, bool hasOwnData, CancellationToken cancellationToken, OptimizerSupport optimizers = default)
     {
-        var request = new JoinRequest { Model = model.Digest, HasOwnData = hasOwnData };
+        var request = new JoinRequest { Model = model.Digest, HasOwnData = hasOwnData, Optimizers = (Optimizers)optimizers };
         if (options.Name is { } name) request.Name = name;
         try
         {
             JoinReply reply = await AskAsync(limit => calls.JoinAsync(request, Headers, Deadline, limit).ResponseAsync, cancellationToken)
                 .ConfigureAwait(false);
-            if (reply.Expected is not { } expected) return;
-            throw new FederatedException(
-                $"this device's model differs from that of the coordinator at {options.Server}: {model.DifferenceFrom(expected)}; "
-                + "use the same architecture and the same frozen weights on both");
+            if (reply.Expected is { } expected) throw Differs(model, expected);
         }
         catch (FederatedException error) when (error.InnerException is RpcException { StatusCode: StatusCode.Unimplemented })
         {
@@ -171,6 +193,32 @@ internal sealed class CoordinatorConnection : IDisposable
             ? new byte[bytes]
             : throw new FederatedException($"the training package of {options.Server} has {bytes} bytes, and the limit is {largest}");
     }
+
+    /// <summary>Waits for a query of the column statistics, or for their end.</summary>
+    /// <param name="left">The query that this device has answered or left; 0 for none.</param>
+    /// <param name="cancellationToken">Stops waiting.</param>
+    public async Task<QueryReply> NextQueryAsync(int left, CancellationToken cancellationToken)
+    {
+        var request = new NextQueryRequest { LeftRound = left };
+        while (true)
+        {
+            QueryReply reply = await AskAsync(
+                limit => calls.NextQueryAsync(request, Headers, Deadline, limit).ResponseAsync, cancellationToken).ConfigureAwait(false);
+            if (reply.HasPreprocessing || reply.Task is not null) return reply;
+        }
+    }
+
+    /// <summary>Delivers the answer to a query, and returns false if the query is closed.</summary>
+    public Task<bool> AnswerAsync(int round, byte[] answer, CancellationToken cancellationToken) => AskAsync(
+        async limit =>
+        {
+            using AsyncClientStreamingCall<AnswerPart, UpdateReply> call = calls.Answer(Headers, cancellationToken: limit);
+            await WriteAsync(
+                call, answer.Chunk(PartBytes).Select(part => new AnswerPart { Round = round, Content = ByteString.CopyFrom(part) }), limit)
+                .ConfigureAwait(false);
+            return (await call.ResponseAsync.ConfigureAwait(false)).Outcome == UpdateReply.Types.Outcome.Accepted;
+        },
+        cancellationToken);
 
     /// <summary>Waits for something to do.</summary>
     /// <param name="left">A round that goes on without this device; 0 for none.</param>
@@ -314,34 +362,52 @@ internal sealed class CoordinatorConnection : IDisposable
 
     private static DateTime Deadline => TimeProvider.System.GetUtcNow().UtcDateTime + Silence;
 
-    private Metadata Headers => new() { { "authorization", $"Bearer {state.Identity.Token}" }, { "skein-session", session } };
+    private DeviceIdentity? Identity => state?.Identity ?? known;
+
+    private Metadata Headers => new() { { "authorization", $"Bearer {Identity?.Token}" }, { "skein-session", session } };
 
     private async Task<UpdateReply> UploadAsync(Update update, long offset, FileStream change, CancellationToken cancellationToken)
     {
         using AsyncClientStreamingCall<UploadPart, UpdateReply> call = calls.Upload(Headers, cancellationToken: cancellationToken);
-        var part = new UploadPart { Update = update, Offset = offset };
-        var buffer = new byte[PartBytes];
-        try
+        await WriteAsync(call, Parts(), cancellationToken).ConfigureAwait(false);
+        return await call.ResponseAsync.ConfigureAwait(false);
+
+        IEnumerable<UploadPart> Parts()
         {
+            var part = new UploadPart { Update = update, Offset = offset };
+            var buffer = new byte[PartBytes];
             do
             {
-                int read = await change.ReadAtLeastAsync(buffer, PartBytes, throwOnEndOfStream: false, cancellationToken)
-                    .ConfigureAwait(false);
-                part.Content = ByteString.CopyFrom(buffer, 0, read);
-                await call.RequestStream.WriteAsync(part, cancellationToken).ConfigureAwait(false);
-                sinceAnswer.Restart();
+                part.Content = ByteString.CopyFrom(buffer, 0, change.ReadAtLeast(buffer, PartBytes, throwOnEndOfStream: false));
+                yield return part;
                 part = new UploadPart();
             }
             while (change.Position < change.Length);
+        }
+    }
+
+    private async Task WriteAsync<T>(
+        AsyncClientStreamingCall<T, UpdateReply> call, IEnumerable<T> parts, CancellationToken cancellationToken)
+    {
+        try
+        {
+            foreach (T part in parts)
+            {
+                await call.RequestStream.WriteAsync(part, cancellationToken).ConfigureAwait(false);
+                sinceAnswer.Restart();
+            }
+
             await call.RequestStream.CompleteAsync().ConfigureAwait(false);
         }
         catch (InvalidOperationException)
         {
-            // The coordinator has answered before it had all, and the answer says why.
+            // The coordinator replied before the last part, and its reply gives the reason.
         }
-
-        return await call.ResponseAsync.ConfigureAwait(false);
     }
+
+    private FederatedException Differs(ModelSignature model, ModelTensors expected) => new(
+        $"this device's model differs from that of the coordinator at {options.Server}: {model.DifferenceFrom(expected)}; "
+        + "use the same architecture and the same frozen weights on both");
 
     private async Task<T> AskAsync<T>(Func<CancellationToken, Task<T>> ask, CancellationToken cancellationToken)
     {

@@ -12,7 +12,7 @@ namespace Skein.Federated.Devices;
 /// <summary>The files of a device: who it is, and the update that it has still to deliver. Held by one client at a time.</summary>
 internal sealed class DeviceState : IDisposable
 {
-    private const string RestName = "rest-";
+    private const string RestName = "rest-", AnswerName = "answer-", IdentityFile = "identity.json";
 
     private static readonly StoredFormat Format = new("skein-device", 1);
 
@@ -40,8 +40,7 @@ internal sealed class DeviceState : IDisposable
         }
 
         // On disk before it is known elsewhere: when the answer to its enrolment is lost, the device asks again as the same.
-        string path = PathOf("identity.json");
-        if (File.Exists(path)) identity = JsonSerializer.Deserialize<DeviceIdentity>(File.ReadAllBytes(path))!;
+        if (Peek(folder) is { } stored) identity = stored;
         else Identity = identity = new DeviceIdentity(null, NewSecret(), NewSecret());
     }
 
@@ -51,10 +50,27 @@ internal sealed class DeviceState : IDisposable
         get => identity;
         set
         {
-            DeviceFiles.Write(PathOf("identity.json"), file => JsonSerializer.Serialize(file, value), ownerOnly: true);
+            DeviceFiles.Write(PathOf(IdentityFile), file => JsonSerializer.Serialize(file, value), ownerOnly: true);
             identity = value;
         }
     }
+
+    /// <summary>Reads a device's identity without creating or locking its folder; null if it has none.</summary>
+    public static DeviceIdentity? Peek(string folder)
+    {
+        Format.CheckFolder(LocalPath.Checked(folder, nameof(FederatedClientOptions.StateDirectory)));
+        string path = Path.Combine(folder, IdentityFile);
+        return File.Exists(path) ? JsonSerializer.Deserialize<DeviceIdentity>(File.ReadAllBytes(path)) : null;
+    }
+
+    /// <summary>Stores the noisy answer to the statistics query with that hash.</summary>
+    public void KeepAnswer(string query, long[] answer) =>
+        DeviceFiles.Write(PathOf(AnswerName + query), file => file.Write(MemoryMarshal.AsBytes(answer.AsSpan())), ownerOnly: true);
+
+    /// <summary>Returns the stored answer to the statistics query with that hash, or null.</summary>
+    public long[]? FindAnswer(string query) => File.Exists(PathOf(AnswerName + query))
+        ? MemoryMarshal.Cast<byte, long>(File.ReadAllBytes(PathOf(AnswerName + query))).ToArray()
+        : null;
 
     /// <summary>Keeps an update until it is forgotten; the one before is replaced.</summary>
     public void Keep(Update update, ReadOnlySpan<byte> change)

@@ -176,7 +176,7 @@ internal sealed class PolicyGuard
     private static string Name(PrivacyScope scope) => JsonSerializer.Serialize(scope);
 
     private static FederatedException Refusal(TrainingTask task, string reason) =>
-        new($"this device's policy refuses round {task.Round}: {reason}");
+        new($"this device's policy refuses {(task.Round < 0 ? "the column statistics" : $"round {task.Round}")}: {reason}");
 
     /// <summary>The content of <c>privacy.json</c>.</summary>
     private sealed record Account(DevicePolicy Policy, Release[] Spent);

@@ -82,6 +82,7 @@ internal sealed class SumMember
         Epochs = task.Epochs,
         BatchSize = task.BatchSize,
         LearningRate = task.LearningRate,
+        Optimizer = task.Optimizer,
         Proximity = task.Proximity,
         Protection = task.Protection,
     }.ToByteArray());

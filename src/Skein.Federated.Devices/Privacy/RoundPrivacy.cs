@@ -1,6 +1,7 @@
 using System.ComponentModel;
 using System.Text.Json.Serialization;
 using Skein.Federated.Privacy.Accounting;
+using Skein.Federated.Statistics;
 
 namespace Skein.Federated.Privacy;
 
@@ -46,6 +47,13 @@ public sealed record RoundPrivacy(
     public bool NoiseIsSeeded { get; init; }
 
     /// <summary>
+    /// The noise multiplier of the column statistics that preceded this round, whose cost <see cref="Epsilon"/> includes. Null except in
+    /// the first round of a run that computed any.
+    /// </summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public double? StatisticsNoiseMultiplier { get; init; }
+
+    /// <summary>
     /// Recomputes each round's cumulative ε from the recorded sampling rates and noise. Pass all rounds of a run, in order.
     /// </summary>
     public static IReadOnlyList<RoundPrivacy> Recompute(IEnumerable<RoundPrivacy> rounds)
@@ -66,6 +74,7 @@ public sealed record RoundPrivacy(
     [EditorBrowsable(EditorBrowsableState.Never)]
     public PrivacyAccountant SpendOn(PrivacyAccountant accountant)
     {
+        if (StatisticsNoiseMultiplier is { } noise) StatisticsNoise.SpendOn(accountant, noise);
         accountant.Spend(new SampledGaussian(SamplingRate, NoiseMultiplier), AccountedSteps(Scope, Steps));
         return accountant;
     }

@@ -14,7 +14,6 @@ using Microsoft.Extensions.Logging;
 using Orleans.Configuration;
 using Orleans.Connections.Security;
 using Orleans.Serialization;
-using Skein.Federated.Devices;
 using Skein.Federated.Server.Grains;
 using Skein.Federated.Server.Storage;
 using Skein.Hosting;
@@ -52,7 +51,7 @@ internal sealed class CoordinatorHost : IAsyncDisposable
     public FinalDelivery Delivery => application.Services.GetRequiredService<FinalDelivery>();
 
     public static async Task<CoordinatorHost> StartAsync(
-        X509Certificate2 certificate, CoordinatorStore store, GlobalModel model, ModelSignature signature, FederatedServerOptions options,
+        X509Certificate2 certificate, CoordinatorStore store, ModelSlot model, FederatedServerOptions options,
         CancellationToken cancellationToken)
     {
         bool isShared = StateUrl.IsUrl(options.State);
@@ -79,13 +78,12 @@ internal sealed class CoordinatorHost : IAsyncDisposable
         builder.Services.AddRouting();
         // Vectors travel in small parts, but a message of a secure sum may have an entry for each member.
         builder.Services.AddGrpc(grpc => grpc.MaxReceiveMessageSize = (options.SecureAggregation ? 32 : 1) << 20);
-        builder.Services.AddSingleton(signature).AddSingleton<DeviceSessions>().AddSingleton<PackageSource>()
+        builder.Services.AddSingleton<Preparation>().AddSingleton<DeviceSessions>().AddSingleton<PackageSource>()
             .AddSingleton(new FinalDelivery(options.RoundTime, static () => Stopwatch.GetElapsedTime(0)));
-        var origin = TrainingOrigin.Of(model, options);
-        builder.Services.AddSingleton(store).AddSingleton(model).AddSingleton(options).AddSingleton(origin).AddSingleton<TrainingMemory>()
+        builder.Services.AddSingleton(store).AddSingleton(model).AddSingleton(options).AddSingleton<TrainingMemory>()
             .AddSingleton<Aggregation>().AddSingleton<RoundPlanning>().AddSingleton<TrainingWatch>()
             .AddSingleton<BranchSum>().AddSingleton<Reception>().AddSingleton<FederationService>()
-            .AddSingleton(new Uploads(Path.Combine(store.Folder, "uploads"))).AddSingleton(new OperatorPages(store, options));
+            .AddSingleton(new Uploads(Path.Combine(store.Folder, "uploads"))).AddSingleton(new OperatorPages(store, model, options));
         builder.UseOrleans(silo =>
         {
             store.Configure(silo, siloEndpoint);
@@ -105,28 +103,34 @@ internal sealed class CoordinatorHost : IAsyncDisposable
         {
             await (isShared ? JoinAsync(application, siloEndpoint, options, cancellationToken) : application.StartAsync(cancellationToken))
                 .ConfigureAwait(false);
-            ITrainingGrain training = application.Services.GetRequiredService<IGrainFactory>().GetGrain<ITrainingGrain>(0);
-            string? problem = await training.BeginAsync(origin).ConfigureAwait(false);
-            if (problem is not null) throw new FederatedException(problem);
-            await application.Services.GetRequiredService<TrainingWatch>().StartAsync().ConfigureAwait(false);
-            // So that it is in this process.
-            Guid branch = application.Services.GetRequiredService<BranchSum>().Name;
-            await application.Services.GetRequiredService<IGrainFactory>().GetGrain<IBranchGrain>(branch).BeginAsync()
-                .ConfigureAwait(false);
             string address = application.Services.GetRequiredService<IServer>().Features.Get<IServerAddressesFeature>()!.Addresses.First();
             var endpoint = new IPEndPoint(options.Listen.Address, new Uri(address).Port);
-            application.Services.GetRequiredService<OperatorPages>().Announce(endpoint);
             return new CoordinatorHost(application, endpoint, isShared ? siloEndpoint.Announced : null);
         }
         catch (Exception error)
         {
             await application.DisposeAsync().ConfigureAwait(false);
             if (error is not SocketException && error.InnerException is not AddressInUseException) throw;
-            throw new FederatedException(
-                $"cannot listen at {options.Listen} ({error.GetBaseException().Message}): choose an address of this host and a free port",
-                error);
+            throw StartChecks.CannotListen(options.Listen, error);
         }
     }
+
+    /// <summary>Starts or resumes the training, once the model exists.</summary>
+    /// <exception cref="FederatedException">The state belongs to a run with other settings.</exception>
+    public async Task BeginTrainingAsync(TrainingOrigin origin)
+    {
+        if (await Grains.GetGrain<ITrainingGrain>(0).BeginAsync(origin).ConfigureAwait(false) is { } problem)
+        {
+            throw new FederatedException(problem);
+        }
+
+        // Called from here so that the grain is placed in this process.
+        await Grains.GetGrain<IBranchGrain>(application.Services.GetRequiredService<BranchSum>().Name).BeginAsync().ConfigureAwait(false);
+        await Watch.StartAsync().ConfigureAwait(false);
+    }
+
+    /// <summary>Writes the file through which the operator's commands find this process.</summary>
+    public void Announce() => application.Services.GetRequiredService<OperatorPages>().Announce(Endpoint);
 
     /// <summary>Ends the calls that go on, and hands the grains over.</summary>
     public async ValueTask DisposeAsync()

@@ -1,14 +1,15 @@
 using Grpc.Core;
 using Microsoft.AspNetCore.Connections.Features;
 using Microsoft.Extensions.Logging;
-using Skein.Federated.Devices;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Server.Grains;
+using static Skein.Federated.Devices.Protocol.JoinRequest.Types;
 
 namespace Skein.Federated.Server.FrontEnd;
 
 /// <summary>Authenticates devices, and admits one process per identity whose model matches the coordinator's. Thread-safe.</summary>
-internal sealed class DeviceSessions(IGrainFactory grains, ModelSignature model, FinalDelivery delivery, FederatedServerOptions options)
+internal sealed class DeviceSessions(
+    IGrainFactory grains, ModelSlot model, TrainingWatch watch, FinalDelivery delivery, FederatedServerOptions options)
 {
     /// <summary>The length limit of a device's name and secret.</summary>
     public const int LongestName = 255;
@@ -16,14 +17,21 @@ internal sealed class DeviceSessions(IGrainFactory grains, ModelSignature model,
     /// <summary>The header with the ID of a session.</summary>
     public const string SessionHeader = "skein-session";
 
+    // The time for this process to start training after another has seen the column statistics complete.
+    private static readonly TimeSpan StartTime = TimeSpan.FromSeconds(15);
+
+    private readonly FederatedStrategy strategy = options.CreateStrategy();
     private int hasReportedOldDevice;
 
-    /// <summary>Returns the client that made a call.</summary>
+    private string Optimizer => strategy.Configure(options.Local).Optimizer;
+
+    /// <summary>Returns the client that made a call for the training.</summary>
     /// <exception cref="RpcException">The device is unknown, revoked, superseded, or too old for this training run.</exception>
     public async Task<int> IdentifyAsync(ServerCallContext context)
     {
         string? session = context.RequestHeaders.GetValue(SessionHeader);
         int client = await AuthenticateAsync(context, session).ConfigureAwait(false);
+        await AwaitTrainingAsync(context).ConfigureAwait(false);
         if (session is null) await AdmitOldDeviceAsync(client).ConfigureAwait(false);
         delivery.See(client, ConnectionOf(context));
         return client;
@@ -39,12 +47,21 @@ internal sealed class DeviceSessions(IGrainFactory grains, ModelSignature model,
             throw Reception.Refusal($"joining needs a '{SessionHeader}' header and a name of at most {LongestName} characters");
         }
 
-        if (request.Model != model.Digest)
+        await AwaitTrainingAsync(context).ConfigureAwait(false);
+        if (request.Model != model.Value.Signature.Digest)
         {
             await WarnAsync(client, "was refused: its model has other tensor names, shapes or frozen values").ConfigureAwait(false);
-            return new JoinReply { Expected = ModelTensors.Parser.ParseFrom(model.ToBytes()) };
+            return new JoinReply { Expected = ModelTensors.Parser.ParseFrom(model.Value.Signature.ToBytes()) };
         }
 
+        string? problem = request.Optimizers switch
+        {
+            Optimizers.SgdOnly when Optimizer != LocalTraining.Sgd => $"trains only with plain SGD, but this run uses {Optimizer}",
+            Optimizers.Custom when strategy.NeedsSgd is { } reason =>
+                $"has an optimizer of its own, but {strategy.GetType().Name} needs plain SGD, because {reason}",
+            _ => null,
+        };
+        if (problem is not null) throw await RefusalAsync(client, problem).ConfigureAwait(false);
         if (request.HasOwnData) await grains.GetGrain<IPopulationGrain>(0).NoteOwnDataAsync().ConfigureAwait(false);
         await grains.GetGrain<IDeviceGrain>(client).BeginSessionAsync(session, request.HasName ? request.Name : null).ConfigureAwait(false);
         delivery.Join(client, ConnectionOf(context));
@@ -63,7 +80,7 @@ internal sealed class DeviceSessions(IGrainFactory grains, ModelSignature model,
         options.Logger.LogWarning("{Client} {Event}", await grains.LabelAsync(client).ConfigureAwait(false), text);
 
     /// <summary>Returns the client that made a call, without requiring a session unless one is given.</summary>
-    public async Task<int> AuthenticateAsync(ServerCallContext context, string? session)
+    public async Task<int> AuthenticateAsync(ServerCallContext context, string? session = null)
     {
         string[] words = context.RequestHeaders.GetValue("authorization")?.Split(' ', '.') ?? [];
         if (words is ["Bearer", var number, var secret] && int.TryParse(number, out int client) && client >= 0)
@@ -86,17 +103,34 @@ internal sealed class DeviceSessions(IGrainFactory grains, ModelSignature model,
             "the device is not known here, or was revoked: enrol it again with the coordinator's enrolment.token and an empty folder"));
     }
 
+    private async Task AwaitTrainingAsync(ServerCallContext context)
+    {
+        await watch.Started.WaitAsync(StartTime, context.CancellationToken).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+        if (watch.Started.IsCompleted) return;
+        throw new RpcException(model.Filled.IsCompleted
+            ? new Status(StatusCode.Unavailable, "the coordinator is starting")
+            : new Status(
+                StatusCode.FailedPrecondition,
+                "this run builds its model from a schema and the devices' column statistics: join with --data and a current version of Skein"));
+    }
+
+    private async Task<RpcException> RefusalAsync(int client, string problem)
+    {
+        await WarnAsync(client, problem).ConfigureAwait(false);
+        return new RpcException(new Status(StatusCode.FailedPrecondition, $"this device {problem}"));
+    }
+
     // Releases without sessions neither prove their frozen values nor cap their own weight.
     private async Task AdmitOldDeviceAsync(int client)
     {
-        string? need = model.HasFrozenParameters ? "compare the model's frozen parameters"
+        string? need = model.Plan is not null ? "apply the agreed preprocessing"
+            : model.Value.Signature.HasFrozenParameters ? "compare the model's frozen parameters"
+            : Optimizer != LocalTraining.Sgd ? $"train with {Optimizer}"
             : options is { SecureAggregation: true, MaxClientWeight: not null } ? "cap its weight in a secure sum"
             : null;
         if (need is not null)
         {
-            string problem = $"runs an older version of Skein, which cannot {need}: upgrade it";
-            await WarnAsync(client, problem).ConfigureAwait(false);
-            throw new RpcException(new Status(StatusCode.FailedPrecondition, $"this device {problem}"));
+            throw await RefusalAsync(client, $"runs an older version of Skein, which cannot {need}: upgrade it").ConfigureAwait(false);
         }
 
         if (Interlocked.Exchange(ref hasReportedOldDevice, 1) != 0) return;

@@ -3,7 +3,6 @@ using Google.Protobuf;
 using Grpc.Core;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy;
-using Skein.Federated.Privacy.SecureAggregation;
 using Skein.Federated.Server.Grains;
 using Skein.Federated.Server.Storage;
 
@@ -15,7 +14,8 @@ namespace Skein.Federated.Server.FrontEnd;
 /// </summary>
 internal sealed class FederationService(
     IGrainFactory grains, TrainingWatch watch, CoordinatorStore store, Reception reception, Aggregation aggregation,
-    DeviceSessions sessions, FinalDelivery delivery, PackageSource package, FederatedServerOptions options)
+    DeviceSessions sessions, FinalDelivery delivery, PackageSource package, Preparation preparation, ModelSlot model,
+    FederatedServerOptions options)
     : Federation.FederationBase
 {
     // Devices ask again before anything on the way takes the connection for dead.
@@ -23,6 +23,28 @@ internal sealed class FederationService(
     private static readonly TimeSpan TimeToReturn = TimeSpan.FromSeconds(10);
 
     private ITrainingGrain Training => grains.GetGrain<ITrainingGrain>(0);
+
+    public override async Task<DescribeReply> Describe(DescribeRequest request, ServerCallContext context)
+    {
+        if (request.EnrolmentToken.Length == 0)
+        {
+            await sessions.AuthenticateAsync(context).ConfigureAwait(false);
+        }
+        else if (await grains.GetGrain<IPopulationGrain>(0).CheckTokenAsync(request.EnrolmentToken).ConfigureAwait(false) is { } refusal)
+        {
+            throw new RpcException(new Status(StatusCode.Unauthenticated, refusal));
+        }
+
+        return await preparation.DescribeAsync(request).ConfigureAwait(false);
+    }
+
+    public override async Task<QueryReply> NextQuery(NextQueryRequest request, ServerCallContext context) => await preparation
+        .NextQueryAsync(await sessions.AuthenticateAsync(context).ConfigureAwait(false), request.LeftRound, context.CancellationToken)
+        .ConfigureAwait(false);
+
+    public override async Task<UpdateReply> Answer(IAsyncStreamReader<AnswerPart> requestStream, ServerCallContext context) => await preparation
+        .ReceiveAsync(await sessions.AuthenticateAsync(context).ConfigureAwait(false), requestStream, context.CancellationToken)
+        .ConfigureAwait(false);
 
     public override async Task<EnrolReply> Enrol(EnrolRequest request, ServerCallContext context)
     {
@@ -49,8 +71,8 @@ internal sealed class FederationService(
 
     public override async Task<Nothing> Withdraw(Withdrawal request, ServerCallContext context)
     {
-        int client = await IdentifyAsync(context).ConfigureAwait(false);
-        await Training.RemoveAsync(client, isRevoked: false).ConfigureAwait(false);
+        (int client, IRoundsGrain rounds) = await IdentifyInPhaseAsync(context).ConfigureAwait(false);
+        await rounds.RemoveAsync(client, isRevoked: false).ConfigureAwait(false);
         string reason = request.IsPause
             ? "pauses until its daily traffic limit resets"
             : "has stopped with an error; the device's own log has the reason";
@@ -107,9 +129,9 @@ internal sealed class FederationService(
 
     public override async Task Attend(AttendRequest request, IServerStreamWriter<Nothing> responseStream, ServerCallContext context)
     {
-        int client = await IdentifyAsync(context).ConfigureAwait(false);
+        (int client, IRoundsGrain rounds) = await IdentifyInPhaseAsync(context).ConfigureAwait(false);
         var visit = Guid.NewGuid();
-        await Training.AttendAsync(client, visit).ConfigureAwait(false);
+        await rounds.AttendAsync(client, visit).ConfigureAwait(false);
         var end = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
         using (context.CancellationToken.Register(() => end.TrySetResult()))
         using (watch.Ending.Register(() => end.TrySetResult()))
@@ -122,7 +144,7 @@ internal sealed class FederationService(
             }
         }
 
-        await Training.MissAsync(client, visit).ConfigureAwait(false);
+        await rounds.MissAsync(client, visit).ConfigureAwait(false);
     }
 
     public override async Task Download(DownloadRequest request, IServerStreamWriter<Part> responseStream, ServerCallContext context)
@@ -144,8 +166,8 @@ internal sealed class FederationService(
 
     public override async Task<SumReply> Exchange(SumMessage request, ServerCallContext context)
     {
-        int client = await IdentifyAsync(context).ConfigureAwait(false);
-        byte[] reply = await Training.ExchangeAsync(client, request.Round, request.Step, request.ToByteArray()).ConfigureAwait(false);
+        (int client, IRoundsGrain rounds) = await IdentifyInPhaseAsync(context).ConfigureAwait(false);
+        byte[] reply = await rounds.ExchangeAsync(client, request.Round, request.Step, request.ToByteArray()).ConfigureAwait(false);
         return SumReply.Parser.ParseFrom(reply);
     }
 
@@ -191,20 +213,11 @@ internal sealed class FederationService(
             Proximity = round.Proximity,
         };
         if (options is { SecureAggregation: true, MaxClientWeight: { } cap }) task.MaxWeight = cap;
+        if (round.Local.Optimizer != LocalTraining.Sgd) task.Optimizer = round.Local.Optimizer;
         if (options.Compression is { } compression) task.Compression = compression.ToString();
         if (options.ModelCompression is { } modelCompression) task.ModelCompression = modelCompression.ToString();
         if (round.Corrections is [_, ..] corrections && corrections[place] is { } correction) task.Correction = correction;
-        if (round.Sum is { } sum)
-        {
-            task.Protection = new Protection
-            {
-                Sum = new SecureSum { Name = ByteString.CopyFrom(sum.Name.ToByteArray()), Minimum = round.Minimum },
-            };
-            task.Protection.Sum.AssumesHonestServer = options.ThreatModel == ThreatModel.HonestButCurious;
-            task.Protection.Sum.Members.Add(
-                round.Clients.Zip(sum.Keys, static (client, key) => new SumPart { Client = client, Content = ByteString.CopyFrom(key) }));
-        }
-
+        if (SumExchange.Describe(round, options) is { } sum) task.Protection = new Protection { Sum = sum };
         if (round.Privacy is not null) task.Protection ??= new Protection();
         if (round.Privacy is { } privacy
             && (privacy.Scope == PrivacyScope.Updates || (privacy.Scope == PrivacyScope.Clients && round.Sum is not null)))
@@ -230,6 +243,13 @@ internal sealed class FederationService(
         }
 
         return task;
+    }
+
+    /// <summary>Returns the caller, and the grain that it works for: that of the column statistics until the model exists.</summary>
+    private async Task<(int Client, IRoundsGrain Rounds)> IdentifyInPhaseAsync(ServerCallContext context)
+    {
+        IRoundsGrain rounds = model.CurrentGrain(grains);
+        return (await (rounds is ITrainingGrain ? IdentifyAsync(context) : sessions.AuthenticateAsync(context)).ConfigureAwait(false), rounds);
     }
 
     private Task<int> IdentifyAsync(ServerCallContext context) => sessions.IdentifyAsync(context);

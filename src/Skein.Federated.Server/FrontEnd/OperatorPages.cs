@@ -17,7 +17,7 @@ namespace Skein.Federated.Server.FrontEnd;
 /// The pages by which the coordinator's operator asks and acts, as JSON. The key is in a file beside the state, which only the
 /// coordinator's user can read.
 /// </summary>
-internal sealed class OperatorPages(CoordinatorStore store, FederatedServerOptions options)
+internal sealed class OperatorPages(CoordinatorStore store, ModelSlot model, FederatedServerOptions options)
 {
     public const string File = "operator.json";
 
@@ -26,7 +26,7 @@ internal sealed class OperatorPages(CoordinatorStore store, FederatedServerOptio
     public void Map(IEndpointRouteBuilder routes)
     {
         IGrainFactory grains = routes.ServiceProvider.GetRequiredService<IGrainFactory>();
-        routes.MapGet("/status", Page(_ => grains.GetGrain<ITrainingGrain>(0).DescribeAsync()));
+        routes.MapGet("/status", Page(_ => model.CurrentGrain(grains).DescribeAsync()));
         routes.MapGet("/devices", Page(_ => ListAsync(grains)));
         routes.MapDelete("/devices/{client:int}", Page(context => RevokeAsync(grains, context)));
     }
@@ -71,7 +71,7 @@ internal sealed class OperatorPages(CoordinatorStore store, FederatedServerOptio
         IPopulationGrain population = grains.GetGrain<IPopulationGrain>(0);
         if (!await population.RevokeAsync(client).ConfigureAwait(false)) return false;
         context.RequestServices.GetRequiredService<FinalDelivery>().Release(client);
-        await grains.GetGrain<ITrainingGrain>(0).RemoveAsync(client, isRevoked: true).ConfigureAwait(false);
+        await model.CurrentGrain(grains).RemoveAsync(client, isRevoked: true).ConfigureAwait(false);
         await FederatedServer.WriteTokenAsync(store, population).ConfigureAwait(false);
         options.Logger.LogWarning(
             "{Client} is revoked, and there is a new enrolment token", await grains.LabelAsync(client).ConfigureAwait(false));

@@ -12,10 +12,14 @@ internal sealed class TrainingWatch(IGrainFactory grains) : IAsyncDisposable
     private readonly CancellationTokenSource end = new();
     private volatile TaskCompletionSource<TrainingView> next = NewSignal();
     private readonly TaskCompletionSource<TrainingView> finished = NewSignal();
+    private readonly TaskCompletionSource<TrainingView> started = NewSignal();
     private Task? following;
 
     /// <summary>The progress of the training.</summary>
     public TrainingView Current { get; private set; } = null!;
+
+    /// <summary>Completes when <see cref="Current"/> is set.</summary>
+    public Task Started => started.Task;
 
     /// <summary>Completes when the last round has ended.</summary>
     public Task Finished => finished.Task;
@@ -28,6 +32,7 @@ internal sealed class TrainingWatch(IGrainFactory grains) : IAsyncDisposable
     {
         Current = await grains.GetGrain<ITrainingGrain>(0).FollowAsync(-1).ConfigureAwait(false);
         following = FollowAsync();
+        started.SetResult(Current);
     }
 
     /// <summary>

@@ -10,10 +10,10 @@ namespace Skein.Federated.Server.Grains;
 /// wherever it was interrupted.
 /// </summary>
 internal sealed class Aggregation(
-    CoordinatorStore store, GlobalModel model, TrainingMemory memory, FederatedServerOptions options)
+    CoordinatorStore store, ModelSlot slot, TrainingMemory memory, FederatedServerOptions options)
 {
     /// <summary>The model that the first round begins with.</summary>
-    public ReadOnlyMemory<float> FirstModel { get; } = model.Read();
+    public ReadOnlyMemory<float> FirstModel => slot.Value.Initial;
 
     /// <summary>True if the sum of a round's updates is all that matters, so that it can be made while they come.</summary>
     public bool NeedsSumAlone { get; } =
@@ -123,6 +123,7 @@ internal sealed class Aggregation(
             };
         }
 
+        GlobalModel model = slot.Value.Global;
         model.Write(parameters);
         return state with
         {

@@ -5,7 +5,7 @@ using Skein.Training;
 namespace Skein.Federated.Server.Grains;
 
 /// <summary>The rounds of the training, one after the other.</summary>
-internal interface ITrainingGrain : IGrainWithIntegerKey
+internal interface ITrainingGrain : IRoundsGrain
 {
     /// <summary>Begins or goes on, if it has not.</summary>
     /// <returns>Why that cannot be; null when it can.</returns>
@@ -19,30 +19,11 @@ internal interface ITrainingGrain : IGrainWithIntegerKey
     /// <summary>Returns the next page of completed rounds after the first <paramref name="seen"/>; empty if there are none.</summary>
     Task<RoundRecord[]> RoundsAsync(int seen);
 
-    /// <summary>Returns where the training is, for people.</summary>
-    Task<CoordinatorStatus> DescribeAsync();
-
     /// <summary>Says that a client could take part in the next round, if that begins before the time is over.</summary>
     Task CheckInAsync(int client, TimeSpan time, Guid visit);
 
-    /// <summary>Says that the client is gone, if it has not checked in anew.</summary>
-    Task LeaveAsync(int client, Guid visit);
-
-    /// <summary>Stops waiting for a client that has withdrawn or was revoked.</summary>
-    Task RemoveAsync(int client, bool isRevoked);
-
-    /// <summary>Says that the client works for its round.</summary>
-    Task AttendAsync(int client, Guid visit);
-
-    /// <summary>Says that nothing is heard any more of a client that did.</summary>
-    Task MissAsync(int client, Guid visit);
-
     /// <summary>Says how far a transfer has come, so that its round waits on.</summary>
     Task ProgressAsync(Transfer transfer, long bytes);
-
-    /// <summary>Takes a client's message of the open round's secure sum, and waits for a moment until others have sent theirs.</summary>
-    /// <returns>A <c>SumReply</c>.</returns>
-    Task<byte[]> ExchangeAsync(int client, int round, int step, byte[] message);
 
     /// <summary>Says how good the last model is for a client, on its own test data.</summary>
     Task JudgeAsync(int client, EvaluationReport evaluation);
@@ -124,7 +105,12 @@ internal sealed record OpenRound
 /// <summary>A secure sum.</summary>
 /// <param name="Name">No other one has it.</param>
 /// <param name="Keys">What the clients' signatures are known by, in the order of <see cref="OpenRound.Clients"/>.</param>
-internal sealed record SumMembers(Guid Name, byte[][] Keys);
+internal sealed record SumMembers(Guid Name, byte[][] Keys)
+{
+    /// <summary>Creates a new secure sum of these clients.</summary>
+    public static async Task<SumMembers> CreateAsync(IGrainFactory grains, int[] clients) =>
+        new(Guid.NewGuid(), [.. (await grains.DescribeAsync(clients)).Select(static device => device?.SigningKey ?? [])]);
+}
 
 /// <summary>The memory of the training.</summary>
 internal sealed record TrainingState

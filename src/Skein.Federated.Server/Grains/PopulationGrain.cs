@@ -9,6 +9,9 @@ internal interface IPopulationGrain : IGrainWithIntegerKey
     /// <summary>Returns the token by which devices may enrol.</summary>
     Task<string> TokenAsync();
 
+    /// <summary>Returns why an enrolment token is refused; null if it is valid.</summary>
+    Task<string?> CheckTokenAsync(string token);
+
     /// <summary>Makes a device known.</summary>
     /// <param name="token">The enrolment token.</param>
     /// <param name="client">The number that it asks for, or null.</param>
@@ -58,15 +61,14 @@ internal sealed class PopulationGrain([PersistentState("population")] IPersisten
         return stored.State.Token;
     }
 
+    public async Task<string?> CheckTokenAsync(string token) =>
+        CryptographicOperations.FixedTimeEquals(Encoding.UTF8.GetBytes(await TokenAsync()), Encoding.UTF8.GetBytes(token))
+            ? null
+            : "the enrolment token is wrong or was rotated: copy enrolment.token from the coordinator again";
+
     public async Task<Enrolment> EnrolAsync(string token, int? client, string secret, string name, byte[] signingKey)
     {
-        string expected = await TokenAsync();
-        if (!CryptographicOperations.FixedTimeEquals(Encoding.UTF8.GetBytes(expected), Encoding.UTF8.GetBytes(token)))
-        {
-            return new Enrolment(
-                0, "the enrolment token is wrong or was rotated: copy enrolment.token from the coordinator again");
-        }
-
+        if (await CheckTokenAsync(token) is { } refusal) return new Enrolment(0, refusal);
         if (client is < 0 or >= LargestChosen)
         {
             return new Enrolment(0, $"client number {client} is out of range: give a number from 0 to {LargestChosen - 1}");

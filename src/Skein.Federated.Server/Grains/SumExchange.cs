@@ -20,6 +20,10 @@ internal sealed class SumExchange
 
     private const int Steps = 5, KeyBytes = 32;
 
+    // Below the time after which a call counts as lost.
+    private static readonly TimeSpan LongestWait = TimeSpan.FromSeconds(10);
+    private static readonly TimeSpan Pause = TimeSpan.FromSeconds(1);
+
     private readonly OpenRound round;
     private readonly CoordinatorStore store;
     private readonly ILogger logger;
@@ -84,28 +88,61 @@ internal sealed class SumExchange
         for (int step = 0; step < Steps; step++) await store.DeleteAsync(NameOf(round, step));
     }
 
-    /// <summary>Tells whether the client has brought its message of this step.</summary>
-    public bool HasFrom(int client) => messages.ContainsKey(client);
-
-    /// <summary>Takes a client's message; one that comes again replaces the first.</summary>
-    public void Receive(int client, int step, byte[] message)
+    /// <summary>Returns a round's secure sum as devices are told of it; null if the round has none.</summary>
+    public static SecureSum? Describe(OpenRound round, FederatedServerOptions options) => round.Sum is not { } sum ? null : new SecureSum
     {
-        if (step == Step && !isEnding && Awaited.Contains(client)) messages[client] = message;
+        Name = ByteString.CopyFrom(sum.Name.ToByteArray()),
+        Minimum = round.Minimum,
+        AssumesHonestServer = options.ThreatModel == ThreatModel.HonestButCurious,
+        Members = { round.Clients.Zip(sum.Keys, Part) },
+    };
+
+    /// <summary>Takes a client's message, which replaces an earlier one, and waits briefly for the end of its step.</summary>
+    /// <returns>The serialized reply.</returns>
+    public static async Task<byte[]> ExchangeAsync(
+        SumExchange? sum, int client, int step, byte[] message, Signal arrival, CancellationToken cancellationToken)
+    {
+        if (sum is null)
+        {
+            // This silo has only just taken over.
+            await arrival.WaitAsync(Pause, cancellationToken);
+            return Waiting;
+        }
+
+        if (step == sum.Step && !sum.isEnding && sum.Awaited.Contains(client)) sum.messages[client] = message;
+        arrival.Set();
+        if (step == sum.Step) await Task.WhenAny(sum.ended.Task, Task.Delay(LongestWait, cancellationToken));
+        if (step == sum.Step) return Waiting;
+        return step == sum.Step - 1 && sum.replies.TryGetValue(client, out byte[]? reply) ? reply : LeftOut;
     }
 
-    /// <summary>Waits for the end of a step, and returns what the client gets then.</summary>
-    public async Task<byte[]> ReplyAsync(int client, int step, TimeSpan limit, CancellationToken cancellationToken)
+    /// <summary>Runs the remaining steps, each until its clients have answered or its deadline has passed.</summary>
+    /// <param name="deadline">The round's deadline.</param>
+    /// <param name="hasDelivered">Whether a client's masked vector has arrived, usable or not.</param>
+    /// <param name="delivered">Returns the names of the usable masked vectors in the store, by client.</param>
+    /// <param name="arrival">Set whenever something arrives.</param>
+    /// <param name="cancellationToken">Stops waiting.</param>
+    /// <inheritdoc cref="EndStepAsync" path="/exception"/>
+    public async Task RunAsync(
+        RoundDeadline deadline, Func<int, bool> hasDelivered, Func<Dictionary<int, string>> delivered, Signal arrival,
+        CancellationToken cancellationToken)
     {
-        if (step == Step) await Task.WhenAny(ended.Task, Task.Delay(limit, cancellationToken));
-        if (step == Step) return Waiting;
-        return step == Step - 1 && replies.TryGetValue(client, out byte[]? reply) ? reply : LeftOut;
+        while (!IsOver)
+        {
+            // A client that is lost in the first step may return and start again; after that its keys are lost too.
+            int minimum = Step == 0 ? round.Minimum : 0;
+            Func<int, bool> hasCome = Step == Delivery ? hasDelivered : messages.ContainsKey;
+            while (!deadline.IsOver(Awaited, hasCome, minimum)) await arrival.WaitAsync(Pause, cancellationToken);
+            await EndStepAsync(delivered());
+            deadline.Extend();
+        }
     }
 
     /// <summary>Ends the step with what has come.</summary>
     /// <param name="delivered">Where hidden numbers are kept, by client; for <see cref="Delivery"/>.</param>
     /// <exception cref="InvalidOperationException">Too few clients are left.</exception>
     /// <exception cref="InvalidDataException">Clients have revealed something false.</exception>
-    public async Task EndStepAsync(IEnumerable<KeyValuePair<int, string>> delivered)
+    private async Task EndStepAsync(IEnumerable<KeyValuePair<int, string>> delivered)
     {
         isEnding = true;
         Dictionary<int, byte[]> brought = Step == Delivery

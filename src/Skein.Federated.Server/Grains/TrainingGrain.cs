@@ -2,7 +2,6 @@ using System.Diagnostics;
 using Microsoft.Extensions.Hosting;
 using Microsoft.Extensions.Logging;
 using Orleans.Concurrency;
-using Orleans.Storage;
 using Skein.Federated.Server.Storage;
 using Skein.Training;
 
@@ -17,7 +16,7 @@ namespace Skein.Federated.Server.Grains;
 [Reentrant]
 internal sealed class TrainingGrain(
     [PersistentState("training")] IPersistentState<TrainingState> stored, CoordinatorStore store, RoundPlanning planning,
-    Aggregation aggregation, TrainingOrigin origin, FederatedServerOptions options, IHostApplicationLifetime host)
+    Aggregation aggregation, ModelSlot model, FederatedServerOptions options, IHostApplicationLifetime host)
     : Grain, ITrainingGrain, IDisposable
 {
     // Below the time after which a call counts as lost.
@@ -40,15 +39,14 @@ internal sealed class TrainingGrain(
     private readonly Dictionary<int, int> counted = [];
     private readonly RoundDeadline deadline = new(options.RoundTime, static () => Stopwatch.GetElapsedTime(0));
     private readonly Dictionary<int, EvaluationReport> evaluations = [];
+    private readonly Signal change = new();
+    private readonly Signal arrival = new();
     // Calls are answered while the stored one is being written, which may fail.
     private TrainingState state = new();
-    private TaskCompletionSource change = NewSignal();
-    private TaskCompletionSource arrival = NewSignal();
     private SumExchange? sum;
     private bool isClosing;
     private int late;
     private Task? rounds;
-    private string? problem;
 
     private bool IsFinished => state.Rounds.Length >= options.Rounds || state.IsSpent;
 
@@ -58,6 +56,9 @@ internal sealed class TrainingGrain(
 
     public override async Task OnActivateAsync(CancellationToken cancellationToken)
     {
+        // Another process may have been faster to build the model from the column statistics.
+        await model.Filled.WaitAsync(cancellationToken);
+        TrainingOrigin origin = model.Value.Origin;
         state = PrivacyTerms.WithCorrectEpsilons(stored.State);
         // Another silo may have gone in the middle of a round. One with other settings is about to be refused, and must not end it.
         if (stored.RecordExists && origin.ConflictWith(state) is null && !PrivacyTerms.Change(state, origin)) await GoOnAsync();
@@ -73,8 +74,8 @@ internal sealed class TrainingGrain(
     {
         if (!stored.RecordExists)
         {
-            string model = await store.WriteVectorAsync(aggregation.FirstModel);
-            await ReplaceAsync(new TrainingState { Origin = origin.Text, Model = model, Budget = origin.Budget });
+            (TrainingOrigin origin, string first) = (model.Value.Origin, await store.WriteVectorAsync(aggregation.FirstModel));
+            await ReplaceAsync(new TrainingState { Origin = origin.Text, Model = first, Budget = origin.Budget });
             await GoOnAsync();
         }
 
@@ -91,7 +92,7 @@ internal sealed class TrainingGrain(
 
     public async Task<TrainingView> FollowAsync(long seen)
     {
-        if (View.Version == seen) await WaitAsync(change, LongestWait);
+        if (View.Version == seen) await change.WaitAsync(LongestWait, end.Token);
         return View;
     }
 
@@ -108,7 +109,7 @@ internal sealed class TrainingGrain(
     public Task CheckInAsync(int client, TimeSpan time, Guid visit)
     {
         attendance.CheckIn(client, time, visit);
-        Signal(ref arrival);
+        arrival.Set();
         return Task.CompletedTask;
     }
 
@@ -122,7 +123,7 @@ internal sealed class TrainingGrain(
     {
         attendance.Remove(client, isRevoked);
         deadline.Remove(client, isRevoked);
-        Signal(ref arrival);
+        arrival.Set();
         return Task.CompletedTask;
     }
 
@@ -150,20 +151,9 @@ internal sealed class TrainingGrain(
         return Task.CompletedTask;
     }
 
-    public async Task<byte[]> ExchangeAsync(int client, int round, int step, byte[] message)
-    {
-        if (state.Open?.Number != round) return SumExchange.LeftOut;
-        if (sum is null)
-        {
-            // A moment after this silo has taken the training over.
-            await WaitAsync(arrival, Pause);
-            return SumExchange.Waiting;
-        }
-
-        sum.Receive(client, step, message);
-        Signal(ref arrival);
-        return await sum.ReplyAsync(client, step, LongestWait, end.Token);
-    }
+    public Task<byte[]> ExchangeAsync(int client, int round, int step, byte[] message) => state.Open?.Number == round
+        ? SumExchange.ExchangeAsync(sum, client, step, message, arrival, end.Token)
+        : Task.FromResult(SumExchange.LeftOut);
 
     public Task JudgeAsync(int client, EvaluationReport evaluation)
     {
@@ -184,7 +174,7 @@ internal sealed class TrainingGrain(
         // Those that are being kept have their places, unless that fails.
         while (keeping.Contains(client) || (keeping.Count > 0 && HasEnough(state.Open!, keeping.Count)))
         {
-            await WaitAsync(arrival, Pause);
+            await arrival.WaitAsync(Pause, end.Token);
         }
 
         // It may have been found with its device already, after a silo was lost, and be in the model by now. Of two the first counts.
@@ -212,7 +202,7 @@ internal sealed class TrainingGrain(
         finally
         {
             keeping.Remove(client);
-            Signal(ref arrival);
+            arrival.Set();
         }
     }
 
@@ -238,36 +228,13 @@ internal sealed class TrainingGrain(
             deadline.Extend();
         }
 
-        rounds = RunAsync();
+        rounds = RoundLoop.RunAsync(this, () => IsFinished, RunRoundAsync, options.Logger, end.Token);
     }
 
-    private async Task RunAsync()
+    private async Task RunRoundAsync()
     {
-        while (!IsFinished && !end.IsCancellationRequested)
-        {
-            try
-            {
-                if (state.Open is null) await OpenAsync();
-                if (state.Open is { } round) await CloseAsync(round);
-            }
-            catch (OperationCanceledException) when (end.IsCancellationRequested)
-            {
-                return;
-            }
-            catch (InconsistentStateException)
-            {
-                // Another silo goes on with the training, which has taken this one for lost.
-                DeactivateOnIdle();
-                return;
-            }
-            catch (Exception error)
-            {
-                // A full disk, as a rule. Nothing is lost, and the round waits until there is room.
-                if (error.Message != problem) options.Logger.LogError("the round is paused and will be retried: {Reason}", error.Message);
-                problem = error.Message;
-                await Task.Delay(Pause);
-            }
-        }
+        if (state.Open is null) await OpenAsync();
+        if (state.Open is { } round) await CloseAsync(round);
     }
 
     private async Task OpenAsync()
@@ -276,14 +243,13 @@ internal sealed class TrainingGrain(
         if (await planning.PlanAsync(state, clients) is not { } round)
         {
             await ReplaceAsync(state with { IsSpent = true });
-            Signal(ref change);
+            change.Set();
             return;
         }
 
         if (options.SecureAggregation && round.Clients.Length > 0)
         {
-            DeviceRecord?[] devices = await GrainFactory.DescribeAsync(round.Clients);
-            round = round with { Sum = new SumMembers(Guid.NewGuid(), [.. devices.Select(static device => device?.SigningKey ?? [])]) };
+            round = round with { Sum = await SumMembers.CreateAsync(GrainFactory, round.Clients) };
         }
 
         arrived.Clear();
@@ -292,14 +258,14 @@ internal sealed class TrainingGrain(
         await ReplaceAsync(state with { Open = round });
         attendance.Open(clients, round.Clients);
         deadline.Expect(round.Clients, isResumed: false);
-        Signal(ref change);
+        change.Set();
     }
 
     /// <summary>Waits for the expected number of clients, and after a while only for the minimum.</summary>
     private async Task<int[]> GatherAsync()
     {
         attendance.BeginWait();
-        for (int reported = -1; ; await WaitAsync(arrival, Pause))
+        for (int reported = -1; ; await arrival.WaitAsync(Pause, end.Token))
         {
             int[] clients = attendance.Available(state.Working);
             bool areEnough = clients.Length > 0
@@ -316,11 +282,11 @@ internal sealed class TrainingGrain(
     private async Task CloseAsync(OpenRound round)
     {
         if (round.Sum is not null) await SumAsync(round);
-        else while (!IsOver(round)) await WaitAsync(arrival, Pause);
+        else while (!IsOver(round)) await arrival.WaitAsync(Pause, end.Token);
         isClosing = true;
         try
         {
-            while (keeping.Count > 0) await WaitAsync(arrival, Pause);
+            while (keeping.Count > 0) await arrival.WaitAsync(Pause, end.Token);
             TrainingState before = state;
             TrainingState after = await aggregation.CloseAsync(
                 before, round, arrived, sum, aggregation.NeedsSumAlone ? await SumBranchesAsync(round.Number) : []);
@@ -332,7 +298,7 @@ internal sealed class TrainingGrain(
             after.Rounds[^1] = after.Rounds[^1] with { Round = after.Rounds[^1].Round with { Late = late } };
             await ReplaceAsync(after);
             late -= after.Rounds[^1].Round.Late;
-            Signal(ref change);
+            change.Set();
             await aggregation.ForgetAsync(before, after, round, arrived);
         }
         finally
@@ -351,16 +317,11 @@ internal sealed class TrainingGrain(
         try
         {
             sum = await SumExchange.OpenAsync(round, aggregation.FirstModel.Length, store, options);
-            while (!sum.IsOver)
-            {
-                // Who is lost in the first step may come back and begin anew; after that its keys are lost too.
-                int minimum = sum.Step == 0 ? round.Minimum : 0;
-                Func<int, bool> hasCome = sum.Step == SumExchange.Delivery ? arrived.ContainsKey : sum.HasFrom;
-                while (!deadline.IsOver(sum.Awaited, hasCome, minimum)) await WaitAsync(arrival, Pause);
-                await sum.EndStepAsync(arrived.Where(static one => one.Value.Hash is not null)
-                    .ToDictionary(static one => one.Key, static one => one.Value.NameFor(one.Key)));
-                deadline.Extend();
-            }
+            await sum.RunAsync(
+                deadline, arrived.ContainsKey,
+                () => arrived.Where(static one => one.Value.Hash is not null)
+                    .ToDictionary(static one => one.Key, static one => one.Value.NameFor(one.Key)),
+                arrival, end.Token);
         }
         catch (Exception error) when (error is InvalidOperationException or InvalidDataException)
         {
@@ -372,24 +333,4 @@ internal sealed class TrainingGrain(
         arrived.Count + more >= round.Enough && arrived.Values.Count(static update => update.Hash is not null) + more >= round.Enough;
 
     private bool IsOver(OpenRound round) => HasEnough(round) || deadline.IsOver(round.Clients, arrived.ContainsKey, round.Minimum);
-
-    private async Task WaitAsync(TaskCompletionSource signal, TimeSpan limit)
-    {
-        try
-        {
-            await signal.Task.WaitAsync(limit > TimeSpan.Zero ? limit : TimeSpan.Zero, end.Token);
-        }
-        catch (TimeoutException)
-        {
-            // Then the caller looks again.
-        }
-    }
-
-    private static void Signal(ref TaskCompletionSource signal)
-    {
-        signal.SetResult();
-        signal = NewSignal();
-    }
-
-    private static TaskCompletionSource NewSignal() => new(TaskCreationOptions.RunContinuationsAsynchronously);
 }

@@ -1,5 +1,8 @@
+using System.Text;
+using System.Text.Json;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server.Storage;
+using Skein.Federated.Statistics;
 using static System.FormattableString;
 
 namespace Skein.Federated.Server.Grains;
@@ -20,13 +23,25 @@ internal sealed record TrainingOrigin(string Text)
     /// </summary>
     public string? OlderText { get; init; }
 
-    /// <summary>Returns the settings of a run that starts from this model.</summary>
-    public static TrainingOrigin Of(GlobalModel model, FederatedServerOptions options)
+    /// <summary>Returns the settings of a run that starts from these parameters, with this preprocessing if it has one.</summary>
+    public static TrainingOrigin Of(ReadOnlySpan<float> initial, string? preprocessing, FederatedServerOptions options) => Of(
+        $"the first model {CoordinatorStore.HashOf(initial)}{(preprocessing is null ? "" : $" and preprocessing {HashOf(preprocessing)}")}",
+        options);
+
+    /// <summary>Returns the settings of a run whose model does not exist yet, because it depends on these column statistics.</summary>
+    public static TrainingOrigin Of(StatisticsPlan plan, FederatedServerOptions options) =>
+        Of($"the schema {HashOf(JsonSerializer.Serialize(plan) + options.Description)}", options);
+
+    private static string HashOf(string text) => CoordinatorStore.HashOf(Encoding.UTF8.GetBytes(text))[..16];
+
+    private static TrainingOrigin Of(string start, FederatedServerOptions options)
     {
         FederatedStrategy strategy = options.CreateStrategy();
         DifferentialPrivacy? privacy = options.CreatePrivacy?.Invoke();
         var clients = privacy as ClientPrivacy;
-        string firstModel = CoordinatorStore.HashOf(model.Read());
+        // Later settings extend a line only when they are used, so that the texts of older runs still match.
+        string optimizer = options.Local.Optimizer == LocalTraining.Sgd ? "" : $" for {options.Local.Optimizer}";
+        string statistics = privacy?.StatisticsNoiseMultiplier is { } multiplier ? Invariant($", and statistics noise {multiplier}") : "";
         double? population = privacy is SamplePrivacy ? options.SamplesPerClient
             : clients is null ? null
             : clients.Population ?? options.Clients;
@@ -43,18 +58,18 @@ internal sealed record TrainingOrigin(string Text)
             FormattableString[] settings =
             [
                 $"seed {options.Seed}",
-                $"the first model {firstModel}",
+                $"{start}",
                 $"{strategy.GetType().Name}({string.Join(", ", strategy.Settings.Select(static number => Invariant($"{number}")))})",
                 $"{options.Local.Epochs} local epochs",
                 $"batch size {options.Local.BatchSize}",
-                $"learning rate {options.Local.LearningRate}",
+                $"learning rate {options.Local.LearningRate}{optimizer}",
                 $"fraction {options.Fraction}",
                 $"over-selection {options.OverSelection}",
                 $"compression {options.Compression?.ToString() ?? "none"}",
                 $"model compression {options.ModelCompression?.ToString() ?? "none"}",
                 $"{(options.SecureAggregation ? "secure" : "plain")} aggregation",
                 $"privacy for {(privacy is null ? "nobody" : clients is null ? "samples" : clients.IsLocal ? "updates" : "clients")}",
-                $"noise multiplier {noise}, clip {privacy?.Clip} and delta {privacy?.Delta}",
+                $"noise multiplier {noise}, clip {privacy?.Clip} and delta {privacy?.Delta}{statistics}",
                 $"noise for a population of {population}",
             ];
             return string.Join('\n', settings.Select(Invariant));
@@ -67,7 +82,8 @@ internal sealed record TrainingOrigin(string Text)
             ? null
             : Difference(state.Origin, Text);
 
-    private static string? Difference(string stored, string asked) => stored.Split('\n').Zip(asked.Split('\n'))
+    /// <summary>Returns the refusal for the first setting that differs; null if none does.</summary>
+    public static string? Difference(string stored, string asked) => stored.Split('\n').Zip(asked.Split('\n'))
         .Where(static pair => pair.First != pair.Second)
         .Select(static pair => $"the state belongs to a run with {pair.First}, not {pair.Second}: "
             + "pass the same options again, or use an empty state")

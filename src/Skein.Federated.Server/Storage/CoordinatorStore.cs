@@ -15,6 +15,9 @@ internal abstract class CoordinatorStore : IDisposable
     public static readonly JsonSerializerOptions Json =
         new() { NumberHandling = JsonNumberHandling.AllowNamedFloatingPointLiterals, IncludeFields = true };
 
+    /// <summary>The format of the state as a whole.</summary>
+    protected static readonly StoredFormat Format = new("skein-coordinator", 1);
+
     /// <summary>The folder for what people and devices read: the certificate, and the enrolment token.</summary>
     public abstract string Folder { get; }
 
@@ -50,14 +53,16 @@ internal abstract class CoordinatorStore : IDisposable
         return 1;
     }
 
-    /// <summary>Records the version of the state's format, unless the state has one.</summary>
+    /// <summary>Checks the version of the state's format.</summary>
     /// <exception cref="InvalidDataException">A newer version of Skein wrote the state.</exception>
     public async Task CheckFormatAsync()
     {
-        var format = new StoredFormat("skein-coordinator", 1);
-        byte[] marker = await AddAsync(StoredFormat.MarkerName, format.Marker()).ConfigureAwait(false);
-        format.Check($"{StoredFormat.MarkerName} of the coordinator's state ({Folder})", marker);
+        if (await ReadAsync(StoredFormat.MarkerName).ConfigureAwait(false) is not { } marker) return;
+        Format.Check($"{StoredFormat.MarkerName} of the coordinator's state ({Folder})", marker);
     }
+
+    /// <summary>Records the version of the state's format, unless the state has one.</summary>
+    public Task MarkFormatAsync() => AddAsync(StoredFormat.MarkerName, Format.Marker());
 
     /// <summary>Tells a silo where grains' states are, and how it finds others.</summary>
     public abstract void Configure(ISiloBuilder silo, SiloEndpoint endpoint);

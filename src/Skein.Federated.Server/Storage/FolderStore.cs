@@ -13,6 +13,7 @@ internal sealed class FolderStore : CoordinatorStore
         Folder = Path.GetFullPath(LocalPath.Checked(folder, nameof(FederatedServerOptions.State)));
         try
         {
+            Format.CheckFolder(Folder);
             Directory.CreateDirectory(Folder);
             held = new FileStream(Path.Combine(Folder, "lock"), FileMode.OpenOrCreate, FileAccess.ReadWrite, FileShare.None);
         }

@@ -17,6 +17,8 @@ internal sealed class TorchTrainer(
 
     public int Length => global.Length;
 
+    public OptimizerSupport Optimizers => global.CreateOptimizer is null ? OptimizerSupport.Named : OptimizerSupport.Custom;
+
     public Task<(ClientUpdate Update, double Loss)> TrainAsync(LocalRound round, CancellationToken cancellationToken) => RunAsync(
         model =>
         {

@@ -56,7 +56,7 @@ public sealed class ClientPrivacy : DifferentialPrivacy
 
     private double Norm => AdaptiveClip?.Current ?? Clip;
 
-    private PrivacyScope Scope => IsLocal ? PrivacyScope.Updates : PrivacyScope.Clients;
+    internal PrivacyScope Scope => IsLocal ? PrivacyScope.Updates : PrivacyScope.Clients;
 
     /// <summary>Returns whether another round at this sampling rate stays within the budget.</summary>
     public bool Allows(double samplingRate) => Allows(Scope, IsLocal ? 1 : samplingRate, steps: 1);

@@ -1,5 +1,7 @@
+using System.ComponentModel;
 using Skein.Federated.Privacy.Accounting;
 using Skein.Federated.Privacy.Noise;
+using Skein.Federated.Statistics;
 
 namespace Skein.Federated.Privacy;
 
@@ -48,13 +50,40 @@ public abstract class DifferentialPrivacy
             : throw new ArgumentOutOfRangeException(nameof(value), $"the epsilon budget is {value}: it must be above 0");
     } = double.PositiveInfinity;
 
-    /// <summary>The ε spent by the rounds so far.</summary>
+    /// <summary>
+    /// The noise multiplier of the column statistics, relative to their sensitivity, from 0.05. Setting it charges their two queries to
+    /// the budget. Default null: the run computes no statistics.
+    /// </summary>
+    public double? StatisticsNoiseMultiplier
+    {
+        get;
+        init
+        {
+            if (value is { } noise) StatisticsNoise.SpendOn(accountant, noise);
+            field = value;
+        }
+    }
+
+    /// <summary>The ε spent so far.</summary>
     public double Epsilon => accountant.CostAt(Delta).Epsilon;
 
     /// <summary>The privacy parameters and cumulative ε of the last round; null before the first round.</summary>
     public RoundPrivacy? Round { get; private set; }
 
     private protected RandomSource Source { get; }
+
+    /// <summary>The source of the noise in this process; null for the system's cryptographic generator.</summary>
+    internal RandomBytes? Generator => isRepeatable ? Source.Fill : null;
+
+    /// <summary>Returns the mechanism that protects the column statistics.</summary>
+    /// <param name="isSecure">Whether the run uses secure aggregation.</param>
+    /// <exception cref="ArgumentException"><see cref="StatisticsNoiseMultiplier"/> is not set.</exception>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public StatisticsNoise NoiseOfStatistics(bool isSecure) => new(
+        this is ClientPrivacy clients ? clients.Scope : PrivacyScope.Samples,
+        StatisticsNoiseMultiplier ?? throw new ArgumentException(
+            $"the column statistics need noise too: set {nameof(DifferentialPrivacy)}.{nameof(StatisticsNoiseMultiplier)}"),
+        isSecure);
 
     /// <summary>Returns the generator of a client's sampling and noise; null for the system's cryptographic generator.</summary>
     internal RandomBytes? GeneratorOf(int client) => isRepeatable ? new Random(round ^ (client * 0x3779B1)).NextBytes : null;
@@ -71,8 +100,10 @@ public abstract class DifferentialPrivacy
                 $"another round would raise epsilon to {cost:0.####}, and {Budget} is allowed: the privacy budget is spent");
         }
 
-        Round = new RoundPrivacy(scope, samplingRate, NoiseMultiplier, steps, clip, Delta, cost) { NoiseIsSeeded = isRepeatable };
-        Round.SpendOn(accountant);
+        var spent = new RoundPrivacy(scope, samplingRate, NoiseMultiplier, steps, clip, Delta, cost) { NoiseIsSeeded = isRepeatable };
+        spent.SpendOn(accountant);
+        // The accountant has had the statistics from the start. The first round records them for an audit.
+        Round = Round is null ? spent with { StatisticsNoiseMultiplier = StatisticsNoiseMultiplier } : spent;
         round = (int)Source.NextWord();
     }
 
@@ -81,7 +112,8 @@ public abstract class DifferentialPrivacy
     {
         foreach (RoundPrivacy spent in rounds)
         {
-            spent.SpendOn(accountant);
+            bool isCharged = spent.StatisticsNoiseMultiplier == StatisticsNoiseMultiplier;
+            (isCharged ? spent with { StatisticsNoiseMultiplier = null } : spent).SpendOn(accountant);
             Round = spent;
         }
     }

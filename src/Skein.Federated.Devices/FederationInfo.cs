@@ -1,0 +1,29 @@
+using Skein.Federated.Devices;
+using Skein.Federated.Devices.Protocol;
+
+namespace Skein.Federated;
+
+/// <summary>What a coordinator trains. A device reads it before it enrols, so that it can check its data first.</summary>
+/// <param name="Description">The text that the coordinator publishes, such as a table's schema; null if there is none.</param>
+/// <param name="Columns">The order of the feature columns, which the first device to name any has set; empty if none has.</param>
+public sealed record FederationInfo(string? Description, IReadOnlyList<string> Columns)
+{
+    /// <summary>
+    /// Asks the coordinator, with the device's credentials or the enrolment token. No file of the device is changed. A coordinator of an
+    /// older release gives an empty result.
+    /// </summary>
+    /// <param name="options">The device's settings.</param>
+    /// <param name="model">The device's model, which must then equal the coordinator's; null if it is not built yet.</param>
+    /// <param name="columns">The names of this model's feature columns in the device's order; null to name none.</param>
+    /// <param name="cancellationToken">Stops waiting for the coordinator.</param>
+    /// <exception cref="FederatedException">The coordinator refuses the credentials or the model, or stays unreachable.</exception>
+    public static async Task<FederationInfo> FetchAsync(
+        FederatedClientOptions options, ModelSignature? model = null, IEnumerable<string>? columns = null,
+        CancellationToken cancellationToken = default)
+    {
+        ArgumentNullException.ThrowIfNull(options);
+        using var coordinator = new CoordinatorConnection(options, DeviceState.Peek(options.StateDirectory));
+        DescribeReply reply = await coordinator.DescribeAsync(model, columns ?? [], cancellationToken).ConfigureAwait(false);
+        return new FederationInfo(reply.HasDescription ? reply.Description : null, [.. reply.Columns]);
+    }
+}

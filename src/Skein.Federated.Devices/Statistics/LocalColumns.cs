@@ -1,0 +1,46 @@
+namespace Skein.Federated.Statistics;
+
+/// <summary>One device's values of the columns in a <see cref="StatisticsPlan"/>. Only sums over them leave the device.</summary>
+public sealed class LocalColumns
+{
+    private readonly Dictionary<string, double[]> numbers = [];
+    private readonly Dictionary<string, KeyValuePair<string, int>[]> categories = [];
+
+    /// <summary>Creates an empty set of columns for the given number of rows, 1 or more.</summary>
+    public LocalColumns(int rows)
+    {
+        ArgumentOutOfRangeException.ThrowIfLessThan(rows, 1);
+        Rows = rows;
+    }
+
+    /// <summary>The number of rows.</summary>
+    public int Rows { get; }
+
+    /// <summary>Adds a number column with one value per row. NaN, and anything beyond the range of float32, counts as missing.</summary>
+    /// <exception cref="ArgumentException">The name is taken, or the number of values is not <see cref="Rows"/>.</exception>
+    public void AddNumbers(string name, IEnumerable<double> values) =>
+        numbers.Add(name, [.. Checked(name, values).Where(static value => Math.Abs(value) <= float.MaxValue)]);
+
+    /// <summary>Adds a category column with one value per row. Null and the empty string count as missing.</summary>
+    /// <inheritdoc cref="AddNumbers" path="/exception"/>
+    public void AddCategories(string name, IEnumerable<string?> values) => categories.Add(
+        name, [.. Checked(name, values).Where(static value => !string.IsNullOrEmpty(value)).CountBy(static value => value!)]);
+
+    /// <summary>Returns the values that are not missing.</summary>
+    internal double[] NumbersOf(string name) => numbers.GetValueOrDefault(name) ?? throw Missing(name);
+
+    /// <summary>Returns each category with its number of rows.</summary>
+    internal KeyValuePair<string, int>[] CategoriesOf(string name) => categories.GetValueOrDefault(name) ?? throw Missing(name);
+
+    // The bound on one row's influence, on which differential privacy rests, needs exactly one value per row.
+    private T[] Checked<T>(string name, IEnumerable<T> values)
+    {
+        T[] all = [.. values];
+        return all.Length == Rows
+            ? all
+            : throw new ArgumentException($"the column '{name}' has {all.Length} values, but there are {Rows} rows", nameof(values));
+    }
+
+    private static FederatedException Missing(string name) =>
+        new($"the coordinator asks for statistics of the column '{name}', which this device has not provided");
+}

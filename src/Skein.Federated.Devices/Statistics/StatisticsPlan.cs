@@ -1,0 +1,46 @@
+namespace Skein.Federated.Statistics;
+
+/// <summary>The columns whose statistics a federation computes before it trains. The plan is public: every device receives it.</summary>
+/// <param name="Numbers">The columns whose mean and standard deviation are needed.</param>
+/// <param name="Categories">The columns whose vocabulary is needed.</param>
+public sealed record StatisticsPlan(IReadOnlyList<NumberPlan> Numbers, IReadOnlyList<CategoryPlan> Categories)
+{
+    /// <summary>The longest category that devices can contribute to a vocabulary, in UTF-8 bytes. List longer ones in the plan.</summary>
+    public const int LongestCategory = 100;
+
+    /// <summary>
+    /// The number of rows, over all devices, that a category needs to enter a vocabulary, and that a number column needs for its mean to
+    /// be computed; 1 or more. Devices are never asked for anything rarer. Default 10.
+    /// </summary>
+    public int MinimumCount { get; init; } = 10;
+
+    /// <summary>The largest number of categories that devices add to one vocabulary; the most frequent are kept. Default 1000.</summary>
+    public int MaximumCategories { get; init; } = 1000;
+}
+
+/// <summary>A number column of a <see cref="StatisticsPlan"/>.</summary>
+/// <param name="Name">The column's name.</param>
+/// <param name="Minimum">A public lower bound. Differential privacy requires it, and clamps values to it; otherwise it is unused.</param>
+/// <param name="Maximum">The matching upper bound.</param>
+public sealed record NumberPlan(string Name, double? Minimum = null, double? Maximum = null);
+
+/// <summary>A category column of a <see cref="StatisticsPlan"/>.</summary>
+/// <param name="Name">The column's name.</param>
+/// <param name="Known">Public categories, which are in the vocabulary however often they occur.</param>
+public sealed record CategoryPlan(string Name, IReadOnlyList<string> Known);
+
+/// <summary>The statistics of all devices' rows together.</summary>
+/// <param name="Rows">The number of rows; null under differential privacy.</param>
+/// <param name="Numbers">The statistics of each number column, by name.</param>
+/// <param name="Categories">Each category column's known and frequent categories in ordinal order, by name.</param>
+public sealed record PooledStatistics(
+    long? Rows, IReadOnlyDictionary<string, NumberStatistics> Numbers, IReadOnlyDictionary<string, IReadOnlyList<string>> Categories);
+
+/// <summary>
+/// The statistics of a number column. With too few values, or too much noise, they are the middle of the plan's range and a quarter of
+/// its width, or 0 and 1 without a range.
+/// </summary>
+/// <param name="Count">The number of values that are not missing; null under differential privacy.</param>
+/// <param name="Mean">Their mean.</param>
+/// <param name="Deviation">Their population standard deviation.</param>
+public sealed record NumberStatistics(long? Count, double Mean, double Deviation);

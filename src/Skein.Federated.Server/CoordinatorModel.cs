@@ -1,0 +1,57 @@
+using Skein.Federated.Devices;
+using Skein.Federated.Server.Grains;
+using static TorchSharp.torch;
+
+namespace Skein.Federated.Server;
+
+/// <summary>The model that a coordinator trains, and what is derived from its initial state. Owns the module.</summary>
+internal sealed class CoordinatorModel : IDisposable
+{
+    /// <exception cref="FederatedException">The model is too large or cannot use the test data.</exception>
+    public CoordinatorModel(
+        nn.Module<Tensor, Tensor> module, Func<Tensor, Tensor, Tensor> loss, string? preprocessing, FederatedServerOptions options)
+    {
+        Global = new GlobalModel(module, loss);
+        CoordinatorLimits.CheckModel(module.parameters().Where(static one => one.requires_grad).Sum(static one => one.numel()), options);
+        if (options.TestData is { } test) DataCheck.Run(module, loss, test, Enumerable.Range(0, test.Count), "the test data");
+        (Signature, Initial, Preprocessing) = (ModuleSignature.Of(module), Global.Read(), preprocessing);
+        Origin = TrainingOrigin.Of(Initial, preprocessing, options);
+    }
+
+    public GlobalModel Global { get; }
+
+    public ModelSignature Signature { get; }
+
+    /// <summary>The parameters before the first round.</summary>
+    public float[] Initial { get; }
+
+    /// <summary>The text that devices get when the column statistics are complete; null if there are none.</summary>
+    public string? Preprocessing { get; }
+
+    public TrainingOrigin Origin { get; }
+
+    public void Dispose() => Global.Dispose();
+}
+
+/// <summary>Holds this process's model, which does not exist while column statistics are being computed. Thread-safe.</summary>
+/// <param name="plan">The column statistics; null if the model does not depend on any.</param>
+internal sealed class ModelSlot(Statistics.StatisticsPlan? plan)
+{
+    private readonly TaskCompletionSource<CoordinatorModel> filled = new(TaskCreationOptions.RunContinuationsAsynchronously);
+
+    public Statistics.StatisticsPlan? Plan => plan;
+
+    /// <summary>Completes when the model exists.</summary>
+    public Task Filled => filled.Task;
+
+    /// <exception cref="InvalidOperationException">The model does not exist yet.</exception>
+    public CoordinatorModel Value => filled.Task.IsCompleted
+        ? filled.Task.Result
+        : throw new InvalidOperationException("the model does not exist until the devices' column statistics are complete");
+
+    public void Fill(CoordinatorModel model) => filled.SetResult(model);
+
+    /// <summary>Returns the grain that devices are working for now.</summary>
+    public IRoundsGrain CurrentGrain(IGrainFactory grains) =>
+        plan is null || Filled.IsCompleted ? grains.GetGrain<ITrainingGrain>(0) : grains.GetGrain<IStatisticsGrain>(0);
+}

@@ -1,0 +1,94 @@
+using System.Text.Json;
+using Grpc.Core;
+using Microsoft.Extensions.Logging;
+using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Server.Grains;
+using Skein.Federated.Server.Storage;
+
+namespace Skein.Federated.Server.FrontEnd;
+
+/// <summary>Serves the calls that precede a device's first round: what is trained, and the column statistics. Thread-safe.</summary>
+internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, ModelSlot model, FederatedServerOptions options)
+{
+    private const string ColumnsName = "columns";
+
+    // The time for this process to build the model once the statistics are complete.
+    private static readonly TimeSpan BuildTime = TimeSpan.FromSeconds(10);
+
+    private IStatisticsGrain Statistics => model.Plan is not null
+        ? grains.GetGrain<IStatisticsGrain>(0)
+        : throw new RpcException(new Status(StatusCode.FailedPrecondition, "this run has no schema, and computes no column statistics"));
+
+    /// <summary>Answers an authenticated device.</summary>
+    public async Task<DescribeReply> DescribeAsync(DescribeRequest request)
+    {
+        var reply = new DescribeReply();
+        if (options.Description is { } description) reply.Description = description;
+        if (request.HasModel && model.Plan is null && request.Model != model.Value.Signature.Digest)
+        {
+            options.Logger.LogWarning(
+                "a device ({Name}) was refused: its model has other tensor names, shapes or frozen values",
+                string.Concat(request.Name.Take(DeviceSessions.LongestName).Select(static one => char.IsControl(one) ? '?' : one)));
+            reply.Expected = ModelTensors.Parser.ParseFrom(model.Value.Signature.ToBytes());
+            return reply;
+        }
+
+        byte[]? columns = request is { HasModel: true, Columns.Count: > 0 } && model.Plan is null
+            ? await store.AddAsync(ColumnsName, JsonSerializer.SerializeToUtf8Bytes<IList<string>>(request.Columns)).ConfigureAwait(false)
+            : await store.ReadAsync(ColumnsName).ConfigureAwait(false);
+        if (columns is not null) reply.Columns.Add(JsonSerializer.Deserialize<string[]>(columns));
+        return reply;
+    }
+
+    /// <summary>Waits briefly for a query that the client has not answered, or for the end of the statistics.</summary>
+    public async Task<QueryReply> NextQueryAsync(int client, int left, CancellationToken cancellationToken)
+    {
+        IStatisticsGrain statistics = Statistics;
+        var visit = Guid.NewGuid();
+        try
+        {
+            if (!model.Filled.IsCompleted)
+            {
+                if (await statistics.NextAsync(client, left, visit).WaitAsync(cancellationToken).ConfigureAwait(false) is { } task)
+                {
+                    return new QueryReply { Task = StatisticsTask.Parser.ParseFrom(task) };
+                }
+
+                if (await statistics.ResultAsync(TimeSpan.Zero).ConfigureAwait(false) is not null)
+                {
+                    await model.Filled.WaitAsync(BuildTime, cancellationToken).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+                }
+            }
+        }
+        catch (OperationCanceledException) when (cancellationToken.IsCancellationRequested)
+        {
+            await statistics.LeaveAsync(client, visit).ConfigureAwait(false);
+            throw;
+        }
+
+        return model.Filled.IsCompleted ? new QueryReply { Preprocessing = model.Value.Preprocessing } : new QueryReply { Nothing = new() };
+    }
+
+    /// <summary>Stores a client's answer, and then lets it count.</summary>
+    public async Task<UpdateReply> ReceiveAsync(int client, IAsyncStreamReader<AnswerPart> parts, CancellationToken cancellationToken)
+    {
+        if (!await parts.MoveNext(cancellationToken).ConfigureAwait(false)) throw Reception.Refusal("the answer is empty");
+        int round = parts.Current.Round;
+        var late = new UpdateReply { Outcome = UpdateReply.Types.Outcome.Late };
+        if (await Statistics.ExpectedBytesAsync(client, round).ConfigureAwait(false) is not { } expected) return late;
+        using var answer = new MemoryStream();
+        do
+        {
+            if (parts.Current.Content.Length > expected - answer.Length) throw Reception.Refusal($"the answer exceeds {expected} bytes");
+            parts.Current.Content.WriteTo(answer);
+        }
+        while (await parts.MoveNext(cancellationToken).ConfigureAwait(false));
+        if (answer.Length < expected) throw Reception.Refusal($"the answer has {answer.Length} bytes, but the query needs {expected}");
+
+        string name = StatisticsGrain.AnswerName(client, round);
+        await store.WriteAsync(name, answer.GetBuffer().AsMemory(0, expected)).ConfigureAwait(false);
+        if (await Statistics.ArriveAsync(client, round).ConfigureAwait(false)) return new() { Outcome = UpdateReply.Types.Outcome.Accepted };
+        await store.DeleteAsync(name).ConfigureAwait(false);
+        return late;
+    }
+}

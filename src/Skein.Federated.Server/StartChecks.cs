@@ -1,0 +1,64 @@
+using System.Net;
+using System.Net.Sockets;
+using System.Text;
+using Skein.Federated.Server.Grains;
+using Skein.Federated.Server.Storage;
+
+namespace Skein.Federated.Server;
+
+/// <summary>The checks that refuse a coordinator's start. They come before its first write, so that a refusal changes nothing.</summary>
+internal static class StartChecks
+{
+    private const string SignatureName = "model-signature", StatisticsName = "statistics/origin";
+
+    /// <summary>Checks that devices' address can be bound.</summary>
+    /// <exception cref="FederatedException">It is in use, or not an address of this host.</exception>
+    public static void CheckAddress(IPEndPoint address)
+    {
+        try
+        {
+            using var socket = new Socket(address.AddressFamily, SocketType.Stream, ProtocolType.Tcp);
+            socket.Bind(address);
+        }
+        catch (SocketException error)
+        {
+            throw CannotListen(address, error);
+        }
+    }
+
+    /// <summary>Returns the error for an address that cannot be bound.</summary>
+    public static FederatedException CannotListen(IPEndPoint address, Exception error) =>
+        new($"cannot listen at {address} ({error.GetBaseException().Message}): choose an address of this host and a free port", error);
+
+    /// <summary>Checks that the state has the same column statistics as this run, or none like it, and records them in a new state.</summary>
+    /// <param name="store">The state.</param>
+    /// <param name="origin">The settings of the statistics; null if the run has none.</param>
+    /// <exception cref="FederatedException">The state belongs to another run.</exception>
+    public static async Task ClaimStatisticsAsync(CoordinatorStore store, string? origin)
+    {
+        byte[]? stored = await store.ReadAsync(StatisticsName).ConfigureAwait(false);
+        if (origin is null && stored is null) return;
+        if (origin is null || (stored is null && await store.ReadAsync(SignatureName).ConfigureAwait(false) is not null))
+        {
+            throw new FederatedException(
+                $"the state belongs to a run {(stored is null ? "without" : "with")} a schema: pass the same options again, or use an "
+                + "empty state");
+        }
+
+        stored ??= await store.AddAsync(StatisticsName, Encoding.UTF8.GetBytes(origin)).ConfigureAwait(false);
+        if (TrainingOrigin.Difference(Encoding.UTF8.GetString(stored), origin) is { } conflict) throw new FederatedException(conflict);
+    }
+
+    /// <exception cref="FederatedException">The state belongs to another model.</exception>
+    public static async Task CheckModelAsync(CoordinatorStore store, CoordinatorModel model)
+    {
+        if (await store.ReadAsync(SignatureName).ConfigureAwait(false) is not { } known) return;
+        if (Encoding.ASCII.GetString(known) == model.Signature.Digest) return;
+        throw new FederatedException(
+            "the state belongs to a model with other tensor names, shapes or frozen values: use the same model, or an empty state");
+    }
+
+    /// <summary>Records the model for <see cref="CheckModelAsync"/>.</summary>
+    public static Task RecordModelAsync(CoordinatorStore store, CoordinatorModel model) =>
+        store.AddAsync(SignatureName, Encoding.ASCII.GetBytes(model.Signature.Digest));
+}
