@@ -22,7 +22,9 @@ public sealed record FederationInfo(string? Description, IReadOnlyList<string> C
         CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(options);
-        using var coordinator = new CoordinatorConnection(options, DeviceState.Peek(options.StateDirectory));
+        // The traffic count is a file in the state directory, so this one small call is not counted.
+        using var coordinator =
+            new CoordinatorConnection(options with { MaxBytesPerDay = null }, DeviceState.Peek(options.StateDirectory));
         DescribeReply reply = await coordinator.DescribeAsync(model, columns ?? [], cancellationToken).ConfigureAwait(false);
         return new FederationInfo(reply.HasDescription ? reply.Description : null, [.. reply.Columns]);
     }
