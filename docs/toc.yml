@@ -15,6 +15,7 @@
     - href: how-to/install.md
     - href: how-to/upgrade.md
     - href: how-to/load-data.md
+    - href: how-to/define-a-job.md
     - href: how-to/use-callbacks.md
     - href: how-to/custom-loop.md
     - href: how-to/save-a-model.md
@@ -36,6 +37,7 @@
     - href: reference/trainer.md
     - href: reference/environment.md
     - href: reference/errors.md
+    - href: reference/job-specification.md
     - href: reference/run-directory.md
     - href: reference/checkpoint-format.md
     - href: reference/support-matrix.md

@@ -1,6 +1,7 @@
 using System.ComponentModel;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Runs;
 using Skein.Training;
 
 namespace Skein.Jobs;
@@ -59,7 +60,19 @@ public sealed record JobRunner
         // Faults, traces and hang detection all need a launcher process.
         bool isWatched = options.Faults is not null || options.Trace is not null || options.Hangs is not null;
         bool isLaunched = isWatched || options.Elastic is not null || options.Strategy.IsLaunched(options.WorldSize);
-        return await (isLaunched ? JobLaunch.RunAsync(options, cancellationToken) : WorkAsync(options, cancellationToken));
+        if (isLaunched) return await JobLaunch.RunAsync(options, cancellationToken);
+        // A worker that joins a running parameter-server job does not own the run directory.
+        if (options.Strategy is ServerTraining) return await WorkAsync(options, cancellationToken);
+        using var rollback = StartRollback.For(options, options.RunDirectory ?? RunFiles.LauncherDirectory, options.Strategy.HasGroup ? 1 : 0);
+        try
+        {
+            return await WorkAsync(options with { RunDirectory = rollback.RunDirectory }, cancellationToken);
+        }
+        finally
+        {
+            // No effect once training has begun.
+            rollback.TryRestore();
+        }
     }
 
     /// <summary>

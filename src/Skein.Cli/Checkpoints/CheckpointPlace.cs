@@ -1,5 +1,6 @@
 using System.CommandLine;
 using Skein.Collectives.Files;
+using Skein.Core.Runs;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Cli.Checkpoints;
@@ -42,7 +43,7 @@ internal sealed record CheckpointPlace(CheckpointStorage Storage, long? Step)
         {
             place = Path.GetFullPath(place);
             if (!Directory.Exists(place)) throw new UsageException($"there is no folder {place}");
-            string inRun = Path.Combine(place, CheckpointLocation.FolderName);
+            string inRun = Path.Combine(place, RunFiles.CheckpointFolder);
             if (Directory.Exists(inRun)) place = inRun;
         }
 

@@ -1,6 +1,6 @@
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Runs;
 using Skein.Hosting;
-using Skein.Hosting.Observability;
 
 namespace Skein.Jobs;
 
@@ -17,7 +17,8 @@ internal static class JobLaunch
             await ExternalFiles.FetchAsync(options.Workload, interruption.Token);
         }
 
-        string directory = options.RunDirectory ?? RunDirectory.NewPath(options.Workload.Name);
+        using StartRollback rollback = StartRollback.For(options, options.RunDirectory, options.WorldSize);
+        string directory = rollback.RunDirectory;
         await using IJobView? view = runner.StartView(directory);
         IReadOnlyList<string> command = runner.WorkerCommand ?? runner.TrainCommand();
         LaunchOptions launch = options.Strategy.Launch(runner.Command, new LaunchOptions
@@ -39,9 +40,9 @@ internal static class JobLaunch
             LossSurvived = view is null ? Messages.Report : message => view.Write($"{Messages.Prefix}{message}"),
             Logger = LauncherEnvironment.CreateLogger(),
         });
-        LaunchOutcome outcome = await Launcher.RunAsync(launch, cancellationToken);
+        LaunchOutcome outcome = await rollback.LaunchAsync(launch, cancellationToken);
         if (view is not null) await view.DisposeAsync();
-        string trace = Path.Combine(directory, ChromeTrace.FileName);
+        string trace = Path.Combine(directory, RunFiles.Trace);
         if (options.Trace is not null && File.Exists(trace))
         {
             await Console.Error.WriteLineAsync($"trace written to {trace}: open it at ui.perfetto.dev");
@@ -50,14 +51,17 @@ internal static class JobLaunch
         var result = new JobResult(outcome.ExitCode, Path.GetFullPath(directory));
         if (outcome.ExitCode == ExitCodes.Done) return result with { Summary = TrainSummary.Read(directory) };
         if (outcome.ExitCode == ExitCodes.Saved || outcome.IsInterrupted) return result;
+        // Only a worker that has explained its refusal can do without its log.
+        bool isRefused = outcome is { ExitCode: ExitCodes.Failed or ExitCodes.BadUsage, FailedRank: { } rank }
+            && Messages.LastIn(outcome.LastLines[rank]) is not null && rollback.TryRestore();
         return result with
         {
             ExitCode = outcome.ExitCode == ExitCodes.BadUsage ? ExitCodes.BadUsage : ExitCodes.Failed,
-            Failure = ReportFailure(outcome, directory, launch.Servers is not null),
+            Failure = ReportFailure(outcome, isRefused ? null : directory, launch.Servers is not null),
         };
     }
 
-    private static string ReportFailure(LaunchOutcome outcome, string directory, bool hasServers)
+    private static string ReportFailure(LaunchOutcome outcome, string? logs, bool hasServers)
     {
         string message = outcome.Failure!;
         if (outcome.FailedRank is { } failed)
@@ -68,7 +72,8 @@ internal static class JobLaunch
             // Rank 0's error has been printed already. It may quote the failed rank's, or name a failed parameter server.
             string? printed = isKilled && failed == 0 ? null : Messages.LastIn(outcome.LastLines[0]);
             if (printed is not null && (cause is null ? hasServers : printed.Contains(cause, StringComparison.Ordinal))) return printed;
-            message += $"{(cause is null ? "" : $": {cause}")}; its output is in {Path.Combine(directory, $"rank-{failed}.log")}";
+            if (cause is not null) message += $": {cause}";
+            if (logs is not null) message += $"; its output is in {Path.Combine(logs, RunFiles.RankLog(failed))}";
         }
 
         Messages.Report(message);

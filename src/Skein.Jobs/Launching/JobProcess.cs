@@ -1,5 +1,6 @@
 using System.ComponentModel;
 using System.Diagnostics;
+using Skein.Core.Runs;
 
 namespace Skein.Jobs;
 
@@ -18,7 +19,7 @@ internal static class JobProcess
         JobRunner runner, JobSpec spec, IReadOnlyDictionary<string, string>? environment, JobOutput output,
         CancellationToken cancellationToken)
     {
-        string directory = Path.GetFullPath(spec.RunDirectory ?? RunDirectory.NewPath("job"));
+        string directory = Path.GetFullPath(spec.RunDirectory ?? RunWriter.CreateDefaultDirectory("job"));
         string[] command = runner.TrainCommand();
         var start = new ProcessStartInfo(command[0], command[1..])
         {

@@ -1,6 +1,7 @@
 using System.Text.Json;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Runs;
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Training.LibTorch;
@@ -30,7 +31,7 @@ internal static class PlanWorker
             Math.Max(2, training.BatchSize / workers));
         if (group.Rank == 0)
         {
-            string directory = Environment.GetEnvironmentVariable("SKEIN_RUN_DIR")
+            string directory = RunFiles.LauncherDirectory
                 ?? throw new InvalidOperationException(
                     "SKEIN_RUN_DIR is not set: skein plan starts its own workers and cannot run under another launcher");
             string json = JsonSerializer.Serialize(profile with { MayBeDivided = training.Workload.Evaluate is null });

@@ -2,6 +2,7 @@ using System.Globalization;
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Collectives.Files;
+using Skein.Core.Runs;
 using Skein.Training.Elastic;
 
 namespace Skein.Jobs;
@@ -32,12 +33,12 @@ public sealed class JobReplay
     {
         StoredFormat.RunDirectory.CheckFolder(run);
         (this.run, this.directory) = (run, directory ?? Path.Combine(run, "replay"));
-        (string[] command, threads) = ReadConfiguration(Path.Combine(run, "config.json"));
-        string file = Path.Combine(run, JobSpec.FileName);
+        (string[] command, threads) = ReadConfiguration(Path.Combine(run, RunFiles.Configuration));
+        string file = Path.Combine(run, RunFiles.Job);
         JobSpec spec = File.Exists(file) || parseCommand is null ? JobSpec.Load(file) : parseCommand(command);
         spec = spec with { RunDirectory = this.directory };
         foreach (string option in CheckpointSettings.Options) spec = spec.With(option, null);
-        TrainingGeneration[] generations = ReadGenerations(Path.Combine(run, RunDirectory.Membership));
+        TrainingGeneration[] generations = ReadGenerations(Path.Combine(run, RunFiles.Membership));
         segments = SegmentsOf(generations);
         CheckReproducible(JobResolver.Resolve(spec, segments[0].Workers), generations);
         if (Directory.Exists(this.directory) && Directory.EnumerateFileSystemEntries(this.directory).Any()
@@ -91,7 +92,7 @@ public sealed class JobReplay
 
     private JobResult Compare(JobResult result)
     {
-        string summary = Path.Combine(run, "summary.json");
+        string summary = Path.Combine(run, RunFiles.Summary);
         string? original = File.Exists(summary) ? (string?)JsonNode.Parse(BoundedFile.ReadAllBytes(summary))?["parameter_checksum"] : null;
         string? replayed = result.Summary?.ParameterChecksum;
         if (original is null || original == replayed) return result;
@@ -164,7 +165,7 @@ public sealed class JobReplay
         try
         {
             return [.. BoundedFile.ReadLines(path).Select(static line =>
-                JsonSerializer.Deserialize<TrainingGeneration>(line, RunDirectory.MembershipJson)!)];
+                JsonSerializer.Deserialize<TrainingGeneration>(line, RunWriter.LogJson)!)];
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException or JsonException)
         {
@@ -185,7 +186,7 @@ public sealed class JobReplay
 
         return segments is [{ From: 0 }, ..]
             ? segments
-            : throw new UsageException($"the run's {RunDirectory.Membership} does not start at step 0: only a whole run can be replayed");
+            : throw new UsageException($"the run's {RunFiles.Membership} does not start at step 0: only a whole run can be replayed");
     }
 
     /// <summary>The steps after <paramref name="From"/> that one set of workers made.</summary>

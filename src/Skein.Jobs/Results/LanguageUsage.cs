@@ -7,8 +7,6 @@ namespace Skein.Jobs;
 /// <summary>Adds to a summary what it says of a language model.</summary>
 internal static class LanguageUsage
 {
-    public const string ModelFile = "model.safetensors";
-
     /// <summary>
     /// Returns the floating-point operations in a second that all workers together could do; 0 where nobody asks. All ranks call it, at the
     /// same time.

@@ -1,11 +1,9 @@
 using System.Text.Json.Serialization;
-using Skein.Training.Elastic;
 
 namespace Skein.Jobs;
 
-/// <summary>Describes the types that each run writes, which takes a tenth of its start when it is only then found out.</summary>
+/// <summary>Generated serializers for the types that every run writes; reflection would add a tenth to the startup time.</summary>
 [JsonSerializable(typeof(TrainConfiguration))]
 [JsonSerializable(typeof(TrainSummary))]
 [JsonSerializable(typeof(RankUsage))]
-[JsonSerializable(typeof(TrainingGeneration))]
 internal sealed partial class RunJson : JsonSerializerContext;

@@ -3,6 +3,7 @@ using System.Text.Json.Serialization;
 using System.Text.Json.Serialization.Metadata;
 using Skein.Collectives;
 using Skein.Collectives.Files;
+using Skein.Core.Runs;
 using Skein.Training;
 using Skein.Training.Compression;
 using Skein.Training.Elastic;
@@ -13,11 +14,9 @@ namespace Skein.Jobs;
 public sealed record TrainSummary
 {
     /// <summary>The serializer settings of a run's files: snake_case names, and null for NaN.</summary>
-    public static readonly JsonSerializerOptions Json = new()
+    public static readonly JsonSerializerOptions Json = new(RunWriter.Json)
     {
         TypeInfoResolver = JsonTypeInfoResolver.Combine(RunJson.Default, new DefaultJsonTypeInfoResolver()),
-        PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower,
-        Converters = { new FiniteOrNull<double>(), new FiniteOrNull<float>() },
     };
 
     /// <summary>The workload's name.</summary>
@@ -280,7 +279,7 @@ public sealed record TrainSummary
         try
         {
             return JsonSerializer.Deserialize<TrainSummary>(
-                BoundedFile.ReadAllBytes(Path.Combine(directory, "summary.json"), Array.MaxLength), Json);
+                BoundedFile.ReadAllBytes(Path.Combine(directory, RunFiles.Summary), Array.MaxLength), Json);
         }
         catch (Exception error) when (error is FileNotFoundException or DirectoryNotFoundException or JsonException)
         {

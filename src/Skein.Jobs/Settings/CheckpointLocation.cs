@@ -9,9 +9,6 @@ namespace Skein.Jobs;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public static class CheckpointLocation
 {
-    /// <summary>The name of the checkpoints' folder in a run directory.</summary>
-    public const string FolderName = "checkpoints";
-
     private const string StepPrefix = "step-";
 
     /// <summary>Returns the storage at a local path or an <c>s3://</c> URL.</summary>

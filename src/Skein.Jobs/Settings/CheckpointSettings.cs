@@ -1,3 +1,4 @@
+using Skein.Core.Runs;
 using Skein.Hosting;
 using Skein.Training.Checkpointing;
 
@@ -67,7 +68,7 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
     }
 
     public CheckpointStorage StorageOf(string runDirectory) =>
-        Storage ?? new FolderStorage(Path.Combine(runDirectory, CheckpointLocation.FolderName));
+        Storage ?? new FolderStorage(Path.Combine(runDirectory, RunFiles.CheckpointFolder));
 
     /// <summary>Returns whether the job continues the run in its directory, whose metrics are then kept.</summary>
     /// <param name="runDirectory">The requested directory; null for the launcher's, or a new one.</param>
@@ -89,9 +90,21 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
             Warned = Messages.Report,
             // A resume is progress; finding nothing may be a mistake.
             Resumed = static result => Console.Error.WriteLine(result.Step is null ? $"{Messages.Prefix}{result}" : $"{result}"),
-            Completed = index => RunDirectory.AddCheckpoint(runDirectory, index, Storage?.Name),
+            Completed = index => Record(runDirectory, index),
         };
 
-    private static string? RunOf(string? requested) =>
-        (requested ?? Environment.GetEnvironmentVariable("SKEIN_RUN_DIR")) is { Length: > 0 } run ? run : null;
+    private void Record(string runDirectory, CheckpointIndex index)
+    {
+        try
+        {
+            using var writer = new RunWriter(runDirectory);
+            writer.AddCheckpoint(index.Step, index.Files.Values.Sum(), Storage?.Name);
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException or ArgumentException)
+        {
+            Messages.Report($"the checkpoint for step {index.Step} was saved, but could not be recorded in the run directory: {error.Message}");
+        }
+    }
+
+    private static string? RunOf(string? requested) => requested ?? RunFiles.LauncherDirectory;
 }

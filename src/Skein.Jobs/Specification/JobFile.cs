@@ -1,5 +1,6 @@
 using System.Text;
 using Skein.Collectives.Files;
+using Skein.Core.Runs;
 
 namespace Skein.Jobs;
 
@@ -13,7 +14,7 @@ internal sealed class JobFile(string source)
     {
         try
         {
-            if (Directory.Exists(path)) throw new UsageException($"{path} is a folder: pass a file, such as a run's {JobSpec.FileName}");
+            if (Directory.Exists(path)) throw new UsageException($"{path} is a folder: pass a file, such as a run's {RunFiles.Job}");
             using var reader = new StreamReader(
                 new MemoryStream(BoundedFile.ReadAllBytes(path, SizeLimit)), new UTF8Encoding(false, throwOnInvalidBytes: true));
             return Parse(reader.ReadToEnd(), path);

@@ -10,9 +10,6 @@ namespace Skein.Jobs;
 /// </summary>
 public sealed partial record JobSpec
 {
-    /// <summary>The name of the file in which every run records its specification.</summary>
-    public const string FileName = "job.json";
-
     /// <summary>The environment variable that passes a specification, as JSON, to a <c>skein train</c> process.</summary>
     public const string Variable = "SKEIN_JOB_SPEC";
 

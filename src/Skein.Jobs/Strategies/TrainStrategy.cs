@@ -66,4 +66,8 @@ internal abstract class TrainStrategy(string name)
 /// <param name="Data">What it is trained on.</param>
 internal sealed record Worker(
     TrainOptions Options, ProcessGroupOptions Place, ProcessGroup? Group, Device Device,
-    nn.Module<Tensor, Tensor> Model, Dataset<(Tensor Features, Tensor Labels)> Data);
+    nn.Module<Tensor, Tensor> Model, Dataset<(Tensor Features, Tensor Labels)> Data)
+{
+    /// <summary>Returns the worker's rank; without a process group, the strategy assigns it.</summary>
+    public int RankIn(JoinedStrategy job) => Group?.Rank ?? job.Strategy.Rank;
+}

@@ -5,15 +5,15 @@ using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
-/// <summary>Ends a run whose loss is no number any more, and says in which step and on which rank that began.</summary>
+/// <summary>Ends a run whose loss becomes NaN or infinite, and names the step and the rank where that began.</summary>
 /// <param name="group">The ranks, where all learn the loss of all in every step; null: each learns its own.</param>
 /// <param name="rank">This one.</param>
 /// <param name="learningRate">For the error.</param>
 /// <param name="leavesOut">Whether such a step changes nothing, so that training goes on.</param>
-internal sealed class DivergenceGuard(ProcessGroup? group, int rank, double learningRate, bool leavesOut = false)
+internal sealed class DivergenceGuard(ProcessGroup? group, int rank, double learningRate, bool leavesOut = false) : ITrainerCallback
 {
-    /// <summary>Told of a step that is not finished because of its loss.</summary>
-    public Action<long>? Diverging { get; set; }
+    /// <summary>Called with a step that a non-finite loss ends early.</summary>
+    public Action<long>? Diverging { get; init; }
 
     private bool began;
     private long steps;
@@ -33,6 +33,8 @@ internal sealed class DivergenceGuard(ProcessGroup? group, int rank, double lear
         throw Diverged(number, steps + 1);
     }
 
+    public void OnStepEnd(FitContext fit, StepInfo info) => Check(info);
+
     /// <summary>Called after each step, on every rank.</summary>
     /// <exception cref="InvalidOperationException">The step's loss is NaN or infinite.</exception>
     public void Check(StepInfo step)
@@ -42,7 +44,7 @@ internal sealed class DivergenceGuard(ProcessGroup? group, int rank, double lear
         else if (!leavesOut) throw Diverged(step.Loss, step.Step);
     }
 
-    /// <summary>Called after training: what the last update has spoilt shows only here.</summary>
+    /// <summary>Called after training: damage from the last update shows only here.</summary>
     /// <exception cref="InvalidOperationException">The loss is NaN or infinite.</exception>
     public void Check(EvaluationReport evaluation, long steps)
     {

@@ -3,36 +3,40 @@ using Skein.Training;
 
 namespace Skein.Jobs;
 
-/// <summary>Shows the steps of rank 0: in a view of their own on a terminal, and else now and then one as a line on stderr.</summary>
-/// <param name="epochs">How many there will be.</param>
-/// <param name="everyStep">Whether each step has a line.</param>
-/// <param name="view">The view; null for lines.</param>
+/// <summary>Shows rank 0's progress: in a live view on a terminal, and otherwise as lines on stderr.</summary>
+/// <param name="runner">Starts the view, and says whether every step gets a line.</param>
+/// <param name="directory">The run directory.</param>
 /// <param name="choice">See <see cref="JoinedStrategy.Choice"/>.</param>
-internal sealed class TrainProgress(int epochs, bool everyStep, IJobView? view, Func<string?> choice) : IAsyncDisposable
+internal sealed class TrainProgress(JobRunner runner, string directory, Func<string?> choice) : ITrainerCallback, IAsyncDisposable
 {
     private const string Beginning = "epoch ";
     private static readonly TimeSpan Interval = TimeSpan.FromSeconds(2);
-    private readonly long start = Stopwatch.GetTimestamp();
+    private IJobView? view;
     private TimeSpan due = Interval;
-    private long samples;
+    private long start, samples;
     private string? chosen;
 
-    /// <summary>Tells whether a line is one of these, which a launcher that shows the run in a view leaves out.</summary>
+    /// <summary>Returns whether a line is a progress line, which a launcher with a live view omits.</summary>
     public static bool IsLine(string line) => line.StartsWith(Beginning, StringComparison.Ordinal);
 
-    public void Report(StepInfo step)
+    public void OnFitStart(FitContext fit)
     {
-        if (view is not null) return;
-        if (choice() is { } now && now != chosen) Console.Error.WriteLine($"{chosen = now} after step {step.Step}");
-        TimeSpan elapsed = Stopwatch.GetElapsedTime(start);
-        samples += step.Samples;
-        if (!everyStep && elapsed < due) return;
-        due = elapsed + Interval;
-        double speed = samples / elapsed.TotalSeconds;
-        Console.Error.WriteLine(
-            $"{Beginning}{step.Epoch + 1}/{epochs}  step {step.Step}  loss {step.Loss:0.0000}  {speed:0} samples/s");
+        view ??= runner.StartView(directory);
+        start = Stopwatch.GetTimestamp();
     }
 
-    /// <summary>Gives the terminal back.</summary>
+    public void OnStepEnd(FitContext fit, StepInfo info)
+    {
+        if (view is not null) return;
+        if (choice() is { } now && now != chosen) Console.Error.WriteLine($"{chosen = now} after step {info.Step}");
+        TimeSpan elapsed = Stopwatch.GetElapsedTime(start);
+        samples += info.Samples;
+        if (!runner.Verbose && elapsed < due) return;
+        due = elapsed + Interval;
+        double speed = samples / elapsed.TotalSeconds;
+        Console.Error.WriteLine($"{Beginning}{info.Epoch + 1}/{fit.Epochs}  step {info.Step}  loss {info.Loss:0.0000}  {speed:0} samples/s");
+    }
+
+    /// <summary>Removes the view from the terminal.</summary>
     public ValueTask DisposeAsync() => view?.DisposeAsync() ?? ValueTask.CompletedTask;
 }

@@ -1,8 +1,10 @@
 using System.Runtime.InteropServices;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Runs;
 using Skein.Hosting.Observability;
 using Skein.Training;
+using Skein.Training.Data;
 using Skein.Training.Elastic;
 using Skein.Training.LibTorch;
 using Skein.Workloads;
@@ -30,6 +32,7 @@ internal static class TrainWorker
         await ExternalFiles.FetchAsync(options.Workload, interruption.Token);
         using TrainingData data = await options.Workload.LoadAsync(interruption.Token);
         if (data.Fitted is { } fitted) options = options.For(options.WorldSize, fitted);
+        await CheckCustomWorkloadAsync(options, data);
         return await (place.Elastic is null
             ? TrainAsync(options, place, device, data, interruption)
             : TrainElasticAsync(options, place, device, data, interruption));
@@ -43,7 +46,7 @@ internal static class TrainWorker
         try
         {
             await using WorkerTraining training =
-                await WorkerTraining.JoinAsync(options, place, group, device, data, goesOn: false, interruption.Token);
+                await WorkerTraining.JoinAsync(options, place, group, device, data, isSuccessor: false, interruption.Token);
             using PosixSignalRegistration save = SaveOnSignal(training.Trainer.RequestCheckpoint, interruption);
             TrainingReport report = await training.FitAsync(interruption.Token);
             return await training.ReportAsync(report, null, interruption.Token);
@@ -65,15 +68,15 @@ internal static class TrainWorker
             async group =>
             {
                 // The first group may have failed before its first step.
-                bool goesOn = job!.Report.Generations.Count > 0;
+                bool isSuccessor = job!.Report.Generations.Count > 0;
                 TrainOptions sized = options.For(group.WorldSize);
                 // Or every worker that had trained failed at once, leaving only checkpoints.
-                if (!goesOn && group.Generation > 0 && group.GatherObjects(RunDirectory.HasTrained(options.RunDirectory))[0])
+                if (!isSuccessor && group.Generation > 0 && group.GatherObjects(HasTrained(options))[0])
                 {
                     sized = sized with { Checkpoints = sized.Checkpoints with { Resume = true } };
                 }
 
-                training = await WorkerTraining.JoinAsync(sized, place, group, device, data, goesOn, interruption.Token);
+                training = await WorkerTraining.JoinAsync(sized, place, group, device, data, isSuccessor, interruption.Token);
                 return training.Trainer;
             },
             place with { Elastic = place.Elastic! with { Multiple = together } })
@@ -89,6 +92,29 @@ internal static class TrainWorker
             interruption.Token);
         return summary;
     }
+
+    /// <summary>Evaluates a few samples, so that a model that does not fit its data or loss is refused before any file changes.</summary>
+    private static async Task CheckCustomWorkloadAsync(TrainOptions options, TrainingData data)
+    {
+        // Embedding tables that belong on parameter servers may not fit into this process.
+        if (!Workload.Registered.Any(known => known.Name == options.Workload.Name) || options.Strategy.Embedding is not null) return;
+        using nn.Module<Tensor, Tensor> model = options.Workload.CreateModel(options.Model, options.Seed);
+        var trainer = new Trainer(model, parameters => OptimizerChoice.Create(options, parameters), options.Workload.Objective);
+        using Strategy strategy = trainer.Strategy;
+        try
+        {
+            using InMemoryDataset sample = DataSample.Of(data.Train, 2);
+            await trainer.EvaluateAsync(sample);
+        }
+        catch (Exception error) when (error is ExternalException or ArgumentException or InvalidOperationException)
+        {
+            throw new UsageException(
+                $"the model {options.Model} and the loss of {options.Workload.Name} fail on its first samples: {error.Message.Split('\n')[0]}");
+        }
+    }
+
+    private static bool HasTrained(TrainOptions options) =>
+        (options.RunDirectory ?? RunFiles.LauncherDirectory) is { } run && File.Exists(Path.Combine(run, RunFiles.Membership));
 
     /// <summary>Saves on a SIGUSR1, and on a SIGTERM before it ends.</summary>
     private static PosixSignalRegistration SaveOnSignal(Action save, Interruption interruption)

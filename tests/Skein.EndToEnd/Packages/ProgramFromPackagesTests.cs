@@ -155,6 +155,11 @@ public sealed class ProgramFromPackagesTests(PackageFeed feed)
         string[] output = await feed.DotnetAsync(folder, [], "skein", "launch", "-n", "2", "--", "dotnet", program);
         Assert.Equal($"[0] 2{alone[1..]}", Assert.Single(output));
         Assert.True(new FileInfo(Path.Combine(folder, "model.dat")).Length > 10_000);
+
+        output = await feed.DotnetAsync(
+            folder, [], "skein", "train", "spirals", "--workloads", program, "--workers", "2", "--strategy", "sharded", "--epochs", "1",
+            "--json");
+        Assert.Equal(50, TrainingResult.Parse(output[^1]).GetProperty("steps").GetInt32());
     }
 
     /// <summary>What one of <see cref="SmallPrograms"/> says.</summary>

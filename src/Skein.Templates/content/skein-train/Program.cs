@@ -2,16 +2,16 @@
 // Two processes:  dotnet tool restore && dotnet build -c Release
 //                 dotnet skein launch -n 2 -- dotnet bin/Release/net10.0/SkeinTrain.dll
 // Both commands use the same global batches, so they train the same model.
+// Spirals.cs shows how to train it with any strategy of the skein command instead.
 using Skein.Collectives;
 using Skein.Training;
-using Skein.Training.Data;
 using static TorchSharp.torch;
 
 await using var group = await ProcessGroup.InitializeAsync();   // reads the rank and world size that the launcher set
 random.manual_seed(1);                                          // the same data and initial parameters on every rank
-using var train = Spirals(3000);
-using var test = Spirals(600);
-using var model = nn.Sequential(nn.Linear(2, 64), nn.Tanh(), nn.Linear(64, 64), nn.Tanh(), nn.Linear(64, 3));
+using var train = Spirals.Points(3000);
+using var test = Spirals.Points(600);
+using var model = Spirals.CreateModel();
 using var optimizer = optim.Adam(model.parameters(), 0.01);
 using var strategy = new DataParallel(group);                   // averages gradients across ranks, like PyTorch's DDP
 
@@ -26,15 +26,4 @@ if (group.Rank == 0)
 {
     Console.WriteLine($"{group.WorldSize} ranks, {report.Steps} steps, accuracy {result.Accuracy:0.000}");
     model.save("model.dat");
-}
-
-// Points on three spiral arms, labelled by arm.
-static InMemoryDataset Spirals(int count)
-{
-    using var scope = NewDisposeScope();
-    var arm = randint(0, 3, count);
-    var radius = rand(count);
-    var angle = radius * 4 + arm * (2 * Math.PI / 3) + randn(count) * 0.15;
-    var points = stack([radius * angle.cos(), radius * angle.sin()], 1);
-    return new InMemoryDataset(points, arm.to(int64));
 }

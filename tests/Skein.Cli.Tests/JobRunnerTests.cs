@@ -1,0 +1,93 @@
+using Skein.Training.Data;
+using Skein.Training.LibTorch;
+using Skein.Workloads;
+using static TorchSharp.torch;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>Jobs that run in this process, on custom workloads.</summary>
+public sealed class JobRunnerTests : IDisposable
+{
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-runner-").FullName;
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Fact]
+    public async Task A_fitted_model_trains_on_any_dataset_with_the_workloads_schedule()
+    {
+        List<(long Step, long Steps)> asked = [];
+        Workload fitted = Linear("fitted", inputs: 3) with
+        {
+            LearningRateSchedule = (step, steps) =>
+            {
+                asked.Add((step, steps));
+                return step == 0 ? 0.5 : 0;
+            },
+        };
+        Workload.Register(Linear("fitted", inputs: 99) with
+        {
+            PrepareAsync = _ => Task.FromResult(new TrainingData(Ones(), Ones()) { Fitted = fitted }),
+        });
+
+        TrainSummary summary = await RunAsync("fitted");
+
+        // From zero weights, each gradient of (w.x - 1)^2 is -2, and only the first step moves: 0.1 * 0.5 * 2.
+        using var model = TrainedModel.Load(summary.ModelDirectory!, fitted);
+        Assert.All(model.Module.parameters().Single().data<float>().ToArray(), static weight => Assert.Equal(0.1, weight, 1e-6));
+        Assert.Equal((19, 20), asked[^1]);
+    }
+
+    [Fact]
+    public async Task Validation_stops_a_job_that_does_not_improve()
+    {
+        Workload.Register(Linear("stalled", inputs: 3) with
+        {
+            LearningRateSchedule = static (_, _) => 0,
+            PrepareAsync = static _ => Task.FromResult(new TrainingData(Ones(), Ones()) { Validation = new(Ones()) { Patience = 2 } }),
+        });
+        Assert.Equal(3, (await RunAsync("stalled")).Epochs);
+    }
+
+    [Fact]
+    public async Task A_model_that_does_not_fit_its_data_is_refused_and_leaves_no_directory()
+    {
+        Workload.Register(Linear("misfit", inputs: 4) with { PrepareAsync = static _ => Task.FromResult(new TrainingData(Ones(), Ones())) });
+        await Assert.ThrowsAsync<UsageException>(() => RunAsync("misfit"));
+        Assert.Empty(Directory.GetFileSystemEntries(folder));
+    }
+
+    [Fact]
+    public Task A_file_that_is_not_an_assembly_is_refused()
+    {
+        string file = Path.Combine(folder, "text.dll");
+        File.WriteAllText(file, "text");
+        return InProcess.RefusesAsync($"{file} is not a .NET assembly…", "train", "--workloads", file);
+    }
+
+    private static Workload Linear(string name, int inputs) => new()
+    {
+        Name = name,
+        Description = name,
+        Models =
+        [
+            new("linear", _ =>
+            {
+                var layer = nn.Linear(inputs, 1, hasBias: false);
+                nn.init.zeros_(layer.weight!);
+                return layer;
+            }),
+        ],
+        Loss = static (output, labels) => nn.functional.mse_loss(output, labels),
+        Defaults = new Hyperparameters(Epochs: 10, BatchSize: 4, Optimizer: "sgd", LearningRate: 0.1),
+    };
+
+    private static Dataset<(Tensor Features, Tensor Labels)> Ones() =>
+        Dataset.Of(new int[8], static (rows, device) => (ones(rows.Count, 3, device: device), ones(rows.Count, 1, device: device)));
+
+    private async Task<TrainSummary> RunAsync(string workload)
+    {
+        NativeLibTorch.Load();
+        var spec = new JobSpec { Workload = workload, RunDirectory = Path.Combine(folder, "runs", "one") };
+        return (await new JobRunner().RunAsync(spec, TestContext.Current.CancellationToken)).Summary!;
+    }
+}
