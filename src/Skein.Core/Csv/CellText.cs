@@ -1,0 +1,43 @@
+using System.ComponentModel;
+
+namespace Skein.Data.Csv;
+
+/// <summary>The spellings of missing values and booleans in text cells.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
+public static class CellText
+{
+    /// <summary>Whether a cell is missing in a column of any type. "None" and "-" are not: they are common categories.</summary>
+    public static bool IsMissing(ReadOnlySpan<char> cell) => cell.IsEmpty || (cell[0] is 'N' or 'n' or '#' or '<' or '\\'
+        && cell is "NA" or "N/A" or "n/a" or "NaN" or "nan" or "NULL" or "null" or "<NA>" or "\\N" or "#N/A" or "#DIV/0!" or "#VALUE!"
+            or "#REF!" or "#NUM!" or "#NAME?" or "#NULL!");
+
+    /// <summary>Whether a cell is missing in a column of numbers, booleans, dates or vectors.</summary>
+    public static bool IsMissingNumber(ReadOnlySpan<char> cell)
+    {
+        cell = cell.Trim();
+        Span<char> lower = stackalloc char[7];
+        return IsMissing(cell) || (cell.ToLowerInvariant(lower) is > 0 and var length
+            && lower[..length] is "na" or "n/a" or "n.a." or "nan" or "-nan" or "nat" or "null" or "none" or "nil" or "missing" or "?" or "-"
+                or "--" or "." or "\u2013" or "\u2014");
+    }
+
+    /// <summary>Parses true/false and yes/no in any letter case.</summary>
+    public static bool? ParseBoolean(ReadOnlySpan<char> cell)
+    {
+        Span<char> lower = stackalloc char[5];
+        return lower[..Math.Max(0, cell.Trim().ToLowerInvariant(lower))] switch { "true" or "yes" => true, "false" or "no" => false, _ => null };
+    }
+
+    /// <summary>Whether a spreadsheet would run the text as a formula, once the apostrophes that prevent this are removed.</summary>
+    public static bool LooksLikeFormula(ReadOnlySpan<char> cell) =>
+        cell.TrimStart('\'') is ['=' or '+' or '-' or '@' or '\t' or '\r', _, ..] rest && !NumberParser.TryParsePlain(rest, '.', out _);
+
+    /// <summary>Quotes a cell for a message, shortened and without control characters.</summary>
+    public static string Quote(ReadOnlySpan<char> cell) =>
+        $"'{string.Concat(cell[..Math.Min(cell.Length, 60)].ToArray().Select(static c => char.IsControl(c) ? ' ' : c))}"
+        + (cell.Length > 60 ? "...'" : "'");
+
+    internal static bool IsValue(ReadOnlySpan<char> cell) => NumberParser.IsNumber(cell);
+
+    internal static char Narrow(char c) => c is >= '\uFF01' and <= '\uFF5E' ? (char)(c - 0xFEE0) : c == '\u2212' ? '-' : c;
+}

@@ -1,0 +1,169 @@
+using System.Buffers;
+using System.ComponentModel;
+using System.Text;
+using nietras.SeparatedValues;
+
+namespace Skein.Data.Csv;
+
+/// <summary>
+/// Skein's CSV reader: splits a file into records, one block at a time. Empty records are dropped, fields are unquoted, and spaces
+/// outside quotes are removed. <see cref="CsvTable"/> adds the header. Not thread-safe.
+/// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
+public sealed class CsvReader : IDisposable
+{
+    private readonly List<(int First, int Fields, int Filled, long Line)> records = [];
+    private (int Start, int Length)[] cells = ArrayPool<(int, int)>.Shared.Rent(1024);
+    private char[] text = ArrayPool<char>.Shared.Rent(1);
+
+    /// <summary>Takes ownership of <paramref name="stream"/>, and detects the separator and encoding unless they are given.</summary>
+    public CsvReader(Stream stream, string name, char? separator = null, string? encoding = null)
+    {
+        Blocks = new(stream, name, encoding);
+        Separator = separator ?? Detect(Blocks.Peek());
+    }
+
+    /// <summary>The position in the file.</summary>
+    public TextBlocks Blocks { get; }
+
+    /// <summary>The field separator.</summary>
+    public char Separator { get; }
+
+    /// <summary>The number of records in the current block.</summary>
+    public int Count => records.Count;
+
+    /// <summary>A field of the current block; empty if the record is shorter.</summary>
+    public ReadOnlySpan<char> this[int record, int field]
+    {
+        get
+        {
+            (int first, int fields, _, _) = records[record];
+            return field < fields ? text.AsSpan(cells[first + field].Start, cells[first + field].Length) : default;
+        }
+    }
+
+    /// <summary>The number of the line on which a record starts.</summary>
+    public long LineOf(int record) => records[record].Line;
+
+    /// <summary>A record's number of fields (0 if it has an unclosed quote), and that number without empty fields at the end.</summary>
+    public (int Fields, int Filled) WidthOf(int record) => (records[record].Fields, records[record].Filled);
+
+    /// <summary>Whether a non-empty field was quoted.</summary>
+    public bool IsQuoted(int record, int field) => cells[records[record].First + field].Start is > 0 and var start && text[start - 1] == '"';
+
+    /// <summary>Reads the next block, which may have no records. Returns false at the end of the file.</summary>
+    /// <exception cref="InvalidDataException">A row is above the limit, or the file is damaged or not text.</exception>
+    public bool ReadBlock()
+    {
+        records.Clear();
+        if (!Blocks.MoveNext(Separator)) return false;
+        Grow(ref text, Blocks.Bytes.Length, 0);
+        int length = Blocks.Decode(text), at = 0, used = 0;
+        bool hasUnclosed = Blocks.HasUnclosedQuote;
+        using SepReader reader = new Sep(Separator).Reader(static options => options with { HasHeader = false, DisableColCountCheck = true })
+            .From(new BlockReader(text.AsMemory(0, length)));
+        foreach (SepReader.Row row in reader)
+        {
+            // Sep's fields tile the row, so their lengths locate them in this block's text, which outlives Sep's buffer.
+            int fields = row.ColCount, filled = 0;
+            bool isPlain = !row.Span.ContainsAny('"', ' ', TextBlocks.LiteralQuote);
+            Grow(ref cells, used + fields, used);
+            for (int field = 0; field < fields; field++)
+            {
+                int size = row[field].Span.Length;
+                if ((cells[used + field] = isPlain ? (at, size) : Unquote(at, size)).Item2 > 0) filled = field + 1;
+                at += size + 1;
+            }
+
+            if (at < length && text[at - 1] == '\r' && text[at] == '\n') at++;
+            if (filled == 0 && row.Span is not "\"\"") continue;
+            bool isBroken = hasUnclosed && row.Span.Contains(TextBlocks.UnclosedQuote);
+            records.Add((used, isBroken ? 0 : fields, filled, Blocks.Line + row.LineNumberFrom - 1));
+            used += fields;
+        }
+
+        return true;
+    }
+
+    /// <summary>Enumerates the remaining records as strings, for small files of a known layout.</summary>
+    public IEnumerable<string[]> ReadAll()
+    {
+        while (ReadBlock())
+        {
+            for (int record = 0; record < Count; record++) yield return FieldsOf(record);
+        }
+    }
+
+    /// <inheritdoc/>
+    public void Dispose()
+    {
+        Blocks.Dispose();
+        if (text.Length == 0) return;
+        ArrayPool<char>.Shared.Return(text);
+        ArrayPool<(int, int)>.Shared.Return(cells);
+        (text, cells) = ([], []);
+    }
+
+    internal string[] FieldsOf(int record) => [.. Enumerable.Range(0, records[record].Fields).Select(field => this[record, field].ToString())];
+
+    private static void Grow<T>(ref T[] array, int size, int keep)
+    {
+        if (array.Length >= size) return;
+        T[] larger = ArrayPool<T>.Shared.Rent(size);
+        Array.Copy(array, larger, keep);
+        ArrayPool<T>.Shared.Return(array);
+        array = larger;
+    }
+
+    // The separator that gives the most records one width. Commas lose ties, because they are also decimal marks.
+    private static char Detect(ReadOnlySpan<byte> head)
+    {
+        if (head is [115, 101, 112, 61, var hint and (9 or (>= 32 and < 127 and not 34)), 10 or 13, ..]) return (char)hint;
+        byte[] sample = Encoding.ASCII.GetBytes(Encoding.ASCII.GetString(head));
+        (char Separator, int Score) best = (',', 0);
+        foreach (char separator in "\t;|, ")
+        {
+            if (!sample.Contains((byte)separator) || (separator == ' ' && best.Score > 0)) continue;
+            using var reader = new CsvReader(new MemoryStream(sample, 0, Math.Min(sample.Length, (256 << 10) - 1)), "", separator);
+            reader.ReadBlock();
+            int count = Math.Min(reader.Count, 200);
+            (int width, int score) = reader.records.Take(count).CountBy(static record => record.Fields)
+                .OrderBy(static pair => (pair.Value, pair.Key)).LastOrDefault();
+            // Spaces separate only what R and NumPy write: quoted names or numbers.
+            bool isPlausible = separator != ' ' || (score >= count - 1 && width > 1 && reader.records[0].Fields > 1
+                && reader.FieldsOf(count - 1).Index().All(cell => reader.IsQuoted(count - 1, cell.Index) || CellText.IsValue(cell.Item)));
+            if (width > 1 && score > best.Score && isPlausible) best = (separator, score);
+        }
+
+        return best.Separator;
+    }
+
+    private (int Start, int Length) Unquote(int start, int length)
+    {
+        for (; length > 0 && text[start] == ' '; length--) start++;
+        while (length > 0 && text[start + length - 1] == ' ') length--;
+        if (length > 1 && text[start] == '"') (start, length) = (start + 1, length - 2);
+        Span<char> cell = text.AsSpan(start, length);
+        if (!cell.ContainsAny('"', TextBlocks.LiteralQuote)) return (start, length);
+        int kept = 0;
+        for (int at = 0; at < cell.Length; at++)
+        {
+            char next = cell[at];
+            if (next == '"') at++;
+            cell[kept++] = next == TextBlocks.LiteralQuote ? '"' : next;
+        }
+
+        return (start, kept);
+    }
+
+    private sealed class BlockReader(ReadOnlyMemory<char> rest) : TextReader
+    {
+        public override int Read(Span<char> buffer)
+        {
+            int count = Math.Min(buffer.Length, rest.Length);
+            rest.Span[..count].CopyTo(buffer);
+            rest = rest[count..];
+            return count;
+        }
+    }
+}

@@ -1,0 +1,117 @@
+using System.ComponentModel;
+using System.Globalization;
+using csFastFloat;
+
+namespace Skein.Data.Csv;
+
+/// <summary>
+/// Parses the numbers of one column of one file. The first number with a mark fixes the column's decimal mark, unless a sample already
+/// has; a later number in the other notation is refused, since 1.234 and 1,234 can be read in both.
+/// </summary>
+/// <param name="mark">The decimal mark, or 0 if it is not known yet.</param>
+/// <param name="fallback">The decimal mark to assume if the first such number is like 1,234, or 0 to refuse that number.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
+public sealed class NumberParser(char mark = '\0', char fallback = '.')
+{
+    private static readonly double[] Powers = [1, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15];
+
+    /// <summary>Creates each column's parser from sample cells. In CSV, a column without evidence follows the others.</summary>
+    public static NumberParser[] Detect(int columns, int rows, Func<int, int, ReadOnlySpan<char>> cell, char? separator, char? decimalMark)
+    {
+        var marks = new char[columns];
+        for (int column = 0; column < columns && decimalMark is null; column++)
+        {
+            for (int row = 0; row < rows && marks[column] == 0; row++)
+            {
+                ReadOnlySpan<char> text = cell(row, column);
+                if (!text.ContainsAny('.', ',') || CellText.IsMissingNumber(text)) continue;
+                bool point = TryParse(text, '.', out _), comma = TryParse(text, ',', out _);
+                if (!point && !comma) break;
+                if (point != comma) marks[column] = point ? '.' : ',';
+            }
+        }
+
+        char shared = decimalMark ?? (separator is null ? '\0' : marks.Contains('.') ? '.' : marks.Contains(',') ? ',' : '\0');
+        return [.. marks.Select(own => new NumberParser(own == 0 ? shared : own, separator switch { ';' => ',', ',' => '.', _ => '\0' }))];
+    }
+
+    /// <summary>Whether a cell is a number with either decimal mark.</summary>
+    public static bool IsNumber(ReadOnlySpan<char> cell) => TryParse(cell, '.', out _) || TryParse(cell, ',', out _);
+
+    /// <summary>Parses a number, which may have thousands separators, a currency or percent sign, or an accountant's minus.</summary>
+    public bool TryParse(ReadOnlySpan<char> cell, out double value)
+    {
+        if (mark != 0) return TryParse(cell, mark, out value);
+        if (!cell.ContainsAny('.', ',')) return TryParse(cell, '.', out value);
+        bool point = TryParse(cell, '.', out _), comma = TryParse(cell, ',', out _);
+        mark = point && comma && cell.Contains(',') ? fallback : point ? '.' : comma ? ',' : '\0';
+        value = 0;
+        return mark != 0 && TryParse(cell, mark, out value);
+    }
+
+    internal static bool TryParsePlain(ReadOnlySpan<char> cell, char point, out double value)
+    {
+        value = 0;
+        long digits = 0;
+        int count = 0, whole = -1, at = cell is ['-' or '+', ..] ? 1 : 0;
+        for (; at < cell.Length; at++)
+        {
+            uint digit = (uint)(cell[at] - '0');
+            if (digit <= 9) (digits, count) = ((digits * 10) + digit, count + 1);
+            else if (cell[at] == point && whole < 0) whole = count;
+            else break;
+        }
+
+        if (count == 0) return false;
+        if (at < cell.Length)
+        {
+            ReadOnlySpan<char> exponent = cell[(at + (cell[at..] is [_, '-' or '+', ..] ? 2 : 1))..];
+            if (cell[at] is not ('e' or 'E') || exponent.Length is 0 or > 3 || exponent.ContainsAnyExceptInRange('0', '9')) return false;
+        }
+        else if (count <= 15)
+        {
+            // Both operands are exact, so the quotient is correctly rounded.
+            value = (whole < 0 ? digits : digits / Powers[count - whole]) * (cell[0] == '-' ? -1 : 1);
+            return true;
+        }
+
+        return count <= 19
+            ? FastDoubleParser.TryParseDouble(cell, out value, NumberStyles.Float, point)
+            : double.TryParse(cell.ToString().Replace(point, '.'), NumberStyles.Float, CultureInfo.InvariantCulture, out value);
+    }
+
+    private static bool TryParse(ReadOnlySpan<char> cell, char point, out double value) =>
+        TryParsePlain(cell, point, out value) || (cell.Length is > 0 and <= 48 && TryParseFormatted(cell, point, out value));
+
+    private static bool TryParseFormatted(ReadOnlySpan<char> cell, char point, out double value)
+    {
+        const string Decoration = " \t\u00A0\u202F$€£¥₹%";
+        Span<char> text = stackalloc char[cell.Length];
+        for (int at = 0; at < cell.Length; at++) text[at] = CellText.Narrow(cell[at]);
+        text = text.Trim(Decoration);
+        int sign = text is ['(', .., ')'] or ['-', ..] or [.., '-'] ? -1 : 1;
+        text = (text switch { ['(', .., ')'] => text[1..^1], ['-' or '+', ..] => text[1..], [.., '-'] => text[..^1], _ => text }).Trim(Decoration);
+        value = sign * double.PositiveInfinity;
+        if (text is "inf" or "Inf" or "INF" or "Infinity" or "infinity") return true;
+        if (text is not [(>= '0' and <= '9') or '.' or ',', ..]) return false;
+        int kept = 0, group = 0, end = text.IndexOf(point) is >= 0 and var found ? found : text.Length;
+        bool isGrouped = false;
+        for (int at = 0; at < text.Length; at++)
+        {
+            if (at < end && text[at] is '.' or ',' or ' ' or '\u00A0' or '\u202F' or '\'' or '\u2019')
+            {
+                // Groups have three digits, except the first, and India's groups of two.
+                if (isGrouped ? group != 3 && (group != 2 || text[at] != ',') : group is 0 or > 3 || text[0] == '0') return false;
+                (isGrouped, group) = (true, 0);
+                continue;
+            }
+
+            if (at < end) group++;
+            text[kept++] = text[at];
+        }
+
+        bool isNumber = (!isGrouped || group == 3) && TryParsePlain(text[..kept], point, out value);
+        value *= sign;
+        return isNumber;
+    }
+}

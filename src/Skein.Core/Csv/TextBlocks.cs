@@ -1,0 +1,168 @@
+using System.Buffers;
+using System.ComponentModel;
+using System.Text;
+using System.Text.RegularExpressions;
+
+namespace Skein.Data.Csv;
+
+/// <summary>Reads a text file in blocks of whole records. A block depends only on its offset, so it can be read again alone.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
+public sealed partial class TextBlocks : IDisposable
+{
+    /// <summary>The limit for one row, and so for one cell, in bytes.</summary>
+    public const int MaxRowBytes = 8 << 20;
+
+    // The masks that hide quotes from Sep: one that is part of a value, and one that opens a field that never closes.
+    internal const char LiteralQuote = '\0', UnclosedQuote = '\u0001';
+
+    private const int BlockBytes = 256 << 10;
+    private readonly Stream stream;
+    private readonly string name;
+    private readonly List<(int At, char Mask)> masks = [];
+    private byte[] buffer = ArrayPool<byte>.Shared.Rent(BlockBytes);
+    private int filled, length;
+
+    /// <summary>Takes ownership of <paramref name="stream"/>, which may be compressed with gzip or encoded in UTF-16.</summary>
+    public TextBlocks(Stream stream, string name, string? encoding) => (this.stream, this.name) = (TextInput.Open(stream, name, encoding), name);
+
+    /// <summary>Whether <see cref="Seek"/> is supported.</summary>
+    public bool CanSeek => stream.CanSeek;
+
+    /// <summary>The current block's offset in the file.</summary>
+    public long Offset { get; private set; }
+
+    /// <summary>The number of the current block's first line.</summary>
+    public long Line { get; private set; } = 1;
+
+    /// <summary>The current block, without a byte order mark.</summary>
+    public ReadOnlyMemory<byte> Bytes => buffer.AsMemory(Start..length);
+
+    internal bool HasUnclosedQuote => masks.Exists(static mask => mask.Mask == UnclosedQuote);
+
+    private int Start => buffer.AsSpan(0, filled).StartsWith("\uFEFF"u8) ? 3 : 0;
+
+    /// <summary>Continues at a block whose <see cref="Offset"/> and <see cref="Line"/> were recorded earlier.</summary>
+    public void Seek(long offset, long line) => (stream.Position, Offset, Line, filled, length) = (offset, offset, line, 0, 0);
+
+    /// <summary>Reads the next block. With a CSV <paramref name="separator"/>, line breaks inside quotes do not end a record.</summary>
+    /// <exception cref="InvalidDataException">A row is above the limit, or the file is damaged or not text.</exception>
+    public bool MoveNext(char? separator = null)
+    {
+        Line += CountLines(buffer.AsSpan(0, length));
+        Offset += length;
+        buffer.AsSpan(length..filled).CopyTo(buffer);
+        filled -= length;
+        for (int size = BlockBytes; size <= MaxRowBytes; size *= 2)
+        {
+            if (size < filled) continue;
+            Fill(size);
+            length = Cut(separator, isLast: filled < size);
+            if (length == 0 && filled == size) continue;
+            masks.RemoveAll(mask => mask.At >= length);
+            foreach ((int at, char mask) in masks) buffer[at] = (byte)mask;
+            return length > 0;
+        }
+
+        throw new InvalidDataException(
+            $"{name}, line {Line} is longer than the limit of {MaxRowBytes} bytes for a row; look for an unclosed quote or a wrong file");
+    }
+
+    /// <summary>Decodes the current block as UTF-8 or else Windows-1252, and returns the number of characters.</summary>
+    /// <exception cref="InvalidDataException">The block appears to be in another encoding.</exception>
+    public int Decode(Span<char> text)
+    {
+        ReadOnlySpan<byte> bytes = Bytes.Span;
+        OperationStatus status = System.Text.Unicode.Utf8.ToUtf16(bytes, text, out int valid, out int count, replaceInvalidSequences: false);
+        if (status == OperationStatus.Done) return count;
+        Encoding.Latin1.GetChars(bytes, text);
+        return NotWestern().IsMatch(text[..bytes.Length])
+            ? throw new InvalidDataException(
+                $"{name}, line {Line + CountLines(bytes[..valid])} is not UTF-8; save the file as UTF-8, or name its encoding (--encoding)")
+            : CodePagesEncodingProvider.Instance.GetEncoding(1252)!.GetChars(bytes, text);
+    }
+
+    /// <inheritdoc/>
+    public void Dispose()
+    {
+        stream.Dispose();
+        if (buffer.Length > 0) ArrayPool<byte>.Shared.Return(buffer);
+        buffer = [];
+    }
+
+    /// <summary>The start of the file, for detecting its layout before the first block is read.</summary>
+    internal ReadOnlySpan<byte> Peek()
+    {
+        Fill(BlockBytes);
+        return buffer.AsSpan(Start..filled);
+    }
+
+    private static int CountLines(ReadOnlySpan<byte> text) =>
+        text.Count((byte)'\n') + (text.Contains((byte)'\r') ? text.Count((byte)'\r') - text.Count("\r\n"u8) : 0);
+
+    // Undefined bytes, whole words outside ASCII (Cyrillic, CJK), or UTF-8 beside the invalid bytes.
+    [GeneratedRegex(@"[\x81\x8D\x8F\x90\x9D]|[\xA1-\xFF]{4}|\xC3[\x80-\xBF]")]
+    private static partial Regex NotWestern();
+
+    private void Fill(int size)
+    {
+        if (buffer.Length < size)
+        {
+            byte[] larger = ArrayPool<byte>.Shared.Rent(size);
+            buffer.AsSpan(0, filled).CopyTo(larger);
+            ArrayPool<byte>.Shared.Return(buffer);
+            buffer = larger;
+        }
+
+        int before = filled;
+        filled += stream.ReadAtLeast(buffer.AsSpan(filled..size), size - filled, throwOnEndOfStream: false);
+        if (buffer.AsSpan(before..filled).IndexOf((byte)0) is not (>= 0 and var zero)) return;
+        throw new InvalidDataException(
+            $"{name}, line {Line + CountLines(buffer.AsSpan(0, before + zero))} has a zero byte: the file is damaged, or is not a text table");
+    }
+
+    // Returns the end of the last complete record. Sep toggles quoting at every quote, so those inside values (5" nail) are masked.
+    private int Cut(char? separator, bool isLast)
+    {
+        masks.Clear();
+        ReadOnlySpan<byte> text = buffer.AsSpan(0, filled);
+        if (!isLast) text = text[..(text[..^(text[^1] == '\r' ? 1 : 0)].LastIndexOfAny("\r\n"u8) + 1)];
+        for (int at = Start, end = 0; separator is not null && at < text.Length && text[at..].IndexOf((byte)'"') is >= 0 and var gap;)
+        {
+            if (text.Slice(at, gap).LastIndexOfAny("\r\n"u8) is >= 0 and var lineEnd) end = at + lineEnd + 1;
+            int open = at + gap, before = open - 1, known = masks.Count;
+            while (separator != ' ' && before >= 0 && text[before] == ' ') before--;
+            bool opens = before < Start || text[before] == separator || text[before] is 10 or 13, closes = false;
+            int close = opens ? FindClose(text, open, separator.Value, out closes) : open;
+            if (close < 0 && !isLast) return end;
+            at = (closes ? close : open) + 1;
+            if (closes) continue;
+            masks.RemoveRange(known, masks.Count - known);
+            masks.Add((open, close < 0 || text[open..close].ContainsAny("\r\n"u8) ? UnclosedQuote : LiteralQuote));
+        }
+
+        return text.Length;
+    }
+
+    private int FindClose(ReadOnlySpan<byte> text, int open, char separator, out bool endsField)
+    {
+        bool usesBackslash = false;
+        for (int at = open + 1; text[at..].IndexOf((byte)'"') is >= 0 and var gap; at++)
+        {
+            int next = (at += gap) + 1;
+            bool isDoubled = next < text.Length && text[next] == '"';
+            while (separator != ' ' && next < text.Length && text[next] == ' ') next++;
+            endsField = next == text.Length || text[next] == separator || text[next] is 10 or 13;
+            if (text[at - 1] == '\\' && (usesBackslash || !(endsField || isDoubled)))
+            {
+                // Spark writes \" for a quote. Masking both characters as quotes makes the pair an ordinary doubled quote.
+                usesBackslash = true;
+                masks.Add((at - 1, '"'));
+            }
+            else if (isDoubled) at++;
+            else return at;
+        }
+
+        endsField = false;
+        return -1;
+    }
+}

@@ -1,0 +1,125 @@
+using System.IO.Compression;
+using System.Text;
+
+namespace Skein.Data.Csv;
+
+/// <summary>Removes compression and wide encodings from a text file, leaving bytes in which ASCII characters are single bytes.</summary>
+internal static class TextInput
+{
+    private const int MaxRatio = 500, FreeBytes = 256 << 20;
+
+    // GZipStream ends silently when its input is truncated. This text, appended as a last gzip member, only appears after complete ones.
+    private static readonly byte[] EndMark = "\0end of gzip input\0"u8.ToArray();
+
+    public static Stream Open(Stream stream, string name, string? encodingName)
+    {
+        ReadOnlySpan<byte> head = Peek(ref stream);
+        if (head is [0x1F, 0x8B, ..])
+        {
+            stream = new ChunkStream(Decompress(stream, name), stream);
+            head = Peek(ref stream);
+        }
+
+        Encoding? encoding = encodingName is not null ? Named(encodingName) : head switch
+        {
+            [0xFF, 0xFE, 0, 0, ..] => Encoding.UTF32,
+            [0xFF, 0xFE, ..] or [> 0, 0, > 0, 0, ..] => Encoding.Unicode,
+            [0xFE, 0xFF, ..] or [0, > 0, 0, > 0, ..] => Encoding.BigEndianUnicode,
+            _ => null,
+        };
+        return encoding is null ? stream : Encoding.CreateTranscodingStream(stream, encoding, Encoding.UTF8);
+    }
+
+    private static Encoding Named(string name) => CodePagesEncodingProvider.Instance.GetEncoding(name) ?? Encoding.GetEncoding(name);
+
+    private static byte[] Peek(ref Stream stream)
+    {
+        var head = new byte[4];
+        Array.Resize(ref head, stream.ReadAtLeast(head, head.Length, throwOnEndOfStream: false));
+        if (stream.CanSeek) stream.Position -= head.Length;
+        else stream = new ChunkStream(Chunks(stream).Prepend(head), stream);
+        return head;
+    }
+
+    private static IEnumerable<ReadOnlyMemory<byte>> Chunks(Stream stream)
+    {
+        var buffer = new byte[64 << 10];
+        for (int count; (count = stream.Read(buffer)) > 0;) yield return buffer.AsMemory(0, count);
+    }
+
+    private static IEnumerable<ReadOnlyMemory<byte>> Decompress(Stream stream, string name)
+    {
+        using var mark = new MemoryStream();
+        using (var member = new GZipStream(mark, CompressionLevel.Optimal)) member.Write(EndMark);
+        using var input = new ChunkStream(Chunks(stream).Append(mark.ToArray()), stream);
+        using var gzip = new GZipStream(input, CompressionMode.Decompress);
+        var buffer = new byte[64 << 10];
+        int held = 0;
+        for (long total = 0; ;)
+        {
+            try
+            {
+                held += gzip.ReadAtLeast(buffer.AsSpan(held), buffer.Length - held, throwOnEndOfStream: false);
+            }
+            catch (InvalidDataException)
+            {
+                held = 0;
+            }
+
+            if (held < buffer.Length && !buffer.AsSpan(0, held).EndsWith(EndMark))
+            {
+                throw new InvalidDataException($"{name} is a truncated or damaged gzip file; copy or compress it again");
+            }
+
+            if ((total += held) > FreeBytes && total > MaxRatio * input.Position)
+            {
+                throw new InvalidDataException($"{name} expands over {MaxRatio} times, which is the limit; decompress it if it is a table");
+            }
+
+            yield return buffer.AsMemory(0, held - EndMark.Length);
+            if (held < buffer.Length) yield break;
+            buffer.AsSpan(held - EndMark.Length).CopyTo(buffer);
+            held = EndMark.Length;
+        }
+    }
+
+    private sealed class ChunkStream(IEnumerable<ReadOnlyMemory<byte>> source, Stream owned) : Stream
+    {
+        private readonly IEnumerator<ReadOnlyMemory<byte>> chunks = source.GetEnumerator();
+        private ReadOnlyMemory<byte> rest;
+        private long position;
+
+        public override bool CanRead => true;
+        public override bool CanSeek => false;
+        public override bool CanWrite => false;
+        public override long Length => throw new NotSupportedException();
+        public override long Position { get => position; set => throw new NotSupportedException(); }
+
+        public override int Read(Span<byte> buffer)
+        {
+            for (; rest.IsEmpty; rest = chunks.Current)
+            {
+                if (!chunks.MoveNext()) return 0;
+            }
+
+            int count = Math.Min(buffer.Length, rest.Length);
+            rest.Span[..count].CopyTo(buffer);
+            rest = rest[count..];
+            position += count;
+            return count;
+        }
+
+        public override int Read(byte[] buffer, int offset, int count) => Read(buffer.AsSpan(offset, count));
+        public override void Flush() { }
+        public override long Seek(long offset, SeekOrigin origin) => throw new NotSupportedException();
+        public override void SetLength(long value) => throw new NotSupportedException();
+        public override void Write(byte[] buffer, int offset, int count) => throw new NotSupportedException();
+
+        protected override void Dispose(bool disposing)
+        {
+            chunks.Dispose();
+            owned.Dispose();
+            base.Dispose(disposing);
+        }
+    }
+}

@@ -1,0 +1,130 @@
+namespace Skein.Data;
+
+/// <summary>The representation in which a column's cells are read or written.</summary>
+public enum ColumnKind
+{
+    /// <summary>Float64 values in <see cref="Column.Numbers"/>. True and false are read as 1 and 0. Infinities are kept.</summary>
+    Number,
+
+    /// <summary>Strings in <see cref="Column.Texts"/>, spelled as in the file: "01", "TRUE" and "1.0" are not converted.</summary>
+    Text,
+
+    /// <summary>1 and 0 in <see cref="Column.Numbers"/>, read from true/false, yes/no, t/f, y/n or 1/0 in any letter case.</summary>
+    Boolean,
+
+    /// <summary>Seconds since 1970-01-01 UTC in <see cref="Column.Numbers"/>. A time without an offset is taken as UTC.</summary>
+    DateTime,
+
+    /// <summary>A list of numbers per row in <see cref="Column.Vectors"/>.</summary>
+    Vector,
+
+    /// <summary>Exact int64 values in <see cref="Column.Integers"/>.</summary>
+    WholeNumber,
+}
+
+/// <summary>Names a column and the representation to read or write it in.</summary>
+/// <param name="Name">The column. When reading, letter case, spaces, hyphens and underscores need not match.</param>
+/// <param name="Kind">The representation.</param>
+public sealed record ColumnSpec(string Name, ColumnKind Kind)
+{
+    /// <summary>
+    /// Whether 01/02/2024 is 1 February, if neither the table's options nor its other dates decide. Pass
+    /// <see cref="ColumnProfile.DayFirst"/> of the training data when predicting.
+    /// </summary>
+    public bool? DayFirst { get; init; }
+}
+
+/// <summary>The cells of one column in consecutive rows. Immutable; the factory methods do not copy their arrays.</summary>
+public sealed class Column
+{
+    private readonly Array values;
+
+    internal Column(string name, ColumnKind kind, Array values)
+    {
+        ArgumentNullException.ThrowIfNull(name);
+        ArgumentNullException.ThrowIfNull(values);
+        (Name, Kind, this.values) = (name, kind, values);
+    }
+
+    /// <summary>The column's name.</summary>
+    public string Name { get; }
+
+    /// <summary>The representation of the cells, which selects the property that holds them.</summary>
+    public ColumnKind Kind { get; }
+
+    /// <summary>The number of rows.</summary>
+    public int Length => values.Length;
+
+    /// <summary>The cells of a number, boolean or datetime column. NaN is missing.</summary>
+    public ReadOnlySpan<double> Numbers => As<double>();
+
+    /// <summary>The cells of a text column. Null is missing; a column that was read from a table has no empty strings.</summary>
+    public ReadOnlySpan<string?> Texts => As<string?>();
+
+    /// <summary>The cells of a vector column. Null is a missing cell, and NaN a missing element.</summary>
+    public ReadOnlySpan<double[]?> Vectors => As<double[]?>();
+
+    /// <summary>The cells of a whole-number column. Null is missing.</summary>
+    public ReadOnlySpan<long?> Integers => As<long?>();
+
+    /// <summary>Creates a column of numbers, in which NaN is missing.</summary>
+    public static Column FromNumbers(string name, double[] values) => new(name, ColumnKind.Number, values);
+
+    /// <summary>Creates a column of text, in which null and the empty string are missing.</summary>
+    public static Column FromTexts(string name, string?[] values) => new(name, ColumnKind.Text, values);
+
+    /// <summary>Creates a column of exact integers, in which null is missing.</summary>
+    public static Column FromIntegers(string name, long?[] values) => new(name, ColumnKind.WholeNumber, values);
+
+    /// <summary>Creates a column of vectors, in which null is missing.</summary>
+    public static Column FromVectors(string name, double[]?[] values) => new(name, ColumnKind.Vector, values);
+
+    /// <summary>Creates a column of booleans, in which null is missing.</summary>
+    public static Column FromBooleans(string name, bool?[] values) =>
+        new(name, ColumnKind.Boolean, Array.ConvertAll(values, static value => value is { } known ? known ? 1 : 0 : double.NaN));
+
+    /// <summary>Creates a column of instants, in which null is missing.</summary>
+    public static Column FromDateTimes(string name, DateTimeOffset?[] values) =>
+        new(name, ColumnKind.DateTime, Array.ConvertAll(values, static value => value is { } known ? DateText.Seconds(known) : double.NaN));
+
+    /// <summary>Whether the cell in <paramref name="row"/> has no value.</summary>
+    public bool IsMissing(int row) => values switch
+    {
+        double[] numbers => double.IsNaN(numbers[row]),
+        string?[] texts => string.IsNullOrEmpty(texts[row]),
+        long?[] integers => integers[row] is null,
+        _ => Vectors[row] is null,
+    };
+
+    /// <summary>Returns a cell of any kind as culture-independent text (dates in ISO 8601), or null if it is missing.</summary>
+    public string? Format(int row) => IsMissing(row) ? null : Kind switch
+    {
+        ColumnKind.Text => Texts[row],
+        ColumnKind.Number => FormatNumber(Numbers[row]),
+        ColumnKind.Boolean => Numbers[row] == 0 ? "false" : "true",
+        ColumnKind.DateTime => DateText.Format(Numbers[row]),
+        ColumnKind.WholeNumber => Integers[row]!.Value.ToString(System.Globalization.CultureInfo.InvariantCulture),
+        _ => $"[{string.Join(", ", Vectors[row]!.Select(FormatNumber))}]",
+    };
+
+    internal Column Rename(string name) => name == Name ? this : new(name, Kind, values);
+
+    internal Column Slice(int start, int count)
+    {
+        if (count == Length) return this;
+        var slice = Array.CreateInstanceFromArrayType(values.GetType(), count);
+        Array.Copy(values, start, slice, 0, count);
+        return new(Name, Kind, slice);
+    }
+
+    internal Column Take(int[] rows)
+    {
+        var taken = Array.CreateInstanceFromArrayType(values.GetType(), rows.Length);
+        for (int row = 0; row < rows.Length; row++) Array.Copy(values, rows[row], taken, row, 1);
+        return new(Name, Kind, taken);
+    }
+
+    private static string FormatNumber(double value) => value.ToString(System.Globalization.CultureInfo.InvariantCulture);
+
+    private T[] As<T>() => values as T[] ?? throw new InvalidOperationException($"column '{Name}' was read as {Kind}");
+}

@@ -1,0 +1,68 @@
+using System.IO.Enumeration;
+using System.Text.RegularExpressions;
+using Skein.Collectives.Files;
+
+namespace Skein.Data;
+
+/// <summary>A file of a table, in any storage.</summary>
+/// <param name="Name">The path or URL, whose extension helps to choose the format.</param>
+/// <param name="Length">The size in bytes.</param>
+/// <param name="Open">Opens a new seekable stream.</param>
+/// <param name="Folder">The folders between the table's root and the file, joined by '/'. Those like <c>year=2024</c> become columns.</param>
+public sealed record DataFile(string Name, long Length, Func<Stream> Open, string Folder = "");
+
+/// <summary>Expands a path, folder or pattern to table files, in natural order (part-2 before part-10).</summary>
+internal static partial class LocalFiles
+{
+    public static IReadOnlyList<DataFile> Find(string path, List<string> notices)
+    {
+        if (File.Exists(LocalPath.Checked(path, "the data"))) return [Describe(path, "")];
+        int wildcard = Directory.Exists(path) ? -1 : path.AsSpan().IndexOfAny('*', '?');
+        string root = wildcard < 0 ? path : path[..(path.LastIndexOf('/', wildcard) + 1)], folder = root == "" ? "." : root;
+        if (!Directory.Exists(folder)) throw new FileNotFoundException($"{path} does not exist", path);
+        if (Directory.Exists(Path.Join(folder, "_delta_log")))
+        {
+            throw new InvalidDataException($"{path} is a Delta Lake table, whose files may include deleted rows; export it as plain Parquet");
+        }
+
+        string[] all = [.. Match(folder, "", wildcard < 0 ? ["**", "*"] : path[root.Length..].Replace("**.", "**/*.").Split('/'), 0).Distinct()
+            .OrderBy(static name => Digits().Replace(name, static run => run.Value.PadLeft(20, '0')), StringComparer.Ordinal)
+            .ThenBy(static name => name, StringComparer.Ordinal)];
+        // Beside real tables, .txt and .json files are notes and metadata.
+        int best = all.Select(FileFormats.Likelihood).Append(wildcard < 0 ? 1 : 0).Max();
+        ILookup<bool, string> isTable = all.ToLookup(name => FileFormats.Likelihood(name) == best);
+        if (!isTable[true].Any()) throw new FileNotFoundException($"{path} has no CSV, TSV, Parquet, Arrow, JSON Lines or xlsx files", path);
+        if (isTable[false].Any()) notices.Add($"ignored {isTable[false].Count()} other file(s) in {path}, such as {isTable[false].First()}");
+        return [.. isTable[true].Select(name => Describe(Path.Join(root, name), Path.GetDirectoryName(name)!))];
+    }
+
+    private static IEnumerable<string> Match(string root, string relative, string[] pattern, int depth)
+    {
+        if (depth > 32) throw new InvalidDataException($"{Path.Join(root, relative)} is over 32 folders deep; look for a loop of links");
+        if (pattern is ["**"]) pattern = ["**", "*"];
+        IEnumerable<string> found = pattern[0] == "**" ? Match(root, relative, pattern[1..], depth) : [];
+        foreach (FileSystemInfo entry in new DirectoryInfo(Path.Join(root, relative)).GetFileSystemInfos())
+        {
+            string name = entry.Name, child = Path.Join(relative, name);
+            if (name is ['.', ..] or ['~', '$', ..] || (name[0] == '_' && !name.Contains('='))) continue;
+            if (!FileSystemName.MatchesSimpleExpression(pattern[0], name, ignoreCase: false)) continue;
+            if (entry is FileInfo) found = pattern.Length == 1 ? found.Append(child) : found;
+            else if (pattern.Length > 1) found = found.Concat(Match(root, child, pattern[0] == "**" ? pattern : pattern[1..], depth + 1));
+        }
+
+        return found;
+    }
+
+    private static DataFile Describe(string path, string folder)
+    {
+        using FileStream file = Open();
+        return file.CanSeek
+            ? new(path, file.Length, Open, folder)
+            : throw new InvalidDataException($"{path} is a pipe, but a table is read more than once; save it to a file first");
+
+        FileStream Open() => new(path, FileMode.Open, FileAccess.Read, FileShare.ReadWrite | FileShare.Delete);
+    }
+
+    [GeneratedRegex("[0-9]+")]
+    private static partial Regex Digits();
+}

@@ -1,0 +1,70 @@
+using System.Collections.Concurrent;
+using System.Globalization;
+using System.Text.RegularExpressions;
+
+namespace Skein.Data;
+
+/// <summary>Parses and formats dates as seconds since 1970.</summary>
+internal static partial class DateText
+{
+    private const DateTimeStyles Utc = DateTimeStyles.AssumeUniversal | DateTimeStyles.AllowWhiteSpaces;
+    private static readonly CultureInfo DayFirstCulture = CreateDayFirstCulture();
+
+    public static double Seconds(DateTimeOffset time) => (time - DateTimeOffset.UnixEpoch).Ticks / 10 / 1e6;
+
+    public static long Microseconds(double seconds) =>
+        ((long)Math.Floor(seconds) * 1_000_000) + (long)Math.Round((seconds - Math.Floor(seconds)) * 1e6);
+
+    public static string Format(double seconds) => seconds is >= -62135596800 and < 253402300800
+        ? DateTime.UnixEpoch.AddTicks(Microseconds(seconds) * 10)
+            .ToString(seconds % 86400 == 0 ? "yyyy-MM-dd" : "yyyy-MM-dd'T'HH:mm:ss.FFFFFF", CultureInfo.InvariantCulture)
+        : throw new InvalidDataException($"a timestamp ({seconds} s since 1970) is outside the years 1 to 9999, so it cannot be written as text");
+
+    /// <summary>Returns the readings of a cell with the day and with the month first; NaN where it is not a date.</summary>
+    public static (double DayFirst, double MonthFirst) Parse(ReadOnlySpan<char> cell)
+    {
+        if ((cell = cell.Trim()).Length is < 6 or > 48) return (double.NaN, double.NaN);
+        if (cell.EndsWith(" UTC")) cell = cell[..^4];
+        if (Numeric().IsMatch(cell)) return (Parse(cell, DayFirstCulture), cell[..3].Contains('.') ? Parse(cell, DayFirstCulture) : Parse(cell, null));
+        double seconds = Unambiguous().IsMatch(cell) ? Parse(cell, null) : double.NaN;
+        return (seconds, seconds);
+    }
+
+    private static double Parse(ReadOnlySpan<char> cell, CultureInfo? culture) =>
+        DateTimeOffset.TryParse(cell, culture ?? CultureInfo.InvariantCulture, Utc, out DateTimeOffset time) ? Seconds(time) : double.NaN;
+
+    private static CultureInfo CreateDayFirstCulture()
+    {
+        var culture = (CultureInfo)CultureInfo.InvariantCulture.Clone();
+        culture.DateTimeFormat.ShortDatePattern = "dd/MM/yyyy";
+        return culture;
+    }
+
+    [GeneratedRegex(@"^(\d\d?[-./]\d\d?[-./]\d{4}|\d\d?/\d\d?/\d\d)($|,? \d\d?:)")]
+    private static partial Regex Numeric();
+
+    [GeneratedRegex(@"^(\d{4}[-./]\d\d?[-./]\d\d?|([A-Z][a-z]{2}, )?\d\d?[ -][A-Za-z]{3,9}[ -](\d\d){1,2}|[A-Za-z]{3,9} \d\d?,? \d{4})($|[T ]\d\d?:)")]
+    private static partial Regex Unambiguous();
+}
+
+/// <summary>Decides per column whether 01/02/2024 starts with the day, from the first date in the table that allows only one order.</summary>
+internal sealed class DateOrders(Table table)
+{
+    private readonly ConcurrentDictionary<int, bool?> found = [];
+
+    public bool? IsDayFirst(int column) => table.Options.DayFirst ?? found.GetOrAdd(column, Search);
+
+    private bool? Search(int column)
+    {
+        foreach (RawBatch batch in table.ReadRaw([column]))
+        {
+            for (int row = 0; row < batch.Count; row++)
+            {
+                (double day, double month) = DateText.Parse(batch.Columns[0].TextOf(row));
+                if (double.IsNaN(day) != double.IsNaN(month)) return double.IsNaN(month);
+            }
+        }
+
+        return null;
+    }
+}

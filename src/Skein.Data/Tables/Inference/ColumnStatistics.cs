@@ -1,0 +1,171 @@
+using System.Buffers;
+using Skein.Data.Csv;
+
+namespace Skein.Data;
+
+/// <summary>Counts what a column's cells could be read as, in constant memory.</summary>
+internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst)
+{
+    private static readonly SearchValues<char> Bases = SearchValues.Create("ACGTUNacgtun");
+
+    // A sample of the distinct values by hash, which does not depend on their order: those whose top `level` bits are zero.
+    private readonly HashSet<ulong> hashes = [];
+    private int level, minLength = int.MaxValue, maxLength, minVector = int.MaxValue, maxVector;
+    private long placeholders, fractions, dayOnly, monthOnly, ambiguous, bases, characters;
+    private double compensation;
+    private ulong lastRepeat = ulong.MaxValue;
+
+    public string Name => name;
+    public long Missing { get; private set; }
+    public long Values { get; private set; }
+    public long Numbers { get; private set; }
+    public long Infinite { get; private set; }
+    public long Booleans { get; private set; }
+    public long Dates { get; private set; }
+    public long Vectors { get; private set; }
+    public long Words { get; private set; }
+    public long LeadingZeros { get; private set; }
+    public long OtherNotation { get; private set; }
+    public double Min { get; private set; } = double.PositiveInfinity;
+    public double Max { get; private set; } = double.NegativeInfinity;
+    public double Sum { get; private set; }
+
+    /// <summary>The place and text of the first cell that is not a number, date, boolean or vector, and the numbers before it.</summary>
+    public (string Description, long NumbersBefore)? FirstOther { get; private set; }
+
+    /// <summary>The values that are not placeholders such as "?" or "None".</summary>
+    public long Known => Values - placeholders;
+    public long Distinct => Math.Min(Values, (long)hashes.Count << level);
+    public bool IsUnique => lastRepeat == ulong.MaxValue || !IsSampled(lastRepeat);
+    public bool IsInteger => Numbers > 0 && Numbers == Known && fractions == 0 && Math.Max(-Min, Max) <= long.MaxValue;
+    public bool IsSequence => minLength >= 8 && bases >= 0.98 * characters;
+
+    public void Add(Cells cells, RawBatch batch, bool[]? isSkipped)
+    {
+        for (int row = 0; row < batch.Count; row++)
+        {
+            if (isSkipped?[row] == true) continue;
+            if (cells.Typed is not { } typed) AddText(cells.TextOf(row), cells.Numbers, batch.Places, row);
+            else if (typed.IsMissing(row)) Missing++;
+            else
+            {
+                Values++;
+                if (typed.Kind == ColumnKind.Vector) AddVector(typed.Vectors[row]!);
+                else if (typed.Kind == ColumnKind.WholeNumber) AddNumber(typed.Integers[row]!.Value);
+                else if (typed.Kind == ColumnKind.Number) AddNumber(typed.Numbers[row]);
+                else if (typed.Kind == ColumnKind.Boolean) Booleans += Count(typed.Numbers[row]);
+                else Dates += Count(typed.Numbers[row]);
+            }
+        }
+    }
+
+    /// <summary>Whether every cell is known to be readable as the type.</summary>
+    public bool Fits(ColumnType type) => type switch
+    {
+        ColumnType.Number => Numbers + Booleans == Known,
+        ColumnType.Boolean => Booleans == Known,
+        ColumnType.Vector => Vectors == Known,
+        ColumnType.DateTime => Dates == Known && (dayOnly + monthOnly + ambiguous == 0 || (dayFirst is null && (dayOnly > 0) != (monthOnly > 0))),
+        _ => true,
+    };
+
+    public ColumnProfile Summarize(ColumnType type)
+    {
+        bool isText = type.ToKind() == ColumnKind.Text;
+        bool isNumeric = Numbers > Infinite && (type == ColumnType.Number || (isText && Numbers == Values && LeadingZeros == 0));
+        return new(name, type)
+        {
+            Missing = Missing + (isText ? 0 : placeholders),
+            Distinct = Distinct,
+            Min = isNumeric ? Min : null,
+            Max = isNumeric ? Max : null,
+            Mean = isNumeric ? Math.Clamp(double.IsFinite(Sum) ? Sum / (Numbers - Infinite) : 0, Min, Max) : null,
+            IsInteger = isNumeric && IsInteger,
+            MinLength = type == ColumnType.Vector ? Math.Min(minVector, maxVector) : isText ? Math.Min(minLength, maxLength) : 0,
+            MaxLength = type == ColumnType.Vector ? maxVector : isText ? maxLength : 0,
+            DayFirst = type == ColumnType.DateTime && dayOnly + monthOnly + ambiguous > 0 ? dayFirst ?? dayOnly > monthOnly : null,
+        };
+    }
+
+    private void AddText(ReadOnlySpan<char> text, NumberParser parser, RowPlaces places, int row)
+    {
+        if (text.IsEmpty)
+        {
+            Missing++;
+            return;
+        }
+
+        Values++;
+        if (parser.TryParse(text, out double number))
+        {
+            if (text is ['0', >= '0' and <= '9', ..] && !text.ContainsAny('.', ',')) LeadingZeros++;
+            AddNumber(number);
+            return;
+        }
+
+        (minLength, maxLength) = (Math.Min(minLength, text.Length), Math.Max(maxLength, text.Length));
+        if (CellText.ParseBoolean(text) is { } flag) Booleans += Count(flag ? 1 : 0);
+        else if (BatchConverter.ParseVector(text) is { } vector) AddVector(vector);
+        else if (DateText.Parse(text) is var (day, month) && !(double.IsNaN(day) && double.IsNaN(month)))
+        {
+            Dates += Count(double.IsNaN(day) ? month : day);
+            if (double.IsNaN(month)) dayOnly++;
+            else if (double.IsNaN(day)) monthOnly++;
+            else if (day != month) ambiguous++;
+        }
+        else
+        {
+            ulong hash = 14695981039346656037;
+            foreach (char next in text) hash = (hash ^ next) * 1099511628211;
+            Count(hash);
+            if (CellText.IsMissingNumber(text)) placeholders++;
+            else FirstOther ??= ($"{places.Describe(row)} has {CellText.Quote(text)}", Numbers);
+            if (NumberParser.IsNumber(text)) OtherNotation++;
+            // Scripts without spaces have about one word per two characters.
+            Words += text.Count(' ') + 1 + (text[0] >= '\u3040' ? text.Length / 2 : 0);
+            characters += text.Length;
+            bases += text.CountAny(Bases);
+        }
+    }
+
+    private void AddNumber(double value)
+    {
+        Numbers += Count(value);
+        if (!double.IsInteger(value)) fractions++;
+        if (double.IsInfinity(value))
+        {
+            Infinite++;
+            return;
+        }
+
+        // Kahan summation.
+        double term = value - compensation, sum = Sum + term;
+        (compensation, Sum, Min, Max) = (sum - Sum - term, sum, Math.Min(Min, value), Math.Max(Max, value));
+    }
+
+    private void AddVector(double[] vector)
+    {
+        Vectors += Count(vector.Sum());
+        (minVector, maxVector) = (Math.Min(minVector, vector.Length), Math.Max(maxVector, vector.Length));
+    }
+
+    private int Count(double value) => Count(BitConverter.DoubleToUInt64Bits(value + 0.0));
+
+    private int Count(ulong hash)
+    {
+        // SplitMix64.
+        hash += 0x9E3779B97F4A7C15;
+        hash = (hash ^ (hash >> 30)) * 0xBF58476D1CE4E5B9;
+        hash = (hash ^ (hash >> 27)) * 0x94D049BB133111EB;
+        if (IsSampled(hash ^= hash >> 31) && !hashes.Add(hash)) lastRepeat = Math.Min(lastRepeat, hash);
+        while (hashes.Count > capacity)
+        {
+            level++;
+            hashes.RemoveWhere(kept => !IsSampled(kept));
+        }
+
+        return 1;
+    }
+
+    private bool IsSampled(ulong hash) => hash <= ulong.MaxValue >> level;
+}

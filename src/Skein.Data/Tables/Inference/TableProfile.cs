@@ -1,0 +1,78 @@
+namespace Skein.Data;
+
+/// <summary>The row count of a table, and the types and statistics of its columns.</summary>
+public sealed class TableProfile
+{
+    private TableProfile(long rows, long skippedRows, ColumnProfile[] columns, string[] notices) =>
+        (Rows, SkippedRows, Columns, Notices) = (rows, skippedRows, columns, notices);
+
+    /// <summary>The number of rows, without skipped ones.</summary>
+    public long Rows { get; }
+
+    /// <summary>The number of rows that <see cref="TableOptions.SkipBadRows"/> skips when all of <see cref="Columns"/> are read.</summary>
+    public long SkippedRows { get; }
+
+    /// <summary>The columns in the table's order, without ignored ones.</summary>
+    public IReadOnlyList<ColumnProfile> Columns { get; }
+
+    /// <summary>Decisions that the user should be shown, including <see cref="Table.Notices"/>.</summary>
+    public IReadOnlyList<string> Notices { get; }
+
+    /// <summary>
+    /// Infers the column types from all rows, with bounded memory. The result does not depend on the file format or on how the rows are
+    /// split into files. This reads the table once, or twice if it has bad cells to skip.
+    /// </summary>
+    /// <param name="table">The table.</param>
+    /// <param name="overrides">The types of columns that are not to be inferred.</param>
+    /// <param name="ignore">Columns to leave out, which are then not checked either.</param>
+    /// <exception cref="InvalidDataException">
+    /// A named column is absent, a row is bad, a column of numbers or dates has a few other values, or dates are ambiguous.
+    /// </exception>
+    public static TableProfile Infer(
+        Table table, IReadOnlyDictionary<string, ColumnType>? overrides = null, IEnumerable<string>? ignore = null)
+    {
+        ArgumentNullException.ThrowIfNull(table);
+        var types = new ColumnType?[table.ColumnNames.Count];
+        foreach ((string name, ColumnType type) in overrides ?? new Dictionary<string, ColumnType>()) types[table.IndexOf(name)] = type;
+        int[] indices = [.. Enumerable.Range(0, types.Length).Except((ignore ?? []).Select(table.IndexOf))];
+        var totals = new TotalsRow();
+        (ColumnStatistics[] statistics, long rows, long skipped) = Scan(table, indices, null, totals);
+        totals.Check(statistics, rows);
+
+        var notices = new List<string>(table.Notices);
+        ColumnType[] chosen = [.. statistics.Select((column, at) => types[indices[at]] ?? TypeRules.Choose(column, notices))];
+        ColumnProfile[] columns = Summarize();
+        if (statistics.Index().Any(column => !column.Item.Fits(chosen[column.Index])))
+        {
+            // The converter reports the first bad cell, or decides which rows to skip.
+            (statistics, rows, skipped) = Scan(table, indices, table.ConverterFor([.. columns.Select(static c => c.ToSpec())]), totals);
+            columns = Summarize();
+        }
+
+        notices.AddRange(statistics.Where((column, at) => column.Infinite > 0 && chosen[at] == ColumnType.Number)
+            .Select(static column => $"column '{column.Name}' has {column.Infinite} infinite value(s), which its statistics leave out"));
+        if (skipped > 0) notices.Add($"skipped {skipped} bad row(s) of {table.Name}");
+        return new(rows, skipped, columns, [.. notices]);
+
+        ColumnProfile[] Summarize() => [.. statistics.Select((column, at) => column.Summarize(chosen[at]))];
+    }
+
+    private static (ColumnStatistics[] Columns, long Rows, long Skipped) Scan(
+        Table table, int[] indices, BatchConverter? converter, TotalsRow totals)
+    {
+        int capacity = Math.Clamp((4 << 20) / table.ColumnNames.Count, 64, 4096);
+        ColumnStatistics[] columns = [.. indices.Select(at => new ColumnStatistics(table.ColumnNames[at], capacity, table.Options.DayFirst))];
+        long rows = 0, skipped = 0;
+        foreach (RawBatch batch in table.ReadRaw(indices))
+        {
+            bool[]? isBad = converter?.FindBadRows(batch);
+            int bad = isBad.AsSpan().Count(true);
+            for (int column = 0; column < columns.Length; column++) columns[column].Add(batch.Columns[column], batch, isBad);
+            totals.Observe(batch);
+            rows += batch.Count - bad;
+            skipped += batch.Skipped + bad;
+        }
+
+        return (columns, rows, skipped);
+    }
+}

@@ -1,0 +1,81 @@
+using System.Text.RegularExpressions;
+
+namespace Skein.Data;
+
+/// <summary>Chooses a column's type from its statistics and name. docs/reference/data-formats.md states the rules.</summary>
+internal static partial class TypeRules
+{
+    public static ColumnType Choose(ColumnStatistics column, List<string> notices)
+    {
+        long known = column.Known;
+        if (known == 0) return ColumnType.Category;
+        if (column.Booleans == known) return ColumnType.Boolean;
+        if (column.Vectors == known || IsMostly(column.Vectors)) return ColumnType.Vector;
+        if (column.Dates == known || IsMostly(column.Dates)) return ColumnType.DateTime;
+        bool isNamedAsKey = KeyName().IsMatch(column.Name), isNearlyUnique = column.Distinct >= 0.9 * column.Values;
+        if (column.Numbers + column.OtherNotation == known && column.LeadingZeros == 0)
+        {
+            if (!column.IsInteger) return ColumnType.Number;
+            if (isNamedAsKey) return isNearlyUnique ? ColumnType.Identifier : ColumnType.Category;
+            bool countsRows = known >= 100 && column.Min is 0 or 1 && column.Max - column.Min + 1 == known;
+            return column.IsUnique && (countsRows || (known >= 20 && SerialName().IsMatch(column.Name))) ? ColumnType.Identifier : ColumnType.Number;
+        }
+
+        if (column.LeadingZeros == 0 && !isNamedAsKey)
+        {
+            // Reading the column as numbers then reports, or skips, its other cells.
+            if (IsMostly(column.Numbers) || (column.FirstOther?.NumbersBefore >= 1000 && column.Distinct > 20)) return ColumnType.Number;
+        }
+
+        ColumnType type = ChooseForText(column, isNamedAsKey, isNearlyUnique);
+        if (column.LeadingZeros == 0 && (column.Numbers + column.Dates) * 2 >= known && column.FirstOther is { } other)
+        {
+            notices.Add($"column '{column.Name}' is read as {type.ToName()}, although it has many numbers or dates: {other.Description}");
+        }
+
+        return type;
+
+        bool IsMostly(long count) => (known - count == 1 && count >= 4) || (count >= 0.95 * known && column.Distinct > 20);
+    }
+
+    private static ColumnType ChooseForText(ColumnStatistics column, bool isNamedAsKey, bool isNearlyUnique)
+    {
+        if (column.IsSequence && column.Words == column.Values) return ColumnType.Sequence;
+        double words = (double)column.Words / column.Values;
+        if (isNearlyUnique && (isNamedAsKey || (words < 1.5 && column.Values >= 50))) return ColumnType.Identifier;
+        bool isVaried = column.Distinct * 2 > column.Values;
+        return (words >= 3 && (isVaried || column.Distinct > 200)) || (words >= 5 && column.Distinct > 20)
+            || (words >= 1.5 && isNearlyUnique && column.Values >= 50)
+            ? ColumnType.Text
+            : ColumnType.Category;
+    }
+
+    [GeneratedRegex(@"(^|[\W_])(?i:id|uuid|guid)$|[a-z](Id|ID)$")]
+    private static partial Regex KeyName();
+
+    [GeneratedRegex(@"(?i)(number|index|[\W_](no|nr|key))$")]
+    private static partial Regex SerialName();
+}
+
+/// <summary>Refuses a last row that is labelled as a total and holds the sum of a column, which would otherwise be read as a sample.</summary>
+internal sealed class TotalsRow
+{
+    private (string Place, double[] Values)? last;
+
+    public void Observe(RawBatch batch)
+    {
+        if (batch.Count == 0) return;
+        int row = batch.Count - 1;
+        last = batch.Columns.Any(cells => cells.TextOf(row).TrimEnd(':') is "Total" or "TOTAL" or "Totals" or "Grand Total" or "Sum" or "Summe")
+            ? (batch.Places.Describe(row), [.. batch.Columns.Select(cells =>
+                (cells.Numbers ?? new('.')).TryParse(cells.TextOf(row), out double value) ? value : 0)])
+            : null;
+    }
+
+    public void Check(ColumnStatistics[] columns, long rows)
+    {
+        if (last is not var (place, values) || rows < 3) return;
+        if (!values.Where((value, at) => value != 0 && Math.Abs(columns[at].Sum - (2 * value)) <= 1e-6 * Math.Abs(value)).Any()) return;
+        throw new InvalidDataException($"{place} is a row of totals, not a sample; delete it");
+    }
+}

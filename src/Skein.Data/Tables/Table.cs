@@ -1,0 +1,135 @@
+using Skein.Data.Csv;
+
+namespace Skein.Data;
+
+/// <summary>
+/// Rows with named columns in one or more files, read in batches with bounded memory. A table holds no file open between reads, and can
+/// be read any number of times, also concurrently. Bad input throws <see cref="InvalidDataException"/> with the file, row and column.
+/// </summary>
+/// <example>
+/// <code>
+/// Table table = Table.Open("claims.csv");
+/// foreach (TableBatch batch in table.Read(new("age", ColumnKind.Number), new("fraud", ColumnKind.Text)))
+///     Console.WriteLine($"{batch[0].Numbers[0]} {batch[1].Texts[0]}");
+/// </code>
+/// </example>
+public sealed class Table
+{
+    private readonly TableSchema schema;
+    private readonly DateOrders dateOrders;
+
+    private Table(string name, IReadOnlyList<FileReader> readers, TableOptions options, IEnumerable<string> notices)
+    {
+        (Name, Options) = (name, options);
+        schema = new TableSchema(readers);
+        dateOrders = new DateOrders(this);
+        Files = [.. readers.Select(static reader => reader.Name)];
+        Notices = [.. notices, .. readers[0].Notices, .. schema.Notices];
+    }
+
+    /// <summary>The path or pattern that was opened.</summary>
+    public string Name { get; }
+
+    /// <summary>The options that the table was opened with.</summary>
+    public TableOptions Options { get; }
+
+    /// <summary>The names of the files, in reading order.</summary>
+    public IReadOnlyList<string> Files { get; }
+
+    /// <summary>The columns as the first file spells and orders them, followed by the keys of <c>key=value</c> folders.</summary>
+    public IReadOnlyList<string> ColumnNames => schema.Names;
+
+    /// <summary>Decisions that the user should be shown, such as skipped title rows or a dropped index column.</summary>
+    public IReadOnlyList<string> Notices { get; }
+
+    /// <summary>Opens CSV, TSV, Parquet, Arrow IPC, JSON Lines or xlsx data, and checks that all files have the same columns.</summary>
+    /// <param name="path">A file, a folder (searched recursively), or a pattern with <c>*</c>, <c>?</c> or <c>**</c>.</param>
+    /// <param name="options">Null for the defaults.</param>
+    /// <exception cref="FileNotFoundException">The path matches no table file.</exception>
+    /// <exception cref="InvalidDataException">A file is not a table, or its columns differ from those of the first file.</exception>
+    public static Table Open(string path, TableOptions? options = null)
+    {
+        var notices = new List<string>();
+        return Open(path, LocalFiles.Find(path, notices), options, notices);
+    }
+
+    /// <summary>Opens files from any storage as one table, in the given order.</summary>
+    /// <param name="name">The table's name in messages.</param>
+    /// <param name="files">At least one file.</param>
+    /// <param name="options">Null for the defaults.</param>
+    /// <exception cref="InvalidDataException">A file is not a table, or its columns differ from those of the first file.</exception>
+    public static Table FromFiles(string name, IReadOnlyList<DataFile> files, TableOptions? options = null) =>
+        Open(name, files, options, []);
+
+    /// <summary>Creates a table from columns of equal length, without copying them.</summary>
+    /// <exception cref="ArgumentException">There are no columns, or their lengths differ.</exception>
+    public static Table FromColumns(params IReadOnlyList<Column> columns) => new("the table", [new MemoryReader(columns)], new(), []);
+
+    /// <summary>
+    /// Returns the table's spelling of a column name, or null if there is no such column. An exact match wins; otherwise letter case,
+    /// spaces, hyphens and underscores are ignored.
+    /// </summary>
+    public string? FindColumn(string name) => schema.Lookup.IndexOf(name) is >= 0 and var index ? ColumnNames[index] : null;
+
+    /// <summary>Like <see cref="FindColumn"/>, but for a column that must exist.</summary>
+    /// <exception cref="InvalidDataException">There is no such column; the message lists those that exist.</exception>
+    public string GetColumn(string name) => ColumnNames[IndexOf(name)];
+
+    /// <summary>Reads the given columns of all rows, in order. Other columns are not converted, and in Parquet not read.</summary>
+    /// <exception cref="InvalidDataException">A column is absent (thrown at once), or a row is bad (thrown when it is reached).</exception>
+    public IEnumerable<TableBatch> Read(params IReadOnlyList<ColumnSpec> columns)
+    {
+        BatchConverter converter = ConverterFor(columns);
+        return ReadRaw(converter.Indices).Select(converter.Convert);
+    }
+
+    /// <summary>Reads the given columns of one part that <see cref="GetParts"/> returned. Parts can be read in any order.</summary>
+    /// <exception cref="InvalidDataException">A column is absent, or a row is bad.</exception>
+    public IEnumerable<TableBatch> ReadPart(TablePart part, IReadOnlyList<ColumnSpec> columns)
+    {
+        BatchConverter converter = ConverterFor(columns);
+        return schema.Read(part.File, converter.Indices, part).Select(converter.Convert);
+    }
+
+    /// <summary>Lists the parts of one file, in row order. This reads the file once, unless its metadata has the row counts.</summary>
+    /// <param name="file">The index in <see cref="Files"/>.</param>
+    /// <param name="columns">The columns that will be read, which decide the rows that <see cref="TableOptions.SkipBadRows"/> skips.</param>
+    /// <exception cref="InvalidDataException">A column is absent, or a row is bad.</exception>
+    public IReadOnlyList<TablePart> GetParts(int file, IReadOnlyList<ColumnSpec> columns)
+    {
+        if (!Options.SkipBadRows && schema.Readers[file].KnownParts is { } known) return [.. known.Select(part => part with { File = file })];
+        BatchConverter converter = ConverterFor(Options.SkipBadRows ? columns : []);
+        var parts = new List<TablePart>();
+        foreach (RawBatch batch in schema.Read(file, converter.Indices, null))
+        {
+            int rows = converter.Convert(batch).RowCount;
+            if (parts.Count > 0 && parts[^1].Position == batch.Part.Position) parts[^1] = parts[^1] with { Rows = parts[^1].Rows + rows };
+            else parts.Add(batch.Part with { File = file, Rows = rows });
+        }
+
+        return parts;
+    }
+
+    internal int IndexOf(string name) => schema.Lookup.IndexOf(name) is >= 0 and var index
+        ? index
+        : throw new InvalidDataException($"{Name} has no column '{name}'; its columns are {NameLookup.List(ColumnNames)}");
+
+    internal IEnumerable<RawBatch> ReadRaw(int[] columns) =>
+        Enumerable.Range(0, Files.Count).SelectMany(file => schema.Read(file, columns, null));
+
+    internal BatchConverter ConverterFor(IReadOnlyList<ColumnSpec> columns)
+    {
+        ArgumentNullException.ThrowIfNull(columns);
+        return new([.. columns], [.. columns.Select(column => IndexOf(column.Name))], Options.SkipBadRows, dateOrders);
+    }
+
+    private static Table Open(string name, IReadOnlyList<DataFile> files, TableOptions? options, List<string> notices)
+    {
+        ArgumentNullException.ThrowIfNull(files);
+        options ??= new();
+        if (options.DecimalMark is not (null or '.' or ',')) throw new ArgumentException("the decimal mark must be '.' or ','");
+        // Spark writes an empty file for a partition without rows.
+        FileReader[] readers = [.. files.Where(static file => file.Length > 0).Select(file => FileFormats.Open(file, options))];
+        return readers.Length > 0 ? new(name, readers, options, notices) : throw new InvalidDataException($"{name} is empty");
+    }
+}

@@ -1,0 +1,45 @@
+namespace Skein.Data;
+
+/// <summary>Consecutive rows of one file of a <see cref="Table"/>. Immutable, and valid after the next batch has been read.</summary>
+public sealed class TableBatch
+{
+    private readonly RowPlaces places;
+
+    internal TableBatch(Column[] columns, int rowCount, RowPlaces places, int skippedRows) =>
+        (Columns, RowCount, this.places, SkippedRows) = (columns, rowCount, places, skippedRows);
+
+    /// <summary>The requested columns, in the order and with the names of the request.</summary>
+    public IReadOnlyList<Column> Columns { get; }
+
+    /// <summary>The number of rows. It depends on the file format, and is 0 only if all of the batch's rows were skipped.</summary>
+    public int RowCount { get; }
+
+    /// <summary>The number of rows that <see cref="TableOptions.SkipBadRows"/> removed from this batch.</summary>
+    public int SkippedRows { get; }
+
+    /// <summary>The column at <paramref name="index"/> in the request.</summary>
+    public Column this[int index] => Columns[index];
+
+    /// <summary>Describes where a row is stored, for error messages: "claims.csv, line 17" or "part-3.parquet, row 12".</summary>
+    public string Locate(int row) => places.Describe(row);
+}
+
+/// <summary>
+/// A run of rows that can be read without reading the rows before it: a Parquet row group, an Arrow record batch or about 256 KiB of an
+/// uncompressed text file. A file that can only be read from its start is one part. Valid in any process that opens the same files.
+/// </summary>
+/// <param name="File">The index in <see cref="Table.Files"/>.</param>
+/// <param name="Position">The row group, record batch or byte offset.</param>
+/// <param name="Line">The line or row number at <paramref name="Position"/>, for error messages.</param>
+/// <param name="Rows">The number of rows, without skipped ones.</param>
+public readonly record struct TablePart(int File, long Position, long Line, long Rows);
+
+/// <summary>The line or row numbers of a batch's rows: those in <paramref name="Numbers"/>, or consecutive from the first.</summary>
+internal sealed record RowPlaces(string File, string Unit, long First, long[]? Numbers = null)
+{
+    public long NumberOf(int row) => Numbers?[row] ?? First + row;
+
+    public string Describe(int row) => $"{File}, {Unit} {NumberOf(row)}";
+
+    public RowPlaces Take(int[] rows) => this with { Numbers = Array.ConvertAll(rows, NumberOf) };
+}

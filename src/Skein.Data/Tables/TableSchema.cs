@@ -1,0 +1,76 @@
+using Skein.Data.Csv;
+
+namespace Skein.Data;
+
+/// <summary>Matches the columns of a table's files by name, and adds those of <c>key=value</c> folders.</summary>
+internal sealed class TableSchema
+{
+    private readonly (NameLookup Stored, NameLookup Keys, string?[] Values)[] files;
+
+    public TableSchema(IReadOnlyList<FileReader> readers)
+    {
+        Readers = readers;
+        files = new (NameLookup, NameLookup, string?[])[readers.Count];
+        var columns = new string[readers.Count][];
+        foreach ((int index, FileReader reader) in readers.Index())
+        {
+            NameLookup.CheckUnique(reader.Names, reader.Name);
+            var stored = new NameLookup(reader.Names);
+            string[][] pairs = [.. reader.Folder.Split('/').Select(static folder => Array.ConvertAll(folder.Split('=', 2), Uri.UnescapeDataString))
+                .Where(pair => pair is [not "", _] && stored.IndexOf(pair[0]) < 0)];
+            columns[index] = [.. reader.Names, .. pairs.Select(static pair => pair[0])];
+            files[index] = (stored, new(pairs.Select(static pair => pair[0])),
+                [.. pairs.Select(static pair => pair[1] == "__HIVE_DEFAULT_PARTITION__" ? null : pair[1])]);
+        }
+
+        // JSON writers leave out null values, so a JSON Lines file may lack some columns.
+        int widest = readers.All(static reader => reader.Kinds is []) ? columns.Index().MaxBy(static file => file.Item.Length).Index : 0;
+        Lookup = new(Names = columns[widest]);
+        if (Names.Count is 0 or > TableHeader.MaxColumns)
+        {
+            throw new InvalidDataException($"{readers[0].Name} has {Names.Count} columns; a table has 1 to {TableHeader.MaxColumns}");
+        }
+
+        var isText = new Dictionary<int, (bool IsText, string File)>();
+        foreach ((int index, FileReader reader) in readers.Index())
+        {
+            string[] extra = [.. columns[index].Where(name => Lookup.IndexOf(name) < 0)];
+            string[] absent = [.. Names.Where(name => files[index].Stored.IndexOf(name) < 0 && files[index].Keys.IndexOf(name) < 0)];
+            string difference = (absent.Length > 0 ? $" lacks {NameLookup.List(absent)}" : "")
+                + (extra.Length > 0 ? $"{(absent.Length > 0 ? " and" : "")} adds {NameLookup.List(extra)}" : "");
+            if (extra.Length > 0 || (absent.Length > 0 && reader.Kinds is not []))
+            {
+                throw new InvalidDataException($"{reader.Name}{difference}, unlike {readers[widest].Name}; all files need the same columns");
+            }
+
+            if (absent.Length > 0 && Notices.Count == 0) Notices.Add($"{reader.Name}{difference}; those cells are missing");
+            foreach ((int at, ColumnKind? kind) in (reader.Kinds ?? []).Index().Where(static column => column.Item is not null))
+            {
+                int column = Lookup.IndexOf(reader.Names[at]);
+                if (isText.TryAdd(column, (kind == ColumnKind.Text, reader.Name)) || isText[column].IsText == (kind == ColumnKind.Text)) continue;
+                throw new InvalidDataException(
+                    $"column '{Names[column]}' is text in only one of {reader.Name} and {isText[column].File}; write all files with one schema");
+            }
+        }
+    }
+
+    public IReadOnlyList<FileReader> Readers { get; }
+
+    public IReadOnlyList<string> Names { get; }
+
+    public NameLookup Lookup { get; }
+
+    public List<string> Notices { get; } = [];
+
+    public IEnumerable<RawBatch> Read(int file, int[] columns, TablePart? part)
+    {
+        (NameLookup stored, NameLookup keys, string?[] values) = files[file];
+        int[] own = Array.ConvertAll(columns, column => stored.IndexOf(Names[column])), needed = [.. own.Where(static at => at >= 0).Distinct().Order()];
+        return Readers[file].Read(needed, part).Select(batch => batch with
+        {
+            Columns = [.. own.Select((at, index) => at >= 0
+                ? batch.Columns[Array.BinarySearch(needed, at)]
+                : Cells.Constant(values.ElementAtOrDefault(keys.IndexOf(Names[columns[index]]))))],
+        });
+    }
+}

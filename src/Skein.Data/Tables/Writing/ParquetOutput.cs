@@ -1,0 +1,70 @@
+using Apache.Arrow;
+using Apache.Arrow.Types;
+using ParquetSharp;
+
+namespace Skein.Data;
+
+/// <summary>Writes Snappy-compressed Parquet with page checksums, in row groups of about four million cells.</summary>
+internal static class ParquetOutput
+{
+    public static void Write(Stream stream, IReadOnlyList<ColumnSpec> columns, IEnumerable<IReadOnlyList<Column>> batches)
+    {
+        var schema = new Apache.Arrow.Schema(columns.Select(static column => new Field(column.Name, TypeOf(column.Kind), true)), null);
+        using var builder = new WriterPropertiesBuilder();
+        using WriterProperties properties = builder.Compression(Compression.Snappy).EnablePageChecksum()
+            .MaxRowGroupLength(Math.Clamp((4 << 20) / columns.Count, 256, 128 << 10)).Build();
+        using var writer = new ParquetSharp.Arrow.FileWriter(stream, schema, properties, leaveOpen: true);
+        foreach (IReadOnlyList<Column> batch in batches.Where(static batch => batch[0].Length > 0))
+        {
+            using var record = new RecordBatch(schema, batch.Select(ToArrow), batch[0].Length);
+            writer.WriteBufferedRecordBatch(record);
+        }
+
+        writer.Close();
+    }
+
+    private static IArrowType TypeOf(ColumnKind kind) => kind switch
+    {
+        ColumnKind.Number => DoubleType.Default,
+        ColumnKind.WholeNumber => Int64Type.Default,
+        ColumnKind.Boolean => BooleanType.Default,
+        ColumnKind.DateTime => new TimestampType(Apache.Arrow.Types.TimeUnit.Microsecond, (string?)null),
+        ColumnKind.Vector => new ListType(DoubleType.Default),
+        _ => StringType.Default,
+    };
+
+    private static IArrowArray ToArrow(Column column)
+    {
+        IEnumerable<int> rows = Enumerable.Range(0, column.Length);
+        switch (column.Kind)
+        {
+            case ColumnKind.Number:
+                return Append(new DoubleArray.Builder(), column.Numbers).Build();
+            case ColumnKind.Text:
+                return rows.Aggregate(new StringArray.Builder(), (all, row) => all.Append(column.Format(row))).Build();
+            case ColumnKind.Boolean:
+                return rows.Aggregate(new BooleanArray.Builder(), (all, row) => all.NullableAppend(column.IsMissing(row) ? null : column.Numbers[row] != 0))
+                    .Build();
+            case ColumnKind.Vector:
+                var lists = new ListArray.Builder(DoubleType.Default);
+                foreach (double[]? vector in column.Vectors)
+                {
+                    if (vector is null) lists.AppendNull();
+                    else Append((DoubleArray.Builder)lists.Append().ValueBuilder, vector);
+                }
+
+                return lists.Build();
+            default:
+                ArrayData data = rows.Aggregate(new Int64Array.Builder(), (all, row) => column.IsMissing(row)
+                    ? all.AppendNull()
+                    : all.Append(column.Kind == ColumnKind.DateTime ? DateText.Microseconds(column.Numbers[row]) : column.Integers[row])).Build().Data;
+                return ArrowArrayFactory.BuildArray(new(TypeOf(column.Kind), data.Length, data.NullCount, 0, data.Buffers));
+        }
+    }
+
+    private static DoubleArray.Builder Append(DoubleArray.Builder builder, ReadOnlySpan<double> values)
+    {
+        foreach (double value in values) builder.Append(double.IsNaN(value) ? null : value);
+        return builder;
+    }
+}

@@ -1,0 +1,88 @@
+using Skein.Collectives.Files;
+
+namespace Skein.Data;
+
+/// <summary>
+/// Writes CSV, TSV, Parquet or JSON Lines by extension, with bounded memory. The file appears only when it is complete and on disk; after
+/// an error or a crash, an existing file is unchanged. Text formats are compressed if the name ends in <c>.gz</c>.
+/// </summary>
+public static class TableWriter
+{
+    private const string Extensions = ".csv, .tsv, .parquet or .jsonl";
+
+    /// <summary>Checks that a table can be written to <paramref name="path"/>, so that a long job can fail before it starts.</summary>
+    /// <exception cref="ArgumentException">The path is a URL or a folder, or has an unknown extension.</exception>
+    public static void CheckPath(string path) => WriterFor(path);
+
+    /// <summary>Writes batches of rows as they are enumerated.</summary>
+    /// <param name="path">The file.</param>
+    /// <param name="columns">The names and kinds of the columns.</param>
+    /// <param name="batches">Each has one column of equal length for each of <paramref name="columns"/>, of that kind.</param>
+    /// <returns>The number of rows written.</returns>
+    /// <exception cref="ArgumentException">The path is refused by <see cref="CheckPath"/>, or a batch does not match the columns.</exception>
+    /// <exception cref="IOException">The file cannot be written.</exception>
+    public static long Write(string path, IReadOnlyList<ColumnSpec> columns, IEnumerable<IReadOnlyList<Column>> batches)
+    {
+        ArgumentNullException.ThrowIfNull(columns);
+        ArgumentNullException.ThrowIfNull(batches);
+        if (columns.Count == 0) throw new ArgumentException("a table needs at least one column", nameof(columns));
+        Writer write = WriterFor(path);
+        long rows = 0;
+        DurableFile.Write(path, file =>
+        {
+            using Stream? gzip = IsCompressed(path)
+                ? new System.IO.Compression.GZipStream(file, System.IO.Compression.CompressionLevel.Optimal, leaveOpen: true)
+                : null;
+            write(gzip ?? file, columns, batches.Select(Count));
+        });
+        return rows;
+
+        IReadOnlyList<Column> Count(IReadOnlyList<Column> batch)
+        {
+            if (batch.Count != columns.Count || batch.Where((c, at) => c.Kind != columns[at].Kind || c.Length != batch[0].Length).Any())
+            {
+                throw new ArgumentException("each batch needs the declared kinds of columns, all of equal length", nameof(batches));
+            }
+
+            rows += batch[0].Length;
+            return batch;
+        }
+    }
+
+    /// <summary>Writes a table as Skein reads it: each column as its type in <paramref name="profile"/>, and integers exactly.</summary>
+    /// <returns>The number of rows written.</returns>
+    /// <exception cref="ArgumentException">The path is refused by <see cref="CheckPath"/>.</exception>
+    /// <exception cref="InvalidDataException">The table has a bad row.</exception>
+    /// <exception cref="IOException">The file cannot be written.</exception>
+    public static long Convert(Table table, TableProfile profile, string path)
+    {
+        ArgumentNullException.ThrowIfNull(table);
+        ArgumentNullException.ThrowIfNull(profile);
+        ColumnSpec[] columns = [.. profile.Columns.Select(static column =>
+            column is { IsInteger: true, Type: ColumnType.Number or ColumnType.Identifier or ColumnType.Category }
+                ? new(column.Name, ColumnKind.WholeNumber)
+                : column.ToSpec())];
+        return Write(path, columns, table.Read(columns).Select(static batch => batch.Columns));
+    }
+
+    private static bool IsCompressed(string path) => path.EndsWith(".gz", StringComparison.OrdinalIgnoreCase);
+
+    private static Writer WriterFor(string path)
+    {
+        if (Directory.Exists(LocalPath.Checked(path, "the output")))
+        {
+            throw new ArgumentException($"{path} is a folder; name a file that ends in {Extensions}");
+        }
+
+        return FileFormats.ExtensionOf(path) switch
+        {
+            ".csv" => static (stream, columns, batches) => CsvOutput.Write(stream, ',', columns, batches),
+            ".tsv" => static (stream, columns, batches) => CsvOutput.Write(stream, '\t', columns, batches),
+            ".jsonl" or ".ndjson" => JsonLinesOutput.Write,
+            ".parquet" when !IsCompressed(path) => ParquetOutput.Write,
+            _ => throw new ArgumentException($"cannot choose a format for {path}; use a name that ends in {Extensions}"),
+        };
+    }
+
+    private delegate void Writer(Stream stream, IReadOnlyList<ColumnSpec> columns, IEnumerable<IReadOnlyList<Column>> batches);
+}
