@@ -398,7 +398,7 @@ public sealed record TrainSummary
         string test = Rounds is not null && double.IsNaN(TestLoss)
             ? ", not tested"
             : $", test loss {TestLoss:0.0000}{accuracy}{(TestData == "devices" ? " on the devices' test data" : "")}";
-        return """
+        return $"""
             {Workload} {Model}, {Strategy} on {workers}: {Steps} steps in {WallSeconds:0.00} s, {SamplesPerSecond:0} samples/s
             train loss {TrainLoss:0.0000}{test}{Recommendation}{Language}{Federation}
             results in {RunDirectory}
