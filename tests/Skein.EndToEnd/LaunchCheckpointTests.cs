@@ -26,7 +26,8 @@ public sealed class LaunchCheckpointTests : IDisposable
         var resumed = await SkeinProcess.RunAsync(Launch(kind, [.. saving, "--resume"], "run"));
         var whole = await SkeinProcess.RunAsync(Launch(kind, [], "run"));
         Assert.Equal((0, 0), (resumed.ExitCode, whole.ExitCode));
-        Assert.Equal(kind == "elastic" ? 1 : 2, resumed.Errors.Count(static line => line.Contains("resumed from", StringComparison.Ordinal)));
+        Assert.Equal(
+            kind == "elastic" ? 1 : 2, resumed.Errors.Count(static line => line.Contains("resumed from", StringComparison.Ordinal)));
         Assert.Equal(Result(whole.Output), Result(resumed.Output));
     }
 

@@ -24,7 +24,7 @@ public sealed class ExternalStrategyTests : IDisposable
         {
             using var model = nn.Linear(1, 1);
             using var strategy = new Counting(group, calls);
-            var trainer = new Trainer(model, static all => optim.SGD(all, 0.1), static (output, labels) => (output - labels).square().mean())
+            var trainer = new Trainer(model, static all => optim.SGD(all, 0.1), static (x, y) => (x - y).square().mean())
             {
                 Strategy = strategy,
                 BatchSize = 2,

@@ -6,7 +6,7 @@ namespace Skein.TestKit;
 
 /// <summary>
 /// Checks that a project's top-level folders form layers. References come from the compiled assembly's signatures and method bodies; the
-/// sources only say which folder declares each type. <c>Compatibility/</c> is exempt, since it extends types of every layer.
+/// sources only say which folder declares each type. <c>Compatibility/</c> and obsolete methods are exempt.
 /// </summary>
 public static partial class FolderLayers
 {
@@ -16,12 +16,18 @@ public static partial class FolderLayers
     private static readonly Dictionary<short, OperandType> Operands = typeof(OpCodes).GetFields()
         .Select(static field => (OpCode)field.GetValue(null)!).ToDictionary(static code => code.Value, static code => code.OperandType);
 
-    /// <summary>Returns a line for each reference to a type in the same or a higher layer, and for each folder without a layer.</summary>
+    /// <summary>Checks that every folder is in a layer, and uses only folders of lower layers.</summary>
     /// <param name="assembly">The assembly of a project in <c>src/</c>.</param>
     /// <param name="layers">
     /// From the lowest layer up, the folders of each, separated by spaces. "." is the project's root, and "A+B" treats two folders as one.
     /// </param>
-    public static string[] Violations(Assembly assembly, params string[] layers)
+    /// <exception cref="InvalidOperationException">Lists the violations.</exception>
+    public static void Check(Assembly assembly, params string[] layers)
+    {
+        if (Violations(assembly, layers) is [_, ..] found) throw new InvalidOperationException(string.Join('\n', found));
+    }
+
+    private static string[] Violations(Assembly assembly, string[] layers)
     {
         Dictionary<string, (int Layer, string Unit)> places = (
             from layer in layers.Index()
@@ -74,8 +80,8 @@ public static partial class FolderLayers
     [
         type.BaseType, .. type.GetInterfaces(), .. type.GetFields(Declared).Select(static field => field.FieldType),
         .. type.GetMethods(Declared).Select(static method => method.ReturnType),
-        .. type.GetMembers(Declared).OfType<MethodBase>().SelectMany(static method =>
-            method.GetParameters().Select(static parameter => parameter.ParameterType).Concat(InBody(method))),
+        .. type.GetMembers(Declared).OfType<MethodBase>().Where(static method => !method.IsDefined(typeof(ObsoleteAttribute)))
+            .SelectMany(static method => method.GetParameters().Select(static parameter => parameter.ParameterType).Concat(InBody(method))),
     ];
 
     private static IEnumerable<Type?> InBody(MethodBase method)

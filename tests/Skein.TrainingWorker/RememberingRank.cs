@@ -26,6 +26,7 @@ internal static class RememberingRank
         bool divides = kind != "ddp";
         // Without a mirror a new process has no random numbers and no running statistics to go on with.
         double dropout = divides ? 0.2 : 0;
+        Tensor counted = null!;
         await using var training = new ElasticTrainer<(Tensor Features, Tensor Labels)>(group =>
         {
             random.manual_seed(1);
@@ -34,14 +35,18 @@ internal static class RememberingRank
                 nn.Linear(8, 24), nn.Dropout(dropout), nn.Linear(24, 3));
             Strategy strategy = ElasticRank.StrategyOf(kind, group);
             RankGenerator.Seed(strategy, 2);
-            return new Trainer(model, CreateOptimizer, static (output, labels) => nn.functional.cross_entropy(output, labels))
+            counted = tensor(0L);
+            var trainer = new Trainer(model, CreateOptimizer, static (output, labels) => nn.functional.cross_entropy(output, labels))
             {
                 Strategy = strategy,
                 BatchSize = 12,
+                StepCompleted = _ => counted.add_(1),
                 EpochScheduler = static optimizer => optim.lr_scheduler.ReduceLROnPlateau(optimizer, factor: 0.5, patience: 2),
                 Validation = new(others) { Patience = 8, KeepBest = true },
                 Checkpoints = divides ? new CheckpointOptions(checkpoints) { EverySteps = 7, Resume = true, IsSynchronous = true } : null,
             };
+            trainer.ExtraState.Register("counted", counted);
+            return trainer;
 
             // The others have their new optimizers then, and not yet what they had learned.
             optim.Optimizer CreateOptimizer(IEnumerable<TorchSharp.Modules.Parameter> parameters)
@@ -54,6 +59,7 @@ internal static class RememberingRank
             Redundancy = divides ? Redundancy.Parse("1") : null,
         };
         TrainingReport report = await training.FitAsync(data, epochs: 50);
+        if (counted.item<long>() != report.Steps) throw new InvalidDataException($"the extra state counts {counted.item<long>()} steps");
         byte[] state = [.. training.Trainer!.Strategy.FullState(model).SelectMany(static entry => entry.Value.bytes.ToArray())];
         if (!training.Trainer.Strategy.IsMain) return;
         foreach (EvaluationInfo evaluation in report.Evaluations) Console.WriteLine($"{evaluation.Step}: {evaluation.Value}");

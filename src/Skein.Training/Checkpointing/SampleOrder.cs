@@ -1,6 +1,3 @@
-using TorchSharp;
-using static TorchSharp.torch;
-
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
@@ -13,23 +10,6 @@ namespace Skein.Training.Checkpointing;
 /// <param name="Fingerprint">A checksum of the data; null for a dataset that has none.</param>
 internal sealed record SampleOrder(long Seed, bool Shuffle, int Samples, uint? Fingerprint)
 {
-    // Bounds the time that every fit spends on it to some tens of milliseconds.
-    private const long MostBytes = 64 << 20;
-
-    /// <summary>Returns the checksum of tensors with a row for each sample; of one above 64 MiB, that of evenly spaced rows.</summary>
-    public static uint Checksum(params ReadOnlySpan<Tensor> columns)
-    {
-        using DisposeScope scope = NewDisposeScope();
-        uint sum = 0;
-        foreach (Tensor column in columns)
-        {
-            long stride = 1 + (column.numel() * column.ElementSize / MostBytes);
-            TensorStream.Write(column.slice(0, 0, column.shape[0], stride), bytes => sum = Crc32C.Of(bytes, sum));
-        }
-
-        return sum;
-    }
-
     /// <summary>Returns the warning for resuming in this order from a checkpoint; null if nothing changed, or it does not say.</summary>
     public string? WarningAbout(CheckpointIndex index)
     {

@@ -1,5 +1,4 @@
 using System.Security.Cryptography;
-using Skein.Training.Checkpointing;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -82,7 +81,7 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
         return $"{shapes}with digest {Convert.ToHexStringLower(hash.GetHashAndReset())[..12]}";
     }
 
-    internal override uint? Fingerprint() => SampleOrder.Checksum(Features, Labels);
+    internal override uint? Fingerprint() => SampleChecksum.Of(Features, Labels);
 
     /// <summary>Frees both tensors.</summary>
     public void Dispose()

@@ -54,8 +54,8 @@ public sealed class IterableDataset<TBatch>
 
     /// <summary>
     /// Declares that batch i of one fixed sequence goes to rank i % world size, which resuming mid-epoch with another world size requires.
-    /// By default the trainer verifies this by a checksum of the batches' tensors, and refuses to resume if it differs; set this for batches
-    /// that are randomly augmented. Must be the same on every rank.
+    /// By default the trainer verifies this by a checksum of the batches' tensors, and refuses to resume if it differs; set this for
+    /// batches that are randomly augmented. Must be the same on every rank.
     /// </summary>
     public bool IsRoundRobin { get; init; }
 

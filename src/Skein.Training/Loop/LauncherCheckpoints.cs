@@ -42,7 +42,7 @@ internal static class LauncherCheckpoints
         return options;
     }
 
-    /// <summary>Runs a trainer's call with a token that SIGTERM cancels, after it has called <paramref name="requestCheckpoint"/>.</summary>
+    /// <summary>Runs a trainer's call with a token that SIGTERM cancels, after calling <paramref name="requestCheckpoint"/>.</summary>
     public static async Task<T> RunAsync<T>(
         Func<CancellationToken, Task<T>> call, Action requestCheckpoint, Func<bool> isMain, CancellationToken cancellationToken)
     {

@@ -1,3 +1,4 @@
+using System.Diagnostics.CodeAnalysis;
 using Skein.Training.Data;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -10,6 +11,7 @@ namespace Skein.Training;
 /// save checkpoints or record telemetry. Not thread-safe.
 /// </summary>
 /// <typeparam name="TBatch">The batch type, which is passed to the loss function.</typeparam>
+[SuppressMessage("Design", "CA1001", Justification = "The given batch and a strategy without master weights hold no resources.")]
 public sealed class OptimizerStep<TBatch>
 {
     // The norm takes a pass over all gradients, and on a GPU a wait for it.

@@ -43,7 +43,9 @@ internal static class Preemption
             : null;
     }
 
-    private static TrainingCanceledException Saved(TrainerState state, string message, long step, CancellationToken cancellationToken) => new(
-        $"{message}; step {step} is saved", state.Fit!.Report(state.Position.TotalSteps, state.Position.Epoch, FitEnd.Cancellation), step,
-        cancellationToken);
+    private static TrainingCanceledException Saved(TrainerState state, string message, long step, CancellationToken cancellationToken)
+    {
+        TrainingReport report = state.Fit!.Report(state.Position.TotalSteps, state.Position.Epoch, FitEnd.Cancellation);
+        return new($"{message}; step {step} is saved", report, step, cancellationToken);
+    }
 }

@@ -8,7 +8,7 @@ internal sealed class TrainerCalls(TrainerState state)
     private bool hasExplained;
     private bool usesLauncher;
 
-    /// <summary>Runs a fit. A trainer without checkpoint settings takes the launcher's; an elastic job does that for its trainers.</summary>
+    /// <summary>Runs a fit. Without checkpoint settings it takes the launcher's, unless an elastic job has seen to that.</summary>
     public Task<T> Fit<T>(Func<CancellationToken, T> body, CancellationToken cancellationToken)
     {
         if (state.Membership is null && state.Checkpoints.Options is null && LauncherCheckpoints.ForNextTrainer() is { } options)
@@ -22,7 +22,8 @@ internal sealed class TrainerCalls(TrainerState state)
     public Task<T> Run<T>(string name, Func<CancellationToken, T> body, CancellationToken cancellationToken)
     {
         return usesLauncher
-            ? LauncherCheckpoints.RunAsync(Start, () => state.Checkpoints.IsRequested = true, () => state.Strategy.IsMain, cancellationToken)
+            ? LauncherCheckpoints.RunAsync(
+                Start, () => state.Checkpoints.IsRequested = true, () => state.Strategy.IsMain, cancellationToken)
             : Start(cancellationToken);
 
         Task<T> Start(CancellationToken token) => TrainingThread.Run($"skein-{name}-{state.Strategy.Rank}", () => Guard(body, token));

@@ -68,5 +68,6 @@ internal sealed class RanksOfGroups(IReadOnlyList<ProcessGroup> groups, Action<E
     public long OfFirst(long own) =>
         Agreement.Gather(groups, groups.All(static group => group.Rank == 0) ? own : long.MinValue).All.Max();
 
-    public ControlRequests OfAny(ControlRequests own) => Agreement.Gather(groups, (long)own).All.Aggregate(own, static (all, one) => all | (ControlRequests)one);
+    public ControlRequests OfAny(ControlRequests own) =>
+        Agreement.Gather(groups, (long)own).All.Aggregate(own, static (all, one) => all | (ControlRequests)one);
 }

@@ -21,7 +21,10 @@ public sealed class CallbackTests : IDisposable
         var recorder = new Recorder();
         await Create(recorder, checkpoints: new(directory) { EverySteps = 2 }, validates: true).FitAsync(data);
         Assert.Equal(
-            ["start 2", "before 0", "after 1", "boundary 1", "before 1", "after 2", "evaluation 2", "epoch 0", "boundary 2", "saved 2", "end"],
+            [
+                "start 2", "before 0", "after 1", "boundary 1", "before 1", "after 2", "evaluation 2", "epoch 0", "boundary 2", "saved 2",
+                "end",
+            ],
             recorder.Events);
     }
 
@@ -134,7 +137,7 @@ public sealed class CallbackTests : IDisposable
     {
         var model = nn.Sequential(nn.Linear(1, 1));
         foreach (Tensor parameter in model.parameters()) nn.init.zeros_(parameter);
-        return new(model, static parameters => optim.SGD(parameters, 0.1), static (output, labels) => nn.functional.mse_loss(output, labels))
+        return new(model, static all => optim.SGD(all, 0.1), static (output, labels) => nn.functional.mse_loss(output, labels))
         {
             Strategy = strategy ?? new SingleProcess(),
             BatchSize = 4,

@@ -16,7 +16,10 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
 
     public override void CheckAgreement(params (string What, object? Value)[] settings) => TrainingAgreement.Check(
         strategy,
-        [("the most steps", trainer.MaxSteps), ("the micro-batches", trainer.GradientAccumulation), ("uneven ends", data.Ends), .. settings]);
+        [
+            ("the most steps", trainer.MaxSteps), ("the micro-batches", trainer.GradientAccumulation), ("uneven ends", data.Ends),
+            ("whether the streams are round-robin", data.IsRoundRobin), .. settings,
+        ]);
 
     public override FitProgress Start(int epochs)
     {
@@ -85,7 +88,8 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
 
         Round round = Exchange(skipped, 0, checksum, cancellationToken);
         cursor = cursor.After(round.Batches, round.Checksum);
-        if (round.IsCancelled || data.IsRoundRobin || saved.Batches.Length == strategy.WorldSize || saved.Checksum == cursor.Checksum) return;
+        bool isTrusted = data.IsRoundRobin || saved.Batches.Length == strategy.WorldSize;
+        if (round.IsCancelled || isTrusted || saved.Checksum == cursor.Checksum) return;
         throw new InvalidDataException(
             $"cannot resume the stream on {strategy.WorldSize} rank(s): its first {saved.Batches.Sum()} batches are not those that "
             + $"{saved.Batches.Length} rank(s) trained on in this epoch, so batches would be repeated or skipped. Resume with "

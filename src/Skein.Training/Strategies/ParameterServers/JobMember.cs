@@ -82,7 +82,8 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
             return IsPreempted ? SaveAndStop : own;
         }
 
-        var counts = AddUp([(int)(own & ControlRequests.Cancel), (int)(own & ControlRequests.Save), (int)(own & ControlRequests.Finish)]).Sums;
+        var counts = AddUp(
+            [(int)(own & ControlRequests.Cancel), (int)(own & ControlRequests.Save), (int)(own & ControlRequests.Finish)]).Sums;
         return (counts[0] > 0 ? ControlRequests.Cancel : ControlRequests.None)
             | (counts[1] > 0 ? ControlRequests.Save : ControlRequests.None)
             | (counts[2] > 0 ? ControlRequests.Finish : ControlRequests.None);

@@ -27,7 +27,8 @@ internal sealed class BinaryThreshold(Func<Tensor, Tensor, Tensor> loss)
             try
             {
                 Tensor constant = full_like(output, value);
-                double negative = loss(constant, zeros_like(labels)).ReadNumber(), positive = loss(constant, ones_like(labels)).ReadNumber();
+                double negative = loss(constant, zeros_like(labels)).ReadNumber();
+                double positive = loss(constant, ones_like(labels)).ReadNumber();
                 return Math.Abs(negative - positive) < 1e-5 * Math.Min(negative, positive);
             }
             catch (ExternalException)

@@ -1,6 +1,6 @@
 namespace Skein.Training.Checkpointing;
 
-/// <summary>The kinds of state (<see cref="StateTensor.Kind"/>) that a trainer keeps about its own progress. Checkpoints store them.</summary>
+/// <summary>The kinds of state (<see cref="StateTensor.Kind"/>) under which checkpoints store a trainer's progress.</summary>
 internal static class StateKinds
 {
     public const string Losses = "losses";

@@ -1,0 +1,26 @@
+using Skein.Training.Checkpointing;
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Training.Data;
+
+/// <summary>Shows whether a dataset has changed since a checkpoint was written.</summary>
+internal static class SampleChecksum
+{
+    // Bounds the time that every fit spends on it to some tens of milliseconds.
+    private const long MostBytes = 64 << 20;
+
+    /// <summary>Returns the checksum of tensors with a row for each sample; of one above 64 MiB, that of evenly spaced rows.</summary>
+    public static uint Of(params ReadOnlySpan<Tensor> columns)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        uint sum = 0;
+        foreach (Tensor column in columns)
+        {
+            long stride = 1 + (column.numel() * column.ElementSize / MostBytes);
+            TensorStream.Write(column.slice(0, 0, column.shape[0], stride), bytes => sum = Crc32C.Of(bytes, sum));
+        }
+
+        return sum;
+    }
+}

@@ -1,0 +1,45 @@
+using Skein.Training.LibTorch;
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>The loss of some samples.</summary>
+/// <param name="Loss">
+/// A scalar with a graph, in single precision or more: the mean over the samples, or the sum of what has weights.
+/// </param>
+/// <param name="Weight">What the sum is to be divided by; null for a mean.</param>
+/// <param name="Labels">What a mean was taken over, where that is known.</param>
+internal readonly record struct LossTerm(Tensor Loss, double? Weight, Tensor? Labels)
+{
+    /// <summary>A mean loss.</summary>
+    public static LossTerm Of(Tensor mean, Tensor? labels = null) => new(Wide(mean), null, labels);
+
+    /// <summary>A sum with its weight.</summary>
+    /// <exception cref="InvalidOperationException">The weight is none.</exception>
+    public static LossTerm Of(LossSum loss) => loss.Weight >= 0 && double.IsFinite(loss.Weight)
+        ? new LossTerm(Wide(loss.Sum), loss.Weight, null)
+        : throw new InvalidOperationException($"the loss has the weight {loss.Weight}: it must be finite and at least 0");
+
+    /// <summary>The loss as a number.</summary>
+    /// <exception cref="InvalidOperationException">It is a mean over labels of which none counts.</exception>
+    public double Value
+    {
+        get
+        {
+            double value = Loss.ReadNumber();
+            if (!double.IsNaN(value) || Labels is null || Labels.dtype != ScalarType.Int64 || Labels.numel() == 0) return value;
+            using Tensor counts = Labels.ge(0);
+            using Tensor any = counts.any();
+            return any.ToBoolean()
+                ? value
+                : throw new InvalidOperationException(
+                    $"the mean loss is NaN, because all {Labels.numel()} labels are ignored (below 0): use a loss that returns a "
+                    + $"{nameof(LossSum)}, such as {nameof(LossSum)}.{nameof(LossSum.CrossEntropy)}, which averages over the non-ignored "
+                    + "labels of all ranks and micro-batches");
+        }
+    }
+
+    /// <summary>The tensor in single precision at least: losses are not computed in half.</summary>
+    public static Tensor Wide(Tensor tensor) => tensor.dtype is ScalarType.BFloat16 or ScalarType.Float16 ? tensor.to(float32) : tensor;
+}
