@@ -32,9 +32,10 @@ public sealed class DiagnoseCommandTests : IDisposable
     {
         for (int rank = 0; rank < 2; rank++) new MadeUpRecorder(rank, 2).Write(directory, 10);
         using (FileStream file = File.OpenWrite(Path.Combine(directory, "rank-1.recorder"))) file.SetLength(40_000);
-        (int code, _, string[] errors) = await InProcess.RunAsync("diagnose", directory);
+        (int code, string[] lines, string[] errors) = await InProcess.RunAsync("diagnose", directory);
         Assert.Equal(0, code);
-        Assert.Contains("rank-1.recorder is truncated after 40000 of", Assert.Single(errors), StringComparison.Ordinal);
+        Assert.StartsWith("inconclusive", Assert.Single(lines), StringComparison.Ordinal);
+        Assert.Contains("rank-1.recorder is truncated after 40000 of", errors[0], StringComparison.Ordinal);
     }
 
     [Theory]

@@ -1,5 +1,5 @@
 using System.CommandLine;
-using Skein.Cli.Plan;
+using Skein.Core.Units;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 
@@ -27,7 +27,7 @@ internal static class InspectCommand
         long bytes = index.Files.Values.Sum();
         (string name, string value)[] told =
         [
-            ("checkpoint", $"{checkpoint.Name}, {ByteSize.Format(bytes)}"),
+            ("checkpoint", $"{checkpoint.Name}, {Quantity.FormatBytes(bytes)}"),
             ("steps", $"{index.Step}, with {position.TotalSamples} samples"),
             ("next", $"step {position.Step + 1} of epoch {position.Epoch + 1}"),
             ("ranks", $"{index.World.Size}, {index.World.Strategy} {index.World.Mesh}"),

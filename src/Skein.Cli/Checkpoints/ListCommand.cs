@@ -1,6 +1,6 @@
 using System.CommandLine;
 using System.Globalization;
-using Skein.Cli.Plan;
+using Skein.Core.Units;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Cli.Checkpoints;
@@ -32,7 +32,7 @@ internal static class ListCommand
                 ["step", "size", "ranks", "strategy", "complete"],
                 .. rows.Select(static row => (string[])
                 [
-                    row.Step.ToString(CultureInfo.InvariantCulture), row.Bytes is { } bytes ? ByteSize.Format(bytes) : "",
+                    row.Step.ToString(CultureInfo.InvariantCulture), row.Bytes is { } bytes ? Quantity.FormatBytes(bytes) : "",
                     row.WorldSize?.ToString(CultureInfo.InvariantCulture) ?? "", row.Strategy ?? "",
                     row.Problem is null ? "yes" : $"no: {row.Problem}",
                 ]),

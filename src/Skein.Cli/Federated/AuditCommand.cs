@@ -1,6 +1,7 @@
 using System.CommandLine;
 using System.Text.Json;
 using Skein.Cli.Train;
+using Skein.Core.Runs;
 using Skein.Federated;
 using Skein.Federated.Privacy;
 
@@ -28,7 +29,7 @@ internal static class AuditCommand
         }
 
         IReadOnlyList<LedgerEntry> entries = RoundLedger.Verify(path, out string head);
-        string summary = Path.Combine(directory, "summary.json");
+        string summary = Path.Combine(directory, RunFiles.Summary);
         bool hasResult = File.Exists(summary);
         if (hasResult) CheckSummary(summary, entries);
         else CommandLine.Report($"{summary} does not exist, so the last round and model are not checked: audit the finished run directory");
@@ -65,7 +66,7 @@ internal static class AuditCommand
     // Older ledgers do not record seeded noise, but their runs' configuration does.
     private static bool HasSeed(string directory)
     {
-        string path = Path.Combine(directory, "config.json");
+        string path = Path.Combine(directory, RunFiles.Configuration);
         if (!File.Exists(path)) return false;
         using JsonDocument configuration = JsonDocument.Parse(File.ReadAllBytes(path));
         return configuration.RootElement.TryGetProperty("protection", out JsonElement protection)

@@ -2,6 +2,7 @@ using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Cli.Train;
 using Skein.Collectives.Files;
+using Skein.Core.Runs;
 using Skein.Federated.Privacy;
 
 namespace Skein.Cli.Federated;
@@ -13,7 +14,7 @@ namespace Skein.Cli.Federated;
 internal static class PublishedResults
 {
     /// <summary>The file of a private run's exact figures, readable only by its owner.</summary>
-    public const string ExactFile = "outside-guarantee.jsonl";
+    public const string ExactFile = RunFiles.OutsideGuarantee;
 
     // Settings, functions of the noisy models and the public test data, and resource use, which the threat model excludes.
     private static readonly HashSet<string> Covered =
@@ -48,7 +49,7 @@ internal static class PublishedResults
             result = fields;
         }
 
-        directory.Write("summary.json", result);
+        directory.Write(RunFiles.Summary, result);
         if (json) Console.WriteLine(JsonSerializer.Serialize(result, TrainSummary.Json));
         else Console.WriteLine(privacy is null ? summary.ForPeople() : Describe(summary, privacy));
     }

@@ -4,6 +4,7 @@ using System.Text.Json;
 using Skein.Cli.LibTorch;
 using Skein.Cli.Train;
 using Skein.Collectives.Files;
+using Skein.Core.Runs;
 using Skein.Training.Checkpointing;
 using Skein.Workloads;
 using Skein.Workloads.Language;
@@ -99,7 +100,7 @@ internal static class GenerateCommand
     /// <summary>Returns the workload and model that the run trained.</summary>
     private static (Workload Workload, string Model) ReadConfiguration(string directory)
     {
-        string path = Path.Combine(directory, "config.json");
+        string path = Path.Combine(directory, RunFiles.Configuration);
         if (!File.Exists(path))
         {
             throw new UsageException(

@@ -7,6 +7,8 @@ namespace Skein.Cli.Observability;
 /// <summary>Runs <c>skein diagnose</c>: why a run is slow, hangs or has ended.</summary>
 internal static class DiagnoseCommand
 {
+    private const string Inconclusive = "inconclusive: this run could not be judged completely, for the reasons above";
+
     private static readonly Argument<string> Directory = RunArgument.Create();
 
     public static Command Create()
@@ -21,14 +23,18 @@ internal static class DiagnoseCommand
 
     private static int Diagnose(ParseResult parsed, string directory)
     {
-        IReadOnlyList<Finding> findings = Diagnosis.Of(directory, CommandLine.Report);
-        CheckpointCommand.Print(parsed, new { RunDirectory = Path.GetFullPath(directory), Findings = findings }, Lines(findings));
+        List<string> notes = [];
+        IReadOnlyList<Finding> findings = Diagnosis.Of(directory, notes.Add);
+        notes.ForEach(CommandLine.Report);
+        string verdict = findings.Count > 0 ? "problems" : notes.Count > 0 ? "inconclusive" : "healthy";
+        CheckpointCommand.Print(
+            parsed, new { RunDirectory = Path.GetFullPath(directory), Findings = findings, Verdict = verdict, Notes = notes },
+            findings.Count > 0 ? Lines(findings) : [notes.Count > 0 ? Inconclusive : "no problems found in this run"]);
         return findings.Count == 0 ? 0 : CommandLine.Found;
     }
 
     private static IEnumerable<string> Lines(IReadOnlyList<Finding> findings)
     {
-        if (findings.Count == 0) yield return "no problems found in this run";
         foreach (Finding finding in findings)
         {
             string cost = finding.CostSeconds is { } seconds ? $" ({seconds:0.0} s{Gain(finding)})" : "";

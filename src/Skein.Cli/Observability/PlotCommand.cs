@@ -1,5 +1,6 @@
 using System.CommandLine;
 using ScottPlot;
+using Skein.Core.Runs;
 using Skein.Hosting.Observability;
 
 namespace Skein.Cli.Observability;
@@ -22,7 +23,7 @@ internal static class PlotCommand
 
     private static readonly Option<string> Field = new("--field")
     {
-        Description = "Field of metrics.jsonl to plot, such as loss, learning_rate, samples_per_second or step_seconds",
+        Description = $"Field of {RunFiles.Metrics} to plot, such as loss, learning_rate, samples_per_second or step_seconds",
         HelpName = "NAME",
         DefaultValueFactory = static _ => "loss",
     };
@@ -55,11 +56,23 @@ internal static class PlotCommand
         var axes = new SortedSet<string>(StringComparer.Ordinal);
         foreach (string directory in settings.Directories)
         {
-            (double[] steps, double[] values, string axis) = StepSeries.Read(directory, settings.Field);
+            (double[] steps, double[] values, double[] min, double[] max, string axis) =
+                StepSeries.ReadWithExtremes(directory, settings.Field);
             axes.Add(axis);
             Smooth(values, settings.Smoothing);
-            if (settings.IsLogarithmic) values = [.. values.Select(static value => value > 0 ? Math.Log10(value) : double.NaN)];
-            var curve = plot.Add.ScatterLine(steps, values);
+            var curve = plot.Add.ScatterLine(steps, Array.ConvertAll(values, Scaled));
+            // Aggregated steps are drawn as a band, so that their spikes stay visible.
+            (double Step, double Top, double Bottom)[] band =
+            [
+                .. steps.Zip(max.Select(Scaled), min.Select(Scaled)).SkipWhile(static point => !(point.Second > point.Third))
+                    .Where(static point => double.IsFinite(point.Second - point.Third)),
+            ];
+            if (band.Length > 0)
+            {
+                var range = plot.Add.FillY(band);
+                (range.FillColor, range.LineWidth, range.LineColor) = (curve.Color.WithAlpha(0.2), 1, curve.Color.WithAlpha(0.2));
+            }
+
             curve.LineWidth = 2;
             curve.LegendText = Path.GetFileName(Path.TrimEndingDirectorySeparator(Path.GetFullPath(directory)));
         }
@@ -80,6 +93,8 @@ internal static class PlotCommand
         Picture.Save(plot, settings.Output);
         Console.WriteLine(settings.Output);
         return 0;
+
+        double Scaled(double value) => !settings.IsLogarithmic ? value : value > 0 ? Math.Log10(value) : double.NaN;
     }
 
     // Exponentially, as TensorBoard does; the first values are not drawn towards 0.

@@ -1,5 +1,5 @@
 using System.Globalization;
-using Skein.Cli.Plan;
+using Skein.Core.Units;
 using Skein.Hosting.Observability;
 using Spectre.Console;
 using Spectre.Console.Rendering;
@@ -76,7 +76,7 @@ internal static class RunTable
             table.AddRow(
             [
                 Text($"{rank.Rank}"), Text($"{rank.Step}"), time, .. Phases.Select(phase => Text($"{rank.Phases[phase.Phase]:0%}")),
-                Text($"{rank.Cores:0.0}"), ByteSize.Format(rank.MemoryBytes),
+                Text($"{rank.Cores:0.0}"), Quantity.FormatBytes(rank.MemoryBytes),
             ]);
         }
 

@@ -1,5 +1,6 @@
 using System.CommandLine;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Units;
 using Skein.Training.Planning;
 
 namespace Skein.Cli.Plan;
@@ -35,8 +36,8 @@ internal static class PlanCommand
         return fits
             ? 0
             : throw new InvalidOperationException(
-                $"nothing fits into {ByteSize.Format(options.MemoryBytes)} per worker: the smallest plan, {best.Plan}, needs "
-                + $"{ByteSize.Format(best.MemoryBytes)} ({ByteSize.Format(best.MemoryBytes - options.MemoryBytes)} too much); use more "
+                $"nothing fits into {Quantity.FormatBytes(options.MemoryBytes)} per worker: the smallest plan, {best.Plan}, needs "
+                + $"{Quantity.FormatBytes(best.MemoryBytes)} ({Quantity.FormatBytes(best.MemoryBytes - options.MemoryBytes)} too much); use more "
                 + "workers or a smaller --batch-size");
     }
 }

@@ -1,6 +1,7 @@
 using System.Globalization;
 using System.Text.Encodings.Web;
 using System.Text.Json;
+using Skein.Core.Units;
 using Skein.Training.Planning;
 using Spectre.Console;
 
@@ -51,7 +52,7 @@ internal sealed record PlanReport(
                 row.Mesh,
                 row.Zero is { } zero ? Invariant($"{zero}") : "",
                 row.Schedule is null ? "" : Invariant($"{row.Schedule}, {row.MicroBatches} micro-batches"),
-                ByteSize.Format(row.MemoryBytes),
+                Quantity.FormatBytes(row.MemoryBytes),
                 row.Fits ? "yes" : "no",
                 row.Schedule is null ? "" : Invariant($"{row.BubbleFraction:P0}"),
                 Invariant($"{row.BytesPerStep / 1e6:0.0}"),
@@ -59,7 +60,7 @@ internal sealed record PlanReport(
                 Invariant($"{row.SamplesPerSecond:0.0}"));
         }
 
-        string memory = ByteSize.Format(MemoryBytes);
+        string memory = Quantity.FormatBytes(MemoryBytes);
         writer.WriteLine(Invariant(
             $"{Workload} {Model}, {Workers} workers with {memory} each, batch size {BatchSize}; MB sent is per worker and step"));
         console.Write(table);
@@ -72,7 +73,7 @@ internal sealed record PlanReport(
         if (Plans[0].Fits) writer.WriteLine($"best: {Plans[0].Command}");
         if (Check is not { } check) return;
         double steps = check.PredictedStepSeconds / check.StepSeconds, bytes = (double)check.PredictedMemoryBytes / check.MemoryBytes;
-        (string predicted, string measured) = (ByteSize.Format(check.PredictedMemoryBytes), ByteSize.Format(check.MemoryBytes));
+        (string predicted, string measured) = (Quantity.FormatBytes(check.PredictedMemoryBytes), Quantity.FormatBytes(check.MemoryBytes));
         writer.WriteLine(Invariant(
             $"step: predicted {check.PredictedStepSeconds:0.0000} s, measured {check.StepSeconds:0.0000} s ({steps:0.00} times)"));
         writer.WriteLine(Invariant($"memory: predicted {predicted}, measured {measured} ({bytes:0.00} times)"));

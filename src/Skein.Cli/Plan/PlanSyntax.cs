@@ -42,7 +42,7 @@ internal static class PlanSyntax
         JobSpec spec = JobFlags.Read(parsed, JobFlags.Inherited()) with { Workload = parsed.GetRequiredValue(Workload) };
         var planner = new JobPlanner(spec);
         long memoryBytes = parsed.GetValue(Memory) is { } memory
-            ? ByteSize.Parse(Memory.Name, memory)
+            ? SizeOption.Parse(Memory.Name, memory)
             : GC.GetGCMemoryInfo().TotalAvailableMemoryBytes / planner.Spec.Workers!.Value;
         int? steps = parsed.GetResult(Check) is null ? null : ReadSteps(parsed.GetValue(Check) ?? DefaultCheckSteps);
         return new PlanOptions(

@@ -1,7 +1,6 @@
 using System.CommandLine;
 using System.Text.Json;
 using Skein.Cli.Observability;
-using Skein.Cli.Plan;
 using Skein.Collectives;
 using Skein.Collectives.Simulation;
 
@@ -59,7 +58,7 @@ internal static class ClusterCommand
     {
         SimulatedCluster cluster = Read(parsed, parsed.GetValue(Ranks));
         AllReduceAlgorithm algorithm = OptionNames.ParseAlgorithm(parsed.GetRequiredValue(Algorithm));
-        long[] sizes = [.. parsed.GetRequiredValue(Sizes).Split(',').Select(static size => ByteSize.Parse(Sizes.Name, size.Trim()))];
+        long[] sizes = [.. parsed.GetRequiredValue(Sizes).Split(',').Select(static size => SizeOption.Parse(Sizes.Name, size.Trim()))];
         var results = sizes.Select(bytes => (bytes, run: cluster.AllReduce(bytes, algorithm))).Select(result => new
         {
             Bytes = result.bytes,

@@ -98,10 +98,13 @@ public static unsafe class DurableFile
 
     /// <summary>Appends a line in a single write, so that lines from concurrent processes never interleave.</summary>
     /// <exception cref="IOException">The file cannot be written.</exception>
-    public static void AppendLine(string path, string line)
+    public static void AppendLine(string path, string line) => AppendBytes(path, Encoding.UTF8.GetBytes(line + '\n'));
+
+    /// <summary>Appends bytes in a single write, without keeping the file open or locked.</summary>
+    /// <exception cref="IOException">The file cannot be written.</exception>
+    public static void AppendBytes(string path, ReadOnlySpan<byte> bytes)
     {
         LocalPath.Checked(path);
-        byte[] bytes = Encoding.UTF8.GetBytes(line + '\n');
         if (!OperatingSystem.IsLinux())
         {
             File.AppendAllBytes(path, bytes);

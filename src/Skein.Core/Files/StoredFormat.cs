@@ -17,6 +17,12 @@ public sealed class StoredFormat(string name, int version)
     /// <summary>The storage format of a run directory, which holds a run's configuration, summary, metrics and event logs.</summary>
     public static StoredFormat RunDirectory { get; } = new("skein-run", 1);
 
+    /// <summary>The format of a model folder's description.</summary>
+    public static StoredFormat Model { get; } = new("skein-model", 1);
+
+    /// <summary>The format's name.</summary>
+    public string Name => name;
+
     /// <summary>The format version that this release writes, and the newest that it can read.</summary>
     public int Version => version;
 

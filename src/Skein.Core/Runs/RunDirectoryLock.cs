@@ -29,17 +29,49 @@ public sealed class RunDirectoryLock : IDisposable
             Directory.CreateDirectory(directory);
             StoredFormat.RunDirectory.MarkFolder(directory);
             string path = Path.Combine(directory, RunFiles.Lock);
-            return new RunDirectoryLock(new FileStream(path, FileMode.OpenOrCreate, FileAccess.ReadWrite, FileShare.None));
+            for (int attempt = 1; ; attempt++)
+            {
+                try
+                {
+                    return new RunDirectoryLock(new FileStream(path, FileMode.OpenOrCreate, FileAccess.ReadWrite, FileShare.None));
+                }
+                catch (IOException) when (attempt < 3 && !IsHeld(directory))
+                {
+                    // A reader was looking at the lock at that moment.
+                }
+            }
         }
         catch (IOException) when (File.Exists(Path.Combine(directory, RunFiles.Lock)))
         {
-            throw new LaunchException(
-                $"the run directory {directory} is in use by a running job: choose another --run-dir, or wait until that job ends");
+            throw InUse(directory);
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
             throw new LaunchException($"the run directory {directory} cannot be written to ({error.Message}): choose another --run-dir");
         }
+    }
+
+    /// <summary>Returns whether a running job has locked a run directory. Changes no file.</summary>
+    public static bool IsHeld(string directory)
+    {
+        try
+        {
+            new FileStream(Path.Combine(directory, RunFiles.Lock), FileMode.Open, FileAccess.Read, FileShare.ReadWrite).Dispose();
+            return false;
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+        {
+            return error is not (FileNotFoundException or DirectoryNotFoundException or UnauthorizedAccessException);
+        }
+    }
+
+    /// <summary>Throws if <see cref="Take"/> would refuse a directory because of its owner or version. Changes no file.</summary>
+    /// <exception cref="LaunchException">A running job has locked it.</exception>
+    /// <exception cref="InvalidDataException">A newer version of Skein wrote it.</exception>
+    public static void CheckAvailable(string directory)
+    {
+        StoredFormat.RunDirectory.CheckFolder(LocalPath.Checked(directory));
+        if (IsHeld(directory)) throw InUse(directory);
     }
 
     /// <summary>Creates a run directory and claims it atomically. Returns false if another process has already claimed it.</summary>
@@ -92,4 +124,7 @@ public sealed class RunDirectoryLock : IDisposable
 
     /// <inheritdoc/>
     public void Dispose() => file.Dispose();
+
+    private static LaunchException InUse(string directory) =>
+        new($"the run directory {directory} is in use by a running job: choose another --run-dir, or wait until that job ends");
 }

@@ -59,22 +59,18 @@ public sealed class RunWriter(string directory) : IDisposable
         Delete(Results);
         // Weights without a description are another program's.
         if (Model.Select(PathOf).All(File.Exists)) Delete(Model);
-        if (!resumes) ClearHistory(ranks);
-    }
-
-    /// <summary>Removes the previous run's event logs and TensorBoard files, and sets aside the files of ranks that are gone.</summary>
-    /// <param name="ranks">The launch ranks of this run, whose files stay.</param>
-    public void ClearHistory(IEnumerable<int> ranks)
-    {
+        if (resumes) return;
         Delete([RunFiles.Membership, RunFiles.CheckpointLog, .. Directory.GetFiles(FullPath, $"{RunFiles.EventsPrefix}*")]);
         RunDirectoryLock.ForgetOthers(FullPath, ranks);
     }
 
-    /// <summary>Removes the files that a previous launch left. The launcher calls it before it starts the workers.</summary>
+    /// <summary>Locks the directory for a launcher's workers until disposal, and removes the files that a previous launch left.</summary>
     /// <param name="ranks">The number of ranks in this job.</param>
     /// <param name="logs">Whether to remove per-process files too. False if other nodes may already be writing theirs.</param>
-    public void ClearLaunch(int ranks, bool logs)
+    /// <exception cref="LaunchException">Another job is using the directory, or it is not writable.</exception>
+    public void BeginLaunch(int ranks, bool logs)
     {
+        held ??= RunDirectoryLock.Take(directory);
         RunDirectoryLock.ForgetOthers(FullPath, Enumerable.Range(0, ranks));
         Delete([RunFiles.Faults]);
         if (!logs) return;

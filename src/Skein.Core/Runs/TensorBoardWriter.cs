@@ -43,8 +43,10 @@ public sealed class TensorBoardWriter : IDisposable
         string name = string.Create(
             CultureInfo.InvariantCulture,
             $"{RunFiles.EventsPrefix}{Seconds:F0}.{System.Environment.MachineName}.{System.Environment.ProcessId}");
-        file = new FileStream(Path.Combine(directory, name), FileMode.Append, FileAccess.Write, FileShare.ReadWrite | FileShare.Delete,
-            BufferBytes);
+        // Two writers of one process must not share a file. TensorBoard reads the files in the order of their names.
+        string path = Path.Combine(directory, name);
+        for (int again = 1; File.Exists(path); again++) path = Path.Combine(directory, $"{name}.{again:D4}");
+        file = new FileStream(path, FileMode.Append, FileAccess.Write, FileShare.ReadWrite | FileShare.Delete, BufferBytes);
         Write(new Event { WallTime = Seconds, FileVersion = "brain.Event:2" });
         // A timer would wake a thread of the pool each time, which then spins on a core that trains.
         new Thread(KeepFlushing) { IsBackground = true, Name = "skein events" }.Start();
@@ -74,7 +76,10 @@ public sealed class TensorBoardWriter : IDisposable
         lock (gate)
         {
             WriteScalars();
-            Write(new Event { WallTime = Seconds, Step = step, SessionLog = new SessionLog { Status = SessionStart } });
+            var start = new Event { WallTime = Seconds, Step = step, SessionLog = new SessionLog { Status = SessionStart } };
+            // TensorBoard ignores the first start event of a run.
+            Write(start);
+            Write(start);
         }
     }
 
@@ -179,6 +184,17 @@ public sealed class TensorBoardWriter : IDisposable
         });
     }
 
+    /// <summary>Writes the buffered events to the file.</summary>
+    /// <exception cref="IOException">The file cannot be written.</exception>
+    public void Flush()
+    {
+        lock (gate)
+        {
+            WriteScalars();
+            file.Flush();
+        }
+    }
+
     /// <inheritdoc/>
     public void Dispose()
     {
@@ -191,18 +207,14 @@ public sealed class TensorBoardWriter : IDisposable
 
     private void KeepFlushing()
     {
-        while (!disposed.Task.Wait(FlushInterval)) Flush();
+        while (!disposed.Task.Wait(FlushInterval)) TryFlush();
     }
 
-    private void Flush()
+    private void TryFlush()
     {
         try
         {
-            lock (gate)
-            {
-                WriteScalars();
-                file.Flush();
-            }
+            Flush();
         }
         catch (Exception error) when (error is IOException or ObjectDisposedException)
         {

@@ -29,16 +29,16 @@ public static partial class Launcher
         ArgumentNullException.ThrowIfNull(options);
         Check(options);
         options = options with { Program = ProgramPath.Find(options.Program) };
+        string jobId = JobId();
         // Nodes may share the folder, with logs of their own.
-        using RunDirectoryLock? held = options is { RunDirectory: { } directory, NodeRank: 0 } ? RunDirectoryLock.Take(directory) : null;
-        using RunWriter? run = held is null ? null : new RunWriter(options.RunDirectory!);
-        run?.ClearLaunch(options.Nodes * options.ProcessesPerNode, logs: options.Nodes == 1);
+        using RunWriter? run = options is { RunDirectory: { } directory, NodeRank: 0 } ? new RunWriter(directory) : null;
+        if (run is not null) RunDirectoryLock.CheckAvailable(options.RunDirectory!);
 
         using var workers = new WorkerGroup();
         using var interruption = new Interruption(cancellationToken);
         try
         {
-            var outcome = await RunAsync(options, workers, interruption).ConfigureAwait(false);
+            var outcome = await RunAsync(options, jobId, run, workers, interruption).ConfigureAwait(false);
             await workers.DrainAsync().ConfigureAwait(false);
             if (options.Trace is not null) MergeTraces(options);
             return outcome with { LastLines = workers.LastLines() };
@@ -49,10 +49,11 @@ public static partial class Launcher
         }
     }
 
-    private static async Task<LaunchOutcome> RunAsync(LaunchOptions options, WorkerGroup workers, Interruption interruption)
+    private static async Task<LaunchOutcome> RunAsync(
+        LaunchOptions options, string jobId, RunWriter? run, WorkerGroup workers, Interruption interruption)
     {
         var secret = options.Secret ?? JobSecret.Generate(LauncherEnvironment.ReadEncryption());
-        await using var nodes = await NodeRendezvous.JoinAsync(options, secret, JobId(), interruption.Token).ConfigureAwait(false);
+        await using var nodes = await NodeRendezvous.JoinAsync(options, secret, jobId, interruption.Token).ConfigureAwait(false);
         interruption.QuitAsked = () => _ = workers.AskForDumpsAsync(nodes);
         interruption.SaveAsked = workers.AskToSave;
         await using var servers = options.Servers is { } launch
@@ -67,6 +68,8 @@ public static partial class Launcher
             };
         }
 
+        // Only now, because a launch that is refused must change no file.
+        run?.BeginLaunch(options.Nodes * options.ProcessesPerNode, logs: options.Nodes == 1);
         var launchId = Convert.ToHexStringLower(RandomNumberGenerator.GetBytes(16));
         await using var sweeper = Sweeper.Start(launchId);
         foreach (var companion in options.Companions)

@@ -24,6 +24,10 @@ internal static class AgreementChecks
             double usual = rates.GroupBy(static rate => rate).MaxBy(static same => same.Count())!.Key;
             int odd = Array.FindIndex(rates, rate => rate != usual);
             if (odd < 0) continue;
+            // Ranks aggregate different steps, so the means of a changing rate differ, but their ranges overlap.
+            (double min, double max) = replay.Lines[Array.IndexOf(rates, usual)][at].LearningRates;
+            odd = replay.Lines.ToList().FindIndex(rank => rank[at].LearningRates.Max < min || rank[at].LearningRates.Min > max);
+            if (odd < 0) continue;
             return new Finding(
                 "other-learning-rate",
                 $"rank {replay.Ranks[odd]} uses the learning rate {rates[odd]:g4} in step {replay.Lines[odd][at].Step}, but the other "
@@ -42,14 +46,15 @@ internal static class AgreementChecks
     /// <summary>Ranks that all compute the same: the work of one is for nothing.</summary>
     private static Finding? SameSamples(StepReplay replay)
     {
+        int[] exact = [.. Enumerable.Range(0, replay.Lines[0].Length).Where(at => replay.Lines.All(rank => rank[at].IsExact))];
+        if (exact.Length * replay.Width < FewestSteps) return null;
         int[] same =
         [
-            .. Enumerable.Range(1, replay.Ranks.Count - 1)
-                .Where(place => replay.Lines[place].Zip(replay.Lines[0]).All(static pair => pair.First.OwnLoss is not null
-                    && pair.First.OwnLoss == pair.Second.OwnLoss)),
+            .. Enumerable.Range(1, replay.Ranks.Count - 1).Where(place =>
+                exact.All(at => replay.Lines[place][at].OwnLoss is { } loss && loss == replay.Lines[0][at].OwnLoss)),
         ];
         // Ranks that divide a model are given the same, and count it more than once.
-        bool isShared = replay.Lines.Sum(static rank => rank[0].OwnSamples) > replay.Lines[0][0].Samples;
+        bool isShared = replay.Lines.Sum(static rank => rank[0].OwnSamples) > replay.Lines[0][0].Samples + 0.5;
         if (same.Length == 0 || isShared) return null;
         return new Finding(
             "same-samples",

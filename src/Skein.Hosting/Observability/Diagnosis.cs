@@ -8,7 +8,8 @@ public static class Diagnosis
     /// <summary>Diagnoses a live or finished run.</summary>
     /// <param name="directory">The run's folder.</param>
     /// <param name="leftOut">
-    /// Receives notes on what the diagnosis could not cover: an unreadable recorder, the early steps of a long run, or overloaded hosts.
+    /// Receives notes on what the diagnosis could not cover: an unreadable recorder, the early steps of a long run, or overloaded
+    /// or unreachable hosts. A run without findings is known to be healthy only if there is no note.
     /// </param>
     /// <returns>The problems found, most likely cause first; empty for a healthy run.</returns>
     /// <exception cref="DirectoryNotFoundException">There is no such folder.</exception>
@@ -23,10 +24,19 @@ public static class Diagnosis
         }
 
         Finding[] found = [.. EndChecks.Find(run), .. ClientChecks.Find(run.Rounds)];
-        if (StepReplay.Of(run) is not { } replay) return found;
-        Finding[] slow = [.. AgreementChecks.Find(replay), .. SpeedChecks.Find(run, replay), .. TrendChecks.Find(run, replay)];
-        if (found.Length + slow.Length == 0 && SpeedChecks.SharedCores(replay) is { } remark) leftOut?.Invoke(remark);
-        // What ranks did to wait for one that never came says nothing about their speed.
+        List<string> notes = [];
+        if (found.Length == 0 && CompletionChecks.Interrupted(run, notes.Add) is { } interrupted) found = [interrupted];
+        StepReplay? replay = StepReplay.Of(run);
+        Finding[] slow = replay is null ? [] : [.. AgreementChecks.Find(replay), .. SpeedChecks.Find(run, replay), .. TrendChecks.Find(run, replay)];
+        if (found.Length + slow.Length == 0)
+        {
+            notes.AddRange(CompletionChecks.Unjudged(run));
+            if (replay is not null && SpeedChecks.SharedCores(replay) is { } remark) notes.Add(remark);
+            if (replay is null && run.Rounds.Count == 0) notes.Add("the run has too few recorded steps to judge its speed, memory and loss");
+            foreach (string note in notes) leftOut?.Invoke(note);
+        }
+
+        // The time that ranks spent waiting for a missing rank says nothing about their speed.
         return [.. found, .. slow.Where(slow => !Array.Exists(found, end => end.Rank == slow.Rank && end.Cause == slow.Cause))];
     }
 }

@@ -121,7 +121,7 @@ internal static class RankChecks
         // A core that others have taken is not the rank's fault, and the next slowest would still be waited for.
         StepLine[] slow = own[first..(last + 1)];
         double ownSeconds = slow.Sum(Running), usualSeconds = usual[first..(last + 1)].Sum();
-        double least = slow.Select((line, at) => Running(line) - others.Max(other => Running(other[first + at]))).Sum();
+        double least = replay.Width * slow.Select((line, at) => Running(line) - others.Max(other => Running(other[first + at]))).Sum();
         if (least < LeastSeconds || least < LeastGain * replay.Seconds || ownSeconds < Slower * usualSeconds) return null;
         // Another step's time in the place of its own: what ranks take still varies, and each step waits for the longest.
         double gain = replay.GainOf(place, (line, at) => at < first || at > last
@@ -134,13 +134,13 @@ internal static class RankChecks
             "straggler",
             $"rank {replay.Ranks[place]} takes {Milliseconds(ownSeconds / slow.Length)} per step excluding communication, compared with "
             + $"{Milliseconds(usualSeconds / slow.Length)}{(replay.DividesModel ? " initially" : " on the other ranks")}, from step "
-            + $"{slow[0].Step} to {slow[^1].Step}; its {name} phase takes {Milliseconds(slow.Average(seconds))} instead of "
+            + $"{slow[0].FirstStep} to {slow[^1].Step}; its {name} phase takes {Milliseconds(slow.Average(seconds))} instead of "
             + $"{Milliseconds(usually)}",
             remedy)
         {
             Rank = replay.Ranks[place],
             Phase = name,
-            SinceStep = slow[0].Step,
+            SinceStep = slow[0].FirstStep,
             CostSeconds = gain * replay.Seconds,
             ExpectedGain = gain,
         };

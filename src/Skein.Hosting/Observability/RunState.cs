@@ -154,7 +154,7 @@ public sealed class RunState
 
     private static long? StepsOf(JsonElement asked)
     {
-        double? most = Number(asked, "max_steps") ?? Number(asked, "rounds");
+        double? most = Number(asked, "max_steps") ?? Number(asked, "planned_steps") ?? Number(asked, "rounds");
         double? whole = Number(asked, "epochs")
             * Math.Ceiling((Number(asked, "train_samples") / Number(asked, "batch_size")) ?? double.NaN);
         return (long?)(whole is > 0 ? Math.Min(whole.Value, most ?? double.MaxValue) : most);

@@ -26,19 +26,22 @@ internal sealed class StepReplay
     /// <summary>The ranks, in order.</summary>
     public IReadOnlyList<int> Ranks { get; }
 
-    /// <summary>The steps that all of them have made after the first few, by rank.</summary>
+    /// <summary>The steps that all ranks have made after the first few, by rank, as means over <see cref="Width"/> steps.</summary>
     public IReadOnlyList<StepLine[]> Lines { get; }
+
+    /// <summary>The number of steps that each line covers: 1 unless the run aggregated its steps.</summary>
+    public int Width => Lines[0][0].Steps;
 
     /// <summary>True if ranks have different work by design, as the stages of a pipeline.</summary>
     public bool DividesModel { get; }
 
     /// <summary>The seconds that the steps took together.</summary>
-    public double Seconds => Lines.Average(static rank => rank.Sum(static line => line.StepSeconds));
+    public double Seconds => Width * Lines.Average(static rank => rank.Sum(static line => line.StepSeconds));
 
     /// <summary>
     /// The seconds that communication itself takes in all steps: those that the rank which waits least for others still waits.
     /// </summary>
-    public double CommunicationSeconds => Enumerable.Range(0, Lines[0].Length).Sum(Communication);
+    public double CommunicationSeconds => Width * Enumerable.Range(0, Lines[0].Length).Sum(Communication);
 
     /// <summary>The time that each rank's training thread could have run, but had no core.</summary>
     public IEnumerable<(double Seconds, double Share)> CoreWaits =>
@@ -65,10 +68,10 @@ internal sealed class StepReplay
 
     private static StepReplay? Of(RunRecord run, IEnumerable<KeyValuePair<int, IReadOnlyList<StepLine>>> members, long after)
     {
+        int width = (int)Math.Ceiling(members.Max(static rank => rank.Value.Average(static line => (int?)line.Steps)) ?? 1);
         (int Rank, Dictionary<long, StepLine> Steps)[] ranks =
         [
-            .. members.Select(rank => (rank.Key, rank.Value.Where(line => line.Step > after && line.StepSeconds > 0)
-                .GroupBy(static line => line.Step!.Value).ToDictionary(static step => step.Key, static step => step.Last())))
+            .. members.Select(rank => (rank.Key, Resample([.. rank.Value.Where(line => line.FirstStep > after && line.StepSeconds > 0)], width)))
                 .Where(static rank => rank.Item2.Count >= FewestSteps),
         ];
         if (ranks.Length == 0) return null;
@@ -80,6 +83,24 @@ internal sealed class StepReplay
         return new StepReplay(
             [.. ranks.Select(static rank => rank.Rank)],
             [.. ranks.Select(rank => steps.Select(step => rank.Steps[step]).ToArray())], divides);
+    }
+
+    /// <summary>Regroups a rank's lines into rows of <paramref name="width"/> steps, by last step, so that ranks can be compared.</summary>
+    private static Dictionary<long, StepLine> Resample(StepLine[] lines, int width)
+    {
+        if (width == 1) return lines.ToDictionary(static line => line.Step!.Value);
+        var rows = new Dictionary<long, StepLine>();
+        for ((int from, long last) = (0, 0L); from < lines.Length;)
+        {
+            last = Math.Max(last + width, (lines[from].FirstStep + width - 1) / width * width);
+            int to = from;
+            while (to + 1 < lines.Length && lines[to + 1].FirstStep <= last) to++;
+            var row = new StepLine(lines.AsSpan(from..(to + 1)), last - width + 1, last);
+            if (row.Steps == width) rows[last] = row;
+            from = lines[to].Step > last ? to : to + 1;
+        }
+
+        return rows;
     }
 
     /// <summary>Returns which part of the time the run would take less, from 0 to 1.</summary>
@@ -107,10 +128,10 @@ internal sealed class StepReplay
         return Math.Clamp(Math.Min(spared.Max(), Seconds - least) / Seconds, 0, 1);
 
         // The time of all steps, if each took as long as a quantile of them.
-        static double AllAt(double quantile, IEnumerable<double> steps)
+        double AllAt(double quantile, IEnumerable<double> steps)
         {
             double[] sorted = [.. steps.Order()];
-            return sorted[(int)(quantile * sorted.Length)] * sorted.Length;
+            return sorted[(int)(quantile * sorted.Length)] * sorted.Length * Width;
         }
     }
 
@@ -118,7 +139,7 @@ internal sealed class StepReplay
     public static (double Seconds, double Share) Spent(StepLine[] lines, Func<StepLine, double> on)
     {
         double seconds = lines.Sum(on);
-        return (seconds, seconds / lines.Sum(static line => line.StepSeconds));
+        return (seconds * lines[0].Steps, seconds / lines.Sum(static line => line.StepSeconds));
     }
 
     private double Gain(Func<int, StepLine, int, double> own, double communication) =>

@@ -32,7 +32,7 @@ internal static class TrendChecks
         string whose = growing.Length == replay.Ranks.Count
             ? "every rank"
             : $"rank {string.Join(", ", growing.Select(rank => replay.Ranks[rank.Place]).Order())}";
-        double tensors = (lines[^1].Tensors - lines[lines.Length / 2].Tensors) / (lines.Length / 2.0);
+        double tensors = (lines[^1].Tensors - lines[lines.Length / 2].Tensors) / (replay.Width * lines.Length / 2.0);
         bool areTensors = tensors > 0.1;
         return new Finding(
             "leak",
@@ -57,7 +57,7 @@ internal static class TrendChecks
         long growth = memory[^1] - memory[1];
         bool isSteady = memory[3] - memory[2] > growth / 4 && memory[2] - memory[1] > growth / 4;
         return memory[0] > 0 && isSteady && growth >= LeastGrowth && growth >= LeastPart * memory[1]
-            ? growth * (double)Parts / (2 * lines.Length)
+            ? growth * (double)Parts / (2.0 * lines.Length * lines[0].Steps)
             : 0;
     }
 
@@ -91,19 +91,19 @@ internal static class TrendChecks
             double most = 0;
             for (int at = 0; at < lines.Length; at++)
             {
-                double loss = lines[at].OwnLoss ?? 0;
+                (double loss, long step) = lines[at].PeakOwnLoss;
                 // Where all ranks have it, it is the model.
-                bool isOwn = replay.Lines.Where((_, other) => other != place).All(other => (other[at].OwnLoss ?? 0) * Spike < loss);
-                if (at >= StepsBefore && most > 0 && loss > Spike * most && isOwn)
+                if (at >= StepsBefore && most > 0 && loss > Spike * most
+                    && replay.Lines.Where((_, other) => other != place).All(other => other[at].PeakOwnLoss.Loss * Spike < loss))
                 {
                     return new Finding(
                         "bad-batch",
-                        $"the loss of rank {replay.Ranks[place]} spiked to {loss:0.###} in step {lines[at].Step}; before that it never "
+                        $"the loss of rank {replay.Ranks[place]} spiked to {loss:0.###} in step {step}; before that it never "
                         + $"exceeded {most:0.###}",
                         "check the samples of that step for wrong units, mismatched labels or a corrupt file")
                     {
                         Rank = replay.Ranks[place],
-                        SinceStep = lines[at].Step,
+                        SinceStep = step,
                     };
                 }
 

@@ -1,6 +1,6 @@
 using Skein.Core.Runs;
 using Skein.Training;
-using Skein.Training.Elastic;
+using Skein.Training.Recording;
 
 namespace Skein.Jobs;
 
@@ -12,32 +12,32 @@ namespace Skein.Jobs;
 /// <param name="job">Its strategy.</param>
 /// <param name="directory">The run directory; null on a rank that has none.</param>
 /// <param name="isSuccessor">Whether an earlier generation of this elastic job has trained.</param>
-internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? directory, bool isSuccessor) : ITrainerCallback, IDisposable
+internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? directory, bool isSuccessor) : IRunRecorder, IDisposable
 {
     private readonly RunWriter? writer = directory is null ? null : new RunWriter(directory);
-    private readonly List<TrainingGeneration> generations = [];
     private Stream? metrics;
-    private StepLog? log;
+    private RunRecorder? recorder;
     private RunEvents? events;
-    private bool hasBegun, hasMembers = worker.Options.Elastic is not null;
+    private bool hasBegun;
 
     /// <summary>The run directory's absolute path, on rank 0 only.</summary>
     public string? OwnedDirectory => worker.RankIn(job) == 0 ? writer!.FullPath : null;
 
-    public void OnFitStart(FitContext fit) => Begin();
-
-    public void OnStepEnd(FitContext fit, StepInfo info)
+    public void OnFitStart(FitContext fit)
     {
-        if (!hasMembers) AddFixedMembers(fit.Position, info);
-        log?.Add(info);
-        events?.Add(info, fit.Position.TotalSteps);
+        Begin();
+        recorder?.OnFitStart(fit);
     }
 
-    public void OnEvaluation(FitContext fit, EvaluationInfo evaluation)
-    {
-        log?.Add(evaluation);
-        events?.Add(evaluation.Report, fit.Position.TotalSteps);
-    }
+    public void OnStepStart(FitContext fit) => recorder?.OnStepStart(fit);
+
+    public void OnStepEnd(FitContext fit, StepInfo info) => recorder?.OnStepEnd(fit, info);
+
+    public void OnEvaluation(FitContext fit, EvaluationInfo evaluation) => recorder?.OnEvaluation(fit, evaluation);
+
+    public void OnFitEnd(FitContext fit, TrainingReport report) => recorder?.OnFitEnd(fit, report);
+
+    public void OnFitInterrupted(FitContext fit, Exception? exception) => recorder?.OnFitInterrupted(fit, exception);
 
     /// <summary>Takes over the directory, once. All workers call it.</summary>
     public void Begin()
@@ -59,29 +59,24 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
             }
 
             events = new RunEvents(run, configuration);
-            foreach (TrainingGeneration generation in generations) Add(generation);
         }
 
         metrics = writer?.OpenMetrics(OwnedDirectory is null ? RunFiles.RankMetrics(worker.Place.Rank) : RunFiles.Metrics, appends);
         // In a job that outlives a killed worker, that worker's buffered lines would leave a gap.
         bool endsWithWorker = options.Elastic is null && (options.Strategy.HasGroup || options.WorldSize == 1);
-        log = metrics is null ? null : new StepLog(metrics, job.BytesSent) { IsBatched = endsWithWorker };
-    }
-
-    /// <summary>Records which workers train from which step on.</summary>
-    public void Add(TrainingGeneration generation)
-    {
-        if (!hasBegun) generations.Add(generation);
-        else if (OwnedDirectory is not null) writer!.Append(RunFiles.Membership, generation);
+        if (metrics is null) return;
+        recorder = new RunRecorder(metrics, job.BytesSent, endsWithWorker, OwnedDirectory is null ? null : writer, events?.Writer)
+        {
+            WorldSize = options.WorldSize,
+            Transport = worker.Group?.TransportName,
+        };
     }
 
     /// <summary>Records a step that a non-finite value has ended.</summary>
-    public void AddUnfinished(long step) => log?.AddUnfinished(step);
-
-    public void Flush() => log?.Flush();
+    public void AddUnfinished(long step) => recorder?.AddUnfinished(step);
 
     /// <summary>Records the final evaluation.</summary>
-    public void Add(EvaluationReport evaluation, long totalSteps) => events?.Add(evaluation, totalSteps);
+    public void Add(EvaluationReport evaluation, long totalSteps) => recorder?.AddEvaluation(evaluation, totalSteps);
 
     /// <summary>Writes the results, on rank 0.</summary>
     public void Finish(IEnumerable<RankUsage> usage, TrainSummary summary)
@@ -95,25 +90,5 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
         metrics?.Dispose();
         events?.Dispose();
         writer?.Dispose();
-    }
-
-    // After the first step, because only then is it known where a resumed run continues.
-    private void AddFixedMembers(TrainingPosition position, StepInfo step)
-    {
-        hasMembers = true;
-        Add(new TrainingGeneration
-        {
-            Generation = 0,
-            Step = position.TotalSteps - 1,
-            Samples = position.TotalSamples - step.Samples,
-            WorldSize = worker.Options.WorldSize,
-            Members = [.. Enumerable.Range(0, worker.Options.WorldSize)],
-            Transport = worker.Group?.TransportName,
-            Lost = 0,
-            Joined = 0,
-            StepsLost = 0,
-            Reason = "all have come",
-            Time = TimeProvider.System.GetUtcNow().UtcDateTime,
-        });
     }
 }

@@ -82,7 +82,6 @@ internal static class TrainWorker
             place with { Elastic = place.Elastic! with { Multiple = together } })
         {
             Redundancy = options.Redundancy ?? (options.Strategy.DividesState ? new Redundancy(1) : null),
-            GenerationBegan = generation => training!.Add(generation),
             Released = _ => training!.DisposeAsync(),
         };
         using PosixSignalRegistration save = SaveOnSignal(trainer.RequestCheckpoint, interruption);

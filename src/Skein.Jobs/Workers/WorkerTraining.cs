@@ -104,25 +104,8 @@ internal sealed class WorkerTraining : IAsyncDisposable
 
     /// <summary>Trains to the end.</summary>
     /// <exception cref="NonFiniteValueException">A value became NaN or infinite; the metrics record the step.</exception>
-    public async Task<TrainingReport> FitAsync(CancellationToken cancellationToken)
-    {
-        try
-        {
-            return await Trainer.FitAsync(data.Train, worker.Options.Epochs, cancellationToken);
-        }
-        catch (NonFiniteValueException error)
-        {
-            recording.AddUnfinished(error.Step);
-            throw;
-        }
-        finally
-        {
-            recording.Flush();
-        }
-    }
-
-    /// <summary>Records a generation of an elastic job.</summary>
-    public void Add(TrainingGeneration generation) => recording.Add(generation);
+    public Task<TrainingReport> FitAsync(CancellationToken cancellationToken) =>
+        Trainer.FitAsync(data.Train, worker.Options.Epochs, cancellationToken);
 
     /// <summary>Evaluates and saves the trained model. All workers call it; rank 0 writes and returns the summary.</summary>
     /// <param name="report">The report of the whole fit.</param>

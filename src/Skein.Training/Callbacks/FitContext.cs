@@ -1,3 +1,4 @@
+using Skein.Training.Elastic;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
@@ -33,6 +34,17 @@ public abstract class FitContext
 
     /// <summary>The values logged since the last step was reported, by name.</summary>
     public abstract IReadOnlyDictionary<string, double> Metrics { get; }
+
+    /// <summary>The global batch size.</summary>
+    internal int BatchSize { get; init; }
+
+    internal long Seed { get; init; }
+
+    /// <summary>The current generation of an elastic job; null for other jobs.</summary>
+    internal abstract TrainingGeneration? Generation { get; }
+
+    /// <summary>The step and location of the checkpoint that a cancelled fit saved; null if there is none.</summary>
+    internal abstract (long Step, string Place)? Saved { get; }
 
     /// <inheritdoc cref="Trainer{TBatch}.Log"/>
     public abstract void Log(string name, double value);

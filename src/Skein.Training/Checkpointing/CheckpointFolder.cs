@@ -1,6 +1,7 @@
 using System.Globalization;
 using System.Text;
 using Skein.Collectives.Files;
+using Skein.Core.Runs;
 using Skein.Training.Telemetry;
 using static TorchSharp.torch;
 
@@ -11,7 +12,7 @@ namespace Skein.Training.Checkpointing;
 internal sealed class CheckpointFolder(CheckpointStorage storage)
 {
     /// <summary>The name of the checkpoint folder in a run directory.</summary>
-    public const string InRunDirectory = "checkpoints";
+    public const string InRunDirectory = RunFiles.CheckpointFolder;
 
     private const string Prefix = "step-";
     private const string LatestFile = "latest";

@@ -7,6 +7,8 @@ internal sealed class ElasticCallback(TrainerState state, GenerationLog log, Sta
 
     public bool HasNewcomers => log.HasNewcomers;
 
+    public TrainingGeneration? Generation => log.Current;
+
     public StateMirror? Mirror => mirror;
 
     /// <summary>This rank's state when the replicas were last found equal; null with a mirror, or if they are not compared.</summary>

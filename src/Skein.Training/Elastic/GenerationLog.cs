@@ -26,6 +26,9 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? began)
     /// <summary>True if nobody of the job has trained before.</summary>
     public bool IsFirst => generations.Count == 0;
 
+    /// <summary>The latest generation; null before the first.</summary>
+    public TrainingGeneration? Current => IsFirst ? null : generations[^1];
+
     /// <summary>True if the ranks are to meet again after the step, as others have come.</summary>
     public bool HasNewcomers => group!.HasNewcomers;
 

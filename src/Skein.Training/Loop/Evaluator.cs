@@ -1,4 +1,5 @@
 using Skein.Training.Data;
+using Skein.Training.Recording;
 using Skein.Training.Telemetry;
 using TorchSharp;
 using static TorchSharp.torch;
@@ -16,7 +17,10 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
     public EvaluationReport Evaluate(Dataset<TBatch> data, CancellationToken cancellationToken)
     {
         state.PrepareForInference(data, batchSize);
-        return Measure(data, cancellationToken) ?? throw Preemption.SaveTogether(state, "the evaluation", cancellationToken);
+        EvaluationReport report =
+            Measure(data, cancellationToken) ?? throw Preemption.SaveTogether(state, "the evaluation", cancellationToken);
+        ProgramRecorder.Evaluated(state.Model, report);
+        return report;
     }
 
     /// <summary>Evaluates the attached model; null if any rank was cancelled. Collective.</summary>

@@ -1,5 +1,6 @@
 using Skein.Collectives.Memory;
 using Skein.Training.Checkpointing;
+using Skein.Training.Recording;
 using Skein.Training.Telemetry;
 
 namespace Skein.Training;
@@ -40,13 +41,15 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
             CommonModel = validation?.CommonModel,
             PlannedStepTime = trainer.PlannedStep,
             MayResize = mayResize,
+            BatchSize = trainer.BatchSize,
+            Seed = trainer.Seed,
         };
         ITrainerCallback?[] callbacks =
         [
             state.Membership, new FaultCallback(batch, trainer.Slowdown), state.Replicas, new TelemetryCallback(modules), validation,
             trainer.Logger is { } logger && state.Strategy.IsMain ? new LoggerCallback(logger) : null, .. trainer.Callbacks,
             new DelegateCallback(trainer.StepCompleted, trainer.EvaluationCompleted, trainer.EpochCompleted),
-            .. LauncherCallbacks.For(fit), state.Checkpoints,
+            trainer.Callbacks.OfType<IRunRecorder>().Any() ? null : ProgramRecorder.For(fit), state.Checkpoints,
         ];
         fit.Callbacks = [.. callbacks.OfType<ITrainerCallback>()];
         return Train(fit, CreateStep(batch), validation);

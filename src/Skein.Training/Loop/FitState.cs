@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.Training.Checkpointing;
+using Skein.Training.Elastic;
 using Skein.Training.Telemetry;
 using static TorchSharp.torch;
 
@@ -67,6 +68,11 @@ internal sealed class FitState(
     public override ExtraState ExtraState => trainer.Extra;
 
     public override IReadOnlyDictionary<string, double> Metrics => trainer.Metrics.Values;
+
+    internal override TrainingGeneration? Generation => trainer.Membership?.Generation;
+
+    internal override (long Step, string Place)? Saved =>
+        trainer.Checkpoints is { SavedStep: { } step, Options: { } options } ? (step, options.Storage.Name) : null;
 
     public override void Log(string name, double value) => trainer.Metrics.Set(name, value);
 

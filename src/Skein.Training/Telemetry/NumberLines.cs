@@ -4,20 +4,24 @@ using System.Numerics;
 namespace Skein.Training.Telemetry;
 
 /// <summary>
-/// Lines of JSON, of up to 60 named numbers. A step leaves no code in the processor's caches, so that a line costs what it touches of
-/// it: this touches a fraction of what a writer of any JSON does. Names have up to 30 characters, none of which needs escaping.
+/// Formats lines of JSON with named numbers. A training step evicts the processor's caches, so a line costs as much as the code that it
+/// touches, and this touches a fraction of a general JSON writer. Names must already be escaped.
 /// </summary>
 internal sealed class NumberLines
 {
-    private const int LongestLine = 4096;
+    private const int LongestNumber = 64;
 
-    private byte[] bytes = new byte[2 * LongestLine];
-    private int begin;
+    private byte[] bytes = new byte[8192];
     private int length;
+    private bool hasField;
+
+    /// <summary>The number of bytes that have not been written yet.</summary>
+    public int Length => length;
 
     public void Add(ReadOnlySpan<byte> name, ReadOnlySpan<byte> literal)
     {
-        Append(length == begin ? "{\""u8 : ",\""u8);
+        Append(hasField ? ",\""u8 : length > 0 && bytes[length - 1] == '{' ? "\""u8 : "{\""u8);
+        hasField = true;
         Append(name);
         Append("\":"u8);
         Append(literal);
@@ -49,24 +53,38 @@ internal sealed class NumberLines
         if (T.IsFinite(value)) Append(value);
     }
 
-    /// <summary>Ends the line, and begins the next.</summary>
+    /// <summary>Starts a nested object.</summary>
+    public void BeginObject(ReadOnlySpan<byte> name)
+    {
+        Add(name, "{"u8);
+        hasField = false;
+    }
+
+    public void EndObject()
+    {
+        Append("}"u8);
+        hasField = true;
+    }
+
+    /// <summary>Ends the line.</summary>
     public void End()
     {
         Append("}\n"u8);
-        begin = length;
-        if (bytes.Length - length < LongestLine) Array.Resize(ref bytes, 2 * bytes.Length);
+        hasField = false;
     }
 
     /// <summary>Writes all lines in one piece, and forgets them.</summary>
     public void WriteTo(Stream stream)
     {
-        (int whole, begin, length) = (length, 0, 0);
+        (int whole, length) = (length, 0);
         stream.Write(bytes, 0, whole);
         stream.Flush();
     }
 
     private void Append(ReadOnlySpan<byte> text)
     {
+        // With room for the numbers that may follow.
+        if (bytes.Length - length < text.Length + LongestNumber) Array.Resize(ref bytes, (2 * bytes.Length) + text.Length);
         text.CopyTo(bytes.AsSpan(length));
         length += text.Length;
     }

@@ -6,24 +6,26 @@ namespace Skein.Training;
 
 /// <summary>
 /// Writes one line of JSON per step, with its metrics, time breakdown and resource usage. Unless <see cref="IsBatched"/> is set, each line
-/// is written at the end of its step, so it survives a crash. <c>skein diagnose</c> reads these logs as <c>rank-N.metrics.jsonl</c> in the
-/// run directory. Call it from <see cref="Trainer{TBatch}.StepCompleted"/>. Not thread-safe.
+/// is written at the end of its step, so it survives a crash. Call it from <see cref="Trainer{TBatch}.StepCompleted"/>. A program under
+/// <c>skein launch --run-dir</c> does not need one: its trainers record their steps automatically. Not thread-safe.
 /// </summary>
-/// <param name="stream">Gets each line in one piece; its owner disposes it.</param>
-/// <param name="bytesSent">Returns how many bytes this rank has sent so far; null where that is not known.</param>
-public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
+public sealed class StepLog
 {
-    // Reading it takes as long as a short step.
+    // Reading the operating system's counters takes as long as a short step.
     private static readonly long SystemInterval = Stopwatch.Frequency / 5;
     private static readonly TimeSpan LongestWait = TimeSpan.FromMilliseconds(500);
 
+    private readonly Stream stream;
+    private readonly Func<long>? bytesSent;
+    private readonly TimeProvider clock;
+    private readonly long start;
     private readonly Lock gate = new();
-    private readonly Queue<Entry> waiting = new();
+    private readonly Queue<StepFields> waiting = new();
+    private readonly StepWindow window = new();
     private readonly NumberLines lines = new();
     private readonly SampledSteps sampled = new();
-    private readonly long start = Stopwatch.GetTimestamp();
     private ProcessUsage before = ProcessUsage.Now();
-    private long bytesBefore = bytesSent?.Invoke() ?? 0;
+    private long bytesBefore;
     private EvaluationReport? evaluation;
     private TimeSpan processorOfStep;
     private TimeSpan latest;
@@ -31,11 +33,28 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
     private int stepsUnread;
     private bool isWatched;
 
+    /// <summary>Creates a log.</summary>
+    /// <param name="stream">Receives each line in a single write; its owner disposes it.</param>
+    /// <param name="bytesSent">Returns how many bytes this rank has sent so far; null if that is unknown.</param>
+    public StepLog(Stream stream, Func<long>? bytesSent = null) : this(stream, bytesSent, TimeProvider.System) { }
+
+    internal StepLog(Stream stream, Func<long>? bytesSent, TimeProvider clock)
+    {
+        (this.stream, this.bytesSent, this.clock, start) = (stream, bytesSent, clock, clock.GetTimestamp());
+        bytesBefore = bytesSent?.Invoke() ?? 0;
+    }
+
     /// <summary>
     /// Whether to buffer lines and write them about five times per second (at most half a second late), since a write costs about 1% of a 7
     /// ms step. A killed process then loses its last lines. Call <see cref="Flush"/> after the last step.
     /// </summary>
     public bool IsBatched { get; init; }
+
+    /// <summary>Limits the growth of the file; null for one line per step.</summary>
+    internal StepAggregator? Aggregator { get; init; }
+
+    /// <summary>Copies each line to another file, and returns the bytes that it wrote.</summary>
+    internal Func<StepWindow, int>? Copy { get; init; }
 
     /// <summary>Writes the JSON line for a completed training step.</summary>
     /// <exception cref="IOException">The line cannot be written.</exception>
@@ -43,22 +62,22 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
     {
         stepsUnread++;
         steps++;
-        // Often at first: the first step's processor time, in which code is compiled, would else stand for those of many.
+        // Read often at first, or the first step's CPU time, which includes compilation, would be attributed to many steps.
         bool reads = sampled.Next(SystemInterval) || long.IsPow2(steps);
         ProcessUsage usage = reads ? ProcessUsage.Now() : before with { GarbageCollection = GC.GetTotalPauseDuration() };
         if (reads) (processorOfStep, stepsUnread) = ((usage.Processor - before.Processor) / stepsUnread, 0);
         long bytes = bytesSent?.Invoke() ?? 0;
-        var entry = new Entry(
-            step, evaluation, Stopwatch.GetElapsedTime(start), bytes - bytesBefore, torch.Tensor.TotalCount,
+        var entry = new StepFields(
+            step, evaluation, clock.GetElapsedTime(start), bytesSent is null ? null : bytes - bytesBefore, torch.Tensor.TotalCount,
             usage.Since(before) with { Processor = processorOfStep });
         (before, bytesBefore, evaluation) = (usage, bytes, null);
         lock (gate)
         {
             waiting.Enqueue(entry);
             latest = entry.Elapsed;
-            // A run is resumed after its checkpoint, and needs the lines up to there.
-            if (!IsBatched || reads || !float.IsFinite(step.Loss) || step.Phases.Checkpoint > TimeSpan.Zero) Flush();
-            if (waiting.Count == 0 || isWatched) return;
+            // A run resumes after a checkpoint, and needs the lines up to there.
+            if (!IsBatched || reads || !float.IsFinite(step.Loss) || step.Phases.Checkpoint > TimeSpan.Zero) Write(closesWindow: false);
+            if (waiting.Count + window.Steps == 0 || isWatched) return;
             isWatched = true;
             new Thread(Watch) { IsBackground = true, Name = "skein metrics" }.Start();
         }
@@ -71,7 +90,7 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
     public void Add(EvaluationInfo measured)
     {
         ArgumentNullException.ThrowIfNull(measured);
-        evaluation = measured.Report;
+        Add(measured.Report);
     }
 
     /// <summary>Logs a step that this rank abandoned because its loss was NaN or infinite.</summary>
@@ -82,11 +101,9 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
         lock (gate)
         {
             Flush();
-            lines.Add("step"u8, step);
-            lines.Add("loss"u8, float.NaN);
-            lines.Add("own_loss_is_finite"u8, "false"u8);
-            lines.End();
-            lines.WriteTo(stream);
+            window.AddStep(step, ownLossIsFinite: false);
+            window.Add("loss", double.NaN, FieldKind.Single);
+            Flush();
         }
     }
 
@@ -94,107 +111,69 @@ public sealed class StepLog(Stream stream, Func<long>? bytesSent = null)
     /// <exception cref="IOException">They cannot be written.</exception>
     public void Flush()
     {
-        lock (gate)
+        lock (gate) Write(closesWindow: true);
+    }
+
+    internal void Add(EvaluationReport report) => evaluation = report;
+
+    private void Write(bool closesWindow)
+    {
+        while (waiting.TryDequeue(out StepFields entry))
         {
-            if (waiting.Count == 0) return;
-            while (waiting.TryDequeue(out Entry entry)) Format(entry);
-            lines.WriteTo(stream);
+            bool isUnusual = Aggregator?.SinglesOut(entry.Step, entry.Evaluation is not null, entry.Elapsed) ?? false;
+            bool isAllowed = Aggregator?.AllowsLine(entry.Elapsed) ?? true;
+            if (isUnusual || entry.Step.Step != window.Step + 1) CloseWindow(fromReserve: !isAllowed);
+            entry.AddTo(window);
+            if (isAllowed || isUnusual) CloseWindow(fromReserve: !isAllowed);
+        }
+
+        if (closesWindow) CloseWindow(fromReserve: false);
+        if (lines.Length > 0) lines.WriteTo(stream);
+    }
+
+    private void CloseWindow(bool fromReserve)
+    {
+        if (window.Steps == 0) return;
+        try
+        {
+            int length = lines.Length;
+            window.Format(lines);
+            int bytes = lines.Length - length + (Copy?.Invoke(window) ?? 0);
+            Aggregator?.Spend(bytes, fromReserve);
+        }
+        finally
+        {
+            window.Clear();
         }
     }
 
-    // The next step may never end. No timer: each time it would wake a thread of the pool, which then spins on a core that trains.
+    // The next step may never end. A timer would wake a pool thread each time, which then spins on a core that is training.
     private void Watch()
     {
-        for (TimeSpan? wait = LongestWait; wait is { } time; wait = FlushIfLate()) Thread.Sleep(time);
+        for (TimeSpan? wait = LongestWait; wait is { } time; wait = WriteIfLate()) Thread.Sleep(time);
     }
 
-    /// <returns>The time until a line may be late; null if no step has come for that long.</returns>
-    private TimeSpan? FlushIfLate()
+    /// <returns>The time until a line may be late; null if everything is written and no step has ended for that long.</returns>
+    private TimeSpan? WriteIfLate()
     {
         lock (gate)
         {
-            TimeSpan left = (waiting.TryPeek(out Entry first) ? first.Elapsed : latest) + LongestWait - Stopwatch.GetElapsedTime(start);
+            TimeSpan now = clock.GetElapsedTime(start);
+            TimeSpan left = (waiting.TryPeek(out StepFields first) ? first.Elapsed : latest) + LongestWait - now;
             if (left > TimeSpan.Zero) return left + TimeSpan.FromMilliseconds(1);
-            isWatched = false;
             try
             {
-                Flush();
+                Write(closesWindow: false);
+                if (window.Steps > 0 && Aggregator?.AllowsLine(now) == false) return LongestWait;
+                Write(closesWindow: true);
             }
             catch (Exception error) when (error is IOException or ObjectDisposedException)
             {
-                // The next step finds out for itself, if there is one.
+                // The next step reports the failure, if there is one.
             }
 
+            isWatched = false;
             return null;
         }
-    }
-
-    private void Format(in Entry entry)
-    {
-        (StepInfo step, ProcessUsage usage) = (entry.Step, entry.Usage);
-        lines.Add("step"u8, step.Step);
-        lines.Add("epoch"u8, step.Epoch);
-        lines.Add("loss"u8, step.Loss);
-        if (!step.OwnLossIsFinite) lines.Add("own_loss_is_finite"u8, "false"u8);
-        lines.Add("own_loss"u8, step.OwnLoss ?? double.NaN);
-        lines.Add("own_samples"u8, step.OwnSamples);
-        lines.Add("learning_rate"u8, step.LearningRate);
-        if (step.GradientNorm is { } norm) lines.Add("gradient_norm"u8, norm);
-        if (step.ConsensusDistance is { } distance) lines.Add("consensus_distance"u8, distance);
-        if (step.UpdateStaleness is { } staleness) lines.Add("update_staleness"u8, staleness);
-        if (step.TimesPlanned is { } times) lines.Add("times_planned"u8, times);
-        if (entry.Evaluation is { } measured) lines.Add("test_loss"u8, measured.Loss);
-        if (entry.Evaluation?.Accuracy is { } accuracy) lines.Add("test_accuracy"u8, accuracy);
-        lines.Add("samples"u8, step.Samples);
-        lines.Add("elapsed_seconds"u8, entry.Elapsed);
-        lines.Add("compute_seconds"u8, step.ComputeTime);
-        lines.Add("communication_seconds"u8, step.CommunicationTime);
-        lines.Add("step_seconds"u8, step.Phases.Total);
-        lines.Add("data_seconds"u8, step.Phases.Data);
-        lines.Add("forward_seconds"u8, step.Phases.Forward);
-        lines.Add("backward_seconds"u8, step.Phases.Backward);
-        lines.Add("copy_seconds"u8, step.Phases.Copies);
-        lines.Add("optimizer_seconds"u8, step.Phases.Optimizer);
-        lines.Add("checkpoint_seconds"u8, step.Phases.Checkpoint);
-        lines.Add("overlapped_seconds"u8, step.Phases.Overlapped);
-        lines.Add("samples_per_second"u8, step.Samples / step.Phases.Total.TotalSeconds);
-        if (bytesSent is not null) lines.Add("bytes_sent"u8, entry.BytesSent);
-        lines.Add("cpu_seconds"u8, usage.Processor);
-        lines.Add("core_wait_seconds"u8, usage.OfThread.CoreWait);
-        lines.Add("kernel_seconds"u8, usage.OfThread.Kernel);
-        lines.Add("page_faults"u8, usage.OfThread.PageFaults);
-        lines.Add("gc_pause_seconds"u8, usage.GarbageCollection);
-        lines.Add("rss_bytes"u8, usage.ResidentBytes);
-        lines.Add("tensors"u8, entry.Tensors);
-        lines.Add("threads"u8, usage.Threads);
-        lines.Add("cores"u8, Environment.ProcessorCount);
-        lines.End();
-    }
-
-    private readonly record struct Entry(
-        StepInfo Step, EvaluationReport? Evaluation, TimeSpan Elapsed, long BytesSent, long Tensors, ProcessUsage Usage);
-
-    /// <summary>The use that the process has made of the machine so far.</summary>
-    /// <param name="Processor">On all cores.</param>
-    /// <param name="GarbageCollection">How long all threads stood still for it.</param>
-    /// <param name="OfThread">Of the one that trains.</param>
-    /// <param name="Reader">That thread.</param>
-    /// <param name="ResidentBytes">Of memory, now.</param>
-    /// <param name="Threads">That compute, now.</param>
-    private readonly record struct ProcessUsage(
-        TimeSpan Processor, TimeSpan GarbageCollection, ThreadUsage OfThread, Thread Reader, long ResidentBytes, int Threads)
-    {
-        public static ProcessUsage Now() => new(
-            Environment.CpuUsage.TotalTime, GC.GetTotalPauseDuration(), ThreadUsage.Now(), Thread.CurrentThread,
-            Environment.WorkingSet, torch.get_num_threads());
-
-        /// <summary>Returns it with the times and counts that have been added since then.</summary>
-        public ProcessUsage Since(ProcessUsage then) => this with
-        {
-            Processor = Processor - then.Processor,
-            GarbageCollection = GarbageCollection - then.GarbageCollection,
-            // Each fit has a thread of its own, which begins at 0.
-            OfThread = Reader == then.Reader ? OfThread.Since(then.OfThread) : OfThread,
-        };
     }
 }

@@ -2,6 +2,7 @@ using System.Text.Json;
 using System.Text.Json.Nodes;
 using System.Text.Json.Serialization;
 using Skein.Collectives.Files;
+using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads;
@@ -20,8 +21,7 @@ public sealed record ModelDescription
         WriteIndented = true,
     };
 
-    private const string FormatName = "skein-model";
-    private static readonly StoredFormat Format = new(FormatName, 1);
+    private static readonly StoredFormat Format = StoredFormat.Model;
 
     /// <summary>Identifies the code that builds the network.</summary>
     public required ModelArchitecture Architecture { get; init; }
@@ -81,9 +81,9 @@ public sealed record ModelDescription
         {
             if (json.StartsWith("\uFEFF"u8)) json = json[3..];
             JsonNode? root = JsonNode.Parse(json, documentOptions: new() { AllowDuplicateProperties = false });
-            if (root is not JsonObject fields || fields["format"]?.ToString() != FormatName)
+            if (root is not JsonObject fields || fields["format"]?.ToString() != Format.Name)
             {
-                throw new InvalidDataException($"{source} does not describe a Skein model: its 'format' is not \"{FormatName}\"");
+                throw new InvalidDataException($"{source} does not describe a Skein model: its 'format' is not \"{Format.Name}\"");
             }
 
             Format.Check(source, json);
@@ -97,13 +97,9 @@ public sealed record ModelDescription
     }
 
     /// <summary>Returns the content of <c>model.json</c> in UTF-8, with the format's name and version.</summary>
-    public byte[] ToJson()
-    {
-        JsonObject root = JsonSerializer.SerializeToNode(this, Json)!.AsObject();
-        root.Insert(0, "format", FormatName);
-        root.Insert(1, "version", Format.Version);
-        return JsonSerializer.SerializeToUtf8Bytes(root, Json);
-    }
+    public byte[] ToJson() => ModelFiles.Serialize(ToFields());
+
+    internal JsonObject ToFields() => JsonSerializer.SerializeToNode(this, Json)!.AsObject();
 }
 
 /// <summary>Identifies the code that builds a network.</summary>

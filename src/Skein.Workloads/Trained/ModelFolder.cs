@@ -1,5 +1,5 @@
-using System.Security.Cryptography;
 using Skein.Collectives.Files;
+using Skein.Core.Runs;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.Language;
@@ -14,13 +14,13 @@ namespace Skein.Workloads;
 public static class ModelFolder
 {
     /// <summary>The folder's name within a run directory.</summary>
-    public const string Name = "model";
+    public const string Name = RunFiles.ModelFolder;
 
     /// <summary>The name of the file with the parameters and buffers.</summary>
-    public const string WeightsFile = "model.safetensors";
+    public const string WeightsFile = RunFiles.ModelWeights;
 
     /// <summary>The name of the file with the <see cref="ModelDescription"/>.</summary>
-    public const string DescriptionFile = "model.json";
+    public const string DescriptionFile = RunFiles.ModelDescription;
 
     // Larger embedding tables are on parameter servers because no worker can hold them.
     private const long LargestRemoteTable = 64 << 20;
@@ -61,40 +61,17 @@ public static class ModelFolder
     public static void Write(string folder, ModelDescription description, IEnumerable<(string Name, Tensor Value)> state)
     {
         ArgumentNullException.ThrowIfNull(description);
-        CheckReplaceable(folder);
-        folder = Path.TrimEndingDirectorySeparator(Path.GetFullPath(folder));
-        if (new DirectoryInfo(folder).LinkTarget is not null) folder = Directory.ResolveLinkTarget(folder, true)!.FullName;
-        string staged = $"{folder}.{Random.Shared.NextInt64()}.tmp";
-        try
+        ModelFiles.Write(folder, description.ToFields(), state, AddTokenizer, LanguageModel.TokenizerFile);
+
+        void AddTokenizer(string staged)
         {
-            string weights = Path.Combine(staged, WeightsFile);
-            Directory.CreateDirectory(staged);
-            SafeTensors.Write(weights, state);
             if (description.PreprocessingKind == LanguageModel.PreprocessingKind) LanguageModel.WriteTokenizer(description, staged);
-            byte[] json = (description with { WeightsSha256 = Sha256(weights) }).ToJson();
-            DurableFile.Write(Path.Combine(staged, DescriptionFile), file => file.Write(json));
-            Replace(folder, staged);
-        }
-        finally
-        {
-            if (Directory.Exists(staged)) Directory.Delete(staged, recursive: true);
         }
     }
 
     /// <summary>Throws if writing a model to <paramref name="folder"/> would overwrite something else. Call it before training.</summary>
     /// <exception cref="IOException">The path is a file, or holds the weights of a model that Skein did not write.</exception>
-    public static void CheckReplaceable(string folder)
-    {
-        if (File.Exists(LocalPath.Checked(folder)))
-        {
-            throw new IOException($"{folder} is a file, but the trained model is saved in a folder of that name: move the file");
-        }
-
-        if (File.Exists(Path.Combine(folder, WeightsFile)) && !File.Exists(Path.Combine(folder, DescriptionFile)))
-        {
-            throw new IOException($"{folder} holds a model that Skein did not write: move it, or choose another run directory");
-        }
-    }
+    public static void CheckReplaceable(string folder) => ModelFiles.CheckReplaceable(folder);
 
     /// <summary>Returns the model folder of a run directory, or <paramref name="path"/> itself if it is a model folder.</summary>
     /// <exception cref="FileNotFoundException">There is no model; the message says why.</exception>
@@ -109,7 +86,7 @@ public static class ModelFolder
 
         string problem = File.Exists(path) ? "is a file, but a run directory or its model folder is expected"
             : !Directory.Exists(path) ? "does not exist: pass the run directory that skein train printed"
-            : File.Exists(Path.Combine(path, "metrics.jsonl"))
+            : File.Exists(Path.Combine(path, RunFiles.Metrics))
                 ? $"has no {Name}/{DescriptionFile}: the run has not finished, or an older version of Skein trained it"
                 : $"is neither a run directory nor a Skein model folder: it has no {DescriptionFile}";
         throw new FileNotFoundException($"{path} {problem}");
@@ -122,32 +99,6 @@ public static class ModelFolder
     {
         string file = Path.Combine(Find(path), DescriptionFile);
         return ModelDescription.Parse(BoundedFile.ReadAllBytes(file, ModelDescription.SizeLimit), file);
-    }
-
-    internal static string Sha256(string path)
-    {
-        using FileStream file = File.OpenRead(path);
-        return Convert.ToHexStringLower(SHA256.HashData(file));
-    }
-
-    private static void Replace(string folder, string staged)
-    {
-        if (!Directory.Exists(folder))
-        {
-            Directory.Move(staged, folder);
-            return;
-        }
-
-        string old = Path.ChangeExtension(staged, "old");
-        Directory.Move(folder, old);
-        Directory.Move(staged, folder);
-        foreach (FileSystemInfo entry in new DirectoryInfo(old).GetFileSystemInfos())
-        {
-            string kept = Path.Combine(folder, entry.Name);
-            if (!Path.Exists(kept) && entry.Name != LanguageModel.TokenizerFile) Directory.Move(entry.FullName, kept);
-        }
-
-        Directory.Delete(old, recursive: true);
     }
 
     // Under the names that the same model has with local embedding tables.

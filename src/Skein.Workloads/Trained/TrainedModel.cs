@@ -110,7 +110,7 @@ public sealed class TrainedModel : IDisposable
             }
         }
 
-        if (description.WeightsSha256 is { } expected && ModelFolder.Sha256(weights) != expected)
+        if (description.WeightsSha256 is { } expected && ModelFiles.Sha256(weights) != expected)
         {
             throw new InvalidDataException(
                 $"{weights} is damaged or belongs to another model: its checksum differs from 'weights_sha256' in "

@@ -194,8 +194,8 @@ internal sealed class MetricFile(string path, int detail)
         // A point can lie before the first step, whose number is 1 or more.
         while (at >= 0 && at < clock.Buckets.Length - 1 && clock.Buckets[at].Count == 0) at++;
         if (at < 0 || clock.Buckets[at] is not { Count: > 0 } bucket) return null;
-        double within = clock.Width == 1 ? 0 : ((step - (at * clock.Width)) / (clock.Width - 1)) - 0.5;
-        return bucket.Mean + (Math.Clamp(within, -0.5, 0.5) * (bucket.High - bucket.Low));
+        double within = clock.Width == 1 ? 0 : (step - (at * clock.Width)) / (clock.Width - 1);
+        return double.Lerp(bucket.Low, bucket.High, Math.Clamp(within, 0, 1));
     }
 
     /// <summary>Returns how many steps a point has to stand for, so that there are not more than so many; a power of two.</summary>

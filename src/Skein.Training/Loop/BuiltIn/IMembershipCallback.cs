@@ -1,3 +1,5 @@
+using Skein.Training.Elastic;
+
 namespace Skein.Training;
 
 /// <summary>The callback of an elastic job, whose ranks may fail and join. It runs before all others.</summary>
@@ -8,6 +10,9 @@ internal interface IMembershipCallback : ITrainerCallback
 
     /// <summary>Whether new ranks are waiting to join.</summary>
     bool HasNewcomers { get; }
+
+    /// <summary>The current generation, once the fit has started.</summary>
+    TrainingGeneration? Generation { get; }
 
     /// <summary>Called in each step, just before the parameters change.</summary>
     void BeforeUpdate();

@@ -1,0 +1,64 @@
+using Skein.Core.Runs;
+
+namespace Skein.Hosting.Observability;
+
+/// <summary>Finds runs that ended early without an error, and the parts of a run that its files say nothing about.</summary>
+internal static class CompletionChecks
+{
+    /// <summary>Returns a finding if the run ended before its last step and has lost steps; else null.</summary>
+    /// <param name="run">The run.</param>
+    /// <param name="leftOut">Receives a note if it stopped early without losing any.</param>
+    public static Finding? Interrupted(RunRecord run, Action<string> leftOut)
+    {
+        if (run.Steps.Count == 0 || run.Text("skein_version") is null || HasSummary(run) || !HasEnded(run)) return null;
+        long step = run.Steps.Values.Max(static lines => lines[^1].Step!.Value);
+        long saved = RunTimeline.Checkpoints(run.Directory)
+            .LastOrDefault(static checkpoint => checkpoint.State is RunTimeline.SavedState.Kept or RunTimeline.SavedState.Elsewhere)?.Step ?? 0;
+        // A killed process may not have written its last lines, so a checkpoint can be later than they are.
+        if (saved >= step)
+        {
+            leftOut($"the run has not finished: it stopped with a checkpoint of step {saved}, from which --resume continues");
+            return null;
+        }
+
+        return new Finding(
+            "interrupted",
+            $"the run ended after step {step} without finishing or reporting an error, as after SIGTERM, Ctrl+C or a kill; "
+            + (saved == 0 ? "no checkpoint is recorded" : $"its last checkpoint is of step {saved}, so {step - saved} steps are lost"),
+            saved == 0
+                ? "start it again with --checkpoint-every, and allow enough time to save after SIGTERM (--grace)"
+                : "continue with --resume, and allow enough time to save after SIGTERM (--grace)")
+        {
+            SinceStep = saved + 1,
+        };
+    }
+
+    /// <summary>Describes the ranks whose health cannot be judged from this host and directory.</summary>
+    public static IEnumerable<string> Unjudged(RunRecord run)
+    {
+        int expected = run.Recordings.Select(static rank => rank.WorldSize).DefaultIfEmpty().Max();
+        int[] absent = [.. Enumerable.Range(0, expected).Except(run.Recordings.Select(static rank => rank.Rank))];
+        // An elastic job's processes keep their numbers when others leave.
+        if (run.Recordings.Count < expected)
+        {
+            yield return $"there are no readable files of rank {string.Join(", ", absent.Take(16))}{(absent.Length > 16 ? ", …" : "")}: "
+                + "if they ran on other hosts, copy their run directories into this one";
+        }
+
+        if (HasSummary(run)) yield break;
+        foreach (var host in run.Recordings.Where(static rank => rank.Ending is null && !rank.IsRunning).GroupBy(static rank => rank.Host))
+        {
+            string ranks = string.Join(", ", host.Select(static rank => rank.Rank));
+            yield return host.Key == Environment.MachineName
+                ? $"rank {ranks} exited without leaving the job: a signal may have ended it"
+                : $"whether rank {ranks} is still running cannot be seen from this host: run skein diagnose on {host.Key}";
+        }
+    }
+
+    private static bool HasSummary(RunRecord run) => File.Exists(Path.Combine(run.Directory, RunFiles.Summary));
+
+    private static bool HasEnded(RunRecord run) => !run.Recordings.Any(static rank => rank.Ending is null && rank.IsRunning)
+        && (File.Exists(Path.Combine(run.Directory, RunFiles.Lock))
+            ? !RunDirectoryLock.IsHeld(run.Directory)
+            : RunState.Read(run.Directory).Phase != RunPhase.Running);
+}

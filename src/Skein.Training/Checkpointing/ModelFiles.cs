@@ -1,0 +1,102 @@
+using System.ComponentModel;
+using System.Security.Cryptography;
+using System.Text.Json;
+using System.Text.Json.Nodes;
+using Skein.Collectives.Files;
+using Skein.Core.Runs;
+using static TorchSharp.torch;
+
+namespace Skein.Training.Checkpointing;
+
+/// <summary>Writes the files of a model folder. Programs use <c>ModelFolder</c> in Skein.Workloads, which knows the description.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
+public static class ModelFiles
+{
+    private static readonly JsonSerializerOptions Indented = new() { WriteIndented = true };
+
+    /// <summary>
+    /// Writes the folder beside its final place and renames it, so that a reader never sees a partial model. An earlier model is replaced;
+    /// other files in its folder are kept.
+    /// </summary>
+    /// <param name="folder">The model folder.</param>
+    /// <param name="description">The fields of the description, to which the format and the weights' checksum are added.</param>
+    /// <param name="state">The parameters and buffers by name, enumerated once.</param>
+    /// <param name="addFiles">Writes further files into the folder that it receives.</param>
+    /// <param name="obsolete">The names of further files that belong to an earlier model.</param>
+    /// <exception cref="IOException">The folder cannot be written, or holds another program's model; it is unchanged.</exception>
+    public static void Write(
+        string folder, JsonObject description, IEnumerable<(string Name, Tensor Value)> state, Action<string>? addFiles = null,
+        params string[] obsolete)
+    {
+        ArgumentNullException.ThrowIfNull(description);
+        CheckReplaceable(folder);
+        folder = Path.TrimEndingDirectorySeparator(Path.GetFullPath(folder));
+        if (new DirectoryInfo(folder).LinkTarget is not null) folder = Directory.ResolveLinkTarget(folder, true)!.FullName;
+        string staged = $"{folder}.{Random.Shared.NextInt64()}.tmp";
+        try
+        {
+            string weights = Path.Combine(staged, RunFiles.ModelWeights);
+            Directory.CreateDirectory(staged);
+            SafeTensors.Write(weights, state);
+            addFiles?.Invoke(staged);
+            description["weights_sha256"] = Sha256(weights);
+            DurableFile.Write(Path.Combine(staged, RunFiles.ModelDescription), file => file.Write(Serialize(description)));
+            Replace(folder, staged, obsolete);
+        }
+        finally
+        {
+            if (Directory.Exists(staged)) Directory.Delete(staged, recursive: true);
+        }
+    }
+
+    /// <summary>Adds the format's name and version to a description, and returns it in UTF-8.</summary>
+    public static byte[] Serialize(JsonObject description)
+    {
+        ArgumentNullException.ThrowIfNull(description);
+        description.Insert(0, "format", StoredFormat.Model.Name);
+        description.Insert(1, "version", StoredFormat.Model.Version);
+        return JsonSerializer.SerializeToUtf8Bytes(description, Indented);
+    }
+
+    /// <summary>Throws if writing a model to <paramref name="folder"/> would overwrite something else. Call it before training.</summary>
+    /// <exception cref="IOException">The path is a file, or holds the weights of a model that Skein did not write.</exception>
+    public static void CheckReplaceable(string folder)
+    {
+        if (File.Exists(LocalPath.Checked(folder)))
+        {
+            throw new IOException($"{folder} is a file, but the trained model is saved in a folder of that name: move the file");
+        }
+
+        if (File.Exists(Path.Combine(folder, RunFiles.ModelWeights)) && !File.Exists(Path.Combine(folder, RunFiles.ModelDescription)))
+        {
+            throw new IOException($"{folder} holds a model that Skein did not write: move it, or choose another run directory");
+        }
+    }
+
+    /// <summary>Returns a file's SHA-256 in hexadecimal.</summary>
+    public static string Sha256(string path)
+    {
+        using FileStream file = File.OpenRead(path);
+        return Convert.ToHexStringLower(SHA256.HashData(file));
+    }
+
+    private static void Replace(string folder, string staged, string[] obsolete)
+    {
+        if (!Directory.Exists(folder))
+        {
+            Directory.Move(staged, folder);
+            return;
+        }
+
+        string old = Path.ChangeExtension(staged, "old");
+        Directory.Move(folder, old);
+        Directory.Move(staged, folder);
+        foreach (FileSystemInfo entry in new DirectoryInfo(old).GetFileSystemInfos())
+        {
+            string kept = Path.Combine(folder, entry.Name);
+            if (!Path.Exists(kept) && !obsolete.Contains(entry.Name)) Directory.Move(entry.FullName, kept);
+        }
+
+        Directory.Delete(old, recursive: true);
+    }
+}

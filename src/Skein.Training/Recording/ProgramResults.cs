@@ -1,0 +1,204 @@
+using System.Diagnostics;
+using System.Reflection;
+using System.Runtime.InteropServices;
+using System.Text.Json;
+using System.Text.Json.Nodes;
+using Skein.Core.Runs;
+using Skein.Training.Checkpointing;
+using static TorchSharp.torch;
+
+namespace Skein.Training.Recording;
+
+/// <summary>
+/// Writes the configuration, summary and model of a user's program on its first rank, without communicating with other ranks. Files of the
+/// same names that the program wrote itself are left alone. Not thread-safe.
+/// </summary>
+/// <param name="run">The run directory.</param>
+/// <param name="worldSize">The number of processes that were launched.</param>
+internal sealed class ProgramResults(RunWriter run, int worldSize)
+{
+    private const string ConfigurationMark = "skein_version";
+    private const string SummaryMark = "parameter_count";
+
+    // A program may call FitAsync thousands of times. Beyond the allowance, files take at most this share of the time, and the rest waits
+    // for the end of the process.
+    private const double WritingShare = 0.05;
+    private static readonly TimeSpan Allowance = TimeSpan.FromSeconds(1);
+
+    private static readonly string Program = Assembly.GetEntryAssembly()?.GetName().Name ?? "program";
+
+    private readonly long start = Stopwatch.GetTimestamp();
+    private readonly Dictionary<string, JsonObject> pending = [];
+    private readonly List<float> losses = [];
+    private (string Name, Tensor Value)[] pendingState = [];
+    private WeakReference<nn.Module>? summarized;
+    private JsonObject settings = [];
+    private JsonObject? summary;
+    private TimeSpan writing;
+    private DateTime modelWritten;
+    private (long Samples, TimeSpan Wall, TimeSpan Communication) total;
+
+    private bool IsDue => writing < Allowance + (WritingShare * Stopwatch.GetElapsedTime(start));
+
+    /// <summary>Removes the previous run's files.</summary>
+    /// <param name="resumes">Whether this run continues it, so that its history is kept.</param>
+    public void Begin(bool resumes)
+    {
+        if (!File.Exists(run.PathOf(RunFiles.Configuration)) || !IsOurs(RunFiles.Configuration)) return;
+        string[] history = [RunFiles.Membership, RunFiles.CheckpointLog, .. Directory.GetFiles(run.FullPath, $"{RunFiles.EventsPrefix}*")];
+        foreach (string path in resumes ? [] : history.Select(run.PathOf).Where(ProgramFiles.IsFromEarlierRun)) File.Delete(path);
+    }
+
+    /// <summary>Marks the run as unfinished, and writes its configuration.</summary>
+    /// <returns>The settings.</returns>
+    public JsonObject Describe(FitContext fit, long stepOffset)
+    {
+        (summary, summarized) = (null, null);
+        pending.Remove(RunFiles.Summary);
+        if (IsOurs(RunFiles.Summary)) File.Delete(run.PathOf(RunFiles.Summary));
+        settings = new JsonObject
+        {
+            ["workload"] = Program,
+            ["model"] = fit.Model.GetType().Name,
+            ["strategy"] = NameOf(fit.Strategy),
+            ["world_size"] = fit.Generation?.WorldSize ?? worldSize,
+            ["epochs"] = fit.Steps == 0 ? fit.Position.Epoch + fit.Epochs : Math.Max(fit.Epochs, fit.Position.Epoch),
+        };
+        Write(RunFiles.Configuration, With(settings, new
+        {
+            PlannedSteps = stepOffset + fit.Position.TotalSteps - fit.Steps + fit.PlannedSteps,
+            fit.BatchSize,
+            Optimizer = fit.Optimizer.GetType().Name.ToLowerInvariant(),
+            fit.Optimizer.ParamGroups.FirstOrDefault()?.LearningRate,
+            fit.Seed,
+            SkeinVersion = typeof(ProgramResults).Assembly.GetName().Version?.ToString(3),
+            Runtime = RuntimeInformation.FrameworkDescription,
+            OperatingSystem = RuntimeInformation.OSDescription,
+            Environment.ProcessorCount,
+            ThreadsPerWorker = get_num_threads(),
+        }));
+        return With(settings, new { fit.BatchSize, fit.Optimizer.ParamGroups.FirstOrDefault()?.LearningRate, fit.Seed });
+    }
+
+    /// <summary>Writes the model and summary of a fit that has ended normally.</summary>
+    public void Finish(FitContext fit, TrainingReport report, long stepOffset)
+    {
+        // Gathering a sharded model would be a collective, which a rank without a run directory would never join.
+        bool isWhole = !fit.Strategy.DividesParameters && !fit.Model.modules().OfType<RemoteEmbedding>().Any();
+        total = (total.Samples + report.Samples, total.Wall + report.WallTime, total.Communication + report.CommunicationTime);
+        losses.AddRange(report.LossHistory);
+        losses.RemoveRange(0, Math.Max(0, losses.Count - TrainingReport.LossHistoryLimit));
+        summarized = new(fit.Model);
+        summary = With(settings, new
+        {
+            fit.Seed,
+            Steps = stepOffset + fit.Position.TotalSteps,
+            GlobalBatchSize = fit.BatchSize,
+            ParameterCount = isWhole ? fit.Model.parameters().Sum(static parameter => parameter.numel()) : (long?)null,
+            report.TrainLoss,
+            LossHistory = losses,
+            SamplesPerSecond = total.Samples / total.Wall.TotalSeconds,
+            WallSeconds = total.Wall.TotalSeconds,
+            ComputeSeconds = (total.Wall - total.Communication).TotalSeconds,
+            CommunicationSeconds = total.Communication.TotalSeconds,
+            ParameterChecksum = isWhole ? ParameterChecksum.Of(fit.Model) : null,
+            Transport = fit.Strategy.Others.Groups is [var group, ..] ? group.TransportName : null,
+        });
+        summary["epochs"] = fit.Position.Epoch;
+        Summarize(report.Evaluations.Count > 0 ? report.Evaluations[^1].Report : null);
+        if (isWhole) SaveModel(fit.Model);
+    }
+
+    /// <summary>Adds an evaluation to the summary, if it measured the model that the summary describes.</summary>
+    public void Add(nn.Module model, EvaluationReport evaluation)
+    {
+        if (summarized?.TryGetTarget(out nn.Module? trained) == true && ReferenceEquals(trained, model)) Summarize(evaluation);
+    }
+
+    /// <summary>Writes the files that were postponed.</summary>
+    public void Flush()
+    {
+        long began = Stopwatch.GetTimestamp();
+        try
+        {
+            foreach ((string name, JsonObject content) in pending.Where(file => IsOurs(file.Key))) run.Write(name, content);
+            if (pendingState.Length > 0) WriteModel(pendingState);
+        }
+        finally
+        {
+            pending.Clear();
+            KeepState([]);
+            writing += Stopwatch.GetElapsedTime(began);
+        }
+    }
+
+    private static JsonObject With<T>(JsonObject known, T more)
+    {
+        var all = (JsonObject)known.DeepClone();
+        foreach ((string name, JsonNode? value) in JsonSerializer.SerializeToNode(more, RunWriter.Json)!.AsObject())
+        {
+            all[name] = value?.DeepClone();
+        }
+
+        return all;
+    }
+
+    private static string NameOf(Strategy strategy) => strategy switch
+    {
+        SingleProcess => "single",
+        DataParallel => "ddp",
+        ShardedDataParallel => "sharded",
+        PipelineParallel => "pipeline",
+        TensorParallel => "tensor",
+        IServedModel => "parameter-server",
+        _ => JsonNamingPolicy.KebabCaseLower.ConvertName(strategy.GetType().Name),
+    };
+
+    private bool IsOurs(string name) => ProgramFiles.IsReplaceable(run, name, name == RunFiles.Summary ? SummaryMark : ConfigurationMark);
+
+    private void Summarize(EvaluationReport? evaluation) => Write(
+        RunFiles.Summary,
+        With(summary!, new { TestLoss = evaluation?.Loss, TestAccuracy = evaluation?.Accuracy, TestMetrics = evaluation?.Metrics }));
+
+    private void Write(string name, JsonObject content)
+    {
+        pending[name] = content;
+        if (IsDue) Flush();
+    }
+
+    private void SaveModel(nn.Module model)
+    {
+        (string Name, Tensor Value)[] state = [.. model.state_dict().Select(static entry => (entry.Key, entry.Value))];
+        if (!IsDue)
+        {
+            // The program may change or dispose the model before it exits.
+            using var scope = NewDisposeScope();
+            KeepState([.. state.Select(static entry => (entry.Name, entry.Value.detach().to(CPU, copy: true).DetachFromDisposeScope()))]);
+            return;
+        }
+
+        long began = Stopwatch.GetTimestamp();
+        KeepState([]);
+        WriteModel(state);
+        writing += Stopwatch.GetElapsedTime(began);
+    }
+
+    private void KeepState((string Name, Tensor Value)[] state)
+    {
+        foreach ((_, Tensor value) in pendingState) value.Dispose();
+        pendingState = state;
+    }
+
+    private void WriteModel((string Name, Tensor Value)[] state)
+    {
+        // A folder that the program has written during this run, with its real architecture, is better than this one.
+        string description = run.PathOf(Path.Combine(RunFiles.ModelFolder, RunFiles.ModelDescription));
+        bool isOwn = File.Exists(description) && File.GetLastWriteTimeUtc(description) != modelWritten
+            && !(ProgramFiles.IsFromEarlierRun(description)
+                && RunReader.ReadObject(Path.GetDirectoryName(description)!, RunFiles.ModelDescription).TryGetProperty("format", out _));
+        if (isOwn) return;
+        var architecture = new JsonObject { ["workload"] = "custom", ["model"] = settings["model"]?.DeepClone() };
+        ModelFiles.Write(run.PathOf(RunFiles.ModelFolder), new() { ["architecture"] = architecture, ["task"] = "custom" }, state);
+        modelWritten = File.GetLastWriteTimeUtc(description);
+    }
+}
