@@ -10,22 +10,6 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, bool ski
 
     public static InvalidDataException BadRow(string problem) => new($"{problem}, or skip such rows (--skip-bad-rows)");
 
-    /// <summary>Parses a list as JSON, Python or NumPy print it, or returns null.</summary>
-    public static double[]? ParseVector(ReadOnlySpan<char> cell)
-    {
-        if (cell.Trim() is not ['[', .. var inner, ']']) return null;
-        var values = new List<double>();
-        foreach (Range range in inner.SplitAny(", \r\n"))
-        {
-            if (inner[range].IsEmpty) continue;
-            if (double.TryParse(inner[range], NumberStyles.Float, CultureInfo.InvariantCulture, out double value)) values.Add(value);
-            else if (inner[range] is "null" or "None") values.Add(double.NaN);
-            else return null;
-        }
-
-        return [.. values];
-    }
-
     public TableBatch Convert(RawBatch batch)
     {
         Column[] columns = Convert(batch, out bool[]? isBad);
@@ -39,16 +23,6 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, bool ski
         Convert(batch, out bool[]? isBad);
         return isBad;
     }
-
-    private static bool TryNumber(ReadOnlySpan<char> text, NumberParser parser, out double value) =>
-        parser.TryParse(text, out value) || TryBoolean(text, out value);
-
-    private static bool TryBoolean(ReadOnlySpan<char> text, out double value) => !double.IsNaN(value = CellText.ParseBoolean(text) switch
-    {
-        true => 1,
-        false => 0,
-        null => text switch { "1" or "1.0" or "t" or "T" or "y" or "Y" => 1, "0" or "0.0" or "f" or "F" or "n" or "N" => 0, _ => double.NaN },
-    });
 
     private Column[] Convert(RawBatch batch, out bool[]? isBad)
     {
@@ -87,7 +61,7 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, bool ski
                 var vectors = new double[]?[count];
                 for (int row = 0; row < count; row++)
                 {
-                    if ((vectors[row] = ParseVector(cells.TextOf(row))) is null) reject(row);
+                    if ((vectors[row] = CellValues.ParseVector(cells.TextOf(row))) is null) reject(row);
                 }
 
                 return new(name, kind, vectors);
@@ -109,10 +83,10 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, bool ski
             double value = double.NaN;
             bool isValid = text.IsEmpty || kind switch
             {
-                ColumnKind.Number => TryNumber(text, parser, out value),
-                ColumnKind.Boolean => TryBoolean(text, out value),
+                ColumnKind.Number => CellValues.TryNumber(text, parser, out value),
+                ColumnKind.Boolean => CellValues.TryBoolean(text, out value),
                 ColumnKind.DateTime => !double.IsNaN(value = ParseDate(at, text, batch.Places, row)),
-                _ => TryNumber(text, parser, out value) && double.IsInteger(value) && Math.Abs(value) <= long.MaxValue,
+                _ => CellValues.TryNumber(text, parser, out value) && double.IsInteger(value) && Math.Abs(value) <= long.MaxValue,
             };
             numbers[row] = isValid ? value : double.NaN;
             if (!isValid) reject(row);

@@ -105,7 +105,7 @@ internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst
 
         (minLength, maxLength) = (Math.Min(minLength, text.Length), Math.Max(maxLength, text.Length));
         if (CellText.ParseBoolean(text) is { } flag) Booleans += Count(flag ? 1 : 0);
-        else if (BatchConverter.ParseVector(text) is { } vector) AddVector(vector);
+        else if (CellValues.ParseVector(text) is { } vector) AddVector(vector);
         else if (DateText.Parse(text) is var (day, month) && !(double.IsNaN(day) && double.IsNaN(month)))
         {
             Dates += Count(double.IsNaN(day) ? month : day);

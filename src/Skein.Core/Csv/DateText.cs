@@ -1,20 +1,24 @@
-using System.Collections.Concurrent;
+using System.ComponentModel;
 using System.Globalization;
 using System.Text.RegularExpressions;
 
 namespace Skein.Data;
 
 /// <summary>Parses and formats dates as seconds since 1970.</summary>
-internal static partial class DateText
+[EditorBrowsable(EditorBrowsableState.Never)]
+public static partial class DateText
 {
     private const DateTimeStyles Utc = DateTimeStyles.AssumeUniversal | DateTimeStyles.AllowWhiteSpaces;
     private static readonly CultureInfo DayFirstCulture = CreateDayFirstCulture();
 
+    /// <summary>Returns the seconds since 1970, to the microsecond.</summary>
     public static double Seconds(DateTimeOffset time) => (time - DateTimeOffset.UnixEpoch).Ticks / 10 / 1e6;
 
+    /// <summary>Converts seconds to whole microseconds.</summary>
     public static long Microseconds(double seconds) =>
         ((long)Math.Floor(seconds) * 1_000_000) + (long)Math.Round((seconds - Math.Floor(seconds)) * 1e6);
 
+    /// <summary>Formats seconds since 1970 in ISO 8601.</summary>
     public static string Format(double seconds) => seconds is >= -62135596800 and < 253402300800
         ? DateTime.UnixEpoch.AddTicks(Microseconds(seconds) * 10)
             .ToString(seconds % 86400 == 0 ? "yyyy-MM-dd" : "yyyy-MM-dd'T'HH:mm:ss.FFFFFF", CultureInfo.InvariantCulture)
@@ -45,26 +49,4 @@ internal static partial class DateText
 
     [GeneratedRegex(@"^(\d{4}[-./]\d\d?[-./]\d\d?|([A-Z][a-z]{2}, )?\d\d?[ -][A-Za-z]{3,9}[ -](\d\d){1,2}|[A-Za-z]{3,9} \d\d?,? \d{4})($|[T ]\d\d?:)")]
     private static partial Regex Unambiguous();
-}
-
-/// <summary>Decides per column whether 01/02/2024 starts with the day, from the first date in the table that allows only one order.</summary>
-internal sealed class DateOrders(Table table)
-{
-    private readonly ConcurrentDictionary<int, bool?> found = [];
-
-    public bool? IsDayFirst(int column) => table.Options.DayFirst ?? found.GetOrAdd(column, Search);
-
-    private bool? Search(int column)
-    {
-        foreach (RawBatch batch in table.ReadRaw([column]))
-        {
-            for (int row = 0; row < batch.Count; row++)
-            {
-                (double day, double month) = DateText.Parse(batch.Columns[0].TextOf(row));
-                if (double.IsNaN(day) != double.IsNaN(month)) return double.IsNaN(month);
-            }
-        }
-
-        return null;
-    }
 }
