@@ -59,6 +59,7 @@ public sealed class CsvReader : IDisposable
         if (!Blocks.MoveNext(Separator)) return false;
         Grow(ref text, Blocks.Bytes.Length, 0);
         int length = Blocks.Decode(text), at = 0, used = 0;
+        long next = Blocks.Line;
         bool hasUnclosed = Blocks.HasUnclosedQuote;
         using SepReader reader = new Sep(Separator).Reader(static options => options with { HasHeader = false, DisableColCountCheck = true })
             .From(new BlockReader(text.AsMemory(0, length)));
@@ -76,9 +77,11 @@ public sealed class CsvReader : IDisposable
             }
 
             if (at < length && text[at - 1] == '\r' && text[at] == '\n') at++;
+            long line = next;
+            next += isPlain ? 1 : 1 + row.Span.Count('\n') + row.Span.Count('\r') - row.Span.Count("\r\n");
             if (filled == 0 && row.Span is not "\"\"") continue;
             bool isBroken = hasUnclosed && row.Span.Contains(TextBlocks.UnclosedQuote);
-            records.Add((used, isBroken ? 0 : fields, filled, Blocks.Line + row.LineNumberFrom - 1));
+            records.Add((used, isBroken ? 0 : fields, filled, line));
             used += fields;
         }
 
