@@ -1,0 +1,110 @@
+using System.Runtime.InteropServices;
+using static TorchSharp.torch;
+
+namespace Skein.Export.Capture;
+
+/// <summary>Turns invalid operands of <c>matmul</c> into an error while the exporter runs a module on the current thread.</summary>
+/// <remarks>
+/// TorchSharp 0.107 catches LibTorch's exceptions around its operators, but not around <c>matmul</c>, where a shape mismatch aborts the
+/// process. The exporter tries sizes that a module may not accept. So while a guard exists, the binding's import of <c>at::matmul</c>
+/// points to <see cref="Checked"/>, which validates the operands on guarded threads and passes other threads' calls on.
+/// </remarks>
+internal sealed unsafe class MatmulGuard : IDisposable
+{
+    private const string Matmul = "_ZN2at4_ops6matmul4callERKNS_6TensorES4_";
+
+    private static readonly Lock Gate = new();
+    private static nint* import;
+    private static nint binding, original;
+    private static int guards;
+
+    [ThreadStatic]
+    private static MatmulGuard? current;
+
+    private readonly MatmulGuard? outer = current;
+
+    public MatmulGuard()
+    {
+        lock (Gate)
+        {
+            if (import is null) Locate();
+            if (guards++ == 0) *import = (nint)(delegate* unmanaged<nint*, nint, nint, nint*>)&Checked;
+        }
+
+        current = this;
+    }
+
+    /// <summary>The first invalid call. It returned its left operand, so the module's results are meaningless.</summary>
+    public string? Error { get; private set; }
+
+    public void Dispose()
+    {
+        current = outer;
+        lock (Gate)
+        {
+            if (--guards == 0) *import = original;
+        }
+    }
+
+    [UnmanagedCallersOnly]
+    private static nint* Checked(nint* result, nint left, nint right)
+    {
+        var multiply = (delegate* unmanaged<nint*, nint, nint, nint*>)original;
+        if (current is not { } guard) return multiply(result, left, right);
+
+        // The tracer throws on a tensor that requires grad and is unknown to it. TorchSharp does catch that around detach.
+        using Tensor? a = Detach(left), b = Detach(right);
+        string? error = a is null || b is null ? "Cannot insert a Tensor that requires grad as a constant" : Mismatch(a, b);
+        if (error is null) return multiply(result, a!.Handle, b!.Handle);
+
+        guard.Error ??= error;
+        var substitute = (nint*)(Detach(left) ?? zeros(1)).DecoupleFromNativeHandle();
+        *result = *substitute;
+        NativeMemory.Free(substitute);
+        return result;
+    }
+
+    private static Tensor? Detach(nint tensor) =>
+        ((delegate* unmanaged<nint, nint>)NativeLibrary.GetExport(binding, "THSTensor_detach"))(tensor) is not 0 and var handle
+            ? Tensor.UnsafeCreateTensor(handle)
+            : null;
+
+    private static string? Mismatch(Tensor left, Tensor right)
+    {
+        (long[] a, long[] b) = (left.shape, right.shape);
+        bool fits = a.Length > 0 && b.Length > 0 && a[^1] == b[Math.Max(0, b.Length - 2)]
+            && left.dtype == right.dtype && left.dtype != ScalarType.Bool && left.device_type == right.device_type
+            && Enumerable.Range(3, Math.Max(0, Math.Min(a.Length, b.Length) - 2)).All(i => a[^i] == b[^i] || a[^i] == 1 || b[^i] == 1);
+        return fits ? null : $"matmul cannot multiply {left.dtype} [{string.Join(", ", a)}] by {right.dtype} [{string.Join(", ", b)}]";
+    }
+
+    // Finds the import's slot in the binding's global offset table, through the ELF dynamic section.
+    private static void Locate()
+    {
+        const long RelocationBytes = 2, Strings = 5, Symbols = 6, Relocations = 23;
+        const int LinkMap = 2, ReadWrite = 3, EntryWords = 3;
+        nint* map = null;
+        if (NativeLibrary.TryLoad("libLibTorchSharp.so", out binding) && LibraryInfo(binding, LinkMap, &map) == 0
+            && NativeLibrary.TryGetExport(binding, Matmul, out original))
+        {
+            var table = new Dictionary<long, nint>();
+            for (var entry = (nint*)map[2]; entry[0] != 0; entry += 2) table[entry[0]] = entry[1];
+            var relocation = (nint*)table.GetValueOrDefault(Relocations);
+            for (nint* end = relocation + (table.GetValueOrDefault(RelocationBytes) / 8); relocation < end; relocation += EntryWords)
+            {
+                uint name = *(uint*)((nint*)table[Symbols] + (EntryWords * (relocation[1] >> 32)));
+                if (Marshal.PtrToStringUTF8(table[Strings] + (nint)name) != Matmul) continue;
+                nint slot = map[0] + relocation[0];
+                if (Protect(slot & -Environment.SystemPageSize, 1, ReadWrite) == 0) import = (nint*)slot;
+            }
+        }
+
+        if (import is null) throw new PlatformNotSupportedException("ONNX export needs the native library of TorchSharp 0.107");
+    }
+
+    [DllImport("libdl.so.2", EntryPoint = "dlinfo")]
+    private static extern int LibraryInfo(nint library, int request, nint** result);
+
+    [DllImport("libc", EntryPoint = "mprotect")]
+    private static extern int Protect(nint address, nuint bytes, int protection);
+}

@@ -1,0 +1,41 @@
+using static TorchSharp.torch;
+
+namespace Skein.Export;
+
+/// <summary>Settings of <see cref="OnnxExporter"/>.</summary>
+public sealed record OnnxExportOptions
+{
+    /// <summary>
+    /// The computation to export, from input tensors to output tensors. Default: the module's <c>forward</c>, with default values for the
+    /// parameters after the examples.
+    /// </summary>
+    public Func<Tensor[], Tensor[]>? Forward { get; init; }
+
+    /// <summary>One name for each input. Default: <c>input</c>, or <c>input0</c>, <c>input1</c> and so on.</summary>
+    public IReadOnlyList<string>? InputNames { get; init; }
+
+    /// <summary>One name for each output. Default: <c>output</c>, or <c>output0</c>, <c>output1</c> and so on.</summary>
+    public IReadOnlyList<string>? OutputNames { get; init; }
+
+    /// <summary>
+    /// The axes that accept any size; all others keep the example's size. The export is refused if one of them cannot be dynamic. Default
+    /// null: every axis for which the module accepts other sizes and the graph can follow them.
+    /// </summary>
+    public IReadOnlyList<DynamicAxis>? DynamicAxes { get; init; }
+
+    /// <summary>Entries for the file's metadata properties.</summary>
+    public IReadOnlyDictionary<string, string>? Metadata { get; init; }
+
+    /// <summary>
+    /// Whether the forward pass may compute single values that no output uses, such as an auxiliary loss. Default false, because this is
+    /// also what a branch on <c>item()</c> looks like in a trace.
+    /// </summary>
+    public bool AllowUnusedValues { get; init; }
+}
+
+/// <summary>An axis of an input that accepts any size. Axes with the same name always have the same size.</summary>
+/// <param name="Input">The position of the input, from 0.</param>
+/// <param name="Axis">The axis, from 0.</param>
+/// <param name="Name">The name of the size in the file, such as <c>batch</c>.</param>
+/// <param name="Maximum">The largest size that the export must support, such as a context length. Default null: no limit.</param>
+public sealed record DynamicAxis(int Input, int Axis, string Name, long? Maximum = null);

@@ -1,0 +1,53 @@
+using Skein.Collectives.Files;
+using Skein.Edge;
+using Skein.Export.Capture;
+using Skein.Export.Graphs;
+using static TorchSharp.torch;
+
+namespace Skein.Export;
+
+/// <summary>Exports any TorchSharp module to ONNX (opset 20), and verifies the result in ONNX Runtime before writing it.</summary>
+/// <remarks>
+/// The module runs in evaluation mode a few dozen times, on the example and on inputs of other sizes and values derived from it. Its mode,
+/// parameters, buffers and gradients are left as they were. No other thread may use it meanwhile. Needs Linux x64 and LibTorch 2.10.
+/// </remarks>
+public static class OnnxExporter
+{
+    /// <summary>
+    /// The largest accepted difference between an output of the model and of its export. It is absolute for outputs up to 1, and relative
+    /// for larger ones, which float32 cannot represent to that absolute precision.
+    /// </summary>
+    public const double Tolerance = 1e-4;
+
+    /// <inheritdoc cref="Export(nn.Module, string, IReadOnlyList{Tensor}, OnnxExportOptions)"/>
+    public static OnnxExportResult Export(nn.Module module, string path, params Tensor[] examples) =>
+        Export(module, path, examples, new OnnxExportOptions());
+
+    /// <summary>Exports a module.</summary>
+    /// <param name="module">A module on the CPU whose <c>forward</c> returns a tensor, or a tuple, list or dictionary of tensors.</param>
+    /// <param name="path">The file to write. It is replaced atomically, and only by a verified export.</param>
+    /// <param name="examples">A typical value for each tensor input.</param>
+    /// <param name="options">The settings.</param>
+    /// <exception cref="ExportException">The module cannot be exported, or the export differs from it.</exception>
+    /// <exception cref="ArgumentException">The examples or the options do not fit the module.</exception>
+    /// <exception cref="PlatformNotSupportedException">The loaded LibTorch has no tracer that Skein can drive.</exception>
+    /// <exception cref="IOException">The file cannot be written.</exception>
+    public static OnnxExportResult Export(nn.Module module, string path, IReadOnlyList<Tensor> examples, OnnxExportOptions options)
+    {
+        ArgumentException.ThrowIfNullOrEmpty(path);
+        CapturedModel captured = ModelCapture.Run(module, examples, options);
+        byte[] content = OnnxFormat.Serialize(captured.Model);
+        DurableFile.Write(path, file => file.Write(content));
+        return new OnnxExportResult(content.Length, captured.MaxDifference, captured.Inputs, captured.Outputs, captured.Notices);
+    }
+}
+
+/// <summary>Describes a verified export.</summary>
+/// <param name="Bytes">The size of the file.</param>
+/// <param name="MaxDifference">The largest difference found in verification; at most <see cref="OnnxExporter.Tolerance"/>.</param>
+/// <param name="Inputs">The file's inputs, with -1 for each dynamic axis.</param>
+/// <param name="Outputs">The file's outputs.</param>
+/// <param name="Notices">Limits of the file that its user should know, such as an axis that had to stay fixed.</param>
+public sealed record OnnxExportResult(
+    long Bytes, double MaxDifference, IReadOnlyList<OnnxValueInfo> Inputs, IReadOnlyList<OnnxValueInfo> Outputs,
+    IReadOnlyList<string> Notices);

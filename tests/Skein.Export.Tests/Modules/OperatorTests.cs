@@ -1,0 +1,23 @@
+using static TorchSharp.torch;
+
+namespace Skein.Export.Tests.Modules;
+
+public sealed class OperatorTests : ExportTest
+{
+    public static TheoryData<string> Cases => [.. OperatorCases.All.Keys];
+
+    [Theory]
+    [MemberData(nameof(Cases))]
+    public void Export_matches_the_module_at_another_size(string name)
+    {
+        using var scope = NewDisposeScope();
+        using nn.Module<Tensor, Tensor> module = OperatorCases.Create(name);
+        DynamicAxis[] axes = [.. OperatorCases.All[name].Shape.Index().Where(a => a.Item < 0).Select(a => new DynamicAxis(0, a.Index, $"d{a.Index}"))];
+
+        OnnxExporter.Export(module, OnnxPath, [OperatorCases.Input(name, 7)], new() { DynamicAxes = axes });
+
+        module.eval();
+        Tensor input = OperatorCases.Input(name, 13);
+        AssertComputes([input], module.call(input));
+    }
+}
