@@ -9,6 +9,7 @@ using Skein.Cli.Help;
 using Skein.Cli.Launch;
 using Skein.Cli.Observability;
 using Skein.Cli.Plan;
+using Skein.Cli.Predict;
 using Skein.Cli.Replay;
 using Skein.Cli.Servers;
 using Skein.Cli.Simulate;
@@ -24,6 +25,8 @@ internal static class SkeinCommand
         var root = new RootCommand("Skein trains one model on many machines")
         {
             TrainCommand.Create(),
+            PredictCommands.CreatePredict(),
+            PredictCommands.CreateEvaluate(),
             ReplayCommand.Create(),
             GenerateCommand.Create(),
             LaunchCommand.Create(),

@@ -55,6 +55,7 @@ public sealed record JobRunner
             throw new UsageException($"--strategy {spec.Strategy} runs only in the skein command: use {nameof(RunIsolatedAsync)}");
         }
 
+        options = options.Inspected(DescribesData() ? Console.Error.WriteLine : null);
         if (LauncherEnvironment.HasRank()) return await WorkAsync(options, cancellationToken);
         CheckpointSettings.CheckUnused(options);
         // Faults, traces and hang detection all need a launcher process.
@@ -91,6 +92,10 @@ public sealed record JobRunner
 
     /// <summary>The arguments of a <c>skein train</c> process that reads its specification from <see cref="JobSpec.Variable"/>.</summary>
     internal string[] TrainCommand() => [.. Command, "train", .. Json ? ["--json"] : (string[])[], .. Verbose ? ["--verbose"] : (string[])[]];
+
+    // Once per job: in the launching process, or on rank 0 if a launcher such as srun started the workers.
+    private static bool DescribesData() => !LauncherEnvironment.HasRank()
+        || (LauncherEnvironment.Read().Rank == 0 && Environment.GetEnvironmentVariable(JobSpec.Variable) is null);
 
     private static async Task<JobResult> WorkAsync(TrainOptions options, CancellationToken cancellationToken)
     {

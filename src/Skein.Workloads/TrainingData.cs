@@ -1,3 +1,4 @@
+using Skein.Data.Prediction;
 using Skein.Training;
 using Skein.Training.Data;
 using static TorchSharp.torch;
@@ -23,6 +24,12 @@ public sealed record TrainingData(Dataset<(Tensor Features, Tensor Labels)> Trai
     /// </summary>
     public Workload? Fitted { get; init; }
 
+    /// <summary>
+    /// The classes or the scale of the labels. With it, a run reports <c>test_metrics</c> and <c>baseline_metrics</c>; see
+    /// <see cref="ModelScoring"/>. Null reports only the loss and the accuracy.
+    /// </summary>
+    public Target? Target { get; init; }
+
     /// <summary>Returns a view of the splits as in-memory tensors. Dispose either the view or this object.</summary>
     /// <exception cref="NotSupportedException">A split is not an <see cref="InMemoryDataset"/>.</exception>
     public WorkloadData InMemory() => (Train, Test) is (InMemoryDataset train, InMemoryDataset test)
@@ -36,3 +43,8 @@ public sealed record TrainingData(Dataset<(Tensor Features, Tensor Labels)> Trai
         foreach (IDisposable owned in new[] { Train, Test, Validation?.Data }.OfType<IDisposable>().Distinct()) owned.Dispose();
     }
 }
+
+/// <summary>The result of checking a workload's data before a run starts.</summary>
+/// <param name="Fitted">The workload as fitted to the data; see <see cref="TrainingData.Fitted"/>.</param>
+/// <param name="Report">Lines to show the user, such as column types and warnings.</param>
+public sealed record DataInspection(Workload Fitted, IReadOnlyList<string> Report);

@@ -41,6 +41,12 @@ public sealed record Workload
     public Func<CancellationToken, Task<TrainingData>>? PrepareAsync { get; init; }
 
     /// <summary>
+    /// Checks the user's data without loading LibTorch, before any worker starts or any file is written; null if there is nothing to check.
+    /// It throws <see cref="InvalidDataException"/> for bad data.
+    /// </summary>
+    public Func<DataInspection>? InspectData { get; init; }
+
+    /// <summary>
     /// Maps the zero-based step and the number of steps in all epochs to a factor for the learning rate, applied on top of the warm-up.
     /// Null keeps the rate constant.
     /// </summary>

@@ -12,9 +12,10 @@ internal static class TrainSyntax
     public static readonly Option<string?> Config = NewOption.Text(
         "--config", "FILE", "Job specification in JSON or YAML, such as a run's job.json; flags override its values");
 
-    private static readonly Argument<string> WorkloadName = new("WORKLOAD")
+    private static readonly Argument<string> WorkloadName = new("DATA")
     {
-        Description = $"Workload to train: {string.Join(", ", Workload.All.Select(static workload => workload.Name))}",
+        Description = "Data file, folder or glob to train on, or a workload: "
+            + string.Join(", ", Workload.All.Select(static workload => workload.Name)),
         Arity = ArgumentArity.ZeroOrOne,
         DefaultValueFactory = static _ => WorkloadChoice.Default,
     };
@@ -22,7 +23,7 @@ internal static class TrainSyntax
     /// <summary>Creates the command without its action.</summary>
     public static Command Create()
     {
-        var command = new Command("train", "Train a built-in or custom workload") { WorkloadName, Config };
+        var command = new Command("train", "Train a model on your own data, or a built-in or custom workload") { WorkloadName, Config };
         IEnumerable<Option> flags = JobFlags.Named(JobOption.All.Select(static option => option.Name).Except(["--workload"]));
         foreach (Option option in flags.Except(CommonOptions.All).Concat(FederatedTraining.Options)) command.Add(option);
         return command;

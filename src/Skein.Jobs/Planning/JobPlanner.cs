@@ -32,7 +32,7 @@ public sealed class JobPlanner
     {
         ArgumentNullException.ThrowIfNull(spec);
         int workers = (int)Usage.AtLeast("--workers", spec.Workers ?? 1, 1);
-        options = JobResolver.Resolve(spec, worldSize: 1);
+        options = JobResolver.Resolve(spec, worldSize: 1).Inspected();
         Spec = spec with
         {
             Workload = spec.Workload ?? WorkloadChoice.Default,

@@ -108,6 +108,7 @@ public sealed class JobReplay
     private static JobSpec JobOf(JobSpec spec, Segment segment, long? end)
     {
         TrainOptions sized = JobResolver.Resolve(spec, segment.Workers);
+        if (spec.ElasticBatch is not null) sized = sized.Inspected();
         if (spec.ElasticBatch is not null) spec = spec with { BatchSize = sized.BatchSize, LearningRate = sized.LearningRate };
         foreach (string option in (string[])[.. ElasticSettings.Options, "--chaos", "--chaos-seed", "--verify-replicas", "--straggler"])
         {

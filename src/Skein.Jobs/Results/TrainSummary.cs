@@ -4,6 +4,7 @@ using System.Text.Json.Serialization.Metadata;
 using Skein.Collectives;
 using Skein.Collectives.Files;
 using Skein.Core.Runs;
+using Skein.Data.Prediction;
 using Skein.Training;
 using Skein.Training.Compression;
 using Skein.Training.Elastic;
@@ -273,6 +274,24 @@ public sealed record TrainSummary
     /// <summary>The folder with the trained model.</summary>
     public string? ModelDirectory { get; init; }
 
+    /// <summary>The model's task: <c>classification</c>, <c>regression</c>, <c>language-model</c> or <c>custom</c>.</summary>
+    public string? Task { get; init; }
+
+    /// <summary>The number of held-out rows behind <see cref="TestMetrics"/>.</summary>
+    public long? TestRows { get; init; }
+
+    /// <summary>For your own data, the saved model's <see cref="Evaluation.Metrics"/> on the test data, or on the validation rows.</summary>
+    public IReadOnlyDictionary<string, double>? TestMetrics { get; init; }
+
+    /// <summary>The same metrics for always predicting the training data's most frequent class, or its mean.</summary>
+    public IReadOnlyDictionary<string, double>? BaselineMetrics { get; init; }
+
+    /// <summary>The probability from which a rare class is predicted; null if the most probable class is.</summary>
+    public float? DecisionThreshold { get; init; }
+
+    /// <summary>A classifier's confusion matrix, and its ROC and precision-recall curves.</summary>
+    public EvaluationCharts? TestCharts { get; init; }
+
     /// <summary>Reads the <c>summary.json</c> of a run directory; null if there is none or it lacks fields, as under privacy.</summary>
     public static TrainSummary? Read(string directory)
     {
@@ -385,6 +404,11 @@ public sealed record TrainSummary
                 : "")
             + (Epsilon is { } spent ? $"\nepsilon {spent:0.####} at delta {Delta}, noise multiplier {NoiseMultiplier:0.#####}" : "");
 
+    private string Quality => TestMetrics is null || BaselineMetrics is null
+        ? ""
+        : $"\n{MetricTable.Format($"{TestRows:N0} held-out rows", TestMetrics, BaselineMetrics)}"
+            + (DecisionThreshold is { } least ? $"\nthe rare class is predicted from a probability of {least:0.###}, which maximizes F1" : "");
+
     private string Language => Perplexity is null
         ? ""
         : $"\nperplexity {Perplexity:0.00} ({TestLoss / Math.Log(2):0.000} bits per token); {TokensPerSecond:0} tokens/s, "
@@ -400,7 +424,7 @@ public sealed record TrainSummary
             : $", test loss {TestLoss:0.0000}{accuracy}{(TestData == "devices" ? " on the devices' test data" : "")}";
         return $"""
             {Workload} {Model}, {Strategy} on {workers}: {Steps} steps in {WallSeconds:0.00} s, {SamplesPerSecond:0} samples/s
-            train loss {TrainLoss:0.0000}{test}{Recommendation}{Language}{Federation}
+            train loss {TrainLoss:0.0000}{test}{Recommendation}{Language}{Federation}{Quality}
             results in {RunDirectory}
             """;
     }

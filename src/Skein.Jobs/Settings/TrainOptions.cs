@@ -97,6 +97,26 @@ internal sealed record TrainOptions
     public TrainOptions For(int worldSize, Workload? fitted = null) =>
         JobResolver.Resolve(Spec, worldSize, fitted ?? Workload) with { Runner = Runner, RunDirectory = RunDirectory };
 
+    /// <summary>Checks the user's data, if the job has any, and returns the job with the defaults that suit it.</summary>
+    /// <param name="show">Receives the lines that describe the data; null for none.</param>
+    /// <exception cref="UsageException">The data is missing or bad.</exception>
+    public TrainOptions Inspected(Action<string>? show = null)
+    {
+        if (Workload.InspectData is not { } inspect) return this;
+        try
+        {
+            DataInspection inspection = inspect();
+            TrainOptions fitted = For(WorldSize, inspection.Fitted);
+            foreach (string line in inspection.Report) show?.Invoke(line);
+            return fitted;
+        }
+        catch (Exception error) when (error is InvalidDataException or FileNotFoundException or DirectoryNotFoundException
+            or UnauthorizedAccessException or ArgumentException)
+        {
+            throw new UsageException(Messages.Describe(error));
+        }
+    }
+
     /// <summary>Returns the content of <c>job.json</c>, which also pins the choices that depend on how the job was launched.</summary>
     public JobSpec ToRecord(string directory) => (Spec with
     {
@@ -115,8 +135,9 @@ internal sealed record TrainOptions
     public int ShareOf(int sharing)
     {
         (int share, int rest) = Math.DivRem(BatchSize, sharing);
-        // Elastic workers share it as evenly as possible.
-        if (rest == 0 || (Elastic is not null && share > 0)) return share;
+        // Elastic workers share it as evenly as possible, and so do any workers a batch size that was chosen for the user's data.
+        bool mayBeUneven = Elastic is not null || (Spec.BatchSize is null && Workload.InspectData is not null);
+        if (rest == 0 || (mayBeUneven && share > 0)) return share;
         string workers = sharing == WorldSize ? $"{sharing} workers" : $"{sharing} data-parallel workers";
         string nearest = share == 0 ? $"{sharing}" : $"{share * sharing} or {(share + 1) * sharing}";
         throw new UsageException(

@@ -24,11 +24,18 @@ public static class WorkloadChoice
     /// <summary>Returns a job's workload, configured by the job's options. Loads no data.</summary>
     internal static Workload Of(JobSpec spec)
     {
-        Workload workload = Find(spec.Workload ?? Default);
+        bool namesData = DataChoice.NamesData(spec);
+        Workload workload = namesData ? DataChoice.Of(spec) : Find(spec.Workload ?? Default);
+        if (!namesData && DataChoice.Options.FirstOrDefault(spec.Has) is { } option)
+        {
+            throw new UsageException(
+                $"{option} applies only to your own data, and {workload.Name} is a workload: name a file, as in skein train ./data.csv {option} …");
+        }
+
         string model = ModelOf(workload, spec.Model);
         if (workload.Language is not null)
         {
-            return workload.WithLanguage(
+            return namesData ? workload : workload.WithLanguage(
                 model, new LanguageOptions { TextFile = spec.Text, Tokenizer = spec.Tokenizer, Context = spec.Context });
         }
 

@@ -3,12 +3,12 @@ namespace Skein.Jobs;
 // To add an option, add a property here: the command line, --config, job.json and With all find it by its attribute.
 public sealed partial record JobSpec
 {
-    /// <summary>Workload to train.</summary>
-    [JobOption("--workload", "WORKLOAD", "Workload to train [default: digits]")]
+    /// <summary>Data to train on (a file, a folder or a glob), or the name of a workload.</summary>
+    [JobOption("--workload", "WORKLOAD", "Data to train on, or the name of a workload [default: digits]")]
     public string? Workload { get; init; }
 
     /// <summary>Model to use, from those the workload offers.</summary>
-    [JobOption("--model", "NAME", "Model to use, from those the workload offers [default: the workload's first model]")]
+    [JobOption("--model", "NAME", "Model to use: mlp or linear for a table, or one that the workload offers [default: the first]")]
     public string? Model { get; init; }
 
     /// <summary>

@@ -274,7 +274,7 @@ internal sealed class MeshTraining : TrainStrategy
         Parameter first = worker.Model.parameters().First();
         long[] indices = [.. Enumerable.Range(0, Math.Min(count, worker.Data.Count)).Select(static index => (long)index)];
         Tensor features = worker.Data.Gather(indices, first.device).Features;
-        return features.is_floating_point() ? features.to(first.dtype) : features;
+        return features.is_floating_point() && worker.Model is not IFullPrecisionInput ? features.to(first.dtype) : features;
     }
 
     private TrainSummary Report(TrainSummary summary, Strategy strategy, TrainOptions asked)

@@ -1,7 +1,6 @@
 using Skein.Collectives;
 using Skein.Core.Runs;
 using Skein.Training;
-using Skein.Training.Data;
 using Skein.Training.Elastic;
 using Skein.Workloads;
 using TorchSharp;
@@ -133,11 +132,11 @@ internal sealed class WorkerTraining : IAsyncDisposable
         int restarts = elastic is null ? 0 : worker.Group!.GatherObjects(worker.Place.Restarts).Sum();
         // The last moment at which all ranks can still save after a SIGTERM.
         await Trainer.ThrowIfCanceledAsync(cancellationToken);
-        string? saved = SaveModel(directory);
+        SavedModel? saved = SavedModel.Write(directory, worker, job.Strategy, data);
         if (directory is null) return null;
 
         TrainSummary summary = TrainSummary.Of(options, worker.Group, parameterCount, report, evaluation, metrics, usage, checksum, directory);
-        summary = summary.WithCheckpoints(Trainer) with { ModelDirectory = saved };
+        summary = saved!.AddTo(summary.WithCheckpoints(Trainer));
         if (elastic is not null) summary = summary.WithGenerations(elastic) with { Restarts = restarts };
         summary = LanguageUsage.Add(await job.ReportAsync(summary, usage, cancellationToken), options.Workload, peak);
         recording.Finish(usage, summary);
@@ -155,16 +154,6 @@ internal sealed class WorkerTraining : IAsyncDisposable
         recording.Dispose();
         await job.DisposeAsync();
         worker.Model.Dispose();
-    }
-
-    /// <summary>Gathers the model and writes its folder on rank 0, where it returns the path. All workers call it.</summary>
-    private string? SaveModel(string? directory)
-    {
-        string? folder = directory is null ? null : Path.Combine(directory, ModelFolder.Name);
-        using InMemoryDataset sample = DataSample.Of(data.Train, 1);
-        var description = ModelDescription.Of(worker.Options.Workload, worker.Options.Model, new WorkloadData(sample, sample));
-        ModelFolder.Write(folder, description, worker.Model, job.Strategy);
-        return folder;
     }
 
     private static Func<long, double> ScheduleOf(TrainOptions options, TrainingData data)

@@ -18,7 +18,7 @@ internal sealed class OutputObjective(nn.Module<Tensor, Tensor> model, Objective
         binary = new BinaryThreshold(here.Mean ?? ((output, labels) => here.Sum!(output, labels).Sum));
         // A model in half precision takes features of its own type. A model's parameters may all be elsewhere.
         Parameter? any = model.parameters().FirstOrDefault();
-        half = any?.dtype is ScalarType.BFloat16 or ScalarType.Float16 ? any.dtype : null;
+        half = model is not IFullPrecisionInput && any?.dtype is ScalarType.BFloat16 or ScalarType.Float16 ? any.dtype : null;
     }
 
     public override LossTerm Run((Tensor Features, Tensor Labels) batch) => Of(model.call(Input(batch.Features)), batch.Labels);

@@ -2,6 +2,7 @@ using System.Text.Json;
 using System.Text.Json.Nodes;
 using System.Text.Json.Serialization;
 using Skein.Collectives.Files;
+using Skein.Data.Prediction;
 using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 
@@ -94,6 +95,14 @@ public sealed record ModelDescription
         {
             throw new InvalidDataException($"{source} is damaged: {error.Message}", error);
         }
+    }
+
+    /// <summary>Returns a copy whose <see cref="Preprocessing"/> records a target, with its decision threshold, as <c>target</c>.</summary>
+    public ModelDescription WithTarget(Target target)
+    {
+        JsonObject preprocessing = Preprocessing?.DeepClone().AsObject() ?? [];
+        preprocessing["target"] = JsonSerializer.SerializeToNode(target, Json);
+        return this with { Preprocessing = preprocessing };
     }
 
     /// <summary>Returns the content of <c>model.json</c> in UTF-8, with the format's name and version.</summary>

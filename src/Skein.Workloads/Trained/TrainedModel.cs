@@ -1,6 +1,9 @@
 using System.Text.Json;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.Language;
+using Skein.Workloads.Tables;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads;
@@ -72,25 +75,59 @@ public sealed class TrainedModel : IDisposable
         }
     }
 
+    /// <summary>Loads a model that was trained on your own data, with its preprocessing, to predict or evaluate more of it.</summary>
+    /// <param name="path">A run directory, or its <c>model</c> folder.</param>
+    /// <returns>A <see cref="TablePredictor"/> for a table model. The caller disposes it.</returns>
+    /// <exception cref="FileNotFoundException">There is no model; the message says why.</exception>
+    /// <exception cref="InvalidDataException">The folder cannot be loaded, or its model does not read data files.</exception>
+    public static Predictor LoadPredictor(string path)
+    {
+        ModelDescription description = ModelFolder.Describe(path);
+        if (description.PreprocessingKind == TablePreprocessor.Kind) return Load(path).ToTablePredictor();
+        throw new InvalidDataException(description.Task == ModelTasks.LanguageModel
+            ? $"{path} holds a language model: use skein generate"
+            : $"{path} holds a model of the workload '{description.Architecture.Workload}', which has no named input columns: train on your "
+                + "own file with skein train DATA --target COLUMN, or run this model with TrainedModel.Load or skein export");
+    }
+
+    /// <summary>Returns a predictor for a table model. Disposing it disposes this model.</summary>
+    /// <exception cref="InvalidDataException">The model was not trained on a table.</exception>
+    public TablePredictor ToTablePredictor()
+    {
+        if (Description.PreprocessingKind != TablePreprocessor.Kind) throw new InvalidDataException($"{Folder} does not hold a table model");
+        var preprocessor = TablePreprocessor.FromJson(Description.Preprocessing!);
+        return new TablePredictor(preprocessor, Predict, this);
+
+        float[] Predict(IReadOnlyList<Data.Column> columns)
+        {
+            using Tensor features = tensor(preprocessor.Encode(columns), [columns[0].Length, preprocessor.Width]);
+            return ModelScoring.Predict(Module, features, preprocessor.Target);
+        }
+    }
+
     /// <summary>Frees the network.</summary>
     public void Dispose() => Module.Dispose();
 
     private static nn.Module<Tensor, Tensor> Build(ModelDescription description)
     {
         (string name, string model, _) = description.Architecture;
+        if (name == TableModels.WorkloadName) return KeepingGenerator(() => TableModels.Create(description));
         Workload workload = Workload.Find(name) ?? throw new ArgumentException(
             $"its architecture '{name}' is defined by the program that trained it: load it there, with TrainedModel.Load(path, workload) "
             + "or TrainedModel.Load(path, _ => new YourModule())");
         return Build(workload.Language is null ? workload : workload.WithLanguage(model, LanguageModel.OptionsOf(description)), model);
     }
 
+    private static nn.Module<Tensor, Tensor> Build(Workload workload, string model) =>
+        KeepingGenerator(() => workload.CreateModel(model, seed: 0));
+
     // Loading must not change the random numbers that the caller's program draws afterwards.
-    private static nn.Module<Tensor, Tensor> Build(Workload workload, string model)
+    private static nn.Module<Tensor, Tensor> KeepingGenerator(Func<nn.Module<Tensor, Tensor>> create)
     {
         using Tensor generator = random.get_rng_state();
         try
         {
-            return workload.CreateModel(model, seed: 0);
+            return create();
         }
         finally
         {

@@ -1,0 +1,110 @@
+using System.CommandLine;
+using System.Diagnostics;
+using System.Text.Json;
+using Skein.Cli.LibTorch;
+using Skein.Data;
+using Skein.Data.Prediction;
+using Skein.Workloads;
+
+namespace Skein.Cli.Predict;
+
+/// <summary><c>skein predict</c> and <c>skein evaluate</c>: apply a trained model to data.</summary>
+internal static class PredictCommands
+{
+    private const int MostDefaultWorkers = 8;
+    private static readonly TimeSpan ProgressInterval = TimeSpan.FromSeconds(2), InterruptGrace = TimeSpan.FromSeconds(10);
+
+    private static readonly Argument<string> Model = new("MODEL") { Description = "Run directory or model folder" };
+    private static readonly Argument<string> Data = new("DATA") { Description = "Data file, folder or glob" };
+    private static readonly Option<string> Output = new("--output")
+    {
+        HelpName = "FILE",
+        Description = "File for the predictions: .csv, .parquet or .jsonl",
+        Required = true,
+    };
+
+    private static readonly Option<int?> Workers = NewOption.Number<int?>(
+        "--workers", "N", $"Number of threads that run the model [default: the number of cores, at most {MostDefaultWorkers}]");
+    private static readonly Option<string?> Copy = NewOption.Text("--copy", "A,B", "Input columns to copy to the output, such as an identifier");
+    private static readonly Option<bool> SkipBadRows = NewOption.Flag(
+        "--skip-bad-rows", "Skip and count rows that cannot be read or have no target, instead of refusing the data");
+
+    public static Command CreatePredict()
+    {
+        var command = new Command("predict", "Write a trained model's predictions for new data") { Model, Data, Output, Workers, Copy };
+        command.SetAction(static (parsed, _) => RunAsync(parsed, (predictor, data, options) =>
+        {
+            string output = parsed.GetRequiredValue(Output);
+            string[] copied = parsed.GetValue(Copy)?.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries) ?? [];
+            long rows = predictor.Predict(data, output, options with { CopyColumns = copied });
+            return (new { Rows = rows, Output = Path.GetFullPath(output) }, $"wrote {rows:N0} predictions to {output}");
+        }));
+        return command;
+    }
+
+    public static Command CreateEvaluate()
+    {
+        var command = new Command("evaluate", "Measure a trained model on labeled data") { Model, Data, Workers, SkipBadRows };
+        command.SetAction(static (parsed, _) => RunAsync(parsed, (predictor, data, options) =>
+        {
+            Evaluation result = predictor.Evaluate(data, options with { Table = new TableOptions { SkipBadRows = parsed.GetValue(SkipBadRows) } });
+            if (result.RowsWithUnknownLabel > 0)
+            {
+                Console.Error.WriteLine($"warning: {result.RowsWithUnknownLabel} row(s) have labels unseen in training, and count as wrong");
+            }
+
+            (IReadOnlyDictionary<string, double> metrics, IReadOnlyDictionary<string, double> baseline) = (result.Metrics(), result.BaselineMetrics());
+            return (
+                new { result.Rows, Metrics = metrics, BaselineMetrics = baseline, result.RowsWithUnknownLabel },
+                MetricTable.Format($"{result.Rows:N0} rows", metrics, baseline));
+        }));
+        return command;
+    }
+
+    private static async Task<Predictor> OpenAsync(string model)
+    {
+        // A wrong path is reported before LibTorch is downloaded or loaded.
+        ModelFolder.Describe(model);
+        await LibTorchFetch.EnsureLoadedAsync();
+
+        // The workers are the parallelism, and one thread each keeps the results independent of their number.
+        TorchSharp.torch.set_num_threads(1);
+        return TrainedModel.LoadPredictor(model);
+    }
+
+    private static async Task<int> RunAsync(ParseResult parsed, Func<Predictor, string, PredictionOptions, (object Json, string Text)> run)
+    {
+        int workers = (int)Usage.AtLeast(Workers.Name, parsed.GetValue(Workers) ?? Math.Min(Environment.ProcessorCount, MostDefaultWorkers), 1);
+        try
+        {
+            using Predictor predictor = await OpenAsync(parsed.GetRequiredValue(Model));
+            using var interruption = new Interruption(InterruptGrace);
+            (object json, string text) = run(predictor, parsed.GetRequiredValue(Data), new PredictionOptions
+            {
+                Workers = workers,
+                Progress = ProgressLines(),
+                Notice = static notice => Console.Error.WriteLine($"note: {notice.ReplaceLineEndings(" ")}"),
+                CancellationToken = interruption.Token,
+            });
+            Console.WriteLine(parsed.GetValue(CommonOptions.Json) ? JsonSerializer.Serialize(json, TrainSummary.Json) : text);
+            return ExitCodes.Done;
+        }
+        catch (Exception error) when (error is InvalidDataException or FileNotFoundException or DirectoryNotFoundException or ArgumentException)
+        {
+            throw new UsageException(Messages.Describe(error));
+        }
+    }
+
+    private static Action<long> ProgressLines()
+    {
+        long start = Stopwatch.GetTimestamp();
+        TimeSpan due = ProgressInterval;
+        return rows =>
+        {
+            TimeSpan elapsed = Stopwatch.GetElapsedTime(start);
+            if (elapsed < due) return;
+            due = elapsed + ProgressInterval;
+            Console.Error.WriteLine($"{rows:N0} rows  {rows / elapsed.TotalSeconds:N0} rows/s");
+        };
+    }
+}

@@ -1,0 +1,167 @@
+namespace Skein.Data.Prediction;
+
+/// <summary>Compares predictions with the truth, batch by batch and in bounded memory. Not thread-safe.</summary>
+public sealed class Evaluation
+{
+    private const int CurvePoints = 100;
+    private const double RareClassShare = 0.2, WorthwhileF1Gain = 0.1;
+    private const int RowsToTuneThreshold = 10;
+
+    private readonly Dictionary<(int Actual, int Predicted), long> confusion = [];
+    private readonly Dictionary<int, ScoreCurve> curves;
+    private Residuals residuals, baselineResiduals;
+
+    /// <summary>Starts an evaluation of a model that predicts <paramref name="target"/>.</summary>
+    public Evaluation(Target target)
+    {
+        ArgumentNullException.ThrowIfNull(target);
+        Target = target;
+        int classes = target.Labels.Count;
+        IEnumerable<int> scored = classes == 2 ? [target.PositiveClass] : Enumerable.Range(0, classes);
+        curves = scored.ToDictionary(static label => label, _ => new ScoreCurve(Math.Max(1 << 10, (1 << 21) / classes)));
+    }
+
+    /// <summary>What the model predicts.</summary>
+    public Target Target { get; }
+
+    /// <summary>The number of rows that were compared.</summary>
+    public long Rows { get; private set; }
+
+    /// <summary>The number of rows that were left out because their target is missing.</summary>
+    public long RowsWithoutTarget { get; private set; }
+
+    /// <summary>The number of rows with a label that the model does not know. They count as wrong.</summary>
+    public long RowsWithUnknownLabel => confusion.Where(static cell => cell.Key.Actual < 0).Sum(static cell => cell.Value);
+
+    /// <summary>Adds a batch.</summary>
+    /// <param name="predictions">For each row, the probability of every class, or the predicted number.</param>
+    /// <param name="truth">For each row, the index of its class (-1 if unknown) or its number; NaN if the target is missing.</param>
+    public void Add(ReadOnlySpan<float> predictions, ReadOnlySpan<double> truth)
+    {
+        int width = Target.Width;
+        ArgumentOutOfRangeException.ThrowIfNotEqual(predictions.Length, truth.Length * width, nameof(predictions));
+        for (int row = 0; row < truth.Length; row++)
+        {
+            if (!double.IsFinite(truth[row])) RowsWithoutTarget++;
+            else if (Target.IsClassification) AddClass(predictions.Slice(row * width, width), (int)truth[row], 1);
+            else AddNumber(predictions[row], truth[row]);
+        }
+    }
+
+    /// <summary>
+    /// Returns <c>accuracy</c>, <c>auc</c>, <c>average_precision</c> and <c>f1</c>, or <c>rmse</c>, <c>mae</c> and <c>r2</c>. With two
+    /// classes they refer to <see cref="Target.PositiveClass"/>; with more they are one-vs-rest macro averages. A metric that the rows do
+    /// not define, such as the AUC of a single class, is left out.
+    /// </summary>
+    public IReadOnlyDictionary<string, double> Metrics()
+    {
+        if (!Target.IsClassification) return residuals.Metrics();
+        var metrics = new OrderedDictionary<string, double>();
+        if (Rows == 0) return metrics;
+        metrics["accuracy"] = confusion.Where(static cell => cell.Key.Actual == cell.Key.Predicted).Sum(static cell => cell.Value)
+            / (double)Rows;
+        (double Auc, double AveragePrecision)[] areas =
+            [.. curves.Values.Where(static curve => curve.IsDefined).Select(static curve => curve.Areas())];
+        if (areas.Length > 0)
+        {
+            metrics["auc"] = areas.Average(static area => area.Auc);
+            metrics["average_precision"] = areas.Average(static area => area.AveragePrecision);
+        }
+
+        Dictionary<int, long> actual = Totals(static cell => cell.Actual), predicted = Totals(static cell => cell.Predicted);
+        metrics["f1"] = curves.Keys.Where(label => actual.ContainsKey(label) || predicted.ContainsKey(label))
+            .Select(label => 2.0 * Confusion(label, label) / (actual.GetValueOrDefault(label) + predicted.GetValueOrDefault(label)))
+            .DefaultIfEmpty(0).Average();
+        return metrics;
+    }
+
+    /// <summary>Returns the <see cref="Metrics"/> of always predicting the training data's most frequent class, or its mean.</summary>
+    public IReadOnlyDictionary<string, double> BaselineMetrics()
+    {
+        if (!Target.IsClassification) return baselineResiduals.Metrics();
+        var baseline = new Evaluation(Target with { Threshold = null });
+        float[] shares = [.. Target.Labels.Select((_, label) => (float)Target.Shares.ElementAtOrDefault(label))];
+        foreach ((int label, long rows) in Totals(static cell => cell.Actual)) baseline.AddClass(shares, label, rows);
+        return baseline.Metrics();
+    }
+
+    /// <summary>Returns the number of rows of one class for which another, or the same, was predicted.</summary>
+    public long Confusion(int actual, int predicted) => confusion.GetValueOrDefault((actual, predicted));
+
+    /// <summary>
+    /// Returns about 100 points of a class's ROC and precision-recall curves, or none if they are undefined. Of two classes, only the
+    /// positive one has curves.
+    /// </summary>
+    public IReadOnlyList<CurvePoint> Curve(int label)
+    {
+        if (!curves.TryGetValue(label, out ScoreCurve? curve) || !curve.IsDefined) return [];
+        IEnumerable<IGrouping<int, CurvePoint>> stretches =
+            curve.Points().GroupBy(static point => (int)((point.FalsePositiveRate + point.Recall) * CurvePoints / 2));
+        return [.. stretches.Select(static stretch => stretch.Last())];
+    }
+
+    /// <summary>
+    /// Returns the target with the decision threshold that maximizes F1 on these rows, if the positive class of two is under a fifth of
+    /// the training data and F1 gains at least 0.1. Otherwise returns it unchanged. Unlike class weights, a threshold finds rare cases
+    /// without distorting the probabilities.
+    /// </summary>
+    public Target TuneThreshold()
+    {
+        int positive = Target.PositiveClass;
+        if (Target.Shares.Count != 2 || Target.Shares[positive] >= RareClassShare || !curves[positive].IsDefined) return Target;
+        if (Confusion(positive, 0) + Confusion(positive, 1) < RowsToTuneThreshold) return Target;
+        CurvePoint[] points = [.. curves[positive].Points()];
+        int best = points.Index().MaxBy(static entry => F1(entry.Item)).Index;
+        if (best == points.Length - 1 || F1(points[best]) < Metrics()["f1"] + WorthwhileF1Gain) return Target;
+
+        // Halfway to the next score, so that rounding in an exported model does not change a decision.
+        return Target with { Threshold = (points[best].Threshold + points[best + 1].Threshold) / 2 };
+
+        static double F1(CurvePoint point) => point.Recall == 0 ? 0 : 2 / ((1 / point.Precision) + (1 / point.Recall));
+    }
+
+    /// <summary>Counts each error for both its true and its predicted class.</summary>
+    internal Dictionary<int, long> ErrorsByClass() => confusion.Where(static cell => cell.Key.Actual != cell.Key.Predicted)
+        .SelectMany(static cell => ((int Label, long Rows)[])[(cell.Key.Actual, cell.Value), (cell.Key.Predicted, cell.Value)])
+        .AggregateBy(static error => error.Label, 0L, static (sum, error) => sum + error.Rows).ToDictionary();
+
+    private Dictionary<int, long> Totals(Func<(int Actual, int Predicted), int> side) =>
+        confusion.AggregateBy(cell => side(cell.Key), 0L, static (sum, cell) => sum + cell.Value).ToDictionary();
+
+    private void AddClass(ReadOnlySpan<float> probabilities, int actual, long rows)
+    {
+        Rows += rows;
+        (int, int) cell = (actual, Target.Decide(probabilities));
+        confusion[cell] = confusion.GetValueOrDefault(cell) + rows;
+        foreach ((int label, ScoreCurve curve) in curves) curve.Add(probabilities[label], label == actual, rows);
+    }
+
+    private void AddNumber(float predicted, double actual)
+    {
+        Rows++;
+        residuals.Add(predicted, actual);
+        baselineResiduals.Add(Target.Center, actual);
+    }
+
+    private struct Residuals
+    {
+        private long count;
+        private double squares, absolutes, mean, spread;
+
+        public void Add(double predicted, double actual)
+        {
+            (squares, absolutes) = (squares + Math.Pow(predicted - actual, 2), absolutes + Math.Abs(predicted - actual));
+            double step = actual - mean;    // Welford's update
+            mean += step / ++count;
+            spread += step * (actual - mean);
+        }
+
+        public readonly OrderedDictionary<string, double> Metrics()
+        {
+            if (count == 0) return [];
+            var metrics = new OrderedDictionary<string, double> { ["rmse"] = Math.Sqrt(squares / count), ["mae"] = absolutes / count };
+            if (spread > 0) metrics["r2"] = 1 - (squares / spread);
+            return metrics;
+        }
+    }
+}

@@ -1,0 +1,46 @@
+namespace Skein.Data.Prediction;
+
+/// <summary>The confusion matrix and curves of a classifier, reduced to what a report can show.</summary>
+/// <param name="Labels">The classes of the matrix: all of them, or the 20 with the most errors.</param>
+/// <param name="Confusion">The number of rows by true class, then by predicted class.</param>
+/// <param name="OmittedClasses">The number of classes that the matrix leaves out.</param>
+/// <param name="Curves">The curves of the positive class of two, or of up to eight classes with the most errors.</param>
+public sealed record EvaluationCharts(
+    IReadOnlyList<string> Labels, IReadOnlyList<IReadOnlyList<long>> Confusion, int OmittedClasses, IReadOnlyList<ClassCurve> Curves)
+{
+    private const int MostClasses = 20, MostCurves = 8, Digits = 4;
+
+    /// <summary>Returns the charts of a classifier's evaluation, or null for regression.</summary>
+    public static EvaluationCharts? Of(Evaluation evaluation)
+    {
+        ArgumentNullException.ThrowIfNull(evaluation);
+        if (!evaluation.Target.IsClassification) return null;
+        IReadOnlyList<string> labels = evaluation.Target.Labels;
+        Dictionary<int, long> errors = evaluation.ErrorsByClass();
+        int[] worst = [.. Enumerable.Range(0, labels.Count).OrderByDescending(errors.GetValueOrDefault)];
+        int[] shown = [.. worst.Take(MostClasses).Order()];
+        return new(
+            [.. shown.Select(label => labels[label])],
+            [.. shown.Select(actual => shown.Select(predicted => evaluation.Confusion(actual, predicted)).ToArray())],
+            labels.Count - shown.Length,
+            [.. worst.Take(MostCurves).Order().Select(CurveOf).Where(static curve => curve.Recall.Count > 0)]);
+
+        ClassCurve CurveOf(int label)
+        {
+            IReadOnlyList<CurvePoint> points = evaluation.Curve(label);
+            return new(
+                labels[label],
+                [.. points.Select(static point => Math.Round(point.FalsePositiveRate, Digits))],
+                [.. points.Select(static point => Math.Round(point.Recall, Digits))],
+                [.. points.Select(static point => Math.Round(point.Precision, Digits))]);
+        }
+    }
+}
+
+/// <summary>The ROC and precision-recall curves of one class against the others, as parallel lists of <see cref="CurvePoint"/>s.</summary>
+/// <param name="Label">The class.</param>
+/// <param name="FalsePositiveRate">The ROC curve's horizontal axis.</param>
+/// <param name="Recall">The ROC curve's vertical axis, and the other curve's horizontal one.</param>
+/// <param name="Precision">The precision-recall curve's vertical axis.</param>
+public sealed record ClassCurve(
+    string Label, IReadOnlyList<double> FalsePositiveRate, IReadOnlyList<double> Recall, IReadOnlyList<double> Precision);

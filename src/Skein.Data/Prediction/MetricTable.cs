@@ -1,0 +1,30 @@
+using System.Globalization;
+using System.Text;
+
+namespace Skein.Data.Prediction;
+
+/// <summary>Formats metrics for a terminal.</summary>
+public static class MetricTable
+{
+    /// <summary>Returns a line for each metric, with the model's value beside the baseline's, below a heading line.</summary>
+    /// <param name="title">The heading of the first column, such as the number of rows.</param>
+    /// <param name="model">The result of <see cref="Evaluation.Metrics"/>.</param>
+    /// <param name="baseline">The result of <see cref="Evaluation.BaselineMetrics"/>.</param>
+    public static string Format(string title, IReadOnlyDictionary<string, double> model, IReadOnlyDictionary<string, double> baseline)
+    {
+        ArgumentNullException.ThrowIfNull(model);
+        ArgumentNullException.ThrowIfNull(baseline);
+        int width = model.Keys.Append(title).Max(static name => name.Length);
+        var table = new StringBuilder($"{title.PadRight(width)}  {"model",10}  {"baseline",10}");
+        table.Append(model.ContainsKey("rmse") ? " (the training mean)" : " (the most frequent class)");
+        foreach ((string name, double value) in model)
+        {
+            table.Append(CultureInfo.InvariantCulture, $"\n{name.PadRight(width)}  {Text(value),10}  {Text(baseline.GetValueOrDefault(name)),10}");
+        }
+
+        return table.ToString();
+
+        static string Text(double value) =>
+            value.ToString(Math.Abs(value) switch { >= 1e9 or (> 0 and < 1e-4) => "0.00e0", >= 1000 => "0", _ => "0.0000" }, CultureInfo.InvariantCulture);
+    }
+}

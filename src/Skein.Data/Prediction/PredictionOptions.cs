@@ -1,0 +1,41 @@
+namespace Skein.Data.Prediction;
+
+/// <summary>Settings of a <see cref="Predictor"/>'s pass over data. Immutable.</summary>
+public sealed record PredictionOptions
+{
+    /// <summary>The number of threads that run the model, from 1 to 256. The results do not depend on it. Default 1.</summary>
+    public int Workers { get; init; } = 1;
+
+    /// <summary>Input columns to copy to the output, such as an identifier.</summary>
+    public IReadOnlyList<string> CopyColumns { get; init; } = [];
+
+    /// <summary>Settings for reading tables. Only an evaluation can skip bad rows.</summary>
+    public TableOptions Table { get; init; } = new();
+
+    /// <summary>Called on the caller's thread with the number of rows done so far.</summary>
+    public Action<long>? Progress { get; init; }
+
+    /// <summary>Called on the caller's thread with anything that the user should be told, such as unseen categories.</summary>
+    public Action<string>? Notice { get; init; }
+
+    /// <summary>Stops the pass. No output is written.</summary>
+    public CancellationToken CancellationToken { get; init; }
+}
+
+/// <summary>Data that a <see cref="Predictor"/> has opened.</summary>
+/// <param name="Files">The files that are read, none of which may be the output.</param>
+/// <param name="Columns">The columns that precede the predictions in the output, such as an image's path.</param>
+/// <param name="Chunks">The work in input order. It is enumerated on one thread, and each function is called once, on any thread.</param>
+public sealed record PredictionInput(IReadOnlyList<string> Files, IReadOnlyList<ColumnSpec> Columns, IEnumerable<Func<PredictedRows>> Chunks);
+
+/// <summary>The predictions for consecutive rows.</summary>
+/// <param name="Predictions">For each row, the probability of every class or the predicted number; see <see cref="Target.Decode"/>.</param>
+/// <param name="Truth">For each row, the index of its class (-1 if unknown) or its number. Empty unless it was requested.</param>
+/// <param name="Columns">The values of <see cref="PredictionInput.Columns"/>.</param>
+public sealed record PredictedRows(float[] Predictions, double[] Truth, IReadOnlyList<Column> Columns);
+
+/// <summary>The prediction for one row.</summary>
+/// <param name="Label">The predicted class; null for regression.</param>
+/// <param name="Value">The predicted number, or the probability of <paramref name="Label"/>.</param>
+/// <param name="Probabilities">The probabilities in the order of <see cref="Target.Labels"/>; empty for regression.</param>
+public sealed record RowPrediction(string? Label, float Value, IReadOnlyList<float> Probabilities);

@@ -1,0 +1,163 @@
+using System.Globalization;
+
+namespace Skein.Data.Prediction;
+
+/// <summary>
+/// Applies a trained model to data of any size: writes its predictions, or evaluates them. A subclass reads one kind of data and runs one
+/// kind of model; this class runs the chunks on several threads and keeps them in input order.
+/// </summary>
+public abstract class Predictor : IDisposable
+{
+    private const int MostWorkers = 256;
+
+    /// <summary>What the model predicts.</summary>
+    public abstract Target Target { get; }
+
+    /// <summary>
+    /// Writes one row for each input row, in input order: <c>prediction</c> and, for classes, <c>probability_LABEL</c>. The file appears only
+    /// when it is complete.
+    /// </summary>
+    /// <param name="data">A file, a folder or a pattern.</param>
+    /// <param name="output">A CSV, Parquet or JSON Lines file, by extension.</param>
+    /// <param name="options">Null for the defaults.</param>
+    /// <returns>The number of rows.</returns>
+    /// <exception cref="InvalidDataException">The data lacks a column of the model, or has a bad row.</exception>
+    /// <exception cref="ArgumentException">The output is an input file or has an unknown extension, or an option is invalid.</exception>
+    public long Predict(string data, string output, PredictionOptions? options = null)
+    {
+        options ??= new();
+        TableWriter.CheckPath(output);
+        if (options.Table.SkipBadRows) throw new ArgumentException("predictions have one row for each input row, so none can be skipped");
+        PredictionInput input = Open(data, options, withTarget: false);
+        if (input.Files.Any(file => RealPath(file) == RealPath(output)))
+        {
+            throw new ArgumentException($"the output {output} is part of the input: choose another file");
+        }
+
+        ColumnSpec[] own =
+        [
+            new("prediction", Target.IsClassification ? ColumnKind.Text : ColumnKind.Number),
+            .. Target.Labels.Select(static label => new ColumnSpec($"probability_{label}", ColumnKind.Number)),
+        ];
+        if (input.Columns.IntersectBy(own.Select(static column => column.Name), static column => column.Name).FirstOrDefault() is { } twice)
+        {
+            throw new ArgumentException($"the column '{twice.Name}' cannot be copied, because the output has one of that name");
+        }
+
+        return TableWriter.Write(output, [.. input.Columns, .. own], Run(input, options, rows => ColumnsOf(rows, own)));
+    }
+
+    /// <summary>Compares the predictions with the data's own labels or values.</summary>
+    /// <param name="data">A file, a folder or a pattern.</param>
+    /// <param name="options">Null for the defaults.</param>
+    /// <exception cref="InvalidDataException">The data lacks the target or a column of the model, or has a bad row or no rows.</exception>
+    public Evaluation Evaluate(string data, PredictionOptions? options = null)
+    {
+        options ??= new();
+        var evaluation = new Evaluation(Target);
+        foreach (PredictedRows rows in Run(Open(data, options, withTarget: true), options, static rows => rows))
+        {
+            evaluation.Add(rows.Predictions, rows.Truth);
+        }
+
+        return evaluation.Rows > 0 ? evaluation : throw new InvalidDataException($"{data} has no rows to evaluate");
+    }
+
+    /// <summary>Frees the model.</summary>
+    public void Dispose()
+    {
+        Dispose(true);
+        GC.SuppressFinalize(this);
+    }
+
+    /// <summary>Frees the model, if <paramref name="disposing"/>.</summary>
+    protected virtual void Dispose(bool disposing) { }
+
+    /// <summary>Opens the data, and checks that the model can read it.</summary>
+    /// <param name="data">A file, a folder or a pattern.</param>
+    /// <param name="options">The caller's options.</param>
+    /// <param name="withTarget">Whether <see cref="PredictedRows.Truth"/> is needed.</param>
+    protected abstract PredictionInput Open(string data, PredictionOptions options, bool withTarget);
+
+    /// <summary>Runs the chunks of an input on the requested number of threads, and returns their results in order.</summary>
+    private protected IEnumerable<T> Run<T>(PredictionInput input, PredictionOptions options, Func<PredictedRows, T> finish)
+    {
+        if (options.Workers is < 1 or > MostWorkers)
+        {
+            throw new ArgumentException($"the number of workers is {options.Workers}: it must be from 1 to {MostWorkers}");
+        }
+
+        var running = new Queue<Task<(int Rows, T Result)>>();
+        TaskScheduler workers = new ConcurrentExclusiveSchedulerPair(TaskScheduler.Default, options.Workers).ConcurrentScheduler;
+        long done = 0;
+        try
+        {
+            foreach (Func<PredictedRows> chunk in input.Chunks)
+            {
+                options.CancellationToken.ThrowIfCancellationRequested();
+                running.Enqueue(Task.Factory.StartNew(() => Work(chunk), CancellationToken.None, TaskCreationOptions.None, workers));
+                if (running.Count > 2 * options.Workers) yield return Next();
+            }
+
+            while (running.Count > 0) yield return Next();
+        }
+        finally
+        {
+            // The caller may free the model as soon as this returns.
+            foreach (Task task in running) Task.WaitAny(task);
+        }
+
+        (int, T) Work(Func<PredictedRows> chunk)
+        {
+            PredictedRows rows = chunk();
+            return (rows.Predictions.Length / Target.Width, finish(rows));
+        }
+
+        T Next()
+        {
+            Task<(int Rows, T Result)> task = running.Dequeue();
+            Task.WaitAny(task);
+            if (task.Exception is { } error) System.Runtime.ExceptionServices.ExceptionDispatchInfo.Throw(error.InnerException!);
+            done += task.Result.Rows;
+            options.Progress?.Invoke(done);
+            return task.Result.Result;
+        }
+    }
+
+    // Follows links in the file's name and in its folders.
+    private static string RealPath(string path)
+    {
+        path = Path.GetFullPath(path);
+        if (Path.GetDirectoryName(path) is { } folder) path = Path.Combine(RealPath(folder), Path.GetFileName(path));
+        return new FileInfo(path).LinkTarget is null ? path : RealPath(File.ResolveLinkTarget(path, returnFinalTarget: true)!.FullName);
+    }
+
+    // The double with the float's shortest digits: 0.1, not 0.10000000149011612.
+    private static double Widen(float value)
+    {
+        Span<char> digits = stackalloc char[32];
+        value.TryFormat(digits, out int length, provider: CultureInfo.InvariantCulture);
+        return double.Parse(digits[..length], CultureInfo.InvariantCulture);
+    }
+
+    private IReadOnlyList<Column> ColumnsOf(PredictedRows rows, ColumnSpec[] specs)
+    {
+        int width = Target.Width, count = rows.Predictions.Length / width;
+        List<Column> columns = [.. rows.Columns];
+        if (Target.IsClassification)
+        {
+            var labels = new string?[count];
+            for (int row = 0; row < count; row++) labels[row] = Target.Labels[Target.Decide(rows.Predictions.AsSpan(row * width, width))];
+            columns.Add(Column.FromTexts(specs[0].Name, labels));
+        }
+
+        for (int output = 0; output < width; output++)
+        {
+            var values = new double[count];
+            for (int row = 0; row < count; row++) values[row] = Widen(rows.Predictions[(row * width) + output]);
+            columns.Add(Column.FromNumbers(specs[^(width - output)].Name, values));
+        }
+
+        return columns;
+    }
+}

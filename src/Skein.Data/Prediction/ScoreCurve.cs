@@ -1,0 +1,70 @@
+using System.Runtime.InteropServices;
+using Skein.Data.Preprocessing;
+
+namespace Skein.Data.Prediction;
+
+/// <summary>
+/// The scores that one class received, counted separately for its own rows and for the others. Exact up to <c>capacity</c> distinct
+/// scores; beyond that, neighboring scores count as ties.
+/// </summary>
+internal sealed class ScoreCurve(int capacity)
+{
+    private Dictionary<uint, (long Positives, long Negatives)> counts = [];
+    private int shift;
+    private long positives, negatives;
+
+    /// <summary>Whether rows of both kinds were seen, without which no curve is defined.</summary>
+    public bool IsDefined => positives > 0 && negatives > 0;
+
+    public void Add(float score, bool isPositive, long rows)
+    {
+        (long Positives, long Negatives) added = isPositive ? (rows, 0) : (0, rows);
+        (positives, negatives) = (positives + added.Positives, negatives + added.Negatives);
+        Add(counts, NumberSketch.OrderedBits(score) >> shift, added);
+        for (; counts.Count > capacity; shift++)
+        {
+            Dictionary<uint, (long, long)> coarser = new(capacity + 1);
+            foreach ((uint key, (long, long) count) in counts) Add(coarser, key >> 1, count);
+            counts = coarser;
+        }
+    }
+
+    /// <summary>Returns the area under the ROC curve and the average precision, as scikit-learn defines them.</summary>
+    public (double Auc, double AveragePrecision) Areas()
+    {
+        double auc = 0, precision = 0;
+        CurvePoint last = default;
+        foreach (CurvePoint point in Points())
+        {
+            auc += (point.FalsePositiveRate - last.FalsePositiveRate) * (point.Recall + last.Recall) / 2;
+            precision += (point.Recall - last.Recall) * point.Precision;
+            last = point;
+        }
+
+        return (auc, precision);
+    }
+
+    /// <summary>Returns a point for every distinct score, from the highest to the lowest.</summary>
+    public IEnumerable<CurvePoint> Points()
+    {
+        double found = 0, wrong = 0;
+        foreach ((uint key, (long own, long others)) in counts.OrderByDescending(static entry => entry.Key))
+        {
+            (found, wrong) = (found + own, wrong + others);
+            yield return new(NumberSketch.FromOrderedBits(key << shift), wrong / negatives, found / positives, found / (found + wrong));
+        }
+    }
+
+    private static void Add(Dictionary<uint, (long, long)> counts, uint key, (long Positives, long Negatives) added)
+    {
+        ref (long Positives, long Negatives) count = ref CollectionsMarshal.GetValueRefOrAddDefault(counts, key, out _);
+        count = (count.Positives + added.Positives, count.Negatives + added.Negatives);
+    }
+}
+
+/// <summary>A point of a class's ROC and precision-recall curves: the result of predicting the class from a probability upwards.</summary>
+/// <param name="Threshold">The lowest probability at which the class is predicted.</param>
+/// <param name="FalsePositiveRate">The share of the other classes' rows for which it is predicted.</param>
+/// <param name="Recall">The share of its own rows for which it is predicted; the true positive rate.</param>
+/// <param name="Precision">The share of its predictions that are right.</param>
+public readonly record struct CurvePoint(float Threshold, double FalsePositiveRate, double Recall, double Precision);

@@ -1,0 +1,117 @@
+using Skein.Data.Preprocessing;
+
+namespace Skein.Data.Prediction;
+
+/// <summary>Applies a model to tables. Columns are matched by name, in any order, and others are ignored.</summary>
+/// <param name="preprocessor">Names the model's columns and its target.</param>
+/// <param name="predict">
+/// Maps the columns of <see cref="TablePreprocessor.Inputs"/> to probabilities or numbers. It is called from several threads at once.
+/// </param>
+/// <param name="model">Disposed with this predictor, or null.</param>
+public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnlyList<Column>, float[]> predict, IDisposable? model = null)
+    : Predictor
+{
+    /// <inheritdoc/>
+    public override Target Target => preprocessor.Target;
+
+    /// <summary>Predicts the rows of a table, such as one from <see cref="Table.FromColumns"/>, as they are enumerated.</summary>
+    /// <exception cref="InvalidDataException">The table lacks a column of the model, or has a bad row.</exception>
+    public IEnumerable<RowPrediction> Predict(Table table, PredictionOptions? options = null)
+    {
+        ArgumentNullException.ThrowIfNull(table);
+        options ??= new();
+        return Run(Open(table, options, withTarget: false), options, static rows => rows.Predictions)
+            .SelectMany(predictions => predictions.Chunk(Target.Width))
+            .Select(row => Target.IsClassification && Target.Decide(row) is var label
+                ? new RowPrediction(Target.Labels[label], row[label], row)
+                : new RowPrediction(null, row[0], []));
+    }
+
+    /// <inheritdoc/>
+    protected override PredictionInput Open(string data, PredictionOptions options, bool withTarget)
+    {
+        ArgumentNullException.ThrowIfNull(options);
+        return Open(Table.Open(data, options.Table), options, withTarget);
+    }
+
+    /// <inheritdoc/>
+    protected override void Dispose(bool disposing)
+    {
+        if (disposing) model?.Dispose();
+        base.Dispose(disposing);
+    }
+
+    private PredictionInput Open(Table table, PredictionOptions options, bool withTarget)
+    {
+        string[] absent = [.. preprocessor.Inputs.Select(static column => column.Name).Where(name => table.FindColumn(name) is null)];
+        if (absent.Length > 0)
+        {
+            throw new InvalidDataException($"{table.Name} lacks {Some(absent)}, which the model needs; it has {Some(table.ColumnNames)}");
+        }
+
+        if (withTarget && table.FindColumn(Target.Name) is null)
+        {
+            throw new InvalidDataException($"{table.Name} lacks the target '{Target.Name}', so it can be predicted but not evaluated");
+        }
+
+        foreach (string notice in table.Notices) options.Notice?.Invoke(notice);
+        ColumnSpec[] copied = [.. options.CopyColumns.Select(table.GetColumn).Distinct().Select(name => new ColumnSpec(name, ColumnKind.Text))];
+        return new(table.Files, copied, Chunks(table, copied, withTarget ? new TargetReader(Target) : null, options.Notice));
+
+        static string Some(IReadOnlyList<string> names) => (names.Count == 1 ? "the column " : "the columns ")
+            + string.Join(", ", names.Take(12).Select(static name => $"'{name}'")) + (names.Count > 12 ? $" and {names.Count - 12} more" : "");
+    }
+
+    private IEnumerable<Func<PredictedRows>> Chunks(Table table, ColumnSpec[] copied, TargetReader? targets, Action<string>? notice)
+    {
+        int inputs = preprocessor.Inputs.Count;
+        var unusual = new UnusualValues(preprocessor);
+        long skipped = 0;
+        foreach (TableBatch batch in table.Read([.. preprocessor.Inputs, .. copied, .. targets is null ? [] : (ColumnSpec[])[targets.Spec]]))
+        {
+            unusual.Add(batch);
+            LabeledRows all = targets is null ? new(batch.Columns, new double[batch.RowCount]) : LabeledRows.Of(batch, targets, table.Options);
+            skipped += batch.SkippedRows + batch.RowCount - all.Targets.Length;
+            foreach (LabeledRows rows in all.Chunks(preprocessor.Width))
+            {
+                yield return () => new PredictedRows(
+                    predict([.. rows.Columns.Take(inputs)]), targets is null ? [] : rows.Targets,
+                    [.. rows.Columns.Skip(inputs).Take(copied.Length)]);
+            }
+        }
+
+        if (skipped > 0) notice?.Invoke($"skipped {skipped} bad row(s) of {table.Name}");
+        foreach (string line in unusual.Describe()) notice?.Invoke(line);
+    }
+
+    /// <summary>Counts the inputs that the model has no knowledge of, which would otherwise degrade predictions silently.</summary>
+    private sealed class UnusualValues(TablePreprocessor preprocessor)
+    {
+        private readonly (long Count, string? Example)[] found = new (long, string?)[preprocessor.Columns.Count];
+
+        public void Add(TableBatch batch)
+        {
+            for (int i = 0; i < found.Length; i++)
+            {
+                if (preprocessor.Columns[i] is CategoryEncoder category)
+                {
+                    foreach (string? value in batch[i].Texts)
+                    {
+                        if (value is not null && category.IdOf(value) == 0) found[i] = (found[i].Count + 1, found[i].Example ?? value);
+                    }
+                }
+                else if (preprocessor.Columns[i] is NumberEncoder { FlagsMissing: false })
+                {
+                    foreach (double value in batch[i].Numbers) found[i].Count += double.IsNaN(value) ? 1 : 0;
+                }
+            }
+        }
+
+        public IEnumerable<string> Describe() =>
+            from column in preprocessor.Columns.Zip(found)
+            where column.Second.Count > 0
+            select $"column '{column.First.Name}' has {column.Second.Count} " + (column.Second.Example is { } example
+                ? $"value(s) that were rare or unseen in training, such as '{example[..Math.Min(example.Length, 40)]}'"
+                : "missing value(s), unlike the training data; they count as its median");
+    }
+}

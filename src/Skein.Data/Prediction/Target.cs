@@ -1,0 +1,83 @@
+using System.Text.Json.Serialization;
+
+namespace Skein.Data.Prediction;
+
+/// <summary>What a model predicts, classes or a number, and how its outputs become predictions. Immutable.</summary>
+/// <param name="Name">The target column.</param>
+public sealed record Target(string Name)
+{
+    /// <summary>The classes in the order of the model's outputs, spelled as in the training data. Empty for regression.</summary>
+    public IReadOnlyList<string> Labels { get; init; } = [];
+
+    /// <summary>The share of each class in the training data. Empty for regression, or if it is unknown.</summary>
+    public IReadOnlyList<double> Shares { get; init; } = [];
+
+    /// <summary>Of two classes, the index of the one that F1, average precision and <see cref="Threshold"/> refer to. Default 1.</summary>
+    public int PositiveClass { get; init; } = 1;
+
+    /// <summary>
+    /// Of two classes, the positive one is predicted if its probability is at least this. Null predicts the most probable class.
+    /// </summary>
+    public float? Threshold { get; init; }
+
+    /// <summary>For regression, the mean of the training data. The prediction is <c>output * Spread + Center</c>, in float32.</summary>
+    public float Center { get; init; }
+
+    /// <summary>For regression, the standard deviation of the training data. Default 1.</summary>
+    public float Spread { get; init; } = 1;
+
+    /// <summary>Whether there are classes.</summary>
+    [JsonIgnore]
+    public bool IsClassification => Labels.Count > 0;
+
+    /// <summary>The number of values that a model returns for a row: one for each class, or 1.</summary>
+    [JsonIgnore]
+    public int Width => Math.Max(1, Labels.Count);
+
+    /// <summary>Returns the index of the predicted class, given one row's probabilities. The first class wins a tie.</summary>
+    public int Decide(ReadOnlySpan<float> probabilities)
+    {
+        if (Threshold is { } threshold) return probabilities[PositiveClass] >= threshold ? PositiveClass : 1 - PositiveClass;
+        int best = 0;
+        for (int label = 1; label < probabilities.Length; label++)
+        {
+            if (probabilities[label] > probabilities[best]) best = label;
+        }
+
+        return best;
+    }
+
+    /// <summary>Turns a network's outputs, <see cref="Width"/> for each row, into probabilities or unscaled numbers, in place.</summary>
+    public void Decode(Span<float> outputs)
+    {
+        if (!IsClassification)
+        {
+            foreach (ref float output in outputs) output = (output * Spread) + Center;
+            return;
+        }
+
+        for (int start = 0; start < outputs.Length; start += Width)
+        {
+            Span<float> logits = outputs.Slice(start, Width);
+            float largest = float.NegativeInfinity;
+            foreach (float logit in logits) largest = Math.Max(largest, logit);
+            double sum = 0;
+            foreach (ref float logit in logits) sum += logit = MathF.Exp(logit - largest);
+            foreach (ref float logit in logits) logit = (float)(logit / sum);
+        }
+    }
+
+    /// <summary>Returns the value that a regression network is trained to output for a true value.</summary>
+    public float Standardize(double value) => (float)((value - Center) / Spread);
+
+    /// <exception cref="ArgumentException">The properties, which may come from a damaged file, contradict each other.</exception>
+    internal void Validate()
+    {
+        bool areClassesValid = Labels.Count != 1 && Labels.OfType<string>().Distinct().Count() == Labels.Count
+            && (Shares.Count == 0 || Shares.Count == Labels.Count) && PositiveClass is 0 or 1 && (Threshold is null || Labels.Count == 2);
+        if (!areClassesValid || !float.IsFinite(Center) || !float.IsFinite(Spread) || Spread <= 0)
+        {
+            throw new ArgumentException($"the target '{Name}' is invalid: it needs two or more different labels, or a spread above 0");
+        }
+    }
+}

@@ -1,0 +1,89 @@
+using System.Text.Json.Serialization;
+
+namespace Skein.Data.Preprocessing;
+
+/// <summary>
+/// Turns one column into float32 features. An encoder is plain data: its properties are stored in <c>model.json</c>, and they define the
+/// features completely, so that an exported graph can compute the same ones. Immutable and thread-safe.
+/// </summary>
+[JsonPolymorphic(TypeDiscriminatorPropertyName = "type")]
+[JsonDerivedType(typeof(NumberEncoder), "number")]
+[JsonDerivedType(typeof(BooleanEncoder), "boolean")]
+[JsonDerivedType(typeof(DateTimeEncoder), "datetime")]
+[JsonDerivedType(typeof(VectorEncoder), "vector")]
+[JsonDerivedType(typeof(CategoryEncoder), "category")]
+[JsonDerivedType(typeof(TextEncoder), "text")]
+[JsonDerivedType(typeof(SequenceEncoder), "sequence")]
+public abstract class ColumnEncoder
+{
+    private protected ColumnEncoder() { }
+
+    /// <summary>The column, as the training data spelled it.</summary>
+    [JsonPropertyOrder(-1)]
+    public required string Name { get; init; }
+
+    /// <summary>The column's type.</summary>
+    [JsonIgnore]
+    public ColumnType Type => this switch
+    {
+        NumberEncoder => ColumnType.Number,
+        BooleanEncoder => ColumnType.Boolean,
+        DateTimeEncoder => ColumnType.DateTime,
+        VectorEncoder => ColumnType.Vector,
+        CategoryEncoder => ColumnType.Category,
+        TextEncoder => ColumnType.Text,
+        _ => ColumnType.Sequence,
+    };
+
+    /// <summary>The number of features per row.</summary>
+    [JsonIgnore]
+    public int Width => CountFeatures();
+
+    /// <summary>Returns the request that reads the column in the representation that this encoder takes.</summary>
+    public virtual ColumnSpec ToSpec() => new(Name, Type.ToKind());
+
+    /// <summary>Writes the features of row i at <c>features[i * stride]</c>. The features start as zeros.</summary>
+    internal abstract void Encode(Column column, Span<float> features, int stride);
+
+    /// <summary>Returns whether the properties, which may come from a damaged file, give finite features.</summary>
+    internal virtual bool IsValid() => true;
+
+    private protected virtual int CountFeatures() => 1;
+}
+
+/// <summary>Encodes true as 1, false as -1 and a missing value as 0.</summary>
+public sealed class BooleanEncoder : ColumnEncoder
+{
+    internal override void Encode(Column column, Span<float> features, int stride)
+    {
+        ReadOnlySpan<double> values = column.Numbers;
+        for (int row = 0; row < values.Length; row++) features[row * stride] = double.IsNaN(values[row]) ? 0 : values[row] == 0 ? -1 : 1;
+    }
+}
+
+/// <summary>Encodes a value as its index in <see cref="Values"/> plus 1, and every other value, rare or unseen, as 0.</summary>
+public sealed class CategoryEncoder : ColumnEncoder
+{
+    private readonly Dictionary<string, int> ids = [];
+
+    /// <summary>The known values, compared exactly. The empty string stands for a missing value.</summary>
+    public required IReadOnlyList<string> Values
+    {
+        get;
+        init
+        {
+            ArgumentNullException.ThrowIfNull(value);
+            field = value;
+            foreach (string known in value) ids.Add(known, ids.Count + 1);
+        }
+    }
+
+    /// <summary>Returns the feature of a value; null is missing.</summary>
+    public int IdOf(string? value) => ids.GetValueOrDefault(value ?? "");
+
+    internal override void Encode(Column column, Span<float> features, int stride)
+    {
+        ReadOnlySpan<string?> values = column.Texts;
+        for (int row = 0; row < values.Length; row++) features[row * stride] = IdOf(values[row]);
+    }
+}

@@ -1,0 +1,243 @@
+namespace Skein.Data.Preprocessing;
+
+/// <summary>The statistics from which one column's encoder is fitted. Bounded in memory, and independent of the order of rows.</summary>
+internal abstract class EncoderFit
+{
+    /// <summary>The counter of values or tokens, if there is one.</summary>
+    public ValueCounts? Counts { get; set; }
+
+    /// <summary>Returns the statistics for a column of any type but identifier.</summary>
+    public static EncoderFit For(ColumnProfile column) => column.Type switch
+    {
+        ColumnType.Number => new Numbers(column.Name),
+        ColumnType.Boolean => new Booleans(column.Name),
+        ColumnType.DateTime => new Dates(column),
+        ColumnType.Vector => new Vectors(column),
+        ColumnType.Category => new Categories(column.Name) { Counts = new() },
+        _ => new Tokens(column) { Counts = new() },
+    };
+
+    /// <summary>Adds the given rows of a column.</summary>
+    public abstract void Add(Column column, ReadOnlySpan<int> rows);
+
+    /// <summary>Adds the statistics of other rows of the same column.</summary>
+    public virtual void Merge(EncoderFit other) => Counts?.Merge(other.Counts!);
+
+    /// <summary>Returns the encoder, or null if it would give the same features for all training rows.</summary>
+    public abstract ColumnEncoder? Fit(long rows, List<string> notices);
+
+    // The interquartile range, unless more than half of the values are equal.
+    private static (float Center, float Spread) ScaleOf(NumberSketch sketch)
+    {
+        if (sketch.Count == 0) return (0, 1);
+        float[] quartiles = sketch.Quantiles(0.25, 0.5, 0.75);
+        double spread = (double)quartiles[2] - quartiles[0], range = (double)sketch.Maximum - sketch.Minimum;
+        if (spread == 0) spread = Math.Max(2 * sketch.Moments().Deviation, range / 8);
+        return (quartiles[1], (float)spread > 0 ? (float)Math.Min(spread, float.MaxValue) : 1);
+    }
+
+    private sealed class Numbers(string name) : EncoderFit
+    {
+        private const int Pieces = 8;
+        private const float NarrowestPiece = 0.02f;
+
+        private readonly NumberSketch sketch = new();
+
+        public override void Add(Column column, ReadOnlySpan<int> rows)
+        {
+            ReadOnlySpan<double> values = column.Numbers;
+            foreach (int row in rows) sketch.Add((float)values[row]);
+        }
+
+        public override void Merge(EncoderFit other) => sketch.Merge(((Numbers)other).sketch);
+
+        public override ColumnEncoder? Fit(long rows, List<string> notices)
+        {
+            if (sketch.Count == 0 || (sketch.Minimum == sketch.Maximum && sketch.Missing == 0)) return null;
+            (float center, float spread) = ScaleOf(sketch);
+            List<float> knots = [];
+            foreach (float quantile in sketch.Quantiles([.. Enumerable.Range(0, Pieces + 1).Select(static i => (double)i / Pieces)]))
+            {
+                float knot = NumberEncoder.Squash(quantile, center, spread);
+                if (knots.Count == 0 || knot - knots[^1] >= NarrowestPiece) knots.Add(knot);
+            }
+
+            return new NumberEncoder
+            {
+                Name = name,
+                Center = center,
+                Spread = spread,
+                FlagsMissing = sketch.Missing > 0,
+                Knots = knots.Count > 2 ? knots : [],
+            };
+        }
+    }
+
+    private sealed class Booleans(string name) : EncoderFit
+    {
+        // One bit each for false, true and missing.
+        private uint seen;
+
+        public override void Add(Column column, ReadOnlySpan<int> rows)
+        {
+            ReadOnlySpan<double> values = column.Numbers;
+            foreach (int row in rows) seen |= double.IsNaN(values[row]) ? 4u : values[row] == 0 ? 1u : 2u;
+        }
+
+        public override void Merge(EncoderFit other) => seen |= ((Booleans)other).seen;
+
+        public override ColumnEncoder? Fit(long rows, List<string> notices) =>
+            uint.PopCount(seen) > 1 ? new BooleanEncoder { Name = name } : null;
+    }
+
+    private sealed class Dates(ColumnProfile profile) : EncoderFit
+    {
+        private const double Day = 86_400, Week = 7 * Day, Year = 365.2425 * Day;
+
+        private double start = double.PositiveInfinity, end = double.NegativeInfinity;
+        private bool hasTimes;
+
+        public override void Add(Column column, ReadOnlySpan<int> rows)
+        {
+            ReadOnlySpan<double> values = column.Numbers;
+            foreach (int row in rows)
+            {
+                if (!double.IsFinite(values[row])) continue;
+                (start, end) = (Math.Min(start, values[row]), Math.Max(end, values[row]));
+                hasTimes |= values[row] % Day != 0;
+            }
+        }
+
+        public override void Merge(EncoderFit other)
+        {
+            var dates = (Dates)other;
+            (start, end, hasTimes) = (Math.Min(start, dates.start), Math.Max(end, dates.end), hasTimes || dates.hasTimes);
+        }
+
+        // A cycle that the data does not repeat, or a trend over a few days, only lets the model memorize when things happened.
+        public override ColumnEncoder? Fit(long rows, List<string> notices)
+        {
+            if (start >= end) return null;
+            double[] periods = [.. ((double[])[Day, Week, Year]).Where(period => end - start >= 1.5 * period && (hasTimes || period > Day))];
+            return new DateTimeEncoder
+            {
+                Name = profile.Name,
+                Start = start,
+                End = end,
+                HasTrend = periods.Length == 0 || end - start >= 4 * Week,
+                Periods = periods,
+                DayFirst = profile.DayFirst,
+            };
+        }
+    }
+
+    private sealed class Vectors : EncoderFit
+    {
+        private const int LongestVector = 1 << 16;
+
+        private readonly string name;
+        private readonly NumberSketch[] sketches;
+
+        public Vectors(ColumnProfile profile)
+        {
+            name = profile.Name;
+            if ((profile.MinLength != profile.MaxLength && profile.MinLength > 0) || profile.MaxLength > LongestVector)
+            {
+                throw new InvalidDataException(
+                    $"column '{name}' has lists of {profile.MinLength} to {profile.MaxLength} numbers, but a model needs one length, of at "
+                    + $"most {LongestVector}: pad the lists, or pass --ignore {name}");
+            }
+
+            sketches = [.. Enumerable.Range(0, profile.MaxLength).Select(static _ => new NumberSketch(256))];
+        }
+
+        public override void Add(Column column, ReadOnlySpan<int> rows)
+        {
+            foreach (int row in rows)
+            {
+                double[] vector = column.Vectors[row] ?? [];
+                if (vector.Length > 0 && vector.Length != sketches.Length)
+                {
+                    throw new InvalidDataException(
+                        $"column '{name}' has lists of {vector.Length} and of {sketches.Length} numbers: pad them, or pass --ignore {name}");
+                }
+
+                for (int i = 0; i < vector.Length; i++) sketches[i].Add((float)vector[i]);
+            }
+        }
+
+        public override void Merge(EncoderFit other)
+        {
+            for (int i = 0; i < sketches.Length; i++) sketches[i].Merge(((Vectors)other).sketches[i]);
+        }
+
+        public override ColumnEncoder? Fit(long rows, List<string> notices)
+        {
+            if (!sketches.Any(static sketch => sketch.Minimum < sketch.Maximum)) return null;
+            (float Center, float Spread)[] scales = Array.ConvertAll(sketches, ScaleOf);
+            return new VectorEncoder
+            {
+                Name = name,
+                Centers = [.. scales.Select(static scale => scale.Center)],
+                Spreads = [.. scales.Select(static scale => scale.Spread)],
+            };
+        }
+    }
+
+    private sealed class Categories(string name) : EncoderFit
+    {
+        private const int MostValues = 20_000;
+
+        public override void Add(Column column, ReadOnlySpan<int> rows)
+        {
+            ReadOnlySpan<string?> values = column.Texts;
+            foreach (int row in rows) Counts!.Add(values[row]);
+        }
+
+        // Rare values share the id of unseen ones, so that training sees that id.
+        public override ColumnEncoder? Fit(long rows, List<string> notices)
+        {
+            string[] values = Counts!.MostFrequent(MostValues, minimumCount: rows < 50 ? 1 : rows < 1000 ? 2 : 3);
+            return values.Length == 0 || Counts.MostFrequent(1, rows).Length > 0 ? null : new CategoryEncoder { Name = name, Values = values };
+        }
+    }
+
+    private sealed class Tokens(ColumnProfile profile) : EncoderFit
+    {
+        private const int MostTokens = 20_000, LongestText = 256;
+
+        private readonly NumberSketch lengths = new();
+
+        public override void Add(Column column, ReadOnlySpan<int> rows)
+        {
+            Span<char> buffer = stackalloc char[TokenReader.LongestToken];
+            foreach (int row in rows)
+            {
+                if (column.Texts[row] is not { } text) continue;
+                var tokens = new TokenReader(text, profile.Type, buffer);
+                int length = 0;
+                for (; tokens.MoveNext(); length++) Counts!.Add(tokens.Current);
+                lengths.Add(length);
+            }
+        }
+
+        public override void Merge(EncoderFit other)
+        {
+            base.Merge(other);
+            lengths.Merge(((Tokens)other).lengths);
+        }
+
+        public override ColumnEncoder? Fit(long rows, List<string> notices)
+        {
+            string[] vocabulary = Counts!.MostFrequent(MostTokens, minimumCount: rows < 50 ? 1 : 2);
+            if (vocabulary.Length == 0) return null;
+            bool isText = profile.Type == ColumnType.Text;
+            int usual = (int)lengths.Quantiles(0.99)[0], limit = isText ? LongestText : TokenEncoder.LongestInput;
+            if (usual > limit) notices.Add($"column '{profile.Name}' has long values: the model reads their first {limit} tokens");
+            int length = Math.Clamp(usual, 1, limit);
+            return isText
+                ? new TextEncoder { Name = profile.Name, Length = length, Vocabulary = vocabulary }
+                : new SequenceEncoder { Name = profile.Name, Length = length, Vocabulary = vocabulary };
+        }
+    }
+}

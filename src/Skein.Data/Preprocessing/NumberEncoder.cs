@@ -1,0 +1,133 @@
+namespace Skein.Data.Preprocessing;
+
+/// <summary>
+/// Encodes a number by <see cref="Squash"/>: robust scaling and smooth clipping (Holzmüller, Grinsztajn and Steinwart 2024, "Better by
+/// default"). A missing value becomes 0, and with <see cref="FlagsMissing"/> a second feature is 1 for it and 0 otherwise.
+/// </summary>
+public sealed class NumberEncoder : ColumnEncoder
+{
+    /// <summary>The limit to which a scaled value is clamped before <see cref="Squash"/> squares it.</summary>
+    public const float Limit = 1e4f;
+
+    /// <summary>The value that becomes 0: usually the median.</summary>
+    public required float Center { get; init; }
+
+    /// <summary>The distance from <see cref="Center"/> that becomes about 1: usually the interquartile range. Above 0.</summary>
+    public required float Spread { get; init; }
+
+    /// <summary>Whether a second feature marks missing values.</summary>
+    public bool FlagsMissing { get; init; }
+
+    /// <summary>
+    /// Strictly ascending quantiles of the encoded value, between which a model may learn separate slopes. They do not change the features,
+    /// and may be empty.
+    /// </summary>
+    public IReadOnlyList<float> Knots { get; init; } = [];
+
+    /// <summary>
+    /// Returns <c>z / sqrt(1 + z * z / 9)</c> for <c>z = clamp((value - center) / spread, -Limit, Limit)</c>, computed in float32, or 0 for
+    /// NaN. The result is within ±3, so an outlier cannot dominate a row.
+    /// </summary>
+    public static float Squash(float value, float center, float spread)
+    {
+        if (float.IsNaN(value)) return 0;
+        float z = Math.Clamp((value - center) / spread, -Limit, Limit);
+        return z / MathF.Sqrt(1 + (z * z / 9));
+    }
+
+    internal static bool IsScale(float center, float spread) => float.IsFinite(center) && float.IsFinite(spread) && spread > 0;
+
+    internal override void Encode(Column column, Span<float> features, int stride)
+    {
+        ReadOnlySpan<double> values = column.Numbers;
+        for (int row = 0; row < values.Length; row++)
+        {
+            features[row * stride] = Squash((float)values[row], Center, Spread);
+            if (FlagsMissing && double.IsNaN(values[row])) features[(row * stride) + 1] = 1;
+        }
+    }
+
+    internal override bool IsValid() => IsScale(Center, Spread) && Knots.Zip(Knots.Skip(1)).All(static pair => pair.First < pair.Second);
+
+    private protected override int CountFeatures() => FlagsMissing ? 2 : 1;
+}
+
+/// <summary>
+/// Encodes each element of a list of numbers by <see cref="NumberEncoder.Squash"/>. A missing list or element becomes zeros; a list of
+/// another length is an error.
+/// </summary>
+public sealed class VectorEncoder : ColumnEncoder
+{
+    /// <summary>The center of each element.</summary>
+    public required IReadOnlyList<float> Centers { get; init; }
+
+    /// <summary>The spread of each element, above 0.</summary>
+    public required IReadOnlyList<float> Spreads { get; init; }
+
+    internal override void Encode(Column column, Span<float> features, int stride)
+    {
+        ReadOnlySpan<double[]?> values = column.Vectors;
+        for (int row = 0; row < values.Length; row++)
+        {
+            if (values[row] is not { Length: > 0 } vector) continue;
+            if (vector.Length != Centers.Count)
+            {
+                throw new InvalidDataException($"column '{Name}' has a list of {vector.Length} numbers, but the model takes {Centers.Count}");
+            }
+
+            for (int i = 0; i < vector.Length; i++) features[(row * stride) + i] = NumberEncoder.Squash((float)vector[i], Centers[i], Spreads[i]);
+        }
+    }
+
+    internal override bool IsValid() =>
+        Centers.Count == Spreads.Count && Centers.Zip(Spreads, NumberEncoder.IsScale).All(static isScale => isScale);
+
+    private protected override int CountFeatures() => Centers.Count;
+}
+
+/// <summary>
+/// Encodes an instant t, in seconds since 1970, in float64. With <see cref="HasTrend"/>, the first feature is
+/// <c>clamp((t - Start) / (End - Start), 0, 1) * 2 - 1</c>. Then come the sine and the cosine of <c>2π * t / period</c> for each of
+/// <see cref="Periods"/>. A missing value becomes zeros.
+/// </summary>
+public sealed class DateTimeEncoder : ColumnEncoder
+{
+    /// <summary>The earliest training value.</summary>
+    public required double Start { get; init; }
+
+    /// <summary>The latest training value, after <see cref="Start"/>.</summary>
+    public required double End { get; init; }
+
+    /// <summary>Whether the position between <see cref="Start"/> and <see cref="End"/> is a feature. Default true.</summary>
+    public bool HasTrend { get; init; } = true;
+
+    /// <summary>The cycles in seconds, such as a day, a week and a year.</summary>
+    public IReadOnlyList<double> Periods { get; init; } = [];
+
+    /// <summary>Whether the training data wrote 01/02/2024 for 1 February; null if it had no such dates.</summary>
+    public bool? DayFirst { get; init; }
+
+    /// <inheritdoc/>
+    public override ColumnSpec ToSpec() => base.ToSpec() with { DayFirst = DayFirst };
+
+    internal override void Encode(Column column, Span<float> features, int stride)
+    {
+        ReadOnlySpan<double> values = column.Numbers;
+        for (int row = 0; row < values.Length; row++)
+        {
+            if (!double.IsFinite(values[row])) continue;
+            int at = row * stride;
+            if (HasTrend) features[at++] = (float)((Math.Clamp((values[row] - Start) / (End - Start), 0, 1) * 2) - 1);
+            for (int i = 0; i < Periods.Count; i++)
+            {
+                (double sine, double cosine) = Math.SinCos(Math.Tau * (values[row] % Periods[i]) / Periods[i]);
+                features[at++] = (float)sine;
+                features[at++] = (float)cosine;
+            }
+        }
+    }
+
+    internal override bool IsValid() => Start < End && Periods.All(static period => period > 0);
+
+    private protected override int CountFeatures() => (HasTrend ? 1 : 0) + (2 * Periods.Count);
+}

@@ -1,0 +1,196 @@
+using Skein.Data.Prediction;
+
+namespace Skein.Data.Preprocessing;
+
+/// <summary>
+/// A table that is ready for training: checked, split, and with preprocessing fitted on its training rows. It holds no rows itself. The
+/// result does not depend on the file format or on how the rows are split into files. Immutable.
+/// </summary>
+public sealed class PreparedTable
+{
+    private const double DefaultSplit = 0.2, DefaultSplitBesideTestData = 0.1;
+
+    private readonly List<string> notices = [], warnings = [];
+    private readonly TargetReader targets;
+
+    /// <summary>Reads the table three or four times, with bounded memory, and any test data once.</summary>
+    /// <exception cref="InvalidDataException">
+    /// The data is bad: a column is absent, a target is missing or constant, no column is usable, or a cell cannot be read.
+    /// </exception>
+    /// <exception cref="ArgumentException">The validation split is out of range, or the target is ignored.</exception>
+    public PreparedTable(Table table, TableTask task)
+    {
+        ArgumentNullException.ThrowIfNull(table);
+        ArgumentNullException.ThrowIfNull(task);
+        (Table, TestData) = (table, task.TestData);
+        string name = table.GetColumn(task.Target);
+        Profile = Infer(table, task, name);
+        notices.AddRange(Profile.Notices);
+        ColumnProfile[] inputs = [.. Profile.Columns.Where(column => column.Name != name && column.Type != ColumnType.Identifier)];
+        bool isClassification = task.IsClassification
+            ?? TargetFit.IsClassification(Profile.Columns.First(column => column.Name == name), Profile.Rows, notices);
+        var targetSpec = new ColumnSpec(name, isClassification ? ColumnKind.Text : ColumnKind.Number);
+
+        // Every pass must skip the same rows, so it must convert the same columns.
+        Columns = [.. inputs.Select(static column => column.ToSpec()), targetSpec];
+        (Target target, long[] classRows) = TargetFit.Count(targetSpec, table.Read(table.Options.SkipBadRows ? Columns : [targetSpec]), table);
+        targets = new TargetReader(target);
+        Split = new(classRows, task.ValidationSplit ?? (TestData is null ? DefaultSplit : DefaultSplitBesideTestData), task.Seed);
+        if (Profile.Rows > classRows.Sum()) notices.Add($"skipped {Profile.Rows - classRows.Sum()} row(s) without a value in '{name}'");
+        if (inputs.Length == 0) throw NoInputs();
+
+        Preprocessor = Fit(inputs, target, classRows.Length);
+        NoteUnusedColumns();
+        WarnOfClasses(classRows);
+        if (TestData is not null) TestRows = CountTestRows(TestData);
+    }
+
+    /// <summary>The data for training and validation.</summary>
+    public Table Table { get; }
+
+    /// <summary>The separate test data, or null.</summary>
+    public Table? TestData { get; }
+
+    /// <summary>The types of all columns but the ignored ones.</summary>
+    public TableProfile Profile { get; }
+
+    /// <summary>The columns that every pass over <see cref="Table"/> reads: all candidate inputs, then the target.</summary>
+    public IReadOnlyList<ColumnSpec> Columns { get; }
+
+    /// <summary>Divides the rows that have a target into training and validation rows.</summary>
+    public ValidationSplit Split { get; }
+
+    /// <summary>The preprocessing, fitted on the training rows.</summary>
+    public TablePreprocessor Preprocessor { get; }
+
+    /// <summary>The number of rows of <see cref="TestData"/> with a usable target.</summary>
+    public long TestRows { get; }
+
+    /// <summary>Decisions that the user should be shown, such as columns that were left out.</summary>
+    public IReadOnlyList<string> Notices => notices;
+
+    /// <summary>Signs that the model or its metrics will mislead, such as a column that gives away the target.</summary>
+    public IReadOnlyList<string> Warnings => warnings;
+
+    /// <summary>Reads and encodes all rows of <see cref="Table"/> in order, each with whether it is a validation row.</summary>
+    public IEnumerable<(EncodedRows Rows, bool[] IsHeldOut)> Read()
+    {
+        int[] used = [.. Preprocessor.Inputs.Select(input => Columns.Index().First(column => column.Item.Name == input.Name).Index)];
+        var seen = new long[Preprocessor.Target.Width];
+        foreach (LabeledRows rows in ReadLabeled().SelectMany(batch => batch.Chunks(Preprocessor.Width)))
+        {
+            float[] features = Preprocessor.Encode(Array.ConvertAll(used, index => rows.Columns[index]));
+            yield return (new EncodedRows(features, rows.Targets), HeldOut(rows, seen));
+        }
+    }
+
+    private static TableProfile Infer(Table table, TableTask task, string target)
+    {
+        if (task.Ignore.Any(column => table.GetColumn(column) == target))
+        {
+            throw new ArgumentException($"the target '{target}' is among the ignored columns: remove it from --ignore");
+        }
+
+        Dictionary<string, ColumnType> types = [];
+        foreach ((string column, ColumnType type) in task.ColumnTypes) types[table.GetColumn(column)] = type;
+        if (task.IsClassification is { } isClassification) types[target] = isClassification ? ColumnType.Category : ColumnType.Number;
+        return TableProfile.Infer(table, types, task.Ignore);
+    }
+
+    private IEnumerable<LabeledRows> ReadLabeled() => Table.Read(Columns).Select(batch => LabeledRows.Of(batch, targets, Table.Options));
+
+    /// <param name="rows">The next rows of a pass.</param>
+    /// <param name="seen">The number of earlier rows of each class, which is updated.</param>
+    private bool[] HeldOut(LabeledRows rows, long[] seen) => Array.ConvertAll(rows.Targets, value =>
+    {
+        int label = targets.Spec.Kind == ColumnKind.Text ? (int)value : 0;
+        return label >= 0 && seen[label] < Split.RowsOf(label)
+            ? Split.IsHeldOut(label, seen[label]++)
+            : throw new InvalidDataException($"{Table.Name} changed while it was being read: wait until it is complete");
+    });
+
+    private TablePreprocessor Fit(ColumnProfile[] inputs, Target target, int classes)
+    {
+        var statistics = new TableStatistics(inputs);
+        var leakage = new LeakageCheck(Split.TrainingRows, inputs.Length);
+        double count = 0, mean = 0, squares = 0;
+        foreach ((LabeledRows rows, int[] training) in TrainingRows())
+        {
+            statistics.Add(rows.Columns, training);
+            leakage.Add(rows, training);
+            foreach (int row in training)
+            {
+                double step = rows.Targets[row] - mean;    // Welford's update
+                mean += step / ++count;
+                squares += step * (rows.Targets[row] - mean);
+            }
+        }
+
+        if (statistics.NeedsSecondPass)
+        {
+            statistics = statistics.Again();
+            foreach ((LabeledRows rows, int[] training) in TrainingRows()) statistics.Add(rows.Columns, training);
+        }
+
+        ColumnEncoder?[] encoders = statistics.Fit(notices);
+        warnings.AddRange(
+            from column in encoders.Index()
+            where column.Item is not null && leakage.GivesAway(column.Index, column.Item, target.IsClassification)
+            select $"column '{column.Item!.Name}' alone predicts '{target.Name}' almost perfectly, which suggests target leakage; if it is "
+                + $"not known at prediction time, pass --ignore {column.Item.Name}");
+        float deviation = (float)Math.Sqrt(squares / count);
+        target = target.IsClassification
+            ? target with { Shares = [.. Enumerable.Range(0, classes).Select(label => Split.TrainingRowsOf(label) / count)] }
+            : target with { Center = (float)mean, Spread = deviation > 0 ? deviation : 1 };
+        return encoders.Any(static encoder => encoder is not null) ? new([.. encoders.OfType<ColumnEncoder>()], target) : throw NoInputs();
+
+        IEnumerable<(LabeledRows Rows, int[] Training)> TrainingRows()
+        {
+            var seen = new long[classes];
+            return ReadLabeled().Select(rows => (rows, HeldOut(rows, seen).Index().Where(row => !row.Item).Select(row => row.Index).ToArray()));
+        }
+    }
+
+    private void NoteUnusedColumns()
+    {
+        HashSet<string> used = [Preprocessor.Target.Name, .. Preprocessor.Columns.Select(static column => column.Name)];
+        IEnumerable<ColumnProfile> unused = Profile.Columns.Where(column => !used.Contains(column.Name));
+        foreach (IGrouping<bool, ColumnProfile> group in unused.GroupBy(static column => column.Type == ColumnType.Identifier))
+        {
+            string names = string.Join(", ", group.Take(10).Select(static column => $"'{column.Name}'")) + (group.Count() > 10 ? ", …" : "");
+            notices.Add(group.Key
+                ? $"left out {names}: an identifier does not generalize to new rows; --column NAME:TYPE overrides the type"
+                : $"left out {names}: constant, empty, or without repeated values in the training rows");
+        }
+    }
+
+    private void WarnOfClasses(long[] classRows)
+    {
+        Target target = Preprocessor.Target;
+        if (target.Labels.GroupBy(TargetReader.MeaningOf).FirstOrDefault(static same => same.Count() > 1) is { } alike)
+        {
+            warnings.Add($"the labels '{alike.First()}' and '{alike.Last()}' are separate classes; if they mean the same, spell them alike");
+        }
+
+        string[] single = [.. target.Labels.Where((_, label) => classRows[label] == 1)];
+        if (single.Length > 0) warnings.Add($"{single.Length} class(es) of '{target.Name}' have only one row, such as '{single[0]}'");
+    }
+
+    private long CountTestRows(Table test)
+    {
+        long rows = 0, unknown = 0;
+        foreach (EncodedRows batch in Preprocessor.Read(test))
+        {
+            rows += batch.Targets.Length;
+            if (Preprocessor.Target.IsClassification) unknown += batch.Targets.AsSpan().Count(-1);
+        }
+
+        if (unknown == rows) throw new InvalidDataException($"{test.Name} has no row with a label or value that the model could predict");
+        if (unknown > 0) warnings.Add($"the test metrics leave out {unknown} row(s) of {test.Name} with labels that the training data lacks");
+        return rows - unknown;
+    }
+
+    private InvalidDataException NoInputs() => new(
+        $"{Table.Name} has no column to learn from: all but the target are ignored, constant or identifiers; --column NAME:TYPE overrides "
+        + "a type");
+}

@@ -1,0 +1,114 @@
+using System.Text.Json;
+using System.Text.Json.Nodes;
+using Skein.Data.Prediction;
+
+namespace Skein.Data.Preprocessing;
+
+/// <summary>
+/// Turns the rows of a table into the input of a network. Training, prediction, exported models and federated clients all use this one
+/// definition. A row becomes <see cref="Width"/> float32 features: first those of numbers, booleans, dates and vectors, then the ids of
+/// categories, then the token ids of text and sequences. Immutable and thread-safe.
+/// </summary>
+public sealed class TablePreprocessor
+{
+    /// <summary>The <c>kind</c> of this preprocessing in <c>model.json</c>.</summary>
+    public const string Kind = "table";
+
+    /// <summary>The largest <see cref="Width"/>.</summary>
+    internal const int LargestWidth = 1 << 18;
+
+    private static readonly JsonSerializerOptions Json = new()
+    {
+        PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower,
+        AllowOutOfOrderMetadataProperties = true,
+        RespectNullableAnnotations = true,
+        RespectRequiredConstructorParameters = true,
+    };
+
+    private readonly Dictionary<ColumnEncoder, int> offsets = [];
+
+    /// <summary>Combines the encoders of the input columns with the target.</summary>
+    /// <exception cref="ArgumentException">There is no encoder, one is invalid, or a row would have more than 262,144 features.</exception>
+    public TablePreprocessor(IReadOnlyList<ColumnEncoder> columns, Target target)
+    {
+        ArgumentNullException.ThrowIfNull(columns);
+        ArgumentNullException.ThrowIfNull(target);
+        if (columns.Count == 0 || columns.Contains(null)) throw new ArgumentException("preprocessing needs at least one column");
+        target.Validate();
+        (Columns, Target) = ([.. columns], target);
+        foreach (ColumnEncoder column in columns.OrderBy(static column => column is TokenEncoder ? 2 : column is CategoryEncoder ? 1 : 0))
+        {
+            if (!column.IsValid() || column.Width == 0) throw new ArgumentException($"the encoder of column '{column.Name}' is invalid");
+            offsets.Add(column, Width);
+            Width += column.Width;
+            if (Width > LargestWidth) throw new ArgumentException($"a row has more than the limit of {LargestWidth} features");
+        }
+
+        Inputs = [.. columns.Select(static column => column.ToSpec())];
+    }
+
+    /// <summary>The encoders of the input columns.</summary>
+    public IReadOnlyList<ColumnEncoder> Columns { get; }
+
+    /// <summary>The column to predict.</summary>
+    public Target Target { get; }
+
+    /// <summary>The number of features per row.</summary>
+    public int Width { get; }
+
+    /// <summary>The request for <see cref="Table.Read"/> that gives the columns for <see cref="Encode"/>.</summary>
+    public IReadOnlyList<ColumnSpec> Inputs { get; }
+
+    /// <summary>Reads the <c>preprocessing</c> object of a <c>model.json</c>.</summary>
+    /// <exception cref="InvalidDataException">The object is damaged.</exception>
+    public static TablePreprocessor FromJson(JsonObject json)
+    {
+        try
+        {
+            Stored stored = json.Deserialize<Stored>(Json) ?? throw new JsonException("it is missing");
+            return new TablePreprocessor(stored.Columns, stored.Target);
+        }
+        catch (Exception error) when (error is JsonException or ArgumentException or NotSupportedException)
+        {
+            throw new InvalidDataException($"the model's preprocessing is damaged: {error.Message}", error);
+        }
+    }
+
+    /// <summary>Returns the <c>preprocessing</c> object of <c>model.json</c>.</summary>
+    public JsonObject ToJson() => JsonSerializer.SerializeToNode(new Stored(Kind, Target, Columns), Json)!.AsObject();
+
+    /// <summary>Returns the index of a column's first feature within a row.</summary>
+    public int OffsetOf(ColumnEncoder column) => offsets[column];
+
+    /// <summary>Returns the features of a batch, row after row.</summary>
+    /// <param name="columns">The columns of <see cref="Inputs"/>, in that order. Further columns are ignored.</param>
+    /// <exception cref="InvalidDataException">A vector has the wrong length.</exception>
+    public float[] Encode(IReadOnlyList<Column> columns)
+    {
+        ArgumentNullException.ThrowIfNull(columns);
+        var features = new float[checked(columns[0].Length * Width)];
+        if (features.Length == 0) return features;
+        for (int i = 0; i < Columns.Count; i++) Columns[i].Encode(columns[i], features.AsSpan(offsets[Columns[i]]), Width);
+        return features;
+    }
+
+    /// <summary>Reads a table with its target column, and encodes it batch by batch.</summary>
+    /// <param name="table">Has the input columns and the target, in any order.</param>
+    /// <exception cref="InvalidDataException">
+    /// A column is absent, a cell cannot be read, or a row has no target and <see cref="TableOptions.SkipBadRows"/> is off.
+    /// </exception>
+    public IEnumerable<EncodedRows> Read(Table table)
+    {
+        ArgumentNullException.ThrowIfNull(table);
+        var targets = new TargetReader(Target);
+        return table.Read([.. Inputs, targets.Spec]).SelectMany(batch => LabeledRows.Of(batch, targets, table.Options).Chunks(Width))
+            .Select(rows => new EncodedRows(Encode(rows.Columns), rows.Targets));
+    }
+
+    private sealed record Stored(string Kind, Target Target, IReadOnlyList<ColumnEncoder> Columns);
+}
+
+/// <summary>Consecutive preprocessed rows.</summary>
+/// <param name="Features"><see cref="TablePreprocessor.Width"/> values for each row.</param>
+/// <param name="Targets">For each row, the index of its class (-1 for a label that the model lacks), or its unscaled number.</param>
+public sealed record EncodedRows(float[] Features, double[] Targets);

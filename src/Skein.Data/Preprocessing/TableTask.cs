@@ -1,0 +1,26 @@
+namespace Skein.Data.Preprocessing;
+
+/// <summary>Says what to learn from a table. Immutable.</summary>
+/// <param name="Target">The column to predict. Letter case, spaces, hyphens and underscores need not match.</param>
+public sealed record TableTask(string Target)
+{
+    /// <summary>
+    /// True for classification and false for regression. Null classifies text, booleans, two values, and up to 20 different whole numbers.
+    /// </summary>
+    public bool? IsClassification { get; init; }
+
+    /// <summary>Separate data for the final metrics. Null reports them on the validation rows.</summary>
+    public Table? TestData { get; init; }
+
+    /// <summary>The share of rows held out for early stopping, above 0 and below 1. Default: 0.2, or 0.1 with test data.</summary>
+    public double? ValidationSplit { get; init; }
+
+    /// <summary>The columns that the model must not see.</summary>
+    public IReadOnlyList<string> Ignore { get; init; } = [];
+
+    /// <summary>The types of columns that are not to be inferred.</summary>
+    public IReadOnlyDictionary<string, ColumnType> ColumnTypes { get; init; } = new Dictionary<string, ColumnType>();
+
+    /// <summary>Selects the validation rows.</summary>
+    public long Seed { get; init; }
+}

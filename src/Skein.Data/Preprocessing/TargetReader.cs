@@ -1,0 +1,99 @@
+using System.Globalization;
+using Skein.Data.Prediction;
+
+namespace Skein.Data.Preprocessing;
+
+/// <summary>
+/// Converts a target column to class indices or numbers. A label matches exactly, or else by meaning: <c>1.0</c> is <c>1</c>, <c>TRUE</c>
+/// is <c>yes</c>, and letter case is ignored. Thread-safe.
+/// </summary>
+public sealed class TargetReader
+{
+    private readonly Dictionary<string, int> exact = [], byMeaning = [];
+
+    /// <summary>Creates a reader for a model's target.</summary>
+    public TargetReader(Target target)
+    {
+        ArgumentNullException.ThrowIfNull(target);
+        Spec = new(target.Name, target.IsClassification ? ColumnKind.Text : ColumnKind.Number);
+        foreach ((int index, string label) in target.Labels.Index())
+        {
+            exact[label] = index;
+            if (!byMeaning.TryAdd(MeaningOf(label), index)) byMeaning[MeaningOf(label)] = -1;
+        }
+    }
+
+    /// <summary>The request that reads the target column.</summary>
+    public ColumnSpec Spec { get; }
+
+    /// <summary>Returns the index of a label's class, or -1 if there is none.</summary>
+    public int ClassOf(string label) => exact.TryGetValue(label, out int index) ? index : byMeaning.GetValueOrDefault(MeaningOf(label), -1);
+
+    /// <summary>Returns each row's class index (-1 if unknown) or number. NaN marks a target that is missing or beyond float32.</summary>
+    public double[] Read(Column column)
+    {
+        ArgumentNullException.ThrowIfNull(column);
+        var values = new double[column.Length];
+        for (int row = 0; row < values.Length; row++)
+        {
+            values[row] = column.IsMissing(row) ? double.NaN : Spec.Kind == ColumnKind.Text ? ClassOf(column.Texts[row]!) : column.Numbers[row];
+            if (!float.IsFinite((float)values[row])) values[row] = double.NaN;
+        }
+
+        return values;
+    }
+
+    /// <summary>Returns the value of a label that is a number or a boolean; otherwise null. Codes such as 007 are not numbers.</summary>
+    internal static decimal? ValueOf(string label) => label.Trim().ToLowerInvariant() switch
+    {
+        "true" or "yes" or "t" or "y" => 1,
+        "false" or "no" or "f" or "n" => 0,
+        ['0', >= '0' and <= '9', ..] => null,
+        var text => decimal.TryParse(text.Replace(',', '.'), NumberStyles.Float, CultureInfo.InvariantCulture, out decimal value) ? value : null,
+    };
+
+    internal static string MeaningOf(string label) =>
+        ValueOf(label)?.ToString("G29", CultureInfo.InvariantCulture) ?? label.Trim().ToLowerInvariant();
+}
+
+/// <summary>Rows that all have a target.</summary>
+/// <param name="Columns">The requested columns; the last one is the target.</param>
+/// <param name="Targets">What <see cref="TargetReader.Read"/> made of it.</param>
+internal sealed record LabeledRows(IReadOnlyList<Column> Columns, double[] Targets)
+{
+    /// <summary>Returns the rows of a batch whose last column is the target.</summary>
+    /// <exception cref="InvalidDataException">A row has no target, and bad rows are not to be skipped.</exception>
+    public static LabeledRows Of(TableBatch batch, TargetReader reader, TableOptions options)
+    {
+        var all = new LabeledRows(batch.Columns, reader.Read(batch.Columns[^1]));
+        int bad = Array.FindIndex(all.Targets, double.IsNaN);
+        if (bad < 0) return all;
+        return options.SkipBadRows ? all.Where(row => !double.IsNaN(all.Targets[row])) : throw Missing(batch, bad);
+    }
+
+    public static InvalidDataException Missing(TableBatch batch, int row)
+    {
+        Column target = batch.Columns[^1];
+        string problem = target.IsMissing(row) ? "missing" : $"{target.Format(row)}, which is out of range";
+        return new($"{batch.Locate(row)}: the target '{target.Name}' is {problem}; correct it, or pass --skip-bad-rows to leave such rows out");
+    }
+
+    /// <summary>Returns the number of rows to process at once, so that their features take a few megabytes at most.</summary>
+    public static int ChunkRows(int width) => Math.Clamp((1 << 16) / width, 16, 1024);
+
+    /// <summary>Returns the rows that pass a test, which is called once for each row, in order.</summary>
+    public LabeledRows Where(Func<int, bool> keep)
+    {
+        int[] rows = [.. Enumerable.Range(0, Targets.Length).Where(keep)];
+        return new([.. Columns.Select(column => column.Take(rows))], Array.ConvertAll(rows, row => Targets[row]));
+    }
+
+    public IEnumerable<LabeledRows> Chunks(int width)
+    {
+        for (int start = 0, most = ChunkRows(width); start < Targets.Length; start += most)
+        {
+            int count = Math.Min(most, Targets.Length - start);
+            yield return new([.. Columns.Select(column => column.Slice(start, count))], Targets[start..(start + count)]);
+        }
+    }
+}

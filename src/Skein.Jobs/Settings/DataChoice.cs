@@ -1,0 +1,91 @@
+using Skein.Data;
+using Skein.Data.Preprocessing;
+using Skein.Workloads;
+using Skein.Workloads.Language;
+using Skein.Workloads.Tables;
+
+namespace Skein.Jobs;
+
+/// <summary>Creates the workload of a job that trains on the user's own data.</summary>
+internal static class DataChoice
+{
+    /// <summary>The options that describe data, and so do not apply to a built-in or registered workload.</summary>
+    public static IReadOnlyList<string> Options { get; } =
+        ["--task", "--target", "--test-data", "--validation-split", "--ignore", "--column", "--skip-bad-rows"];
+
+    /// <summary>Returns whether a job names data. A plain word that is neither a workload nor a file is a misspelt workload.</summary>
+    public static bool NamesData(JobSpec spec) => spec.Workload is { } name && Workload.Find(name) is null
+        && (Path.Exists(name) || name.AsSpan().IndexOfAny("./\\*?") >= 0 || Options.Any(spec.Has));
+
+    /// <summary>Checks the data options, and returns a workload that has not read its data yet.</summary>
+    /// <exception cref="UsageException">An option is invalid, or does not apply to the task.</exception>
+    public static Workload Of(JobSpec spec)
+    {
+        string data = spec.Workload!;
+        if (spec.Task is not null) Usage.OneOf("task", spec.Task, [ModelTasks.Classification, ModelTasks.Regression, ModelTasks.LanguageModel]);
+        if (spec.Task == ModelTasks.LanguageModel) return LanguageModel(spec, data);
+        if (spec.ValidationSplit is { } split and not (> 0 and < 1))
+        {
+            throw new UsageException($"--validation-split is {split}: it must be above 0 and below 1, such as 0.2");
+        }
+
+        if (spec is { TestData: not null, ValidationSplit: not null })
+        {
+            throw new UsageException("--test-data and --validation-split both choose the data for the final metrics: pass only one");
+        }
+
+        return Table(spec, data);
+    }
+
+    private static Workload LanguageModel(JobSpec spec, string file)
+    {
+        if (Options.Skip(1).Append("--text").FirstOrDefault(spec.Has) is { } given)
+        {
+            throw new UsageException($"{given} does not apply to --task {ModelTasks.LanguageModel} on {file}: remove it");
+        }
+
+        Workload workload = Workload.Find(ModelTasks.LanguageModel)!;
+        return workload.WithLanguage(
+            WorkloadChoice.ModelOf(workload, spec.Model), new LanguageOptions { TextFile = file, Tokenizer = spec.Tokenizer, Context = spec.Context });
+    }
+
+    private static Workload Table(JobSpec spec, string data)
+    {
+        if (spec.Target is null) throw MissingTarget(data);
+        var task = new TableTask(spec.Target)
+        {
+            IsClassification = spec.Task is null ? null : spec.Task == ModelTasks.Classification,
+            ValidationSplit = spec.ValidationSplit,
+            ColumnTypes = ColumnTypes.ParseOverrides(spec.Columns ?? []),
+            Seed = spec.Seed ?? 0,
+        };
+        return TableWorkload.Create(() =>
+        {
+            var options = new TableOptions { SkipBadRows = spec.SkipBadRows };
+            Table table = Data.Table.Open(data, options);
+            return new PreparedTable(table, task with
+            {
+                TestData = spec.TestData is null ? null : Data.Table.Open(spec.TestData, options),
+                Ignore = [.. (spec.Ignore ?? []).SelectMany(names => table.FindColumn(names) is null ? Split(names) : [names])],
+            });
+        });
+
+        static string[] Split(string names) => names.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries);
+    }
+
+    private static UsageException MissingTarget(string data)
+    {
+        const int MostNames = 40;
+        string text = Path.GetExtension(data) is ".txt" or ".md" ? $"; for plain text, pass --task {ModelTasks.LanguageModel}" : "";
+        try
+        {
+            IReadOnlyList<string> names = Data.Table.Open(data).ColumnNames;
+            string listed = string.Join(", ", names.Take(MostNames).Select(static name => name[..Math.Min(name.Length, 40)]));
+            return new($"pass --target with the column of {data} to predict: {listed}{(names.Count > MostNames ? ", …" : "")}{text}");
+        }
+        catch (Exception error) when (error is InvalidDataException or IOException or UnauthorizedAccessException)
+        {
+            return new($"{error.Message}{(error is FileNotFoundException ? "" : text)}");
+        }
+    }
+}

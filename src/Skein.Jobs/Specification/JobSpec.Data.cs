@@ -1,0 +1,36 @@
+namespace Skein.Jobs;
+
+// The options of a job whose Workload is a data file, a folder or a pattern.
+public sealed partial record JobSpec
+{
+    /// <summary>Column to predict.</summary>
+    [JobOption("--target", "COLUMN", "Column to predict; required for a table")]
+    public string? Target { get; init; }
+
+    /// <summary>What to learn: classification, regression or language-model.</summary>
+    [JobOption(
+        "--task", "TASK", "What to learn: classification, regression, or language-model for a text file [default: inferred from the target]")]
+    public string? Task { get; init; }
+
+    /// <summary>Separate data for the final metrics.</summary>
+    [JobOption("--test-data", "DATA", "Separate data for the final metrics [default: the validation rows]", IsPath = true)]
+    public string? TestData { get; init; }
+
+    /// <summary>Share of the data to hold out for early stopping and the final metrics.</summary>
+    [JobOption(
+        "--validation-split", "F", "Share of the data to hold out for early stopping and the final metrics [default: 0.2; 0.1 with --test-data]")]
+    public double? ValidationSplit { get; init; }
+
+    /// <summary>Columns to leave out. An entry may list several, separated by commas.</summary>
+    [JobOption("--ignore", "A,B", "Columns to leave out")]
+    public IReadOnlyList<string>? Ignore { get; init; }
+
+    /// <summary>Column types that replace the inferred ones, each as <c>NAME:TYPE</c>.</summary>
+    [JobOption(
+        "--column", "NAME:TYPE", "Set a column's type: number, boolean, category, text, datetime, sequence, vector or identifier; repeatable")]
+    public IReadOnlyList<string>? Columns { get; init; }
+
+    /// <summary>Skip and count rows that cannot be read or have no target, instead of refusing the data.</summary>
+    [JobOption("--skip-bad-rows", "Skip and count rows that cannot be read or have no target, instead of refusing the data")]
+    public bool SkipBadRows { get; init; }
+}

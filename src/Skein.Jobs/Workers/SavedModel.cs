@@ -1,0 +1,59 @@
+using Skein.Data.Prediction;
+using Skein.Training;
+using Skein.Training.Data;
+using Skein.Workloads;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>A model folder that has been written.</summary>
+/// <param name="Folder">Its path.</param>
+/// <param name="Task">The model's task.</param>
+/// <param name="Evaluation">The saved model's results on the test split; null if the data names no target.</param>
+internal sealed record SavedModel(string Folder, string Task, Evaluation? Evaluation)
+{
+    /// <summary>Gathers the trained model, and writes its folder on the rank that has a run directory. All workers call it.</summary>
+    /// <returns>Null on the other ranks.</returns>
+    public static SavedModel? Write(string? directory, Worker worker, Strategy strategy, TrainingData data)
+    {
+        TrainOptions options = worker.Options;
+        string? folder = directory is null ? null : Path.Combine(directory, ModelFolder.Name);
+        using InMemoryDataset sample = DataSample.Of(data.Train, 1);
+        var description = ModelDescription.Of(options.Workload, options.Model, new WorkloadData(sample, sample));
+        if (folder is null || data.Target is null)
+        {
+            ModelFolder.Write(folder, description, worker.Model, strategy);
+            return folder is null ? null : new(folder, description.Task, null);
+        }
+
+        // A whole float32 copy is what skein predict will run, and needs no other rank, whatever the strategy.
+        using nn.Module<Tensor, Tensor> whole = options.Workload.CreateModel(options.Model, options.Seed);
+        Dictionary<string, Tensor> state = whole.state_dict();
+        foreach ((string name, Tensor value) in strategy.FullState(worker.Model))
+        {
+            using var noGradient = no_grad();
+            state[name].copy_(value);
+        }
+
+        Evaluation evaluation = ModelScoring.Score(whole, data);
+        ModelFolder.Write(folder, description.WithTarget(evaluation.Target), whole);
+        return new(folder, description.Task, evaluation);
+    }
+
+    /// <summary>Returns the summary with this model's fields.</summary>
+    public TrainSummary AddTo(TrainSummary summary)
+    {
+        summary = summary with { ModelDirectory = Folder, Task = Task };
+        if (Evaluation is null) return summary;
+        IReadOnlyDictionary<string, double> metrics = Evaluation.Metrics();
+        return summary with
+        {
+            TestMetrics = metrics,
+            BaselineMetrics = Evaluation.BaselineMetrics(),
+            TestRows = Evaluation.Rows,
+            TestCharts = EvaluationCharts.Of(Evaluation),
+            TestAccuracy = metrics.TryGetValue("accuracy", out double accuracy) ? accuracy : null,
+            DecisionThreshold = Evaluation.Target.Threshold,
+        };
+    }
+}

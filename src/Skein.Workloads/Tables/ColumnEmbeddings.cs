@@ -1,0 +1,90 @@
+using Skein.Data.Preprocessing;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tables;
+
+/// <summary>
+/// The first layer of the table MLP: maps preprocessed rows [n, width] to one vector each. Numbers pass through and also get a
+/// piecewise-linear encoding between their quantiles (Gorishniy, Rubachev and Babenko 2022, "On embeddings for numerical features in
+/// tabular deep learning"), categories get learned embeddings, and text and sequences a <see cref="TokenConvolution"/>.
+/// </summary>
+internal sealed class ColumnEmbeddings : nn.Module<Tensor, Tensor>
+{
+    private const int CategoryDimension = 4;
+    private const double CategoryDeviation = 0.3;
+
+    // Wider tables overfit with a dozen features for every column.
+    private const int MostEncodedNumbers = 200;
+
+    // The learned scale moves this many times as fast as the weights, so that it can select columns (RealMLP's scaling layer).
+    private const double ScaleRate = 3;
+
+    private readonly FeatureLayout layout;
+    private readonly Constant? source, slope, intercept, atMedian;
+    private readonly Embedding? categories;
+    private readonly ModuleList<TokenConvolution> tokens;
+    private readonly Parameter scale;
+
+    public ColumnEmbeddings(TablePreprocessor preprocessor)
+        : base(nameof(ColumnEmbeddings))
+    {
+        layout = new FeatureLayout(preprocessor);
+        bool isNarrow = preprocessor.Columns.OfType<NumberEncoder>().Count() <= MostEncodedNumbers;
+        (long Source, float Slope, float Intercept)[] pieces =
+        [
+            .. from number in preprocessor.Columns.OfType<NumberEncoder>()
+               where isNarrow
+               from piece in number.Knots.Zip(number.Knots.Skip(1))
+               let rise = 1 / (piece.Second - piece.First)
+               select ((long)preprocessor.OffsetOf(number), rise, -piece.First * rise),
+        ];
+        if (pieces.Length > 0)
+        {
+            source = new(tensor([.. pieces.Select(static piece => piece.Source)], int64));
+            slope = new(tensor(pieces.Select(static piece => piece.Slope).ToArray()));
+            intercept = new(tensor(pieces.Select(static piece => piece.Intercept).ToArray()));
+            atMedian = new(tensor(pieces.Select(static piece => Math.Clamp(piece.Intercept, 0, 1)).ToArray()));
+        }
+
+        if (layout.Categories > 0)
+        {
+            categories = nn.Embedding(layout.CategoryIds, CategoryDimension);
+            nn.init.normal_(categories.weight!, 0, CategoryDeviation);
+            layout.ClearUnknownCategories(categories.weight!);
+        }
+
+        tokens = nn.ModuleList([.. layout.Tokens.Select(static column => new TokenConvolution(column.Encoder))]);
+        Width = layout.Numbers + pieces.Length + (layout.Categories * CategoryDimension) + tokens.Sum(static column => column.Width);
+        scale = nn.Parameter(zeros(Width));
+        RegisterComponents();
+    }
+
+    /// <summary>The length of the vector that stands for a row.</summary>
+    public int Width { get; }
+
+    public override Tensor forward(Tensor input)
+    {
+        List<Tensor> parts = [];
+        if (layout.Numbers > 0) parts.Add(input.narrow(1, 0, layout.Numbers).to(scale.dtype));
+        if (source is not null)
+        {
+            Tensor along = (input.index_select(1, source.On(input)) * slope!.On(input)) + intercept!.On(input);     // [n, pieces]
+            parts.Add((along.clamp(0, 1) - atMedian!.On(input)).to(scale.dtype));
+        }
+
+        if (categories is not null) parts.Add(categories.call(layout.CategoriesOf(input)).flatten(1));
+        for (int i = 0; i < tokens.Count; i++) parts.Add(tokens[i].call(layout.TokensOf(input, i)));
+        return cat(parts, 1) * ((scale * ScaleRate) + 1);
+    }
+
+    protected override void Dispose(bool disposing)
+    {
+        if (disposing)
+        {
+            foreach (IDisposable? owned in (IDisposable?[])[layout, source, slope, intercept, atMedian]) owned?.Dispose();
+        }
+
+        base.Dispose(disposing);
+    }
+}

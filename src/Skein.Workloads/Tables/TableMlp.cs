@@ -1,0 +1,58 @@
+using Skein.Data.Preprocessing;
+using Skein.Training;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tables;
+
+/// <summary>
+/// The default model for tables: <see cref="ColumnEmbeddings"/> and a residual MLP, which starts close to a linear model. It follows
+/// RealMLP (Holzmüller, Grinsztajn and Steinwart 2024, "Better by default") in its robust scaling, smooth activation and scaling layer. It
+/// has neither dropout nor batch norm, so any number of workers computes the same losses.
+/// </summary>
+internal sealed class TableMlp : nn.Module<Tensor, Tensor>, ILayeredModel, IFullPrecisionInput
+{
+    private readonly ModuleList<nn.Module<Tensor, Tensor>> layers;
+
+    public TableMlp(TablePreprocessor preprocessor, int width, int blocks)
+        : base(nameof(TableMlp))
+    {
+        var columns = new ColumnEmbeddings(preprocessor);
+        layers = nn.ModuleList<nn.Module<Tensor, Tensor>>(
+        [
+            columns,
+            nn.Linear(columns.Width, width),
+            .. Enumerable.Range(0, blocks).Select(_ => new Block(width)),
+            nn.Linear(width, preprocessor.Target.Width),
+        ]);
+        TableModels.SetPriors(((Linear)layers[layers.Count - 1]).bias!, preprocessor.Target);
+        RegisterComponents();
+    }
+
+    public static TensorParallelPlan TensorPlan { get; } = new(
+        new TensorParallelRule("up", TensorParallelKind.Column) { Optional = true },
+        new TensorParallelRule("down", TensorParallelKind.Row) { Optional = true });
+
+    public ModuleList<nn.Module<Tensor, Tensor>> Layers => layers;
+
+    public override Tensor forward(Tensor input)
+    {
+        foreach (nn.Module<Tensor, Tensor> layer in layers) input = layer.call(input);
+        return input;
+    }
+
+    private sealed class Block : nn.Module<Tensor, Tensor>
+    {
+        // Not Linear: tensor parallelism replaces them.
+        private readonly nn.Module<Tensor, Tensor> up, down;
+
+        public Block(int width)
+            : base(nameof(Block))
+        {
+            (up, down) = (nn.Linear(width, 2 * width), nn.Linear(2 * width, width));
+            RegisterComponents();
+        }
+
+        public override Tensor forward(Tensor input) => input + down.call(nn.functional.silu(up.call(input)));
+    }
+}

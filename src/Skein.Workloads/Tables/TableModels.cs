@@ -1,0 +1,81 @@
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tables;
+
+/// <summary>
+/// The models for tables: <c>mlp</c> and <c>linear</c>. Each maps preprocessed rows, float32 [n, width], to logits [n, classes] or to the
+/// standardized target [n, 1].
+/// </summary>
+public static class TableModels
+{
+    /// <summary>The name of the workload, and of the architecture in <c>model.json</c>.</summary>
+    public const string WorkloadName = "table";
+
+    private const string Mlp = "mlp", Linear = "linear";
+    private const int Width = 64, TextWidth = 128, Blocks = 2;
+
+    /// <summary>The names of the models; the first is the default.</summary>
+    public static IReadOnlyList<string> Names { get; } = [Mlp, Linear];
+
+    /// <summary>Builds a model with parameters drawn from LibTorch's generator.</summary>
+    /// <exception cref="ArgumentException">There is no such model.</exception>
+    public static nn.Module<Tensor, Tensor> Create(TablePreprocessor preprocessor, string model = Mlp) => Create(Describe(preprocessor, model));
+
+    /// <summary>Builds the model of a <c>model.json</c>, with parameters drawn from LibTorch's generator.</summary>
+    /// <exception cref="ArgumentException">There is no such model, or its sizes are invalid.</exception>
+    /// <exception cref="InvalidDataException">The preprocessing is damaged.</exception>
+    public static nn.Module<Tensor, Tensor> Create(ModelDescription description)
+    {
+        ArgumentNullException.ThrowIfNull(description);
+        var preprocessor = TablePreprocessor.FromJson(description.Preprocessing!);
+        return description.Architecture.Model switch
+        {
+            Mlp => new TableMlp(preprocessor, Size("width", 4096), Size("blocks", 64)),
+            Linear => new LinearModel(preprocessor),
+            var other => throw new ArgumentException($"unknown table model '{other}'; choose one of: {string.Join(", ", Names)}"),
+        };
+
+        int Size(string name, int limit) =>
+            int.TryParse(description.Architecture.Options?[name]?.ToString(), out int size) && size >= 1 && size <= limit
+                ? size
+                : throw new ArgumentException($"the architecture's '{name}' must be from 1 to {limit}");
+    }
+
+    /// <summary>Returns the content of a table model's <c>model.json</c>.</summary>
+    public static ModelDescription Describe(TablePreprocessor preprocessor, string model = Mlp)
+    {
+        ArgumentNullException.ThrowIfNull(preprocessor);
+        bool isWide = preprocessor.Target.Width > Width / 2 || preprocessor.Columns.Any(static column => column is TextEncoder);
+        return new ModelDescription
+        {
+            Architecture = new(WorkloadName, model, model == Mlp ? new() { ["width"] = isWide ? TextWidth : Width, ["blocks"] = Blocks } : null),
+            Task = preprocessor.Target.IsClassification ? ModelTasks.Classification : ModelTasks.Regression,
+            Preprocessing = preprocessor.ToJson(),
+            Labels = preprocessor.Target.Labels,
+            Input = new("float32", [preprocessor.Width]),
+        };
+    }
+
+    /// <summary>
+    /// Returns the mean loss: cross-entropy for int64 labels [n], or the squared error for standardized float32 values [n].
+    /// </summary>
+    public static Tensor Loss(Tensor output, Tensor labels)
+    {
+        ArgumentNullException.ThrowIfNull(output);
+        ArgumentNullException.ThrowIfNull(labels);
+        return labels.is_floating_point() ? nn.functional.mse_loss(output.squeeze(1), labels) : nn.functional.cross_entropy(output, labels);
+    }
+
+    /// <summary>Starts the output bias at the class frequencies, so that the first steps need not learn how rare a class is.</summary>
+    internal static void SetPriors(Tensor bias, Target target)
+    {
+        if (target.Shares.Count == 0) return;
+        double[] logits = [.. target.Shares.Select(static share => Math.Log(Math.Max(share, 1e-6)))];
+        double mean = logits.Average();
+        using var noGradient = no_grad();
+        using Tensor priors = tensor(Array.ConvertAll(logits, logit => (float)(logit - mean)));
+        bias.copy_(priors);
+    }
+}

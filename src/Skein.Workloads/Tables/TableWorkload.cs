@@ -1,0 +1,69 @@
+using Skein.Data.Preprocessing;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tables;
+
+/// <summary>Creates the workload that learns to predict one column of a table from the others.</summary>
+public static class TableWorkload
+{
+    private const int SmallestBatch = 96, UsualSteps = 1500, FewestEpochs = 10, MostEpochs = 200;
+    private const double FinalRate = 0.01;
+
+    private static readonly Hyperparameters Unfitted = new(FewestEpochs, SmallestBatch, "adamw", 1e-2, WarmupSteps: 50, WeightDecay: 0.3);
+
+    /// <summary>Returns a workload that reads no data until it is inspected or loaded.</summary>
+    /// <param name="prepare">Reads the table; called at most once.</param>
+    public static Workload Create(Func<PreparedTable> prepare)
+    {
+        var fitted = new Lazy<Workload>(() => Create(prepare()));
+        return Outline(static _ => throw new InvalidOperationException("a table's model depends on its data: use the fitted workload")) with
+        {
+            InspectData = () => fitted.Value.InspectData!(),
+            PrepareAsync = cancellationToken => fitted.Value.PrepareAsync!(cancellationToken),
+        };
+    }
+
+    /// <summary>Returns the workload for a prepared table, with defaults that suit its size.</summary>
+    public static Workload Create(PreparedTable table)
+    {
+        ArgumentNullException.ThrowIfNull(table);
+        TablePreprocessor preprocessor = table.Preprocessor;
+        Workload? workload = null;
+        return workload = Outline(model => TableModels.Create(preprocessor, model), table) with
+        {
+            DescribeModel = model => TableModels.Describe(preprocessor, model),
+            InspectData = () => new DataInspection(workload!, TableReport.Of(table)),
+            PrepareAsync = cancellationToken =>
+                Task.FromResult(TableDatasets.Load(table, Patience(workload!.Defaults), cancellationToken) with { Fitted = workload }),
+        };
+    }
+
+    private static Workload Outline(Func<string, nn.Module<Tensor, Tensor>> create, PreparedTable? table = null)
+    {
+        Hyperparameters defaults = table is null ? Unfitted : DefaultsFor(table);
+        return new Workload
+        {
+            Name = TableModels.WorkloadName,
+            Description = "predicts one column of a table from the others",
+            Models =
+            [
+                new("mlp", _ => create("mlp"), TensorPlan: static _ => TableMlp.TensorPlan),
+                new("linear", _ => create("linear"), defaults with { LearningRate = 3e-2, WeightDecay = 0.01 }),
+            ],
+            Defaults = defaults,
+            Loss = TableModels.Loss,
+            LearningRateSchedule = static (step, steps) =>
+                FinalRate + ((1 - FinalRate) * (1 + Math.Cos(Math.PI * Math.Min(1, (double)step / steps))) / 2),
+        };
+    }
+
+    private static Hyperparameters DefaultsFor(PreparedTable table)
+    {
+        long rows = table.Split.TrainingRows;
+        int batch = SmallestBatch * (rows < 30_000 ? 1 : rows < 300_000 ? 4 : 16);
+        long stepsPerEpoch = (rows + batch - 1) / batch;
+        return Unfitted with { BatchSize = batch, Epochs = (int)Math.Clamp(UsualSteps / stepsPerEpoch, FewestEpochs, MostEpochs) };
+    }
+
+    private static int Patience(Hyperparameters defaults) => 3 + (defaults.Epochs / 3);
+}

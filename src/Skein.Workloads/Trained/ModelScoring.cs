@@ -1,0 +1,53 @@
+using Skein.Data.Prediction;
+using Skein.Training;
+using Skein.Training.Data;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads;
+
+/// <summary>Measures a trained classifier or regression model on the held-out data of its run.</summary>
+public static class ModelScoring
+{
+    private const int BatchSize = 256;
+
+    /// <summary>
+    /// Chooses the decision threshold on the validation split (<see cref="Evaluation.TuneThreshold"/>), and evaluates the test split with it.
+    /// The result's <see cref="Evaluation.Target"/> is the one to save with the model.
+    /// </summary>
+    /// <param name="model">The whole model, on the CPU.</param>
+    /// <param name="data">Has a <see cref="TrainingData.Target"/>.</param>
+    public static Evaluation Score(nn.Module<Tensor, Tensor> model, TrainingData data)
+    {
+        ArgumentNullException.ThrowIfNull(data);
+        Target target = data.Target ?? throw new ArgumentException("the data names no target", nameof(data));
+        using var modes = TrainingModes.Evaluate(model);
+        if (target.Labels.Count == 2 && data.Validation is { } validation) target = Evaluate(model, validation.Data, target).TuneThreshold();
+        return Evaluate(model, data.Test, target);
+    }
+
+    /// <summary>Runs a network without gradients, and returns the probabilities or unscaled numbers of the rows. Thread-safe.</summary>
+    public static float[] Predict(nn.Module<Tensor, Tensor> model, Tensor features, Target target)
+    {
+        ArgumentNullException.ThrowIfNull(model);
+        ArgumentNullException.ThrowIfNull(target);
+        using var scope = NewDisposeScope();
+        using var noGradient = no_grad();
+        float[] outputs = model.call(features).to(float32).contiguous().data<float>().ToArray();
+        target.Decode(outputs);
+        return outputs;
+    }
+
+    private static Evaluation Evaluate(nn.Module<Tensor, Tensor> model, Dataset<(Tensor Features, Tensor Labels)> data, Target target)
+    {
+        var evaluation = new Evaluation(target);
+        foreach (long[] samples in Enumerable.Range(0, data.Count).Select(static index => (long)index).Chunk(BatchSize))
+        {
+            using var scope = NewDisposeScope();
+            (Tensor features, Tensor labels) = data.Gather(samples, CPU);
+            Tensor truth = target.IsClassification ? labels.to(float64) : (labels.to(float64) * target.Spread) + target.Center;
+            evaluation.Add(Predict(model, features, target), truth.data<double>().ToArray());
+        }
+
+        return evaluation;
+    }
+}
