@@ -200,14 +200,14 @@ public sealed unsafe partial class ProcessGroup
         bool failed = true;
         try
         {
-            if (wiring is null) ExecuteAlone(call);
-            else Dispatch(wiring, signature, call, inline);
-            wiring?.End();
+            if (connections is null) ExecuteAlone(call);
+            else Dispatch(connections, signature, call, inline);
+            connections?.End();
             failed = false;
         }
         catch (PeerUnreachable error)
         {
-            throw job.Fail(job.Unreachable(members[error.Peer], error.Message, wiring!.InGroup(signature.ToString())));
+            throw job.Fail(job.Unreachable(members[error.Peer], error.Message, connections!.InGroup(signature.ToString())));
         }
         catch (SkeinException error)
         {
@@ -221,19 +221,19 @@ public sealed unsafe partial class ProcessGroup
         }
     }
 
-    private void Dispatch(Wiring wiring, in CallSignature signature, CollectiveCall call, bool inline)
+    private void Dispatch(GroupConnections connections, in CallSignature signature, CollectiveCall call, bool inline)
     {
         job.ThrowIfFailed();
-        Links links = wiring.Links;
-        wiring.Begin(signature, inline);
-        DirectMemory? direct = wiring.Direct;
+        Links links = connections.Links;
+        connections.Begin(signature, inline);
+        DirectMemory? direct = connections.Direct;
         switch (call.Code)
         {
             case CollectiveCode.AllReduce when call.Algorithm == AllReduceAlgorithm.Direct:
                 direct!.AllReduce(signature, call);
                 break;
             case CollectiveCode.AllReduce:
-                Algorithms.AllReduce.Run(links, call, wiring.All, hosts);
+                Algorithms.AllReduce.Run(links, call, connections.All, hosts);
                 break;
             case CollectiveCode.ReduceScatter when direct is not null:
                 direct.ReduceScatter(signature, call);
@@ -251,10 +251,10 @@ public sealed unsafe partial class ProcessGroup
                 direct.Broadcast(signature, call);
                 break;
             case CollectiveCode.Broadcast:
-                Tree.Broadcast(links, call, wiring.All, call.Root);
+                Tree.Broadcast(links, call, connections.All, call.Root);
                 break;
             case CollectiveCode.Reduce:
-                Tree.Reduce(links, call, wiring.All, call.Root);
+                Tree.Reduce(links, call, connections.All, call.Root);
                 break;
             case CollectiveCode.Gather:
                 Rounds.Gather(links, call);
@@ -284,10 +284,10 @@ public sealed unsafe partial class ProcessGroup
 
     private AllReduceAlgorithm AlgorithmFor(long bytes)
     {
-        if (wiring is null) return AllReduceAlgorithm.Auto;
+        if (connections is null) return AllReduceAlgorithm.Auto;
         AllReduceAlgorithm asked = job.Options.Algorithm;
         AllReduceAlgorithm chosen = asked == AllReduceAlgorithm.Auto ? table.Choose(bytes) : asked;
-        return chosen == AllReduceAlgorithm.Direct && wiring.Direct is null
+        return chosen == AllReduceAlgorithm.Direct && connections.Direct is null
             ? throw new InvalidOperationException(
                 $"the direct algorithm needs shared memory between all ranks, but this group uses {TransportName}; choose ring, "
                 + "halving-doubling, tree or hierarchical")

@@ -103,8 +103,8 @@ public sealed unsafe partial class ProcessGroup
         if (messages is not null) return messages;
         lock (messagesGate)
         {
-            Transport transport = wiring?.Messages ?? new LoneTransport();
-            var patience = new Patience(job, id, context, members, transport);
+            Transport transport = connections?.Messages ?? new LoneTransport();
+            var patience = new SpinWaiter(job, id, context, members, transport);
             return messages ??= new MessageQueue(
                 transport,
                 patience,

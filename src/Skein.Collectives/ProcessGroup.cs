@@ -24,7 +24,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     private readonly uint id;
     private readonly int[] members;
     private readonly int[][] hosts;
-    private readonly Wiring? wiring;
+    private readonly GroupConnections? connections;
     private readonly CallQueue queue;
     private readonly FlightRecorder recorder;
     private readonly AlgorithmTable table;
@@ -36,15 +36,15 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     private CollectiveCall? spare;
     private volatile bool disposed;
 
-    private ProcessGroup(Job job, string context, int[] members, Wiring? wiring, AlgorithmTable table, bool ownsJob)
+    private ProcessGroup(Job job, string context, int[] members, GroupConnections? connections, AlgorithmTable table, bool ownsJob)
     {
         this.job = job;
         this.context = context;
         this.members = members;
-        this.wiring = wiring;
+        this.connections = connections;
         this.table = table;
         this.ownsJob = ownsJob;
-        id = Wiring.IdOf(context);
+        id = GroupConnections.IdOf(context);
         Rank = Array.IndexOf(members, job.Rank);
         hosts = [.. members.Select((member, rank) => (job.Addresses[member].HostId, rank))
             .GroupBy(place => place.HostId, place => place.rank).Select(host => host.ToArray())];
@@ -98,10 +98,10 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// <summary>
     /// The name of the transport: <c>shm</c>, <c>tcp</c>, <c>shm+tcp</c>, <c>mpi</c>, <c>in-process</c>, or <c>none</c> for a single rank.
     /// </summary>
-    public string TransportName => wiring?.Transport.Name ?? "none";
+    public string TransportName => connections?.Transport.Name ?? "none";
 
     /// <summary>True when its ranks share their cores with others of the job, and so never spin.</summary>
-    internal bool IsCrowded => wiring?.IsCrowded ?? false;
+    internal bool IsCrowded => connections?.IsCrowded ?? false;
 
     /// <summary>The name of the configured all-reduce algorithm, for example <c>auto</c>.</summary>
     public string AlgorithmName => OptionNames.Of(job.Options.Algorithm);
@@ -115,13 +115,13 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// all inputs), <c>staged</c> (each rank reduces a part from copies) or <c>in-place</c> (in <see cref="AllocateShared{T}"/> buffers).
     /// The suffix <c>, streaming</c> means that large copies bypass the CPU caches, which is faster between cores without a shared cache.
     /// </summary>
-    public string? MemoryPath => wiring?.Direct?.Path;
+    public string? MemoryPath => connections?.Direct?.Path;
 
     /// <summary>The timeout for any blocking operation.</summary>
     public TimeSpan Timeout => job.Options.Timeout;
 
     /// <summary>The total bytes this rank has sent, or exposed through shared memory, since the group was created.</summary>
-    public long BytesSent => wiring?.BytesSent ?? 0;
+    public long BytesSent => connections?.BytesSent ?? 0;
 
     /// <summary>
     /// The total time this rank has spent in collectives, including waits for other ranks and collectives running in the background.
@@ -195,7 +195,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     {
         ArgumentOutOfRangeException.ThrowIfNegative(length);
         ElementType type = ElementTypes.Of<T>();
-        return SharedAllocation.Make<T>(this, wiring?.Regions, job, (long)length * type.Size(), length);
+        return SharedAllocation.Make<T>(this, connections?.Regions, job, (long)length * type.Size(), length);
     }
 
     /// <summary>
@@ -217,7 +217,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
         queue.Close();
         messages?.Dispose();
         if (ownsJob) await job.DisposeAsync().ConfigureAwait(false);
-        wiring?.Dispose();
+        connections?.Dispose();
     }
 
     private static async Task<ProcessGroup> JoinAsync(ProcessGroupOptions options, Store? store, CancellationToken cancellationToken)
@@ -266,13 +266,13 @@ public sealed partial class ProcessGroup : IAsyncDisposable
             return new ProcessGroup(job, context, members, null, AlgorithmTable.Default(true, false), ownsJob);
         }
 
-        Wiring wiring = await Wiring.ConnectAsync(job, context, members).ConfigureAwait(false);
+        GroupConnections connections = await GroupConnections.ConnectAsync(job, context, members).ConfigureAwait(false);
         try
         {
             string key = $"{job.Name}/{context}/algorithms";
             if (job.Rank == members[0])
             {
-                string row = AlgorithmTable.ReadCalibrated(wiring.Transport.Name, members.Length) ?? "";
+                string row = AlgorithmTable.ReadCalibrated(connections.Transport.Name, members.Length) ?? "";
                 await job.Store!.SetAsync(key, Encoding.UTF8.GetBytes(row)).ConfigureAwait(false);
             }
 
@@ -282,15 +282,15 @@ public sealed partial class ProcessGroup : IAsyncDisposable
             bool routed = job.Options.Transport == TransportKind.Auto && hostCount > 1 && hostCount < members.Length;
             AlgorithmTable table = chosen.Length > 0
                 ? AlgorithmTable.Parse(chosen)
-                : AlgorithmTable.Default(wiring.Direct is not null, routed);
-            var group = new ProcessGroup(job, context, members, wiring, table, ownsJob);
+                : AlgorithmTable.Default(connections.Direct is not null, routed);
+            var group = new ProcessGroup(job, context, members, connections, table, ownsJob);
             await group.BarrierAsync();
-            wiring.Seal();
+            connections.Seal();
             return group;
         }
         catch
         {
-            wiring.Dispose();
+            connections.Dispose();
             throw;
         }
     }

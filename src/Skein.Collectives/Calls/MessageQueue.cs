@@ -17,7 +17,7 @@ internal sealed unsafe partial class MessageQueue : IDisposable
 {
     private readonly object gate = new();
     private readonly Transport transport;
-    private readonly Patience patience;
+    private readonly SpinWaiter patience;
     private readonly Func<int, Exception, SkeinException> fail;
     private readonly TimeSpan timeout;
     private readonly FlightRecorder recorder;
@@ -34,7 +34,7 @@ internal sealed unsafe partial class MessageQueue : IDisposable
     private SkeinException? failure;
 
     public MessageQueue(
-        Transport transport, Patience patience, TimeSpan timeout, FlightRecorder recorder, IReadOnlyList<int> processes,
+        Transport transport, SpinWaiter patience, TimeSpan timeout, FlightRecorder recorder, IReadOnlyList<int> processes,
         Func<int, Exception, SkeinException> fail)
     {
         this.transport = transport;

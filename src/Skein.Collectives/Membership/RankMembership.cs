@@ -51,7 +51,7 @@ public sealed class RankMembership : IAsyncDisposable
     internal RankAddress Address { get; private set; }
 
     /// <summary>This process's sign of life in an elastic job; else null.</summary>
-    internal Pulse? Pulse { get; private set; }
+    internal Heartbeat? Heartbeat { get; private set; }
 
     /// <summary>Keeps SIGQUIT from ending this process.</summary>
     internal QuitSignal QuitSignal { get; } = new();
@@ -169,9 +169,9 @@ public sealed class RankMembership : IAsyncDisposable
     }
 
     /// <summary>Enters an elastic job's next generation, and becomes one of its ranks.</summary>
-    internal async Task<(Generation Generation, ElasticMeeting Meeting)> MeetAsync(CancellationToken cancellationToken)
+    internal async Task<(Generation Generation, ElasticRendezvous Meeting)> MeetAsync(CancellationToken cancellationToken)
     {
-        var meeting = new ElasticMeeting(this, Pulse!);
+        var meeting = new ElasticRendezvous(this, Heartbeat!);
         Generation generation = await meeting.JoinAsync(cancellationToken).ConfigureAwait(false);
         Options = Options with
         {
@@ -206,7 +206,7 @@ public sealed class RankMembership : IAsyncDisposable
     public async ValueTask DisposeAsync()
     {
         await joining.CancelAsync().ConfigureAwait(false);
-        if (Pulse is not null) await Pulse.DisposeAsync().ConfigureAwait(false);
+        if (Heartbeat is not null) await Heartbeat.DisposeAsync().ConfigureAwait(false);
         QuitSignal.Dispose();
         if (Listener is not null) await Listener.DisposeAsync().ConfigureAwait(false);
         if (Store is not null && Store != givenStore) await Store.DisposeAsync().ConfigureAwait(false);
@@ -252,7 +252,7 @@ public sealed class RankMembership : IAsyncDisposable
         if (Store is RedisStore && Options.Elastic is null) await FindNameAsync(cancellationToken).ConfigureAwait(false);
         Listener = AuthenticatedListener.Start(new IPEndPoint(here.Address, 0), secret, Options.Logger);
         Address = Address with { Host = Listener.Endpoint.Address.ToString(), Port = Listener.Endpoint.Port };
-        if (Options.Elastic is not null) Pulse = new Pulse(Store, JobName, Options.Rank, Options.Timeout, TimeProvider.System);
+        if (Options.Elastic is not null) Heartbeat = new Heartbeat(Store, JobName, Options.Rank, Options.Timeout, TimeProvider.System);
     }
 
     private async Task<Store> FindStoreAsync(IPAddress here, JobSecret secret, CancellationToken cancellationToken)

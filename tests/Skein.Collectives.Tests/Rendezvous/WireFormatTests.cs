@@ -38,7 +38,7 @@ public sealed class WireFormatTests
         from value in Bytes
         select new StoreReply(id, status, number, value);
 
-    private static readonly Gen<LifelineMessage> Messages =
+    private static readonly Gen<FailureDetectorMessage> Messages =
         from tag in Gen.Choose(0, 5)
         from rank in Rank
         from kind in Gen.Elements(Enum.GetValues<FailureKind>())
@@ -48,12 +48,12 @@ public sealed class WireFormatTests
         from number in Number
         select tag switch
         {
-            0 => new LifelineMessage.Welcome(),
-            1 => new LifelineMessage.Rejected(text),
-            2 => new LifelineMessage.Failed(new JobFailure(kind, rank, text)),
-            3 => new LifelineMessage.Waiting(new WaitReport(rank, number, (long)number << 20, signature, text)),
-            4 => new LifelineMessage.Goodbye(),
-            _ => (LifelineMessage)new LifelineMessage.StateChanged(rank, state),
+            0 => new FailureDetectorMessage.Welcome(),
+            1 => new FailureDetectorMessage.Rejected(text),
+            2 => new FailureDetectorMessage.Failed(new JobFailure(kind, rank, text)),
+            3 => new FailureDetectorMessage.Waiting(new WaitReport(rank, number, (long)number << 20, signature, text)),
+            4 => new FailureDetectorMessage.Goodbye(),
+            _ => (FailureDetectorMessage)new FailureDetectorMessage.StateChanged(rank, state),
         };
 
     [Fact]
@@ -76,9 +76,9 @@ public sealed class WireFormatTests
     [Fact]
     public void Lifeline_messages_survive_the_wire() => Prop.ForAll(Messages.ToArbitrary(), message =>
     {
-        LifelineMessage back = LifelineMessage.Decode(Content(message.Encode()), WorldSize);
-        if (message is not LifelineMessage.Waiting { Report: var sent }) return back == message;
-        return back is LifelineMessage.Waiting { Report: var report }
+        FailureDetectorMessage back = FailureDetectorMessage.Decode(Content(message.Encode()), WorldSize);
+        if (message is not FailureDetectorMessage.Waiting { Report: var sent }) return back == message;
+        return back is FailureDetectorMessage.Waiting { Report: var report }
             && report with { Signature = default } == sent with { Signature = default }
             && report.Signature.Span.SequenceEqual(sent.Signature.Span);
     }).Check(Fixed);
@@ -90,7 +90,7 @@ public sealed class WireFormatTests
             byte[] first = Content(request.Encode()), second = Content(message.Encode());
             return Enumerable.Range(0, first.Length).All(length => IsRejected(() => StoreRequest.Decode(first.AsSpan(0, length))))
                 && Enumerable.Range(0, second.Length).All(
-                    length => IsRejected(() => LifelineMessage.Decode(second.AsSpan(0, length), WorldSize)));
+                    length => IsRejected(() => FailureDetectorMessage.Decode(second.AsSpan(0, length), WorldSize)));
         }).Check(Fixed.WithMaxTest(100));
 
     [Fact]
@@ -98,7 +98,7 @@ public sealed class WireFormatTests
     {
         IsRejected(() => StoreRequest.Decode(noise));
         IsRejected(() => StoreReply.Decode(noise));
-        IsRejected(() => LifelineMessage.Decode(noise, WorldSize));
+        IsRejected(() => FailureDetectorMessage.Decode(noise, WorldSize));
     }).Check(Fixed);
 
     [Fact]
@@ -109,9 +109,9 @@ public sealed class WireFormatTests
         Assert.True(IsRejected(() => StoreRequest.Decode(Content(
             new StoreRequest(StoreOperation.Set, 1, "k", Value: new byte[Store.MaximumValueLength + 1]).Encode()))));
         Assert.True(IsRejected(
-            () => LifelineMessage.Decode(Content(new LifelineMessage.StateChanged(WorldSize, PeerState.Lost).Encode()), WorldSize)));
+            () => FailureDetectorMessage.Decode(Content(new FailureDetectorMessage.StateChanged(WorldSize, PeerState.Lost).Encode()), WorldSize)));
         Assert.True(
-            IsRejected(() => LifelineMessage.Decode(Content(new LifelineMessage.StateChanged(-1, PeerState.Lost).Encode()), WorldSize)));
+            IsRejected(() => FailureDetectorMessage.Decode(Content(new FailureDetectorMessage.StateChanged(-1, PeerState.Lost).Encode()), WorldSize)));
     }
 
     [Fact]
@@ -126,9 +126,9 @@ public sealed class WireFormatTests
             StoreReply.MaximumLength);
 
         var report = new WaitReport(1, 2, 3, new byte[WaitReport.MaximumSignatureLength], new string('é', 100_000));
-        byte[] content = Content(new LifelineMessage.Waiting(report).Encode());
-        Assert.InRange(content.Length, 0, LifelineMessage.MaximumLength);
-        var back = Assert.IsType<LifelineMessage.Waiting>(LifelineMessage.Decode(content, WorldSize));
+        byte[] content = Content(new FailureDetectorMessage.Waiting(report).Encode());
+        Assert.InRange(content.Length, 0, FailureDetectorMessage.MaximumLength);
+        var back = Assert.IsType<FailureDetectorMessage.Waiting>(FailureDetectorMessage.Decode(content, WorldSize));
         Assert.StartsWith("ééé", back.Report.Description);
         Assert.EndsWith("…", back.Report.Description);
     }

@@ -53,20 +53,20 @@ public sealed class WireFuzzTests
     [Fact]
     public void Lifeline_messages()
     {
-        LifelineMessage[] messages =
+        FailureDetectorMessage[] messages =
         [
-            new LifelineMessage.Welcome(), new LifelineMessage.Rejected("no"), new LifelineMessage.Goodbye(), new LifelineMessage.Ping(),
-            new LifelineMessage.Failed(new JobFailure(FailureKind.Timeout, 3, "late")), new LifelineMessage.Leaving(2, "full disk"),
-            new LifelineMessage.Waiting(new WaitReport(1, 2, 3, new byte[4], "Barrier")), new LifelineMessage.Pong(),
-            new LifelineMessage.StateChanged(7, PeerState.Lost),
+            new FailureDetectorMessage.Welcome(), new FailureDetectorMessage.Rejected("no"), new FailureDetectorMessage.Goodbye(), new FailureDetectorMessage.Ping(),
+            new FailureDetectorMessage.Failed(new JobFailure(FailureKind.Timeout, 3, "late")), new FailureDetectorMessage.Leaving(2, "full disk"),
+            new FailureDetectorMessage.Waiting(new WaitReport(1, 2, 3, new byte[4], "Barrier")), new FailureDetectorMessage.Pong(),
+            new FailureDetectorMessage.StateChanged(7, PeerState.Lost),
         ];
         Fuzz.Run([.. messages.Select(static message => Content(message.Encode()))], Mutants, static bytes =>
-            Assert.True(LifelineMessage.Decode(bytes, WorldSize) switch
+            Assert.True(FailureDetectorMessage.Decode(bytes, WorldSize) switch
             {
-                LifelineMessage.Failed { Failure: var failure } => Enum.IsDefined(failure.Kind) && failure.Rank is >= 0 and < WorldSize,
-                LifelineMessage.StateChanged change => Enum.IsDefined(change.State) && change.Rank is >= 0 and < WorldSize,
-                LifelineMessage.Leaving leaving => leaving.Rank is >= 0 and < WorldSize,
-                LifelineMessage.Waiting waiting => waiting.Report.Rank is >= 0 and < WorldSize,
+                FailureDetectorMessage.Failed { Failure: var failure } => Enum.IsDefined(failure.Kind) && failure.Rank is >= 0 and < WorldSize,
+                FailureDetectorMessage.StateChanged change => Enum.IsDefined(change.State) && change.Rank is >= 0 and < WorldSize,
+                FailureDetectorMessage.Leaving leaving => leaving.Rank is >= 0 and < WorldSize,
+                FailureDetectorMessage.Waiting waiting => waiting.Report.Rank is >= 0 and < WorldSize,
                 _ => true,
             }));
     }
@@ -102,7 +102,7 @@ public sealed class WireFuzzTests
         const int Limit = 64;
         using var listener = new TcpListener(IPAddress.Loopback, 0);
         listener.Start();
-        byte[] frame = new LifelineMessage.Rejected("no").Encode();
+        byte[] frame = new FailureDetectorMessage.Rejected("no").Encode();
         Fuzz.Run([[.. frame, .. frame, .. frame]], 200, bytes => ReceiveAsync(bytes).Block());
 
         async Task ReceiveAsync(byte[] bytes)

@@ -20,7 +20,7 @@ internal sealed unsafe partial class DirectMemory
 
     private readonly SharedLayout layout;
     private readonly SharedRegions regions;
-    private readonly Patience patience;
+    private readonly SpinWaiter patience;
     private readonly int[] members;
     private readonly int rank;
     private readonly int worldSize;
@@ -39,7 +39,7 @@ internal sealed unsafe partial class DirectMemory
     private long chunkBegan;
 
     public DirectMemory(
-        SharedMemoryTransport transport, SharedLayout layout, SharedRegions regions, Patience patience, int[] members)
+        SharedMemoryTransport transport, SharedLayout layout, SharedRegions regions, SpinWaiter patience, int[] members)
     {
         this.layout = layout;
         this.regions = regions;

@@ -1,6 +1,7 @@
 using System.Globalization;
 using System.IO.MemoryMappedFiles;
 using Microsoft.Win32.SafeHandles;
+using Skein.Collectives.Memory;
 
 namespace Skein.Collectives.Transports.SharedMemory;
 
@@ -28,7 +29,7 @@ internal sealed unsafe class SharedSegment : IDisposable
         byte* address = null;
         view.SafeMemoryMappedViewHandle.AcquirePointer(ref address);
         Address = address;
-        Posix.AdviseHugePages(address, (nuint)length);
+        NativePages.AdviseHugePages(address, (nuint)length);
     }
 
     public byte* Address { get; }

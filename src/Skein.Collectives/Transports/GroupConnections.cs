@@ -10,7 +10,7 @@ using Skein.Collectives.Transports.Tcp;
 namespace Skein.Collectives;
 
 /// <summary>The connections of the ranks of one group: the transport that was chosen and what runs on it.</summary>
-internal sealed class Wiring : IDisposable
+internal sealed class GroupConnections : IDisposable
 {
     /// <summary>
     /// The bytes of a chunk: about what the second cache level holds. Smaller chunks stay dirty in the writer's cache, where
@@ -23,10 +23,10 @@ internal sealed class Wiring : IDisposable
     private static readonly long InlineSpinTicks = Stopwatch.Frequency / 500;
     private static readonly long BackgroundSpinTicks = Stopwatch.Frequency / 200_000;
 
-    private readonly Patience patience;
+    private readonly SpinWaiter patience;
     private readonly SharedSegment? segment;
 
-    private Wiring(
+    private GroupConnections(
         Job job, string context, int[] members, Transport transport, Transport messages, SharedSegment? segment, SharedLayout? layout)
     {
         Transport = transport;
@@ -34,7 +34,7 @@ internal sealed class Wiring : IDisposable
         this.segment = segment;
         // The job's other groups want the cores too.
         IsCrowded = job.Addresses.Count(address => address.HostId == job.Addresses[job.Rank].HostId) > Environment.ProcessorCount;
-        patience = new Patience(job, IdOf(context), context, members, transport) { Yields = IsCrowded ? CrowdedYields : 0 };
+        patience = new SpinWaiter(job, IdOf(context), context, members, transport) { Yields = IsCrowded ? CrowdedYields : 0 };
         Links = new Links(transport, patience, members, job.Options.Timeout);
         All = [.. Enumerable.Range(0, members.Length)];
         if (transport is SharedMemoryTransport shared)
@@ -72,7 +72,7 @@ internal sealed class Wiring : IDisposable
         return hash;
     }
 
-    public static async Task<Wiring> ConnectAsync(Job job, string context, int[] members)
+    public static async Task<GroupConnections> ConnectAsync(Job job, string context, int[] members)
     {
         int rank = Array.IndexOf(members, job.Rank);
         string host = job.Addresses[job.Rank].HostId;
@@ -89,7 +89,7 @@ internal sealed class Wiring : IDisposable
 
         if (kind == TransportKind.Tcp || (kind == TransportKind.Auto && locals == 1))
         {
-            return new Wiring(
+            return new GroupConnections(
                 job, context, members, Tcp(job, context, members, rank), Tcp(job, $"{context}/messages", members, rank), null, null);
         }
 
@@ -97,7 +97,7 @@ internal sealed class Wiring : IDisposable
         {
             OpenMpi mpi = MpiRendezvous.Join(job.Options);
             int tag = await MpiTagAsync(job, context, members[0], mpi.LargestTag).ConfigureAwait(false);
-            return new Wiring(
+            return new GroupConnections(
                 job, context, members, new MpiTransport(rank, members, mpi, tag), new MpiTransport(rank, members, mpi, tag + 1),
                 null, null);
         }
@@ -109,8 +109,8 @@ internal sealed class Wiring : IDisposable
         var transport = new SharedMemoryTransport(rank, slots, segment, layout, 0, name);
         var messages = new SharedMemoryTransport(rank, slots, segment, layout, 1, name);
         return locals == members.Length
-            ? new Wiring(job, context, members, transport, messages, segment, layout)
-            : new Wiring(
+            ? new GroupConnections(job, context, members, transport, messages, segment, layout)
+            : new GroupConnections(
                 job, context, members,
                 new RoutedTransport(transport, Tcp(job, context, members, rank), local),
                 new RoutedTransport(messages, Tcp(job, $"{context}/messages", members, rank), local),
@@ -131,7 +131,7 @@ internal sealed class Wiring : IDisposable
     /// <summary>A collective has ended, and with it whatever it waited for.</summary>
     public void End() => patience.Progressed();
 
-    /// <inheritdoc cref="Patience.InGroup"/>
+    /// <inheritdoc cref="SpinWaiter.InGroup"/>
     public string InGroup(string call) => patience.InGroup(call);
 
     /// <summary>Closes the shared memory's file. To be called once all ranks are connected.</summary>

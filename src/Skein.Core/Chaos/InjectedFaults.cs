@@ -40,13 +40,13 @@ public sealed class InjectedFaults
     public double Slowdown => Volatile.Read(ref slowdown);
 
     /// <summary>True if ranks are to be connected by what can be cut off.</summary>
-    internal bool CutsConnections => plan is { CutsConnections: true };
+    public bool CutsConnections => plan is { CutsConnections: true };
 
     /// <summary>True if nothing gets through to other processes, or from them.</summary>
-    internal bool IsCutOff => cut is not null;
+    public bool IsCutOff => cut is not null;
 
     /// <summary>Ends when something gets through to other processes again; has ended where it does.</summary>
-    internal Task Reconnection => cut?.Task ?? Task.CompletedTask;
+    public Task Reconnection => cut?.Task ?? Task.CompletedTask;
 
     /// <summary>Injects the faults that are scheduled before a training step.</summary>
     /// <param name="step">Its number, from 1.</param>

@@ -3,11 +3,11 @@ using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives.Tests.Rendezvous;
 
-public sealed class LifelineTests : IAsyncLifetime
+public sealed class FailureDetectorTests : IAsyncLifetime
 {
     private static readonly TimeSpan Patience = TimeSpan.FromSeconds(20);
     private readonly JobSecret secret = JobSecret.Generate();
-    private readonly List<Lifeline> lifelines = [];
+    private readonly List<FailureDetector> lifelines = [];
     private AuthenticatedListener listener = null!;
 
     public ValueTask InitializeAsync()
@@ -18,16 +18,16 @@ public sealed class LifelineTests : IAsyncLifetime
 
     public async ValueTask DisposeAsync()
     {
-        foreach (Lifeline lifeline in lifelines) await lifeline.DisposeAsync();
+        foreach (FailureDetector lifeline in lifelines) await lifeline.DisposeAsync();
         await listener.DisposeAsync();
     }
 
     [Fact]
     public async Task When_rank_0_ends_the_others_lose_it()
     {
-        Lifeline[] ranks = await StartAsync(3);
+        FailureDetector[] ranks = await StartAsync(3);
         await ranks[0].DisposeAsync();
-        foreach (Lifeline rank in ranks[1..])
+        foreach (FailureDetector rank in ranks[1..])
         {
             await UntilAsync(rank, () => rank.Failure is not null);
             Assert.Equal((FailureKind.PeerLost, 0), (rank.Failure!.Kind, rank.Failure.Rank));
@@ -41,10 +41,10 @@ public sealed class LifelineTests : IAsyncLifetime
     [InlineData(1)]
     public async Task A_reported_failure_reaches_every_rank_and_the_first_one_stays(int reporter)
     {
-        Lifeline[] ranks = await StartAsync(3);
+        FailureDetector[] ranks = await StartAsync(3);
         ranks[reporter].ReportFailure(FailureKind.Aborted, "loss is NaN");
         Assert.NotNull(ranks[reporter].Failure);
-        foreach (Lifeline rank in ranks)
+        foreach (FailureDetector rank in ranks)
         {
             await UntilAsync(rank, () => rank.Failure is not null);
             rank.ReportFailure(FailureKind.Timeout, "a consequence");
@@ -56,10 +56,10 @@ public sealed class LifelineTests : IAsyncLifetime
     [Fact]
     public async Task A_failure_reported_just_before_the_end_of_its_rank_arrives()
     {
-        Lifeline[] ranks = await StartAsync(3);
+        FailureDetector[] ranks = await StartAsync(3);
         ranks[1].ReportFailure(FailureKind.Mismatch, "the cause");
         await ranks[1].DisposeAsync();
-        foreach (Lifeline rank in ranks)
+        foreach (FailureDetector rank in ranks)
         {
             await UntilAsync(rank, () => rank.Failure is not null);
             Assert.Equal(new JobFailure(FailureKind.Mismatch, 1, "the cause"), rank.Failure);
@@ -69,9 +69,9 @@ public sealed class LifelineTests : IAsyncLifetime
     [Fact]
     public async Task A_failure_before_a_rank_connects_reaches_it()
     {
-        Lifeline[] ranks = await StartAsync(3, except: 2);
+        FailureDetector[] ranks = await StartAsync(3, except: 2);
         ranks[0].ReportFailure(FailureKind.Aborted, "early");
-        Lifeline late = await ConnectAsync(2, 3);
+        FailureDetector late = await ConnectAsync(2, 3);
         await UntilAsync(late, () => late.Failure is not null);
         Assert.Equal("early", late.Failure!.Message);
     }
@@ -79,10 +79,10 @@ public sealed class LifelineTests : IAsyncLifetime
     [Fact]
     public async Task Different_calls_with_the_same_number_are_a_mismatch_that_names_both()
     {
-        Lifeline[] ranks = await StartAsync(3);
+        FailureDetector[] ranks = await StartAsync(3);
         ranks[0].ReportWaiting(new WaitReport(0, 7, 12, new byte[] { 1 }, "AllReduce(Single, 100, Sum)"));
         ranks[1].ReportWaiting(new WaitReport(1, 7, 12, new byte[] { 2 }, "Broadcast(Single, 100, root 0)"));
-        foreach (Lifeline rank in ranks)
+        foreach (FailureDetector rank in ranks)
         {
             await UntilAsync(rank, () => rank.Failure is not null);
             Assert.Equal(FailureKind.Mismatch, rank.Failure!.Kind);
@@ -95,7 +95,7 @@ public sealed class LifelineTests : IAsyncLifetime
     [Fact]
     public async Task Equal_calls_and_calls_of_other_groups_or_numbers_are_no_mismatch()
     {
-        Lifeline[] ranks = await StartAsync(3);
+        FailureDetector[] ranks = await StartAsync(3);
         byte[] signature = [1];
         ranks[0].ReportWaiting(new WaitReport(0, 1, 5, signature, "a"));
         ranks[1].ReportWaiting(new WaitReport(1, 1, 5, signature, "a"));
@@ -110,7 +110,7 @@ public sealed class LifelineTests : IAsyncLifetime
     [Fact]
     public async Task Goodbye_is_no_failure_and_rank_0_waits_for_the_last()
     {
-        Lifeline[] ranks = await StartAsync(3);
+        FailureDetector[] ranks = await StartAsync(3);
         Task first = ranks[0].LeaveAsync(Patience);
         await UntilAsync(ranks[1], () => ranks[1].StateOf(0) == PeerState.Left);
         await ranks[2].LeaveAsync(Patience);
@@ -127,7 +127,7 @@ public sealed class LifelineTests : IAsyncLifetime
     [Fact]
     public async Task Rank_0_does_not_wait_for_the_goodbye_of_the_lost()
     {
-        Lifeline[] ranks = await StartAsync(3);
+        FailureDetector[] ranks = await StartAsync(3);
         Task first = ranks[0].LeaveAsync(Patience);
         await ranks[1].DisposeAsync();
         await ranks[2].LeaveAsync(Patience);
@@ -139,7 +139,7 @@ public sealed class LifelineTests : IAsyncLifetime
     [Fact]
     public async Task A_missing_goodbye_is_named_after_the_timeout()
     {
-        Lifeline[] ranks = await StartAsync(3);
+        FailureDetector[] ranks = await StartAsync(3);
         await ranks[1].LeaveAsync(Patience);
         var error = await Assert.ThrowsAsync<CollectiveTimeoutException>(() => ranks[0].LeaveAsync(TimeSpan.FromMilliseconds(200)));
         Assert.Contains("0.2 s", error.Message);
@@ -149,7 +149,7 @@ public sealed class LifelineTests : IAsyncLifetime
     [Fact]
     public async Task A_job_of_one_needs_nobody()
     {
-        Lifeline[] ranks = await StartAsync(1);
+        FailureDetector[] ranks = await StartAsync(1);
         await ranks[0].LeaveAsync(Patience);
         Assert.Null(ranks[0].Failure);
     }
@@ -172,10 +172,10 @@ public sealed class LifelineTests : IAsyncLifetime
     [Fact]
     public async Task A_rank_may_connect_before_rank_0_hosts()
     {
-        Task<Lifeline> early = ConnectAsync(1, 2);
-        Lifeline host = Lifeline.Host(listener, 2);
+        Task<FailureDetector> early = ConnectAsync(1, 2);
+        FailureDetector host = FailureDetector.Host(listener, 2);
         lifelines.Add(host);
-        Lifeline rank = await early;
+        FailureDetector rank = await early;
         await Task.WhenAll(host.LeaveAsync(Patience), rank.LeaveAsync(Patience));
         Assert.Null(rank.Failure);
     }
@@ -183,9 +183,9 @@ public sealed class LifelineTests : IAsyncLifetime
     [Fact]
     public async Task A_connection_dropped_after_its_handshake_is_made_again()
     {
-        await using var hub = new LifelineHub(2, _ => { });
+        await using var hub = new FailureDetectorHub(2, _ => { });
         using Impostor overloaded = Impostor.StartOverloaded(secret, dropped: 2, hub.ServeAsync);
-        await using Lifeline rank = await Lifeline.ConnectAsync("127.0.0.1", overloaded.Port, 1, 2, secret, Patience);
+        await using FailureDetector rank = await FailureDetector.ConnectAsync("127.0.0.1", overloaded.Port, 1, 2, secret, Patience);
         await rank.LeaveAsync(Patience);
         Assert.Null(rank.Failure);
     }
@@ -195,7 +195,7 @@ public sealed class LifelineTests : IAsyncLifetime
     {
         using Impostor overloaded = Impostor.StartOverloaded(secret, dropped: int.MaxValue, (_, _) => Task.CompletedTask);
         var error = await Assert.ThrowsAsync<RendezvousException>(
-            () => Lifeline.ConnectAsync("127.0.0.1", overloaded.Port, 1, 2, secret, TimeSpan.FromSeconds(1)));
+            () => FailureDetector.ConnectAsync("127.0.0.1", overloaded.Port, 1, 2, secret, TimeSpan.FromSeconds(1)));
         Assert.StartsWith(
             $"rank 1 waited for rank 0 to admit it to the job: could not reach 127.0.0.1:{overloaded.Port} within 1 s", error.Message);
         Assert.Contains("closed the connection after the handshake", error.Message);
@@ -204,9 +204,9 @@ public sealed class LifelineTests : IAsyncLifetime
     [Fact]
     public async Task A_rank_that_talks_nonsense_is_lost()
     {
-        Lifeline[] ranks = await StartAsync(2, except: 1);
+        FailureDetector[] ranks = await StartAsync(2, except: 1);
         using var socket = await AuthenticatedConnection.ConnectAsync(
-            "127.0.0.1", listener.Endpoint.Port, secret, ConnectionPurpose.Lifeline, LifelineHub.Hello(1, 2), Patience);
+            "127.0.0.1", listener.Endpoint.Port, secret, ConnectionPurpose.Lifeline, FailureDetectorHub.Hello(1, 2), Patience);
         await socket.SendAsync(new byte[] { 0xFF, 0xFF, 0xFF, 0x7F });
         await UntilAsync(ranks[0], () => ranks[0].Failure is not null);
         Assert.Contains("rank 1 was lost: it sent a malformed message", ranks[0].Failure!.Message);
@@ -215,24 +215,24 @@ public sealed class LifelineTests : IAsyncLifetime
     [Fact]
     public async Task A_rank_that_answers_late_is_not_called_frozen()
     {
-        Lifeline[] ranks = await StartAsync(2, except: 1);
+        FailureDetector[] ranks = await StartAsync(2, except: 1);
         await using FrameConnection slow = await ConnectByHandAsync();
         Task<JobFailure> verdict = Task.Run(() => ranks[0].ReportTimeout("waited"));
-        Assert.IsType<LifelineMessage.Ping>(LifelineMessage.Decode((await slow.ReceiveAsync())!, 2));
+        Assert.IsType<FailureDetectorMessage.Ping>(FailureDetectorMessage.Decode((await slow.ReceiveAsync())!, 2));
         await Task.Delay(TimeSpan.FromSeconds(1.5), TestContext.Current.CancellationToken);
-        await slow.SendAsync(new LifelineMessage.Pong().Encode());
+        await slow.SendAsync(new FailureDetectorMessage.Pong().Encode());
         Assert.Equal(new JobFailure(FailureKind.Timeout, 0, "waited"), await verdict);
     }
 
     [Fact]
     public async Task A_rank_that_has_answered_and_waited_in_vain_as_well_is_not_called_frozen()
     {
-        Lifeline[] ranks = await StartAsync(2, except: 1);
+        FailureDetector[] ranks = await StartAsync(2, except: 1);
         await using FrameConnection other = await ConnectByHandAsync();
         Task<JobFailure> verdict = Task.Run(() => ranks[0].ReportTimeout("waited"));
-        Assert.IsType<LifelineMessage.Ping>(LifelineMessage.Decode((await other.ReceiveAsync())!, 2));
-        Task answered = other.SendAsync(new LifelineMessage.Pong().Encode());
-        await other.SendAsync(new LifelineMessage.Failed(new JobFailure(FailureKind.Timeout, 1, "waited too")).Encode());
+        Assert.IsType<FailureDetectorMessage.Ping>(FailureDetectorMessage.Decode((await other.ReceiveAsync())!, 2));
+        Task answered = other.SendAsync(new FailureDetectorMessage.Pong().Encode());
+        await other.SendAsync(new FailureDetectorMessage.Failed(new JobFailure(FailureKind.Timeout, 1, "waited too")).Encode());
         await answered;
         Assert.Equal(new JobFailure(FailureKind.Timeout, 0, "waited"), await verdict);
     }
@@ -241,15 +241,15 @@ public sealed class LifelineTests : IAsyncLifetime
     {
         var connection = new FrameConnection(
             await AuthenticatedConnection.ConnectAsync(
-                "127.0.0.1", listener.Endpoint.Port, secret, ConnectionPurpose.Lifeline, LifelineHub.Hello(1, 2), Patience),
-            LifelineMessage.MaximumLength);
-        Assert.IsType<LifelineMessage.Welcome>(LifelineMessage.Decode((await connection.ReceiveAsync())!, 2));
+                "127.0.0.1", listener.Endpoint.Port, secret, ConnectionPurpose.Lifeline, FailureDetectorHub.Hello(1, 2), Patience),
+            FailureDetectorMessage.MaximumLength);
+        Assert.IsType<FailureDetectorMessage.Welcome>(FailureDetectorMessage.Decode((await connection.ReceiveAsync())!, 2));
         return connection;
     }
 
-    private async Task<Lifeline[]> StartAsync(int worldSize, int except = -1)
+    private async Task<FailureDetector[]> StartAsync(int worldSize, int except = -1)
     {
-        lifelines.Add(Lifeline.Host(listener, worldSize));
+        lifelines.Add(FailureDetector.Host(listener, worldSize));
         for (int rank = 1; rank < worldSize; rank++)
         {
             if (rank != except) await ConnectAsync(rank, worldSize);
@@ -258,14 +258,14 @@ public sealed class LifelineTests : IAsyncLifetime
         return [.. lifelines];
     }
 
-    private async Task<Lifeline> ConnectAsync(int rank, int worldSize)
+    private async Task<FailureDetector> ConnectAsync(int rank, int worldSize)
     {
-        Lifeline lifeline = await Lifeline.ConnectAsync("127.0.0.1", listener.Endpoint.Port, rank, worldSize, secret, Patience);
+        FailureDetector lifeline = await FailureDetector.ConnectAsync("127.0.0.1", listener.Endpoint.Port, rank, worldSize, secret, Patience);
         lifelines.Add(lifeline);
         return lifeline;
     }
 
-    private static async Task UntilAsync(Lifeline lifeline, Func<bool> condition)
+    private static async Task UntilAsync(FailureDetector lifeline, Func<bool> condition)
     {
         var met = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
         void Check()

@@ -9,27 +9,27 @@ namespace Skein.Collectives;
 
 /// <summary>
 /// This process's membership in a job, shared by its process groups: the store, the listener that the other ranks
-/// connect to, the lifeline, and what is known of the other ranks. Thread-safe.
+/// connect to, the failure detector, and what is known of the other ranks. Thread-safe.
 /// </summary>
 internal sealed partial class Job : IAsyncDisposable
 {
     private readonly RankMembership member;
-    private readonly Lifeline? lifeline;
+    private readonly FailureDetector? detector;
     private readonly LinkAcceptor acceptor = new();
     private readonly CancellationTokenSource failed = new();
     private JobFailure? failure;
 
-    private Job(RankMembership member, Generation generation, Lifeline? lifeline)
+    private Job(RankMembership member, Generation generation, FailureDetector? detector)
     {
         this.member = member;
-        this.lifeline = lifeline;
+        this.detector = detector;
         (Name, GenerationNumber, Addresses, Processes) = (generation.Name, generation.Number, generation.Addresses, generation.Processes);
         TimeoutTicks = (long)(Options.Timeout.TotalSeconds * Stopwatch.Frequency);
         if (Options.Emulation is { } network) Link = new EmulatedLink(network);
         member.Listener?.Register(ConnectionPurpose.Link, acceptor.AcceptAsync);
-        if (lifeline is not null)
+        if (detector is not null)
         {
-            lifeline.Changed += CancelWhenFailed;
+            detector.Changed += CancelWhenFailed;
             CancelWhenFailed();
         }
 
@@ -94,33 +94,33 @@ internal sealed partial class Job : IAsyncDisposable
         }
     }
 
-    public PeerState StateOf(int rank) => lifeline?.StateOf(rank) ?? PeerState.Alive;
+    public PeerState StateOf(int rank) => detector?.StateOf(rank) ?? PeerState.Alive;
 
     /// <exception cref="SkeinException">The job has failed, here or elsewhere.</exception>
     public void ThrowIfFailed()
     {
-        if ((failure ?? lifeline?.Failure) is { } known) throw known.ToException();
+        if ((failure ?? detector?.Failure) is { } known) throw known.ToException();
     }
 
     /// <summary>The error that a rank has said it leaves by, to end a message about it; empty for none.</summary>
-    public string ReasonOf(int rank) => lifeline?.ReasonOf(rank) is { Length: > 0 } reason ? $", after an error: {reason}" : "";
+    public string ReasonOf(int rank) => detector?.ReasonOf(rank) is { Length: > 0 } reason ? $", after an error: {reason}" : "";
 
     /// <summary>Tells the other ranks why this one is about to leave; null when it is not.</summary>
     public void ReportLeaving(Exception? error)
     {
         string? reason = error is null ? null : LeavingReason.Of(error, Options.Secret);
         Recorder.Explain(reason);
-        lifeline?.ReportLeaving(reason ?? "");
+        detector?.ReportLeaving(reason ?? "");
     }
 
-    public void ReportWaiting(uint group, in CallSignature signature, string description) => lifeline?.ReportWaiting(
+    public void ReportWaiting(uint group, in CallSignature signature, string description) => detector?.ReportWaiting(
         new WaitReport(Rank, (int)group, signature.Sequence, signature.Bytes.ToArray(), description));
 
     /// <summary>Ends the job: every rank's next or waiting call fails, and the flight recorder says why.</summary>
     /// <returns>The error to throw: what ended the job first, as far as is known here.</returns>
     public SkeinException Fail(Exception error)
     {
-        JobFailure? known = failure ?? lifeline?.Failure;
+        JobFailure? known = failure ?? detector?.Failure;
         if (known is null)
         {
             var kind = error switch
@@ -131,8 +131,8 @@ internal sealed partial class Job : IAsyncDisposable
                 _ => FailureKind.Aborted,
             };
             known = new JobFailure(kind, Rank, error.Message);
-            if (kind == FailureKind.Timeout && lifeline is not null) known = lifeline.ReportTimeout(error.Message);
-            else lifeline?.ReportFailure(kind, error.Message);
+            if (kind == FailureKind.Timeout && detector is not null) known = detector.ReportTimeout(error.Message);
+            else detector?.ReportFailure(kind, error.Message);
         }
 
         bool first = Interlocked.CompareExchange(ref failure, known, null) is null;
@@ -147,22 +147,22 @@ internal sealed partial class Job : IAsyncDisposable
         return error is SkeinException own && own.Message == known.Message ? own : known.ToException();
     }
 
-    /// <summary>Waits briefly for the lifeline to say why a rank was not reached, since it knows who died.</summary>
+    /// <summary>Waits briefly for the failure detector to say why a rank was not reached, since it knows who died.</summary>
     /// <returns>What has ended the job; null if nothing has.</returns>
     public SkeinException? AwaitFailure(int rank)
     {
-        if (lifeline is null) return null;
+        if (detector is null) return null;
         long patience = Stopwatch.GetTimestamp() + (Stopwatch.Frequency / 2);
         using var changed = new ManualResetEventSlim();
-        lifeline.Changed += changed.Set;
-        while (lifeline.Failure is null && lifeline.StateOf(rank) == PeerState.Alive && Stopwatch.GetTimestamp() < patience)
+        detector.Changed += changed.Set;
+        while (detector.Failure is null && detector.StateOf(rank) == PeerState.Alive && Stopwatch.GetTimestamp() < patience)
         {
             changed.Wait(20);
             changed.Reset();
         }
 
-        lifeline.Changed -= changed.Set;
-        return lifeline.Failure?.ToException();
+        detector.Changed -= changed.Set;
+        return detector.Failure?.ToException();
     }
 
     /// <summary>The error for a stream that broke.</summary>
@@ -180,7 +180,7 @@ internal sealed partial class Job : IAsyncDisposable
         byte[] hello = LinkAcceptor.Hello(group, from);
         // A rank that is gone refuses every attempt: no need to try until the timeout.
         using var gone = CancellationTokenSource.CreateLinkedTokenSource(failed.Token);
-        lifeline!.Changed += CancelWhenGone;
+        detector!.Changed += CancelWhenGone;
         try
         {
             CancelWhenGone();
@@ -195,7 +195,7 @@ internal sealed partial class Job : IAsyncDisposable
         }
         finally
         {
-            lifeline.Changed -= CancelWhenGone;
+            detector.Changed -= CancelWhenGone;
         }
 
         void CancelWhenGone()
@@ -222,15 +222,15 @@ internal sealed partial class Job : IAsyncDisposable
     public async ValueTask DisposeAsync()
     {
         await watchEnd.CancelAsync().ConfigureAwait(false);
-        if (lifeline is not null)
+        if (detector is not null)
         {
             // Who leaves an elastic job by an error must not wait for the others, who wait for its end to form their next generation.
-            bool endsWell = failure is null && lifeline.Failure is null && (Options.Elastic is null || ReasonOf(Rank).Length == 0);
+            bool endsWell = failure is null && detector.Failure is null && (Options.Elastic is null || ReasonOf(Rank).Length == 0);
             try
             {
                 // An exception in a custom loop looks like a normal end, until the peers report that they still needed this rank.
                 TimeSpan limit = endsWell ? Options.Timeout : TimeSpan.FromSeconds(2);
-                await lifeline.LeaveAsync(limit, endsOnFailure: endsWell && Options.Elastic is not null).ConfigureAwait(false);
+                await detector.LeaveAsync(limit, endsOnFailure: endsWell && Options.Elastic is not null).ConfigureAwait(false);
             }
             catch (SkeinException error)
             {
@@ -239,7 +239,7 @@ internal sealed partial class Job : IAsyncDisposable
                 Options.Logger.Log(level, "rank {Rank} left the job without a clean shutdown of its peers: {Message}", Rank, error.Message);
             }
 
-            await lifeline.DisposeAsync().ConfigureAwait(false);
+            await detector.DisposeAsync().ConfigureAwait(false);
         }
 
         AppDomain.CurrentDomain.UnhandledException -= Record;
@@ -255,7 +255,7 @@ internal sealed partial class Job : IAsyncDisposable
         try
         {
             byte[] message = await Store!.GetAsync($"{Name}/cannot-join", Options.Timeout, member.Joining).ConfigureAwait(false);
-            lifeline!.ReportFailure(FailureKind.Aborted, Encoding.UTF8.GetString(message));
+            detector!.ReportFailure(FailureKind.Aborted, Encoding.UTF8.GetString(message));
         }
         catch (Exception error) when (error is SkeinException or OperationCanceledException or ObjectDisposedException)
         {
@@ -265,7 +265,7 @@ internal sealed partial class Job : IAsyncDisposable
 
     private void CancelWhenFailed()
     {
-        if (lifeline!.Failure is not null) failed.Cancel();
+        if (detector!.Failure is not null) failed.Cancel();
     }
 
     private void Record(object? sender, UnhandledExceptionEventArgs failure)

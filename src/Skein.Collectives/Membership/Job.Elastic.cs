@@ -12,20 +12,20 @@ internal sealed partial class Job
 
     private static async Task<Job> JoinAsync(RankMembership member, CancellationToken cancellationToken)
     {
-        (Generation generation, ElasticMeeting meeting) = await member.MeetAsync(cancellationToken).ConfigureAwait(false);
-        Lifeline? lifeline = generation.Processes.Length == 1 ? null
-            : member.Options.Rank == 0 ? Lifeline.Host(member.Listener!, generation.Processes.Length)
+        (Generation generation, ElasticRendezvous meeting) = await member.MeetAsync(cancellationToken).ConfigureAwait(false);
+        FailureDetector? detector = generation.Processes.Length == 1 ? null
+            : member.Options.Rank == 0 ? FailureDetector.Host(member.Listener!, generation.Processes.Length)
             : await ConnectAsync().ConfigureAwait(false);
-        var job = new Job(member, generation, lifeline);
+        var job = new Job(member, generation, detector);
         _ = job.WatchAsync(meeting);
         return job;
 
         // Rank 0 may have been lost since.
-        async Task<Lifeline> ConnectAsync()
+        async Task<FailureDetector> ConnectAsync()
         {
             using var limit = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
-            Task<Lifeline> connecting = ConnectLifelineAsync(member, generation, limit.Token);
-            while (await Task.WhenAny(connecting, Task.Delay(member.Pulse!.Interval, limit.Token)).ConfigureAwait(false) != connecting)
+            Task<FailureDetector> connecting = ConnectDetectorAsync(member, generation, limit.Token);
+            while (await Task.WhenAny(connecting, Task.Delay(member.Heartbeat!.Interval, limit.Token)).ConfigureAwait(false) != connecting)
             {
                 if (await meeting.MissingAsync([0], limit.Token).ConfigureAwait(false) is []) continue;
                 await limit.CancelAsync().ConfigureAwait(false);
@@ -36,9 +36,9 @@ internal sealed partial class Job
         }
     }
 
-    private async Task WatchAsync(ElasticMeeting meeting)
+    private async Task WatchAsync(ElasticRendezvous meeting)
     {
-        Pulse pulse = member.Pulse!;
+        Heartbeat heartbeat = member.Heartbeat!;
         // All look after rank 0, and that after all of them.
         int[] others = Rank == 0 ? [.. Enumerable.Range(1, WorldSize - 1)] : [0];
         while (!watchEnd.IsCancellationRequested)
@@ -46,8 +46,8 @@ internal sealed partial class Job
             using var limit = CancellationTokenSource.CreateLinkedTokenSource(watchEnd.Token);
             try
             {
-                await Task.Delay(pulse.Interval, watchEnd.Token).ConfigureAwait(false);
-                limit.CancelAfter(pulse.Silence);
+                await Task.Delay(heartbeat.Interval, watchEnd.Token).ConfigureAwait(false);
+                limit.CancelAfter(heartbeat.Silence);
                 foreach (int other in await meeting.MissingAsync(others, limit.Token).ConfigureAwait(false))
                 {
                     if (StateOf(other) == PeerState.Left) continue;
@@ -55,19 +55,19 @@ internal sealed partial class Job
                     return;
                 }
 
-                limit.CancelAfter(pulse.Silence);
+                limit.CancelAfter(heartbeat.Silence);
                 if (Rank == 0) HasNewcomers = await meeting.HasNewcomersAsync(GenerationNumber, limit.Token).ConfigureAwait(false);
             }
             catch (Exception error) when (error is OperationCanceledException or SkeinException or ObjectDisposedException)
             {
                 if (watchEnd.IsCancellationRequested) return;
                 Abandon(
-                    $"rank {Rank} has not reached the job's store for {pulse.Silence.TotalSeconds:0.#} s: it is cut off from the others");
+                    $"rank {Rank} has not reached the job's store for {heartbeat.Silence.TotalSeconds:0.#} s: it is cut off from the others");
                 return;
             }
         }
     }
 
     // Whoever is alone has nobody to wait for.
-    private void Abandon(string reason) => lifeline?.ReportFailure(FailureKind.PeerLost, reason);
+    private void Abandon(string reason) => detector?.ReportFailure(FailureKind.PeerLost, reason);
 }

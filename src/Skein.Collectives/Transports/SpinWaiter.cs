@@ -17,7 +17,7 @@ namespace Skein.Collectives;
 /// <param name="groupName">The group's name, for errors.</param>
 /// <param name="members">The group's ranks in the job.</param>
 /// <param name="transport">What they exchange bytes over.</param>
-internal sealed class Patience(Job job, uint group, string groupName, int[] members, Transport transport) : Waiting
+internal sealed class SpinWaiter(Job job, uint group, string groupName, int[] members, Transport transport) : Waiting
 {
     /// <summary>The length of one slice of blocking, so how late a failure elsewhere can be noticed.</summary>
     private const int SliceMilliseconds = 20;

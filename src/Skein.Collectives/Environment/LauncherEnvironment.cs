@@ -169,12 +169,7 @@ public static class LauncherEnvironment
     /// <summary>Tells whether <c>SKEIN_ENCRYPTION</c> is on.</summary>
     /// <param name="variable">Looks up a variable; null for this process's environment.</param>
     /// <exception cref="RendezvousException">It is neither on nor off.</exception>
-    public static bool ReadEncryption(Func<string, string?>? variable = null) => Wrap(variable)("SKEIN_ENCRYPTION") switch
-    {
-        null or "off" => false,
-        "on" => true,
-        var other => throw new RendezvousException($"SKEIN_ENCRYPTION is '{other}': it must be on or off"),
-    };
+    public static bool ReadEncryption(Func<string, string?>? variable = null) => JobSecret.ReadEncryption(Wrap(variable));
 
     private static void Below(string name, int value, string limitName, int limit)
     {

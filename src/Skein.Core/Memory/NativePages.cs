@@ -1,5 +1,4 @@
 using System.Runtime.InteropServices;
-using Skein.Collectives.Transports.SharedMemory;
 
 namespace Skein.Collectives.Memory;
 
@@ -29,26 +28,29 @@ public static unsafe class NativePages
     {
         nuint length = Round(bytes);
         byte* memory = (byte*)NativeMemory.AlignedAlloc(length, length >= HugePage ? HugePage : SmallPage);
-        Posix.AdviseHugePages(memory, length);
+        PageCalls.AdviseHugePages(memory, length);
         return memory;
     }
 
+    /// <summary>Asks the operating system to back a mapping with huge pages.</summary>
+    public static void AdviseHugePages(void* address, nuint length) => PageCalls.AdviseHugePages(address, length);
+
     /// <summary>Pre-faults memory from <see cref="Reserve"/> in one call, which takes half as long as faulting in each page.</summary>
-    public static void Populate(byte* memory, nint bytes) => Posix.PopulatePages(memory, Round(bytes));
+    public static void Populate(byte* memory, nint bytes) => PageCalls.PopulatePages(memory, Round(bytes));
 
     /// <summary>Pre-faults a large block from another allocator before it is written, using huge pages where they fit.</summary>
     public static void PopulateBlock(byte* memory, nint bytes)
     {
         nuint start = ((nuint)memory + SmallPage - 1) / SmallPage * SmallPage, end = ((nuint)memory + (nuint)bytes) / SmallPage * SmallPage;
         if (end < start + HugePage) return;
-        Posix.AdviseHugePages((void*)start, end - start);
-        Posix.PopulatePages((void*)start, end - start);
+        PageCalls.AdviseHugePages((void*)start, end - start);
+        PageCalls.PopulatePages((void*)start, end - start);
     }
 
     /// <summary>
     /// Returns the pages of memory from <see cref="Reserve"/> to the operating system. The addresses stay valid, but their content is lost.
     /// </summary>
-    public static void Release(byte* memory, nint bytes) => Posix.DiscardPages(memory, Round(bytes));
+    public static void Release(byte* memory, nint bytes) => PageCalls.DiscardPages(memory, Round(bytes));
 
     /// <summary>
     /// Returns free heap memory to the operating system (glibc only). It takes milliseconds and causes page faults later, so call it only
@@ -56,7 +58,7 @@ public static unsafe class NativePages
     /// </summary>
     public static void TrimHeap()
     {
-        if (OperatingSystem.IsLinux()) Posix.TrimHeap();
+        if (OperatingSystem.IsLinux()) PageCalls.TrimHeap();
     }
 
     /// <summary>
@@ -65,7 +67,7 @@ public static unsafe class NativePages
     /// </summary>
     public static void ReturnLargeBlocks()
     {
-        if (OperatingSystem.IsLinux()) Posix.MapBlocksFrom(LargeBlock);
+        if (OperatingSystem.IsLinux()) PageCalls.MapBlocksFrom(LargeBlock);
     }
 
     private static nuint Round(nint bytes)

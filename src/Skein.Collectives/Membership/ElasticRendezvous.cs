@@ -9,8 +9,8 @@ namespace Skein.Collectives.Rendezvous;
 /// outlived the generation before. Who they are is decided once, by the first compare-and-set, so that there are never two jobs.
 /// </summary>
 /// <param name="member">This process, with the job's store.</param>
-/// <param name="pulse">Tells which others live.</param>
-internal sealed class ElasticMeeting(RankMembership member, Pulse pulse)
+/// <param name="heartbeat">Tells which others live.</param>
+internal sealed class ElasticRendezvous(RankMembership member, Heartbeat heartbeat)
 {
     // The first who is there looks more often than the others, who would have to take its place.
     private static readonly TimeSpan Often = TimeSpan.FromMilliseconds(50);
@@ -31,7 +31,7 @@ internal sealed class ElasticMeeting(RankMembership member, Pulse pulse)
         await store.SetAsync(Generation.EnteredKey(job, process), ReadOnlyMemory<byte>.Empty, cancellationToken).ConfigureAwait(false);
         while (true)
         {
-            if (await pulse.ListenAsync([(process, member.Options.Restarts)], cancellationToken).ConfigureAwait(false) is [Liveness.Ended])
+            if (await heartbeat.ListenAsync([(process, member.Options.Restarts)], cancellationToken).ConfigureAwait(false) is [Liveness.Ended])
             {
                 throw new PeerLostException($"process {process} lost contact with its job, and another process has replaced it");
             }
@@ -146,7 +146,7 @@ internal sealed class ElasticMeeting(RankMembership member, Pulse pulse)
         (int Process, int Restarts)[] absent = before.Length == 0
             ? [.. Enumerable.Range(0, member.Options.WorldSize).Except(there.Select(static one => one.Process)).Select(static i => (i, 0))]
             : [.. before.Where(other => !there.Any(other.IsOf)).Select(static other => (other.Process, other.Restarts))];
-        Liveness[] states = await pulse.ListenAsync(absent, cancellationToken).ConfigureAwait(false);
+        Liveness[] states = await heartbeat.ListenAsync(absent, cancellationToken).ConfigureAwait(false);
         List<int> awaited = [], silent = [];
         for (int i = 0; i < absent.Length; i++)
         {
@@ -171,5 +171,5 @@ internal sealed class ElasticMeeting(RankMembership member, Pulse pulse)
     }
 
     private Task<Liveness[]> ListenAsync(IEnumerable<Entrant> entrants, CancellationToken cancellationToken) =>
-        pulse.ListenAsync([.. entrants.Select(static entrant => (entrant.Process, entrant.Restarts))], cancellationToken);
+        heartbeat.ListenAsync([.. entrants.Select(static entrant => (entrant.Process, entrant.Restarts))], cancellationToken);
 }

@@ -68,7 +68,7 @@ public ref struct FrameReader
     private ReadOnlySpan<byte> rest;
 
     /// <summary>Creates a reader positioned at a frame's first field.</summary>
-    /// <param name="content">The frame without its prefix, as <see cref="FrameConnection.ReceiveAsync"/> returns it.</param>
+    /// <param name="content">The frame without its prefix, as <c>FrameConnection.ReceiveAsync</c> returns it.</param>
     public FrameReader(ReadOnlySpan<byte> content) => rest = content;
 
     /// <summary>Reads the next byte.</summary>
@@ -104,7 +104,7 @@ public ref struct FrameReader
 
     /// <summary>Reads a byte that stands for a member of an enumeration of bytes.</summary>
     /// <exception cref="InvalidDataException">There is no such member, or the frame ends before.</exception>
-    internal T ReadEnum<T>() where T : struct, Enum
+    public T ReadEnum<T>() where T : struct, Enum
     {
         T value = Unsafe.BitCast<byte, T>(ReadByte());
         return Enum.IsDefined(value) ? value : throw new InvalidDataException($"unknown {typeof(T).Name} {value}");

@@ -5,7 +5,7 @@ using Skein.Collectives.Transports.Tcp;
 
 namespace Skein.Collectives.Tests.Transports;
 
-public sealed class WiringTests
+public sealed class GroupConnectionsTests
 {
     [Fact]
     public async Task Memory_that_has_gone_with_its_rank_is_a_loss_and_no_fault_of_the_setup()
@@ -16,7 +16,7 @@ public sealed class WiringTests
             Enumerable.Range(0, 2).Select(rank => Job.JoinAsync(options with { Rank = rank }, store, CancellationToken.None)));
         await store.SetAsync($"{jobs[0].Name}/world/segment/0", "/proc/0/fd/0"u8.ToArray());
         jobs[1].Fail(new PeerLostException("rank 0 was lost"));
-        await Assert.ThrowsAsync<PeerLostException>(() => Wiring.ConnectAsync(jobs[1], "world", [0, 1]));
+        await Assert.ThrowsAsync<PeerLostException>(() => GroupConnections.ConnectAsync(jobs[1], "world", [0, 1]));
         await Task.WhenAll(jobs.Select(static job => job.DisposeAsync().AsTask()));
     }
 

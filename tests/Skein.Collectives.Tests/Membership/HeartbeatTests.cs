@@ -3,7 +3,7 @@ using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives.Tests.Membership;
 
-public sealed class PulseTests
+public sealed class HeartbeatTests
 {
     private readonly FakeTimeProvider clock = new();
 
@@ -11,8 +11,8 @@ public sealed class PulseTests
     public async Task Who_listens_later_does_not_wait_again_for_a_process_that_is_known_to_be_silent()
     {
         var store = new InProcessStore();
-        await using Pulse first = Of(0), second = Of(1), third = Of(2);
-        await using (Pulse lost = Of(3)) Assert.True(await HearsAsync(first));
+        await using Heartbeat first = Of(0), second = Of(1), third = Of(2);
+        await using (Heartbeat lost = Of(3)) Assert.True(await HearsAsync(first));
 
         Assert.True(await HearsAsync(second));
         for (TimeSpan silent = default; silent < first.Silence; silent += first.Interval)
@@ -24,18 +24,18 @@ public sealed class PulseTests
         Assert.False(await HearsAsync(first));
         Assert.False(await HearsAsync(third));
 
-        await using Pulse again = Of(3);
+        await using Heartbeat again = Of(3);
         Assert.True(await HearsAsync(third));
 
-        Pulse Of(int process) => new(store, "job", process, TimeSpan.FromSeconds(1), clock);
-        static async Task<bool> HearsAsync(Pulse pulse) => await pulse.ListenAsync([(3, 0)], CancellationToken.None) is [Liveness.Heard];
+        Heartbeat Of(int process) => new(store, "job", process, TimeSpan.FromSeconds(1), clock);
+        static async Task<bool> HearsAsync(Heartbeat pulse) => await pulse.ListenAsync([(3, 0)], CancellationToken.None) is [Liveness.Heard];
     }
 
     [Fact]
     public async Task A_process_is_overdue_after_the_time_that_it_has_promised_long_before_it_is_silent()
     {
         var store = new InProcessStore();
-        await using var pulse = new Pulse(store, "job", 0, TimeSpan.FromHours(1), clock);
+        await using var pulse = new Heartbeat(store, "job", 0, TimeSpan.FromHours(1), clock);
         await store.SetAsync("job/pulse/1", "17 1"u8.ToArray());
         await Roster.ReportEndedAsync(store, "job", 2, restarts: 0);
         (int, int)[] others = [(1, 0), (2, 0), (2, 1)];

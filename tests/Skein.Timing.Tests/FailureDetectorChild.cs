@@ -6,7 +6,7 @@ using Skein.Collectives.Rendezvous;
 namespace Skein.Timing.Tests;
 
 /// <summary>This test program started once more, as a real process that is one rank of a lifeline, to be killed.</summary>
-internal static class LifelineChild
+internal static class FailureDetectorChild
 {
     private const string Role = "SKEIN_TEST_LIFELINE";
 
@@ -14,7 +14,7 @@ internal static class LifelineChild
     {
         string program = Environment.ProcessPath!;
         var start = new ProcessStartInfo(program) { RedirectStandardOutput = true, RedirectStandardInput = true };
-        if (Path.GetFileNameWithoutExtension(program) == "dotnet") start.ArgumentList.Add(typeof(LifelineChild).Assembly.Location);
+        if (Path.GetFileNameWithoutExtension(program) == "dotnet") start.ArgumentList.Add(typeof(FailureDetectorChild).Assembly.Location);
         start.Environment[Role] = string.Create(CultureInfo.InvariantCulture, $"{port} {rank} {worldSize}");
         start.Environment["SKEIN_JOB_SECRET"] = secret.ToHex();
         return Process.Start(start)!;
@@ -26,7 +26,7 @@ internal static class LifelineChild
     {
         if (Environment.GetEnvironmentVariable(Role) is not { Length: > 0 } role) return;
         string[] parts = role.Split(' ');
-        Lifeline.ConnectAsync(
+        FailureDetector.ConnectAsync(
             "127.0.0.1", int.Parse(parts[0], CultureInfo.InvariantCulture), int.Parse(parts[1], CultureInfo.InvariantCulture),
             int.Parse(parts[2], CultureInfo.InvariantCulture), JobSecret.FromEnvironment()!, TimeSpan.FromSeconds(20))
                 .GetAwaiter().GetResult();

@@ -6,47 +6,6 @@ using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives;
 
-/// <summary>The transports that carry data between ranks.</summary>
-public enum TransportKind : byte
-{
-    /// <summary>Shared memory within a host and TCP between hosts; MPI under mpirun if no other rendezvous is configured.</summary>
-    Auto,
-
-    /// <summary>TCP sockets.</summary>
-    Tcp,
-
-    /// <summary>Memory mapped by all ranks of one host.</summary>
-    SharedMemory,
-
-    /// <summary>Open MPI's point-to-point messages (<c>libmpi.so</c>).</summary>
-    Mpi,
-
-    /// <summary>Ranks that are threads of one process: for tests and simulation.</summary>
-    InProcess,
-}
-
-/// <summary>The all-reduce algorithms. See docs/explanation/collectives.md for the steps and bytes of each.</summary>
-public enum AllReduceAlgorithm : byte
-{
-    /// <summary>Chosen by size, world size and topology from a table that is the same on all ranks.</summary>
-    Auto,
-
-    /// <summary>Ring reduce-scatter and all-gather, pipelined in chunks (Patarasuk and Yuan 2009).</summary>
-    Ring,
-
-    /// <summary>Recursive halving and doubling (Thakur, Rabenseifner and Gropp 2005).</summary>
-    HalvingDoubling,
-
-    /// <summary>Binomial-tree reduce, then broadcast.</summary>
-    Tree,
-
-    /// <summary>Reduce inside each host, all-reduce between the hosts' leaders, broadcast inside each host.</summary>
-    Hierarchical,
-
-    /// <summary>Every rank reduces its slice straight from its peers' shared memory. Shared memory only.</summary>
-    Direct,
-}
-
 /// <summary>The settings with which a process joins a job. Immutable.</summary>
 public sealed record ProcessGroupOptions
 {

@@ -1,7 +1,7 @@
 namespace Skein.Collectives.Rendezvous;
 
-/// <summary>A message between a rank and the hub of the <see cref="Lifeline"/>.</summary>
-internal abstract record LifelineMessage
+/// <summary>A message between a rank and the hub of the <see cref="FailureDetector"/>.</summary>
+internal abstract record FailureDetectorMessage
 {
     /// <summary>The longest text, in bytes of UTF-8; longer ones are cut.</summary>
     public const int MaximumTextLength = 8 * 1024;
@@ -23,31 +23,31 @@ internal abstract record LifelineMessage
     }
 
     /// <summary>Hub to rank: you are connected.</summary>
-    internal sealed record Welcome : LifelineMessage;
+    internal sealed record Welcome : FailureDetectorMessage;
 
     /// <summary>Hub to rank: you cannot be part of this job.</summary>
-    internal sealed record Rejected(string Reason) : LifelineMessage;
+    internal sealed record Rejected(string Reason) : FailureDetectorMessage;
 
     /// <summary>Rank to hub, and hub to all ranks.</summary>
-    internal sealed record Failed(JobFailure Failure) : LifelineMessage;
+    internal sealed record Failed(JobFailure Failure) : FailureDetectorMessage;
 
     /// <summary>Rank to hub.</summary>
-    internal sealed record Waiting(WaitReport Report) : LifelineMessage;
+    internal sealed record Waiting(WaitReport Report) : FailureDetectorMessage;
 
     /// <summary>Rank to hub: what follows is not a loss. Answered by the rank's own change of state.</summary>
-    internal sealed record Goodbye : LifelineMessage;
+    internal sealed record Goodbye : FailureDetectorMessage;
 
     /// <summary>Rank to hub, and hub to all ranks: the error that this rank may leave by; empty when it goes on after all.</summary>
-    internal sealed record Leaving(int Rank, string Reason) : LifelineMessage;
+    internal sealed record Leaving(int Rank, string Reason) : FailureDetectorMessage;
 
     /// <summary>Hub to all ranks.</summary>
-    internal sealed record StateChanged(int Rank, PeerState State) : LifelineMessage;
+    internal sealed record StateChanged(int Rank, PeerState State) : FailureDetectorMessage;
 
     /// <summary>Hub to rank: do you run? A frozen process does not answer.</summary>
-    internal sealed record Ping : LifelineMessage;
+    internal sealed record Ping : FailureDetectorMessage;
 
     /// <summary>Rank to hub.</summary>
-    internal sealed record Pong : LifelineMessage;
+    internal sealed record Pong : FailureDetectorMessage;
 
     public byte[] Encode()
     {
@@ -100,11 +100,11 @@ internal abstract record LifelineMessage
     }
 
     /// <exception cref="InvalidDataException">It is not a well-formed message of a job of this size.</exception>
-    public static LifelineMessage Decode(ReadOnlySpan<byte> content, int worldSize)
+    public static FailureDetectorMessage Decode(ReadOnlySpan<byte> content, int worldSize)
     {
         var reader = new FrameReader(content);
         byte tag = reader.ReadByte();
-        LifelineMessage message = (Tag)tag switch
+        FailureDetectorMessage message = (Tag)tag switch
         {
             Tag.Welcome => new Welcome(),
             Tag.Rejected => new Rejected(reader.ReadText(MaximumTextLength)),
@@ -118,7 +118,7 @@ internal abstract record LifelineMessage
             Tag.Ping => new Ping(),
             Tag.Pong => new Pong(),
             Tag.StateChanged => new StateChanged(ReadRank(ref reader, worldSize), reader.ReadEnum<PeerState>()),
-            _ => throw new InvalidDataException($"unknown lifeline message {tag}"),
+            _ => throw new InvalidDataException($"unknown failure detector message {tag}"),
         };
         reader.End();
         return message;

@@ -7,13 +7,13 @@ namespace Skein.Collectives.Rendezvous;
 /// Liveness and failure propagation of one job: a star through rank 0. A connection that ends without a goodbye is a
 /// lost rank; a loss or a reported failure reaches every rank at once. Thread-safe.
 /// </summary>
-internal sealed class Lifeline : IAsyncDisposable
+internal sealed class FailureDetector : IAsyncDisposable
 {
     // The hub first asks every rank whether it runs, and may be slow itself.
-    private static readonly TimeSpan VerdictLimit = 2 * LifelineHub.AnswerLimit;
+    private static readonly TimeSpan VerdictLimit = 2 * FailureDetectorHub.AnswerLimit;
 
     private readonly int rank;
-    private readonly LifelineHub? hub;
+    private readonly FailureDetectorHub? hub;
     private readonly FrameConnection? uplink;
     private readonly Lock gate = new();
     private readonly PeerState[] states;
@@ -22,13 +22,13 @@ internal sealed class Lifeline : IAsyncDisposable
     private volatile JobFailure? failure;
     private volatile bool disposed;
 
-    private Lifeline(int rank, int worldSize, FrameConnection? uplink)
+    private FailureDetector(int rank, int worldSize, FrameConnection? uplink)
     {
         this.rank = rank;
         this.uplink = uplink;
         states = new PeerState[worldSize];
         reasons = [.. Enumerable.Repeat("", worldSize)];
-        if (uplink is null) hub = new LifelineHub(worldSize, Apply);
+        if (uplink is null) hub = new FailureDetectorHub(worldSize, Apply);
     }
 
     /// <summary>Raised on a thread of the pool when <see cref="Failure"/> or the state of a rank has changed.</summary>
@@ -40,25 +40,25 @@ internal sealed class Lifeline : IAsyncDisposable
     /// <summary>The waits that each rank last reported, on rank 0. Empty on the others.</summary>
     public IReadOnlyList<(int Rank, WaitReport? Last)> LastReports => hub?.LastReports ?? [];
 
-    /// <summary>Rank 0's lifeline, which the others connect to through <paramref name="listener"/>.</summary>
-    public static Lifeline Host(AuthenticatedListener listener, int worldSize)
+    /// <summary>Rank 0's detector, which the others connect to through <paramref name="listener"/>.</summary>
+    public static FailureDetector Host(AuthenticatedListener listener, int worldSize)
     {
-        var lifeline = new Lifeline(0, worldSize, uplink: null);
-        listener.Register(ConnectionPurpose.Lifeline, lifeline.hub!.ServeAsync);
-        return lifeline;
+        var detector = new FailureDetector(0, worldSize, uplink: null);
+        listener.Register(ConnectionPurpose.Lifeline, detector.hub!.ServeAsync);
+        return detector;
     }
 
-    /// <summary>The lifeline of rank 1 and above.</summary>
+    /// <summary>The failure detector of rank 1 and above.</summary>
     /// <exception cref="RendezvousException">Rank 0 was not reached in time, or it has no place for this rank.</exception>
     /// <exception cref="JobAuthenticationException">The secrets differ.</exception>
-    public static async Task<Lifeline> ConnectAsync(
+    public static async Task<FailureDetector> ConnectAsync(
         string host, int port, int rank, int worldSize, JobSecret secret, TimeSpan timeout, CancellationToken cancellationToken = default)
     {
         Socket socket;
         try
         {
             socket = await AuthenticatedConnection.ConnectAsync(
-                host, port, secret, ConnectionPurpose.Lifeline, LifelineHub.Hello(rank, worldSize), timeout,
+                host, port, secret, ConnectionPurpose.Lifeline, FailureDetectorHub.Hello(rank, worldSize), timeout,
                 cancellationToken).ConfigureAwait(false);
         }
         catch (RendezvousException error)
@@ -66,17 +66,17 @@ internal sealed class Lifeline : IAsyncDisposable
             throw new RendezvousException($"rank {rank} waited for rank 0 to admit it to the job: {error.Message}", error);
         }
 
-        var uplink = new FrameConnection(socket, LifelineMessage.MaximumLength);
+        var uplink = new FrameConnection(socket, FailureDetectorMessage.MaximumLength);
         try
         {
             byte[]? content = await uplink.ReceiveAsync(cancellationToken).WaitAsync(timeout, cancellationToken).ConfigureAwait(false);
-            switch (content is null ? null : LifelineMessage.Decode(content, worldSize))
+            switch (content is null ? null : FailureDetectorMessage.Decode(content, worldSize))
             {
-                case LifelineMessage.Welcome:
-                    var lifeline = new Lifeline(rank, worldSize, uplink);
-                    _ = Task.Run(lifeline.ReceiveAsync, CancellationToken.None);
-                    return lifeline;
-                case LifelineMessage.Rejected rejected:
+                case FailureDetectorMessage.Welcome:
+                    var detector = new FailureDetector(rank, worldSize, uplink);
+                    _ = Task.Run(detector.ReceiveAsync, CancellationToken.None);
+                    return detector;
+                case FailureDetectorMessage.Rejected rejected:
                     throw new RendezvousException(rejected.Reason);
                 default:
                     throw new RendezvousException(
@@ -107,7 +107,7 @@ internal sealed class Lifeline : IAsyncDisposable
     }
 
     /// <summary>Tells all ranks why this one is about to leave; with an empty text, that it is not. Never blocks.</summary>
-    public void ReportLeaving(string reason) => Send(new LifelineMessage.Leaving(rank, reason));
+    public void ReportLeaving(string reason) => Send(new FailureDetectorMessage.Leaving(rank, reason));
 
     /// <summary>
     /// Ends the job on every rank with this timeout, unless it has failed already. Who waits may wait for one who waits
@@ -119,7 +119,7 @@ internal sealed class Lifeline : IAsyncDisposable
         using var changed = new ManualResetEventSlim();
         Changed += changed.Set;
         var own = new JobFailure(FailureKind.Timeout, rank, message);
-        Send(new LifelineMessage.Failed(own));
+        Send(new FailureDetectorMessage.Failed(own));
         long start = Stopwatch.GetTimestamp();
         while (failure is null && VerdictLimit - Stopwatch.GetElapsedTime(start) is var rest && rest > TimeSpan.Zero)
         {
@@ -128,14 +128,14 @@ internal sealed class Lifeline : IAsyncDisposable
         }
 
         Changed -= changed.Set;
-        Apply(new LifelineMessage.Failed(own with { Message = $"{message}; rank 0 does not answer: it is frozen, or its host is lost" }));
+        Apply(new FailureDetectorMessage.Failed(own with { Message = $"{message}; rank 0 does not answer: it is frozen, or its host is lost" }));
         return failure!;
     }
 
     /// <summary>Ends the job on every rank with this message, unless it has failed already. Never blocks.</summary>
     public void ReportFailure(FailureKind kind, string message)
     {
-        var failed = new LifelineMessage.Failed(new JobFailure(kind, rank, message));
+        var failed = new FailureDetectorMessage.Failed(new JobFailure(kind, rank, message));
         if (hub is null) Apply(failed);
         Send(failed);
     }
@@ -147,7 +147,7 @@ internal sealed class Lifeline : IAsyncDisposable
     public void ReportWaiting(WaitReport report)
     {
         ArgumentOutOfRangeException.ThrowIfGreaterThan(report.Signature.Length, WaitReport.MaximumSignatureLength);
-        Send(new LifelineMessage.Waiting(report));
+        Send(new FailureDetectorMessage.Waiting(report));
     }
 
     /// <summary>
@@ -157,7 +157,7 @@ internal sealed class Lifeline : IAsyncDisposable
     /// <exception cref="CollectiveTimeoutException">Names the ranks that did not say goodbye in time.</exception>
     public async Task LeaveAsync(TimeSpan timeout, bool endsOnFailure = false)
     {
-        Send(new LifelineMessage.Goodbye());
+        Send(new FailureDetectorMessage.Goodbye());
         using var limit = new CancellationTokenSource(timeout);
         while (true)
         {
@@ -197,7 +197,7 @@ internal sealed class Lifeline : IAsyncDisposable
         if (uplink is not null) await uplink.DisposeAsync().ConfigureAwait(false);
     }
 
-    private void Send(LifelineMessage message)
+    private void Send(FailureDetectorMessage message)
     {
         if (hub is not null) hub.Receive(rank, message);
         else _ = uplink!.SendAsync(message.Encode());
@@ -210,8 +210,8 @@ internal sealed class Lifeline : IAsyncDisposable
         {
             while (await uplink!.ReceiveAsync().ConfigureAwait(false) is { } content)
             {
-                LifelineMessage message = LifelineMessage.Decode(content, states.Length);
-                if (message is LifelineMessage.Ping) Send(new LifelineMessage.Pong());
+                FailureDetectorMessage message = FailureDetectorMessage.Decode(content, states.Length);
+                if (message is FailureDetectorMessage.Ping) Send(new FailureDetectorMessage.Pong());
                 else Apply(message);
             }
         }
@@ -222,23 +222,23 @@ internal sealed class Lifeline : IAsyncDisposable
 
         if (disposed || StateOf(rank) == PeerState.Left) return;
         if (ReasonOf(0) is { Length: > 0 } known) reason = $"{reason}, after an error: {known}";
-        Apply(new LifelineMessage.StateChanged(0, PeerState.Lost));
-        Apply(new LifelineMessage.Failed(new JobFailure(FailureKind.PeerLost, 0, $"rank 0 was lost: {reason}")));
+        Apply(new FailureDetectorMessage.StateChanged(0, PeerState.Lost));
+        Apply(new FailureDetectorMessage.Failed(new JobFailure(FailureKind.PeerLost, 0, $"rank 0 was lost: {reason}")));
     }
 
-    private void Apply(LifelineMessage message)
+    private void Apply(FailureDetectorMessage message)
     {
         lock (gate)
         {
             switch (message)
             {
-                case LifelineMessage.StateChanged changed:
+                case FailureDetectorMessage.StateChanged changed:
                     states[changed.Rank] = changed.State;
                     break;
-                case LifelineMessage.Leaving leaving:
+                case FailureDetectorMessage.Leaving leaving:
                     reasons[leaving.Rank] = leaving.Reason;
                     break;
-                case LifelineMessage.Failed { Failure: var first } when failure is null:
+                case FailureDetectorMessage.Failed { Failure: var first } when failure is null:
                     failure = first;
                     break;
                 default:
@@ -249,6 +249,6 @@ internal sealed class Lifeline : IAsyncDisposable
             change = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
         }
 
-        ThreadPool.UnsafeQueueUserWorkItem(static lifeline => lifeline.Changed?.Invoke(), this, preferLocal: false);
+        ThreadPool.UnsafeQueueUserWorkItem(static detector => detector.Changed?.Invoke(), this, preferLocal: false);
     }
 }

@@ -7,7 +7,7 @@ namespace Skein.Timing.Tests;
 
 /// <summary>How soon a lifeline tells of a death.</summary>
 [Trait("Tier", "Full")]
-public sealed class LifelineTests
+public sealed class FailureDetectorTests
 {
     private static readonly TimeSpan Patience = TimeSpan.FromSeconds(20);
 
@@ -18,17 +18,17 @@ public sealed class LifelineTests
         var secret = JobSecret.Generate();
         await using AuthenticatedListener listener = AuthenticatedListener.Start(new IPEndPoint(IPAddress.Loopback, 0), secret);
         int port = listener.Endpoint.Port;
-        await using Lifeline first = Lifeline.Host(listener, WorldSize);
-        await using Lifeline second = await Lifeline.ConnectAsync("127.0.0.1", port, 1, WorldSize, secret, Patience);
-        await using Lifeline last = await Lifeline.ConnectAsync("127.0.0.1", port, 3, WorldSize, secret, Patience);
-        Lifeline[] ranks = [first, second, last];
-        using Process child = LifelineChild.Start(port, Victim, WorldSize, secret);
+        await using FailureDetector first = FailureDetector.Host(listener, WorldSize);
+        await using FailureDetector second = await FailureDetector.ConnectAsync("127.0.0.1", port, 1, WorldSize, secret, Patience);
+        await using FailureDetector last = await FailureDetector.ConnectAsync("127.0.0.1", port, 3, WorldSize, secret, Patience);
+        FailureDetector[] ranks = [first, second, last];
+        using Process child = FailureDetectorChild.Start(port, Victim, WorldSize, secret);
         Assert.Equal("connected", await child.StandardOutput.ReadLineAsync().WaitAsync(Patience));
         Assert.All(ranks, static rank => Assert.Equal(PeerState.Alive, rank.StateOf(Victim)));
 
         long killed = Stopwatch.GetTimestamp();
         child.Kill();
-        foreach (Lifeline rank in ranks)
+        foreach (FailureDetector rank in ranks)
         {
             await FailureAsync(rank);
             Assert.InRange(Stopwatch.GetElapsedTime(killed), TimeSpan.Zero, TimeSpan.FromSeconds(1));
@@ -40,7 +40,7 @@ public sealed class LifelineTests
         }
     }
 
-    private static async Task FailureAsync(Lifeline lifeline)
+    private static async Task FailureAsync(FailureDetector lifeline)
     {
         var met = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
         void Check()

@@ -5,11 +5,6 @@ namespace Skein.Collectives.Transports.SharedMemory;
 /// <summary>The few system calls of Linux that .NET does not expose. Elsewhere the callers take their portable way.</summary>
 internal static unsafe partial class Posix
 {
-    private const int DiscardAdvice = 4;
-    private const int HugePageAdvice = 14;
-    private const int PopulateAdvice = 23;
-    private const int MappingThreshold = -3;
-    private const int MostMappings = -4;
     private const int FutexWait = 0;
     private const int MaskBytes = 128;
     private const int FutexWake = 1;
@@ -40,43 +35,6 @@ internal static unsafe partial class Posix
         return true;
     }
 
-    public static void AdviseHugePages(void* address, nuint length)
-    {
-        if (OperatingSystem.IsLinux()) _ = madvise(address, length, HugePageAdvice);
-    }
-
-    /// <summary>Frees whole pages of private memory; elsewhere than on Linux they stay.</summary>
-    public static void DiscardPages(void* address, nuint length)
-    {
-        if (OperatingSystem.IsLinux()) _ = madvise(address, length, DiscardAdvice);
-    }
-
-    /// <summary>
-    /// Gets whole pages of private memory at once; where Linux is older than 5.14 or not there, they come when they are
-    /// touched.
-    /// </summary>
-    public static void PopulatePages(void* address, nuint length)
-    {
-        if (OperatingSystem.IsLinux()) _ = madvise(address, length, PopulateAdvice);
-    }
-
-    public static void TrimHeap() => WithGlibc(static () => malloc_trim(0));
-
-    /// <summary>Blocks of so many bytes get a mapping of their own, which ends when they are freed.</summary>
-    public static void MapBlocksFrom(int bytes) => WithGlibc(() => mallopt(MappingThreshold, bytes) + mallopt(MostMappings, 1 << 16));
-
-    private static void WithGlibc(Func<int> call)
-    {
-        try
-        {
-            _ = call();
-        }
-        catch (EntryPointNotFoundException)
-        {
-            // It is another C library, which decides for itself.
-        }
-    }
-
     /// <summary>Sleeps while <c>*word == expected</c>, for <paramref name="milliseconds"/> at most.</summary>
     public static void Sleep(int* word, int expected, int milliseconds)
     {
@@ -100,15 +58,6 @@ internal static unsafe partial class Posix
 
     [LibraryImport("libc")]
     private static partial int sched_setaffinity(int thread, nuint length, byte* mask);
-
-    [LibraryImport("libc")]
-    private static partial int madvise(void* address, nuint length, int advice);
-
-    [LibraryImport("libc")]
-    private static partial int malloc_trim(nuint padding);
-
-    [LibraryImport("libc")]
-    private static partial int mallopt(int parameter, int value);
 
     [LibraryImport("libc")]
     private static partial nint syscall(nint number, int* word, int operation, int value, TimeSpec* timeout, int* word2, int value3);

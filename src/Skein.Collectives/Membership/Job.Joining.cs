@@ -4,7 +4,7 @@ using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives;
 
-/// <content>How a process becomes a rank of a job's groups: it enters a generation, and ties its lifeline to rank 0.</content>
+/// <content>How a process becomes a rank of a job's groups: it enters a generation, and ties its failure detector to rank 0.</content>
 internal sealed partial class Job
 {
     public static async Task<Job> JoinAsync(ProcessGroupOptions options, Store? givenStore, CancellationToken cancellationToken)
@@ -23,20 +23,20 @@ internal sealed partial class Job
 
         RankMembership member = await RankMembership.OpenAsync(options, givenStore, cancellationToken).ConfigureAwait(false);
         if (options is { WorldSize: 1, Elastic: null }) return new Job(member, new Generation(member.JobName, 0, [member.Address]), null);
-        Lifeline? lifeline = null;
+        FailureDetector? detector = null;
         try
         {
             if (options.Elastic is not null) return await JoinAsync(member, cancellationToken).ConfigureAwait(false);
-            if (options.Rank == 0) lifeline = Lifeline.Host(member.Listener!, options.WorldSize);
+            if (options.Rank == 0) detector = FailureDetector.Host(member.Listener!, options.WorldSize);
             Generation generation = await EnterAsync(member, cancellationToken).ConfigureAwait(false);
-            lifeline ??= await ConnectLifelineAsync(member, generation, cancellationToken).ConfigureAwait(false);
-            var job = new Job(member, generation, lifeline);
+            detector ??= await ConnectDetectorAsync(member, generation, cancellationToken).ConfigureAwait(false);
+            var job = new Job(member, generation, detector);
             if (options.Rank == 0) _ = job.ReportThoseWhoCannotJoinAsync();
             return job;
         }
         catch
         {
-            if (lifeline is not null) await lifeline.DisposeAsync().ConfigureAwait(false);
+            if (detector is not null) await detector.DisposeAsync().ConfigureAwait(false);
             await member.DisposeAsync().ConfigureAwait(false);
             throw;
         }
@@ -57,15 +57,15 @@ internal sealed partial class Job
         }
     }
 
-    // The others wait for a rank that cannot reach rank 0; without a lifeline it can tell them only through the store.
-    private static async Task<Lifeline> ConnectLifelineAsync(
+    // The others wait for a rank that cannot reach rank 0; without a failure detector it can tell them only through the store.
+    private static async Task<FailureDetector> ConnectDetectorAsync(
         RankMembership member, Generation generation, CancellationToken cancellationToken)
     {
         RankAddress hub = generation.Addresses[0];
         ProcessGroupOptions options = member.Options;
         try
         {
-            return await Lifeline.ConnectAsync(
+            return await FailureDetector.ConnectAsync(
                 hub.Host, hub.Port, options.Rank, options.WorldSize, options.Secret!, options.Timeout, cancellationToken)
                     .ConfigureAwait(false);
         }

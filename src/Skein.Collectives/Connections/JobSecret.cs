@@ -75,7 +75,7 @@ public sealed class JobSecret
     public static JobSecret? FromEnvironment(Func<string, string?>? variable = null)
     {
         variable ??= Environment.GetEnvironmentVariable;
-        bool encrypts = LauncherEnvironment.ReadEncryption(variable);
+        bool encrypts = ReadEncryption(variable);
         if (variable("SKEIN_JOB_SECRET") is { Length: > 0 } hex) return FromHex(hex).WithEncryption(encrypts);
         if (variable("SKEIN_JOB_SECRET_FILE") is not { Length: > 0 } path) return null;
         try
@@ -105,4 +105,11 @@ public sealed class JobSecret
     public override string ToString() => "JobSecret(redacted)";
 
     internal ReadOnlySpan<byte> Key => key;
+
+    internal static bool ReadEncryption(Func<string, string?> variable) => variable("SKEIN_ENCRYPTION") switch
+    {
+        null or "" or "off" => false,
+        "on" => true,
+        var other => throw new RendezvousException($"SKEIN_ENCRYPTION is '{other}': it must be on or off"),
+    };
 }

@@ -3,10 +3,10 @@ using System.Net.Sockets;
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>
-/// The centre of the <see cref="Lifeline"/>'s star, on rank 0: hears every rank, notices who is lost, compares what they
-/// wait in, and tells all of them. Rank 0's own lifeline hears it through <paramref name="deliver"/>. Thread-safe.
+/// The centre of the <see cref="FailureDetector"/>'s star, on rank 0: hears every rank, notices who is lost, compares what they
+/// wait in, and tells all of them. Rank 0's own detector hears it through <paramref name="deliver"/>. Thread-safe.
 /// </summary>
-internal sealed class LifelineHub(int worldSize, Action<LifelineMessage> deliver) : IAsyncDisposable
+internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMessage> deliver) : IAsyncDisposable
 {
     /// <summary>
     /// The time that a rank may take to say that it runs, before it is called frozen: seconds where a host has more to do than cores.
@@ -39,14 +39,14 @@ internal sealed class LifelineHub(int worldSize, Action<LifelineMessage> deliver
     /// <summary>The handler of a rank's connection: runs until it ends.</summary>
     public async Task ServeAsync(Socket socket, ReadOnlyMemory<byte> hello)
     {
-        await using var link = new FrameConnection(socket, LifelineMessage.MaximumLength);
+        await using var link = new FrameConnection(socket, FailureDetectorMessage.MaximumLength);
         if (Admit(link, hello.Span) is not { } rank) return;
         string reason = "its connection closed (the process died or was killed)";
         try
         {
             while (await link.ReceiveAsync().ConfigureAwait(false) is { } content)
             {
-                Receive(rank, LifelineMessage.Decode(content, worldSize));
+                Receive(rank, FailureDetectorMessage.Decode(content, worldSize));
             }
         }
         catch (InvalidDataException error)
@@ -64,29 +64,29 @@ internal sealed class LifelineHub(int worldSize, Action<LifelineMessage> deliver
     }
 
     /// <summary>Takes a message of any rank, rank 0 included.</summary>
-    public void Receive(int rank, LifelineMessage message)
+    public void Receive(int rank, FailureDetectorMessage message)
     {
         lock (gate)
         {
             switch (message)
             {
-                case LifelineMessage.Failed { Failure: { Kind: FailureKind.Timeout } waited }:
+                case FailureDetectorMessage.Failed { Failure: { Kind: FailureKind.Timeout } waited }:
                     if (failure is null && !isAsking) _ = FailAfterAskingAsync(waited with { Rank = rank });
                     break;
-                case LifelineMessage.Pong:
+                case FailureDetectorMessage.Pong:
                     if (asked.Remove(rank) && asked.Count == 0) allAnswered.TrySetResult();
                     break;
-                case LifelineMessage.Failed { Failure: var reported }:
+                case FailureDetectorMessage.Failed { Failure: var reported }:
                     Fail(reported with { Rank = rank });
                     break;
-                case LifelineMessage.Waiting { Report: var report }:
+                case FailureDetectorMessage.Waiting { Report: var report }:
                     Compare(report with { Rank = rank });
                     break;
-                case LifelineMessage.Leaving leaving:
+                case FailureDetectorMessage.Leaving leaving:
                     reasons[rank] = leaving.Reason;
                     Broadcast(leaving with { Rank = rank });
                     break;
-                case LifelineMessage.Goodbye:
+                case FailureDetectorMessage.Goodbye:
                     ChangeState(rank, PeerState.Left);
                     break;
                 default:
@@ -129,21 +129,21 @@ internal sealed class LifelineHub(int worldSize, Action<LifelineMessage> deliver
                 : null;
             if (objection is not null)
             {
-                _ = link.SendAsync(new LifelineMessage.Rejected(objection).Encode());
+                _ = link.SendAsync(new FailureDetectorMessage.Rejected(objection).Encode());
                 return null;
             }
 
             links[rank] = link;
-            _ = link.SendAsync(new LifelineMessage.Welcome().Encode());
+            _ = link.SendAsync(new FailureDetectorMessage.Welcome().Encode());
             for (int other = 0; other < worldSize; other++)
             {
                 if (states[other] != PeerState.Alive)
                 {
-                    _ = link.SendAsync(new LifelineMessage.StateChanged(other, states[other]).Encode());
+                    _ = link.SendAsync(new FailureDetectorMessage.StateChanged(other, states[other]).Encode());
                 }
             }
 
-            if (failure is not null) _ = link.SendAsync(new LifelineMessage.Failed(failure).Encode());
+            if (failure is not null) _ = link.SendAsync(new FailureDetectorMessage.Failed(failure).Encode());
             return rank;
         }
     }
@@ -171,7 +171,7 @@ internal sealed class LifelineHub(int worldSize, Action<LifelineMessage> deliver
     private async Task FailAfterAskingAsync(JobFailure waited)
     {
         isAsking = true;
-        byte[] ping = new LifelineMessage.Ping().Encode();
+        byte[] ping = new FailureDetectorMessage.Ping().Encode();
         for (int rank = 1; rank < worldSize; rank++)
         {
             if (links[rank] is not { } link || states[rank] != PeerState.Alive) continue;
@@ -194,16 +194,16 @@ internal sealed class LifelineHub(int worldSize, Action<LifelineMessage> deliver
     {
         if (failure is not null) return;
         failure = next;
-        Broadcast(new LifelineMessage.Failed(next));
+        Broadcast(new FailureDetectorMessage.Failed(next));
     }
 
     private void ChangeState(int rank, PeerState state)
     {
         states[rank] = state;
-        Broadcast(new LifelineMessage.StateChanged(rank, state));
+        Broadcast(new FailureDetectorMessage.StateChanged(rank, state));
     }
 
-    private void Broadcast(LifelineMessage message)
+    private void Broadcast(FailureDetectorMessage message)
     {
         byte[] frame = message.Encode();
         foreach (FrameConnection? link in links)

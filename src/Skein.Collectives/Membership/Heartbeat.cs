@@ -13,7 +13,7 @@ internal enum Liveness
     /// <summary>Its next sign is later than the last one has promised.</summary>
     Overdue,
 
-    /// <summary>It has given none for <see cref="Pulse.Silence"/>.</summary>
+    /// <summary>It has given none for <see cref="Heartbeat.Silence"/>.</summary>
     Silent,
 
     /// <summary>Its launcher has seen it end.</summary>
@@ -24,7 +24,7 @@ internal enum Liveness
 /// The sign of life that each process of an elastic job gives in its store, several times a second: who gives none is frozen, or cut off
 /// from the others, and counts as lost until it is heard again. Each says when the next is overdue. Thread-safe.
 /// </summary>
-internal sealed class Pulse : IAsyncDisposable
+internal sealed class Heartbeat : IAsyncDisposable
 {
     private static readonly TimeSpan ShortestSilence = TimeSpan.FromSeconds(1);
     private static readonly TimeSpan LongestSilence = TimeSpan.FromSeconds(10);
@@ -46,7 +46,7 @@ internal sealed class Pulse : IAsyncDisposable
     /// <param name="process">This process's number.</param>
     /// <param name="timeout">The job's, which all other times follow from.</param>
     /// <param name="clock">Times the heartbeats and the silences.</param>
-    public Pulse(Store store, string job, int process, TimeSpan timeout, TimeProvider clock)
+    public Heartbeat(Store store, string job, int process, TimeSpan timeout, TimeProvider clock)
     {
         this.clock = clock;
         this.store = store;
@@ -131,7 +131,7 @@ internal sealed class Pulse : IAsyncDisposable
         }
     }
 
-    private string KeyOf(int process) => string.Create(CultureInfo.InvariantCulture, $"{job}/pulse/{process}");
+    private string KeyOf(int process) => string.Create(CultureInfo.InvariantCulture, $"{job}/heartbeat/{process}");
 
     /// <summary>Of the last sign of life that was followed by none for too long.</summary>
     private string OverdueKeyOf(int process) => string.Create(CultureInfo.InvariantCulture, $"{job}/overdue/{process}");

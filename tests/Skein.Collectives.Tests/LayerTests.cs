@@ -1,0 +1,20 @@
+using Skein.TestKit;
+
+namespace Skein.Collectives.Tests;
+
+public sealed class LayerTests
+{
+    [Fact]
+    public void Folders_use_only_lower_layers() => FolderLayers.Check(
+        typeof(ProcessGroup).Assembly,
+        "Primitives",
+        "Connections Native Reduction",
+        "Stores",
+        "Environment",
+        "Operations+Recording",
+        "Membership",
+        "Transports",
+        "Algorithms",
+        ".+Calls+Memory",
+        "Simulation");
+}
