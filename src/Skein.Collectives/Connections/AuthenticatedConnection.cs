@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Diagnostics;
 using System.Net;
 using System.Net.Sockets;
@@ -5,6 +6,7 @@ using System.Net.Sockets;
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>Connects to an <see cref="AuthenticatedListener"/> of the same job. Thread-safe.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static class AuthenticatedConnection
 {
     /// <summary>The time that a listener allows a connection to authenticate.</summary>

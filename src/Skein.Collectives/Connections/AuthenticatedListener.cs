@@ -1,4 +1,5 @@
 using System.Collections.Concurrent;
+using System.ComponentModel;
 using System.Net;
 using System.Net.Sockets;
 using Microsoft.Extensions.Logging;
@@ -11,6 +12,7 @@ namespace Skein.Collectives.Rendezvous;
 /// at most <see cref="MaximumUnauthenticated"/> sockets and a few hundred bytes each, until the handshake timeout, and never delay the
 /// job's own processes. Thread-safe.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class AuthenticatedListener : IAsyncDisposable
 {
     /// <summary>The maximum number of concurrent handshakes. Beyond it, the oldest is dropped.</summary>

@@ -1,6 +1,9 @@
+using System.ComponentModel;
+
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>The one-byte codes that identify an authenticated connection's purpose and select its handler.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static class ConnectionPurpose
 {
     /// <summary>A connection to the job's <see cref="Rendezvous.Store"/>.</summary>

@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Diagnostics;
 using System.Net.Sockets;
 using Skein.Collectives.Transports.Emulated;
@@ -8,6 +9,7 @@ namespace Skein.Collectives;
 /// An emulated outgoing link shared by all of a process's connections. It limits the rate with a clock-based token bucket, so timer errors
 /// do not accumulate. Thread-safe.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class EmulatedLink(NetworkEmulation network)
 {
     /// <summary>

@@ -1,4 +1,5 @@
 using System.Buffers.Binary;
+using System.ComponentModel;
 using System.Net.Sockets;
 using System.Threading.Channels;
 using Skein.Collectives.Chaos;
@@ -8,6 +9,7 @@ namespace Skein.Collectives.Rendezvous;
 /// <summary>
 /// Length-prefixed frames on an authenticated socket. Sending is ordered and never blocks; one caller at a time receives.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class FrameConnection : IAsyncDisposable
 {
     private static readonly TimeSpan FlushLimit = TimeSpan.FromSeconds(1);

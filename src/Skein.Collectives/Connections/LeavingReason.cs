@@ -1,6 +1,9 @@
+using System.ComponentModel;
+
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>Formats the reason for a rank's exit as one short line, which the other ranks show in their errors.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static class LeavingReason
 {
     /// <summary>The length in characters at which a reason is truncated.</summary>

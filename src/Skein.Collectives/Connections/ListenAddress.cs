@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Net;
 using System.Net.NetworkInformation;
 using System.Net.Sockets;
@@ -10,6 +11,7 @@ namespace Skein.Collectives.Rendezvous;
 /// The master as it was named, but for a name that means loopback on this host while the job has others: then
 /// <paramref name="Address"/>, which the others can reach too.
 /// </param>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record ListenAddress(IPAddress Address, string Master)
 {
     /// <summary>Determines the local address that routes to the master, without sending anything to it.</summary>

@@ -1,9 +1,11 @@
+using System.ComponentModel;
 using Microsoft.Extensions.Logging;
 
 namespace Skein.Collectives;
 
 /// <summary>A logger that writes messages at or above a minimum level to standard error, one line each. Thread-safe.</summary>
 /// <param name="lowest">The lowest level that is written.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class StandardErrorLogger(LogLevel lowest) : ILogger
 {
     /// <inheritdoc/>

@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Text;
 
 namespace Skein.Collectives;
@@ -6,6 +7,7 @@ namespace Skein.Collectives;
 /// <param name="HostId">Equal for ranks that can share memory.</param>
 /// <param name="Host">The listener's address.</param>
 /// <param name="Port">The listener's port.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record RankAddress(string HostId, string Host, int Port)
 {
     /// <summary>

@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Diagnostics;
 using System.Globalization;
 using System.Net;
@@ -11,6 +12,7 @@ namespace Skein.Collectives.Rendezvous;
 /// other ranks. A restarted process replaces its rank's previous entry. Process groups are built on it, and so are strategies that survive
 /// rank failures. Thread-safe.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class RankMembership : IAsyncDisposable
 {
     // For one attempt: where a rank listens may change, so that the store is asked before each.

@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Globalization;
 using System.Text;
 
@@ -7,6 +8,7 @@ namespace Skein.Collectives.Rendezvous;
 /// Tracks in the rendezvous store which processes have joined a job or exited, for launchers and coordinators. If a join races with an exit
 /// report, the first write wins.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static class Roster
 {
     /// <summary>

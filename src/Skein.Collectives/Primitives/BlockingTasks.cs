@@ -1,8 +1,11 @@
+using System.ComponentModel;
+
 namespace Skein.Collectives;
 
 /// <summary>
 /// Blocks on tasks from synchronous code, such as a training step, a LibTorch hook or Dispose. Prefer <c>await</c> where possible.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static class BlockingTasks
 {
     /// <summary>Blocks until <paramref name="task"/> completes, and rethrows its exception unwrapped.</summary>

@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Runtime.CompilerServices;
 
 namespace Skein.Collectives;
@@ -28,6 +29,7 @@ public enum ElementType : byte
 }
 
 /// <summary>Helper methods for <see cref="ElementType"/>.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static class ElementTypes
 {
     /// <summary>The element type of <typeparamref name="T"/>.</summary>

@@ -1,9 +1,12 @@
+using System.ComponentModel;
+
 namespace Skein.Collectives;
 
 /// <summary>
 /// Splits a length into near-equal parts, as collectives do across ranks. The first parts get one extra element if it does not divide
 /// evenly.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static class EvenParts
 {
     /// <summary>Returns the offset at which a part starts.</summary>

@@ -1,6 +1,9 @@
+using System.ComponentModel;
+
 namespace Skein.Collectives;
 
 /// <summary>The names of transports and algorithms in the environment and on the command line.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static class OptionNames
 {
     private static readonly Dictionary<string, TransportKind> Transports = new()

@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Diagnostics;
 using System.Globalization;
 using Skein.Collectives.Files;
@@ -8,6 +9,7 @@ namespace Skein.Collectives.Chaos;
 /// The faults injected into this process by its launcher (<c>--chaos</c>); none by default. Thread-safe, except for
 /// <see cref="BeforeStep"/>.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class InjectedFaults
 {
     /// <summary>The environment variable in which the launcher passes the <see cref="FaultPlan"/> to its ranks.</summary>

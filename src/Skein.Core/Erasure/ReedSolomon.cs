@@ -1,3 +1,5 @@
+using System.ComponentModel;
+
 namespace Skein.Collectives.Erasure;
 
 /// <summary>
@@ -10,6 +12,7 @@ namespace Skein.Collectives.Erasure;
 /// terms in any order. The first data block has coefficient 1 in every parity block, and all coefficients of the first parity block are 1,
 /// so the parity of a single block is a copy.
 /// </remarks>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class ReedSolomon
 {
     private readonly byte[,] parity;

@@ -6,6 +6,7 @@ using Microsoft.Win32.SafeHandles;
 namespace Skein.Collectives.Files;
 
 /// <summary>Writes files atomically and durably: after a crash, a file has either its old or its new content. Thread-safe.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static unsafe class DurableFile
 {
     private const int CloseOnExec = 0x80000;

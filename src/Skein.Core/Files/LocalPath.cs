@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Runtime.CompilerServices;
 using System.Text.RegularExpressions;
 
@@ -7,6 +8,7 @@ namespace Skein.Collectives.Files;
 /// Tells local paths from URLs. The file system would accept <c>gs://bucket/run</c> as a folder named <c>gs:</c>, and the files would
 /// silently stay on this machine. Thread-safe.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static partial class LocalPath
 {
     /// <summary>Returns the URL scheme of <paramref name="text"/> in lower case, such as <c>s3</c>, or null for a local path.</summary>

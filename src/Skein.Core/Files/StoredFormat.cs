@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Text;
 using System.Text.Json;
 
@@ -9,6 +10,7 @@ namespace Skein.Collectives.Files;
 /// </summary>
 /// <param name="name">The format's name, such as <c>skein-run</c>.</param>
 /// <param name="version">The version that is written, from 1.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class StoredFormat(string name, int version)
 {
     /// <summary>The name of the JSON file that records a directory's storage format and version.</summary>

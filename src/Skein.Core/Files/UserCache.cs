@@ -7,6 +7,7 @@ namespace Skein.Collectives.Files;
 /// Locates the user's cache directory: <c>$XDG_CACHE_HOME/skein</c>, or else <c>~/.cache/skein</c>. If that is not writable, as in some
 /// containers, it falls back to a private directory under the temporary directory. Thread-safe.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static class UserCache
 {
     private static int told;

@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Runtime.InteropServices;
 
 namespace Skein.Collectives.Memory;
@@ -6,6 +7,7 @@ namespace Skein.Collectives.Memory;
 /// Allocates page-aligned native memory, using huge pages where available, and pre-faults it so that first access is fast.
 /// </summary>
 /// <remarks>The first touch of a fresh 4 KiB page can cost microseconds: far more than the copy into it.</remarks>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static unsafe class NativePages
 {
     // The size from which a block is worth calls to the system.

@@ -1,9 +1,12 @@
+using System.ComponentModel;
+
 namespace Skein.Training;
 
 /// <summary>
 /// A deterministic pseudorandom number generator (Steele, Lea and Flood 2014, "Fast splittable pseudorandom number generators"). Not
 /// thread-safe.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public struct SplitMix64
 {
     private const ulong GoldenGamma = 0x9E3779B97F4A7C15;

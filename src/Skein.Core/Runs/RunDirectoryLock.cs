@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using Skein.Collectives.Files;
 using Skein.Core.Runs;
 
@@ -7,6 +8,7 @@ namespace Skein.Hosting;
 /// An exclusive lock that stops two jobs from using the same run directory. The operating system releases it when the process exits or
 /// crashes; a leftover lock file is harmless.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class RunDirectoryLock : IDisposable
 {
     // The launcher sets it for every process that it starts.

@@ -1,5 +1,6 @@
 using System.Buffers;
 using System.Buffers.Binary;
+using System.ComponentModel;
 using System.Runtime.CompilerServices;
 using System.Text;
 
@@ -9,6 +10,7 @@ namespace Skein.Collectives.Rendezvous;
 /// Builds a length-prefixed network message (a frame). A 4-byte length is followed by the fields: little-endian numbers, and strings and
 /// byte arrays that each have their own length prefix.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public readonly struct FrameWriter
 {
     /// <summary>The size of a frame's length prefix, in bytes.</summary>
@@ -63,6 +65,7 @@ public readonly struct FrameWriter
 }
 
 /// <summary>Reads the fields of a frame. Every read is checked against the remaining bytes and the field's size limit.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public ref struct FrameReader
 {
     private ReadOnlySpan<byte> rest;

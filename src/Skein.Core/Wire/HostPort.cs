@@ -1,8 +1,10 @@
+using System.ComponentModel;
 using System.Globalization;
 
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>Parses HOST:PORT addresses, whose host is a name, an IPv4 address, or an IPv6 address in brackets.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static class HostPort
 {
     /// <summary>Parses a <c>HOST:PORT</c> string into its host and port; returns null if it is invalid.</summary>

@@ -1,4 +1,5 @@
 using System.Buffers;
+using System.ComponentModel;
 using Skein.Training.Compression;
 
 namespace Skein.Federated;
@@ -7,6 +8,7 @@ namespace Skein.Federated;
 /// Compresses and decompresses the models and updates exchanged in federated learning. Simulations and real devices get identical
 /// results.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static class CompressedVector
 {
     /// <summary>Compresses a vector and returns the bytes to send.</summary>

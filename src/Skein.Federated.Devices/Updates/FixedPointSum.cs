@@ -8,6 +8,7 @@ namespace Skein.Federated;
 /// A weighted mean of vectors that is bitwise independent of their order. Values are rounded to multiples of 2⁻³² (2.3·10⁻¹⁰) and summed
 /// exactly in 64 bits. Not thread-safe.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class FixedPointSum
 {
     /// <summary>The bound on input values: every value's magnitude must be below it.</summary>

@@ -82,7 +82,7 @@ internal sealed class CoordinatorHost : IAsyncDisposable
             .AddSingleton(new FinalDelivery(options.RoundTime, static () => Stopwatch.GetElapsedTime(0)));
         builder.Services.AddSingleton(store).AddSingleton(model).AddSingleton(options).AddSingleton<TrainingMemory>()
             .AddSingleton<Aggregation>().AddSingleton<RoundPlanning>().AddSingleton<TrainingWatch>()
-            .AddSingleton<BranchSum>().AddSingleton<Reception>().AddSingleton<FederationService>()
+            .AddSingleton<BranchSum>().AddSingleton<UpdateReceiver>().AddSingleton<FederationService>()
             .AddSingleton(new Uploads(Path.Combine(store.Folder, "uploads"))).AddSingleton(new OperatorPages(store, model, options));
         builder.UseOrleans(silo =>
         {

@@ -44,7 +44,7 @@ internal sealed class DeviceSessions(
         if (context.RequestHeaders.GetValue(SessionHeader) is not { Length: > 0 and <= LongestName } session
             || request.Name.Length > LongestName)
         {
-            throw Reception.Refusal($"joining needs a '{SessionHeader}' header and a name of at most {LongestName} characters");
+            throw UpdateReceiver.Refusal($"joining needs a '{SessionHeader}' header and a name of at most {LongestName} characters");
         }
 
         await AwaitTrainingAsync(context).ConfigureAwait(false);

@@ -13,7 +13,7 @@ namespace Skein.Federated.Server.FrontEnd;
 /// of them.
 /// </summary>
 internal sealed class FederationService(
-    IGrainFactory grains, TrainingWatch watch, CoordinatorStore store, Reception reception, Aggregation aggregation,
+    IGrainFactory grains, TrainingWatch watch, CoordinatorStore store, UpdateReceiver reception, Aggregation aggregation,
     DeviceSessions sessions, FinalDelivery delivery, PackageSource package, Preparation preparation, ModelSlot model,
     FederatedServerOptions options)
     : Federation.FederationBase
@@ -51,7 +51,7 @@ internal sealed class FederationService(
         if (request.Secret.Length is < 32 or > DeviceSessions.LongestName || request.Name.Length > DeviceSessions.LongestName
             || request.SigningKey.Length is not (0 or 32))
         {
-            throw Reception.Refusal("a device enrols with a secret of 32 to 255 characters, a name of at most 255, and a key of 32 bytes");
+            throw UpdateReceiver.Refusal("a device enrols with a secret of 32 to 255 characters, a name of at most 255, and a key of 32 bytes");
         }
 
         Enrolment enrolment = await grains.GetGrain<IPopulationGrain>(0).EnrolAsync(
@@ -150,7 +150,7 @@ internal sealed class FederationService(
     public override async Task Download(DownloadRequest request, IServerStreamWriter<Part> responseStream, ServerCallContext context)
     {
         int client = await IdentifyAsync(context).ConfigureAwait(false);
-        if (!Reception.IsHash(request.Hash)) throw Reception.Refusal("a vector's hash must have 64 hexadecimal digits");
+        if (!UpdateReceiver.IsHash(request.Hash)) throw UpdateReceiver.Refusal("a vector's hash must have 64 hexadecimal digits");
         byte[] content = await store.ReadAsync(CoordinatorStore.VectorName(request.Hash)).ConfigureAwait(false)
             ?? throw new RpcException(new Status(StatusCode.NotFound, "the requested vector belongs to a round that has ended"));
         var progress = new TransferProgress(Training, new Transfer(client, request.Hash, IsUpload: false));
@@ -174,7 +174,7 @@ internal sealed class FederationService(
     public override async Task<Nothing> Leave(Farewell request, ServerCallContext context)
     {
         int client = await IdentifyAsync(context).ConfigureAwait(false);
-        if (Reception.ToReport(request.Evaluation) is { } evaluation) await Training.JudgeAsync(client, evaluation).ConfigureAwait(false);
+        if (UpdateReceiver.ToReport(request.Evaluation) is { } evaluation) await Training.JudgeAsync(client, evaluation).ConfigureAwait(false);
         await sessions.EndAsync(client).ConfigureAwait(false);
         return new Nothing();
     }

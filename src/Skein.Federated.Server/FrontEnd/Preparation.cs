@@ -72,18 +72,18 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
     /// <summary>Stores a client's answer, and then lets it count.</summary>
     public async Task<UpdateReply> ReceiveAsync(int client, IAsyncStreamReader<AnswerPart> parts, CancellationToken cancellationToken)
     {
-        if (!await parts.MoveNext(cancellationToken).ConfigureAwait(false)) throw Reception.Refusal("the answer is empty");
+        if (!await parts.MoveNext(cancellationToken).ConfigureAwait(false)) throw UpdateReceiver.Refusal("the answer is empty");
         int round = parts.Current.Round;
         var late = new UpdateReply { Outcome = UpdateReply.Types.Outcome.Late };
         if (await Statistics.ExpectedBytesAsync(client, round).ConfigureAwait(false) is not { } expected) return late;
         using var answer = new MemoryStream();
         do
         {
-            if (parts.Current.Content.Length > expected - answer.Length) throw Reception.Refusal($"the answer exceeds {expected} bytes");
+            if (parts.Current.Content.Length > expected - answer.Length) throw UpdateReceiver.Refusal($"the answer exceeds {expected} bytes");
             parts.Current.Content.WriteTo(answer);
         }
         while (await parts.MoveNext(cancellationToken).ConfigureAwait(false));
-        if (answer.Length < expected) throw Reception.Refusal($"the answer has {answer.Length} bytes, but the query needs {expected}");
+        if (answer.Length < expected) throw UpdateReceiver.Refusal($"the answer has {answer.Length} bytes, but the query needs {expected}");
 
         string name = StatisticsGrain.AnswerName(client, round);
         await store.WriteAsync(name, answer.GetBuffer().AsMemory(0, expected)).ConfigureAwait(false);

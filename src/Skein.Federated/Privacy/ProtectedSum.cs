@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using Skein.Federated.Privacy.SecureAggregation;
 
 namespace Skein.Federated.Privacy;
@@ -6,6 +7,7 @@ namespace Skein.Federated.Privacy;
 /// The sum of a round's updates under clipping and noise, secure aggregation, or both. With both, each client adds its share of the noise,
 /// so the server never sees a sum without noise. Updates may arrive on several threads.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class ProtectedSum
 {
     private readonly ClientPrivacy? privacy;

@@ -1,4 +1,5 @@
 using System.Collections;
+using System.ComponentModel;
 using Skein.Training;
 
 namespace Skein.Federated;
@@ -7,6 +8,7 @@ namespace Skein.Federated;
 /// A list of simulated clients, each a list of sample indices drawn from the data set on demand. Nothing is stored per client, so there
 /// can be millions of clients, even more than samples. Immutable.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class DrawnClients : IReadOnlyList<IReadOnlyList<int>>
 {
     private readonly int available;

@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Net;
 using Grpc.Health.V1;
 using Grpc.Reflection;
@@ -22,6 +23,7 @@ namespace Skein.Hosting.ParameterServers;
 /// Hosts a job's gRPC service with the standard health and reflection services, using HTTP/2 without TLS on connections authenticated with
 /// the job secret. Reads no configuration and handles no signals.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class ControlHost : IAsyncDisposable
 {
     /// <summary>The time for which calls may go on after the host was told to stop.</summary>

@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Net;
 using System.Net.Sockets;
 using System.Threading.Channels;
@@ -10,6 +11,7 @@ namespace Skein.ParameterServer.Control;
 /// Accepts connections for a <see cref="ControlService"/> from peers that authenticate with the job secret. Unauthenticated connections use
 /// bounded resources and do not delay others. Thread-safe.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class ControlListener : IAsyncDisposable
 {
     private readonly AuthenticatedListener listener;

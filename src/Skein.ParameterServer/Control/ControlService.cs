@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using Google.Protobuf.Reflection;
 using Grpc.Core;
 
@@ -9,6 +10,7 @@ namespace Skein.ParameterServer.Control;
 /// </summary>
 /// <param name="Definition">The service's methods.</param>
 /// <param name="Descriptor">Its description, for reflection.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record ControlService(ServerServiceDefinition Definition, ServiceDescriptor Descriptor)
 {
     /// <summary>The maximum size of a request or response, in bytes.</summary>

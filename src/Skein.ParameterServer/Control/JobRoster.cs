@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 
@@ -9,6 +10,7 @@ namespace Skein.ParameterServer.Control;
 /// </summary>
 /// <param name="store">The job's store.</param>
 /// <param name="jobId">The job's name.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class JobRoster(Store store, string jobId)
 {
     // The coordinator ends the wait for members that do not come.

@@ -1,6 +1,9 @@
+using System.ComponentModel;
+
 namespace Skein.ParameterServer.Control;
 
 /// <summary>Identifies a process to the coordinator when it joins the job. Immutable.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public abstract record Registration
 {
     private protected Registration() { }
@@ -14,6 +17,7 @@ public abstract record Registration
 
 /// <summary>The registration of a worker.</summary>
 /// <param name="Rank">From 0 to the job's number of workers - 1, or <see cref="Extra"/>.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record WorkerRegistration(int Rank) : Registration
 {
     /// <summary>
@@ -29,6 +33,7 @@ public sealed record WorkerRegistration(int Rank) : Registration
 /// <param name="Host">The name or address at which the other members reach it.</param>
 /// <param name="DataPort">Its port for pushes and pulls.</param>
 /// <param name="ControlPort">Its port for gRPC.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record ServerRegistration(string Host, int DataPort, int ControlPort) : Registration
 {
     /// <summary>The server's zero-based number, or null for the next free number.</summary>

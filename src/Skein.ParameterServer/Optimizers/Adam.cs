@@ -1,9 +1,11 @@
+using System.ComponentModel;
 using System.Numerics;
 using System.Runtime.CompilerServices;
 
 namespace Skein.ParameterServer;
 
 /// <summary>Adam with decoupled weight decay (Loshchilov and Hutter 2019) on plain memory. Thread-safe.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static class AdamStep
 {
     /// <summary>

@@ -1,3 +1,5 @@
+using System.ComponentModel;
+
 namespace Skein.ParameterServer;
 
 /// <summary>The name and length of a dense parameter.</summary>
@@ -10,4 +12,5 @@ public sealed record ParameterSpec(string Name, long Length);
 /// <param name="Start">Its first element here.</param>
 /// <param name="Length">The number of elements, at least 1.</param>
 /// <param name="Server">The server that holds them, from 0.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record ParameterSlice(string Parameter, long Start, int Length, int Server);

@@ -1,10 +1,12 @@
 using System.Buffers;
+using System.ComponentModel;
 using System.Numerics;
 using System.Numerics.Tensors;
 
 namespace Skein.ParameterServer;
 
 /// <summary>Helpers for routing and combining the rows of embedding tables. Thread-safe.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static class SparseRows
 {
     /// <summary>

@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Runtime.InteropServices;
 
 namespace Skein.ParameterServer;
@@ -6,6 +7,7 @@ namespace Skein.ParameterServer;
 /// <param name="Ids">The distinct row indices.</param>
 /// <param name="Updates">How many updates each has seen.</param>
 /// <param name="Values">For each row in turn, its values followed by its optimizer state vectors of the same length.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record UpdatedRows(long[] Ids, long[] Updates, float[] Values)
 {
     internal byte[] ToBytes() =>

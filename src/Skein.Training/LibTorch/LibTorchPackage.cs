@@ -1,9 +1,11 @@
+using System.ComponentModel;
 using System.Runtime.InteropServices;
 using Skein.Collectives.Files;
 
 namespace Skein.Training.LibTorch;
 
 /// <summary>Locates the NuGet package that provides LibTorch for this platform, in the version that TorchSharp was built for.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static class LibTorchPackage
 {
     /// <summary>The LibTorch version that TorchSharp requires.</summary>

@@ -1,3 +1,5 @@
+using System.ComponentModel;
+
 namespace Skein.Training.LibTorch;
 
 /// <summary>Describes which LibTorch libraries this process loaded, or why it could not load them.</summary>
@@ -6,4 +8,5 @@ namespace Skein.Training.LibTorch;
 /// <param name="Binding">Path of the loaded <c>libLibTorchSharp</c>, or null when it was left to TorchSharp to find it.</param>
 /// <param name="Rewritten">True when <paramref name="Binding"/> is a copy made to load with this system's older libstdc++.</param>
 /// <param name="Problem">Why LibTorch cannot be used and what to do, or null when it can.</param>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record LibTorchStatus(string? Version, string? Directory, string? Binding, bool Rewritten, string? Problem);

@@ -1,3 +1,5 @@
+using System.ComponentModel;
+
 namespace Skein.Training.Planning;
 
 /// <summary>The communication operations that the planner models.</summary>
@@ -21,6 +23,7 @@ public enum CollectiveKind
 /// "Bandwidth optimal all-reduce algorithms"), and shared memory within one host. The formulas are in
 /// <c>docs/explanation/collectives.md</c>.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static class CollectiveVolume
 {
     /// <summary>

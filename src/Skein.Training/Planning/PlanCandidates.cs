@@ -1,7 +1,9 @@
+using System.ComponentModel;
 
 namespace Skein.Training.Planning;
 
 /// <summary>Enumerates the parallelization plans for a model and a number of ranks.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static class PlanCandidates
 {
     // Fewer than stages leave some without work for most of the time, more than four for each stage gain little: with four,

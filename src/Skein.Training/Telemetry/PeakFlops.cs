@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Diagnostics;
 using TorchSharp;
 using static TorchSharp.torch;
@@ -5,6 +6,7 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>Measures a device's peak matrix-multiplication throughput, the baseline against which training FLOP/s are compared.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public static class PeakFlops
 {
     private const int ProcessorSize = 1024;

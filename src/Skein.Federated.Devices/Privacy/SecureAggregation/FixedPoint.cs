@@ -1,9 +1,12 @@
+using System.ComponentModel;
+
 namespace Skein.Federated.Privacy.SecureAggregation;
 
 /// <summary>
 /// Quantizes floats to fixed-point integers for secure aggregation, so that sums are exact and independent of order. Values are first
 /// clamped to the range from -clip to clip. Immutable.
 /// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class FixedPoint
 {
     private readonly double clip;

@@ -10,7 +10,7 @@ using Skein.Training;
 namespace Skein.Federated.Server.FrontEnd;
 
 /// <summary>Takes updates from devices: what it has accepted is durable, and counts once. Thread-safe.</summary>
-internal sealed class Reception(
+internal sealed class UpdateReceiver(
     IGrainFactory grains, TrainingWatch watch, CoordinatorStore store, Uploads uploads, Aggregation aggregation, BranchSum branch,
     FederatedServerOptions options)
 {
