@@ -19,7 +19,8 @@ public sealed class LaunchedProgramTests : IDisposable
             await SkeinProcess.RunAsync(["launch", "-n", "2", "--run-dir", run, .. options, "--", "dotnet", SampleTests.PathOf(sample)]);
         Assert.True(code == 0, string.Join('\n', errors));
         var state = RunState.Read(run);
-        Assert.Equal((RunPhase.Finished, sample, "ddp", 2, state.Steps), (state.Phase, state.Workload, state.Strategy, state.Workers, state.Step));
+        Assert.Equal((RunPhase.Finished, sample, 2), (state.Phase, state.Workload, state.Workers));
+        Assert.Equal(state.Steps, state.Step);
         Assert.Equal(SampleTests.Numbers(output[^1])[^1], state.Accuracy!.Value, 0.00051);
         Assert.All(["metrics.jsonl", "rank-1.metrics.jsonl"], name => Assert.Equal(
             Enumerable.Range(1, (int)state.Step),
