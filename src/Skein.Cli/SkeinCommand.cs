@@ -2,6 +2,7 @@ using System.CommandLine;
 using System.CommandLine.Help;
 using Skein.Cli.Bench;
 using Skein.Cli.Checkpoints;
+using Skein.Cli.Data;
 using Skein.Cli.Doctor;
 using Skein.Cli.Federated;
 using Skein.Cli.Generate;
@@ -32,6 +33,7 @@ internal static class SkeinCommand
             LaunchCommand.Create(),
             ParameterServerCommand.Create(),
             FederatedCommand.Create(),
+            DataCommand.Create(),
             CheckpointCommand.Create(),
             DiagnoseCommand.Create(),
             RecorderCommand.Create(),

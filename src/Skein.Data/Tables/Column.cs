@@ -117,12 +117,16 @@ public sealed class Column
         return new(Name, Kind, slice);
     }
 
-    internal Column Take(int[] rows)
+    /// <summary>Selects rows; a negative index gives a missing cell.</summary>
+    internal Column Take(int[] rows) => new(Name, Kind, values switch
     {
-        var taken = Array.CreateInstanceFromArrayType(values.GetType(), rows.Length);
-        for (int row = 0; row < rows.Length; row++) Array.Copy(values, rows[row], taken, row, 1);
-        return new(Name, Kind, taken);
-    }
+        double[] numbers => Take(numbers, rows, double.NaN),
+        string?[] texts => Take(texts, rows, null),
+        long?[] integers => Take(integers, rows, null),
+        _ => Take(As<double[]?>(), rows, null),
+    });
+
+    private static T[] Take<T>(T[] all, int[] rows, T missing) => Array.ConvertAll(rows, row => row < 0 ? missing : all[row]);
 
     private static string FormatNumber(double value) => value.ToString(System.Globalization.CultureInfo.InvariantCulture);
 

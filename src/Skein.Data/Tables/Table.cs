@@ -1,3 +1,4 @@
+using Microsoft.ML;
 using Skein.Data.Csv;
 
 namespace Skein.Data;
@@ -64,6 +65,9 @@ public sealed class Table
     /// <summary>Creates a table from columns of equal length, without copying them.</summary>
     /// <exception cref="ArgumentException">There are no columns, or their lengths differ.</exception>
     public static Table FromColumns(params IReadOnlyList<Column> columns) => new("the table", [new MemoryReader(columns)], new(), []);
+
+    /// <summary>Creates a table that streams the visible columns of an ML.NET data view.</summary>
+    public static Table FromDataView(IDataView view) => new("the data view", [new DataViewReader(view)], new(), []);
 
     /// <summary>
     /// Returns the table's spelling of a column name, or null if there is no such column. An exact match wins; otherwise letter case,

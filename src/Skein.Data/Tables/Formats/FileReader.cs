@@ -16,7 +16,7 @@ internal abstract class FileReader(string name, TableOptions options, string fol
 
     public IReadOnlyList<string> Notices { get; protected init; } = [];
 
-    /// <summary>Each column's stored kind, or null where the format has none.</summary>
+    /// <summary>Each column's stored kind, or null where the format has none. Empty if rows may leave columns out.</summary>
     public IReadOnlyList<ColumnKind?>? Kinds { get; protected init; }
 
     public virtual IReadOnlyList<TablePart>? KnownParts => null;
@@ -35,6 +35,20 @@ internal abstract class FileReader(string name, TableOptions options, string fol
         NumberParser parser = parsers.GetOrAdd(
             index, _ => NumberParser.Detect(1, column.Length, (row, _) => column.Texts[row], null, options.DecimalMark)[0]);
         return new(null, row => column.Texts[row], parser);
+    }
+
+    /// <summary>Runs a call into a format's library, whose many kinds of error all mean that the file is damaged.</summary>
+    protected T Guard<T>(string format, Func<T> call, string place = "")
+    {
+        try
+        {
+            return call();
+        }
+        catch (Exception error) when (error is not (UnauthorizedAccessException or FileNotFoundException or OperationCanceledException)
+            && !error.Message.StartsWith(name, StringComparison.Ordinal))
+        {
+            throw new InvalidDataException($"{name}{place} is truncated, damaged or not {format}: {error.Message.Split('\n')[0]}", error);
+        }
     }
 
     /// <summary>Counts a bad row, or throws unless such rows are to be skipped.</summary>

@@ -83,7 +83,7 @@ internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst
             IsInteger = isNumeric && IsInteger,
             MinLength = type == ColumnType.Vector ? Math.Min(minVector, maxVector) : isText ? Math.Min(minLength, maxLength) : 0,
             MaxLength = type == ColumnType.Vector ? maxVector : isText ? maxLength : 0,
-            DayFirst = type == ColumnType.DateTime && dayOnly + monthOnly + ambiguous > 0 ? dayFirst ?? dayOnly > monthOnly : null,
+            DayFirst = dayOnly + monthOnly + ambiguous == 0 ? null : dayFirst ?? (dayOnly + monthOnly > 0 ? dayOnly > monthOnly : null),
         };
     }
 

@@ -1,0 +1,137 @@
+using System.Globalization;
+using System.Numerics;
+using System.Text;
+using System.Text.Json;
+using Apache.Arrow;
+using Apache.Arrow.Types;
+
+namespace Skein.Data;
+
+/// <summary>Copies Arrow arrays, which both Arrow and Parquet files yield, into columns.</summary>
+internal static class ArrowColumns
+{
+    /// <summary>The kind that a type is stored as, or null for a column of nulls. Other lists, and structs, become JSON text.</summary>
+    public static ColumnKind? KindOf(IArrowType type) => type switch
+    {
+        NullType => null,
+        DictionaryType dictionary => KindOf(dictionary.ValueType),
+        BooleanType => ColumnKind.Boolean,
+        IntegerType and not UInt64Type => ColumnKind.WholeNumber,
+        NumberType or Decimal32Type or Decimal64Type or Decimal128Type or Decimal256Type or DurationType or TimeType => ColumnKind.Number,
+        TimestampType or DateType => ColumnKind.DateTime,
+        ListType or LargeListType or FixedSizeListType when ((NestedType)type).Fields[0].DataType is NumberType => ColumnKind.Vector,
+        _ => ColumnKind.Text,
+    };
+
+    /// <summary>Whether pandas stored an unnamed index in this column.</summary>
+    public static bool IsIndex(Field field) => field.Name.StartsWith("__index_level_", StringComparison.Ordinal);
+
+    /// <exception cref="NotSupportedException">The array has a type or value that a table cannot hold.</exception>
+    public static Column ToColumn(string name, IArrowArray array) => array switch
+    {
+        NullArray => Column.FromTexts(name, new string?[array.Length]),
+        DoubleArray values => Floats(name, values),
+        FloatArray values => Floats(name, values),
+        HalfFloatArray values => Floats(name, values),
+        Int64Array values => Integers(name, values),
+        Int32Array values => Integers(name, values),
+        Int16Array values => Integers(name, values),
+        Int8Array values => Integers(name, values),
+        UInt32Array values => Integers(name, values),
+        UInt16Array values => Integers(name, values),
+        UInt8Array values => Integers(name, values),
+        UInt64Array values => Column.FromTexts(name, Map(array, row => values.Values[row].ToString(CultureInfo.InvariantCulture))),
+        BooleanArray values => Numbers(name, ColumnKind.Boolean, array, row => values.GetValue(row) == true ? 1 : 0),
+        TimestampArray values => Numbers(name, ColumnKind.DateTime, array, row => Seconds(values.Values[row], ((TimestampType)array.Data.DataType).Unit)),
+        Date32Array values => Numbers(name, ColumnKind.DateTime, array, row => values.Values[row] * 86400.0),
+        Date64Array values => Numbers(name, ColumnKind.DateTime, array, row => values.Values[row] / 1e3),
+        DurationArray values => Numbers(name, ColumnKind.Number, array, row => Seconds(values.Values[row], values.DataType.Unit)),
+        Time32Array values => Numbers(name, ColumnKind.Number, array, row => Seconds(values.Values[row], ((TimeType)array.Data.DataType).Unit)),
+        Time64Array values => Numbers(name, ColumnKind.Number, array, row => Seconds(values.Values[row], ((TimeType)array.Data.DataType).Unit)),
+        Decimal32Array values => Decimals(name, values, values.Scale),
+        Decimal64Array values => Decimals(name, values, values.Scale),
+        Decimal128Array values => Decimals(name, values, values.Scale),
+        Decimal256Array values => Decimals(name, values, values.Scale),
+        BinaryArray values => Column.FromTexts(name, Map(array, row => Text(values.GetBytes(row)))),
+        LargeBinaryArray values => Column.FromTexts(name, Map(array, row => Text(values.GetBytes(row)))),
+        BinaryViewArray values => Column.FromTexts(name, Map(array, row => Text(values.GetBytes(row)))),
+        Apache.Arrow.Arrays.FixedSizeBinaryArray values => Column.FromTexts(name, Map(array, row => Convert.ToHexStringLower(values.GetBytes(row)))),
+        DictionaryArray values => Lookup(ToColumn(name, values.Dictionary), ToColumn(name, values.Indices)),
+        ListArray values => Lists(name, array, values.Values, row => (values.ValueOffsets[row], values.GetValueLength(row))),
+        LargeListArray values => Lists(name, array, values.Values, row => (checked((int)values.ValueOffsets[row]), values.GetValueLength(row))),
+        FixedSizeListArray values when ((FixedSizeListType)array.Data.DataType).ListSize is var size =>
+            Lists(name, array, values.Values, row => ((array.Offset + row) * size, size)),
+        StructArray values => Structs(name, values),
+        _ => throw new NotSupportedException($"column '{name}' has the unsupported type {array.Data.DataType.Name}; leave it out (--ignore)"),
+    };
+
+    private static double Seconds(long value, TimeUnit unit) =>
+        unit switch { TimeUnit.Second => value, TimeUnit.Millisecond => value / 1e3, TimeUnit.Microsecond => value / 1e6, _ => value / 1000 / 1e6 };
+
+    private static string? Text(ReadOnlySpan<byte> bytes) =>
+        bytes.Length > Csv.TextBlocks.MaxRowBytes ? throw new NotSupportedException($"a cell is above the limit of {Csv.TextBlocks.MaxRowBytes} bytes")
+        : bytes.IsEmpty ? null
+        : System.Text.Unicode.Utf8.IsValid(bytes) ? Encoding.UTF8.GetString(bytes) : Convert.ToHexStringLower(bytes);
+
+    private static T?[] Map<T>(IArrowArray array, Func<int, T?> value)
+    {
+        var values = new T?[array.Length];
+        for (int row = 0; row < values.Length; row++) values[row] = array.IsNull(row) ? default : value(row);
+        return values;
+    }
+
+    private static Column Numbers(string name, ColumnKind kind, IArrowArray array, Func<int, double> value) =>
+        new(name, kind, System.Array.ConvertAll(Map<double?>(array, row => value(row)), static known => known ?? double.NaN));
+
+    private static Column Floats<T>(string name, PrimitiveArray<T> array) where T : struct, INumber<T>
+    {
+        ReadOnlySpan<T> stored = array.Values;
+        double[] values = GC.AllocateUninitializedArray<double>(stored.Length);
+        if (typeof(T) == typeof(double)) System.Runtime.InteropServices.MemoryMarshal.Cast<T, double>(stored).CopyTo(values);
+        else for (int row = 0; row < values.Length; row++) values[row] = double.CreateTruncating(stored[row]);
+        for (int row = 0, end = array.NullCount == 0 ? 0 : values.Length; row < end; row++) values[row] = array.IsNull(row) ? double.NaN : values[row];
+        return Column.FromNumbers(name, values);
+    }
+
+    private static Column Integers<T>(string name, PrimitiveArray<T> array) where T : struct, INumber<T>
+    {
+        ReadOnlySpan<T> stored = array.Values;
+        var values = new long?[stored.Length];
+        bool hasNulls = array.NullCount != 0;
+        for (int row = 0; row < values.Length; row++) values[row] = hasNulls && array.IsNull(row) ? null : long.CreateTruncating(stored[row]);
+        return Column.FromIntegers(name, values);
+    }
+
+    // Through text, so that a decimal gets the same double as the same digits in a CSV file.
+    private static Column Decimals(string name, Apache.Arrow.Arrays.FixedSizeBinaryArray array, int scale) => Numbers(name, ColumnKind.Number, array, row =>
+        double.Parse(string.Create(CultureInfo.InvariantCulture, $"{new BigInteger(array.GetBytes(row))}e{-scale}"), CultureInfo.InvariantCulture));
+
+    private static Column Lookup(Column dictionary, Column indices) =>
+        dictionary.Take([.. indices.Integers.ToArray().Select(static index => checked((int)(index ?? -1)))]);
+
+    private static Column Lists(string name, IArrowArray array, IArrowArray flat, Func<int, (int Start, int Length)> range)
+    {
+        Column elements = ToColumn(name, flat);
+        if (KindOf(array.Data.DataType) == ColumnKind.Vector && elements.Kind != ColumnKind.Text)
+        {
+            return Column.FromVectors(name, Map(array, row => elements.Kind == ColumnKind.Number
+                ? elements.Numbers.Slice(range(row).Start, range(row).Length).ToArray()
+                : [.. Rows(row).Select(at => elements.Integers[at] ?? double.NaN)]));
+        }
+
+        return Column.FromTexts(name, Map(array, row => $"[{string.Join(", ", Rows(row).Select(at => Json(elements, flat, at)))}]"));
+
+        IEnumerable<int> Rows(int row) => Enumerable.Range(range(row).Start, range(row).Length);
+    }
+
+    private static Column Structs(string name, StructArray array)
+    {
+        Column[] fields = [.. array.Fields.Select((field, at) => ToColumn(((StructType)array.Data.DataType).Fields[at].Name, field))];
+        return Column.FromTexts(name, Map(array, row =>
+            $"{{{string.Join(", ", fields.Select((field, at) => $"\"{JsonEncodedText.Encode(field.Name)}\": {Json(field, array.Fields[at], row)}"))}}}"));
+    }
+
+    private static string Json(Column column, IArrowArray source, int row) => column.Format(row) is not { } text ? "null"
+        : column.Kind is ColumnKind.Text or ColumnKind.DateTime && source.Data.DataType is not NestedType ? $"\"{JsonEncodedText.Encode(text)}\""
+        : text;
+}

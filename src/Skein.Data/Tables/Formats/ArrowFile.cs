@@ -1,0 +1,79 @@
+using Apache.Arrow;
+using Apache.Arrow.Compression;
+using Apache.Arrow.Ipc;
+using Apache.Arrow.Memory;
+
+namespace Skein.Data;
+
+/// <summary>Arrow IPC files (Feather 2), in which each record batch is a part, and Arrow IPC streams.</summary>
+internal sealed class ArrowFile : FileReader
+{
+    private const string Format = "an Arrow file";
+    private readonly DataFile file;
+    private readonly bool isStream;
+    private readonly int[] fields;
+
+    public ArrowFile(DataFile file, TableOptions options, bool isStream) : base(file.Name, options, file.Folder)
+    {
+        (this.file, this.isStream) = (file, isStream);
+        using (Stream stream = file.Open())
+        {
+            // Without its end mark, a stream that was cut between two batches would look complete.
+            var edge = new byte[8];
+            stream.ReadAtLeast(edge, edge.Length, throwOnEndOfStream: false);
+            bool fits = !isStream || BitConverter.ToUInt32(edge, 4) < file.Length;
+            stream.Position = Math.Max(0, file.Length - edge.Length);
+            stream.ReadAtLeast(edge, edge.Length, throwOnEndOfStream: false);
+            if (!fits || !(isStream ? edge is [255, 255, 255, 255, 0, 0, 0, 0] : edge.AsSpan().EndsWith("ARROW1"u8)))
+            {
+                throw new InvalidDataException($"{Name} is truncated or not {Format}: its end mark is missing; write or copy it again");
+            }
+        }
+
+        using ArrowStreamReader reader = Open();
+        IReadOnlyList<Field> all = Guard(Format, () => reader.Schema.FieldsList);
+        fields = [.. Enumerable.Range(0, all.Count).Where(at => !ArrowColumns.IsIndex(all[at]))];
+        Names = [.. fields.Select(at => all[at].Name.Trim())];
+        Kinds = [.. fields.Select(at => ArrowColumns.KindOf(all[at].DataType))];
+    }
+
+    public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part)
+    {
+        using ArrowStreamReader reader = Open();
+        bool isOneBatch = !isStream && part is not null;
+        long row = isOneBatch ? part!.Value.Line : 1;
+        for (long index = isOneBatch ? part!.Value.Position : 0; ; index++)
+        {
+            string place = $", from row {row},";
+            // Arrow has no synchronous call for a batch by index.
+            using RecordBatch? batch = Guard(
+                Format, () => isOneBatch ? ((ArrowFileReader)reader).ReadRecordBatchAsync((int)index).AsTask().Result : reader.ReadNextRecordBatch(), place);
+            if (batch is null) break;
+            Column[] all = Guard(Format, () => System.Array.ConvertAll(columns, at => ArrowColumns.ToColumn(Names[at], batch.Column(fields[at]))), place);
+            for (int start = 0; start < batch.Length; start += BatchRows)
+            {
+                int count = Math.Min(BatchRows, batch.Length - start);
+                Cells[] cells = [.. columns.Select((column, at) => CellsOf(column, all[at].Slice(start, count)))];
+                yield return new(cells, count, new(Name, "row", row + start), isStream ? default : new(0, index, row, 0));
+            }
+
+            row += batch.Length;
+            if (isOneBatch) break;
+        }
+    }
+
+    private ArrowStreamReader Open()
+    {
+        var allocator = new LimitedAllocator(Math.Max(256 << 20, file.Length * 1000));
+        return isStream
+            ? new ArrowStreamReader(file.Open(), allocator, new CompressionCodecFactory(), leaveOpen: false)
+            : new ArrowFileReader(file.Open(), allocator, new CompressionCodecFactory(), leaveOpen: false);
+    }
+
+    private sealed class LimitedAllocator(long limit) : NativeMemoryAllocator
+    {
+        protected override System.Buffers.IMemoryOwner<byte> AllocateInternal(int length, out int bytesAllocated) => length <= limit
+            ? base.AllocateInternal(length, out bytesAllocated)
+            : throw new InvalidDataException($"a buffer of {length} bytes is above the limit of 1,000 times the file's size");
+    }
+}

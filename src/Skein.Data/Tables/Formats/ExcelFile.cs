@@ -1,0 +1,109 @@
+using System.Globalization;
+using System.IO.Compression;
+using System.Text;
+using ExcelDataReader;
+using Skein.Data.Csv;
+
+namespace Skein.Data;
+
+/// <summary>One worksheet of a workbook. Formulas are read as their saved results.</summary>
+internal sealed class ExcelFile : FileReader
+{
+    private const string Format = "an xlsx workbook";
+    private const long MaxBytes = 2L << 30, FreeBytes = 64 << 20, MaxRatio = 100;
+    private readonly DataFile file;
+    private readonly TableHeader header;
+    private readonly int sheet;
+
+    static ExcelFile() => Encoding.RegisterProvider(CodePagesEncodingProvider.Instance);
+
+    public ExcelFile(DataFile file, TableOptions options) : base(file.Name, options, file.Folder)
+    {
+        this.file = file;
+        long bytes = Guard(Format, ExpandedBytes);
+        if (bytes > Math.Clamp(file.Length * MaxRatio, FreeBytes, MaxBytes))
+        {
+            throw new InvalidDataException($"{Name} expands to {bytes} bytes; the limits are 2 GiB and {MaxRatio} times its size: save it as CSV");
+        }
+
+        using IExcelDataReader reader = Open();
+        var sheets = new List<(string Name, bool IsVisible, string[][] Sample)>();
+        do sheets.Add((reader.Name, reader.VisibleState == "visible", [.. Rows(reader).Take(200).Select(static row => Array.ConvertAll(row.Cells, Spell))]));
+        while (Guard(Format, reader.NextResult));
+
+        // A sheet of notes has one column.
+        sheet = options.Sheet is { } wanted
+            ? new NameLookup(sheets.Select(static one => one.Name)).IndexOf(wanted)
+            : sheets.Index().MaxBy(static one => (one.Item.Sample.Length > 0, one.Item.IsVisible,
+                one.Item.Sample.Count(static row => row.Count(static cell => cell != "") > 1) > 1)).Index;
+        string all = NameLookup.List([.. sheets.Select(static one => one.Name)]);
+        if (sheet < 0) throw new InvalidDataException($"{Name} has no sheet '{options.Sheet}'; its sheets are {all}");
+        header = new(sheets[sheet].Sample, Name, options.HasHeader);
+        Names = header.Names;
+        Notices = sheets.Count == 1 || options.Sheet is not null
+            ? header.Notices
+            : [$"reading the sheet '{sheets[sheet].Name}' of {Name}, which has {all} (--sheet selects another)", .. header.Notices];
+    }
+
+    public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part)
+    {
+        using IExcelDataReader reader = Open();
+        for (int skip = 0; skip < sheet; skip++) Guard(Format, reader.NextResult);
+        foreach ((long Number, object?[] Cells)[] chunk in Rows(reader).Skip(header.Records).Chunk(RowsFor(header.Width)))
+        {
+            int skipped = 0;
+            var rows = chunk.Where(row =>
+            {
+                // Cells left of the first column are a row index.
+                bool fits = row.Cells.Skip(header.Fields[0]).Count(static cell => cell is not null)
+                    == header.Fields.Count(field => row.Cells[field] is not null);
+                if (!fits) Skip($"{Name}, row {row.Number} has a value in a column without a name; name the column", ref skipped);
+                return fits;
+            }).ToArray();
+            Cells[] cells = [.. columns.Select(column => CellsOf(column, ToColumn(Names[column], [.. rows.Select(row => row.Cells[header.Fields[column]])])))];
+            yield return new(cells, rows.Length, new(Name, "row", 0, [.. rows.Select(static row => row.Number)]), default, skipped);
+        }
+    }
+
+    private static Column ToColumn(string name, object?[] cells)
+    {
+        if (cells.All(static cell => cell is null or double)) return Column.FromNumbers(name, [.. cells.Select(static cell => cell as double? ?? double.NaN)]);
+        // Beside text with decimal commas, a stored 1.234 must not be read as 1,234: a fourth decimal makes it unambiguous.
+        bool hasCommas = cells.Any(static cell => cell is string text && text.Contains(',') && NumberParser.IsNumber(text));
+        return Column.FromTexts(name, [.. cells.Select(cell => Spell(cell) switch
+        {
+            [.., '.', _, _, _] text when hasCommas && cell is double => text + "0",
+            var text => CellText.IsMissing(text) ? null : text,
+        })]);
+    }
+
+    private static string Spell(object? cell) => cell switch
+    {
+        // Excel stores times as fractions of a day, which are exact to about a millisecond.
+        DateTime time => DateText.Format(Math.Round(DateText.Seconds(new(time.Ticks, TimeSpan.Zero)), 3)),
+        bool flag => flag ? "TRUE" : "FALSE",
+        _ => Convert.ToString(cell, CultureInfo.InvariantCulture) ?? "",
+    };
+
+    private IEnumerable<(long Number, object?[] Cells)> Rows(IExcelDataReader reader)
+    {
+        for (long number = 1; Guard(Format, reader.Read); number++)
+        {
+            var cells = new object?[reader.FieldCount];
+            for (int at = 0; at < cells.Length; at++) cells[at] = reader.GetValue(at) is var value and not string ? value : Trim(reader.GetString(at));
+            if (cells.Any(static cell => cell is not null)) yield return (number, cells);
+        }
+
+        static string? Trim(string text) => string.IsNullOrWhiteSpace(text) ? null : text.Trim();
+    }
+
+    private IExcelDataReader Open() => Guard(Format, () => ExcelReaderFactory.CreateReader(file.Open()));
+
+    private long ExpandedBytes()
+    {
+        using Stream stream = file.Open();
+        if (stream.ReadByte() != 'P') return file.Length;
+        using var zip = new ZipArchive(stream);
+        return zip.Entries.Sum(static entry => entry.Length);
+    }
+}

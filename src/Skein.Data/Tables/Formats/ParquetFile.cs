@@ -1,0 +1,122 @@
+using Apache.Arrow;
+using Apache.Arrow.Ipc;
+using ParquetSharp;
+using ParquetSharp.Arrow;
+
+namespace Skein.Data;
+
+/// <summary>Parquet files, with page checksums verified. Each row group is a part.</summary>
+internal sealed class ParquetFile : FileReader
+{
+    private const string Format = "a Parquet file";
+    private const long MaxBatchBytes = 1L << 30;
+    private readonly DataFile file;
+    private readonly List<TablePart> parts = [];
+    private readonly int[][] leaves;
+    private readonly int batchRows = BatchRows;
+
+    public ParquetFile(DataFile file, TableOptions options) : base(file.Name, options, file.Folder)
+    {
+        this.file = file;
+        using Stream stream = file.Open();
+        using ParquetSharp.Arrow.FileReader reader = Guard(Format, () => Open(stream));
+        using ParquetFileReader parquet = reader.ParquetReader;
+        IReadOnlyList<Field> all = Guard(Format, () => reader.Schema.FieldsList);
+        int leafCount = parquet.FileMetaData.NumColumns, next = 0;
+        // Columns are selected by their leaves, of which a struct or map has several.
+        int[][] leavesOfAll = [.. all.Select(field => LeavesOf(field).Select(_ => next++).ToArray())];
+        int[] kept = [.. Enumerable.Range(0, all.Count).Where(at => !ArrowColumns.IsIndex(all[at]))];
+        leaves = [.. kept.Select(at => leavesOfAll[at])];
+        Names = [.. kept.Select(at => all[at].Name.Trim())];
+        Kinds = [.. kept.Select(at => ArrowColumns.KindOf(all[at].DataType))];
+        if (kept.Length < all.Count) Notices = [$"left out the pandas index of {Name}"];
+        long first = 1;
+        for (int group = 0; group < parquet.FileMetaData.NumRowGroups; group++)
+        {
+            using RowGroupReader rows = parquet.RowGroup(group);
+            long count = rows.MetaData.NumRows, bytes = rows.MetaData.TotalByteSize;
+            if (count < 0 || bytes / Math.Max(1, count) > Csv.TextBlocks.MaxRowBytes || (bytes > MaxBatchBytes && bytes / 1000 > file.Length))
+            {
+                throw new InvalidDataException(
+                    $"{Name}, row {first}: {count} rows expand to {bytes} bytes; the limits are {Csv.TextBlocks.MaxRowBytes} bytes a row and "
+                    + "1,000 times the file's size");
+            }
+
+            if (count == 0) continue;
+            batchRows = (int)Math.Clamp((32L << 20) / ((bytes / count) + 1), 1, Math.Min(batchRows, RowsFor(leafCount)));
+            parts.Add(new(0, group, first, count));
+            first += count;
+        }
+    }
+
+    public override IReadOnlyList<TablePart> KnownParts => parts;
+
+    public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part)
+    {
+        using Stream stream = file.Open();
+        using ParquetSharp.Arrow.FileReader reader = Guard(Format, () => Open(stream));
+        foreach (TablePart group in parts.Where(group => part is null || group.Position == part.Value.Position))
+        {
+            using IArrowArrayStream batches = Guard(Format, () => Select(reader, group, columns));
+            for (long row = group.Line; row < group.Line + group.Rows;)
+            {
+                RawBatch batch;
+                try
+                {
+                    batch = Guard(Format, () => Next(batches, columns, group, row));
+                }
+                catch (InvalidDataException error)
+                {
+                    int damaged = columns.FirstOrDefault(column => IsDamaged(reader, group, column), -1);
+                    string place = $", rows {row} to {group.Line + group.Rows - 1}{(damaged < 0 ? "" : $", column '{Names[damaged]}'")}";
+                    throw new InvalidDataException($"{Name}{place} cannot be read: {error.InnerException?.Message.Split('\n')[0]}", error);
+                }
+
+                row += batch.Count;
+                yield return batch;
+            }
+        }
+    }
+
+    private static IEnumerable<Field> LeavesOf(Field field) =>
+        field.DataType is Apache.Arrow.Types.NestedType nested ? nested.Fields.SelectMany(LeavesOf) : [field];
+
+    private IArrowArrayStream Select(ParquetSharp.Arrow.FileReader reader, TablePart group, int[] columns) =>
+        reader.GetRecordBatchReader([(int)group.Position], [.. columns.DefaultIfEmpty().SelectMany(column => leaves[column])]);
+
+    private RawBatch Next(IArrowArrayStream batches, int[] columns, TablePart group, long row)
+    {
+        // The native reader is synchronous.
+        using RecordBatch batch = batches.ReadNextRecordBatchAsync().AsTask().Result ?? throw new EndOfStreamException("rows are missing");
+        Cells[] cells = [.. columns.Select((column, at) => CellsOf(column, ArrowColumns.ToColumn(Names[column], batch.Column(at))))];
+        return new(cells, batch.Length, new(Name, "row", row), group);
+    }
+
+    private bool IsDamaged(ParquetSharp.Arrow.FileReader reader, TablePart group, int column)
+    {
+        try
+        {
+            using IArrowArrayStream batches = Guard(Format, () => Select(reader, group, [column]));
+            for (long row = 0; row < group.Rows;) row += Guard(Format, () => Next(batches, [column], group, row)).Count;
+            return false;
+        }
+        catch (InvalidDataException)
+        {
+            return true;
+        }
+    }
+
+    private ParquetSharp.Arrow.FileReader Open(Stream stream)
+    {
+        using var properties = ReaderProperties.GetDefaultReaderProperties();
+        properties.EnablePageChecksumVerification();
+        // Otherwise each column of a row group is loaded whole.
+        properties.EnableBufferedStream();
+        properties.BufferSize = 128 << 10;
+        using var arrow = ArrowReaderProperties.GetDefault();
+        (arrow.BatchSize, arrow.PreBuffer, arrow.UseThreads) = (batchRows, false, false);
+        // In nanoseconds, Spark's timestamps after the year 2262 would overflow.
+        arrow.CoerceInt96TimestampUnit = Apache.Arrow.Types.TimeUnit.Microsecond;
+        return new(stream, properties, arrow, leaveOpen: true);
+    }
+}

@@ -1,0 +1,137 @@
+using Apache.Arrow;
+using Apache.Arrow.Ipc;
+using Microsoft.ML;
+using Microsoft.ML.Data;
+
+namespace Skein.Data.Tests;
+
+public sealed class FormatTests : TableTest
+{
+    private static readonly Table Sample = Table.FromColumns(
+        Column.FromNumbers("x", [-1.5, double.NaN, 0.1 + 0.2, double.NaN]),
+        Column.FromTexts("label", ["=1+1", "NA", " a;\"b\"\n", null]),
+        Column.FromBooleans("flag", [true, null, false, null]),
+        Column.FromDateTimes("day", [new DateTimeOffset(2024, 2, 1, 1, 0, 0, 250, TimeSpan.FromHours(1)), null, DateTimeOffset.UnixEpoch, null]),
+        Column.FromVectors("v", [[1, 2], null, [3.5, double.NaN], null]),
+        Column.FromIntegers("id", [9007199254740993, 2, -3, null]));
+
+    [Theory]
+    [InlineData("t.csv")]
+    [InlineData("t.tsv.gz")]
+    [InlineData("t.parquet")]
+    [InlineData("t.jsonl")]
+    public void A_written_table_reads_back_unchanged(string name)
+    {
+        string path = Path.Join(Folder, name);
+        Assert.Equal(4, TableWriter.Convert(Sample, TableProfile.Infer(Sample), path));
+        Assert.Equal(
+            "x:number|label:category|flag:boolean|day:datetime|v:vector|id:identifier / -1.5|=1+1|true|2024-02-01T00:00:00.25|[1, 2]|9007199254740993"
+            + " / |NA||||2 / 0.30000000000000004| a;\"b\"\n|false|1970-01-01|[3.5, NaN]|-3 / |||||",
+            Dump(path));
+        if (name == "t.csv") Assert.StartsWith("-1.5,'=1+1,", File.ReadAllLines(path)[1], StringComparison.Ordinal);
+    }
+
+    [Fact]
+    public void A_failed_write_keeps_the_old_file()
+    {
+        string path = Write("old");
+        ColumnSpec[] columns = [new("a", ColumnKind.Number)];
+        Table bad = Table.FromColumns(Column.FromTexts("a", ["x"]));
+        Assert.Throws<InvalidDataException>(() => TableWriter.Write(path, columns, bad.Read(columns).Select(static batch => batch.Columns)));
+        Assert.Equal("old", File.ReadAllText(Assert.Single(Directory.GetFiles(Folder))));
+    }
+
+    [Fact]
+    public void A_Spark_folder_is_read_in_natural_order_with_its_partitions()
+    {
+        Write("", "_SUCCESS");
+        Write("junk", "k=a%20b/.part-2.csv.crc");
+        Write("x,y\n1,2\n", "k=a%20b/part-2.csv");
+        Write("Y;X\n4;3\n", "k=a%20b/part-10.csv");
+        Write("{\"y\": 6, \"x\": NaN}\n", "k=c/part-0.jsonl");
+        Assert.Equal("x:number|y:number|k:category / 1|2|a b / 3|4|a b / |6|c", Dump(Folder));
+        Assert.Equal("x:number|y:number|k:category / 1|2|a b / 3|4|a b", Dump(Folder + "/**/*.csv"));
+        Write("x,z\n1,2\n", "k=d/part-0.csv");
+        AssertRefused(Folder, "k=d/part-0.csv", "'y'", "'z'");
+    }
+
+    [Fact]
+    public void A_flipped_bit_or_a_cut_in_Parquet_is_refused()
+    {
+        string path = Path.Join(Folder, "t.parquet");
+        var random = new Random(1);
+        Table table = Table.FromColumns(Column.FromNumbers("x", [.. Enumerable.Range(0, 1000).Select(_ => random.NextDouble())]));
+        TableWriter.Convert(table, TableProfile.Infer(table), path);
+        byte[] bytes = File.ReadAllBytes(path);
+        AssertRefused(Write(bytes[..^9], "cut.parquet"), "cut.parquet", "truncated");
+        bytes[2000] ^= 1;
+        AssertRefused(Write(bytes, "t.parquet"), "rows 1 to 1000", "'x'", "checksum");
+    }
+
+    [Theory]
+    [InlineData(true)]
+    [InlineData(false)]
+    public void Arrow_files_and_streams_are_read_whole_and_by_part(bool isStream)
+    {
+        using var memory = new MemoryStream();
+        using RecordBatch first = Batch(1), second = Batch(2);
+        using (ArrowStreamWriter writer = isStream ? new ArrowStreamWriter(memory, first.Schema) : new ArrowFileWriter(memory, first.Schema))
+        {
+            writer.WriteRecordBatch(first);
+            writer.WriteRecordBatch(second);
+            writer.WriteEnd();
+        }
+
+        Table table = Table.Open(Write(memory.ToArray(), "t.arrow"));
+        Assert.Equal("n:number / 1 /  / 2 / ", Dump(table));
+        ColumnSpec[] columns = [new("n", ColumnKind.Number)];
+        Assert.Equal(2, table.ReadPart(table.GetParts(0, columns)[^1], columns).Last()[0].Numbers[0]);
+        AssertRefused(Write(memory.ToArray()[..^8], "t.arrow"), "truncated");
+
+        static RecordBatch Batch(int value) =>
+            new RecordBatch.Builder().Append("n", true, new Int32Array.Builder().Append(value).AppendNull().Build()).Build();
+    }
+
+    [Fact]
+    public void A_broken_JSON_line_is_refused_or_skipped()
+    {
+        string path = Write("{\"a\":1}\n{\"a\":\n\n{\"b\":\"x\",\"a\":3}\n", "t.jsonl");
+        AssertRefused(path, "line 2");
+        Assert.Equal("a:number|b:category / 1| / 3|x", Dump(path, new() { SkipBadRows = true }));
+    }
+
+    [Fact]
+    public void A_data_view_is_a_table() => Assert.Equal("x:number / 0.5 / 1.5", Dump(Table.FromDataView(new Halves())));
+
+    private sealed class Halves : IDataView
+    {
+        public Halves()
+        {
+            var builder = new DataViewSchema.Builder();
+            builder.AddColumn("x", NumberDataViewType.Single);
+            Schema = builder.ToSchema();
+        }
+
+        public bool CanShuffle => false;
+        public DataViewSchema Schema { get; }
+        public long? GetRowCount() => 2;
+        public DataViewRowCursor GetRowCursor(IEnumerable<DataViewSchema.Column> columnsNeeded, Random? rand = null) =>
+            new Cursor(Schema);
+        public DataViewRowCursor[] GetRowCursorSet(IEnumerable<DataViewSchema.Column> columnsNeeded, int n, Random? rand = null) =>
+            [new Cursor(Schema)];
+    }
+
+    private sealed class Cursor(DataViewSchema schema) : DataViewRowCursor
+    {
+        private long row = -1;
+
+        public override long Position => row;
+        public override long Batch => 0;
+        public override DataViewSchema Schema => schema;
+        public override bool MoveNext() => ++row < 2;
+        public override bool IsColumnActive(DataViewSchema.Column column) => true;
+        public override ValueGetter<DataViewRowId> GetIdGetter() => throw new NotSupportedException();
+        public override ValueGetter<T> GetGetter<T>(DataViewSchema.Column column) =>
+            (ref value) => value = (T)(object)(row + 0.5f);
+    }
+}
