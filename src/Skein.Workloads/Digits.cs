@@ -1,6 +1,6 @@
 using System.Globalization;
-using System.IO.Compression;
 using System.Text.Json.Nodes;
+using Skein.Data.Csv;
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads.Models;
@@ -39,16 +39,15 @@ internal static class Digits
     private static WorkloadData Load()
     {
         using Stream resource = typeof(Digits).Assembly.GetManifestResourceStream("digits.csv.gz")!;
-        using var reader = new StreamReader(new GZipStream(resource, CompressionMode.Decompress));
+        using var reader = new CsvReader(resource, "digits.csv.gz", ',');
         var pixels = new float[Count * Pixels];
         var labels = new long[Count];
-        for (int row = 0; row < Count; row++)
+        foreach ((int row, string[] fields) in reader.ReadAll().Index())
         {
-            ReadOnlySpan<char> line = reader.ReadLine();
             int column = 0;
-            foreach (Range field in line.Split(','))
+            foreach (string field in fields)
             {
-                byte value = byte.Parse(line[field], CultureInfo.InvariantCulture);
+                byte value = byte.Parse(field, CultureInfo.InvariantCulture);
                 if (column < Pixels) pixels[(row * Pixels) + column++] = value / 16f;
                 else labels[row] = value;
             }

@@ -1,6 +1,6 @@
 using System.Globalization;
-using System.IO.Compression;
 using System.Text.Json.Nodes;
+using Skein.Data.Csv;
 using Skein.Training.Data;
 using Skein.Workloads.Models;
 using static TorchSharp.torch;
@@ -59,14 +59,12 @@ internal static class Hospitals
     private static (float[] Features, long[] Labels) Read()
     {
         using Stream resource = typeof(Hospitals).Assembly.GetManifestResourceStream("breast_cancer.csv.gz")!;
-        using var reader = new StreamReader(new GZipStream(resource, CompressionMode.Decompress));
-        reader.ReadLine();
+        using var reader = new CsvReader(resource, "breast_cancer.csv.gz", ',');
         var features = new float[Count * (Measurements + 1)];
         var labels = new long[Count];
         var seen = new int[Shares.Length];
-        for (int row = 0; row < Count; row++)
+        foreach ((int row, string[] fields) in reader.ReadAll().Skip(1).Index())
         {
-            string[] fields = reader.ReadLine()!.Split(',');
             Span<float> feature = features.AsSpan(row * (Measurements + 1), Measurements + 1);
             for (int i = 0; i < Measurements; i++) feature[i] = float.Parse(fields[i], CultureInfo.InvariantCulture);
             int label = fields[Measurements] == "0" ? 0 : 1;

@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using Skein.Data;
 using Skein.Training.Data;
 using Skein.Workloads;
 using static TorchSharp.torch;
@@ -30,7 +31,7 @@ internal static class SampleFile
             {
                 if (FindProblem(data, [row], workload, model) is not { } problem) continue;
                 data.Dispose();
-                throw new UsageException($"{path}, line {LineOf(path, row)}: {problem}");
+                throw new UsageException($"{Locate(path, row)}: {problem}");
             }
         }
 
@@ -50,10 +51,11 @@ internal static class SampleFile
 
         string NameOf(string[] names) => same < names.Length ? $"'{names[same]}'" : "missing";
 
-        static string[] FeaturesOf(string file) =>
-            [.. File.ReadLines(file).Take(1).SelectMany(static line => line.Split(',', StringSplitOptions.TrimEntries)).Where(IsFeature)];
-
-        static bool IsFeature(string column) => column != "label";
+        static string[] FeaturesOf(string file)
+        {
+            Table table = Table.Open(file);
+            return [.. table.ColumnNames.Except([table.GetColumn("label")])];
+        }
     }
 
     private static string? FindProblem(InMemoryDataset data, long[] rows, Workload workload, nn.Module<Tensor, Tensor> model)
@@ -86,7 +88,6 @@ internal static class SampleFile
         }
     }
 
-    // Empty lines hold no sample.
-    private static int LineOf(string path, long row) =>
-        File.ReadLines(path).Index().Skip(1).Where(static line => line.Item.Length > 0).ElementAt((int)row).Index + 1;
+    private static string Locate(string path, long row) =>
+        Table.Open(path).Read().SelectMany(static batch => Enumerable.Range(0, batch.RowCount).Select(batch.Locate)).ElementAt((int)row);
 }

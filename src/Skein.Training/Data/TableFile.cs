@@ -1,10 +1,11 @@
-using System.Globalization;
 using Skein.Collectives.Files;
+using Skein.Data.Csv;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Data;
 
 /// <summary>Reads a numeric CSV file with a header line and one sample per row.</summary>
+/// <remarks>The separator, encoding and decimal mark are detected. For missing values, text or other formats, use Skein.Data.</remarks>
 public static class TableFile
 {
     /// <summary>Reads a CSV file into an in-memory dataset.</summary>
@@ -15,48 +16,56 @@ public static class TableFile
     /// <exception cref="InvalidDataException">The file is malformed; the message names the line.</exception>
     public static InMemoryDataset Read(string path, string label = "label", params ReadOnlySpan<long> shape)
     {
-        ArgumentNullException.ThrowIfNull(path);
-        using IEnumerator<string> lines = BoundedFile.ReadLines(path).GetEnumerator();
-        string[] names = lines.MoveNext() ? lines.Current.Split(',', StringSplitOptions.TrimEntries) : [];
-        int place = Array.IndexOf(names, label), number = 1;
+        using FileStream file = File.OpenRead(LocalPath.Checked(path));
+        using var reader = new CsvReader(file, path);
+        var table = new CsvTable(reader, path);
+        IReadOnlyList<string> names = table.Header.Names;
+        int place = new NameLookup(names).IndexOf(label);
         if (place < 0)
         {
-            throw new InvalidDataException($"{path} has no column '{label}': its first line must be a header that names the columns");
+            throw new InvalidDataException($"{path} has no column '{label}'; its columns are {NameLookup.List(names)}");
         }
 
         var features = new List<float>();
         var labels = new List<double>();
-        while (lines.MoveNext())
+        do
         {
-            string line = lines.Current;
-            number++;
-            if (line.Length == 0) continue;
-            int column = 0;
-            foreach (Range field in line.AsSpan().Split(','))
+            for (int record = 0; record < reader.Count; record++)
             {
-                if (!double.TryParse(line.AsSpan(field), CultureInfo.InvariantCulture, out double value) || !double.IsFinite(value))
+                if (!table.IsData(reader, record)) continue;
+                if (table.FindProblem(reader, record) is { } problem) throw new InvalidDataException(problem);
+                for (int column = 0; column < names.Count; column++)
                 {
-                    throw new InvalidDataException($"{path}, line {number}: '{line[field]}' is not a valid number");
+                    ReadOnlySpan<char> cell = reader[record, table.Header.Fields[column]];
+                    if (!table.Numbers[column].TryParse(cell, out double value))
+                    {
+                        value = CellText.ParseBoolean(cell) is { } flag ? flag ? 1 : 0 : double.NaN;
+                    }
+
+                    if (!float.IsFinite((float)value))
+                    {
+                        throw new InvalidDataException(
+                            $"{path}, line {reader.LineOf(record)}: {CellText.Quote(cell)} in column '{names[column]}' is not a valid "
+                            + "float32 number; correct the cell or remove the row");
+                    }
+
+                    if (column == place) labels.Add(value);
+                    else features.Add((float)value);
                 }
-
-                if (column++ == place) labels.Add(value);
-                else features.Add((float)value);
             }
-
-            if (column == names.Length) continue;
-            throw new InvalidDataException($"{path}, line {number} has {column} columns, but the header has {names.Length}");
         }
+        while (reader.ReadBlock());
 
         if (labels.Count == 0) throw new InvalidDataException($"{path} has a header but no data rows");
         long size = 1;
         foreach (long length in shape) size *= length;
-        if (!shape.IsEmpty && size != names.Length - 1)
+        if (!shape.IsEmpty && size != names.Count - 1)
         {
             throw new InvalidDataException(
-                $"{path} has {names.Length - 1} features per row, but the shape [{string.Join(", ", shape.ToArray())}] needs {size}");
+                $"{path} has {names.Count - 1} features per row, but the shape [{string.Join(", ", shape.ToArray())}] needs {size}");
         }
 
-        long[] all = shape.IsEmpty ? [labels.Count, names.Length - 1] : [labels.Count, .. shape];
+        long[] all = shape.IsEmpty ? [labels.Count, names.Count - 1] : [labels.Count, .. shape];
         return new InMemoryDataset(
             tensor(features.ToArray(), all),
             labels.TrueForAll(static value => value == Math.Floor(value))

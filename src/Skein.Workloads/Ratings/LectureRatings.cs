@@ -1,6 +1,6 @@
 using System.Globalization;
-using System.IO.Compression;
 using System.Reflection;
+using Skein.Data.Csv;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
@@ -64,13 +64,11 @@ internal static class LectureRatings
     private static WorkloadData Load()
     {
         using Stream resource = Open();
-        using var reader = new StreamReader(new GZipStream(resource, CompressionMode.Decompress));
-        reader.ReadLine();
+        using var reader = new CsvReader(resource, "insteval.csv.gz", ',');
         var values = new long[Count * RatingShape.Columns];
         var ratings = new float[Count];
-        for (int row = 0; row < Count; row++)
+        foreach ((int row, string[] fields) in reader.ReadAll().Skip(1).Index())
         {
-            string[] fields = reader.ReadLine()!.Split(',');
             for (int column = 0; column < FileColumns.Length; column++)
             {
                 values[(row * FileColumns.Length) + column] = long.Parse(fields[FileColumns[column]], CultureInfo.InvariantCulture);
