@@ -131,7 +131,7 @@ internal sealed class Heartbeat : IAsyncDisposable
         }
     }
 
-    private string KeyOf(int process) => string.Create(CultureInfo.InvariantCulture, $"{job}/heartbeat/{process}");
+    private string KeyOf(int process) => string.Create(CultureInfo.InvariantCulture, $"{job}/pulse/{process}");
 
     /// <summary>Of the last sign of life that was followed by none for too long.</summary>
     private string OverdueKeyOf(int process) => string.Create(CultureInfo.InvariantCulture, $"{job}/overdue/{process}");
