@@ -64,7 +64,8 @@ public sealed record JobRunner
         if (isLaunched) return await JobLaunch.RunAsync(options, cancellationToken);
         // A worker that joins a running parameter-server job does not own the run directory.
         if (options.Strategy is ServerTraining) return await WorkAsync(options, cancellationToken);
-        using var rollback = StartRollback.For(options, options.RunDirectory ?? RunFiles.LauncherDirectory, options.Strategy.HasGroup ? 1 : 0);
+        string? directory = options.RunDirectory ?? RunFiles.LauncherDirectory;
+        using var rollback = StartRollback.For(options, directory, options.Strategy.HasGroup ? 1 : 0);
         try
         {
             return await WorkAsync(options with { RunDirectory = rollback.RunDirectory }, cancellationToken);
@@ -91,7 +92,8 @@ public sealed record JobRunner
     }
 
     /// <summary>The arguments of a <c>skein train</c> process that reads its specification from <see cref="JobSpec.Variable"/>.</summary>
-    internal string[] TrainCommand() => [.. Command, "train", .. Json ? ["--json"] : (string[])[], .. Verbose ? ["--verbose"] : (string[])[]];
+    internal string[] TrainCommand() =>
+        [.. Command, "train", .. Json ? ["--json"] : (string[])[], .. Verbose ? ["--verbose"] : (string[])[]];
 
     // Once per job: in the launching process, or on rank 0 if a launcher such as srun started the workers.
     private static bool DescribesData() => !LauncherEnvironment.HasRank()

@@ -111,7 +111,10 @@ public sealed record Workload
         {
             Workload? known = Find(name);
             if (known is null) Registered = [.. Registered, workload];
-            else if (!ReferenceEquals(known, workload)) throw new ArgumentException($"a workload named '{name}' exists already: rename yours");
+            else if (!ReferenceEquals(known, workload))
+            {
+                throw new ArgumentException($"the workload name '{name}' is taken: choose another");
+            }
         }
     }
 

@@ -35,6 +35,7 @@ public sealed class JobRunnerTests : IDisposable
         using var model = TrainedModel.Load(summary.ModelDirectory!, fitted);
         Assert.All(model.Module.parameters().Single().data<float>().ToArray(), static weight => Assert.Equal(0.1, weight, 1e-6));
         Assert.Equal((19, 20), asked[^1]);
+        Assert.Contains("20 steps", summary.ForPeople(), StringComparison.Ordinal);
     }
 
     [Fact]
@@ -51,9 +52,22 @@ public sealed class JobRunnerTests : IDisposable
     [Fact]
     public async Task A_model_that_does_not_fit_its_data_is_refused_and_leaves_no_directory()
     {
-        Workload.Register(Linear("misfit", inputs: 4) with { PrepareAsync = static _ => Task.FromResult(new TrainingData(Ones(), Ones())) });
+        Workload.Register(
+            Linear("misfit", inputs: 4) with { PrepareAsync = static _ => Task.FromResult(new TrainingData(Ones(), Ones())) });
         await Assert.ThrowsAsync<UsageException>(() => RunAsync("misfit"));
         Assert.Empty(Directory.GetFileSystemEntries(folder));
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_simulations_job_file_reproduces_it()
+    {
+        (string first, string second) = (Path.Combine(folder, "first"), Path.Combine(folder, "second"));
+        await InProcess.RunAsync(
+            "federated", "simulate", "--workload", "hospitals", "--strategy", "fedprox:0.1", "--clients", "3", "--rounds", "2",
+            "--local-epochs", "1", "--seed", "5", "--learning-rate", "0.03", "--run-dir", first);
+        await InProcess.RunAsync("train", "--config", Path.Combine(first, "job.json"), "--run-dir", second);
+        Assert.Equal(TrainSummary.Read(first)!.ParameterChecksum, TrainSummary.Read(second)!.ParameterChecksum);
     }
 
     [Fact]

@@ -31,7 +31,8 @@ public sealed class JobSpecTests : IDisposable
         foreach (Encoding encoding in (Encoding[])[new UTF8Encoding(false), Encoding.UTF8, Encoding.Unicode])
         {
             File.WriteAllText(Path.Combine(folder, name), text, encoding);
-            Assert.Equal(new JobSpec { Workload = "hospitals", LearningRate = 0.001, Resume = true }, JobSpec.Load(Path.Combine(folder, name)));
+            Assert.Equal(
+                new JobSpec { Workload = "hospitals", LearningRate = 0.001, Resume = true }, JobSpec.Load(Path.Combine(folder, name)));
         }
     }
 
@@ -86,11 +87,12 @@ public sealed class JobSpecTests : IDisposable
     [Fact]
     public void The_recorded_job_has_absolute_paths_and_no_location_or_collector() => Assert.Equal(
         new JobSpec { Text = Path.GetFullPath("a.txt") },
-        new JobSpec { Text = "a.txt", RunDirectory = "r", Resume = true, CheckpointDirectory = "c", Otlp = "http://h/?key=1" }.ToRepeatable());
+        new JobSpec { Text = "a.txt", RunDirectory = "r", Resume = true, CheckpointDirectory = "c", Otlp = "http://h/?key=1" }
+            .ToRepeatable());
 
     [Fact]
-    public void Help_names_every_strategy() =>
-        Assert.All(StrategyTable.All, static kind => Assert.Contains(kind.Name, JobOption.Get("strategy").Description, StringComparison.Ordinal));
+    public void Help_names_every_strategy() => Assert.All(
+        StrategyTable.All, static kind => Assert.Contains(kind.Name, JobOption.Get("strategy").Description, StringComparison.Ordinal));
 
     private static JobSpec Read(params string[] arguments) => TrainSyntax.Read(SkeinCommand.Create().Parse(["train", .. arguments]));
 

@@ -52,6 +52,10 @@ public sealed class JobTests : IDisposable
             Assert.InRange(code, 1, 2);
             Assert.Equal(before, Snapshot());
         }
+
+        await SkeinProcess.RunAsync(
+            "launch", "-n", $"{workers}", "--run-dir", Run, "--", "dotnet", SkeinProcess.Program, "train", "hospitals", "--resume");
+        Assert.Equal(before, Snapshot());
     }
 
     private static async Task<JsonElement> SucceedAsync(string[] arguments)
@@ -64,6 +68,7 @@ public sealed class JobTests : IDisposable
     private string[] Snapshot() =>
     [
         .. Directory.GetFileSystemEntries(folder, "*", SearchOption.AllDirectories).Order(StringComparer.Ordinal)
-            .Select(static path => File.Exists(path) ? $"{Convert.ToHexString(SHA256.HashData(File.ReadAllBytes(path)))[..8]} {path}" : path),
+            .Select(static path =>
+                File.Exists(path) ? $"{Convert.ToHexString(SHA256.HashData(File.ReadAllBytes(path)))[..8]} {path}" : path),
     ];
 }

@@ -1,7 +1,6 @@
 using System.CommandLine;
 using System.Globalization;
 using System.Text.Json;
-using Skein.Cli.Train;
 
 namespace Skein.Cli.Checkpoints;
 

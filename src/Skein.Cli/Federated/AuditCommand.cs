@@ -1,6 +1,5 @@
 using System.CommandLine;
 using System.Text.Json;
-using Skein.Cli.Train;
 using Skein.Core.Runs;
 using Skein.Federated;
 using Skein.Federated.Privacy;

@@ -1,4 +1,3 @@
-using Skein.Cli.Train;
 using Skein.Federated;
 using Skein.Federated.Server;
 using Skein.Training;

@@ -1,6 +1,5 @@
 using System.CommandLine;
 using System.Text.Json;
-using Skein.Cli.Train;
 using Skein.Federated.Server;
 
 namespace Skein.Cli.Federated;

@@ -1,5 +1,4 @@
 using System.Diagnostics;
-using Skein.Cli.Train;
 using Skein.Federated;
 using Skein.Training;
 using static TorchSharp.torch;

@@ -1,7 +1,6 @@
 using System.CommandLine;
 using System.Text.Json;
 using Skein.Cli.LibTorch;
-using Skein.Cli.Train;
 using Skein.Workloads;
 
 namespace Skein.Cli.Federated;

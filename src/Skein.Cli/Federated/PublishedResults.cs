@@ -1,6 +1,5 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
-using Skein.Cli.Train;
 using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Federated.Privacy;

@@ -1,7 +1,6 @@
 using System.CommandLine;
 using System.Diagnostics;
 using Skein.Cli.LibTorch;
-using Skein.Cli.Train;
 using Skein.Collectives.Files;
 using Skein.Collectives.Rendezvous;
 using Skein.Federated;

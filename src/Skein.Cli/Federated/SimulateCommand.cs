@@ -1,7 +1,6 @@
 using System.CommandLine;
 using System.Diagnostics;
 using Skein.Cli.LibTorch;
-using Skein.Cli.Train;
 using Skein.Core.Runs;
 using Skein.Federated;
 using Skein.Hosting.Observability;
@@ -65,6 +64,7 @@ internal static class SimulateCommand
         using RunDirectory directory = RunDirectory.Create(asked.RunDirectory, workload.Name, goesOn: false);
         SimulateConfiguration configuration = SimulateConfiguration.Of(asked, data, clients);
         directory.Write(RunFiles.Configuration, configuration);
+        asked.Job.Save(Path.Combine(directory.FullPath, RunFiles.Job));
         using var events = new RunEvents(directory.FullPath, configuration);
         foreach (string warning in PrivacyWarnings.OfSimulation(asked, simulation)) CommandLine.Report(warning);
         TrainSummary summary = await TrainAsync(asked, simulation, data, directory, events, interruption.Token);

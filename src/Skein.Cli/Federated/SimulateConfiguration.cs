@@ -1,4 +1,3 @@
-using Skein.Cli.Train;
 using Skein.Workloads;
 
 namespace Skein.Cli.Federated;

@@ -43,6 +43,7 @@ internal sealed record SimulateOptions
         .. TelemetrySyntax.All,
     ];
 
+    public required JobSpec Job { get; init; }
     public required ClientData Data { get; init; }
     public required string Model { get; init; }
 
@@ -72,6 +73,7 @@ internal sealed record SimulateOptions
         double dropout = parsed.GetValue(DropoutRate);
         var options = new SimulateOptions
         {
+            Job = FederatedTraining.OfSimulation(parsed),
             Data = data,
             Model = model,
             Strategy = parsed.GetRequiredValue(StrategyName),

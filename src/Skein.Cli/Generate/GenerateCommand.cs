@@ -2,7 +2,6 @@ using System.CommandLine;
 using System.Diagnostics;
 using System.Text.Json;
 using Skein.Cli.LibTorch;
-using Skein.Cli.Train;
 using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Training.Checkpointing;

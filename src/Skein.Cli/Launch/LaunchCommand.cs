@@ -86,7 +86,12 @@ internal static class LaunchCommand
 
     private static async Task<int> RunAsync(LaunchOptions options, CancellationToken cancellationToken)
     {
-        var outcome = await Launcher.RunAsync(options, cancellationToken);
+        // Only skein train is known to write nothing before it accepts a job.
+        using var rollback = options is { RunDirectory: { } run, Nodes: 1 } && options.Arguments.Contains("train")
+            ? new StartRollback(run, "launch", options.ProcessesPerNode)
+            : null;
+        var outcome = await (rollback?.LaunchAsync(options, cancellationToken) ?? Launcher.RunAsync(options, cancellationToken));
+        rollback?.RestoreIfRefused(outcome);
         if (outcome.IsInterrupted || outcome.ExitCode == CommandLine.Saved || outcome.Failure is not { } failure) return outcome.ExitCode;
         IReadOnlyList<string> lines = outcome.FailedRank is { } rank ? outcome.LastLines[rank] : [];
         CommandLine.Report(lines.Count == 0 ? failure : $"{failure}; its last lines of output:");

@@ -28,6 +28,19 @@ internal static class FederatedTraining
         return values.Count == 0 ? spec : spec with { Federated = values };
     }
 
+    /// <summary>Returns the job of a <c>skein federated simulate</c> command line, for its <c>job.json</c>.</summary>
+    public static JobSpec OfSimulation(ParseResult parsed)
+    {
+        var spec = new JobSpec();
+        foreach (Option option in SimulateOptions.All.Append(CommonOptions.Seed).Except(Options).Where(parsed.IsWritten))
+        {
+            if (JobOption.Find(option.Name) is null) continue;
+            spec = spec.With(option.Name, parsed.GetResult(option)!.GetValueOrDefault<object?>());
+        }
+
+        return Read(parsed, spec with { Strategy = spec.Strategy is null ? Federated : Algorithm + spec.Strategy }).ToRepeatable();
+    }
+
     /// <summary>Runs the long form of the job.</summary>
     /// <exception cref="UsageException">The job has an option that simulations do not support.</exception>
     public static Task<int> RunAsync(JobSpec spec, ParseResult parsed)

@@ -51,9 +51,7 @@ internal static class JobLaunch
         var result = new JobResult(outcome.ExitCode, Path.GetFullPath(directory));
         if (outcome.ExitCode == ExitCodes.Done) return result with { Summary = TrainSummary.Read(directory) };
         if (outcome.ExitCode == ExitCodes.Saved || outcome.IsInterrupted) return result;
-        // Only a worker that has explained its refusal can do without its log.
-        bool isRefused = outcome is { ExitCode: ExitCodes.Failed or ExitCodes.BadUsage, FailedRank: { } rank }
-            && Messages.LastIn(outcome.LastLines[rank]) is not null && rollback.TryRestore();
+        bool isRefused = rollback.RestoreIfRefused(outcome);
         return result with
         {
             ExitCode = outcome.ExitCode == ExitCodes.BadUsage ? ExitCodes.BadUsage : ExitCodes.Failed,

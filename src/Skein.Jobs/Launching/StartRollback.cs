@@ -69,9 +69,15 @@ public sealed class StartRollback : IDisposable
         }
     }
 
+    /// <summary>Restores the directory if a worker has refused the job. One that crashed without a message keeps its log.</summary>
+    /// <returns>Whether the directory was restored.</returns>
+    public bool RestoreIfRefused(LaunchOutcome outcome) =>
+        outcome is { ExitCode: ExitCodes.Failed or ExitCodes.BadUsage, FailedRank: { } rank }
+        && Messages.LastIn(outcome.LastLines[rank]) is not null && TryRestore();
+
     /// <summary>Undoes the job's changes, unless it has begun to train. Call it once all its processes have ended.</summary>
     /// <returns>False if the job had begun, or another one has taken the directory.</returns>
-    public bool TryRestore()
+    internal bool TryRestore()
     {
         if (!WriteTimes().SequenceEqual(written)) return false;
         try

@@ -102,7 +102,8 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException or ArgumentException)
         {
-            Messages.Report($"the checkpoint for step {index.Step} was saved, but could not be recorded in the run directory: {error.Message}");
+            Messages.Report(
+                $"the checkpoint for step {index.Step} was saved, but could not be recorded in the run directory: {error.Message}");
         }
     }
 

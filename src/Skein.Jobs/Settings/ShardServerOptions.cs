@@ -88,7 +88,8 @@ public sealed record ShardServerOptions
     /// <param name="started">Receives the coordinator's address.</param>
     /// <param name="more">Returns further arguments of a server, by its index; null for none.</param>
     public ServerLaunch ToLaunch(
-        IReadOnlyList<string> command, JobSettings settings, Action<IPEndPoint> started, Func<int, IEnumerable<string>>? more = null) => new()
+        IReadOnlyList<string> command, JobSettings settings, Action<IPEndPoint> started, Func<int, IEnumerable<string>>? more = null) =>
+        new()
         {
             Settings = settings,
             Replicas = Replicas,

@@ -47,7 +47,8 @@ internal sealed record ConfigNode(long Line)
         }
         catch (Exception error) when (error is JsonException or InvalidOperationException)
         {
-            throw Error(source, ((error as JsonException)?.LineNumber + 1) ?? line, $"invalid JSON: {error.Message.Split(" LineNumber")[0]}");
+            long at = ((error as JsonException)?.LineNumber + 1) ?? line;
+            throw Error(source, at, $"invalid JSON: {error.Message.Split(" LineNumber")[0]}");
         }
 
         ConfigNode Read(ref Utf8JsonReader json)
@@ -88,7 +89,9 @@ internal sealed record ConfigNode(long Line)
         }
         catch (Exception error) when (error is YamlException or InvalidOperationException or ArgumentException)
         {
-            throw Error(source, (error as YamlException)?.Start.Line ?? yaml.Current?.End.Line ?? 1, $"invalid YAML: {error.Message}");
+            string hint = text.Contains('\u00A0', StringComparison.Ordinal) ? " Replace the file's non-breaking spaces." : "";
+            long at = (error as YamlException)?.Start.Line ?? yaml.Current?.End.Line ?? 1;
+            throw Error(source, at, $"invalid YAML: {error.Message}{hint}");
         }
 
         ConfigNode Read(int depth)

@@ -124,7 +124,9 @@ public sealed class JobOption
             : ValueType == typeof(double) ? Number<double>()
             : ParseFlag(text);
 
-        object? Number<T>() where T : struct, INumber<T> => Usage.TryParseNumber(text, out T number) ? number : null;
+        // Python writes 3.0 for a whole number that has been through floating-point arithmetic.
+        object? Number<T>() where T : struct, INumber<T> =>
+            Usage.TryParseNumber(text.EndsWith(".0", StringComparison.Ordinal) ? text[..^2] : text, out T number) ? number : null;
     }
 
     internal static bool? ParseFlag(string text) => text.ToUpperInvariant() switch

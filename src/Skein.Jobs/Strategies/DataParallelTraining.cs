@@ -61,7 +61,8 @@ internal sealed class DataParallelTraining(TrainOptions asked, int backups) : Tr
 
         return backups == 0 || asked.Compression is null
             ? backups
-            : throw new UsageException($"--backup-workers is {backups}, but backup workers do not support compression: remove --compression");
+            : throw new UsageException(
+                $"--backup-workers is {backups}, but backup workers do not support compression: remove --compression");
     }
 
     /// <summary>Returns the compression in use where that was left to the strategy.</summary>

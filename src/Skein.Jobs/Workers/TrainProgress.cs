@@ -34,7 +34,8 @@ internal sealed class TrainProgress(JobRunner runner, string directory, Func<str
         if (!runner.Verbose && elapsed < due) return;
         due = elapsed + Interval;
         double speed = samples / elapsed.TotalSeconds;
-        Console.Error.WriteLine($"{Beginning}{info.Epoch + 1}/{fit.Epochs}  step {info.Step}  loss {info.Loss:0.0000}  {speed:0} samples/s");
+        Console.Error.WriteLine(
+            $"{Beginning}{info.Epoch + 1}/{fit.Epochs}  step {info.Step}  loss {info.Loss:0.0000}  {speed:0} samples/s");
     }
 
     /// <summary>Removes the view from the terminal.</summary>

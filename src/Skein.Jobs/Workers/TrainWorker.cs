@@ -108,7 +108,8 @@ internal static class TrainWorker
         catch (Exception error) when (error is ExternalException or ArgumentException or InvalidOperationException)
         {
             throw new UsageException(
-                $"the model {options.Model} and the loss of {options.Workload.Name} fail on its first samples: {error.Message.Split('\n')[0]}");
+                $"the model {options.Model} and the loss of {options.Workload.Name} fail on its first samples: "
+                + error.Message.Split('\n')[0]);
         }
     }
 

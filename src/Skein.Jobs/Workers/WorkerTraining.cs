@@ -135,7 +135,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         SavedModel? saved = SavedModel.Write(directory, worker, job.Strategy, data);
         if (directory is null) return null;
 
-        TrainSummary summary = TrainSummary.Of(options, worker.Group, parameterCount, report, evaluation, metrics, usage, checksum, directory);
+        var summary = TrainSummary.Of(options, worker.Group, parameterCount, report, evaluation, metrics, usage, checksum, directory);
         summary = saved!.AddTo(summary.WithCheckpoints(Trainer));
         if (elastic is not null) summary = summary.WithGenerations(elastic) with { Restarts = restarts };
         summary = LanguageUsage.Add(await job.ReportAsync(summary, usage, cancellationToken), options.Workload, peak);
