@@ -24,7 +24,7 @@ internal static class PathOptions
     public static bool TakesLocalPath(Symbol symbol) =>
         (symbol is Option option ? option.HelpName : symbol.Name) is "DIR" or "FILE" or "RUN_DIR" or "OTHER"
         && symbol.Description?.Contains("://", StringComparison.Ordinal) != true
-        && symbol != ServerOptions.State;
+        && symbol != ServerCommand.State;
 
     private static void Check(CommandResult command)
     {

@@ -20,23 +20,23 @@ public sealed class FederatedInputTests : IDisposable
     [InlineData("train.csv", "0", "0.5")]
     [InlineData("train.csv", "1e39", "1")]
     [InlineData("train.csv", "high", "1")]
+    [InlineData("train.csv", "NA", "1")]
     [InlineData("test.csv", "0", "7")]
     public Task A_bad_row_is_refused_with_its_file_and_line(string file, string feature, string label)
     {
         File.WriteAllLines(PathOf("train.csv"), [Header, Row("0", "1")]);
         File.WriteAllLines(PathOf(file), [Header, .. Enumerable.Repeat(Row("0", "1"), 300), "", Row(feature, label), Row("0", "0")]);
-        return DeviceRefusesAsync($"{PathOf(file)}, line 303: …");
+        return DeviceRefusesAsync($"{PathOf(file)}, line 303…");
     }
 
     [Theory]
-    [InlineData("m0,", "", "feature 1 is 'm1'")]
-    [InlineData("m3,m4", "m4,m3", "feature 4 is 'm4'")]
-    [InlineData(",m29", "", "feature 30 is missing")]
-    public Task A_test_file_with_other_columns_is_refused(string columns, string replacement, string problem)
+    [InlineData("m0")]
+    [InlineData("label")]
+    public Task A_test_file_without_a_column_is_refused(string column)
     {
         File.WriteAllLines(PathOf("train.csv"), [Header, Row("0", "1")]);
-        File.WriteAllLines(PathOf("test.csv"), [Header.Replace(columns, replacement, StringComparison.Ordinal), Row("0", "1")]);
-        return DeviceRefusesAsync($"{PathOf("test.csv")}, line 1: {problem}…");
+        File.WriteAllLines(PathOf("test.csv"), [Header.Replace(column, "other", StringComparison.Ordinal), Row("0", "1")]);
+        return DeviceRefusesAsync($"{PathOf("test.csv")} has no column '{column}'…");
     }
 
     [Theory]

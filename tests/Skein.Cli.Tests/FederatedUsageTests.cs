@@ -32,6 +32,8 @@ public sealed class FederatedUsageTests
     [InlineData("unknown method of --model-compression 'topk'; choose one of: …", "--model-compression", "topk:0.1")]
     [InlineData("compression powersgd:2 …fp16…", "--compression", "powersgd:2")]
     [InlineData("--compare trains a model for each client, and there are 101: use at most 100", "--compare", "--clients", "101")]
+    [InlineData("--strategy scaffold cannot be used with --optimizer adam, …", "--strategy", "scaffold", "--optimizer", "adam")]
+    [InlineData("unknown optimizer 'lion'; …", "--optimizer", "lion")]
     [InlineData("unknown model of digits 'cnn'; choose one of: mlp", "--model", "cnn")]
     public Task What_does_not_fit_is_refused_before_anything_is_loaded(string message, params string[] options) =>
         InProcess.RefusesAsync(message, ["federated", "simulate", .. options]);
@@ -51,7 +53,7 @@ public sealed class FederatedUsageTests
 
     [Theory]
     [InlineData("--partition partitions the workload's data and cannot be used with --data", "--data own --partition 0/2")]
-    [InlineData("own has no train.csv: see docs/how-to/deploy-federation.md", "--data own")]
+    [InlineData("own does not exist: …", "--data own")]
     [InlineData("--partition is '3/2': … I/N…", "--partition 3/2")]
     public Task What_a_device_cannot_do_is_refused(string message, string options) => InProcess.RefusesAsync(
         message, ["federated", "client", "--server", "https://127.0.0.1:1", "--token-file", "none", .. options.Split(' ')]);
@@ -111,7 +113,7 @@ public sealed class FederatedUsageTests
     }
 
     [Theory]
-    [InlineData("--optimizer … --strategy federated: …", "--optimizer", "adam")]
+    [InlineData("--max-steps … --strategy federated: …", "--max-steps", "3")]
     public Task What_no_federated_training_has_is_refused(string message, params string[] options) =>
         InProcess.RefusesAsync(message, ["train", "--strategy", "federated", .. options]);
 

@@ -1,5 +1,4 @@
 using System.Text.Json.Nodes;
-using Skein.Cli.Federated;
 using Skein.Federated.Privacy;
 
 namespace Skein.Cli.Tests;
@@ -30,14 +29,14 @@ public sealed class PrivateRunTests : IDisposable
         Assert.Equal(scope == "clients" ? null : 3, (int?)round["arrived"]);
         Assert.Equal(scope == "clients", Read("ledger.jsonl")["notice"] is not null);
 
-        JsonNode exact = Read(PublishedResults.ExactFile);
+        JsonNode exact = Read("outside-guarantee.jsonl");
         Assert.NotNull(exact["notice"]);
         Assert.True((double)exact["loss"]! > 0);
         Assert.Equal(1, Hosting.Observability.RunState.Read(run).Step);
         Assert.Equal(0, (await InProcess.RunAsync("federated", "audit", run)).ExitCode);
 
         await SimulateAsync();
-        Assert.False(File.Exists(Path.Combine(run, PublishedResults.ExactFile)));
+        Assert.False(File.Exists(Path.Combine(run, "outside-guarantee.jsonl")));
         Assert.NotNull(Read("summary.json")["train_loss"]);
     }
 
@@ -74,12 +73,12 @@ public sealed class PrivateRunTests : IDisposable
     [InlineData(PrivacyScope.Samples, 0.002, 10, true)]
     [InlineData(PrivacyScope.Samples, 0.0009, 10, false)]
     public void A_delta_above_one_over_the_protected_units_is_warned_of(PrivacyScope scope, double delta, int? samples, bool warns) =>
-        Assert.Equal(warns, Warns("--delta", new Protection(scope, 1, null, delta, 1, false, null) { DeviceSamples = samples }, 100));
+        Assert.Equal(warns, Warns("--delta", Noisy(scope) with { Delta = delta, DeviceSamples = samples }, 100));
 
     [Fact]
     public void A_missing_population_and_drowning_noise_are_warned_of()
     {
-        var clients = new Protection(PrivacyScope.Clients, 1, null, 1e-5, 1, false, null);
+        var clients = Noisy(PrivacyScope.Clients);
         Assert.True(Warns("--clients", clients, null));
         Assert.False(Warns("--clients", clients, 100));
         Assert.True(Warns("--clip", clients with { Scope = PrivacyScope.Updates, NoiseMultiplier = 50 }, 100));
@@ -91,15 +90,17 @@ public sealed class PrivateRunTests : IDisposable
     {
         // Of 1,024 draws 10 have one client and 45 have two.
         Assert.Equal(1 - Math.Pow(969 / 1024.0, 3), PrivacyWarnings.ChanceOfSmallRound(rounds: 3, fraction: 0.5, clients: 10), 1e-12);
-        var protection = new Protection(PrivacyScope.Clients, 1, null, 1e-5, 1, SecureAggregation: true, null);
+        var protection = Noisy(PrivacyScope.Clients) with { SecureAggregation = true };
         Assert.True(Warns("one or two clients", protection, 10, fraction: 0.5));
         Assert.False(Warns("one or two clients", protection, 3));
         Assert.False(Warns("one or two clients", protection, 1_000_000, fraction: 3e-5));
         Assert.False(Warns("one or two clients", protection with { SecureAggregation = false }, 10, fraction: 0.5));
     }
 
-    private static bool Warns(string subject, Protection protection, int? clients, double fraction = 1) => PrivacyWarnings.OfServer(
-            protection, protection.CreateForDevices(3, fraction, clients, new(1, 1, 0.1)), rounds: 3, fraction, clients ?? 1)
+    private static PrivacySettings Noisy(PrivacyScope scope) => new() { Scope = scope, NoiseMultiplier = 1 };
+
+    private static bool Warns(string subject, PrivacySettings privacy, int? clients, double fraction = 1) => PrivacyWarnings.OfServer(
+            privacy, privacy.CreateForDevices(new(3, fraction, new(1, 1, 0.1)), clients)!(), rounds: 3, fraction, clients ?? 1)
         .Any(warning => warning.Contains(subject, StringComparison.Ordinal));
 
     private static void AssertWithheld(JsonNode fields, params string[] names) =>

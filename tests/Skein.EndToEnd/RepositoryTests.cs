@@ -24,7 +24,7 @@ public sealed class RepositoryTests
         ["Skein.Hosting"] = ["Skein.Collectives", "Skein.ParameterServer"],
         ["Skein.Workloads"] = ["Skein.Data", "Skein.Training"],
         ["Skein.Export"] = ["Skein.Edge", "Skein.Workloads"],
-        ["Skein.Jobs"] = ["Skein.Hosting", "Skein.Training.S3", "Skein.Workloads"],
+        ["Skein.Jobs"] = ["Skein.Federated.Server", "Skein.Hosting", "Skein.Training.S3", "Skein.Workloads"],
         ["Skein.Workloads.LectureRatings"] = [],
         ["Skein.Templates"] = [],
         ["Skein.Cli"] =

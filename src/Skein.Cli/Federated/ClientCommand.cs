@@ -7,12 +7,10 @@ using Skein.Cli.Train;
 using Skein.Collectives.Files;
 using Skein.Collectives.Rendezvous;
 using Skein.Federated;
-using Skein.Training;
-using Skein.Workloads;
 
 namespace Skein.Cli.Federated;
 
-/// <summary><c>skein federated client</c>: a device, with data of its own or, for experiments, a part of a built-in workload's.</summary>
+/// <summary><c>skein federated client</c>: runs a <see cref="DeviceJob"/>.</summary>
 internal static class ClientCommand
 {
     private static readonly Option<string> Server = new("--server")
@@ -37,8 +35,11 @@ internal static class ClientCommand
     private static readonly Option<string> Kind = NewOption.WithDefault(
         "--partition-kind", "P",
         "How the workload's data is partitioned; accepts the values of --partition in skein federated simulate", "iid");
-    private static readonly Option<string?> Folder = NewOption.Text(
-        "--data", "DIR", "Directory of local data to use instead of the workload's: train.csv and, for evaluation, test.csv");
+    private static readonly Option<string?> Data = NewOption.Text(
+        "--data", "FILE",
+        "This device's own data: a table in any format, or a folder with train and test tables [default: the workload's data]");
+    private static readonly Option<string?> TestData = NewOption.Text(
+        "--test-data", "FILE", "Held-out data on which this device evaluates each global model");
     private static readonly Option<string?> Members = NewOption.Text(
         "--members", "FILE",
         "Trusted peers for secure aggregation: a file with the line from each device's 'member' file [default: the peers that the "
@@ -52,17 +53,16 @@ internal static class ClientCommand
     {
         var command = new Command("client", "Join a federated run as a device and train until the last round")
         {
-            Server, TokenFile, Certificate, ClientData.WorkloadName, TrainSyntax.Model, Folder, Part, Kind, Members, State, Name,
+            Server, TokenFile, Certificate, FederatedSyntax.WorkloadName, TrainSyntax.Model, Data, TestData, Part, Kind, Members, State,
+            Name,
         };
         foreach (Option option in PrivacyPolicySyntax.Options) command.Add(option);
-        command.SetAction(Read, static (asked, _) => RunAsync(asked));
+        command.SetAction(Read, static (asked, _) => RunAsync(asked.Job, asked.Json));
         return command;
     }
 
-    private static Asked Read(ParseResult parsed)
+    private static (DeviceJob Job, bool Json) Read(ParseResult parsed)
     {
-        (Workload workload, string model) = TrainSyntax.ReadModel(
-            parsed.GetRequiredValue(ClientData.WorkloadName), parsed.GetValue(TrainSyntax.Model));
         string address = parsed.GetRequiredValue(Server), part = parsed.GetRequiredValue(Part);
         string tokenFile = parsed.GetRequiredValue(TokenFile);
         string? certificate = parsed.GetValue(Certificate);
@@ -71,23 +71,19 @@ internal static class ClientCommand
             throw new UsageException($"{Server.Name} is '{address}': expected https://HOST:PORT");
         }
 
-        // Who counts from 1 gets each part once too.
+        // N/N is accepted as 0/N, so that counting from 1 also covers each partition once.
         if (part.Split('/') is not [var first, var second] || !int.TryParse(first, out int client) || !int.TryParse(second, out int clients)
             || clients < 1 || client < 0 || client > clients)
         {
             throw new UsageException($"{Part.Name} is '{part}': expected I/N, for example 0/10 for the first of ten clients");
         }
 
-        string? folder = parsed.GetValue(Folder);
-        if (folder is not null && Array.Find((Option[])[Part, Kind], parsed.IsWritten) is { } useless)
+        string? data = parsed.GetValue(Data);
+        if (data is not null && Array.Find((Option[])[Part, Kind], parsed.IsWritten) is { } useless)
         {
-            throw new UsageException($"{useless.Name} partitions the workload's data and cannot be used with {Folder.Name}");
+            throw new UsageException($"{useless.Name} partitions the workload's data and cannot be used with {Data.Name}");
         }
 
-        ClientData.Check(workload, parsed.GetRequiredValue(Kind));
-        var data = new ClientData(
-            workload, clients, parsed.GetRequiredValue(Kind),
-            Usage.AtLeast(CommonOptions.Seed.Name, parsed.GetValue(CommonOptions.Seed), 0));
         bool isVerbose = parsed.GetValue(CommonOptions.Verbose);
         var options = new FederatedClientOptions
         {
@@ -95,46 +91,39 @@ internal static class ClientCommand
             Name = parsed.GetValue(Name),
             TokenFile = tokenFile,
             ServerCertificate = certificate,
-            StateDirectory = parsed.GetValue(State) ?? UsualState(certificate ?? tokenFile, address, folder ?? part),
-            Client = folder is null ? client % clients : null,
+            StateDirectory = parsed.GetValue(State) ?? UsualState(certificate ?? tokenFile, address, data ?? part),
+            Client = data is null ? client % clients : null,
             Members = parsed.GetValue(Members),
             Policy = PrivacyPolicySyntax.Read(parsed),
             Patience = LauncherEnvironment.ReadTimeout() ?? TimeSpan.FromDays(1),
             Logger = LauncherEnvironment.CreateLogger(name =>
                 Environment.GetEnvironmentVariable(name) ?? (isVerbose && name == "SKEIN_LOG_LEVEL" ? "information" : null)),
         };
-        return new Asked(data, folder, model, options, parsed.GetValue(CommonOptions.Json));
+        var job = new DeviceJob
+        {
+            Options = options,
+            Data = data,
+            TestData = parsed.GetValue(TestData),
+            Workload = FederatedSyntax.ReadWorkload(parsed),
+            Model = parsed.GetValue(TrainSyntax.Model),
+            Partitions = clients,
+            Partition = parsed.GetRequiredValue(Kind),
+            Seed = parsed.GetValue(CommonOptions.Seed),
+            RunDirectory = parsed.GetValue(CommonOptions.RunDirectory),
+            InstallLibTorch = static () => LibTorchFetch.EnsureLoadedAsync(),
+        };
+        return (job, parsed.GetValue(CommonOptions.Json));
     }
 
-    private static async Task<int> RunAsync(Asked asked)
+    private static async Task<int> RunAsync(DeviceJob job, bool json)
     {
         using var interruption = new Interruption();
-        Workload workload = asked.Data.Workload;
-        await LibTorchFetch.EnsureLoadedAsync();
-        using DeviceData data = await LoadAsync(asked, interruption.Token);
-        using var client = new FederatedClient(
-            workload.CreateModel(asked.Model, asked.Data.Seed), workload.Loss, data.Train, asked.Options,
-            asked.Folder is null ? data.Samples : null)
-        {
-            TestData = data.Test,
-            TestSamples = data.TestSamples,
-        };
-        int rounds = await client.RunAsync(interruption.Token);
-        string checksum = ParameterChecksum.Of(client.Model);
-        var result = new { client.Client, Samples = data.Samples.Count, Rounds = rounds, ParameterChecksum = checksum, client.Epsilon };
-        Console.WriteLine(asked.Json
+        DeviceResult result = await job.RunAsync(interruption.Token);
+        Console.WriteLine(json
             ? JsonSerializer.Serialize(result, TrainSummary.Json)
-            : $"client {client.Client} took part in {rounds} rounds with {data.Samples.Count} samples; "
-                + $"the final model is {checksum[..12]}");
+            : $"client {result.Client} took part in {result.Rounds} rounds with {result.Samples} samples; the final model is "
+                + $"{result.ParameterChecksum[..12]}, saved in {result.ModelDirectory}");
         return 0;
-    }
-
-    private static async Task<DeviceData> LoadAsync(Asked asked, CancellationToken cancellationToken)
-    {
-        Workload workload = asked.Data.Workload;
-        if (asked.Folder is { } folder) return DeviceData.Read(folder, workload, asked.Model);
-        await ExternalFiles.FetchAsync(workload, cancellationToken);
-        return DeviceData.PartOf(await workload.LoadDataAsync(cancellationToken), asked.Data, asked.Options.Client!.Value);
     }
 
     // The same device for the same coordinator, and another one for each part of the data.
@@ -143,6 +132,4 @@ internal static class ClientCommand
         string text = $"{server} {part} {(File.Exists(identity) ? File.ReadAllText(identity) : "")}";
         return UserCache.PathOf("federated", Convert.ToHexStringLower(SHA256.HashData(Encoding.UTF8.GetBytes(text)))[..16]);
     }
-
-    private sealed record Asked(ClientData Data, string? Folder, string Model, FederatedClientOptions Options, bool Json);
 }

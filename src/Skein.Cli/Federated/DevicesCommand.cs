@@ -12,10 +12,10 @@ internal static class DevicesCommand
 
     public static Command CreateStatus()
     {
-        var command = new Command("status", "Show the status of a running coordinator") { ServerOptions.State };
+        var command = new Command("status", "Show the status of a running coordinator") { ServerCommand.State };
         command.SetAction(static async (parsed, cancellationToken) =>
         {
-            using var coordinator = new FederatedOperator(parsed.GetRequiredValue(ServerOptions.State));
+            using var coordinator = new FederatedOperator(parsed.GetRequiredValue(ServerCommand.State));
             CoordinatorStatus status = await coordinator.ReadStatusAsync(cancellationToken);
             string open = status.Open is { } round
                 ? $"round {round} has {status.Arrived} of {status.Target} updates"
@@ -30,10 +30,10 @@ internal static class DevicesCommand
 
     public static Command Create()
     {
-        var command = new Command("devices", "List or revoke the devices of a running coordinator") { ServerOptions.State, Revoked };
+        var command = new Command("devices", "List or revoke the devices of a running coordinator") { ServerCommand.State, Revoked };
         command.SetAction(static async (parsed, cancellationToken) =>
         {
-            using var coordinator = new FederatedOperator(parsed.GetRequiredValue(ServerOptions.State));
+            using var coordinator = new FederatedOperator(parsed.GetRequiredValue(ServerCommand.State));
             if (parsed.GetValue(Revoked) is { } client) await coordinator.RevokeAsync(client, cancellationToken);
             IReadOnlyList<DeviceStatus> devices = await coordinator.ReadDevicesAsync(cancellationToken);
             if (parsed.GetValue(CommonOptions.Json))

@@ -13,13 +13,20 @@ internal static class PartitionCommand
 
     public static Command Create()
     {
-        var command = new Command("partition", "Show each client's number of samples per label");
-        foreach (Option option in ClientData.Options) command.Add(option);
-        command.Add(Plot);
-        command.SetAction(
-            static parsed => (Data: ClientData.Read(parsed), Json: parsed.GetValue(CommonOptions.Json), File: ReadPlot(parsed)),
-            static (asked, cancellationToken) => RunAsync(asked.Data, asked.Json, asked.File, cancellationToken));
+        var command = new Command("partition", "Show each client's number of samples per label")
+        {
+            FederatedSyntax.WorkloadName, FederatedSyntax.Clients, FederatedSyntax.Partition, Plot,
+        };
+        command.SetAction(Read, RunAsync);
         return command;
+    }
+
+    private static Asked Read(ParseResult parsed)
+    {
+        Workload workload = FederatedSyntax.ReadWorkload(parsed) ?? WorkloadChoice.Find(WorkloadChoice.Default);
+        long seed = parsed.GetValue(CommonOptions.Seed);
+        var split = ClientSplit.Of(workload, parsed.GetRequiredValue(FederatedSyntax.Partition), parsed.GetValue(FederatedSyntax.Clients), seed);
+        return new Asked(workload, split, seed, parsed.GetValue(CommonOptions.Json), ReadPlot(parsed));
     }
 
     private static string? ReadPlot(ParseResult parsed)
@@ -30,22 +37,22 @@ internal static class PartitionCommand
             : throw new UsageException($"{Plot.Name} is {file}: the file name must end in {string.Join(" or ", LabelPlot.Formats)}");
     }
 
-    private static async Task<int> RunAsync(ClientData asked, bool json, string? plot, CancellationToken cancellationToken)
+    private static async Task<int> RunAsync(Asked asked, CancellationToken cancellationToken)
     {
         await LibTorchFetch.EnsureLoadedAsync();
         await ExternalFiles.FetchAsync(asked.Workload, cancellationToken);
         using WorkloadData data = await asked.Workload.LoadDataAsync(cancellationToken);
-        IReadOnlyList<IReadOnlyList<int>> clients = asked.Divide(data);
-        int[][] histograms = ClientData.CountLabels(data, clients)
+        IReadOnlyList<IReadOnlyList<int>> clients = asked.Split.Divide(data);
+        int[][] histograms = ClientSplit.CountLabels(data, clients)
             ?? throw new UsageException(
                 $"the labels of {asked.Workload.Name} are not classes and cannot be counted: choose another workload");
-        if (plot is not null) LabelPlot.Save(plot, $"{asked.Workload.Name}, {asked.Partition}", histograms);
-        if (json)
+        if (asked.Plot is { } plot) LabelPlot.Save(plot, $"{asked.Workload.Name}, {asked.Split.Partition}", histograms);
+        if (asked.Json)
         {
             var result = new
             {
                 Workload = asked.Workload.Name,
-                Partition = asked.Partition,
+                asked.Split.Partition,
                 Clients = clients.Count,
                 asked.Seed,
                 Histograms = histograms,
@@ -63,4 +70,6 @@ internal static class PartitionCommand
 
         return 0;
     }
+
+    private sealed record Asked(Workload Workload, ClientSplit Split, long Seed, bool Json, string? Plot);
 }

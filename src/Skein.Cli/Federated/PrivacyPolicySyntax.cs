@@ -19,15 +19,15 @@ internal static class PrivacyPolicySyntax
     private static readonly Option<double?> Delta = NewOption.Number<double?>(
         "--delta", "D", "Delta at which --max-epsilon applies [default: the stored one, or 1e-5]");
 
-    public static IReadOnlyList<Option> Options { get; } = [Secure, SumClients, Protection.ThreatModelOption, Scope, Noise, Epsilon, Delta];
+    public static IReadOnlyList<Option> Options { get; } = [Secure, SumClients, PrivacySyntax.ThreatModelOption, Scope, Noise, Epsilon, Delta];
 
     /// <exception cref="ArgumentException">A number is out of range.</exception>
     public static DevicePolicy Read(ParseResult parsed) => new()
     {
-        RequiresSecureAggregation = parsed.GetValue(Secure) || parsed.IsWritten(Protection.ThreatModelOption),
+        RequiresSecureAggregation = parsed.GetValue(Secure) || parsed.IsWritten(PrivacySyntax.ThreatModelOption),
         MinimumSumClients = parsed.GetValue(SumClients),
-        ThreatModel = Protection.ReadThreatModel(parsed),
-        Scope = parsed.GetValue(Scope) is { } scope ? Protection.ParseScope(scope) : null,
+        ThreatModel = PrivacySyntax.ReadThreatModel(parsed),
+        Scope = parsed.GetValue(Scope) is { } scope ? PrivacySyntax.ParseScope(scope) : null,
         MinimumNoiseMultiplier = parsed.GetValue(Noise),
         MaximumEpsilon = parsed.GetValue(Epsilon),
         Delta = parsed.GetValue(Delta),

@@ -1,49 +1,75 @@
 using System.CommandLine;
-using System.Diagnostics;
-using Skein.Cli.LibTorch;
-using Skein.Collectives.Files;
-using Skein.Collectives.Rendezvous;
-using Skein.Federated;
-using Skein.Federated.Privacy;
+using System.Net;
+using Skein.Cli.Checkpoints;
+using Skein.Cli.Train;
 using Skein.Federated.Server;
 using Skein.Hosting.Observability;
-using Skein.Workloads;
-using static TorchSharp.torch;
 
 namespace Skein.Cli.Federated;
 
-/// <summary><c>skein federated server</c>: trains a workload on devices that reach it over the network.</summary>
+/// <summary><c>skein federated server</c>: runs a <see cref="CoordinatorJob"/>.</summary>
 internal static class ServerCommand
 {
+    public static readonly Option<string> State = NewOption.WithDefault(
+        "--state", "DIR",
+        "Directory for the coordinator's persistent state; restart with the same one to resume. The server also accepts redis://, "
+        + "rediss://, postgres:// and postgresql:// URLs",
+        "federation");
+
+    private static readonly Option<int> MinimumClients = NewOption.WithDefault(
+        "--min-clients", "M", "Minimum number of updates per round; no round starts until this many clients are connected", 2);
+    private static readonly Option<int?> Clients = NewOption.Number<int?>(
+        "--clients", "N", "Number of clients to wait for before the first round [default: as many as a round needs]");
+    private static readonly Option<double> RoundTime = NewOption.WithDefault(
+        "--round-time", "SECONDS", "How long a round waits for updates; the timer restarts whenever part of an update arrives", 600.0);
+    private static readonly Option<bool> ChangeBudget = NewOption.Flag(
+        "--change-budget", "Replace the privacy budget stored in --state with this --target-epsilon, or remove it if there is none");
+    private static readonly Option<string?> Updates = NewOption.Text(
+        "--updates", "DIR", "Storage for models and updates: a directory or s3://BUCKET/PREFIX [default: in the state directory]");
+    private static readonly Option<string> Listen = NewOption.WithDefault(
+        "--listen", "ADDRESS:PORT", "Address that devices connect to; port 0 picks a free port",
+        $"127.0.0.1:{FederatedServerOptions.DefaultPort}");
+    private static readonly Option<int> SiloPort = NewOption.WithDefault(
+        "--silo-port", "PORT", "Port for traffic between servers that share a database; 0 picks a free port", 0);
+    private static readonly Option<string?> SiloAddress = NewOption.Text(
+        "--silo-address", "IP", "Address that other servers connect to [default: that of --listen; for 0.0.0.0, this host's address]");
+
     public static Command Create()
     {
-        var command = new Command("server", "Run the coordinator that trains a built-in workload on remote devices");
-        foreach (Option option in ServerOptions.All) command.Add(option);
-        command.SetAction(ServerOptions.Read, static (asked, _) => RunAsync(asked));
+        var command = new Command("server", "Run the coordinator that trains a model on remote devices");
+        Option[] own = [MinimumClients, Clients, RoundTime, ChangeBudget, State, Updates, CheckpointPlace.Endpoint, Listen, SiloPort, SiloAddress];
+        foreach (Option option in FederatedSyntax.JobOptions.Concat(own)) command.Add(option);
+        command.SetAction(Read, static (asked, _) => RunAsync(asked.Job, asked.Telemetry, asked.Json));
         return command;
     }
 
-    private static async Task<int> RunAsync(ServerOptions asked)
+    private static (CoordinatorJob Job, TelemetrySettings Telemetry, bool Json) Read(ParseResult parsed)
+    {
+        CoordinatorJob job = FederatedSyntax.Read(parsed, new CoordinatorJob
+        {
+            MinimumClients = parsed.GetValue(MinimumClients),
+            Clients = parsed.GetValue(Clients),
+            ChangesBudget = parsed.GetValue(ChangeBudget),
+            RoundTime = TimeSpan.FromSeconds(Usage.Within(RoundTime.Name, parsed.GetValue(RoundTime), 0, 1e7)),
+            State = parsed.GetRequiredValue(State),
+            Updates = parsed.GetValue(Updates) is { } place ? CheckpointPlace.Open(place, parsed) : null,
+            SiloPort = parsed.GetValue(SiloPort),
+            SiloAddress = parsed.GetValue(SiloAddress) is { } address ? ParseSiloAddress(address) : null,
+            Listen = ParseListen(parsed.GetRequiredValue(Listen)),
+        });
+        job.Validate();
+        return (job, TelemetrySyntax.Read(parsed), parsed.GetValue(CommonOptions.Json));
+    }
+
+    private static async Task<int> RunAsync(CoordinatorJob job, TelemetrySettings telemetry, bool json)
     {
         bool isTerminated = false;
         using var interruption = new Interruption { Terminating = () => isTerminated = true };
         try
         {
-            using TelemetryExport? export = asked.Telemetry.Start();
-            await LibTorchFetch.EnsureLoadedAsync();
-            await ExternalFiles.FetchAsync(asked.Workload, interruption.Token);
-            using WorkloadData data = await asked.Workload.LoadDataAsync(interruption.Token);
-            using RunDirectory directory = RunDirectory.Create(asked.RunDirectory, asked.Workload.Name, goesOn: false);
-            await using FederatedServer server = await FederatedServer.StartAsync(
-                asked.Workload.CreateModel(asked.Model, asked.Server.Seed), asked.Workload.Loss,
-                asked.Server with { TestData = data.Test, Folder = directory.FullPath, Logger = LauncherEnvironment.CreateLogger() },
-                interruption.Token);
-            if (server.SiloEndpoint is { } silo) await Console.Error.WriteLineAsync($"other servers of this run connect to {silo}");
-            await Console.Error.WriteLineAsync(
-                $"coordinator at https://{server.Endpoint}, certificate {server.Fingerprint} (SHA-256); devices need server.crt and "
-                + $"enrolment.token of {server.Folder}");
-            foreach (string warning in asked.Warnings) CommandLine.Report(warning);
-            await CoordinateAsync(asked, server, data, directory, interruption.Token);
+            using TelemetryExport? export = telemetry.Start();
+            FederatedResult result = await job.RunAsync(interruption.Token);
+            Console.WriteLine(json ? result.Json : result.Text);
             return 0;
         }
         catch (OperationCanceledException) when (isTerminated)
@@ -52,60 +78,13 @@ internal static class ServerCommand
         }
     }
 
-    private static async Task CoordinateAsync(
-        ServerOptions asked, FederatedServer server, WorkloadData data, RunDirectory directory, CancellationToken cancellationToken)
-    {
-        var clock = Stopwatch.StartNew();
-        var rounds = new List<RoundRecord>();
-        using var events = new RunEvents(directory.FullPath, null);
-        await foreach (RoundRecord measured in server.RoundsAsync(cancellationToken))
-        {
-            // The workload's test data say nothing about a task that the devices bring.
-            RoundRecord record = server.DevicesHaveOwnData ? measured with { Evaluation = null } : measured;
-            rounds.Add(record);
-            events.Add(record.Round, record.Evaluation);
-            PublishedResults.AddRound(
-                directory, record.Round.Privacy,
-                FederatedSummary.MetricsOf(record.Round, record.Evaluation, clock.Elapsed, record.ClientsBefore, after: null));
-            await Console.Error.WriteLineAsync(
-                $"round {record.Round.Round}/{asked.Server.Rounds}  {record.Round.Arrived} of {record.Round.Selected} clients"
-                + (record.Round.IsApplied
-                    ? record.Round.Loss is { } loss ? $"  loss {loss:0.0000}" : ""
-                    : $", {record.Round.Minimum} are needed, so the model is unchanged")
-                + FederatedSummary.Describe(record.Evaluation));
-        }
+    private static IPAddress ParseSiloAddress(string text) => IPAddress.TryParse(text, out IPAddress? address)
+        ? address
+        : throw new UsageException($"{SiloAddress.Name} is '{text}': give an IP address without a port, as in 10.0.0.5");
 
-        RoundPrivacy? privacy = rounds[^1].Round.Privacy;
-        if (rounds.Count < asked.Server.Rounds)
-        {
-            CommandLine.Report(
-                $"epsilon {privacy!.Epsilon:0.####} is spent after {rounds.Count} rounds, and another would exceed the budget: the "
-                + "training ends here");
-        }
-
-        server.Model.eval();
-        TrainSummary summary = FederatedSummary.Of(
-            asked.Workload.Name, asked.Model, asked.Strategy, asked.Server.Seed, asked.Server.Local, server.Model,
-            [.. rounds.Select(static record => record.Round)], DeviceResults.EvaluationsOf(server, rounds), clock.Elapsed,
-            directory.FullPath) with
-        {
-            // Under differential privacy, the number of clients that were sampled is not public.
-            Clients = privacy is null
-                ? Math.Max(asked.Server.Clients, rounds.SelectMany(static record => record.Round.Members).Distinct().Count())
-                : asked.Server.Clients,
-            Epsilon = privacy?.Epsilon,
-            Delta = privacy?.Delta,
-            NoiseMultiplier = privacy?.NoiseMultiplier,
-        };
-        summary = await DeviceResults.AddAsync(summary, server, cancellationToken);
-        if (!server.DevicesHaveOwnData)
-        {
-            using (no_grad()) summary = summary.WithMetrics(asked.Workload.Evaluate?.Invoke(server.Model, data));
-        }
-
-        // An audit holds the two against each other.
-        byte[] ledger = await File.ReadAllBytesAsync(Path.Combine(server.Folder, RoundLedger.FileName), cancellationToken);
-        DurableFile.Write(Path.Combine(directory.FullPath, RoundLedger.FileName), file => file.Write(ledger));
-        PublishedResults.Finish(directory, privacy, summary, asked.Json);
-    }
+    private static IPEndPoint ParseListen(string text) =>
+        IPEndPoint.TryParse(text, out IPEndPoint? address) && text.Contains(':', StringComparison.Ordinal)
+            ? address
+            : throw new UsageException(
+                $"{Listen.Name} is '{text}': expected an IP address of this host and a port, for example 0.0.0.0:7443");
 }

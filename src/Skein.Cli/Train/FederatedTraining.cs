@@ -10,7 +10,7 @@ internal static class FederatedTraining
 
     /// <summary>The flags that <see cref="JobSpec.Federated"/> holds.</summary>
     public static IReadOnlyList<Option> Options { get; } =
-        [.. SimulateOptions.Own.Where(static option => JobOption.Find(option.Name) is null)];
+        [.. SimulateCommand.OwnOptions.Where(static option => JobOption.Find(option.Name) is null)];
 
     /// <summary>Returns whether this is the strategy, perhaps with an algorithm after a colon.</summary>
     public static bool IsNamed(string? strategy) =>
@@ -32,7 +32,7 @@ internal static class FederatedTraining
     public static JobSpec OfSimulation(ParseResult parsed)
     {
         var spec = new JobSpec();
-        foreach (Option option in SimulateOptions.All.Append(CommonOptions.Seed).Except(Options).Where(parsed.IsWritten))
+        foreach (Option option in SimulateCommand.Options.Append(CommonOptions.Seed).Except(Options).Where(parsed.IsWritten))
         {
             if (JobOption.Find(option.Name) is null) continue;
             spec = spec.With(option.Name, parsed.GetResult(option)!.GetValueOrDefault<object?>());
@@ -54,7 +54,7 @@ internal static class FederatedTraining
     /// <summary>Returns the arguments of the long form.</summary>
     internal static IEnumerable<string> Translate(JobSpec spec)
     {
-        string[] known = [.. SimulateOptions.All.Concat(CommonOptions.All).Select(static option => option.Name)];
+        string[] known = [.. SimulateCommand.Options.Concat(CommonOptions.All).Select(static option => option.Name)];
         List<string> words = ["federated", "simulate", "--workload", spec.Workload ?? WorkloadChoice.Default];
         if (spec.Strategy != Federated) words.AddRange("--strategy", spec.Strategy![Algorithm.Length..]);
         if (spec.Epochs is { } rounds) words.AddRange("--rounds", $"{rounds}");

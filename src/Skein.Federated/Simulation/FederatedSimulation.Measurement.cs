@@ -14,6 +14,19 @@ public sealed partial class FederatedSimulation
     /// <summary>The clients that <see cref="MeasureClientsAsync"/> measures, in the order of its results.</summary>
     public IReadOnlyList<int> MeasuredClients => [.. Spread(clients.Count, personal is null ? 10_000 : 100)];
 
+    /// <summary>Whether clients keep layers or models of their own, as with <see cref="FedPer"/> and <see cref="Ditto"/>.</summary>
+    public bool HasPersonalModels => Strategy is FedPer or Ditto;
+
+    /// <summary>Creates the model that a client uses: the global one, with its personal parameters. The caller disposes it.</summary>
+    /// <param name="client">The client, from 0.</param>
+    public nn.Module<Tensor, Tensor> CreateClientModel(int client)
+    {
+        ArgumentOutOfRangeException.ThrowIfGreaterThanOrEqual((uint)client, (uint)clients.Count, nameof(client));
+        nn.Module<Tensor, Tensor> model = createModel();
+        new ClientModel(model, loss).Write(personal?.Of(client, parameters) ?? parameters);
+        return model;
+    }
+
     /// <summary>Evaluates the global model on held-out data.</summary>
     public async Task<EvaluationReport> EvaluateAsync(
         Dataset<(Tensor Features, Tensor Labels)> test, CancellationToken cancellationToken = default)

@@ -2,7 +2,7 @@ using Skein.Federated;
 using Skein.Federated.Server;
 using Skein.Training;
 
-namespace Skein.Cli.Federated;
+namespace Skein.Jobs;
 
 /// <summary>Puts the devices' own measurements into a coordinator's result.</summary>
 internal static class DeviceResults

@@ -3,22 +3,13 @@ using Skein.Federated;
 using Skein.Training;
 using static TorchSharp.torch;
 
-namespace Skein.Cli.Federated;
+namespace Skein.Jobs;
 
-/// <summary>Makes the summary of a training on clients, wherever they are.</summary>
+/// <summary>Builds the summary and the metrics of a federated run.</summary>
 internal static class FederatedSummary
 {
     /// <summary>Returns the fields that simulations and coordinators have in common.</summary>
-    /// <param name="workload">Its name.</param>
-    /// <param name="modelName">Which of its models.</param>
-    /// <param name="strategy">As it was written.</param>
-    /// <param name="seed">Of clients and samples.</param>
-    /// <param name="local">What clients did in a round.</param>
-    /// <param name="model">The last one.</param>
-    /// <param name="rounds">One or more.</param>
-    /// <param name="evaluations">Of the model after each; null where it was not measured.</param>
-    /// <param name="time">How long the rounds took.</param>
-    /// <param name="directory">The run directory.</param>
+    /// <remarks>There is one evaluation for each round, which is null if the model was not measured.</remarks>
     public static TrainSummary Of(
         string workload, string modelName, string strategy, long seed, LocalTraining local, nn.Module<Tensor, Tensor> model,
         IReadOnlyList<FederatedRound> rounds, IReadOnlyList<EvaluationReport?> evaluations, TimeSpan time, string directory)
@@ -61,10 +52,10 @@ internal static class FederatedSummary
 
     /// <summary>Returns a round's line of <c>metrics.jsonl</c>.</summary>
     /// <param name="round">The round.</param>
-    /// <param name="evaluation">Of the model after it.</param>
+    /// <param name="evaluation">The new model's result on the test data.</param>
     /// <param name="elapsed">The time since this process began its rounds.</param>
-    /// <param name="before">The quality for its clients of the model that it began with, which devices tell.</param>
-    /// <param name="after">That of the model after it, which simulations know.</param>
+    /// <param name="before">The clients' results with the round's starting model, which devices report.</param>
+    /// <param name="after">Their results with the new model, which simulations measure.</param>
     public static object MetricsOf(
         FederatedRound round, EvaluationReport? evaluation, TimeSpan elapsed, ClientEvaluation? before, ClientEvaluation? after)
     {
@@ -98,7 +89,7 @@ internal static class FederatedSummary
         };
     }
 
-    /// <summary>The end of a round's line of progress: what is known of how good the model is.</summary>
+    /// <summary>Returns the test results for a round's progress line.</summary>
     public static string Describe(EvaluationReport? evaluation) =>
         (evaluation is null ? "" : $"  test loss {evaluation.Loss:0.0000}")
         + (evaluation?.Accuracy is { } accuracy ? $"  test accuracy {accuracy:0.0000}" : "");

@@ -1,6 +1,6 @@
 using Skein.Federated;
 
-namespace Skein.Cli.Federated;
+namespace Skein.Jobs;
 
 /// <summary>Makes the algorithms of <c>--strategy</c> in federated commands: a name, for some with a number after a colon.</summary>
 internal static class AlgorithmChoice
@@ -41,7 +41,7 @@ internal static class AlgorithmChoice
         Algorithm chosen = Array.Find(All, one => one.Name == name)!;
         if (parts.Length == 1) return chosen.Create(chosen.Usual, clients);
         if (chosen.Number is null) throw new UsageException($"the strategy is '{text}', but {name} takes no parameter: use just {name}");
-        return Numbers.TryParse(parts[1], out double number)
+        return Usage.TryParseNumber(parts[1], out double number)
             ? Usage.Of(() => chosen.Create(number, clients))
             : throw new UsageException(
                 $"the strategy is '{text}': expected {name}, or {name}:{chosen.Number} with a number, for example {name}:{chosen.Usual}");

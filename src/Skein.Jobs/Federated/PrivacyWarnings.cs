@@ -3,7 +3,7 @@ using Skein.Federated;
 using Skein.Federated.Privacy;
 using Skein.Federated.Privacy.SecureAggregation;
 
-namespace Skein.Cli.Federated;
+namespace Skein.Jobs;
 
 /// <summary>The warnings printed before the first round: what the run's epsilon does not cover, and settings that defeat it.</summary>
 internal static class PrivacyWarnings
@@ -15,9 +15,9 @@ internal static class PrivacyWarnings
     private const double LoudNoise = FixedPointSum.Limit / 4;
 
     /// <summary>Returns the warnings of a simulation.</summary>
-    public static IEnumerable<string> OfSimulation(SimulateOptions asked, FederatedSimulation simulation)
+    public static IEnumerable<string> OfSimulation(SimulationJob job, FederatedSimulation simulation, int clients)
     {
-        Protection protection = asked.Protection;
+        PrivacySettings protection = job.Privacy;
         if (protection.NoiseSeed is { } seed)
         {
             yield return $"the noise follows from --seed {seed}: anyone who knows the seed can subtract it, so epsilon is not a guarantee";
@@ -30,7 +30,7 @@ internal static class PrivacyWarnings
         }
 
         double? samples = protection.Scope == PrivacyScope.Samples ? simulation.SamplesPerClient : null;
-        foreach (string warning in Of(protection, simulation.Privacy, asked.Rounds, asked.Fraction, asked.Data.Clients, samples))
+        foreach (string warning in Of(protection, simulation.Privacy, job.Rounds, job.Fraction, clients, samples))
         {
             yield return warning;
         }
@@ -38,7 +38,7 @@ internal static class PrivacyWarnings
 
     /// <summary>Returns the warnings of a coordinator that expects this many clients.</summary>
     public static IEnumerable<string> OfServer(
-        Protection protection, DifferentialPrivacy? privacy, int rounds, double fraction, int clients)
+        PrivacySettings protection, DifferentialPrivacy? privacy, int rounds, double fraction, int clients)
     {
         IEnumerable<string> common = Of(protection, privacy, rounds, fraction, clients, protection.DeviceSamples);
         return privacy is ClientPrivacy { IsLocal: false, Population: null }
@@ -53,7 +53,7 @@ internal static class PrivacyWarnings
         1 - Math.Pow(1 - Binomial.PMF(fraction, clients, 1) - Binomial.PMF(fraction, clients, 2), rounds);
 
     private static IEnumerable<string> Of(
-        Protection protection, DifferentialPrivacy? privacy, int rounds, double fraction, int clients, double? samples)
+        PrivacySettings protection, DifferentialPrivacy? privacy, int rounds, double fraction, int clients, double? samples)
     {
         if (protection is { SecureAggregation: true, ThreatModel: ThreatModel.Active } && fraction * clients > LargeSum)
         {

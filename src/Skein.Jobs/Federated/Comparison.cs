@@ -1,25 +1,22 @@
 using System.Globalization;
 using Skein.Federated;
-using Skein.Workloads;
 
-namespace Skein.Cli.Federated;
+namespace Skein.Jobs;
 
-/// <summary>
-/// The gain of clients that train together: the accuracy for each, had it trained alone, and had all given their data away.
-/// </summary>
-/// <param name="Local">Of its own model, by as many passes over its own data.</param>
-/// <param name="Pooled">Of one model, by as many passes over the data of all.</param>
+/// <summary>The baselines of a simulation: each client's accuracy if it had trained alone, and if all data had been pooled.</summary>
+/// <param name="Local">The accuracy of each client's own model, after as many epochs on its own data.</param>
+/// <param name="Pooled">Each client's accuracy with one model, after as many epochs on all data.</param>
 internal sealed record Comparison(IReadOnlyList<double> Local, IReadOnlyList<double> Pooled)
 {
-    /// <exception cref="UsageException">Labels are no classes.</exception>
+    /// <summary>Trains both baselines. The labels must be classes.</summary>
     public static async Task<Comparison> TrainAsync(
-        SimulateOptions asked, WorkloadData data, IReadOnlyList<IReadOnlyList<int>> clients, CancellationToken cancellationToken)
+        SimulationJob job, FederatedTask task, SimulationData data, LocalTraining local, CancellationToken cancellationToken)
     {
-        Workload workload = asked.Data.Workload;
-        // Clients that nothing holds near the global model learn alone.
+        IReadOnlyList<IReadOnlyList<int>> clients = data.Clients;
+        // Without a pull towards the global model, Ditto's personal models train alone.
         using FederatedSimulation alone = Simulate(clients, new Ditto(weight: 0));
-        using FederatedSimulation together = Simulate([[.. Enumerable.Range(0, data.Train.Count)]], new FedAvg());
-        for (int round = 0; round < asked.Rounds; round++)
+        using FederatedSimulation together = Simulate([[.. Enumerable.Range(0, data.Samples.Train.Count)]], new FedAvg());
+        for (int round = 0; round < job.Rounds; round++)
         {
             await alone.RunRoundAsync(cancellationToken);
             await together.RunRoundAsync(cancellationToken);
@@ -33,21 +30,20 @@ internal sealed record Comparison(IReadOnlyList<double> Local, IReadOnlyList<dou
             new(
                 () =>
                 {
-                    var model = workload.CreateModel(asked.Model, asked.Data.Seed);
+                    var model = data.CreateModel(job.Seed);
                     if (trained is not null) model.load_state_dict(trained.Model.state_dict());
                     return model;
                 },
-                workload.Loss, data.Train, divided)
+                task.Loss, data.Samples.Train, divided)
             {
                 Strategy = strategy,
-                Local = asked.Local,
-                Seed = asked.Data.Seed,
-                Workers = asked.Workers,
+                Local = local,
+                Seed = job.Seed,
+                Workers = job.Workers,
             };
 
         async Task<IReadOnlyList<double>> MeasureAsync(FederatedSimulation simulation) =>
-            await simulation.MeasureClientsAsync(data.Test, asked.Data.DivideTest(data), cancellationToken)
-            ?? throw new UsageException($"the labels of {workload.Name} are not classes, and --compare needs accuracies");
+            (await simulation.MeasureClientsAsync(data.Samples.Test, data.TestClients, cancellationToken))!;
     }
 
     /// <summary>Returns a table with a line for each client.</summary>

@@ -1,0 +1,125 @@
+using System.Net;
+using Skein.Collectives.Rendezvous;
+using Skein.Federated;
+using Skein.Federated.Server;
+using Skein.Training.Checkpointing;
+
+namespace Skein.Jobs;
+
+/// <summary>Coordinates devices over the network, as <c>skein federated server</c> does.</summary>
+public sealed record CoordinatorJob : FederatedJob
+{
+    /// <inheritdoc cref="FederatedServerOptions.MinimumClients"/>
+    public int MinimumClients { get; init; } = 2;
+
+    /// <summary>The number of devices to wait for before the first round. Default null: <see cref="MinimumClients"/>.</summary>
+    public int? Clients { get; init; }
+
+    /// <inheritdoc cref="FederatedServerOptions.RoundTime"/>
+    public TimeSpan RoundTime { get; init; } = TimeSpan.FromMinutes(10);
+
+    /// <inheritdoc cref="FederatedServerOptions.State"/>
+    public string State { get; init; } = "federation";
+
+    /// <inheritdoc cref="FederatedServerOptions.Updates"/>
+    public CheckpointStorage? Updates { get; init; }
+
+    /// <inheritdoc cref="FederatedServerOptions.Listen"/>
+    public IPEndPoint Listen { get; init; } = new(IPAddress.Loopback, FederatedServerOptions.DefaultPort);
+
+    /// <inheritdoc cref="FederatedServerOptions.SiloPort"/>
+    public int SiloPort { get; init; }
+
+    /// <inheritdoc cref="FederatedServerOptions.SiloAddress"/>
+    public IPAddress? SiloAddress { get; init; }
+
+    /// <inheritdoc cref="FederatedServerOptions.ChangesBudget"/>
+    public bool ChangesBudget { get; init; }
+
+    /// <summary>Called when devices can connect, with the server whose address and folder they need. Default null.</summary>
+    public Action<FederatedServer>? Started { get; init; }
+
+    /// <summary>Checks the settings as <see cref="RunAsync"/> does, without connecting to anything or loading LibTorch.</summary>
+    /// <exception cref="UsageException">A setting is invalid.</exception>
+    public void Validate() => Resolve();
+
+    /// <inheritdoc/>
+    public override async Task<FederatedResult> RunAsync(CancellationToken cancellationToken = default)
+    {
+        (FederatedTask task, FederatedServerOptions options) = Resolve();
+        await InstallLibTorch();
+        using var claim = RunClaim.Take(RunDirectory, task.Name);
+        using var run = new CoordinatorRun(this, task);
+        options = options with { Folder = claim.FullPath, Logger = LauncherEnvironment.CreateLogger() };
+        await using FederatedServer server = await run.StartAsync(options, cancellationToken);
+        using RunDirectory directory = claim.Begin();
+        if (server.SiloEndpoint is { } silo) await Console.Error.WriteLineAsync($"other servers of this run connect to {silo}");
+        await Console.Error.WriteLineAsync(
+            $"coordinator at https://{server.Endpoint}, certificate {server.Fingerprint} (SHA-256); devices need server.crt and "
+            + $"enrolment.token of {server.Folder}");
+        foreach (string warning in PrivacyWarnings.OfServer(Privacy, options.CreatePrivacy?.Invoke(), Rounds, Fraction, options.Clients))
+        {
+            Messages.Report(warning);
+        }
+
+        Started?.Invoke(server);
+        return await run.CoordinateAsync(server, options, directory, cancellationToken);
+    }
+
+    private (FederatedTask Task, FederatedServerOptions Options) Resolve()
+    {
+        FederatedTask task = new WorkloadTask(Workload, Model);
+        Usage.AtLeast("--min-clients", MinimumClients, 1);
+        int clients = (int)Usage.AtLeast("--clients", Clients ?? MinimumClients, MinimumClients);
+        FederatedStrategy strategy = CreateStrategy(clients);
+        if (strategy.NeedsSimulation is { } reason)
+        {
+            throw new UsageException($"--strategy {Strategy} works only in skein federated simulate: {reason}");
+        }
+
+        if (strategy.MinimumUpdates is var needed && MinimumClients < needed)
+        {
+            throw new UsageException(
+                $"--strategy {Strategy} needs {needed} updates per round, but --min-clients is {MinimumClients}: use at least {needed}");
+        }
+
+        LocalTraining local = Resolve(task);
+        var shape = new RunShape(Rounds, Fraction, strategy.Configure(local), task.Plan is not null);
+        var options = new FederatedServerOptions
+        {
+            Rounds = Rounds,
+            MinimumClients = MinimumClients,
+            Clients = clients,
+            CreateStrategy = () => AlgorithmChoice.Create(Strategy, clients),
+            Local = local,
+            Fraction = Fraction,
+            MaxClientWeight = MaxClientWeight,
+            OverSelection = OverSelection,
+            CreatePrivacy = Usage.Of(() => Privacy.CreateForDevices(shape, Clients)),
+            ChangesBudget = ChangesBudget,
+            SamplesPerClient = Privacy.DeviceSamples,
+            ThreatModel = Privacy.ThreatModel,
+            Compression = UpdateCodec,
+            ModelCompression = ModelCodec,
+            SecureAggregation = Privacy.SecureAggregation,
+            Seed = Seed,
+            RoundTime = RoundTime,
+            Description = task.Description,
+            State = State,
+            Updates = Updates,
+            SiloPort = SiloPort,
+            SiloAddress = SiloAddress,
+            RedisPassword = Environment.GetEnvironmentVariable("SKEIN_REDIS_PASSWORD"),
+            Listen = Listen,
+        };
+        try
+        {
+            FederatedServer.Validate(options);
+            return (task, options);
+        }
+        catch (Exception error) when (error is FederatedException or ArgumentException)
+        {
+            throw new UsageException(Messages.Describe(error));
+        }
+    }
+}

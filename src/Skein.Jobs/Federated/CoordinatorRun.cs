@@ -1,0 +1,82 @@
+using System.Diagnostics;
+using Skein.Collectives.Files;
+using Skein.Core.Runs;
+using Skein.Federated.Privacy;
+using Skein.Federated.Server;
+using Skein.Workloads;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>Starts the server of a validated coordinator job, follows its rounds, and writes its run directory.</summary>
+internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : IDisposable
+{
+    private WorkloadData? data;
+
+    public async Task<FederatedServer> StartAsync(FederatedServerOptions options, CancellationToken cancellationToken)
+    {
+        var workload = (WorkloadTask)task;
+        data = await workload.LoadDataAsync(cancellationToken);
+        return await FederatedServer.StartAsync(
+            workload.Workload.CreateModel(task.Model, job.Seed), task.Loss, options with { TestData = data.Test }, cancellationToken);
+    }
+
+    public async Task<FederatedResult> CoordinateAsync(
+        FederatedServer server, FederatedServerOptions options, RunDirectory directory, CancellationToken cancellationToken)
+    {
+        var clock = Stopwatch.StartNew();
+        var rounds = new List<RoundRecord>();
+        using var results = new PublishedResults(directory, configuration: null);
+        await foreach (RoundRecord measured in server.RoundsAsync(cancellationToken))
+        {
+            // The workload's test data say nothing about a task that the devices bring.
+            RoundRecord record = server.DevicesHaveOwnData ? measured with { Evaluation = null } : measured;
+            rounds.Add(record);
+            results.AddRound(record.Round, record.Evaluation, clock.Elapsed, record.ClientsBefore, after: null);
+            await Console.Error.WriteLineAsync(
+                $"round {record.Round.Round}/{job.Rounds}  {record.Round.Arrived} of {record.Round.Selected} clients"
+                + (record.Round.IsApplied
+                    ? record.Round.Loss is { } loss ? $"  loss {loss:0.0000}" : ""
+                    : $", {record.Round.Minimum} are needed, so the model is unchanged")
+                + FederatedSummary.Describe(record.Evaluation));
+        }
+
+        RoundPrivacy? privacy = rounds[^1].Round.Privacy;
+        if (rounds.Count < job.Rounds)
+        {
+            Messages.Report(
+                $"epsilon {privacy!.Epsilon:0.####} is spent after {rounds.Count} rounds, and another would exceed the budget: the "
+                + "training ends here");
+        }
+
+        server.Model.eval();
+        TrainSummary summary = FederatedSummary.Of(
+            task.Name, task.Model, job.Strategy, job.Seed, options.Local, server.Model, [.. rounds.Select(static record => record.Round)],
+            DeviceResults.EvaluationsOf(server, rounds), clock.Elapsed, directory.FullPath) with
+        {
+            // Under differential privacy, the number of clients that were sampled is not public.
+            Clients = privacy is null
+                ? Math.Max(options.Clients, rounds.SelectMany(static record => record.Round.Members).Distinct().Count())
+                : options.Clients,
+            Epsilon = privacy?.Epsilon,
+            Delta = privacy?.Delta,
+            NoiseMultiplier = privacy?.NoiseMultiplier,
+            ModelDirectory = results.WriteModel(Describe(server, isPrivate: privacy is not null), server.Model),
+        };
+        summary = await DeviceResults.AddAsync(summary, server, cancellationToken);
+        if (task is WorkloadTask { Workload.Evaluate: { } evaluate } && !server.DevicesHaveOwnData)
+        {
+            using (no_grad()) summary = summary.WithMetrics(evaluate(server.Model, data!));
+        }
+
+        // An audit compares the ledger with the summary.
+        byte[] ledger = await File.ReadAllBytesAsync(Path.Combine(server.Folder, RunFiles.Ledger), cancellationToken);
+        DurableFile.Write(Path.Combine(directory.FullPath, RunFiles.Ledger), file => file.Write(ledger));
+        return results.Finish(privacy, summary);
+    }
+
+    public void Dispose() => data?.Dispose();
+
+    private ModelDescription Describe(FederatedServer server, bool isPrivate) =>
+        ((WorkloadTask)task).Describe(data!, server.DevicesHaveOwnData, isPrivate);
+}

@@ -1,0 +1,104 @@
+using Skein.Federated;
+using Skein.Federated.Devices;
+using Skein.Training.Data;
+using Skein.Workloads;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>A device's samples and the model that takes them. Owns the samples; the client takes over the model.</summary>
+/// <param name="Model">The model, with any parameters.</param>
+/// <param name="Description">The content of <c>model.json</c>.</param>
+/// <param name="Train">The training samples, which in an experiment include other clients'.</param>
+/// <param name="Test">The held-out samples; null for none.</param>
+internal sealed record DeviceData(nn.Module<Tensor, Tensor> Model, ModelDescription Description, InMemoryDataset Train, InMemoryDataset? Test)
+    : IDisposable
+{
+    /// <summary>The indices of the device's partition of <see cref="Train"/>; null if all of it is the device's own.</summary>
+    public IReadOnlyList<int>? Samples { get; init; }
+
+    /// <summary>The indices of the test samples that resemble its partition; null for all.</summary>
+    public IReadOnlyList<int>? TestSamples { get; init; }
+
+    /// <summary>Reads and checks the data, and has the coordinator check the device, without changing a file.</summary>
+    /// <exception cref="UsageException">The data does not suit the task.</exception>
+    /// <exception cref="FederatedException">The coordinator refuses the device.</exception>
+    public static async Task<DeviceData> LoadAsync(DeviceJob job, FederatedTask task, OwnFiles? files, CancellationToken cancellationToken)
+    {
+        var workload = (WorkloadTask)task;
+        nn.Module<Tensor, Tensor> model = workload.Workload.CreateModel(task.Model, job.Seed);
+        if (files is null)
+        {
+            DeviceData part = PartOf(job, workload, model, await workload.LoadDataAsync(cancellationToken));
+            await IntroduceAsync(job, model, null, cancellationToken);
+            return part;
+        }
+
+        var reader = new SampleFile(workload.Workload, model);
+        IReadOnlyList<string> own = SampleFile.FeaturesOf(files.Train);
+        DeviceData data = Read(own);
+        IReadOnlyList<string> agreed = await IntroduceAsync(job, model, own, cancellationToken);
+        if (agreed.Count == 0 || agreed.SequenceEqual(own)) return data;
+        data.Dispose();
+        return Read(agreed);
+
+        DeviceData Read(IReadOnlyList<string> features)
+        {
+            InMemoryDataset train = reader.Read(files.Train, features);
+            return new DeviceData(
+                model, workload.Describe(new WorkloadData(train, train), hasOwnData: true, isPrivate: false), train,
+                files.Test is null ? null : reader.Read(files.Test, features));
+        }
+    }
+
+    /// <inheritdoc/>
+    public void Dispose()
+    {
+        Train.Dispose();
+        Test?.Dispose();
+    }
+
+    /// <summary>Has the coordinator check the credentials and the model, and returns the federation's order of the features.</summary>
+    private static async Task<IReadOnlyList<string>> IntroduceAsync(
+        DeviceJob job, nn.Module model, IReadOnlyList<string>? features, CancellationToken cancellationToken)
+    {
+        FederationInfo info = await FederationInfo.FetchAsync(job.Options, ModuleSignature.Of(model), features, cancellationToken);
+        return info.Columns;
+    }
+
+    private static DeviceData PartOf(DeviceJob job, WorkloadTask task, nn.Module<Tensor, Tensor> model, WorkloadData data)
+    {
+        ClientSplit split = ClientSplit.Of(task.Workload, job.Partition, job.Partition == ClientSplit.Natural ? null : job.Partitions, job.Seed);
+        IReadOnlyList<IReadOnlyList<int>> parts = split.Divide(data);
+        int client = job.Options.Client ?? 0;
+        if (parts.Count != job.Partitions || client >= parts.Count)
+        {
+            throw new UsageException(
+                $"--partition is {client}/{job.Partitions}, but the data has {parts.Count} partitions: use I/{parts.Count}");
+        }
+
+        // The device cannot know whether the run is private, but it holds all of this data anyway.
+        return new DeviceData(model, task.Describe(data, hasOwnData: false, isPrivate: false), data.Train, data.Test)
+        {
+            Samples = parts[client],
+            TestSamples = split.DivideTest(data)?[client] ?? WithSameLabels(parts[client], data),
+        };
+    }
+
+    /// <summary>Returns test samples with as many of each label as the client has; null if the labels are not classes.</summary>
+    private static int[]? WithSameLabels(IReadOnlyList<int> own, WorkloadData data)
+    {
+        if (data.Train.Labels.dtype != ScalarType.Int64 || data.Train.Labels.dim() != 1) return null;
+        long[] labels = data.Train.Labels.data<long>().ToArray();
+        ILookup<long, int> tested = data.Test.Labels.data<long>().ToArray().Index()
+            .ToLookup(static one => one.Item, static one => one.Index);
+        return
+        [
+            .. own.GroupBy(sample => labels[sample]).Where(one => tested.Contains(one.Key)).SelectMany(one =>
+            {
+                int[] same = [.. tested[one.Key]];
+                return one.Select((_, place) => same[place % same.Length]);
+            }),
+        ];
+    }
+}

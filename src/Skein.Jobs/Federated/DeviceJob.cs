@@ -1,0 +1,101 @@
+using System.ComponentModel;
+using Skein.Core.Runs;
+using Skein.Federated;
+using Skein.Training;
+using Skein.Workloads;
+
+namespace Skein.Jobs;
+
+/// <summary>
+/// Joins a federation as a device, as <c>skein federated client</c> does, and saves the final global model. Nothing is written until the
+/// coordinator has accepted the device's credentials and model, and the data has been checked. Immutable.
+/// </summary>
+public sealed record DeviceJob
+{
+    /// <summary>The coordinator, the credentials and the device's privacy policy.</summary>
+    public required FederatedClientOptions Options { get; init; }
+
+    /// <summary>
+    /// The device's own data: a table in any format, or a folder with <c>train</c> and optionally <c>test</c> tables. Default null: a
+    /// partition of the workload's data, for experiments.
+    /// </summary>
+    public string? Data { get; init; }
+
+    /// <summary>Held-out data of the same kind, on which the device evaluates each global model. Default null.</summary>
+    public string? TestData { get; init; }
+
+    /// <summary>The workload. Default null: the one that the coordinator names.</summary>
+    public Workload? Workload { get; init; }
+
+    /// <summary>The workload's model. Default null: the one that the coordinator names, or the first of <see cref="Workload"/>.</summary>
+    public string? Model { get; init; }
+
+    /// <summary>Without <see cref="Data"/>, the number of partitions. The device has <see cref="FederatedClientOptions.Client"/>'s.</summary>
+    public int Partitions { get; init; } = 1;
+
+    /// <inheritdoc cref="SimulationJob.Partition"/>
+    public string Partition { get; init; } = "iid";
+
+    /// <summary>The seed of the partition and of frozen parameters, which must be the coordinator's. Default 0.</summary>
+    public long Seed { get; init; }
+
+    /// <inheritdoc cref="FederatedJob.RunDirectory"/>
+    public string? RunDirectory { get; init; }
+
+    /// <inheritdoc cref="FederatedJob.InstallLibTorch"/>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public Func<Task> InstallLibTorch { get; init; } = static () => Task.CompletedTask;
+
+    /// <summary>Trains whenever selected until the coordinator's last round has ended, and writes the run directory.</summary>
+    /// <exception cref="UsageException">A setting or the data is invalid. No file has changed.</exception>
+    /// <exception cref="FederatedException">The coordinator or the device's policy refuses, or the coordinator is unreachable.</exception>
+    public async Task<DeviceResult> RunAsync(CancellationToken cancellationToken = default)
+    {
+        Usage.AtLeast("--seed", Seed, 0);
+        if (Data is null && TestData is not null) throw new UsageException("--test-data requires --data");
+        OwnFiles? files = Data is null ? null : OwnFiles.Find(Data, TestData);
+        FederatedTask task = await FindTaskAsync(cancellationToken);
+        await InstallLibTorch();
+        using var claim = RunClaim.Take(RunDirectory, task.Name);
+        using DeviceData data = await DeviceData.LoadAsync(this, task, files, cancellationToken);
+        using var client = new FederatedClient(data.Model, task.Loss, data.Train, Options, data.Samples)
+        {
+            TestData = data.Test,
+            TestSamples = data.TestSamples,
+        };
+        int rounds = await client.RunAsync(cancellationToken);
+
+        // An earlier run's model stays until this one exists.
+        using RunDirectory directory = claim.Begin();
+        string folder = Path.Combine(directory.FullPath, ModelFolder.Name);
+        ModelFolder.Write(folder, data.Description, client.Model);
+        var result = new DeviceResult(
+            client.Client!.Value, data.Samples?.Count ?? data.Train.Count, rounds, ParameterChecksum.Of(client.Model), client.Epsilon,
+            directory.FullPath, folder);
+        directory.Write(RunFiles.Summary, result);
+        return result;
+    }
+
+    private async Task<FederatedTask> FindTaskAsync(CancellationToken cancellationToken)
+    {
+        if (Workload is not null) return new WorkloadTask(Workload, Model);
+        FederationInfo info = await FederationInfo.FetchAsync(Options, cancellationToken: cancellationToken);
+        return FederatedTask.Parse(info.Description) switch
+        {
+            null => new WorkloadTask(null, Model),
+            WorkloadTask named when Model is not null => new WorkloadTask(named.Workload, Model),
+            var task => task,
+        };
+    }
+}
+
+/// <summary>The outcome of a <see cref="DeviceJob"/>, as in its <c>summary.json</c>. It is meant for the owner of the data only.</summary>
+/// <param name="Client">The device's number.</param>
+/// <param name="Samples">The number of its training samples.</param>
+/// <param name="Rounds">The number of rounds that accepted its update.</param>
+/// <param name="ParameterChecksum">The checksum of the final global model.</param>
+/// <param name="Epsilon">The ε that the device has spent; null unless its policy has a maximum.</param>
+/// <param name="RunDirectory">The absolute path of the run directory.</param>
+/// <param name="ModelDirectory">The absolute path of the model folder.</param>
+public sealed record DeviceResult(
+    int Client, int Samples, int Rounds, string ParameterChecksum, double? Epsilon, string RunDirectory, string ModelDirectory);

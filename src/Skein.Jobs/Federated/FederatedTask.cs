@@ -1,0 +1,82 @@
+using System.Text.Json;
+using Skein.Federated;
+using Skein.Federated.Statistics;
+using Skein.Workloads;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>What a federation trains: a workload, or a model of the partners' own data. A coordinator publishes it to its devices.</summary>
+internal abstract class FederatedTask
+{
+    /// <summary>The name in results and in the default run directory.</summary>
+    public abstract string Name { get; }
+
+    public abstract string Model { get; }
+
+    /// <summary>The text from which <see cref="Parse"/> recreates the task on a device.</summary>
+    public abstract string Description { get; }
+
+    /// <summary>The column statistics that the model depends on; null for none.</summary>
+    public virtual StatisticsPlan? Plan => null;
+
+    /// <summary>Maps outputs and labels to the mean loss over the batch.</summary>
+    public abstract Func<Tensor, Tensor, Tensor> Loss { get; }
+
+    /// <summary>Recreates the task that a coordinator has published; null if the text is another program's.</summary>
+    /// <exception cref="UsageException">This process does not know the workload.</exception>
+    public static FederatedTask? Parse(string? description)
+    {
+        try
+        {
+            return description is not null
+                && JsonSerializer.Deserialize<PublishedTask>(description, JsonSerializerOptions.Web) is { Workload: { } name } published
+                ? new WorkloadTask(WorkloadChoice.Find(name), published.Model)
+                : null;
+        }
+        catch (JsonException)
+        {
+            return null;
+        }
+    }
+
+    /// <summary>Returns the default settings of local training with an optimizer.</summary>
+    public abstract LocalTraining LocalDefaults(string optimizer);
+
+    protected sealed record PublishedTask(string? Workload, string? Model);
+}
+
+/// <summary>One model of a built-in or registered workload.</summary>
+internal sealed class WorkloadTask(Workload? workload, string? model) : FederatedTask
+{
+    public Workload Workload { get; } = workload ??= WorkloadChoice.Find(WorkloadChoice.Default);
+
+    public override string Name => Workload.Name;
+
+    public override string Model { get; } = WorkloadChoice.ModelOf(workload, model);
+
+    public override string Description => JsonSerializer.Serialize(new PublishedTask(Name, Model), JsonSerializerOptions.Web);
+
+    public override Func<Tensor, Tensor, Tensor> Loss => Workload.Loss;
+
+    public override LocalTraining LocalDefaults(string optimizer) =>
+        new(Epochs: 5, BatchSize: 16, OptimizerChoice.LearningRateOf(optimizer, Workload.DefaultsOf(Model)));
+
+    public async Task<WorkloadData> LoadDataAsync(CancellationToken cancellationToken)
+    {
+        await ExternalFiles.FetchAsync(Workload, cancellationToken);
+        return await Workload.LoadDataAsync(cancellationToken);
+    }
+
+    /// <summary>Returns the content of <c>model.json</c>.</summary>
+    /// <param name="data">Shows the input's shape.</param>
+    /// <param name="hasOwnData">Whether devices fed the model their own files, without the workload's preprocessing.</param>
+    /// <param name="isPrivate">Whether the run has differential privacy, which does not cover exact means of the training data.</param>
+    public ModelDescription Describe(WorkloadData data, bool hasOwnData, bool isPrivate)
+    {
+        var description = ModelDescription.Of(Workload, Model, data);
+        return Workload.Language is null && (hasOwnData || (isPrivate && description.PreprocessingKind == "standardize"))
+            ? description with { Preprocessing = null }
+            : description;
+    }
+}

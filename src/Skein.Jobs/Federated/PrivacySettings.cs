@@ -1,0 +1,142 @@
+using Skein.Federated;
+using Skein.Federated.Privacy;
+using Skein.Federated.Privacy.Accounting;
+using Skein.Federated.Privacy.Noise;
+using Skein.Federated.Privacy.SecureAggregation;
+using Skein.Federated.Statistics;
+
+namespace Skein.Jobs;
+
+/// <summary>The differential privacy and secure aggregation of a <see cref="FederatedJob"/>. By default it has neither.</summary>
+public sealed record PrivacySettings
+{
+    // The part of a budget that column statistics get, and their noise relative to a given noise multiplier.
+    private const int StatisticsShare = 10, StatisticsFactor = 5;
+
+    /// <summary>The unit that differential privacy protects; null for no differential privacy.</summary>
+    public PrivacyScope? Scope { get; init; }
+
+    /// <summary>The noise's standard deviation divided by <see cref="Clip"/>; null derives it from <see cref="TargetEpsilon"/>.</summary>
+    public double? NoiseMultiplier { get; init; }
+
+    /// <summary>The privacy budget of the whole run; null for no limit.</summary>
+    public double? TargetEpsilon { get; init; }
+
+    /// <summary>The δ of the guarantee. Default 1e-5.</summary>
+    public double Delta { get; init; } = 1e-5;
+
+    /// <summary>The clipping norm; null for an adaptive norm, which only simulations have. Default 1.</summary>
+    public double? Clip { get; init; } = 1;
+
+    /// <summary>Whether the coordinator sees only sums over devices.</summary>
+    public bool SecureAggregation { get; init; }
+
+    /// <summary>The seed of a simulation's noise, which voids the guarantee; null for the system's cryptographic generator.</summary>
+    public long? NoiseSeed { get; init; }
+
+    /// <summary>The kind of server that secure aggregation withstands. Default: <see cref="ThreatModel.Active"/>.</summary>
+    public ThreatModel ThreatModel { get; init; }
+
+    /// <summary>A public estimate of the samples per client, for <see cref="PrivacyScope.Samples"/>. A coordinator requires it.</summary>
+    public int? DeviceSamples { get; init; }
+
+    /// <summary>
+    /// The noise multiplier of a table's column statistics. Default null: five times <see cref="NoiseMultiplier"/> if that is set, and
+    /// otherwise the noise that takes a tenth of the Rényi budget behind <see cref="TargetEpsilon"/>.
+    /// </summary>
+    public double? StatisticsNoiseMultiplier { get; init; }
+
+    private double Budget => TargetEpsilon ?? double.PositiveInfinity;
+
+    /// <exception cref="UsageException">Settings conflict, or the strategy needs individual updates, which they hide.</exception>
+    internal void Check(string name, FederatedStrategy strategy)
+    {
+        string? problem = this switch
+        {
+            _ when Scope is null != (NoiseMultiplier is null && TargetEpsilon is null) =>
+                $"differential privacy needs both a {nameof(Scope)} and a {nameof(NoiseMultiplier)} or {nameof(TargetEpsilon)}",
+            { Clip: null, Scope: { } scope } when SecureAggregation || scope != PrivacyScope.Clients =>
+                "--clip adaptive works only with --privacy clients and without --secure-aggregation: pass a number",
+            { DeviceSamples: < 1 } => $"--device-samples is {DeviceSamples}: it must be at least 1",
+            { DeviceSamples: not null, Scope: not PrivacyScope.Samples } => "--device-samples requires --privacy samples",
+            _ when (SecureAggregation || Scope is PrivacyScope.Clients or PrivacyScope.Updates) && strategy.NeedsSingleUpdates is { } reason =>
+                $"--strategy {name} cannot be used with --secure-aggregation or with noise on updates, because {reason}: use fedavg, for "
+                + "example",
+            _ => null,
+        };
+        if (problem is not null) throw new UsageException(problem);
+    }
+
+    /// <summary>Creates the differential privacy of a simulation; null without noise.</summary>
+    /// <exception cref="ArgumentException">No noise meets the budget, or a number is out of range.</exception>
+    internal DifferentialPrivacy? CreateForSimulation(RunShape run, int clients, double samples)
+    {
+        if (Scope is null) return null;
+        (double noise, double? statistics) = NoiseFor(run, samples);
+        RandomBytes? random = NoiseSeed is { } seed ? new Random((int)(seed % int.MaxValue)).NextBytes : null;
+        if (Clip is { } norm) return Create(noise, statistics, norm, population: null, random);
+        AdaptiveNorm.NoiseForUpdates(noise, run.Fraction * clients);
+        return new ClientPrivacy(noise, Delta, random)
+        {
+            AdaptiveClip = new AdaptiveNorm(random: random),
+            Budget = Budget,
+            StatisticsNoiseMultiplier = statistics,
+        };
+    }
+
+    /// <summary>Returns the factory of a coordinator's differential privacy, whose noise is never seeded; null without noise.</summary>
+    /// <param name="run">The rounds.</param>
+    /// <param name="devices">The number of devices in the federation; null for those that are connected.</param>
+    /// <exception cref="UsageException">An option is missing, or works only in simulations.</exception>
+    /// <exception cref="ArgumentException">No noise meets the budget, or a number is out of range.</exception>
+    internal Func<DifferentialPrivacy>? CreateForDevices(RunShape run, int? devices)
+    {
+        if (Scope is null) return null;
+        if (Clip is not { } norm) throw new UsageException("--clip adaptive works only in skein federated simulate: pass a number");
+        if (Scope == PrivacyScope.Samples && DeviceSamples is null)
+        {
+            throw new UsageException("--privacy samples needs a sample count per device: pass --device-samples");
+        }
+
+        (double noise, double? statistics) = NoiseFor(run, DeviceSamples ?? 0);
+        return () => Create(noise, statistics, norm, devices, random: null);
+    }
+
+    private DifferentialPrivacy Create(double noise, double? statistics, double norm, int? population, RandomBytes? random) =>
+        Scope == PrivacyScope.Samples
+            ? new SamplePrivacy(noise, Delta, random) { Clip = norm, Budget = Budget, StatisticsNoiseMultiplier = statistics }
+            : new ClientPrivacy(noise, Delta, random)
+            {
+                Clip = norm,
+                Budget = Budget,
+                IsLocal = Scope == PrivacyScope.Updates,
+                Population = population,
+                StatisticsNoiseMultiplier = statistics,
+            };
+
+    private (double Training, double? Statistics) NoiseFor(RunShape run, double samples)
+    {
+        double? statistics = !run.HasStatistics ? null : StatisticsNoiseMultiplier ?? StatisticsFactor * NoiseMultiplier
+            ?? PrivacyAccountant.NoiseFor(static () => new RenyiAccountant(), 1, StatisticsShare * StatisticsNoise.Queries, Delta, Budget);
+        if (NoiseMultiplier is { } given) return (given, statistics);
+        (double rate, int steps) = Scope switch
+        {
+            PrivacyScope.Clients => (run.Fraction, 1),
+            PrivacyScope.Updates => (1, 1),
+            _ => SamplePrivacy.Plan(run.Local, samples),
+        };
+        // Two clipped updates can be 2 × clip apart.
+        double sensitivity = Scope == PrivacyScope.Updates ? 2 : 1;
+        return (sensitivity * PrivacyAccountant.NoiseFor(NewAccountant, rate, (long)run.Rounds * steps, Delta, Budget), statistics);
+
+        PrivacyAccountant NewAccountant() =>
+            statistics is { } spent ? StatisticsNoise.SpendOn(new RenyiAccountant(), spent) : new RenyiAccountant();
+    }
+}
+
+/// <summary>The settings that determine the privacy cost of a run.</summary>
+/// <param name="Rounds">The number of rounds.</param>
+/// <param name="Fraction">The fraction of the clients that each round selects.</param>
+/// <param name="Local">The local training, as the strategy has configured it.</param>
+/// <param name="HasStatistics">Whether column statistics precede the rounds.</param>
+internal sealed record RunShape(int Rounds, double Fraction, LocalTraining Local, bool HasStatistics = false);

@@ -1,0 +1,119 @@
+using System.Text.Json;
+using System.Text.Json.Nodes;
+using Skein.Collectives.Files;
+using Skein.Core.Runs;
+using Skein.Federated;
+using Skein.Federated.Privacy;
+using Skein.Training;
+using Skein.Workloads;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>
+/// Writes a federated run's metrics, models and result. Under differential privacy, only fields known to be covered by epsilon keep
+/// their values, so a new field is withheld until it is listed here. The exact figures go to <see cref="RunFiles.OutsideGuarantee"/>.
+/// </summary>
+internal sealed class PublishedResults(RunDirectory directory, RunEnvironment? configuration) : IDisposable
+{
+    /// <summary>The folder of a simulation's personal models.</summary>
+    public const string ClientFolder = "clients";
+
+    // Settings, functions of the noisy models and the public test data, and resource use, which the threat model excludes.
+    private static readonly HashSet<string> Covered =
+    [
+        "workload", "model", "strategy", "world_size", "seed", "epochs", "global_batch_size", "parameter_count", "compression", "restarts",
+        "clients", "round", "rounds", "is_applied", "epsilon", "delta", "noise_multiplier", "clip", "parameter_checksum", "run_directory",
+        "test_loss", "test_accuracy", "test_rmse", "accuracy_history", "elapsed_seconds", "wall_seconds", "compute_seconds",
+        "communication_seconds", "bytes_sent_per_worker", "peak_rss_bytes", "test_data", "model_directory",
+    ];
+
+    // Public unless the noise is to hide who participated.
+    private static readonly HashSet<string> Participation =
+    [
+        "workers", "clients_per_round", "updates_dropped", "minimum", "selected", "target", "arrived", "dropped", "late",
+        "largest_update_client", "largest_update_times_median",
+    ];
+
+    private readonly RunEvents events = new(directory.FullPath, configuration);
+
+    /// <summary>Removes the personal models that an earlier simulation left in a run directory, and nothing else.</summary>
+    public static void RemovePersonalModels(string run)
+    {
+        string root = Path.Combine(run, ClientFolder);
+        foreach (string client in Directory.Exists(root) ? Directory.GetDirectories(root) : [])
+        {
+            string[] files = [.. ((string[])[RunFiles.ModelDescription, RunFiles.ModelWeights]).Select(file => Path.Combine(client, ModelFolder.Name, file))];
+            if (files.All(File.Exists)) Array.ForEach(files, File.Delete);
+        }
+    }
+
+    /// <summary>Adds a round to <c>metrics.jsonl</c> and to TensorBoard.</summary>
+    /// <inheritdoc cref="FederatedSummary.MetricsOf" path="/param"/>
+    public void AddRound(FederatedRound round, EvaluationReport? evaluation, TimeSpan elapsed, ClientEvaluation? before, ClientEvaluation? after)
+    {
+        if (round.Privacy?.Scope != PrivacyScope.Clients)
+        {
+            events.AddIfKnown(round.Round, "clients/selected", round.Selected);
+            events.AddIfKnown(round.Round, "clients/arrived", round.Arrived);
+        }
+
+        if (round.Privacy is null) events.AddIfKnown(round.Round, "loss", round.Loss);
+        events.AddIfKnown(round.Round, "epsilon", round.Privacy?.Epsilon);
+        if (evaluation is not null) events.Add(evaluation, round.Round);
+        object metrics = FederatedSummary.MetricsOf(round, evaluation, elapsed, before, after);
+        directory.AddMetrics(round.Privacy is { } privacy ? Withhold(privacy, metrics) : metrics);
+    }
+
+    /// <summary>Writes the folder of the global model, or of a client's personal one, and returns its path.</summary>
+    public string WriteModel(ModelDescription description, nn.Module model, int? client = null)
+    {
+        string folder = Path.Combine(directory.FullPath, client is null ? "" : Path.Combine(ClientFolder, $"{client}"), ModelFolder.Name);
+        ModelFolder.Write(folder, description, model);
+        return folder;
+    }
+
+    /// <summary>Writes <c>summary.json</c>.</summary>
+    public FederatedResult Finish(RoundPrivacy? privacy, TrainSummary summary)
+    {
+        object result = summary;
+        if (privacy is not null)
+        {
+            JsonObject fields = Withhold(privacy, summary);
+            fields["loss_history"] = new JsonArray(new JsonNode?[summary.LossHistory.Count]);
+            fields["privacy"] = JsonSerializer.SerializeToNode(privacy.Scope);
+            fields["noise_is_seeded"] = privacy.NoiseIsSeeded;
+            result = fields;
+        }
+
+        directory.Write(RunFiles.Summary, result);
+        return new FederatedResult(
+            summary, JsonSerializer.Serialize(result, TrainSummary.Json), privacy is null ? summary.ForPeople() : Describe(summary, privacy));
+    }
+
+    public void Dispose() => events.Dispose();
+
+    private JsonObject Withhold(RoundPrivacy privacy, object figures)
+    {
+        JsonObject fields = JsonSerializer.SerializeToNode(figures, TrainSummary.Json)!.AsObject();
+        fields.Insert(0, "notice", "exact figures, outside the privacy guarantee: do not publish this file");
+        string path = Path.Combine(directory.FullPath, RunFiles.OutsideGuarantee);
+        if (!File.Exists(path)) DurableFile.Write(path, static _ => { }, ownerOnly: true);
+        File.AppendAllText(path, fields.ToJsonString() + "\n");
+        fields.RemoveAt(0);
+        foreach (string name in fields.Select(static field => field.Key).ToArray())
+        {
+            if (!Covered.Contains(name) && (privacy.Scope == PrivacyScope.Clients || !Participation.Contains(name))) fields[name] = null;
+        }
+
+        return fields;
+    }
+
+    private static string Describe(TrainSummary summary, RoundPrivacy privacy) =>
+        $"{summary.Workload} {summary.Model}, {summary.Strategy}: {summary.Rounds} rounds in {summary.WallSeconds:0.00} s"
+        + (double.IsFinite(summary.TestLoss) ? $", test loss {summary.TestLoss:0.0000}" : "")
+        + (summary.TestAccuracy is { } accuracy ? $", test accuracy {accuracy:0.0000}" : "")
+        + $"\nepsilon {privacy.Epsilon:0.####} at delta {privacy.Delta}, noise multiplier {privacy.NoiseMultiplier:0.#####}"
+        + (privacy.NoiseIsSeeded ? " (not a guarantee: the noise follows from --seed)" : "")
+        + $"\nresults in {summary.RunDirectory}; figures that epsilon does not cover are in {RunFiles.OutsideGuarantee}";
+}

@@ -1,0 +1,35 @@
+using Skein.Federated;
+
+namespace Skein.Jobs;
+
+/// <summary>The options of a simulation as they are kept in <c>config.json</c>, in this order.</summary>
+internal sealed record SimulateConfiguration(
+    string Workload, string Model, string Strategy, string Partition, int Clients, double Fraction, int Rounds, int LocalEpochs,
+    int BatchSize, double LearningRate, double Dropout, string Selection, double Speeds, double Availability, double LocalWork,
+    double OverSelection, string? Compression, string? ModelCompression, long Seed, int Workers) : RunEnvironment
+{
+    // More fit on no screen.
+    private const int MostClientsShown = 1000;
+
+    public required PrivacySettings Protection { get; init; }
+
+    /// <summary>Each client's number of samples per label; null for too many clients, and under differential privacy.</summary>
+    public int[][]? ClientLabels { get; init; }
+
+    public int? MaxClientWeight { get; init; }
+
+    public required string Optimizer { get; init; }
+
+    public static SimulateConfiguration Of(SimulationJob job, FederatedTask task, LocalTraining local, SimulationData data) => new(
+        task.Name, task.Model, job.Strategy, job.Partition, data.Clients.Count, job.Fraction, job.Rounds, local.Epochs, local.BatchSize,
+        local.LearningRate, job.Dropout, job.Selection, job.Speeds, job.Availability, job.LocalWork, job.OverSelection,
+        job.UpdateCodec?.ToString(), job.ModelCodec?.ToString(), job.Seed, job.Workers)
+    {
+        Protection = job.Privacy,
+        MaxClientWeight = job.MaxClientWeight,
+        Optimizer = local.Optimizer,
+        ClientLabels = data.Clients.Count <= MostClientsShown && job.Privacy.Scope is null
+            ? ClientSplit.CountLabels(data.Samples, data.Clients)
+            : null,
+    };
+}

@@ -1,0 +1,172 @@
+using System.ComponentModel;
+using Skein.Federated;
+using Skein.Federated.Privacy;
+using Skein.Training;
+
+namespace Skein.Jobs;
+
+/// <summary>Trains on simulated clients in this process, as <c>skein federated simulate</c> does.</summary>
+public sealed record SimulationJob : FederatedJob
+{
+    private const int MostCompared = 100;
+
+    /// <summary>The number of clients, 1 or more. Default null: 10, or as many as a natural partition has.</summary>
+    public int? Clients { get; init; }
+
+    /// <summary>
+    /// How the data is split: <c>iid</c>, <c>dirichlet:ALPHA</c>, <c>shards:K</c>, <c>quantity:ALPHA</c>, <c>drawn:K</c>, or
+    /// <c>natural</c> for a workload's sources. Default: <c>iid</c>.
+    /// </summary>
+    public string Partition { get; init; } = "iid";
+
+    /// <summary>The probability that a sampled client sends no update, from 0 to 1. Default 0.</summary>
+    public double Dropout { get; init; }
+
+    /// <summary>The sampling of clients: <c>uniform</c> (the default), <c>capability</c> (by speed) or <c>importance</c> (by size).</summary>
+    public string Selection { get; init; } = "uniform";
+
+    /// <summary>The ratio of the slowest client's simulated training time to the fastest one's, 1 or more. Default 1.</summary>
+    public double Speeds { get; init; } = 1;
+
+    /// <summary>The probability that the least available client is reachable in a round, in (0, 1]. Default 1.</summary>
+    public double Availability { get; init; } = 1;
+
+    /// <summary>The fraction of its steps that the least active client completes, in (0, 1]. Default 1.</summary>
+    public double LocalWork { get; init; } = 1;
+
+    /// <summary>Whether to also train each of at most 100 clients alone, and one model on the pooled data, and compare accuracies.</summary>
+    public bool Compare { get; init; }
+
+    /// <summary>The number of clients that train at once, which does not affect the result. Default: the number of processors.</summary>
+    public int Workers { get; init; } = Environment.ProcessorCount;
+
+    /// <summary>Whether to report every round, instead of one every two seconds.</summary>
+    public bool Verbose { get; init; }
+
+    /// <summary>The same job as <c>skein train</c> takes it, to be saved as <c>job.json</c>. Default null: none is saved.</summary>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public JobSpec? Specification { get; init; }
+
+    /// <summary>Checks the settings as <see cref="RunAsync"/> does, without loading data or LibTorch.</summary>
+    /// <exception cref="UsageException">A setting is invalid.</exception>
+    public void Validate() => Resolve();
+
+    /// <inheritdoc/>
+    public override async Task<FederatedResult> RunAsync(CancellationToken cancellationToken = default)
+    {
+        (WorkloadTask task, ClientSplit split, LocalTraining local) = Resolve();
+        await InstallLibTorch();
+        using var claim = RunClaim.Take(RunDirectory, task.Name);
+        using SimulationData data = await SimulationData.LoadAsync(task, split, cancellationToken);
+        int clients = data.Clients.Count;
+        FederatedStrategy strategy = StrategyFor(clients);
+        double samples = Privacy.DeviceSamples ?? data.Clients.Average(static own => (double)own.Count);
+        var shape = new RunShape(Rounds, Fraction, strategy.Configure(local), ((FederatedTask)task).Plan is not null);
+        DifferentialPrivacy? privacy = Usage.Of(() => Privacy.CreateForSimulation(shape, clients, samples));
+        using var simulation = new FederatedSimulation(() => data.CreateModel(Seed), task.Loss, data.Samples.Train, data.Clients)
+        {
+            Strategy = strategy,
+            Local = local,
+            Fraction = Fraction,
+            Dropout = Dropout,
+            Privacy = privacy,
+            SamplesPerClient = samples,
+            ThreatModel = Privacy.ThreatModel,
+            SecureAggregation = Privacy.SecureAggregation,
+            Seed = Seed,
+            Workers = Workers,
+            Profiles = ProfilesOf(data.Clients),
+            MaxClientWeight = MaxClientWeight,
+            OverSelection = OverSelection,
+            Compression = UpdateCodec,
+            ModelCompression = ModelCodec,
+        };
+        await CheckAsync(simulation, data, cancellationToken);
+        using RunDirectory directory = claim.Begin();
+        return await new SimulationRun(this, task, data, simulation, directory).RunAsync(cancellationToken);
+    }
+
+    private (WorkloadTask Task, ClientSplit Split, LocalTraining Local) Resolve()
+    {
+        var task = new WorkloadTask(Workload, Model);
+        ClientSplit split = ClientSplit.Of(task.Workload, Partition, Clients, Seed);
+        LocalTraining local = Resolve(task);
+        if (Dropout != 0) Usage.Within("--dropout", Dropout, 0, 1);
+        Usage.OneOf("selection", Selection, ["uniform", "capability", "importance"]);
+        Usage.Within("--speeds", Speeds, 1, LargestFactor);
+        Usage.Within("--availability", Availability, 0, 1);
+        Usage.Within("--local-work", LocalWork, 0, 1);
+        Usage.AtLeast("--workers", Workers, 1);
+        if (Selection == "capability" && Speeds == 1)
+        {
+            throw new UsageException("--selection capability needs --speeds: by default all clients have the same speed");
+        }
+
+        if (Selection == "importance" && Privacy.Scope is not null)
+        {
+            throw new UsageException("--selection importance reveals the clients' sample counts, so it cannot be used with noise");
+        }
+
+        if (split.Clients is { } clients) StrategyFor(clients);
+        return (task, split, local);
+    }
+
+    private FederatedStrategy StrategyFor(int clients)
+    {
+        if (Compare && clients > MostCompared)
+        {
+            throw new UsageException($"--compare trains a model for each client, and there are {clients}: use at most {MostCompared}");
+        }
+
+        FederatedStrategy strategy = CreateStrategy(clients);
+        int selected = FederatedSimulation.ClientsOf(clients, Fraction), needed = strategy.MinimumUpdates;
+        return selected >= needed
+            ? strategy
+            : throw new UsageException(
+                $"--strategy {Strategy} needs {needed} updates per round, but only {selected} of {clients} clients are selected: "
+                + "raise --clients or --fraction");
+    }
+
+    /// <summary>Raises the refusals that need the model or the data, while the run directory is still unchanged.</summary>
+    private async Task CheckAsync(FederatedSimulation simulation, SimulationData data, CancellationToken cancellationToken)
+    {
+        try
+        {
+            simulation.Validate();
+        }
+        catch (Exception error) when (error is NotSupportedException or ArgumentException)
+        {
+            throw new UsageException(Messages.Describe(error));
+        }
+
+        if (!simulation.IsWithinBudget)
+        {
+            throw new UsageException(
+                $"with a noise multiplier of {simulation.Privacy!.NoiseMultiplier} one round alone costs more than an epsilon of "
+                + $"{simulation.Privacy.Budget}: raise the noise multiplier, or omit it");
+        }
+
+        if (Compare && await simulation.MeasureClientsAsync(data.Samples.Test, data.TestClients, cancellationToken) is null)
+        {
+            throw new UsageException($"the labels of {data.Name} are not classes, and --compare needs accuracies");
+        }
+    }
+
+    private Func<int, ClientProfile>? ProfilesOf(IReadOnlyList<IReadOnlyList<int>> clients)
+    {
+        if (Selection == "uniform" && Speeds == 1 && Availability == 1 && LocalWork == 1) return null;
+        double most = Selection == "importance" ? clients.Max(static samples => samples.Count) : 1;
+        return client =>
+        {
+            var random = new SplitMix64(Seed, long.MaxValue - client);
+            double slowness = Math.Pow(Speeds, random.NextDouble());
+            return new ClientProfile
+            {
+                Speed = new ClientProfile().Speed / slowness,
+                Availability = Availability + ((1 - Availability) * random.NextDouble()),
+                Work = LocalWork + ((1 - LocalWork) * random.NextDouble()),
+                Weight = Selection switch { "capability" => 1 / slowness, "importance" => clients[client].Count / most, _ => 1 },
+            };
+        };
+    }
+}

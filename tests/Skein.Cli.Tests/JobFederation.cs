@@ -1,0 +1,65 @@
+using System.Net;
+using Skein.Federated;
+using Skein.Training;
+using Skein.Workloads;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>A coordinator job and its device jobs in this process, in a temporary folder.</summary>
+internal sealed class JobFederation : IDisposable
+{
+    public static readonly TimeSpan Timeout = TimeSpan.FromMinutes(3);
+
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-federated-job-").FullName;
+    private readonly CancellationTokenSource end = new();
+    private IPEndPoint? endpoint;
+
+    public static string ChecksumOf(string run)
+    {
+        using TrainedModel model = TrainedModel.Load(run);
+        return ParameterChecksum.Of(model.Module);
+    }
+
+    public string PathOf(string name) => Path.Combine(folder, name);
+
+    /// <summary>Returns the job with its state, run directory and a free port.</summary>
+    public CoordinatorJob Placed(CoordinatorJob job) =>
+        job with { State = PathOf("state"), RunDirectory = PathOf("run"), Listen = new IPEndPoint(IPAddress.Loopback, 0) };
+
+    /// <summary>Starts a coordinator, and returns its run once devices can connect.</summary>
+    public async Task<Task<FederatedResult>> StartAsync(CoordinatorJob job)
+    {
+        var started = new TaskCompletionSource<IPEndPoint>(TaskCreationOptions.RunContinuationsAsynchronously);
+        Task<FederatedResult> run = (Placed(job) with { Started = server => started.SetResult(server.Endpoint) }).RunAsync(end.Token);
+        await await Task.WhenAny(started.Task, run).WaitAsync(Timeout);
+        endpoint = await started.Task;
+        return run.WaitAsync(Timeout);
+    }
+
+    public DeviceJob Device(string name, string data) => new()
+    {
+        Options = new FederatedClientOptions
+        {
+            Server = new Uri($"https://{endpoint}"),
+            TokenFile = PathOf("state/enrolment.token"),
+            ServerCertificate = PathOf("state/server.crt"),
+            StateDirectory = PathOf($"{name}-state"),
+            Patience = TimeSpan.FromMinutes(1),
+        },
+        Data = data,
+        RunDirectory = PathOf($"{name}-run"),
+    };
+
+    /// <summary>Lists every folder, and every file with its size and time of change.</summary>
+    public string Snapshot() => string.Join(
+        '\n',
+        new DirectoryInfo(folder).GetFileSystemInfos("*", SearchOption.AllDirectories)
+            .Select(static entry => entry is FileInfo file ? $"{file} {file.Length} {file.LastWriteTimeUtc.Ticks}" : entry.FullName).Order());
+
+    public void Dispose()
+    {
+        end.Cancel();
+        end.Dispose();
+        Directory.Delete(folder, recursive: true);
+    }
+}
