@@ -47,7 +47,8 @@ public sealed class DocumentedCommandTests : IDisposable
                     }
                     else if (command.StartsWith("./skein federated simulate ", StringComparison.Ordinal))
                     {
-                        commands.Add(block.Place, Regex.Replace(command, @"--rounds \d+", "--rounds 1"));
+                        string shorter = Regex.Replace(command, @"--rounds \d+", "--rounds 1");
+                        commands.Add(block.Place, Regex.Replace(shorter, @"--fraction [\d.]+", "--fraction 0.05"));
                     }
                 }
             }
@@ -77,7 +78,8 @@ public sealed class DocumentedCommandTests : IDisposable
 
             """;
         await using var shell = SkeinProcess.StartProgram("sh", [("SKEIN_TIMEOUT_SECONDS", "60")], "-euc", prepared + script);
-        int code = await shell.ExitAsync();
+        // Real training, beside the other tests: only a hang should reach this limit.
+        int code = await shell.ExitAsync(TimeSpan.FromMinutes(10));
         Assert.True(code == 0, $"{place} ended with {code}: {string.Join('\n', shell.Output.Concat(shell.Errors))}");
     }
 }

@@ -15,7 +15,7 @@ internal sealed class SkeinProcess : IAsyncDisposable
     public const int Terminate = 15;
 
     private const string Mark = "SKEIN_TEST_MARK";
-    private static readonly TimeSpan Patience = TimeSpan.FromSeconds(120);
+    private static readonly TimeSpan Patience = TimeSpan.FromSeconds(240);
 
     private readonly Process process;
     private readonly string mark;

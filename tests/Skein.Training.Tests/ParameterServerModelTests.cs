@@ -255,8 +255,14 @@ public sealed class ParameterServerModelTests
                 settings.Workers, async rank => await training.Run(await ParameterServerStrategy.JoinAsync(servers.Options(rank))));
     }
 
-    private static Task<T[]> Workers<T>(int count, Func<int, Task<T>> run) =>
-        Task.WhenAll(Enumerable.Range(0, count).Select(rank => Task.Run(() => run(rank))));
+    // A worker that fails ends the job, and another may learn of that before it finds the same error itself. Throws the cause.
+    private static async Task<T[]> Workers<T>(int count, Func<int, Task<T>> run)
+    {
+        Task<T>[] workers = [.. Enumerable.Range(0, count).Select(rank => Task.Run(() => run(rank)))];
+        await Task.WhenAny(Task.WhenAll(workers));
+        await Task.WhenAll(workers.Where(static worker => worker.Exception?.InnerException is not (null or ParameterServerException)));
+        return await Task.WhenAll(workers);
+    }
 
     /// <summary>Buffers that the forward pass does not change, of types in which a mean is not exact, and one that it does.</summary>
     private sealed class Buffered : nn.Module<Tensor, Tensor>
