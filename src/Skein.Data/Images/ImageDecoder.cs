@@ -1,0 +1,132 @@
+using System.Buffers;
+using SkiaSharp;
+
+namespace Skein.Data.Images;
+
+/// <summary>
+/// Decodes PNG, JPEG, WebP and BMP images to the shape that a model takes: upright by their EXIF orientation, on white where they are
+/// transparent, and stretched to the shape's size. Thread-safe.
+/// </summary>
+public static unsafe class ImageDecoder
+{
+    /// <summary>The most pixels that an image may have: 100 million.</summary>
+    public const long MaxPixels = 100_000_000;
+
+    /// <summary>The most bytes that an image file may have: 256 MiB.</summary>
+    public const int MaxBytes = 256 << 20;
+
+    private const int Rgba = 4;
+
+    /// <summary>Returns an image's upright size in pixels, from its header alone.</summary>
+    /// <exception cref="InvalidDataException">The bytes are not an image, or it has more than <see cref="MaxPixels"/>.</exception>
+    public static (int Height, int Width) Measure(ReadOnlySpan<byte> encoded)
+    {
+        fixed (byte* bytes = encoded)
+        {
+            using SKCodec codec = Open(bytes, encoded.Length);
+            return IsTransposed(codec.EncodedOrigin) ? (codec.Info.Width, codec.Info.Height) : (codec.Info.Height, codec.Info.Width);
+        }
+    }
+
+    /// <summary>Decodes an image. Color becomes gray by the luma weights of ITU-R BT.601.</summary>
+    /// <param name="encoded">The content of an image file.</param>
+    /// <param name="shape">The size and channels to produce.</param>
+    /// <param name="pixels">Receives <see cref="ImageShape.Length"/> bytes.</param>
+    /// <exception cref="InvalidDataException">The image is damaged or truncated, or has more than <see cref="MaxPixels"/>.</exception>
+    public static void Decode(ReadOnlySpan<byte> encoded, ImageShape shape, Span<byte> pixels)
+    {
+        if (shape is not { Height: > 0, Width: > 0, Channels: 1 or 3 }) throw new ArgumentException($"{shape} is not a valid image shape");
+        ArgumentOutOfRangeException.ThrowIfNotEqual(pixels.Length, shape.Length);
+        fixed (byte* bytes = encoded)
+        {
+            using SKCodec codec = Open(bytes, encoded.Length);
+            (int height, int width) = IsTransposed(codec.EncodedOrigin) ? (shape.Width, shape.Height) : (shape.Height, shape.Width);
+            SKSizeI size = DecodedSize(codec, height, width);
+            byte[] decoded = ArrayPool<byte>.Shared.Rent(size.Height * size.Width * Rgba);
+            byte[] resized = ArrayPool<byte>.Shared.Rent(height * width * Rgba);
+            try
+            {
+                Span<byte> stored = decoded.AsSpan(0, size.Height * size.Width * Rgba);
+                Read(codec, size, stored);
+                BilinearResize.Apply(stored, size.Height, size.Width, resized.AsSpan(0, height * width * Rgba), height, width);
+                Orient(resized, codec.EncodedOrigin, shape, pixels);
+            }
+            finally
+            {
+                ArrayPool<byte>.Shared.Return(decoded);
+                ArrayPool<byte>.Shared.Return(resized);
+            }
+        }
+    }
+
+    private static SKCodec Open(byte* bytes, int length)
+    {
+        if (length == 0) throw new InvalidDataException("the file is empty");
+        using SKData data = SKData.Create((nint)bytes, length);
+        SKCodec codec = SKCodec.Create(data) ?? throw new InvalidDataException("it is not a valid PNG, JPEG, WebP or BMP image");
+        SKImageInfo info = codec.Info;
+        if ((long)info.Width * info.Height <= MaxPixels) return codec;
+        codec.Dispose();
+        throw new InvalidDataException($"it has {info.Width}×{info.Height} pixels, and the limit is {MaxPixels} pixels");
+    }
+
+    private static bool IsTransposed(SKEncodedOrigin origin) => origin >= SKEncodedOrigin.LeftTop;
+
+    // JPEG decodes much faster at a half, a quarter or an eighth. At twice the final size or more, the result barely differs.
+    private static SKSizeI DecodedSize(SKCodec codec, int height, int width)
+    {
+        SKImageInfo info = codec.Info;
+        if (codec.EncodedFormat != SKEncodedImageFormat.Jpeg) return info.Size;
+        int divisor = 1;
+        while (divisor < 8 && info.Height >= 4L * divisor * height && info.Width >= 4L * divisor * width) divisor *= 2;
+        return codec.GetScaledDimensions(1f / divisor);
+    }
+
+    private static void Read(SKCodec codec, SKSizeI size, Span<byte> rgba)
+    {
+        bool isOpaque = codec.Info.AlphaType == SKAlphaType.Opaque;
+        // No color space: the stored values are used, as in Pillow and OpenCV.
+        var info = new SKImageInfo(size.Width, size.Height, SKColorType.Rgba8888, isOpaque ? SKAlphaType.Opaque : SKAlphaType.Premul);
+        SKCodecResult result;
+        fixed (byte* pixels = rgba) result = codec.GetPixels(info, (nint)pixels);
+        if (result != SKCodecResult.Success)
+        {
+            throw new InvalidDataException(result == SKCodecResult.IncompleteInput ? "the image is truncated" : "the image is damaged");
+        }
+
+        for (int i = 0; !isOpaque && i < rgba.Length; i += Rgba)
+        {
+            byte white = (byte)(byte.MaxValue - rgba[i + 3]);
+            for (int channel = 0; channel < 3; channel++) rgba[i + channel] += white;
+        }
+    }
+
+    private static void Orient(ReadOnlySpan<byte> rgba, SKEncodedOrigin origin, ImageShape shape, Span<byte> pixels)
+    {
+        (int height, int width) = (shape.Height, shape.Width);
+        // The distances in the stored image between the neighbors of the upright one.
+        (int down, int right) = origin switch
+        {
+            SKEncodedOrigin.TopRight => (width, -1),
+            SKEncodedOrigin.BottomRight => (-width, -1),
+            SKEncodedOrigin.BottomLeft => (-width, 1),
+            SKEncodedOrigin.LeftTop => (1, height),
+            SKEncodedOrigin.RightTop => (1, -height),
+            SKEncodedOrigin.RightBottom => (-1, -height),
+            SKEncodedOrigin.LeftBottom => (-1, height),
+            _ => (width, 1),
+        };
+        int corner = (Math.Max(0, -down) * (height - 1)) + (Math.Max(0, -right) * (width - 1));
+        for (int y = 0, written = 0; y < height; y++)
+        {
+            for (int x = 0, place = corner + (y * down); x < width; x++, place += right, written += shape.Channels)
+            {
+                ReadOnlySpan<byte> color = rgba.Slice(place * Rgba, 3);
+                if (shape.Channels == 1) pixels[written] = Luma(color);
+                else (pixels[written], pixels[written + 1], pixels[written + 2]) = (color[0], color[1], color[2]);
+            }
+        }
+    }
+
+    private static byte Luma(ReadOnlySpan<byte> rgb) => (byte)(((19595 * rgb[0]) + (38470 * rgb[1]) + (7471 * rgb[2]) + 32768) >> 16);
+}
