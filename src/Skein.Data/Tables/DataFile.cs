@@ -17,37 +17,46 @@ internal static partial class LocalFiles
     public static IReadOnlyList<DataFile> Find(string path, List<string> notices)
     {
         if (File.Exists(LocalPath.Checked(path, "the data"))) return [Describe(path, "")];
-        int wildcard = Directory.Exists(path) ? -1 : path.AsSpan().IndexOfAny('*', '?');
-        string root = wildcard < 0 ? path : path[..(path.LastIndexOf('/', wildcard) + 1)], folder = root == "" ? "." : root;
-        if (!Directory.Exists(folder)) throw new FileNotFoundException($"{path} does not exist", path);
-        if (Directory.Exists(Path.Join(folder, "_delta_log")))
+        (string root, string[] all) = List(path, IsHidden);
+        if (Directory.Exists(Path.Join(root, "_delta_log")))
         {
             throw new InvalidDataException($"{path} is a Delta Lake table, whose files may include deleted rows; export it as plain Parquet");
         }
 
-        string[] all = [.. Match(folder, "", wildcard < 0 ? ["**", "*"] : path[root.Length..].Replace("**.", "**/*.").Split('/'), 0).Distinct()
-            .OrderBy(static name => Digits().Replace(name, static run => run.Value.PadLeft(20, '0')), StringComparer.Ordinal)
-            .ThenBy(static name => name, StringComparer.Ordinal)];
         // Beside real tables, .txt and .json files are notes and metadata.
-        int best = all.Select(FileFormats.Likelihood).Append(wildcard < 0 ? 1 : 0).Max();
+        int best = all.Select(FileFormats.Likelihood).Append(root == path ? 1 : 0).Max();
         ILookup<bool, string> isTable = all.ToLookup(name => FileFormats.Likelihood(name) == best);
         if (!isTable[true].Any()) throw new FileNotFoundException($"{path} has no CSV, TSV, Parquet, Arrow, JSON Lines or xlsx files", path);
         if (isTable[false].Any()) notices.Add($"ignored {isTable[false].Count()} other file(s) in {path}, such as {isTable[false].First()}");
         return [.. isTable[true].Select(name => Describe(Path.Join(root, name), Path.GetDirectoryName(name)!))];
     }
 
-    private static IEnumerable<string> Match(string root, string relative, string[] pattern, int depth)
+    /// <summary>Lists the files below a folder, or those that match a pattern, relative to the folder that the pattern starts with.</summary>
+    public static (string Root, string[] Names) List(string path, Func<string, bool> isHidden)
+    {
+        int wildcard = Directory.Exists(path) ? -1 : path.AsSpan().IndexOfAny('*', '?');
+        string root = wildcard < 0 ? path : path[..(path.LastIndexOf('/', wildcard) + 1)], folder = root == "" ? "." : root;
+        if (!Directory.Exists(folder)) throw new FileNotFoundException($"{path} does not exist", path);
+        string[] pattern = wildcard < 0 ? ["**", "*"] : path[root.Length..].Replace("**.", "**/*.").Split('/');
+        return (root, [.. Match(folder, "", pattern, isHidden, 0).Distinct()
+            .OrderBy(static name => Digits().Replace(name, static run => run.Value.PadLeft(20, '0')), StringComparer.Ordinal)
+            .ThenBy(static name => name, StringComparer.Ordinal)]);
+    }
+
+    private static bool IsHidden(string name) => name is ['.', ..] or ['~', '$', ..] || (name[0] == '_' && !name.Contains('='));
+
+    private static List<string> Match(string root, string relative, string[] pattern, Func<string, bool> isHidden, int depth)
     {
         if (depth > 32) throw new InvalidDataException($"{Path.Join(root, relative)} is over 32 folders deep; look for a loop of links");
         if (pattern is ["**"]) pattern = ["**", "*"];
-        IEnumerable<string> found = pattern[0] == "**" ? Match(root, relative, pattern[1..], depth) : [];
+        List<string> found = pattern[0] == "**" ? Match(root, relative, pattern[1..], isHidden, depth) : [];
         foreach (FileSystemInfo entry in new DirectoryInfo(Path.Join(root, relative)).GetFileSystemInfos())
         {
             string name = entry.Name, child = Path.Join(relative, name);
-            if (name is ['.', ..] or ['~', '$', ..] || (name[0] == '_' && !name.Contains('='))) continue;
-            if (!FileSystemName.MatchesSimpleExpression(pattern[0], name, ignoreCase: false)) continue;
-            if (entry is FileInfo) found = pattern.Length == 1 ? found.Append(child) : found;
-            else if (pattern.Length > 1) found = found.Concat(Match(root, child, pattern[0] == "**" ? pattern : pattern[1..], depth + 1));
+            if (isHidden(name) || !FileSystemName.MatchesSimpleExpression(pattern[0], name, ignoreCase: false)) continue;
+            if (entry is FileInfo && pattern.Length == 1) found.Add(child);
+            if (entry is FileInfo || pattern.Length == 1) continue;
+            found.AddRange(Match(root, child, pattern[0] == "**" ? pattern : pattern[1..], isHidden, depth + 1));
         }
 
         return found;

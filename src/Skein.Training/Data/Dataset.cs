@@ -46,6 +46,15 @@ public abstract class Dataset<TBatch>
     /// <returns>The order; null (the default) for a uniform shuffle, which takes 8 bytes per sample.</returns>
     protected internal virtual EpochOrder? Shuffle(long seed, int epoch) => null;
 
+    /// <summary>
+    /// Returns the dataset that a trainer reads in one epoch; evaluation reads this one. Override it for random augmentation that is the
+    /// same on any number of ranks and after a resume: derive the random numbers from the arguments and the sample's index.
+    /// </summary>
+    /// <param name="seed">The trainer's seed.</param>
+    /// <param name="epoch">The epoch, from 0.</param>
+    /// <returns>A dataset with the same samples in the same order. Default: this one.</returns>
+    protected internal virtual Dataset<TBatch> ForEpoch(long seed, int epoch) => this;
+
     /// <summary>True if the other ranks have different samples.</summary>
     internal virtual bool IsOfThisRank => false;
 
@@ -62,6 +71,8 @@ public abstract class Dataset<TBatch>
     {
         public override int Count => source.Count;
 
+        protected internal override Dataset<TBatch> ForEpoch(long seed, int epoch) => source.ForEpoch(seed, epoch).OfThisRank();
+
         internal override bool IsOfThisRank => true;
 
         internal override bool IsInMemory => source.IsInMemory;
@@ -76,6 +87,8 @@ public abstract class Dataset<TBatch>
         public override TOther Gather(ReadOnlySpan<long> samples, Device device) => transform(source.Gather(samples, device));
 
         protected internal override EpochOrder? Shuffle(long seed, int epoch) => source.Shuffle(seed, epoch);
+
+        protected internal override Dataset<TOther> ForEpoch(long seed, int epoch) => source.ForEpoch(seed, epoch).Select(transform);
 
         internal override bool IsOfThisRank => source.IsOfThisRank;
 

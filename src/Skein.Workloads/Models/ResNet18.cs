@@ -12,16 +12,21 @@ internal sealed class ResNet18 : nn.Module<Tensor, Tensor>, ILayeredModel
 {
     private readonly ModuleList<nn.Module<Tensor, Tensor>> layers;
 
-    internal ResNet18(int channels, int classes)
+    internal ResNet18(int channels, int classes, bool downsamples = false)
         : base(nameof(ResNet18))
     {
+        nn.Module<Tensor, Tensor>[] stem = downsamples
+            ? [nn.Conv2d(channels, 64, 7, stride: 2, padding: 3, bias: false), nn.BatchNorm2d(64), nn.ReLU(), nn.MaxPool2d(3, 2, 1)]
+            : [nn.Conv2d(channels, 64, 3, padding: 1, bias: false), nn.BatchNorm2d(64), nn.ReLU()];
         layers = nn.ModuleList<nn.Module<Tensor, Tensor>>(
-            nn.Conv2d(channels, 64, 3, padding: 1, bias: false), nn.BatchNorm2d(64), nn.ReLU(),
+        [
+            .. stem,
             new ResidualBlock(64, 64, 1), new ResidualBlock(64, 64, 1),         // [n, 64, h, w]
             new ResidualBlock(64, 128, 2), new ResidualBlock(128, 128, 1),      // [n, 128, h/2, w/2]
             new ResidualBlock(128, 256, 2), new ResidualBlock(256, 256, 1),     // [n, 256, h/4, w/4]
             new ResidualBlock(256, 512, 2), new ResidualBlock(512, 512, 1),     // [n, 512, h/8, w/8]
-            nn.AdaptiveAvgPool2d(1), nn.Flatten(), nn.Linear(512, classes));
+            nn.AdaptiveAvgPool2d(1), nn.Flatten(), nn.Linear(512, classes),
+        ]);
         RegisterComponents();
     }
 

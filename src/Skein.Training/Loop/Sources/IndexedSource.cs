@@ -76,8 +76,9 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         else sampler.GoTo(State.Position);
         EpochOrder order = OrderOfEpoch();
         var device = State.Device;
+        Dataset<TBatch> epochData = data.ForEpoch(trainer.Seed, sampler.Epoch);
         IEnumerable<SharedSamples<TBatch>> steps = strategy.AssignSamples(sampler).Skip(State.Position.Step)
-            .Select(range => new SharedSamples<TBatch>(data, device, order, range, trainer.GradientAccumulation));
+            .Select(range => new SharedSamples<TBatch>(epochData, device, order, range, trainer.GradientAccumulation));
         // With dynamic assignment, prefetching would take samples from ranks that are idle.
         int prefetch = IsDynamic ? 0 : !data.IsInMemory ? trainer.StepsAhead : strategy.UsesNextBatch ? 1 : 0;
         foreach (SharedSamples<TBatch> step in ReadAhead.Of(steps, prefetch))

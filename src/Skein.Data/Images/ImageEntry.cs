@@ -1,0 +1,50 @@
+using Skein.Collectives.Files;
+
+namespace Skein.Data.Images;
+
+/// <summary>One image of an <see cref="ImageSet"/>: a file, or a member of a tar shard. Immutable and thread-safe.</summary>
+public sealed class ImageEntry
+{
+    private readonly Func<byte[]>? read;
+
+    internal ImageEntry(string path, string? label, Func<byte[]>? read = null) => (Path, Label, this.read) = (path, label, read);
+
+    /// <summary>The file; for a shard, its path followed by the member's name.</summary>
+    public string Path { get; }
+
+    /// <summary>The name of the image's class folder, or its label in a shard; null if it has none.</summary>
+    public string? Label { get; }
+
+    /// <summary>Returns the upright size in pixels.</summary>
+    /// <exception cref="InvalidDataException">The file is unreadable, not an image, or too large; the message names it.</exception>
+    public (int Height, int Width) Measure()
+    {
+        try
+        {
+            return ImageDecoder.Measure(ReadBytes());
+        }
+        catch (Exception error) when (error is InvalidDataException or IOException or UnauthorizedAccessException)
+        {
+            throw Undecodable(error);
+        }
+    }
+
+    /// <summary>Decodes the image as <see cref="ImageDecoder.Decode"/> does.</summary>
+    /// <exception cref="InvalidDataException">The file is unreadable, damaged or too large; the message names it.</exception>
+    public void Decode(ImageShape shape, Span<byte> pixels)
+    {
+        try
+        {
+            ImageDecoder.Decode(ReadBytes(), shape, pixels);
+        }
+        catch (Exception error) when (error is InvalidDataException or IOException or UnauthorizedAccessException)
+        {
+            throw Undecodable(error);
+        }
+    }
+
+    private byte[] ReadBytes() => read?.Invoke() ?? BoundedFile.ReadAllBytes(Path, ImageDecoder.MaxBytes);
+
+    private InvalidDataException Undecodable(Exception cause) =>
+        new($"cannot decode {Path}: {cause.Message.TrimEnd('.')}; replace or remove it, or pass --skip-bad-rows", cause);
+}

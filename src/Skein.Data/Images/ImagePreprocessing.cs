@@ -1,0 +1,44 @@
+using System.Text.Json;
+using System.Text.Json.Nodes;
+
+namespace Skein.Data.Images;
+
+/// <summary>How an image becomes a model's input: it is decoded to a shape, and each channel is standardized. Immutable.</summary>
+/// <param name="Shape">The size and channels that <see cref="ImageDecoder"/> produces.</param>
+/// <param name="Mean">Each channel's mean, of pixels scaled to 0..1.</param>
+/// <param name="Deviation">Each channel's standard deviation on the same scale; above 0.</param>
+public sealed record ImagePreprocessing(ImageShape Shape, IReadOnlyList<double> Mean, IReadOnlyList<double> Deviation)
+{
+    /// <summary>The <c>kind</c> of this preprocessing in <c>model.json</c>.</summary>
+    public const string Kind = "image";
+
+    /// <summary>The largest height or width of a model's input.</summary>
+    public const int MaxSide = 4096;
+
+    /// <summary>Reads the <c>preprocessing</c> object of <c>model.json</c>.</summary>
+    /// <exception cref="JsonException">A field is missing or out of range.</exception>
+    public static ImagePreprocessing FromJson(JsonObject? json)
+    {
+        var shape = new ImageShape(Read<int>("height"), Read<int>("width"), Read<int>("channels"));
+        (double[] mean, double[] deviation) = (Read<double[]>("mean"), Read<double[]>("std"));
+        return shape is { Height: > 0 and <= MaxSide, Width: > 0 and <= MaxSide, Channels: 1 or 3 }
+            && mean.Length == shape.Channels && deviation.Length == shape.Channels && deviation.All(static value => value > 0)
+            ? new ImagePreprocessing(shape, mean, deviation)
+            : throw new JsonException("the image preprocessing needs a valid size, 1 or 3 channels, and a 'mean' and 'std' for each");
+
+        T Read<T>(string name) => json?[name] is { } field
+            ? field.Deserialize<T>()!
+            : throw new JsonException($"the image preprocessing lacks the field '{name}'");
+    }
+
+    /// <summary>Returns the <c>preprocessing</c> object of <c>model.json</c>.</summary>
+    public JsonObject ToJson() => new()
+    {
+        ["kind"] = Kind,
+        ["height"] = Shape.Height,
+        ["width"] = Shape.Width,
+        ["channels"] = Shape.Channels,
+        ["mean"] = JsonSerializer.SerializeToNode(Mean),
+        ["std"] = JsonSerializer.SerializeToNode(Deviation),
+    };
+}

@@ -1,0 +1,47 @@
+using Skein.Data.Images;
+using Skein.Workloads.Models;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Images;
+
+/// <summary>The networks for images of any size.</summary>
+internal static class ImageModels
+{
+    public const string Cnn = "cnn", ResNet = "resnet18";
+
+    // Larger images are reduced by the first layers, as in networks for ImageNet.
+    private const int LargestSmallSide = 48, LargestFinalSide = 8;
+
+    public static nn.Module<Tensor, Tensor> Create(string model, ImageShape shape, int classes) => model switch
+    {
+        Cnn => CreateCnn(shape, classes),
+        ResNet => new ResNet18(shape.Channels, classes, downsamples: Math.Max(shape.Height, shape.Width) > LargestSmallSide),
+        _ => throw new ArgumentException($"there is no image model '{model}', only {Cnn} and {ResNet}"),
+    };
+
+    // Without dropout and batch norm, so that any number of workers computes the same losses.
+    private static Sequential CreateCnn(ImageShape shape, int classes)
+    {
+        (int height, int width, int channels) = shape;
+        List<nn.Module<Tensor, Tensor>> layers = [];
+        if (Math.Max(height, width) > LargestSmallSide) AddConvolution(16, stride: 2);
+        for (int filters = 32; filters <= 64 || Math.Max(height, width) > LargestFinalSide; filters *= 2)
+        {
+            AddConvolution(Math.Min(filters, 128), stride: 1);
+            long[] window = [Math.Min(2, height), Math.Min(2, width)];
+            layers.Add(nn.MaxPool2d(window));
+            (height, width) = (height / (int)window[0], width / (int)window[1]);
+        }
+
+        return nn.Sequential([.. layers, nn.Flatten(), nn.Linear(channels * height * width, 128), nn.ReLU(), nn.Linear(128, classes)]);
+
+        void AddConvolution(int filters, int stride)
+        {
+            Conv2d convolution = nn.Conv2d(channels, filters, 3, stride, padding: 1);
+            nn.init.kaiming_normal_(convolution.weight!, nonlinearity: nn.init.NonlinearityType.ReLU);
+            layers.AddRange(convolution, nn.ReLU());
+            (height, width, channels) = ((height + stride - 1) / stride, (width + stride - 1) / stride, filters);
+        }
+    }
+}
