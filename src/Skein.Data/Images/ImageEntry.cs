@@ -7,10 +7,14 @@ public sealed class ImageEntry
 {
     private readonly Func<byte[]>? read;
 
-    internal ImageEntry(string path, string? label, Func<byte[]>? read = null) => (Path, Label, this.read) = (path, label, read);
+    internal ImageEntry(string path, string? label, Func<byte[]>? read = null) =>
+        (Path, File, Label, this.read) = (path, path, label, read);
 
     /// <summary>The file; for a shard, its path followed by the member's name.</summary>
     public string Path { get; }
+
+    /// <summary>The file that holds the image.</summary>
+    internal string File { get; init; }
 
     /// <summary>The name of the image's class folder, or its label in a shard; null if it has none.</summary>
     public string? Label { get; }
@@ -42,6 +46,9 @@ public sealed class ImageEntry
             throw Undecodable(error);
         }
     }
+
+    internal InvalidDataException Unlabeled() => new(
+        $"{Path} has no label: put it into the folder of its class (in a shard, add a .cls member), or pass --skip-bad-rows");
 
     private byte[] ReadBytes() => read?.Invoke() ?? BoundedFile.ReadAllBytes(Path, ImageDecoder.MaxBytes);
 

@@ -16,7 +16,7 @@ public sealed record ImagePreprocessing(ImageShape Shape, IReadOnlyList<double> 
     public const int MaxSide = 4096;
 
     /// <summary>Reads the <c>preprocessing</c> object of <c>model.json</c>.</summary>
-    /// <exception cref="JsonException">A field is missing or out of range.</exception>
+    /// <exception cref="InvalidDataException">A field is missing or out of range.</exception>
     public static ImagePreprocessing FromJson(JsonObject? json)
     {
         var shape = new ImageShape(Read<int>("height"), Read<int>("width"), Read<int>("channels"));
@@ -24,11 +24,19 @@ public sealed record ImagePreprocessing(ImageShape Shape, IReadOnlyList<double> 
         return shape is { Height: > 0 and <= MaxSide, Width: > 0 and <= MaxSide, Channels: 1 or 3 }
             && mean.Length == shape.Channels && deviation.Length == shape.Channels && deviation.All(static value => value > 0)
             ? new ImagePreprocessing(shape, mean, deviation)
-            : throw new JsonException("the image preprocessing needs a valid size, 1 or 3 channels, and a 'mean' and 'std' for each");
+            : throw new InvalidDataException("the image preprocessing needs a valid size, 1 or 3 channels, and a 'mean' and 'std' for each");
 
-        T Read<T>(string name) => json?[name] is { } field
-            ? field.Deserialize<T>()!
-            : throw new JsonException($"the image preprocessing lacks the field '{name}'");
+        T Read<T>(string name)
+        {
+            try
+            {
+                return (json?[name] ?? throw new JsonException()).Deserialize<T>()!;
+            }
+            catch (JsonException error)
+            {
+                throw new InvalidDataException($"the image preprocessing in model.json lacks a valid '{name}'", error);
+            }
+        }
     }
 
     /// <summary>Returns the <c>preprocessing</c> object of <c>model.json</c>.</summary>

@@ -56,7 +56,8 @@ internal static class TarShard
         return images.ConvertAll(image => new ImageEntry(
             $"{path}/{image.Name}",
             labels.Count > 0 ? labels.GetValueOrDefault(KeyOf(image.Name)) : image.Name.Split('/') is [.., var folder, _] ? folder : null,
-            image.Read));
+            image.Read)
+        { File = path });
     }
 
     private static bool IsCompressed(string path) =>

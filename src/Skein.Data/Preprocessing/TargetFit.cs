@@ -69,10 +69,7 @@ internal static class TargetFit
         if (classes.Length == 1) throw Constant(classes[0].Label);
         if (classes.Length > 0.75 * rows) throw TooMany($"{classes.Length} different values in {rows} rows");
 
-        // Of two named classes, such as "fraud" and "legitimate", the rarer one is the one to find.
-        bool isFirstPositive = classes is [var first, var second] && TargetReader.ValueOf(first.Label) is null && first.Rows < second.Rows;
-        var target = new Target(column.Name) { Labels = [.. classes.Select(static c => c.Label)], PositiveClass = isFirstPositive ? 0 : 1 };
-        return (target, [.. classes.Select(static entry => entry.Rows)]);
+        return (Of(column.Name, classes), [.. classes.Select(static entry => entry.Rows)]);
 
         InvalidDataException Constant(string value) => new(
             $"the target '{column.Name}' is constant: it is '{value}' in all {rows} rows of {table.Name}, so there is nothing to learn");
@@ -82,8 +79,16 @@ internal static class TargetFit
             + "--task regression if it holds quantities");
     }
 
+    /// <summary>Returns the target that has the given <see cref="Classes"/>.</summary>
+    public static Target Of(string name, (string Label, long Rows)[] classes)
+    {
+        // Of two named classes, such as "fraud" and "legitimate", the rarer one is the one to find.
+        bool isFirstPositive = classes is [var first, var second] && TargetReader.ValueOf(first.Label) is null && first.Rows < second.Rows;
+        return new Target(name) { Labels = [.. classes.Select(static c => c.Label)], PositiveClass = isFirstPositive ? 0 : 1 };
+    }
+
     // Numbers and booleans are ordered by value, and 1 and 1.0 are one class, under its most frequent spelling.
-    private static (string Label, long Rows)[] Classes(Dictionary<string, long> spellings)
+    public static (string Label, long Rows)[] Classes(Dictionary<string, long> spellings)
     {
         KeyValuePair<string, long>[] sorted = [.. spellings.OrderBy(static entry => entry.Key, StringComparer.Ordinal)];
         if (sorted.Any(static entry => TargetReader.ValueOf(entry.Key) is null)) return [.. sorted.Select(static e => (e.Key, e.Value))];

@@ -1,6 +1,8 @@
 using Skein.Data;
+using Skein.Data.Images;
 using Skein.Data.Preprocessing;
 using Skein.Workloads;
+using Skein.Workloads.Images;
 using Skein.Workloads.Language;
 using Skein.Workloads.Tables;
 
@@ -11,7 +13,7 @@ internal static class DataChoice
 {
     /// <summary>The options that describe data, and so do not apply to a built-in or registered workload.</summary>
     public static IReadOnlyList<string> Options { get; } =
-        ["--task", "--target", "--test-data", "--validation-split", "--ignore", "--column", "--skip-bad-rows"];
+        ["--task", "--target", "--test-data", "--validation-split", "--ignore", "--column", "--skip-bad-rows", "--image-size", "--augment"];
 
     /// <summary>Returns whether a job names data. A plain word that is neither a workload nor a file is a misspelt workload.</summary>
     public static bool NamesData(JobSpec spec) => spec.Workload is { } name && Workload.Find(name) is null
@@ -34,7 +36,38 @@ internal static class DataChoice
             throw new UsageException("--test-data and --validation-split both choose the data for the final metrics: pass only one");
         }
 
-        return Table(spec, data);
+        if (HoldsImages(data)) return Images(spec, data);
+        return ((string[])["--image-size", "--augment"]).FirstOrDefault(spec.Has) is { } given
+            ? throw new UsageException($"{given} applies only to images, and {data} holds none")
+            : Table(spec, data);
+    }
+
+    private static bool HoldsImages(string data)
+    {
+        try
+        {
+            return ImageSet.Holds(data);
+        }
+        catch (Exception error) when (error is InvalidDataException or IOException or UnauthorizedAccessException)
+        {
+            throw new UsageException(error.Message);
+        }
+    }
+
+    private static Workload Images(JobSpec spec, string data)
+    {
+        string? given = spec.Task == ModelTasks.Regression ? "--task regression" : ((string[])["--target", "--ignore", "--column"]).FirstOrDefault(spec.Has);
+        if (given is not null) throw new UsageException($"{given} does not apply to {data}, whose images are labeled by their class folders or shards");
+        string augmentation = Usage.OneOf("augmentation", spec.Augment ?? "shift", ["shift", "flip", "none"]);
+        var task = new ImageTask
+        {
+            TestData = spec.TestData,
+            ValidationSplit = spec.ValidationSplit,
+            Size = spec.ImageSize,
+            SkipBadImages = spec.SkipBadRows,
+            Seed = spec.Seed ?? 0,
+        };
+        return ImageWorkload.Create(() => new PreparedImages(data, task), Enum.Parse<ImageAugmentation>(augmentation, ignoreCase: true));
     }
 
     private static Workload LanguageModel(JobSpec spec, string file)

@@ -33,4 +33,12 @@ public sealed partial record JobSpec
     /// <summary>Skip and count rows that cannot be read or have no target, instead of refusing the data.</summary>
     [JobOption("--skip-bad-rows", "Skip and count rows that cannot be read or have no target, instead of refusing the data")]
     public bool SkipBadRows { get; init; }
+
+    /// <summary>Longer side, in pixels, that images are resized to.</summary>
+    [JobOption("--image-size", "PIXELS", "Longer side that images are resized to [default: their median size, at most 96]")]
+    public int? ImageSize { get; init; }
+
+    /// <summary>Random changes to training images: shift, flip or none.</summary>
+    [JobOption("--augment", "KIND", "Random changes to training images: shift, flip (shift and mirror) or none [default: shift]")]
+    public string? Augment { get; init; }
 }

@@ -1,3 +1,4 @@
+using System.Buffers;
 using Skein.Data.Images;
 using Skein.Training;
 using Skein.Training.Data;
@@ -5,20 +6,17 @@ using static TorchSharp.torch;
 
 namespace Skein.Workloads.Images;
 
-/// <summary>Images with their class indices, and their decoded pixels if those fit into memory.</summary>
-internal sealed record ImageSamples(ImageEntry[] Images, long[] Labels, byte[][]? Pixels);
-
 /// <summary>
-/// Labelled images as standardized batches [n, channels, height, width]. The pixels come from memory, or are decoded for each batch.
+/// Labeled images as standardized batches [n, channels, height, width]. The pixels come from memory, or are decoded for each batch.
 /// Augmentation depends only on the seed, the epoch and the sample, so it is the same for any number of workers and after a resume.
 /// </summary>
 internal sealed class ImageDataset(
-    ImageSamples samples, ImagePreprocessing preprocessing, ImageAugmentation augmentation, long? epochSeed = null)
+    LabeledImages images, ImagePreprocessing preprocessing, ImageAugmentation augmentation, long? epochSeed = null)
     : Dataset<(Tensor Features, Tensor Labels)>
 {
     private const int SidePerShift = 12;
 
-    public override int Count => samples.Images.Length;
+    public override int Count => images.Classes.Count;
 
     /// <summary>Turns bytes [n, height, width, channels] into the model's input, in channels-last memory format.</summary>
     public static Tensor Standardize(Tensor pixels, ImagePreprocessing preprocessing)
@@ -28,39 +26,33 @@ internal sealed class ImageDataset(
         return pixels.to(float32).sub_(mean).mul_(scale).permute(0, 3, 1, 2);
     }
 
-    public override (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> indices, Device device)
+    public override (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, Device device)
     {
         ImageShape shape = preprocessing.Shape;
-        using Tensor pixels = empty([indices.Length, shape.Height, shape.Width, shape.Channels], uint8);
+        using Tensor pixels = empty([samples.Length, shape.Height, shape.Width, shape.Channels], uint8);
         Span<byte> batch = pixels.bytes;
-        byte[]? decoded = samples.Pixels is null ? new byte[shape.Length] : null;
-        var labels = new long[indices.Length];
-        for (int i = 0; i < indices.Length; i++)
+        byte[] original = ArrayPool<byte>.Shared.Rent(shape.Length);
+        var labels = new long[samples.Length];
+        for (int i = 0; i < samples.Length; i++)
         {
-            long index = indices[i];
-            if (decoded is not null) samples.Images[index].Decode(shape, decoded);
-            Augment(decoded ?? samples.Pixels![index], index, batch.Slice(i * shape.Length, shape.Length));
-            labels[i] = samples.Labels[index];
+            Span<byte> image = batch.Slice(i * shape.Length, shape.Length);
+            images.Read((int)samples[i], epochSeed is null ? image : original.AsSpan(0, shape.Length));
+            if (epochSeed is { } seed) Augment(original, new SplitMix64(seed, samples[i]), image);
+            labels[i] = images.Classes[(int)samples[i]];
         }
 
+        ArrayPool<byte>.Shared.Return(original);
         return (Standardize(pixels.to(device), preprocessing), tensor(labels, device: device));
     }
 
     protected override Dataset<(Tensor Features, Tensor Labels)> ForEpoch(long seed, int epoch) => augmentation == ImageAugmentation.None
         ? this
-        : new ImageDataset(samples, preprocessing, augmentation, new SplitMix64(seed, ~epoch).Next(int.MaxValue));
+        : new ImageDataset(images, preprocessing, augmentation, new SplitMix64(seed, ~epoch).Next(int.MaxValue));
 
     // Shifts by up to a twelfth of each side, repeating the border.
-    private void Augment(ReadOnlySpan<byte> source, long index, Span<byte> target)
+    private void Augment(ReadOnlySpan<byte> source, SplitMix64 random, Span<byte> target)
     {
-        if (epochSeed is not { } seed)
-        {
-            source.CopyTo(target);
-            return;
-        }
-
         (int height, int width, int channels) = preprocessing.Shape;
-        var random = new SplitMix64(seed, index);
         int down = Shift(ref random, height), right = Shift(ref random, width);
         bool flips = augmentation == ImageAugmentation.Flip && random.Next(2) == 1;
         for (int y = 0, written = 0; y < height; y++)

@@ -32,7 +32,7 @@ public static class TableWorkload
         return workload = Outline(model => TableModels.Create(preprocessor, model), table) with
         {
             DescribeModel = model => TableModels.Describe(preprocessor, model),
-            InspectData = () => new DataInspection(workload!, TableReport.Of(table)),
+            InspectData = () => new DataInspection(workload!, DataReport.Of(table)),
             PrepareAsync = cancellationToken =>
                 Task.FromResult(TableDatasets.Load(table, Patience(workload!.Defaults), cancellationToken) with { Fitted = workload }),
         };
@@ -52,10 +52,12 @@ public static class TableWorkload
             ],
             Defaults = defaults,
             Loss = TableModels.Loss,
-            LearningRateSchedule = static (step, steps) =>
-                FinalRate + ((1 - FinalRate) * (1 + Math.Cos(Math.PI * Math.Min(1, (double)step / steps))) / 2),
+            LearningRateSchedule = CosineDecay,
         };
     }
+
+    internal static double CosineDecay(long step, long steps) =>
+        FinalRate + ((1 - FinalRate) * (1 + Math.Cos(Math.PI * Math.Min(1, (double)step / steps))) / 2);
 
     private static Hyperparameters DefaultsFor(PreparedTable table)
     {

@@ -105,6 +105,23 @@ public sealed record ModelDescription
         return this with { Preprocessing = preprocessing };
     }
 
+    /// <summary>Returns the target that <see cref="WithTarget"/> stored, or else one with the <see cref="Labels"/>.</summary>
+    /// <exception cref="InvalidDataException">The stored target is damaged, or contradicts the labels.</exception>
+    public Target ReadTarget()
+    {
+        try
+        {
+            Target target = Preprocessing?["target"].Deserialize<Target>(Json) ?? new Target("label") { Labels = Labels };
+            return target.Labels.SequenceEqual(Labels) && target.PositiveClass is 0 or 1
+                ? target
+                : throw new JsonException("it contradicts 'labels'");
+        }
+        catch (JsonException error)
+        {
+            throw new InvalidDataException($"the target in {ModelFolder.DescriptionFile} is damaged: {error.Message}", error);
+        }
+    }
+
     /// <summary>Returns the content of <c>model.json</c> in UTF-8, with the format's name and version.</summary>
     public byte[] ToJson() => ModelFiles.Serialize(ToFields());
 

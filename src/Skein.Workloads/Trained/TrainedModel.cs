@@ -1,7 +1,9 @@
 using System.Text.Json;
+using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Training.Checkpointing;
+using Skein.Workloads.Images;
 using Skein.Workloads.Language;
 using Skein.Workloads.Tables;
 using static TorchSharp.torch;
@@ -77,13 +79,14 @@ public sealed class TrainedModel : IDisposable
 
     /// <summary>Loads a model that was trained on your own data, with its preprocessing, to predict or evaluate more of it.</summary>
     /// <param name="path">A run directory, or its <c>model</c> folder.</param>
-    /// <returns>A <see cref="TablePredictor"/> for a table model. The caller disposes it.</returns>
+    /// <returns>A <see cref="TablePredictor"/> or an <see cref="ImagePredictor"/>. The caller disposes it.</returns>
     /// <exception cref="FileNotFoundException">There is no model; the message says why.</exception>
     /// <exception cref="InvalidDataException">The folder cannot be loaded, or its model does not read data files.</exception>
     public static Predictor LoadPredictor(string path)
     {
         ModelDescription description = ModelFolder.Describe(path);
         if (description.PreprocessingKind == TablePreprocessor.Kind) return Load(path).ToTablePredictor();
+        if (description.PreprocessingKind == ImagePreprocessing.Kind) return Load(path).ToImagePredictor();
         throw new InvalidDataException(description.Task == ModelTasks.LanguageModel
             ? $"{path} holds a language model: use skein generate"
             : $"{path} holds a model of the workload '{description.Architecture.Workload}', which has no named input columns: train on your "
@@ -105,6 +108,22 @@ public sealed class TrainedModel : IDisposable
         }
     }
 
+    /// <summary>Returns a predictor for an image classifier. Disposing it disposes this model.</summary>
+    /// <exception cref="InvalidDataException">The model was not trained on images.</exception>
+    public ImagePredictor ToImagePredictor()
+    {
+        var preprocessing = ImagePreprocessing.FromJson(Description.Preprocessing);
+        (ImageShape shape, Target target) = (preprocessing.Shape, Description.ReadTarget());
+        return new ImagePredictor(shape, target, Predict, this);
+
+        float[] Predict(byte[] pixels)
+        {
+            using var scope = NewDisposeScope();
+            Tensor images = tensor(pixels, [pixels.Length / shape.Length, shape.Height, shape.Width, shape.Channels]);
+            return ModelScoring.Predict(Module, ImageDataset.Standardize(images, preprocessing), target);
+        }
+    }
+
     /// <summary>Frees the network.</summary>
     public void Dispose() => Module.Dispose();
 
@@ -112,6 +131,12 @@ public sealed class TrainedModel : IDisposable
     {
         (string name, string model, _) = description.Architecture;
         if (name == TableModels.WorkloadName) return KeepingGenerator(() => TableModels.Create(description));
+        if (name == ImageWorkload.Name)
+        {
+            ImageShape shape = ImagePreprocessing.FromJson(description.Preprocessing).Shape;
+            return KeepingGenerator(() => ImageModels.Create(model, shape, description.Labels.Count));
+        }
+
         Workload workload = Workload.Find(name) ?? throw new ArgumentException(
             $"its architecture '{name}' is defined by the program that trained it: load it there, with TrainedModel.Load(path, workload) "
             + "or TrainedModel.Load(path, _ => new YourModule())");

@@ -1,0 +1,80 @@
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+
+namespace Skein.Data.Images;
+
+/// <summary>Applies a classifier to the images that <see cref="ImageSet.Open"/> lists. The output's first column is <c>path</c>.</summary>
+/// <param name="shape">The model's input.</param>
+/// <param name="target">The model's classes.</param>
+/// <param name="predict">
+/// Maps pixels [n, height, width, channels] to probabilities [n, classes]. It is called from several threads at once.
+/// </param>
+/// <param name="model">Disposed with this predictor, or null.</param>
+public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[], float[]> predict, IDisposable? model = null) : Predictor
+{
+    private const int ChunkBytes = 1 << 20, MostChunkImages = 64;
+
+    /// <inheritdoc/>
+    public override Target Target => target;
+
+    /// <summary>Classifies one image.</summary>
+    /// <param name="encoded">The content of a PNG or JPEG file.</param>
+    /// <exception cref="InvalidDataException">The image cannot be decoded.</exception>
+    public RowPrediction Predict(ReadOnlySpan<byte> encoded)
+    {
+        var pixels = new byte[shape.Length];
+        ImageDecoder.Decode(encoded, shape, pixels);
+        float[] probabilities = predict(pixels);
+        int label = target.Decide(probabilities);
+        return new(target.Labels[label], probabilities[label], probabilities);
+    }
+
+    /// <inheritdoc/>
+    protected override PredictionInput Open(string data, PredictionOptions options, bool withTarget)
+    {
+        ArgumentNullException.ThrowIfNull(options);
+        if (options.CopyColumns.Count > 0) throw new ArgumentException("images have no columns to copy; the output has each one's path");
+        IReadOnlyList<ImageEntry> images = ImageSet.Open(data);
+        if (options.Table.SkipBadRows)
+        {
+            int listed = images.Count;
+            images = [.. images.AsParallel().AsOrdered().Where(IsUsable)];
+            if (images.Count < listed) options.Notice?.Invoke($"skipped {listed - images.Count} bad image(s) of {data}");
+        }
+
+        if (withTarget && images.FirstOrDefault(static image => image.Label is null) is { } unlabeled) throw unlabeled.Unlabeled();
+        TargetReader? labels = withTarget ? new(target) : null;
+        return new(
+            [.. images.Select(static image => image.File).Distinct()], [new("path", ColumnKind.Text)],
+            images.Chunk(Math.Clamp(ChunkBytes / shape.Length, 1, MostChunkImages)).Select(chunk => (Func<PredictedRows>)(() => Run(chunk, labels))));
+    }
+
+    /// <inheritdoc/>
+    protected override void Dispose(bool disposing)
+    {
+        if (disposing) model?.Dispose();
+        base.Dispose(disposing);
+    }
+
+    private static bool IsUsable(ImageEntry image)
+    {
+        try
+        {
+            image.Decode(new(1, 1, 1), stackalloc byte[1]);
+            return image.Label is not null;
+        }
+        catch (InvalidDataException)
+        {
+            return false;
+        }
+    }
+
+    private PredictedRows Run(ImageEntry[] images, TargetReader? labels)
+    {
+        var pixels = new byte[images.Length * shape.Length];
+        for (int i = 0; i < images.Length; i++) images[i].Decode(shape, pixels.AsSpan(i * shape.Length, shape.Length));
+        return new(
+            predict(pixels), labels is null ? [] : [.. images.Select(image => (double)labels.ClassOf(image.Label!))],
+            [Column.FromTexts("path", [.. images.Select(static image => image.Path)])]);
+    }
+}

@@ -1,0 +1,26 @@
+namespace Skein.Data.Images;
+
+/// <summary>Settings for learning the classes of images. Immutable.</summary>
+public sealed record ImageTask
+{
+    /// <summary>Separate images for the final metrics. Null uses a <c>test</c> folder, or else the validation images.</summary>
+    public string? TestData { get; init; }
+
+    /// <summary>The share to hold out, above 0 and below 1. Null uses a <c>val</c> folder, or else 0.2 (0.1 with test data).</summary>
+    public double? ValidationSplit { get; init; }
+
+    /// <summary>
+    /// The longer side of the model's input in pixels, from 1 to <see cref="ImagePreprocessing.MaxSide"/>. Null keeps the images' median
+    /// size, up to 96.
+    /// </summary>
+    public int? Size { get; init; }
+
+    /// <summary>Whether to skip and count images that cannot be decoded or have no label. By default they are errors.</summary>
+    public bool SkipBadImages { get; init; }
+
+    /// <summary>Selects the validation images.</summary>
+    public long Seed { get; init; }
+
+    /// <summary>The most bytes of decoded pixels to keep. Larger sets are decoded again for every batch. Default 512 MiB.</summary>
+    public long CacheBytes { get; init; } = 512 << 20;
+}

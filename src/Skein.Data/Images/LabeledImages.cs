@@ -1,0 +1,50 @@
+namespace Skein.Data.Images;
+
+/// <summary>Images that are known to decode, with their classes. Immutable and thread-safe.</summary>
+public sealed class LabeledImages
+{
+    private readonly ScannedImage[] images;
+    private readonly ImageShape shape;
+
+    internal LabeledImages(ScannedImage[] images, ImageShape shape, Func<string, int> classOf) =>
+        (this.images, this.shape, Classes) = (images, shape, Array.ConvertAll(images, image => classOf(image.Entry.Label!)));
+
+    /// <summary>The index of each image's class.</summary>
+    public IReadOnlyList<int> Classes { get; }
+
+    /// <summary>Writes one image's pixels [height, width, channels], from memory or by decoding its file.</summary>
+    /// <exception cref="InvalidDataException">The file has been damaged or removed since it was checked.</exception>
+    public void Read(int index, Span<byte> pixels)
+    {
+        // A gray image among color ones, or the reverse, was kept with other channels.
+        if (images[index].Pixels is { } kept && kept.Length == shape.Length) kept.CopyTo(pixels);
+        else images[index].Entry.Decode(shape, pixels);
+    }
+}
+
+/// <summary>One decoded image's statistics.</summary>
+/// <param name="Entry">The image.</param>
+/// <param name="Pixels">Its pixels, with one channel if it is gray; null if they were not kept.</param>
+/// <param name="Sums">The sums of the red, green and blue values, then those of their squares.</param>
+/// <param name="IsGray">Whether the channels are equal in every pixel.</param>
+internal sealed record ScannedImage(ImageEntry Entry, byte[]? Pixels, long[] Sums, bool IsGray)
+{
+    /// <exception cref="InvalidDataException">The image has no label, or cannot be decoded.</exception>
+    public static ScannedImage Of(ImageEntry image, ImageShape color, bool keep)
+    {
+        if (image.Label is null) throw image.Unlabeled();
+        var pixels = new byte[color.Length];
+        image.Decode(color, pixels);
+        var sums = new long[6];
+        bool isGray = true;
+        for (int i = 0; i < pixels.Length; i += 3)
+        {
+            (int red, int green, int blue) = (pixels[i], pixels[i + 1], pixels[i + 2]);
+            (sums[0], sums[1], sums[2]) = (sums[0] + red, sums[1] + green, sums[2] + blue);
+            (sums[3], sums[4], sums[5]) = (sums[3] + (red * red), sums[4] + (green * green), sums[5] + (blue * blue));
+            isGray &= red == green && green == blue;
+        }
+
+        return new(image, !keep ? null : isGray ? [.. pixels.Where(static (_, i) => i % 3 == 0)] : pixels, sums, isGray);
+    }
+}

@@ -1,0 +1,158 @@
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+
+namespace Skein.Data.Images;
+
+/// <summary>
+/// Labeled images, checked and split for training. Every image is decoded once, so that a bad one is found before training starts. The
+/// training images are ordered by class, so the result does not depend on how they are stored. Immutable.
+/// </summary>
+public sealed class PreparedImages
+{
+    private const int UsualSide = 96, MeasuredImages = 201;
+
+    private readonly List<string> notices = [];
+
+    /// <summary>Reads the images, chooses the model's input shape, and fits the preprocessing on the training split.</summary>
+    /// <param name="path">As for <see cref="ImageSet.Open"/>. Folders named train, val and test are used as those splits.</param>
+    /// <param name="task">Null for the defaults.</param>
+    /// <exception cref="FileNotFoundException">The path matches no image.</exception>
+    /// <exception cref="InvalidDataException">An image is bad or has no label, or there are too few images or classes.</exception>
+    public PreparedImages(string path, ImageTask? task = null)
+    {
+        task ??= new();
+        if (task.Size is < 1 or > ImagePreprocessing.MaxSide)
+        {
+            throw new ArgumentException($"the image size is {task.Size}: it must be from 1 to {ImagePreprocessing.MaxSide}");
+        }
+
+        (Name, string? validationPath, string? testPath) = ImageSet.FindSplits(path) ?? (path, null, null);
+        (validationPath, testPath) = (task.ValidationSplit is null ? validationPath : null, task.TestData ?? testPath);
+        IReadOnlyList<ImageEntry>[] listed = [.. new[] { Name, validationPath, testPath }.Select(static p => p is null ? [] : ImageSet.Open(p))];
+        ImageShape shape = ChooseShape(listed[0], task.Size);
+        bool keep = listed.Sum(static images => (long)images.Count) * shape.Length <= task.CacheBytes;
+        ScannedImage[] all = Scan(listed[0], shape, keep, task.SkipBadImages);
+
+        (string Label, long Rows)[] classes = TargetFit.Classes(all.CountBy(static image => image.Entry.Label!).ToDictionary(
+            static entry => entry.Key, static entry => (long)entry.Value));
+        if (classes.Length < 2)
+        {
+            throw new InvalidDataException($"{Name} has {classes.Length} class(es), and needs two or more: use one folder for each class");
+        }
+
+        Target target = TargetFit.Of("label", classes);
+        Func<string, int> classOf = new TargetReader(target).ClassOf;
+        all = [.. all.OrderBy(image => classOf(image.Entry.Label!))];
+        (ScannedImage[] training, ScannedImage[] validation) = validationPath is null
+            ? Split(all, classes, task.ValidationSplit ?? (testPath is null ? 0.2 : 0.1), task.Seed)
+            : (all, HeldOut(listed[1], validationPath));
+
+        Preprocessing = Fit(training, shape);
+        Training = new(training, Preprocessing.Shape, classOf);
+        Validation = new(validation, Preprocessing.Shape, classOf);
+        Test = testPath is null ? null : new(HeldOut(listed[2], testPath), Preprocessing.Shape, classOf);
+        Target = target with { Shares = [.. Training.Classes.CountBy(static c => c).Select(count => (double)count.Value / training.Length)] };
+
+        ScannedImage[] HeldOut(IReadOnlyList<ImageEntry> images, string name)
+        {
+            ScannedImage[] scanned = Scan(images, shape, keep, task.SkipBadImages);
+            return scanned.FirstOrDefault(image => classOf(image.Entry.Label!) < 0) is { Entry: var unknown }
+                ? throw new InvalidDataException($"{unknown.Path} has the class '{unknown.Label}', which {Name} lacks: rename or remove it")
+                : scanned.Length > 0 ? scanned : throw new InvalidDataException($"{name} has no labeled image that can be decoded");
+        }
+    }
+
+    /// <summary>The path of the training images.</summary>
+    public string Name { get; }
+
+    /// <summary>The classes, with their shares of the training split.</summary>
+    public Target Target { get; }
+
+    /// <summary>The input shape, which is gray if all training images are, and the training split's statistics.</summary>
+    public ImagePreprocessing Preprocessing { get; }
+
+    /// <summary>The training split.</summary>
+    public LabeledImages Training { get; }
+
+    /// <summary>The validation split.</summary>
+    public LabeledImages Validation { get; }
+
+    /// <summary>The test images, or null.</summary>
+    public LabeledImages? Test { get; }
+
+    /// <summary>Decisions that the user should be shown, such as skipped images.</summary>
+    public IReadOnlyList<string> Notices => notices;
+
+    private static ImagePreprocessing Fit(ScannedImage[] images, ImageShape shape)
+    {
+        shape = shape with { Channels = images.All(static image => image.IsGray) ? 1 : 3 };
+        double pixels = (double)images.Length * shape.Height * shape.Width;
+        double[] mean = [.. Enumerable.Range(0, shape.Channels).Select(channel => Mean(channel) / 255)];
+        IEnumerable<double> variances = mean.Select((value, channel) => (Mean(3 + channel) / (255 * 255)) - (value * value));
+        return new(shape, mean, [.. variances.Select(static variance => Math.Sqrt(Math.Max(variance, 1e-4)))]);
+
+        double Mean(int sum) => images.Sum(image => image.Sums[sum]) / pixels;
+    }
+
+    private (ScannedImage[], ScannedImage[]) Split(ScannedImage[] byClass, (string, long Rows)[] classes, double fraction, long seed)
+    {
+        var split = new ValidationSplit([.. classes.Select(static entry => entry.Rows)], fraction, seed);
+        if (split.ValidationRows == 0) throw new InvalidDataException($"{Name} has one image per class, too few to hold any out: add images");
+        ILookup<bool, ScannedImage> parts = classes
+            .SelectMany((entry, label) => Enumerable.Range(0, (int)entry.Rows).Select(earlier => split.IsHeldOut(label, earlier)))
+            .Zip(byClass).ToLookup(static pair => pair.First, static pair => pair.Second);
+        return ([.. parts[false]], [.. parts[true]]);
+    }
+
+    private ImageShape ChooseShape(IReadOnlyList<ImageEntry> images, int? side)
+    {
+        var sizes = new List<(int Height, int Width)>();
+        for (int i = 0; i < images.Count; i += Math.Max(1, images.Count / MeasuredImages))
+        {
+            try
+            {
+                sizes.Add(images[i].Measure());
+            }
+            catch (InvalidDataException)
+            {
+                // The scan refuses or counts it.
+            }
+        }
+
+        (int height, int width) = sizes.Count == 0 ? (1, 1) : sizes.OrderBy(static size => (double)size.Width / size.Height).ToArray()[sizes.Count / 2];
+        int median = sizes.Select(static size => Math.Max(size.Height, size.Width)).Order().ElementAtOrDefault(sizes.Count / 2);
+        double scale = (double)(side ?? Math.Clamp(median, 1, UsualSide)) / Math.Max(height, width);
+        var shape = new ImageShape(Math.Max(1, (int)Math.Round(height * scale)), Math.Max(1, (int)Math.Round(width * scale)), 3);
+        if (sizes.Any(size => size != (shape.Height, shape.Width)))
+        {
+            notices.Add($"images are resized to {shape.Width}×{shape.Height}{(side is null ? "; --image-size changes that" : "")}");
+        }
+
+        return shape;
+    }
+
+    private ScannedImage[] Scan(IReadOnlyList<ImageEntry> images, ImageShape shape, bool keep, bool skipBad)
+    {
+        var scanned = new ScannedImage?[images.Count];
+        var errors = new InvalidDataException?[images.Count];
+        Parallel.For(0, images.Count, (i, loop) =>
+        {
+            try
+            {
+                scanned[i] = ScannedImage.Of(images[i], shape, keep);
+            }
+            catch (InvalidDataException error)
+            {
+                errors[i] = error;
+                if (!skipBad) loop.Break();
+            }
+        });
+        if (Array.FindIndex(errors, static error => error is not null) is >= 0 and var first)
+        {
+            if (!skipBad) throw errors[first]!;
+            notices.Add($"skipped {errors.Count(static error => error is not null)} bad image(s), such as {images[first].Path}");
+        }
+
+        return [.. scanned.OfType<ScannedImage>()];
+    }
+}

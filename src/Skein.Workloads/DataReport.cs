@@ -1,0 +1,53 @@
+using Skein.Data;
+using Skein.Data.Images;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+
+namespace Skein.Workloads;
+
+/// <summary>Describes prepared data for the user: its split, target, column types, notices and warnings.</summary>
+internal static class DataReport
+{
+    private const int MostNames = 40, MostLabels = 6;
+
+    public static IReadOnlyList<string> Of(PreparedTable table)
+    {
+        Target target = table.Preprocessor.Target;
+        string test = table.TestData is null ? "" : $"; {table.TestData.Name}: {table.TestRows:N0} test rows";
+        return Printable(
+        [
+            $"{table.Table.Name}: {table.Split.TrainingRows:N0} training and {table.Split.ValidationRows:N0} validation rows{test}",
+            $"  {"target",-11} {target.Name} ({TaskOf(target)})",
+            .. table.Profile.Columns.Where(column => column.Name != target.Name).GroupBy(static column => column.Type)
+                .OrderBy(static type => type.Key)
+                .Select(static type => $"  {type.Key.ToName(),-11} {Some([.. type.Select(static column => column.Name)], MostNames)}"),
+            .. table.Notices.Select(static notice => $"note: {notice}"),
+            .. table.Warnings.Select(static warning => $"warning: {warning}"),
+        ]);
+    }
+
+    public static IReadOnlyList<string> Of(PreparedImages images)
+    {
+        string test = images.Test is null ? "" : $"; {images.Test.Classes.Count:N0} test images";
+        return Printable(
+        [
+            $"{images.Name}: {images.Training.Classes.Count:N0} training and {images.Validation.Classes.Count:N0} validation images{test}",
+            $"  {"target",-11} {TaskOf(images.Target)}",
+            $"  {"input",-11} {images.Preprocessing.Shape}",
+            .. images.Notices.Select(static notice => $"note: {notice}"),
+        ]);
+    }
+
+    private static string TaskOf(Target target) => target.IsClassification
+        ? $"classification, {target.Labels.Count} classes: {Some([.. target.Labels.Zip(target.Shares, ShareOf)], MostLabels)}"
+        : $"regression, mean {target.Center:G5}, standard deviation {target.Spread:G5}";
+
+    private static string ShareOf(string label, double share) => $"{label} {100 * share:0.#}%";
+
+    // Names and labels come from files, and must not control the terminal.
+    private static string[] Printable(string[] lines) =>
+        [.. lines.Select(static line => string.Concat(line.Select(static letter => char.IsControl(letter) ? ' ' : letter)))];
+
+    private static string Some(string[] names, int most) =>
+        string.Join(", ", names.Take(most)) + (names.Length > most ? $" and {names.Length - most} more" : "");
+}

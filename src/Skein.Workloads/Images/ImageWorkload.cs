@@ -1,0 +1,76 @@
+using Skein.Data.Images;
+using Skein.Data.Prediction;
+using Skein.Workloads.Tables;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Images;
+
+/// <summary>Creates the workload that learns to classify images, with the models <c>cnn</c> and <c>resnet18</c>.</summary>
+public static class ImageWorkload
+{
+    /// <summary>The name of the workload, and of the architecture in <c>model.json</c>.</summary>
+    public const string Name = "images";
+
+    private const int Batch = 48, UsualSteps = 1000, FewestEpochs = 8, MostEpochs = 60;
+
+    private static readonly Hyperparameters Unfitted = new(FewestEpochs, Batch, "adamw", 2e-3, WarmupSteps: 20, WeightDecay: 0.05);
+
+    /// <summary>Returns a workload that reads no image until it is inspected or loaded.</summary>
+    /// <param name="prepare">Reads the images; called at most once.</param>
+    /// <param name="augmentation">The random changes to training images.</param>
+    public static Workload Create(Func<PreparedImages> prepare, ImageAugmentation augmentation = ImageAugmentation.Shift)
+    {
+        var fitted = new Lazy<Workload>(() => Create(prepare(), augmentation));
+        return Outline(static _ => throw new InvalidOperationException("an image model depends on its data: use the fitted workload")) with
+        {
+            InspectData = () => fitted.Value.InspectData!(),
+            PrepareAsync = cancellationToken => fitted.Value.PrepareAsync!(cancellationToken),
+        };
+    }
+
+    /// <summary>Returns the workload for prepared images, with defaults that suit their number.</summary>
+    /// <param name="images">The images.</param>
+    /// <param name="augmentation">The random changes to training images.</param>
+    public static Workload Create(PreparedImages images, ImageAugmentation augmentation = ImageAugmentation.Shift)
+    {
+        ArgumentNullException.ThrowIfNull(images);
+        (ImagePreprocessing preprocessing, Target target) = (images.Preprocessing, images.Target);
+        ImageShape shape = preprocessing.Shape;
+        int epochs = Math.Clamp(UsualSteps / ((images.Training.Classes.Count + Batch - 1) / Batch), FewestEpochs, MostEpochs);
+        Workload? workload = null;
+        return workload = Outline(model => ImageModels.Create(model, shape, target.Labels.Count)) with
+        {
+            Defaults = Unfitted with { Epochs = epochs },
+            SampleShape = [shape.Channels, shape.Height, shape.Width],
+            DescribeModel = model => new ModelDescription
+            {
+                Architecture = new(Name, model),
+                Task = ModelTasks.Classification,
+                Preprocessing = preprocessing.ToJson(),
+                Labels = target.Labels,
+                Input = new("float32", workload!.SampleShape),
+            }.WithTarget(target),
+            InspectData = () => new DataInspection(workload!, DataReport.Of(images)),
+            PrepareAsync = _ =>
+            {
+                var validation = new ImageDataset(images.Validation, preprocessing, ImageAugmentation.None);
+                ImageDataset test = images.Test is null ? validation : new(images.Test, preprocessing, ImageAugmentation.None);
+                return Task.FromResult(new TrainingData(new ImageDataset(images.Training, preprocessing, augmentation), test)
+                {
+                    Validation = new(validation) { Patience = 3 + (epochs / 3), KeepBest = true },
+                    Target = target,
+                    Fitted = workload,
+                });
+            },
+        };
+    }
+
+    private static Workload Outline(Func<string, nn.Module<Tensor, Tensor>> create) => new()
+    {
+        Name = Name,
+        Description = "classifies images",
+        Models = [new(ImageModels.Cnn, _ => create(ImageModels.Cnn)), new(ImageModels.ResNet, _ => create(ImageModels.ResNet))],
+        Defaults = Unfitted,
+        LearningRateSchedule = TableWorkload.CosineDecay,
+    };
+}
