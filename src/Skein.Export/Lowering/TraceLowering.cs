@@ -150,7 +150,7 @@ internal sealed class TraceLowering(
         long traced = (long)first.Nodes.First(other => other.Outputs.Contains(node.Inputs[3])).Literal!;
         if (traced != first.Types[node.Outputs[0]]!.Shape[axis]) return null;
         notices.Add($"the export holds a table of {call.X.Shape[axis]} positions, and fails on longer inputs");
-        return call.X.Gather(length.Scalar.Range(), axis);
+        return call.X.Gather(length.Scalar.Range().Op("Abs"), axis);        // without Abs, ONNX Runtime rewrites this as a Slice
     }
 
     private void Define(int id, TensorSlot slot)
