@@ -4,6 +4,7 @@ using Skein.Cli.Bench;
 using Skein.Cli.Checkpoints;
 using Skein.Cli.Data;
 using Skein.Cli.Doctor;
+using Skein.Cli.Export;
 using Skein.Cli.Federated;
 using Skein.Cli.Generate;
 using Skein.Cli.Help;
@@ -28,6 +29,7 @@ internal static class SkeinCommand
             TrainCommand.Create(),
             PredictCommands.CreatePredict(),
             PredictCommands.CreateEvaluate(),
+            ExportCommand.Create(),
             ReplayCommand.Create(),
             GenerateCommand.Create(),
             LaunchCommand.Create(),

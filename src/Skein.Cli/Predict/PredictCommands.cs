@@ -4,6 +4,7 @@ using System.Text.Json;
 using Skein.Cli.LibTorch;
 using Skein.Data;
 using Skein.Data.Prediction;
+using Skein.Export;
 using Skein.Workloads;
 
 namespace Skein.Cli.Predict;
@@ -14,7 +15,7 @@ internal static class PredictCommands
     private const int MostDefaultWorkers = 8;
     private static readonly TimeSpan ProgressInterval = TimeSpan.FromSeconds(2), InterruptGrace = TimeSpan.FromSeconds(10);
 
-    private static readonly Argument<string> Model = new("MODEL") { Description = "Run directory or model folder" };
+    private static readonly Argument<string> Model = new("MODEL") { Description = "Run directory, model folder or exported .onnx file" };
     private static readonly Argument<string> Data = new("DATA") { Description = "Data file, folder or glob" };
     private static readonly Option<string> Output = new("--output")
     {
@@ -63,6 +64,8 @@ internal static class PredictCommands
 
     private static async Task<Predictor> OpenAsync(string model)
     {
+        if (OnnxPredictor.IsOnnx(model) && !Directory.Exists(model)) return OnnxPredictor.Open(model);
+
         // A wrong path is reported before LibTorch is downloaded or loaded.
         ModelFolder.Describe(model);
         await LibTorchFetch.EnsureLoadedAsync();

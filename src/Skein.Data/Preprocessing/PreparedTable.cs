@@ -8,7 +8,10 @@ namespace Skein.Data.Preprocessing;
 /// </summary>
 public sealed class PreparedTable
 {
-    private const double DefaultSplit = 0.2, DefaultSplitBesideTestData = 0.1;
+    /// <summary>The share of rows that is held out if neither a split nor test data is given.</summary>
+    public const double DefaultSplit = 0.2;
+
+    private const double DefaultSplitBesideTestData = 0.1;
 
     private readonly List<string> notices = [], warnings = [];
     private readonly TargetReader targets;

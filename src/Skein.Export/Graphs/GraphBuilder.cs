@@ -63,9 +63,6 @@ internal sealed class GraphBuilder
         _ => Scalar(value, DataType.Double).Cast(type),
     };
 
-    public Value Text(string value) =>
-        Shared(new TensorProto { DataType = (int)DataType.String, StringData = { ByteString.CopyFromUtf8(value) } });
-
     public Value Concat(long axis, params Value[] parts) => parts.Length == 1 ? parts[0] : Op("Concat", parts, ("axis", axis));
 
     /// <summary>Appends a node with one output, whose type follows from the operator. A null input is an omitted optional one.</summary>

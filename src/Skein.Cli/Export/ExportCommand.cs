@@ -1,0 +1,110 @@
+using System.CommandLine;
+using System.Text;
+using System.Text.Json;
+using Skein.Cli.LibTorch;
+using Skein.Edge;
+using Skein.Export;
+using Skein.Workloads;
+
+namespace Skein.Cli.Export;
+
+/// <summary><c>skein export</c>: writes a trained model as one verified ONNX file.</summary>
+internal static class ExportCommand
+{
+    private const int MostListedInputs = 12;
+
+    private static readonly TimeSpan InterruptGrace = TimeSpan.FromSeconds(10);
+
+    private static readonly Argument<string> Model = new("MODEL") { Description = "Run directory or model folder" };
+    private static readonly Option<string> Output = new("--output") { HelpName = "FILE", Description = "The .onnx file to write", Required = true };
+    private static readonly Option<string?> CalibrationData = NewOption.Text(
+        "--calibration-data", "DATA", "Data on which to verify and measure the export [default: the run's held-out data]");
+
+    public static Command Create()
+    {
+        var command = new Command("export", "Write a trained model, with its preprocessing, as one ONNX file") { Model, Output, CalibrationData };
+        command.SetAction(static (parsed, _) => RunAsync(parsed));
+        return command;
+    }
+
+    private static async Task<int> RunAsync(ParseResult parsed)
+    {
+        (string model, string output) = (parsed.GetRequiredValue(Model), parsed.GetRequiredValue(Output));
+        ModelExportResult result;
+        try
+        {
+            // Wrong paths are reported before LibTorch is downloaded or loaded.
+            ModelExporter.CheckPath(output);
+            ModelFolder.Describe(model);
+            await LibTorchFetch.EnsureLoadedAsync();
+            using var interruption = new Interruption(InterruptGrace);
+            result = await ModelExporter.ExportAsync(model, output, new ModelExportOptions
+            {
+                CalibrationData = parsed.GetValue(CalibrationData),
+                CancellationToken = interruption.Token,
+            });
+        }
+        catch (Exception error) when (error is InvalidDataException or FileNotFoundException or DirectoryNotFoundException or ArgumentException)
+        {
+            throw new UsageException(Messages.Describe(error));
+        }
+
+        foreach (string notice in result.Notices) Console.Error.WriteLine($"note: {notice.ReplaceLineEndings(" ")}");
+        Console.WriteLine(parsed.GetValue(CommonOptions.Json) ? ToJson(result) : ToText(result));
+        return ExitCodes.Done;
+    }
+
+    private static string ToJson(ModelExportResult result) => JsonSerializer.Serialize(
+        new
+        {
+            Output = Path.GetFullPath(result.Files[0]),
+            result.Bytes,
+            result.OriginalBytes,
+            result.MaxDifference,
+            result.Metrics,
+            result.LatencySeconds,
+            result.LatencyBatchSize,
+            result.Rows,
+            Inputs = result.Inputs.Select(static value => new { value.Name, Type = TypeOf(value), value.Shape }),
+            Outputs = result.Outputs.Select(static value => new { value.Name, Type = TypeOf(value), value.Shape }),
+            Files = result.Files.Select(Path.GetFullPath),
+            result.Notices,
+        },
+        TrainSummary.Json);
+
+    private static string ToText(ModelExportResult result)
+    {
+        var text = new StringBuilder();
+        Line($"wrote {result.Files[0]}; its largest difference from the model is {result.MaxDifference:0.0e0}");
+        Line($"inputs:  {List(result.Inputs)}");
+        Line($"outputs: {List(result.Outputs)}\n");
+        Row(result.Rows > 0 ? $"{result.Rows:N0} rows" : "", "original", "export");
+        Row("bytes", $"{result.OriginalBytes:N0}", $"{result.Bytes:N0}");
+        Row($"ms per batch of {result.LatencyBatchSize}", $"{1000 * result.LatencySeconds.Original:F3}", $"{1000 * result.LatencySeconds.Export:F3}");
+        foreach ((string name, double original) in result.Metrics.Original)
+        {
+            Row(name, $"{original:F4}", $"{result.Metrics.Export.GetValueOrDefault(name, double.NaN):F4}");
+        }
+
+        return text.ToString().TrimEnd();
+
+        void Line(string line) => text.AppendLine(line);
+
+        void Row(string name, string original, string export) => Line($"{name,-20}{original,14}{export,14}");
+    }
+
+    private static string List(IReadOnlyList<OnnxValueInfo> values) =>
+        string.Join(", ", values.Take(MostListedInputs).Select(static value =>
+            $"{Printable(value.Name)} {TypeOf(value)}[{string.Join(',', value.Shape.Select(static size => size < 0 ? "?" : $"{size}"))}]"))
+        + (values.Count > MostListedInputs ? $" and {values.Count - MostListedInputs} more" : "");
+
+    private static string Printable(string name) => name.Any(char.IsControl) ? JsonSerializer.Serialize(name) : name;
+
+    private static string TypeOf(OnnxValueInfo value) => Type.GetTypeCode(value.ElementType) switch
+    {
+        TypeCode.Single => "float32",
+        TypeCode.Double => "float64",
+        TypeCode.Byte => "uint8",
+        _ => value.ElementType.Name.ToLowerInvariant(),
+    };
+}

@@ -1,0 +1,98 @@
+using Onnx;
+using Skein.Collectives.Files;
+using Skein.Edge;
+using Skein.Export.Capture;
+using Skein.Export.Graphs;
+using Skein.Export.Models;
+using Skein.Export.Verification;
+using Skein.Workloads;
+using static TorchSharp.torch;
+
+namespace Skein.Export;
+
+/// <summary>
+/// Exports a trained model as one ONNX file that includes its preprocessing and labels. docs/reference/onnx-export.md describes the file's
+/// inputs and outputs. For a bare module, use <see cref="OnnxExporter"/>.
+/// </summary>
+public static class ModelExporter
+{
+    /// <summary>Exports the model of a run.</summary>
+    /// <param name="model">A run directory, or its <c>model</c> folder.</param>
+    /// <param name="path">The <c>.onnx</c> file to write. It is replaced atomically, and only by a verified export.</param>
+    /// <param name="options">Null for the defaults.</param>
+    /// <exception cref="FileNotFoundException">There is no model, or no calibration data.</exception>
+    /// <exception cref="InvalidDataException">The model is damaged, or the calibration data is empty or does not fit it.</exception>
+    /// <exception cref="ArgumentException">The path does not name an <c>.onnx</c> file.</exception>
+    /// <exception cref="ExportException">The model cannot be exported, or the export differs from it.</exception>
+    /// <exception cref="IOException">The file cannot be written.</exception>
+    public static async Task<ModelExportResult> ExportAsync(string model, string path, ModelExportOptions? options = null)
+    {
+        CheckPath(path);
+        using TrainedModel loaded = options?.Workload is { } workload ? TrainedModel.Load(model, workload) : TrainedModel.Load(model);
+        return await ExportAsync(loaded, path, options).ConfigureAwait(false);
+    }
+
+    /// <summary>Exports a loaded model, such as one whose module is your own.</summary>
+    /// <inheritdoc cref="ExportAsync(string, string, ModelExportOptions)"/>
+    public static async Task<ModelExportResult> ExportAsync(TrainedModel model, string path, ModelExportOptions? options = null)
+    {
+        ArgumentNullException.ThrowIfNull(model);
+        CheckPath(path);
+        JitTracer.EnsureAvailable();
+        options ??= new();
+        InputFormat format = InputFormat.Of(model.Description);
+        ExportData data = await ExportData.LoadAsync(model, format, options).ConfigureAwait(false);
+        return Export(model, format, data, path, options.CancellationToken);
+    }
+
+    /// <summary>Checks an output path without loading anything.</summary>
+    /// <exception cref="ArgumentException">The path does not name an <c>.onnx</c> file.</exception>
+    public static void CheckPath(string path)
+    {
+        ArgumentException.ThrowIfNullOrEmpty(path);
+        if (!OnnxPredictor.IsOnnx(LocalPath.Checked(path)) || Directory.Exists(path))
+        {
+            throw new ArgumentException($"the output {path} must be a file whose name ends in .onnx");
+        }
+    }
+
+    private static ModelExportResult Export(TrainedModel model, InputFormat format, ExportData data, string path, CancellationToken token)
+    {
+        using var scope = NewDisposeScope();
+        CapturedModel network = ModelCapture.Run(model.Module, [format.Example(data.Synthetic)], new() { DynamicAxes = format.DynamicAxes });
+        token.ThrowIfCancellationRequested();
+
+        var graph = new ModelGraph(model.Description, format, network.Outputs[0].Shape);
+        ModelProto whole = graph.Around(network.Model);
+        byte[] content = OnnxFormat.Serialize(whole);
+        using OnnxModel runtime = Verifier.Open(content);
+        var comparison = new ModelComparison(model.Module, runtime, graph, token);
+        comparison.Run(data);
+        comparison.RequireEqual();
+        OriginalAndExport<double> latency = comparison.Time(data.Timed);
+        token.ThrowIfCancellationRequested();
+
+        // The model comes last, so that it never appears without its tokenizer.
+        Sidecar[] sidecars = [.. format.Sidecars(model.Folder)];
+        foreach (Sidecar sidecar in sidecars) DurableFile.Write(sidecar.PathBeside(path), file => file.Write(sidecar.Content));
+        DurableFile.Write(path, file => file.Write(content));
+        return new ModelExportResult
+        {
+            Bytes = content.Length,
+            OriginalBytes = new FileInfo(Path.Combine(model.Folder, ModelFolder.WeightsFile)).Length,
+            MaxDifference = Math.Max(network.MaxDifference, comparison.MaxDifference),
+            Metrics = comparison.Metrics,
+            LatencySeconds = latency,
+            LatencyBatchSize = data.Timed.Rows,
+            Rows = data.Real.Sum(static batch => (long)batch.Rows),
+            Inputs = runtime.Inputs,
+            Outputs = runtime.Outputs,
+            Files = [path, .. sidecars.Select(sidecar => sidecar.PathBeside(path))],
+            Notices =
+            [
+                .. format.Notices, .. sidecars.Select(sidecar => $"{sidecar.Reason}; see {sidecar.PathBeside(path)}"), .. data.Notices,
+                .. ModelComparison.Regressions(comparison.Metrics, latency),
+            ],
+        };
+    }
+}

@@ -1,0 +1,53 @@
+using System.Text.Json;
+using Skein.Workloads;
+
+namespace Skein.Export.Models;
+
+/// <summary>The rows on which an export is verified and measured.</summary>
+/// <param name="Real">The calibration data or the run's held-out rows; empty if neither is available.</param>
+/// <param name="Synthetic">Made-up rows with missing, extreme and unseen values.</param>
+/// <param name="Notices">Says so if there are no labeled rows.</param>
+internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IReadOnlyList<string> Notices)
+{
+    private const int SyntheticRows = 32, FewestRows = 4, MostRows = 100_000;
+
+    // Bounds on the memory (input values) and the time (rows times parameters) that real rows may take.
+    private const long MostValues = 1 << 26, MostWork = 20_000_000_000;
+
+    /// <summary>The batch whose latency is measured.</summary>
+    public Batch Timed => Synthetic;
+
+    /// <exception cref="InvalidDataException">The calibration data is empty, or does not fit the model.</exception>
+    public static async Task<ExportData> LoadAsync(TrainedModel model, InputFormat format, ModelExportOptions options)
+    {
+        long passes = format is TokenFormat ? format.Width : 1, parameters = model.Module.parameters().Sum(static one => one.numel());
+        // A lookup in a large table of embeddings costs nothing.
+        long work = format is ImageFormat or TokenFormat ? Math.Max(1, parameters * passes) : 1;
+        int limit = (int)Math.Clamp(Math.Min(MostValues / format.Width, MostWork / work), FewestRows, MostRows);
+        Batch synthetic = format.Synthesize((int)Math.Clamp(MostValues / 64 / format.Width, 2, SyntheticRows));
+        if (options.CalibrationData is { } data)
+        {
+            List<Batch> given = await format.ReadAsync(data, limit, options.CancellationToken).ConfigureAwait(false);
+            return given.Count == 0
+                ? throw new InvalidDataException($"the calibration data {data} has no usable rows: pass data like the training data")
+                : new(given, synthetic, given[0].Truth is null ? [$"{data} has no labels, so there are no metrics"] : []);
+        }
+
+        string reason = "";
+        try
+        {
+            Workload? workload = options.Workload ?? Workload.Find(model.Description.Architecture.Workload);
+            List<Batch> heldOut = await format.ReadHeldOutAsync(RecordedJob.Beside(model.Folder), workload, limit, options.CancellationToken)
+                .ConfigureAwait(false);
+            if (heldOut.Count > 0) return new(heldOut, synthetic, []);
+        }
+        catch (Exception error) when (error is IOException or InvalidDataException or UnauthorizedAccessException or JsonException or ArgumentException)
+        {
+            reason = $" ({error.Message})";
+        }
+
+        return new([], synthetic, [
+            $"the run's held-out data is not available{reason}, so the export was verified on synthetic rows and there are no metrics: "
+            + "pass --calibration-data"]);
+    }
+}

@@ -1,0 +1,88 @@
+using System.Text.Json;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using Skein.Edge;
+using Skein.Export.Graphs;
+using Skein.Workloads;
+using static TorchSharp.torch;
+
+namespace Skein.Export.Models;
+
+/// <summary>Consecutive rows, as the exported file and as the original network take them.</summary>
+/// <param name="Inputs">The file's inputs.</param>
+/// <param name="Features">Creates the network's input with the training code, in the caller's dispose scope.</param>
+/// <param name="Truth">Each row's class index or number, or each position's next token. Null if the data has no labels.</param>
+internal sealed record Batch(IReadOnlyDictionary<string, OnnxTensor> Inputs, Func<Tensor> Features, double[]? Truth)
+{
+    public int Rows => (int)Inputs.Values.First().Shape[0];
+}
+
+/// <summary>A file to write beside the model, for a step that ONNX cannot express.</summary>
+/// <param name="Suffix">Replaces the model's extension.</param>
+/// <param name="Content">The file's bytes.</param>
+/// <param name="Reason">Tells the user what to do with it.</param>
+internal sealed record Sidecar(string Suffix, byte[] Content, string Reason)
+{
+    public string PathBeside(string model) => Path.ChangeExtension(model, Suffix);
+}
+
+/// <summary>One kind of raw input: how the file declares and preprocesses it, and how data becomes batches of it.</summary>
+internal abstract class InputFormat
+{
+    /// <summary>The names of the file's inputs.</summary>
+    public abstract IReadOnlyList<string> Names { get; }
+
+    /// <summary>The number of values in one row of the network's input.</summary>
+    public abstract long Width { get; }
+
+    public virtual IReadOnlyList<DynamicAxis> DynamicAxes => [new(0, 0, ModelGraph.BatchAxis)];
+
+    public virtual IEnumerable<string> Notices => [];
+
+    /// <exception cref="InvalidDataException">The description is damaged, or does not state the model's input.</exception>
+    public static InputFormat Of(ModelDescription description)
+    {
+        try
+        {
+            return description.PreprocessingKind switch
+            {
+                TablePreprocessor.Kind => new TableFormat(TablePreprocessor.FromJson(description.Preprocessing!)),
+                _ when description.Input is null => throw new InvalidDataException(
+                    $"the model's {ModelFolder.DescriptionFile} does not state its input: export it with {nameof(OnnxExporter)} and an example"),
+                "image" => new ImageFormat(description),
+                "tokens" => new TokenFormat(description),
+                "standardize" or null => new TensorFormat(description),
+                var other => throw new InvalidDataException($"the model's preprocessing '{other}' is unknown: upgrade Skein"),
+            };
+        }
+        catch (JsonException error)
+        {
+            throw new InvalidDataException($"the model's preprocessing is damaged: {error.Message}", error);
+        }
+    }
+
+    /// <summary>Declares the file's inputs, and returns the network's input.</summary>
+    public abstract Value Preprocess(GraphBuilder graph);
+
+    /// <summary>Makes up rows that cover the preprocessing's special cases. The same count always gives the same rows.</summary>
+    public abstract Batch Synthesize(int rows);
+
+    /// <summary>Returns the input to trace the network with.</summary>
+    public virtual Tensor Example(Batch synthetic) => synthetic.Features();
+
+    /// <summary>Reads at most <paramref name="limit"/> rows of the user's data.</summary>
+    /// <exception cref="InvalidDataException">The data does not fit the model.</exception>
+    public abstract Task<List<Batch>> ReadAsync(string data, int limit, CancellationToken cancellationToken);
+
+    /// <summary>Reads at most <paramref name="limit"/> of the rows that the run did not train on; none if they are unknown.</summary>
+    /// <param name="job">The run's settings.</param>
+    /// <param name="workload">The workload that was trained, if it is known.</param>
+    /// <param name="limit">The most rows.</param>
+    /// <param name="cancellationToken">Stops the reading.</param>
+    public abstract Task<List<Batch>> ReadHeldOutAsync(RecordedJob job, Workload? workload, int limit, CancellationToken cancellationToken);
+
+    public virtual IEnumerable<Sidecar> Sidecars(string modelFolder) => [];
+
+    /// <summary>Returns a predictor that owns <paramref name="model"/>; null if this input is not read from data files.</summary>
+    public virtual Predictor? CreatePredictor(OnnxModel model) => null;
+}

@@ -1,0 +1,143 @@
+using System.Diagnostics;
+using System.Numerics.Tensors;
+using Skein.Data.Prediction;
+using Skein.Edge;
+using Skein.Export.Graphs;
+using Skein.Export.Verification;
+using Skein.Workloads;
+using static TorchSharp.torch;
+using Tensor = TorchSharp.torch.Tensor;
+
+namespace Skein.Export.Models;
+
+/// <summary>Runs a model and its exported file on the same raw rows, and compares their results, quality and speed.</summary>
+internal sealed class ModelComparison(nn.Module<Tensor, Tensor> module, OnnxModel export, ModelGraph graph, CancellationToken token)
+{
+    private const int FewestTimings = 3, MostTimings = 41;
+    private const double Worse = 1e-3;
+
+    private static readonly TimeSpan TimingBudget = TimeSpan.FromSeconds(1);
+
+    private readonly OriginalAndExport<Score> scores = new(new Score(graph), new Score(graph));
+
+    /// <summary>The largest difference so far, as <see cref="Difference"/> measures it.</summary>
+    public double MaxDifference { get; private set; }
+
+    public OriginalAndExport<IReadOnlyDictionary<string, double>> Metrics => new(scores.Original.Metrics(), scores.Export.Metrics());
+
+    /// <summary>Describes each way in which the export is noticeably slower or worse than the original.</summary>
+    public static IEnumerable<string> Regressions(OriginalAndExport<IReadOnlyDictionary<string, double>> metrics, OriginalAndExport<double> latency)
+    {
+        if (latency.Export > latency.Original)
+        {
+            yield return $"the export is slower than the original on this machine: it takes {latency.Export / latency.Original:F2} times as long";
+        }
+
+        foreach ((string name, double original) in metrics.Original)
+        {
+            double exported = metrics.Export.GetValueOrDefault(name, original);
+            double loss = name is "rmse" or "mae" or "loss" or "perplexity" ? (exported / original) - 1 : original - exported;
+            if (loss > Worse) yield return $"the export is worse than the original: its {name} is {exported:G4} instead of {original:G4}";
+        }
+    }
+
+    /// <summary>Compares all rows.</summary>
+    public void Run(ExportData data)
+    {
+        foreach (Batch batch in data.Real.Append(data.Synthetic))
+        {
+            token.ThrowIfCancellationRequested();
+            (float[] expected, float[] actual) = (Original(batch), Exported(batch));
+            if (batch.Truth is { } truth)
+            {
+                scores.Original.Add(expected, truth);
+                scores.Export.Add(actual, truth);
+            }
+
+            MaxDifference = Math.Max(MaxDifference, Difference.Between<float>(expected, actual, graph.Target?.Spread ?? 1));
+        }
+    }
+
+    /// <exception cref="ExportException">A difference exceeds the tolerance.</exception>
+    public void RequireEqual()
+    {
+        if (MaxDifference <= OnnxExporter.Tolerance) return;
+        throw new ExportException(
+            ExportFailure.Mismatch,
+            $"the export differs from the model by {MaxDifference:G3} on the same rows (limit {OnnxExporter.Tolerance}), so it was not written");
+    }
+
+    /// <summary>Returns the median seconds for a batch. The two alternate, so that other load on the machine affects both alike.</summary>
+    public OriginalAndExport<double> Time(Batch batch)
+    {
+        List<double> original = [], exported = [];
+        for (long start = Stopwatch.GetTimestamp();
+            original.Count < FewestTimings || (original.Count < MostTimings && Stopwatch.GetElapsedTime(start) < TimingBudget);)
+        {
+            original.Add(Seconds(() => Original(batch)));
+            exported.Add(Seconds(() => export.Run(batch.Inputs)));
+        }
+
+        return new(original.Order().ElementAt(original.Count / 2), exported.Order().ElementAt(exported.Count / 2));
+
+        static double Seconds(Action run)
+        {
+            long start = Stopwatch.GetTimestamp();
+            run();
+            return Stopwatch.GetElapsedTime(start).TotalSeconds;
+        }
+    }
+
+    private float[] Original(Batch batch)
+    {
+        using var scope = NewDisposeScope();
+        using var noGradients = no_grad();
+        return graph.Target is { } target
+            ? ModelScoring.Predict(module, batch.Features(), target)
+            : OnnxFormat.ToRuntime(module.call(batch.Features()).to(float32)).As<float>();
+    }
+
+    private float[] Exported(Batch batch)
+    {
+        IReadOnlyDictionary<string, OnnxTensor> outputs = export.Run(batch.Inputs);
+        if (graph.Target is not { IsClassification: true } target)
+        {
+            OnnxTensor only = outputs.Values.Single();
+            return only.Values as float[] ?? Array.ConvertAll(Difference.ToDoubles(only), static value => (float)value);
+        }
+
+        float[] probabilities = outputs[ModelGraph.Probabilities].As<float>();
+        IEnumerable<string> decided = probabilities.Chunk(target.Width).Select(row => target.Labels[target.Decide(row)]);
+        return outputs[ModelGraph.Prediction].As<string>().SequenceEqual(decided)
+            ? probabilities
+            : throw new ExportException(ExportFailure.Mismatch, "the export's predictions do not follow from its probabilities");
+    }
+
+    private sealed class Score(ModelGraph graph)
+    {
+        private readonly Evaluation? evaluation = graph.Target is { } target ? new(target) : null;
+        private double surprise;
+        private long tokens, correct;
+
+        public void Add(float[] outputs, double[] truth)
+        {
+            evaluation?.Add(outputs, truth);
+            if (!graph.IsLanguageModel) return;
+            int vocabulary = outputs.Length / truth.Length;
+            var shifted = new float[vocabulary];
+            foreach ((int position, double next) in truth.Index())
+            {
+                ReadOnlySpan<float> logits = outputs.AsSpan(position * vocabulary, vocabulary);
+                int best = TensorPrimitives.IndexOfMax(logits);
+                TensorPrimitives.Subtract(logits, logits[best], shifted);
+                TensorPrimitives.Exp(shifted, shifted);
+                surprise += Math.Log(TensorPrimitives.Sum(shifted)) + logits[best] - logits[(int)next];
+                (tokens, correct) = (tokens + 1, correct + (best == next ? 1 : 0));
+            }
+        }
+
+        public IReadOnlyDictionary<string, double> Metrics() => evaluation is { Rows: > 0 } ? evaluation.Metrics()
+            : tokens == 0 ? new Dictionary<string, double>()
+            : new() { ["loss"] = surprise / tokens, ["perplexity"] = Math.Exp(surprise / tokens), ["accuracy"] = (double)correct / tokens };
+    }
+}

@@ -1,0 +1,101 @@
+using System.Text;
+using System.Text.Json;
+using Google.Protobuf;
+using Onnx;
+using Skein.Data.Prediction;
+using Skein.Edge;
+using Skein.Export.Graphs;
+using Skein.Workloads;
+
+namespace Skein.Export.Models;
+
+/// <summary>Wraps a network in its preprocessing, its labels and its metadata.</summary>
+internal sealed class ModelGraph
+{
+    public const string Prediction = "prediction", Probabilities = "probabilities", BatchAxis = "batch";
+
+    /// <summary>The metadata key that holds <c>model.json</c>.</summary>
+    public const string DescriptionKey = "skein.model";
+
+    private static readonly JsonSerializerOptions Json = new() { PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower };
+
+    private readonly ModelDescription description;
+    private readonly InputFormat format;
+
+    /// <param name="description">The model.</param>
+    /// <param name="format">Its input.</param>
+    /// <param name="outputShape">The shape of the network's output, with -1 for dynamic sizes.</param>
+    public ModelGraph(ModelDescription description, InputFormat format, IReadOnlyList<long> outputShape)
+    {
+        // A user's workload may have classes without names.
+        if (description is { Task: ModelTasks.Classification, Labels.Count: 0 } && outputShape is [_, > 1 and var classes])
+        {
+            description = description with { Labels = [.. GraphBuilder.Axes(0, classes).Select(static label => $"{label}")] };
+        }
+
+        (this.description, this.format) = (description, format);
+        Target? target = TargetOf(description);
+        Target = target is not null && outputShape.Skip(1).Aggregate(1L, static (a, b) => a * b) == target.Width ? target : null;
+    }
+
+    /// <summary>What the model predicts; null if the file returns the network's output unchanged.</summary>
+    public Target? Target { get; }
+
+    public bool IsLanguageModel => description.Task == ModelTasks.LanguageModel;
+
+    /// <summary>The name of the file's only output if there is no <see cref="Target"/>.</summary>
+    public string RawOutput => IsLanguageModel ? "logits" : "output";
+
+    /// <summary>Returns what a model predicts; null unless it classifies or regresses.</summary>
+    public static Target? TargetOf(ModelDescription description) => description.Task switch
+    {
+        not (ModelTasks.Classification or ModelTasks.Regression) => null,
+        _ when description.Preprocessing?["target"] is { } stored => stored.Deserialize<Target>(Json),
+        _ => new Target("label") { Labels = description.Labels },
+    };
+
+    /// <summary>Runs an exported file, and returns the probabilities or the numbers of the rows.</summary>
+    /// <exception cref="InvalidDataException">The file's graph does not match its metadata.</exception>
+    public static float[] Predict(OnnxModel model, IReadOnlyDictionary<string, OnnxTensor> inputs, Target target)
+    {
+        string output = target.IsClassification ? Probabilities : Prediction;
+        return model.Run(inputs).GetValueOrDefault(output)?.Values is float[] values && values.Length == inputs.Values.First().Shape[0] * target.Width
+            ? values
+            : throw new InvalidDataException($"{model.Name} does not return {target.Width} value(s) for each row in '{output}': export it again");
+    }
+
+    /// <summary>Returns the complete model for a network with one input and one output. The network is not modified.</summary>
+    public ModelProto Around(ModelProto network)
+    {
+        string[] outputs = Target is null ? [RawOutput] : Target.IsClassification ? [Prediction, Probabilities] : [Prediction];
+        var graph = new GraphBuilder([.. format.Names, .. outputs]) { Scope = "preprocessing" };
+        Value result = graph.Inline(network, format.Preprocess(graph))[0];
+        graph.Scope = "decoding";
+        if (Target is null)
+        {
+            graph.Output(RawOutput, result, network.Graph.Output[0].Type.TensorType.Shape.Dim.Select(static size =>
+                size.DimParam.Length > 0 ? (object)size.DimParam : size.DimValue));
+        }
+        else if (Target.IsClassification)
+        {
+            Value probabilities = result.Cast(DataType.Float).Op("Softmax");
+            var labels = new TensorProto { DataType = (int)DataType.String, Dims = { Target.Width } };
+            labels.StringData.Add(Target.Labels.Select(ByteString.CopyFromUtf8));
+            graph.Output(Prediction, graph.Constant(labels, "/labels").Gather(Decide(Target, probabilities), 0), BatchAxis);
+            graph.Output(Probabilities, probabilities, BatchAxis, (long)Target.Width);
+        }
+        else
+        {
+            graph.Output(Prediction, (result.Cast(DataType.Float).Reshape(-1) * Target.Spread) + Target.Center, BatchAxis);
+        }
+
+        var metadata = new Dictionary<string, string> { [DescriptionKey] = Encoding.UTF8.GetString(description.ToJson()) };
+        if (Target is { IsClassification: true }) metadata["labels"] = JsonSerializer.Serialize(Target.Labels);
+        return graph.Build(metadata);
+    }
+
+    private static Value Decide(Target target, Value probabilities) => target.Threshold is { } threshold
+        ? (probabilities.Gather(target.PositiveClass, 1) >= threshold)
+            .Where(probabilities.Graph.Scalar(target.PositiveClass), probabilities.Graph.Scalar(1 - target.PositiveClass))
+        : probabilities.With("ArgMax", ("axis", 1), ("keepdims", false));
+}

@@ -1,0 +1,155 @@
+using System.Text.Json;
+using System.Text.Json.Nodes;
+using Skein.Data;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using Skein.Edge;
+using Skein.Export.Graphs;
+using Skein.Workloads;
+using static TorchSharp.torch;
+
+namespace Skein.Export.Models;
+
+/// <summary>A table: one input for each column that the model uses.</summary>
+internal sealed class TableFormat : InputFormat
+{
+    private const int BatchRows = 256;
+
+    private readonly TablePreprocessor preprocessor;
+
+    public TableFormat(TablePreprocessor preprocessor)
+    {
+        this.preprocessor = preprocessor;
+        // An input cannot have an output's name. Skein's column lookup ignores underscores, so the new name still finds the column.
+        string[] outputs = preprocessor.Target.IsClassification ? ["", ModelGraph.Prediction, ModelGraph.Probabilities] : ["", ModelGraph.Prediction];
+        HashSet<string> taken = [.. outputs, .. preprocessor.Columns.Select(static column => column.Name)];
+        Names = [.. preprocessor.Columns.Select(column => outputs.Contains(column.Name) ? Free(column.Name) : column.Name)];
+
+        string Free(string name) => taken.Add(name) ? name : Free(name + '_');
+    }
+
+    public override IReadOnlyList<string> Names { get; }
+
+    public override long Width => preprocessor.Width;
+
+    public override IEnumerable<string> Notices => preprocessor.Columns.Zip(Names)
+        .Where(static pair => pair.First.Name != pair.Second)
+        .Select(static pair => $"the column '{pair.First.Name}' is the input '{pair.Second}', because an output has its name")
+        .Concat(preprocessor.Columns.OfType<DateTimeEncoder>()
+            .Select(static column => $"the input '{column.Name}' takes float64 seconds since 1970-01-01 UTC"));
+
+    public override Value Preprocess(GraphBuilder graph) => TableGraph.Encode(graph, preprocessor, Names);
+
+    public override Batch Synthesize(int rows)
+    {
+        var random = new Random(rows);
+        return ToBatch([.. preprocessor.Columns.Select(column => SyntheticColumns.Create(column, rows, random))], truth: null);
+    }
+
+    public override Task<List<Batch>> ReadAsync(string data, int limit, CancellationToken cancellationToken) =>
+        Task.FromResult(Read(Table.Open(data), limit, static _ => true, cancellationToken));
+
+    public override Task<List<Batch>> ReadHeldOutAsync(RecordedJob job, Workload? workload, int limit, CancellationToken cancellationToken)
+    {
+        var options = new TableOptions { SkipBadRows = job.SkipBadRows };
+        if (job.TestData is { } test) return Task.FromResult(Read(Table.Open(test, options), limit, static _ => true, cancellationToken));
+        if (job.Data is null) return Task.FromResult<List<Batch>>([]);
+
+        // The split follows from the seed and the number of rows of each class, as it did in training.
+        Table table = Table.Open(job.Data, options);
+        var (counts, seen) = (new long[preprocessor.Target.Width], new long[preprocessor.Target.Width]);
+        var reader = new TargetReader(preprocessor.Target);
+        foreach (TableBatch batch in table.Read(job.SkipBadRows ? [reader.Spec, .. preprocessor.Inputs] : [reader.Spec]))
+        {
+            cancellationToken.ThrowIfCancellationRequested();
+            foreach (double truth in reader.Read(batch[0]).Where(static truth => !double.IsNaN(truth))) counts[ClassOf(truth)]++;
+        }
+
+        var split = new ValidationSplit(counts, job.ValidationSplit ?? PreparedTable.DefaultSplit, job.Seed);
+        return Task.FromResult(Read(table, limit, truth => split.IsHeldOut(ClassOf(truth), seen[ClassOf(truth)]++), cancellationToken));
+
+        int ClassOf(double truth) => !preprocessor.Target.IsClassification ? 0
+            : truth >= 0 ? (int)truth
+            : throw new InvalidDataException($"{job.Data} has changed since the training: it has new labels");
+    }
+
+    public override IEnumerable<Sidecar> Sidecars(string modelFolder)
+    {
+        var tokenizers = new JsonObject();
+        foreach ((ColumnEncoder column, string name) in preprocessor.Columns.Zip(Names).Where(static pair => TableGraph.TakesTokens(pair.First)))
+        {
+            var tokens = (TokenEncoder)column;
+            tokenizers[name] = new JsonObject
+            {
+                ["type"] = column is TextEncoder ? "text" : "sequence",
+                ["length"] = tokens.Length,
+                ["padding_id"] = 0,
+                ["unknown_id"] = 1,
+                ["vocabulary"] = new JsonObject(tokens.Vocabulary.Select(static (token, index) =>
+                    KeyValuePair.Create(token, (JsonNode?)(index + TokenEncoder.FirstId)))),
+            };
+        }
+
+        if (tokenizers.Count == 0) yield break;
+        string names = string.Join(", ", tokenizers.Select(static one => $"'{one.Key}'"));
+        var file = new JsonObject { ["format"] = "skein-tokenizer", ["version"] = 1, ["inputs"] = tokenizers };
+        yield return new Sidecar(
+            "tokenizer.json", JsonSerializer.SerializeToUtf8Bytes(file),
+            $"standard ONNX operators cannot tokenize {names}, so the file takes int64 token ids there (skein predict tokenizes for you)");
+    }
+
+    public override Predictor CreatePredictor(OnnxModel model) =>
+        new TablePredictor(preprocessor, columns => ModelGraph.Predict(model, Feed(columns), preprocessor.Target), model);
+
+    /// <summary>Converts the columns of <see cref="TablePreprocessor.Inputs"/> to the file's inputs.</summary>
+    /// <exception cref="InvalidDataException">A vector has the wrong length.</exception>
+    public Dictionary<string, OnnxTensor> Feed(IReadOnlyList<Column> columns) =>
+        Names.Index().ToDictionary(static name => name.Item, name => Feed(preprocessor.Columns[name.Index], columns[name.Index]));
+
+    private static OnnxTensor Feed(ColumnEncoder encoder, Column column) => encoder switch
+    {
+        TokenEncoder tokens when TableGraph.TakesTokens(tokens) =>
+            new(column.Texts.ToArray().SelectMany(tokens.Tokenize).ToArray(), column.Length, tokens.Length),
+        CategoryEncoder or SequenceEncoder => new(Array.ConvertAll(column.Texts.ToArray(), static text => text ?? ""), column.Length),
+        DateTimeEncoder => new(column.Numbers.ToArray(), column.Length),
+        VectorEncoder => new(column.Vectors.ToArray().SelectMany(vector => Elements(encoder, vector)).ToArray(), column.Length, encoder.Width),
+        _ => new(Array.ConvertAll(column.Numbers.ToArray(), static value => (float)value), column.Length),
+    };
+
+    private static IEnumerable<float> Elements(ColumnEncoder encoder, double[]? vector) =>
+        vector is null or [] ? Enumerable.Repeat(float.NaN, encoder.Width)
+        : vector.Length == encoder.Width ? vector.Select(static value => (float)value)
+        : throw new InvalidDataException($"column '{encoder.Name}' has a list of {vector.Length} numbers, but the model takes {encoder.Width}");
+
+    private static Column Take(Column column, int[] rows) => column.Kind switch
+    {
+        ColumnKind.Text => Column.FromTexts(column.Name, Array.ConvertAll(rows, row => column.Texts[row])),
+        ColumnKind.Vector => Column.FromVectors(column.Name, Array.ConvertAll(rows, row => column.Vectors[row])),
+        _ => Column.FromNumbers(column.Name, Array.ConvertAll(rows, row => column.Numbers[row])),
+    };
+
+    private Batch ToBatch(Column[] columns, double[]? truth) =>
+        new(Feed(columns), () => tensor(preprocessor.Encode(columns), [columns[0].Length, preprocessor.Width]), truth);
+
+    private List<Batch> Read(Table table, int limit, Func<double, bool> keeps, CancellationToken cancellationToken)
+    {
+        TargetReader? reader = table.FindColumn(preprocessor.Target.Name) is null ? null : new(preprocessor.Target);
+        List<Batch> batches = [];
+        foreach (TableBatch batch in table.Read(reader is null ? preprocessor.Inputs : [.. preprocessor.Inputs, reader.Spec]))
+        {
+            cancellationToken.ThrowIfCancellationRequested();
+            double[]? truth = reader?.Read(batch.Columns[^1]);
+            IEnumerable<int> kept = Enumerable.Range(0, batch.RowCount).Where(row => truth is null || (!double.IsNaN(truth[row]) && keeps(truth[row])));
+            foreach (int[] rows in kept.Take(limit).Chunk(BatchRows))
+            {
+                Column[] columns = [.. batch.Columns.Take(Names.Count).Select(column => Take(column, rows))];
+                batches.Add(ToBatch(columns, truth is null ? null : Array.ConvertAll(rows, row => truth[row])));
+                limit -= rows.Length;
+            }
+
+            if (limit == 0) break;
+        }
+
+        return batches;
+    }
+}

@@ -1,0 +1,101 @@
+using Skein.Data.Preprocessing;
+using Skein.Export.Graphs;
+
+namespace Skein.Export.Models;
+
+/// <summary>Computes the features of <see cref="TablePreprocessor.Encode"/> with standard ONNX operators.</summary>
+internal static class TableGraph
+{
+    /// <summary>Declares an input for each column, and returns the features: float32 [batch, width].</summary>
+    /// <param name="graph">The graph to append to.</param>
+    /// <param name="preprocessor">The columns.</param>
+    /// <param name="names">The input's name for each column.</param>
+    public static Value Encode(GraphBuilder graph, TablePreprocessor preprocessor, IReadOnlyList<string> names)
+    {
+        // Each block is [batch, k], with the k positions that it fills. All numbers form one block, so a wide table stays fast.
+        var blocks = new List<(Value Features, IEnumerable<int> Positions)>();
+        var numbers = new List<(NumberEncoder Column, Value Values)>();
+        foreach ((ColumnEncoder column, string name) in preprocessor.Columns.Zip(names))
+        {
+            Value input = Declare(graph, column, name);
+            if (column is NumberEncoder number) numbers.Add((number, input.Unsqueeze(1)));
+            else blocks.Add((Encode(column, input), Enumerable.Range(preprocessor.OffsetOf(column), column.Width)));
+        }
+
+        if (numbers.Count > 0)
+        {
+            Value all = graph.Concat(1, [.. numbers.Select(static one => one.Values)]);
+            blocks.Add((
+                Squash(all, numbers.Select(static one => one.Column.Center), numbers.Select(static one => one.Column.Spread)),
+                numbers.Select(one => preprocessor.OffsetOf(one.Column))));
+            // Flags that no feature uses get the position -1.
+            blocks.Add((
+                all.Op("IsNaN").Cast(DataType.Float), numbers.Select(one => one.Column.FlagsMissing ? preprocessor.OffsetOf(one.Column) + 1 : -1)));
+        }
+
+        long[] order =
+        [
+            .. blocks.SelectMany(static block => block.Positions).Index().Where(static one => one.Item >= 0)
+                .OrderBy(static one => one.Item).Select(static one => (long)one.Index),
+        ];
+        return graph.Concat(1, [.. blocks.Select(static block => block.Features)]).Gather(graph.Ints(order), 1);
+    }
+
+    /// <summary>Whether a column's input is token ids, because the graph cannot tokenize it.</summary>
+    public static bool TakesTokens(ColumnEncoder column) => column is TokenEncoder tokens && !SequenceGraph.CanTokenize(tokens);
+
+    private static Value Declare(GraphBuilder graph, ColumnEncoder column, string name) => column switch
+    {
+        _ when TakesTokens(column) => graph.Input(name, DataType.Int64, ModelGraph.BatchAxis, (long)column.Width),
+        VectorEncoder => graph.Input(name, DataType.Float, ModelGraph.BatchAxis, (long)column.Width),
+        CategoryEncoder or SequenceEncoder => graph.Input(name, DataType.String, ModelGraph.BatchAxis),
+        DateTimeEncoder => graph.Input(name, DataType.Double, ModelGraph.BatchAxis),
+        _ => graph.Input(name, DataType.Float, ModelGraph.BatchAxis),
+    };
+
+    private static Value Encode(ColumnEncoder column, Value input) => column switch
+    {
+        _ when TakesTokens(column) => input.Cast(DataType.Float),
+        SequenceEncoder sequence => SequenceGraph.Tokenize(sequence, input),
+        VectorEncoder vector => Squash(input, vector.Centers, vector.Spreads),
+        DateTimeEncoder date => Date(date, input.Unsqueeze(1)),
+        CategoryEncoder category => Category(category, input).Unsqueeze(1),
+        BooleanEncoder => input.Op("IsNaN").Where(input.Like(0), input.EqualTo(0).Where(input.Like(-1), input.Like(1))).Unsqueeze(1),
+        _ => throw new ExportException(ExportFailure.Unsupported, $"the {column.Type} column '{column.Name}' cannot be exported"),
+    };
+
+    private static Value Squash(Value x, IEnumerable<float> centers, IEnumerable<float> spreads)
+    {
+        Value scaled = (x - x.Graph.Floats([.. centers])) / x.Graph.Floats([.. spreads]);
+        Value z = scaled.Op("Clip", x.Like(-NumberEncoder.Limit), x.Like(NumberEncoder.Limit));
+        return x.Op("IsNaN").Where(x.Like(0), z / ((z * z / 9) + 1).Op("Sqrt"));
+    }
+
+    private static Value Category(CategoryEncoder column, Value input)
+    {
+        // LabelEncoder needs at least one key.
+        string[] keys = [.. column.Values.DefaultIfEmpty("")];
+        float[] ids = Array.ConvertAll(keys, key => (float)column.IdOf(key));
+        return input.With("LabelEncoder", ("keys_strings", keys), ("values_floats", ids), ("default_float", 0.0)) with { Type = DataType.Float };
+    }
+
+    // Seconds since 1970 need float64 until they are reduced to a fraction.
+    private static Value Date(DateTimeEncoder column, Value seconds)
+    {
+        List<Value> features = [];
+        if (column.HasTrend)
+        {
+            Value along = ((seconds - column.Start) / (column.End - column.Start)).Cast(DataType.Float);
+            features.Add((along.Op("Clip", along.Like(0), along.Like(1)) * 2) - 1);
+        }
+
+        foreach (double period in column.Periods)
+        {
+            Value turns = seconds / period, angle = ((turns - turns.Op("Floor")) * Math.Tau).Cast(DataType.Float);
+            features.AddRange(angle.Op("Sin"), angle.Op("Cos"));
+        }
+
+        Value all = seconds.Graph.Concat(1, [.. features]), single = seconds.Cast(DataType.Float);
+        return (single.Op("IsNaN") | single.Op("IsInf")).Where(all.Like(0), all);
+    }
+}

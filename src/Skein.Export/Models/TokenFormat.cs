@@ -1,0 +1,47 @@
+using Skein.Export.Graphs;
+using Skein.Workloads;
+using Skein.Workloads.Language;
+using static TorchSharp.torch;
+
+namespace Skein.Export.Models;
+
+/// <summary>A language model's token ids: int64 [batch, length], with any length up to the context.</summary>
+internal sealed class TokenFormat(ModelDescription description) : TensorFormat(description)
+{
+    private const string LengthAxis = "length";
+    private const int TracedLength = 16, ByteTokens = 256;
+
+    public override IReadOnlyList<string> Names => ["tokens"];
+
+    public override IReadOnlyList<DynamicAxis> DynamicAxes => Context < 3 ? base.DynamicAxes : [.. base.DynamicAxes, new(0, 1, LengthAxis, Context)];
+
+    public override IEnumerable<string> Notices =>
+        [$"the input 'tokens' takes up to {Context} token ids{(Field<string>("tokenizer") == "bytes" ? ": the text's UTF-8 bytes" : "")}"];
+
+    protected override int BatchRows => 1;
+
+    private long Context => Shape[0];
+
+    public override Value Preprocess(GraphBuilder graph) =>
+        graph.Input(Names[0], DataType.Int64, ModelGraph.BatchAxis, DynamicAxes.Count > 1 ? LengthAxis : Context);
+
+    // The logits of one full window are already large.
+    public override Batch Synthesize(int rows) => base.Synthesize(1);
+
+    public override Tensor Example(Batch synthetic) => synthetic.Features().narrow(1, 0, Math.Min(Context, TracedLength));
+
+    public override Task<List<Batch>> ReadAsync(string data, int limit, CancellationToken cancellationToken) =>
+        ReadHeldOutAsync(new RecordedJob { Text = data }, Workload.Find(Description.Architecture.Workload), limit, cancellationToken);
+
+    public override Task<List<Batch>> ReadHeldOutAsync(RecordedJob job, Workload? workload, int limit, CancellationToken cancellationToken)
+    {
+        var options = new LanguageOptions { TextFile = job.Text ?? job.Data, Tokenizer = Field<string>("tokenizer"), Context = (int)Context };
+        workload = workload?.Language is null ? workload : workload.WithLanguage(Description.Architecture.Model, options);
+        return base.ReadHeldOutAsync(job, workload, limit, cancellationToken);
+    }
+
+    public override IEnumerable<Sidecar> Sidecars(string modelFolder) => Directory.EnumerateFiles(modelFolder, "tokenizer.*")
+        .Select(static file => new Sidecar(Path.GetFileName(file), File.ReadAllBytes(file), "standard ONNX operators cannot tokenize text"));
+
+    protected override Tensor RandomFeatures(int rows, Generator random) => (rand([rows, Context], generator: random) * ByteTokens).to(int64);
+}
