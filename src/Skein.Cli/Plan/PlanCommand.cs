@@ -37,7 +37,7 @@ internal static class PlanCommand
             ? 0
             : throw new InvalidOperationException(
                 $"nothing fits into {Quantity.FormatBytes(options.MemoryBytes)} per worker: the smallest plan, {best.Plan}, needs "
-                + $"{Quantity.FormatBytes(best.MemoryBytes)} ({Quantity.FormatBytes(best.MemoryBytes - options.MemoryBytes)} too much); use more "
-                + "workers or a smaller --batch-size");
+                + $"{Quantity.FormatBytes(best.MemoryBytes)} ({Quantity.FormatBytes(best.MemoryBytes - options.MemoryBytes)} too much); "
+                + "use more workers or a smaller --batch-size");
     }
 }
