@@ -39,9 +39,11 @@
     - href: reference/errors.md
     - href: reference/job-specification.md
     - href: reference/run-directory.md
+    - href: reference/data-formats.md
     - href: reference/checkpoint-format.md
     - href: reference/support-matrix.md
     - href: reference/benchmarks.md
+    - href: reference/data-benchmarks.md
     - href: reference/glossary.md
 - name: Explanation
   items:

@@ -14,7 +14,7 @@ using Skein.Benchmarks.Redundant;
 // Whole-process benchmarks: dotnet run -c Release --project benchmarks/Skein.Benchmarks --
 // allreduce PEERS | checkpoint PEERS | ddp | loss --plot SVG -- TRAIN… | parameter-server MODE | compression MODE | model-parallel MODE |
 // redundancy MODE | chaos MODE | diagnose MODE | federated MODE | secure-sum | dashboard |
-// network PEERS | plain-loop
+// read-table FILE | network PEERS | plain-loop
 return await new RootCommand("Benchmarks of whole processes")
 {
     AllReduceBenchmark.Command(),
@@ -36,6 +36,7 @@ return await new RootCommand("Benchmarks of whole processes")
     CheckpointBenchmark.Command(),
     DashboardBenchmark.Command(),
     NetworkBenchmark.Command(),
+    TableReadingBenchmark.Command(),
     AllReduceWorker.Command(),
     CheckpointWorker.Command(),
     MirrorWorker.Command(),
