@@ -36,7 +36,9 @@ internal static class DataCommand
             }
             catch (Exception error) when (error is InvalidDataException or FileNotFoundException or FormatException or ArgumentException)
             {
-                throw new UsageException(error is ArgumentException { ParamName: { } name } ? error.Message.Replace($" (Parameter '{name}')", "") : error.Message);
+                throw new UsageException(error is ArgumentException { ParamName: { } name }
+                    ? error.Message.Replace($" (Parameter '{name}')", "")
+                    : error.Message);
             }
         });
         return command;
@@ -67,7 +69,8 @@ internal static class DataCommand
             Show(column.Min), Show(column.Mean), Show(column.Max),
         })];
         string files = table.Files.Count > 1 ? $" in {table.Files.Count} files" : "";
-        Print(parsed, result, [$"{table.Name}: {profile.Rows:N0} rows, {profile.Columns.Count:N0} columns{files}", "", .. CheckpointCommand.Columns(rows)]);
+        Print(parsed, result,
+            [$"{table.Name}: {profile.Rows:N0} rows, {profile.Columns.Count:N0} columns{files}", "", .. CheckpointCommand.Columns(rows)]);
 
         static string Show(double? value) => value?.ToString("G7", CultureInfo.InvariantCulture) ?? "";
     }
@@ -78,13 +81,19 @@ internal static class DataCommand
         TableWriter.CheckPath(output);
         (Table table, TableProfile profile) = Open(parsed);
         long rows = TableWriter.Convert(table, profile, output);
-        Print(parsed, new() { ["rows"] = rows, ["skipped_rows"] = profile.SkippedRows, ["output"] = output }, [$"wrote {rows:N0} rows to {output}"]);
+        Print(parsed, new() { ["rows"] = rows, ["skipped_rows"] = profile.SkippedRows, ["output"] = output },
+            [$"wrote {rows:N0} rows to {output}"]);
     }
 
     private static JsonNode ToJson(ColumnProfile column)
     {
-        var json = new JsonObject { ["name"] = column.Name, ["type"] = column.Type.ToName(), ["missing"] = column.Missing, ["distinct"] = column.Distinct };
-        if (column.Type == ColumnType.Number || column.Min is not null) (json["min"], json["max"], json["mean"]) = (column.Min, column.Max, column.Mean);
+        var json = new JsonObject { ["name"] = column.Name, ["type"] = column.Type.ToName(), ["missing"] = column.Missing,
+            ["distinct"] = column.Distinct };
+        if (column.Type == ColumnType.Number || column.Min is not null)
+        {
+            (json["min"], json["max"], json["mean"]) = (column.Min, column.Max, column.Mean);
+        }
+
         return json;
     }
 

@@ -6,13 +6,19 @@ namespace Skein.Cli.Data;
 /// <summary>The options of every command that reads a user's table, for the cases that detection cannot decide.</summary>
 internal static class TableFlags
 {
-    private static readonly Option<bool> SkipBadRows = NewOption.Flag("--skip-bad-rows", "Skip and count malformed rows instead of stopping");
-    private static readonly Option<string?> Separator = NewOption.Text("--separator", "CHAR", "CSV field separator, or 'tab' [default: detected]");
+    private static readonly Option<bool> SkipBadRows =
+        NewOption.Flag("--skip-bad-rows", "Skip and count malformed rows instead of stopping");
+    private static readonly Option<string?> Separator =
+        NewOption.Text("--separator", "CHAR", "CSV field separator, or 'tab' [default: detected]");
     private static readonly Option<string?> Decimal = NewOption.Text("--decimal", "CHAR", "Decimal mark, '.' or ',' [default: detected]");
-    private static readonly Option<string?> DateOrder = NewOption.Text("--date-order", "dmy|mdy", "Order in 01/02/2024 [default: detected]");
-    private static readonly Option<string?> Header = NewOption.Text("--header", "true|false", "Whether row 1 names the columns [default: detected]");
-    private static readonly Option<string?> Encoding = NewOption.Text("--encoding", "NAME", "Text encoding, such as shift_jis [default: detected]");
-    private static readonly Option<string?> Sheet = NewOption.Text("--sheet", "NAME", "Worksheet of an xlsx file [default: the first table]");
+    private static readonly Option<string?> DateOrder =
+        NewOption.Text("--date-order", "dmy|mdy", "Order in 01/02/2024 [default: detected]");
+    private static readonly Option<string?> Header =
+        NewOption.Text("--header", "true|false", "Whether row 1 names the columns [default: detected]");
+    private static readonly Option<string?> Encoding =
+        NewOption.Text("--encoding", "NAME", "Text encoding, such as shift_jis [default: detected]");
+    private static readonly Option<string?> Sheet =
+        NewOption.Text("--sheet", "NAME", "Worksheet of an xlsx file [default: the first table]");
 
     public static IReadOnlyList<Option> All { get; } = [SkipBadRows, Separator, Decimal, DateOrder, Header, Encoding, Sheet];
 

@@ -17,7 +17,8 @@ public static class CellText
         cell = cell.Trim();
         Span<char> lower = stackalloc char[7];
         return IsMissing(cell) || (cell.ToLowerInvariant(lower) is > 0 and var length
-            && lower[..length] is "na" or "n/a" or "n.a." or "nan" or "-nan" or "nat" or "null" or "none" or "nil" or "missing" or "?" or "-"
+            && lower[..length] is "na" or "n/a" or "n.a." or "nan" or "-nan" or "nat" or "null" or "none" or "nil" or "missing" or "?"
+                or "-"
                 or "--" or "." or "\u2013" or "\u2014");
     }
 
@@ -25,7 +26,8 @@ public static class CellText
     public static bool? ParseBoolean(ReadOnlySpan<char> cell)
     {
         Span<char> lower = stackalloc char[5];
-        return lower[..Math.Max(0, cell.Trim().ToLowerInvariant(lower))] switch { "true" or "yes" => true, "false" or "no" => false, _ => null };
+        return lower[..Math.Max(0, cell.Trim().ToLowerInvariant(lower))] switch { "true" or "yes" => true, "false" or "no" => false, _ =>
+            null };
     }
 
     /// <summary>Whether a spreadsheet would run the text as a formula, once the apostrophes that prevent this are removed.</summary>

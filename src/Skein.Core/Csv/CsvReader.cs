@@ -49,7 +49,8 @@ public sealed class CsvReader : IDisposable
     public (int Fields, int Filled) WidthOf(int record) => (records[record].Fields, records[record].Filled);
 
     /// <summary>Whether a non-empty field was quoted.</summary>
-    public bool IsQuoted(int record, int field) => cells[records[record].First + field].Start is > 0 and var start && text[start - 1] == '"';
+    public bool IsQuoted(int record, int field) =>
+        cells[records[record].First + field].Start is > 0 and var start && text[start - 1] == '"';
 
     /// <summary>Reads the next block, which may have no records. Returns false at the end of the file.</summary>
     /// <exception cref="InvalidDataException">A row is above the limit, or the file is damaged or not text.</exception>
@@ -61,7 +62,8 @@ public sealed class CsvReader : IDisposable
         int length = Blocks.Decode(text), at = 0, used = 0;
         long next = Blocks.Line;
         bool hasUnclosed = Blocks.HasUnclosedQuote;
-        using SepReader reader = new Sep(Separator).Reader(static options => options with { HasHeader = false, DisableColCountCheck = true })
+        using SepReader reader = new Sep(Separator).Reader(static options =>
+            options with { HasHeader = false, DisableColCountCheck = true })
             .From(new BlockReader(text.AsMemory(0, length)));
         foreach (SepReader.Row row in reader)
         {
@@ -107,7 +109,8 @@ public sealed class CsvReader : IDisposable
         (text, cells) = ([], []);
     }
 
-    internal string[] FieldsOf(int record) => [.. Enumerable.Range(0, records[record].Fields).Select(field => this[record, field].ToString())];
+    internal string[] FieldsOf(int record) =>
+        [.. Enumerable.Range(0, records[record].Fields).Select(field => this[record, field].ToString())];
 
     private static void Grow<T>(ref T[] array, int size, int keep)
     {

@@ -21,7 +21,8 @@ public sealed class CsvTable
         string[][] sample = [.. Enumerable.Range(0, Math.Min(reader.Count, 200)).Select(reader.FieldsOf)];
         Header = new TableHeader(sample, name, hasHeader, sample.Length > 1 && reader.WidthOf(1).Fields > 0 && reader.IsQuoted(1, 0));
         firstLine = Header.Records == 0 ? 0 : reader.LineOf(Header.Records - 1) + 1;
-        quotesEverything = sample.Index().All(row => row.Item.Index().All(cell => cell.Item == "" || reader.IsQuoted(row.Index, cell.Index)));
+        quotesEverything = sample.Index().All(row =>
+            row.Item.Index().All(cell => cell.Item == "" || reader.IsQuoted(row.Index, cell.Index)));
         Numbers = NumberParser.Detect(
             Header.Fields.Count, reader.Count - Header.Records, (row, column) => reader[Header.Records + row, Header.Fields[column]],
             reader.Separator, decimalMark);
@@ -46,10 +47,14 @@ public sealed class CsvTable
         if (stray >= 0) return $"{name}, line {reader.LineOf(record)} has a value in column {stray + 1}, which has no name; name it";
         if (fields >= Header.Width && filled <= Header.Width) return null;
         return $"{name}, line {reader.LineOf(record)} has {fields} columns, but the header has {Header.Width}; "
-            + (fields < Header.Width ? "complete the row, or check that the file is not truncated" : "quote values that contain the separator");
+            + (fields < Header.Width
+                ? "complete the row, or check that the file is not truncated"
+                : "quote values that contain the separator");
     }
 
-    /// <summary>A cell's text, or an empty span if it is missing. As in R, a quoted "NA" is text, unless the file quotes everything.</summary>
+    /// <summary>
+    /// A cell's text, or an empty span if it is missing. As in R, a quoted "NA" is text, unless the file quotes everything.
+    /// </summary>
     public ReadOnlySpan<char> TextOf(CsvReader reader, int record, int field)
     {
         ReadOnlySpan<char> cell = reader[record, field];

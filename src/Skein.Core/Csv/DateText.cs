@@ -8,6 +8,9 @@ namespace Skein.Data;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public static partial class DateText
 {
+    /// <summary>The start of the year 1 and the end of the year 9999.</summary>
+    public const double Min = -62135596800, Max = 253402300800;
+
     private const DateTimeStyles Utc = DateTimeStyles.AssumeUniversal | DateTimeStyles.AllowWhiteSpaces;
     private static readonly CultureInfo DayFirstCulture = CreateDayFirstCulture();
 
@@ -19,17 +22,22 @@ public static partial class DateText
         ((long)Math.Floor(seconds) * 1_000_000) + (long)Math.Round((seconds - Math.Floor(seconds)) * 1e6);
 
     /// <summary>Formats seconds since 1970 in ISO 8601.</summary>
-    public static string Format(double seconds) => seconds is >= -62135596800 and < 253402300800
+    public static string Format(double seconds) => seconds is >= Min and < Max
         ? DateTime.UnixEpoch.AddTicks(Microseconds(seconds) * 10)
             .ToString(seconds % 86400 == 0 ? "yyyy-MM-dd" : "yyyy-MM-dd'T'HH:mm:ss.FFFFFF", CultureInfo.InvariantCulture)
-        : throw new InvalidDataException($"a timestamp ({seconds} s since 1970) is outside the years 1 to 9999, so it cannot be written as text");
+        : throw new InvalidDataException(
+            $"a timestamp ({seconds} s since 1970) is outside the years 1 to 9999, so it cannot be written as text");
 
     /// <summary>Returns the readings of a cell with the day and with the month first; NaN where it is not a date.</summary>
     public static (double DayFirst, double MonthFirst) Parse(ReadOnlySpan<char> cell)
     {
         if ((cell = cell.Trim()).Length is < 6 or > 48) return (double.NaN, double.NaN);
         if (cell.EndsWith(" UTC")) cell = cell[..^4];
-        if (Numeric().IsMatch(cell)) return (Parse(cell, DayFirstCulture), cell[..3].Contains('.') ? Parse(cell, DayFirstCulture) : Parse(cell, null));
+        if (Numeric().IsMatch(cell))
+        {
+            return (Parse(cell, DayFirstCulture), cell[..3].Contains('.') ? Parse(cell, DayFirstCulture) : Parse(cell, null));
+        }
+
         double seconds = Unambiguous().IsMatch(cell) ? Parse(cell, null) : double.NaN;
         return (seconds, seconds);
     }
@@ -47,6 +55,7 @@ public static partial class DateText
     [GeneratedRegex(@"^(\d\d?[-./]\d\d?[-./]\d{4}|\d\d?/\d\d?/\d\d)($|,? \d\d?:)")]
     private static partial Regex Numeric();
 
-    [GeneratedRegex(@"^(\d{4}[-./]\d\d?[-./]\d\d?|([A-Z][a-z]{2}, )?\d\d?[ -][A-Za-z]{3,9}[ -](\d\d){1,2}|[A-Za-z]{3,9} \d\d?,? \d{4})($|[T ]\d\d?:)")]
+    [GeneratedRegex(
+        @"^(\d{4}[-./]\d\d?[-./]\d\d?|([A-Z][a-z]{2}, )?\d\d?[ -][A-Za-z]{3,9}[ -](\d\d){1,2}|[A-Za-z]{3,9} \d\d?,? \d{4})($|[T ]\d\d?:)")]
     private static partial Regex Unambiguous();
 }

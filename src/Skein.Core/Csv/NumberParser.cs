@@ -90,7 +90,8 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
         for (int at = 0; at < cell.Length; at++) text[at] = CellText.Narrow(cell[at]);
         text = text.Trim(Decoration);
         int sign = text is ['(', .., ')'] or ['-', ..] or [.., '-'] ? -1 : 1;
-        text = (text switch { ['(', .., ')'] => text[1..^1], ['-' or '+', ..] => text[1..], [.., '-'] => text[..^1], _ => text }).Trim(Decoration);
+        text = (text switch { ['(', .., ')'] => text[1..^1], ['-' or '+', ..] => text[1..], [.., '-'] => text[..^1], _ => text })
+            .Trim(Decoration);
         value = sign * double.PositiveInfinity;
         if (text is "inf" or "Inf" or "INF" or "Infinity" or "infinity") return true;
         if (text is not [(>= '0' and <= '9') or '.' or ',', ..]) return false;

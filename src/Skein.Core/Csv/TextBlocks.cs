@@ -23,7 +23,8 @@ public sealed partial class TextBlocks : IDisposable
     private int filled, length;
 
     /// <summary>Takes ownership of <paramref name="stream"/>, which may be compressed with gzip or encoded in UTF-16.</summary>
-    public TextBlocks(Stream stream, string name, string? encoding) => (this.stream, this.name) = (TextInput.Open(stream, name, encoding), name);
+    public TextBlocks(Stream stream, string name, string? encoding) =>
+        (this.stream, this.name) = (TextInput.Open(stream, name, encoding), name);
 
     /// <summary>Whether <see cref="Seek"/> is supported.</summary>
     public bool CanSeek => stream.CanSeek;
@@ -72,7 +73,8 @@ public sealed partial class TextBlocks : IDisposable
     public int Decode(Span<char> text)
     {
         ReadOnlySpan<byte> bytes = Bytes.Span;
-        OperationStatus status = System.Text.Unicode.Utf8.ToUtf16(bytes, text, out int valid, out int count, replaceInvalidSequences: false);
+        OperationStatus status =
+            System.Text.Unicode.Utf8.ToUtf16(bytes, text, out int valid, out int count, replaceInvalidSequences: false);
         if (status == OperationStatus.Done) return count;
         Encoding.Latin1.GetChars(bytes, text);
         return NotWestern().IsMatch(text[..bytes.Length])
@@ -117,7 +119,7 @@ public sealed partial class TextBlocks : IDisposable
         filled += stream.ReadAtLeast(buffer.AsSpan(filled..size), size - filled, throwOnEndOfStream: false);
         if (buffer.AsSpan(before..filled).IndexOf((byte)0) is not (>= 0 and var zero)) return;
         throw new InvalidDataException(
-            $"{name}, line {Line + CountLines(buffer.AsSpan(0, before + zero))} has a zero byte: the file is damaged, or is not a text table");
+            $"{name}, line {Line + CountLines(buffer.AsSpan(0, before + zero))} has a zero byte: the file is damaged or not text");
     }
 
     // Returns the end of the last complete record. Sep toggles quoting at every quote, so those inside values (5" nail) are masked.

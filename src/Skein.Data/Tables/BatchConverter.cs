@@ -15,7 +15,8 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, bool ski
         Column[] columns = Convert(batch, out bool[]? isBad);
         if (isBad is null) return new(columns, batch.Count, batch.Places, batch.Skipped);
         int[] kept = [.. Enumerable.Range(0, batch.Count).Where(row => !isBad[row])];
-        return new([.. columns.Select(column => column.Take(kept))], kept.Length, batch.Places.Take(kept), batch.Skipped + batch.Count - kept.Length);
+        return new([.. columns.Select(column => column.Take(kept))], kept.Length, batch.Places.Take(kept), batch.Skipped
+            + batch.Count - kept.Length);
     }
 
     public bool[]? FindBadRows(RawBatch batch)
@@ -31,7 +32,11 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, bool ski
         {
             ReadOnlySpan<char> text = batch.Columns[at].TextOf(row);
             if (CellText.IsMissingNumber(text)) return;
-            if (!skipBadRows) throw BadRow($"{batch.Places.Describe(row)}, column '{spec.Name}': {CellText.Quote(text)} {Explain(spec, text)}");
+            if (!skipBadRows)
+            {
+                throw BadRow($"{batch.Places.Describe(row)}, column '{spec.Name}': {CellText.Quote(text)} {Explain(spec, text)}");
+            }
+
             (bad ??= new bool[batch.Count])[row] = true;
         }))];
         isBad = bad;
@@ -43,7 +48,8 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, bool ski
         ColumnKind.Number when NumberParser.IsNumber(text) =>
             "may use another decimal mark than the other numbers; state the mark (--decimal . or --decimal ,), correct the cell",
         ColumnKind.DateTime => "is not a date in the column's order of day and month; correct the cell",
-        _ => $"is not a valid {(spec.Kind == ColumnKind.WholeNumber ? "integer" : spec.Kind.ToString().ToLowerInvariant())}; correct the cell",
+        ColumnKind.WholeNumber => "is not a valid integer; correct the cell",
+        _ => $"is not a valid {spec.Kind.ToString().ToLowerInvariant()}; correct the cell",
     } + $", change the type for training (--column \"{spec.Name}:category\")";
 
     private Column Convert(int at, Cells cells, RawBatch batch, Action<int> reject)
@@ -92,7 +98,9 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, bool ski
             if (!isValid) reject(row);
             else if (integers is not null && !text.IsEmpty)
             {
-                integers[row] = long.TryParse(text, NumberStyles.Integer, CultureInfo.InvariantCulture, out long exact) ? exact : (long)value;
+                integers[row] = long.TryParse(text, NumberStyles.Integer, CultureInfo.InvariantCulture, out long exact)
+                    ? exact
+                    : (long)value;
             }
         }
 

@@ -8,7 +8,9 @@ namespace Skein.Data;
 /// <param name="Name">The path or URL, whose extension helps to choose the format.</param>
 /// <param name="Length">The size in bytes.</param>
 /// <param name="Open">Opens a new seekable stream.</param>
-/// <param name="Folder">The folders between the table's root and the file, joined by '/'. Those like <c>year=2024</c> become columns.</param>
+/// <param name="Folder">
+/// The folders between the table's root and the file, joined by '/'. Those like <c>year=2024</c> become columns.
+/// </param>
 public sealed record DataFile(string Name, long Length, Func<Stream> Open, string Folder = "");
 
 /// <summary>Expands a path, folder or pattern to table files, in natural order (part-2 before part-10).</summary>
@@ -20,14 +22,23 @@ internal static partial class LocalFiles
         (string root, string[] all) = List(path, IsHidden);
         if (Directory.Exists(Path.Join(root, "_delta_log")))
         {
-            throw new InvalidDataException($"{path} is a Delta Lake table, whose files may include deleted rows; export it as plain Parquet");
+            throw new InvalidDataException(
+                $"{path} is a Delta Lake table, whose files may include deleted rows; export it as plain Parquet");
         }
 
         // Beside real tables, .txt and .json files are notes and metadata.
         int best = all.Select(FileFormats.Likelihood).Append(root == path ? 1 : 0).Max();
         ILookup<bool, string> isTable = all.ToLookup(name => FileFormats.Likelihood(name) == best);
-        if (!isTable[true].Any()) throw new FileNotFoundException($"{path} has no CSV, TSV, Parquet, Arrow, JSON Lines or xlsx files", path);
-        if (isTable[false].Any()) notices.Add($"ignored {isTable[false].Count()} other file(s) in {path}, such as {isTable[false].First()}");
+        if (!isTable[true].Any())
+        {
+            throw new FileNotFoundException($"{path} has no CSV, TSV, Parquet, Arrow, JSON Lines or xlsx files", path);
+        }
+
+        if (isTable[false].Any())
+        {
+            notices.Add($"ignored {isTable[false].Count()} other file(s) in {path}, such as {isTable[false].First()}");
+        }
+
         return [.. isTable[true].Select(name => Describe(Path.Join(root, name), Path.GetDirectoryName(name)!))];
     }
 

@@ -2,7 +2,9 @@ using System.Collections.Concurrent;
 
 namespace Skein.Data;
 
-/// <summary>Decides per column whether 01/02/2024 starts with the day, from the first date in the table that allows only one order.</summary>
+/// <summary>
+/// Decides per column whether 01/02/2024 starts with the day, from the first date in the table that allows only one order.
+/// </summary>
 internal sealed class DateOrders(Table table)
 {
     private readonly ConcurrentDictionary<int, bool?> found = [];

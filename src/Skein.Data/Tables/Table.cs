@@ -97,11 +97,17 @@ public sealed class Table
 
     /// <summary>Lists the parts of one file, in row order. This reads the file once, unless its metadata has the row counts.</summary>
     /// <param name="file">The index in <see cref="Files"/>.</param>
-    /// <param name="columns">The columns that will be read, which decide the rows that <see cref="TableOptions.SkipBadRows"/> skips.</param>
+    /// <param name="columns">
+    /// The columns that will be read, which decide the rows that <see cref="TableOptions.SkipBadRows"/> skips.
+    /// </param>
     /// <exception cref="InvalidDataException">A column is absent, or a row is bad.</exception>
     public IReadOnlyList<TablePart> GetParts(int file, IReadOnlyList<ColumnSpec> columns)
     {
-        if (!Options.SkipBadRows && schema.Readers[file].KnownParts is { } known) return [.. known.Select(part => part with { File = file })];
+        if (!Options.SkipBadRows && schema.Readers[file].KnownParts is { } known)
+        {
+            return [.. known.Select(part => part with { File = file })];
+        }
+
         BatchConverter converter = ConverterFor(Options.SkipBadRows ? columns : []);
         var parts = new List<TablePart>();
         foreach (RawBatch batch in schema.Read(file, converter.Indices, null))

@@ -16,7 +16,8 @@ internal sealed class TableSchema
         {
             NameLookup.CheckUnique(reader.Names, reader.Name);
             var stored = new NameLookup(reader.Names);
-            string[][] pairs = [.. reader.Folder.Split('/').Select(static folder => Array.ConvertAll(folder.Split('=', 2), Uri.UnescapeDataString))
+            string[][] pairs =
+                [.. reader.Folder.Split('/').Select(static folder => Array.ConvertAll(folder.Split('=', 2), Uri.UnescapeDataString))
                 .Where(pair => pair is [not "", _] && stored.IndexOf(pair[0]) < 0)];
             columns[index] = [.. reader.Names, .. pairs.Select(static pair => pair[0])];
             files[index] = (stored, new(pairs.Select(static pair => pair[0])),
@@ -40,16 +41,21 @@ internal sealed class TableSchema
                 + (extra.Length > 0 ? $"{(absent.Length > 0 ? " and" : "")} adds {NameLookup.List(extra)}" : "");
             if (extra.Length > 0 || (absent.Length > 0 && reader.Kinds is not []))
             {
-                throw new InvalidDataException($"{reader.Name}{difference}, unlike {readers[widest].Name}; all files need the same columns");
+                throw new InvalidDataException(
+                    $"{reader.Name}{difference}, unlike {readers[widest].Name}; all files need the same columns");
             }
 
             if (absent.Length > 0 && Notices.Count == 0) Notices.Add($"{reader.Name}{difference}; those cells are missing");
             foreach ((int at, ColumnKind? kind) in (reader.Kinds ?? []).Index().Where(static column => column.Item is not null))
             {
                 int column = Lookup.IndexOf(reader.Names[at]);
-                if (isText.TryAdd(column, (kind == ColumnKind.Text, reader.Name)) || isText[column].IsText == (kind == ColumnKind.Text)) continue;
+                if (isText.TryAdd(column, (kind == ColumnKind.Text, reader.Name)) || isText[column].IsText == (kind == ColumnKind.Text))
+                {
+                    continue;
+                }
+
                 throw new InvalidDataException(
-                    $"column '{Names[column]}' is text in only one of {reader.Name} and {isText[column].File}; write all files with one schema");
+                    $"column '{Names[column]}' is text in only one of {reader.Name} and {isText[column].File}; use one schema");
             }
         }
     }
@@ -65,7 +71,8 @@ internal sealed class TableSchema
     public IEnumerable<RawBatch> Read(int file, int[] columns, TablePart? part)
     {
         (NameLookup stored, NameLookup keys, string?[] values) = files[file];
-        int[] own = Array.ConvertAll(columns, column => stored.IndexOf(Names[column])), needed = [.. own.Where(static at => at >= 0).Distinct().Order()];
+        int[] own = Array.ConvertAll(columns, column => stored.IndexOf(Names[column])),
+            needed = [.. own.Where(static at => at >= 0).Distinct().Order()];
         return Readers[file].Read(needed, part).Select(batch => batch with
         {
             Columns = [.. own.Select((at, index) => at >= 0

@@ -28,12 +28,15 @@ public sealed class CsvTests : TableTest
         Assert.Equal(Expected, Dump(Write(Encoding.GetEncoding(encoding).GetBytes((hasMark ? "\uFEFF" : "") + Clean))));
 
     [Theory]
+    [InlineData("a,b\n03/01/09,1\n", "a:category|b:number / 03/01/09|1")]
     [InlineData("1,2\n3,4\n", "column_1:number|column_2:number / 1|2 / 3|4")]
     [InlineData("a,b\n5\" nail,1\n\"x,\"\"y\"\"\nz\",2\n\"s\\\"t\",3\n", "a:category|b:number / 5\" nail|1 / x,\"y\"\nz|2 / s\"t|3")]
     [InlineData("a,b,c\n01,NA,None\n2,?,NA\n3,4,\"NA\"\n", "a:category|b:number|c:category / 01||None / 2|| / 3|4|NA")]
     [InlineData("a,b\n01/02/2024,TRUE\n13/02/2024,no\n", "a:datetime|b:boolean / 2024-02-01|true / 2024-02-13|false")]
-    [InlineData("a\n2024-01-31T05:30:00+05:30\n3 Feb 2024\n01.02.2024 10:00\n", "a:datetime / 2024-01-31 / 2024-02-03 / 2024-02-01T10:00:00")]
-    [InlineData("id,v,s\n7,[1 2],ACGTACGTAC\n9,\"[3, 4]\",TTGTACGTAC\n", "id:identifier|v:vector|s:sequence / 7|[1, 2]|ACGTACGTAC / 9|[3, 4]|TTGTACGTAC")]
+    [InlineData("a\n2024-01-31T05:30:00+05:30\n3 Feb 2024\n01.02.2024 10:00\n",
+        "a:datetime / 2024-01-31 / 2024-02-03 / 2024-02-01T10:00:00")]
+    [InlineData("id,v,s\n7,[1 2],ACGTACGTAC\n9,\"[3, 4]\",TTGTACGTAC\n",
+        "id:identifier|v:vector|s:sequence / 7|[1, 2]|ACGTACGTAC / 9|[3, 4]|TTGTACGTAC")]
     public void Cells_have_the_expected_types_and_values(string text, string expected) => Assert.Equal(expected, Dump(Write(text)));
 
     [Theory]
@@ -57,7 +60,8 @@ public sealed class CsvTests : TableTest
     [Fact]
     public void Parts_can_be_read_in_reverse_and_keep_their_line_numbers()
     {
-        Table table = Table.Open(Write("n,text\r\n" + string.Concat(Enumerable.Range(0, 50_000).Select(static n => $"{n},\"é,\n{n}\"\r\n"))));
+        Table table =
+            Table.Open(Write("n,text\r\n" + string.Concat(Enumerable.Range(0, 50_000).Select(static n => $"{n},\"é,\n{n}\"\r\n"))));
         ColumnSpec[] columns = [new("N", ColumnKind.Number), new("text", ColumnKind.Text)];
         IReadOnlyList<TablePart> parts = table.GetParts(0, columns);
         Assert.True(parts.Count > 2);

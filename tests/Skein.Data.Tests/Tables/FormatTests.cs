@@ -11,7 +11,8 @@ public sealed class FormatTests : TableTest
         Column.FromNumbers("x", [-1.5, double.NaN, 0.1 + 0.2, double.NaN]),
         Column.FromTexts("label", ["=1+1", "NA", " a;\"b\"\n", null]),
         Column.FromBooleans("flag", [true, null, false, null]),
-        Column.FromDateTimes("day", [new DateTimeOffset(2024, 2, 1, 1, 0, 0, 250, TimeSpan.FromHours(1)), null, DateTimeOffset.UnixEpoch, null]),
+        Column.FromDateTimes("day",
+            [new DateTimeOffset(2024, 2, 1, 1, 0, 0, 250, TimeSpan.FromHours(1)), null, DateTimeOffset.UnixEpoch, null]),
         Column.FromVectors("v", [[1, 2], null, [3.5, double.NaN], null]),
         Column.FromIntegers("id", [9007199254740993, 2, -3, null]));
 
@@ -25,7 +26,8 @@ public sealed class FormatTests : TableTest
         string path = Path.Join(Folder, name);
         Assert.Equal(4, TableWriter.Convert(Sample, TableProfile.Infer(Sample), path));
         Assert.Equal(
-            "x:number|label:category|flag:boolean|day:datetime|v:vector|id:identifier / -1.5|=1+1|true|2024-02-01T00:00:00.25|[1, 2]|9007199254740993"
+            "x:number|label:category|flag:boolean|day:datetime|v:vector|id:identifier"
+            + " / -1.5|=1+1|true|2024-02-01T00:00:00.25|[1, 2]|9007199254740993"
             + " / |NA||||2 / 0.30000000000000004| a;\"b\"\n|false|1970-01-01|[3.5, NaN]|-3 / |||||",
             Dump(path));
         if (name == "t.csv") Assert.StartsWith("-1.5,'=1+1,", File.ReadAllLines(path)[1], StringComparison.Ordinal);
@@ -37,7 +39,8 @@ public sealed class FormatTests : TableTest
         string path = Write("old");
         ColumnSpec[] columns = [new("a", ColumnKind.Number)];
         Table bad = Table.FromColumns(Column.FromTexts("a", ["x"]));
-        Assert.Throws<InvalidDataException>(() => TableWriter.Write(path, columns, bad.Read(columns).Select(static batch => batch.Columns)));
+        Assert.Throws<InvalidDataException>(() =>
+            TableWriter.Write(path, columns, bad.Read(columns).Select(static batch => batch.Columns)));
         Assert.Equal("old", File.ReadAllText(Assert.Single(Directory.GetFiles(Folder))));
     }
 
@@ -75,7 +78,9 @@ public sealed class FormatTests : TableTest
     {
         using var memory = new MemoryStream();
         using RecordBatch first = Batch(1), second = Batch(2);
-        using (ArrowStreamWriter writer = isStream ? new ArrowStreamWriter(memory, first.Schema) : new ArrowFileWriter(memory, first.Schema))
+        using (ArrowStreamWriter writer = isStream
+            ? new ArrowStreamWriter(memory, first.Schema)
+            : new ArrowFileWriter(memory, first.Schema))
         {
             writer.WriteRecordBatch(first);
             writer.WriteRecordBatch(second);
@@ -99,6 +104,19 @@ public sealed class FormatTests : TableTest
         AssertRefused(path, "line 2");
         Assert.Equal("a:number|b:category / 1| / 3|x", Dump(path, new() { SkipBadRows = true }));
     }
+
+    [Theory]
+    [InlineData("pyarrow.parquet")]
+    [InlineData("pyarrow.feather")]
+    public void Files_written_by_pyarrow_keep_their_values(string name) => Assert.Equal(
+        "kind:category|cost:number|at:datetime|pair:vector|point:text|name:category"
+        + """ / a|-1.1|1970-01-01T00:00:00.001|[1, 2]|{"x": 1, "y": "p"}|é / |||[3, 4]|| / b|2.5|1970-01-02|[5, 6]|{"x": 2, "y": null}|z""",
+        Dump(Path.Join(AppContext.BaseDirectory, "Tables", name)));
+
+    [Fact]
+    public void A_workbook_is_read_past_its_notes_sheet_and_title() => Assert.Equal(
+        "city:category|cost:number|day:datetime|paid:boolean / Bern|1.234|2024-01-31T10:30:00|true / Rome|2.5|2024-02-01|false / |||true",
+        Dump(Path.Join(AppContext.BaseDirectory, "Tables", "report.xlsx")));
 
     [Fact]
     public void A_data_view_is_a_table() => Assert.Equal("x:number / 0.5 / 1.5", Dump(Table.FromDataView(new Halves())));

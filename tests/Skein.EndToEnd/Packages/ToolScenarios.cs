@@ -32,6 +32,7 @@ internal sealed class ToolScenarios
         Add(SimulateFederationAsync, "federated simulate", "federated audit");
         Add(PartitionAsync, "federated partition");
         Add(PrivacyAsync, "federated privacy");
+        Add(ConvertTableAsync, "data convert", "data inspect");
         Add(ReadCheckpointsAsync, "checkpoint list", "checkpoint inspect", "checkpoint verify");
         Add(WriteCheckpointsAsync, "checkpoint reshard", "checkpoint diff", "checkpoint convert");
         Add(InspectRunAsync, "diagnose", "recorder", "top");
@@ -136,6 +137,13 @@ internal sealed class ToolScenarios
         JsonElement spent = await JsonAsync(
             "federated privacy", "--sampling-rate 1 --noise-multiplier 2 --steps 1 --delta 1e-5 --conversion classic");
         Assert.Equal(0.125 + (Math.Sqrt(2 * Math.Log(1e5)) / 2), spent.GetProperty("epsilon").GetDouble(), 0.01);
+    }
+
+    private async Task ConvertTableAsync()
+    {
+        await File.WriteAllTextAsync(PathOf("prices.csv"), "city;price\nBern;1,5\nRome;2,5\n");
+        Assert.Equal(2, Number(await JsonAsync("data convert", "prices.csv prices.parquet"), "rows"));
+        Assert.Equal(["category", "number"], Column<string>(await JsonAsync("data inspect", "prices.parquet"), "columns", "type"));
     }
 
     private async Task ReadCheckpointsAsync()

@@ -3,6 +3,7 @@ using System.Numerics;
 using System.Text;
 using System.Text.Json;
 using Apache.Arrow;
+using Apache.Arrow.Arrays;
 using Apache.Arrow.Types;
 
 namespace Skein.Data;
@@ -42,12 +43,14 @@ internal static class ArrowColumns
         UInt8Array values => Integers(name, values),
         UInt64Array values => Column.FromTexts(name, Map(array, row => values.Values[row].ToString(CultureInfo.InvariantCulture))),
         BooleanArray values => Numbers(name, ColumnKind.Boolean, array, row => values.GetValue(row) == true ? 1 : 0),
-        TimestampArray values => Numbers(name, ColumnKind.DateTime, array, row => Seconds(values.Values[row], ((TimestampType)array.Data.DataType).Unit)),
+        TimestampArray values => Numbers(name, ColumnKind.DateTime, array, row => Instant(values, row)),
         Date32Array values => Numbers(name, ColumnKind.DateTime, array, row => values.Values[row] * 86400.0),
         Date64Array values => Numbers(name, ColumnKind.DateTime, array, row => values.Values[row] / 1e3),
         DurationArray values => Numbers(name, ColumnKind.Number, array, row => Seconds(values.Values[row], values.DataType.Unit)),
-        Time32Array values => Numbers(name, ColumnKind.Number, array, row => Seconds(values.Values[row], ((TimeType)array.Data.DataType).Unit)),
-        Time64Array values => Numbers(name, ColumnKind.Number, array, row => Seconds(values.Values[row], ((TimeType)array.Data.DataType).Unit)),
+        Time32Array values =>
+            Numbers(name, ColumnKind.Number, array, row => Seconds(values.Values[row], ((TimeType)array.Data.DataType).Unit)),
+        Time64Array values =>
+            Numbers(name, ColumnKind.Number, array, row => Seconds(values.Values[row], ((TimeType)array.Data.DataType).Unit)),
         Decimal32Array values => Decimals(name, values, values.Scale),
         Decimal64Array values => Decimals(name, values, values.Scale),
         Decimal128Array values => Decimals(name, values, values.Scale),
@@ -55,21 +58,30 @@ internal static class ArrowColumns
         BinaryArray values => Column.FromTexts(name, Map(array, row => Text(values.GetBytes(row)))),
         LargeBinaryArray values => Column.FromTexts(name, Map(array, row => Text(values.GetBytes(row)))),
         BinaryViewArray values => Column.FromTexts(name, Map(array, row => Text(values.GetBytes(row)))),
-        Apache.Arrow.Arrays.FixedSizeBinaryArray values => Column.FromTexts(name, Map(array, row => Convert.ToHexStringLower(values.GetBytes(row)))),
+        FixedSizeBinaryArray values => Column.FromTexts(name, Map(array, row => Convert.ToHexStringLower(values.GetBytes(row)))),
         DictionaryArray values => Lookup(ToColumn(name, values.Dictionary), ToColumn(name, values.Indices)),
         ListArray values => Lists(name, array, values.Values, row => (values.ValueOffsets[row], values.GetValueLength(row))),
-        LargeListArray values => Lists(name, array, values.Values, row => (checked((int)values.ValueOffsets[row]), values.GetValueLength(row))),
+        LargeListArray values =>
+            Lists(name, array, values.Values, row => (checked((int)values.ValueOffsets[row]), values.GetValueLength(row))),
         FixedSizeListArray values when ((FixedSizeListType)array.Data.DataType).ListSize is var size =>
             Lists(name, array, values.Values, row => ((array.Offset + row) * size, size)),
         StructArray values => Structs(name, values),
-        _ => throw new NotSupportedException($"column '{name}' has the unsupported type {array.Data.DataType.Name}; leave it out (--ignore)"),
+        _ => throw new NotSupportedException(
+            $"column '{name}' has the unsupported type {array.Data.DataType.Name}; leave it out (--ignore)"),
     };
 
+    private static double Instant(TimestampArray array, int row) =>
+        Seconds(array.Values[row], ((TimestampType)array.Data.DataType).Unit) is >= DateText.Min and < DateText.Max and var seconds
+            ? seconds
+            : throw new NotSupportedException("a timestamp is outside the years 1 to 9999; correct it or leave the column out (--ignore)");
+
     private static double Seconds(long value, TimeUnit unit) =>
-        unit switch { TimeUnit.Second => value, TimeUnit.Millisecond => value / 1e3, TimeUnit.Microsecond => value / 1e6, _ => value / 1000 / 1e6 };
+        unit switch { TimeUnit.Second => value, TimeUnit.Millisecond => value / 1e3, TimeUnit.Microsecond => value / 1e6, _ =>
+            value / 1000 / 1e6 };
 
     private static string? Text(ReadOnlySpan<byte> bytes) =>
-        bytes.Length > Csv.TextBlocks.MaxRowBytes ? throw new NotSupportedException($"a cell is above the limit of {Csv.TextBlocks.MaxRowBytes} bytes")
+        bytes.Length > Csv.TextBlocks.MaxRowBytes
+            ? throw new NotSupportedException($"a cell is above the limit of {Csv.TextBlocks.MaxRowBytes} bytes")
         : bytes.IsEmpty ? null
         : System.Text.Unicode.Utf8.IsValid(bytes) ? Encoding.UTF8.GetString(bytes) : Convert.ToHexStringLower(bytes);
 
@@ -89,7 +101,11 @@ internal static class ArrowColumns
         double[] values = GC.AllocateUninitializedArray<double>(stored.Length);
         if (typeof(T) == typeof(double)) System.Runtime.InteropServices.MemoryMarshal.Cast<T, double>(stored).CopyTo(values);
         else for (int row = 0; row < values.Length; row++) values[row] = double.CreateTruncating(stored[row]);
-        for (int row = 0, end = array.NullCount == 0 ? 0 : values.Length; row < end; row++) values[row] = array.IsNull(row) ? double.NaN : values[row];
+        for (int row = 0, end = array.NullCount == 0 ? 0 : values.Length; row < end; row++)
+        {
+            values[row] = array.IsNull(row) ? double.NaN : values[row];
+        }
+
         return Column.FromNumbers(name, values);
     }
 
@@ -98,13 +114,18 @@ internal static class ArrowColumns
         ReadOnlySpan<T> stored = array.Values;
         var values = new long?[stored.Length];
         bool hasNulls = array.NullCount != 0;
-        for (int row = 0; row < values.Length; row++) values[row] = hasNulls && array.IsNull(row) ? null : long.CreateTruncating(stored[row]);
+        for (int row = 0; row < values.Length; row++)
+        {
+            values[row] = hasNulls && array.IsNull(row) ? null : long.CreateTruncating(stored[row]);
+        }
+
         return Column.FromIntegers(name, values);
     }
 
     // Through text, so that a decimal gets the same double as the same digits in a CSV file.
-    private static Column Decimals(string name, Apache.Arrow.Arrays.FixedSizeBinaryArray array, int scale) => Numbers(name, ColumnKind.Number, array, row =>
-        double.Parse(string.Create(CultureInfo.InvariantCulture, $"{new BigInteger(array.GetBytes(row))}e{-scale}"), CultureInfo.InvariantCulture));
+    private static Column Decimals(string name, FixedSizeBinaryArray array, int scale) => Numbers(name, ColumnKind.Number, array, row =>
+        double.Parse(string.Create(CultureInfo.InvariantCulture, $"{new BigInteger(array.GetBytes(row))}e{-scale}"),
+            CultureInfo.InvariantCulture));
 
     private static Column Lookup(Column dictionary, Column indices) =>
         dictionary.Take([.. indices.Integers.ToArray().Select(static index => checked((int)(index ?? -1)))]);
@@ -128,10 +149,14 @@ internal static class ArrowColumns
     {
         Column[] fields = [.. array.Fields.Select((field, at) => ToColumn(((StructType)array.Data.DataType).Fields[at].Name, field))];
         return Column.FromTexts(name, Map(array, row =>
-            $"{{{string.Join(", ", fields.Select((field, at) => $"\"{JsonEncodedText.Encode(field.Name)}\": {Json(field, array.Fields[at], row)}"))}}}"));
+            $"{{{string.Join(", ", fields.Select((field, at) => Member(field, array.Fields[at], row)))}}}"));
+
+        static string Member(Column field, IArrowArray source, int row) =>
+            $"\"{JsonEncodedText.Encode(field.Name)}\": {Json(field, source, row)}";
     }
 
     private static string Json(Column column, IArrowArray source, int row) => column.Format(row) is not { } text ? "null"
-        : column.Kind is ColumnKind.Text or ColumnKind.DateTime && source.Data.DataType is not NestedType ? $"\"{JsonEncodedText.Encode(text)}\""
+        : column.Kind is ColumnKind.Text or ColumnKind.DateTime && source.Data.DataType is not NestedType
+            ? $"\"{JsonEncodedText.Encode(text)}\""
         : text;
 }

@@ -47,9 +47,12 @@ internal sealed class ArrowFile : FileReader
             string place = $", from row {row},";
             // Arrow has no synchronous call for a batch by index.
             using RecordBatch? batch = Guard(
-                Format, () => isOneBatch ? ((ArrowFileReader)reader).ReadRecordBatchAsync((int)index).AsTask().Result : reader.ReadNextRecordBatch(), place);
+                Format, () => isOneBatch
+                    ? ((ArrowFileReader)reader).ReadRecordBatchAsync((int)index).AsTask().Result
+                    : reader.ReadNextRecordBatch(), place);
             if (batch is null) break;
-            Column[] all = Guard(Format, () => System.Array.ConvertAll(columns, at => ArrowColumns.ToColumn(Names[at], batch.Column(fields[at]))), place);
+            Column[] all = Guard(Format, () =>
+                System.Array.ConvertAll(columns, at => ArrowColumns.ToColumn(Names[at], batch.Column(fields[at]))), place);
             for (int start = 0; start < batch.Length; start += BatchRows)
             {
                 int count = Math.Min(BatchRows, batch.Length - start);

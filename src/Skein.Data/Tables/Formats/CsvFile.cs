@@ -36,7 +36,11 @@ internal sealed class CsvFile : FileReader
             }
 
             TablePart place = canSeek ? new(0, reader.Blocks.Offset, reader.Blocks.Line, 0) : default;
-            if (rows.Count + skipped > 0) yield return new(cells, rows.Count, new(Name, "line", 0, [.. rows.Select(reader.LineOf)]), place, skipped);
+            if (rows.Count + skipped > 0)
+            {
+                yield return new(cells, rows.Count, new(Name, "line", 0, [.. rows.Select(reader.LineOf)]), place, skipped);
+            }
+
             if (canSeek && part is not null) break;
         }
 

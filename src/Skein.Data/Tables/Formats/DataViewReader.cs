@@ -29,7 +29,12 @@ internal sealed class DataViewReader : FileReader
                 foreach (Collector collector in collectors) collector.Add();
             }
 
-            if (count > 0) yield return new([.. columns.Select((column, at) => CellsOf(column, collectors[at].Take()))], count, new(Name, "row", first));
+            if (count > 0)
+            {
+                yield return new([.. columns.Select((column, at) => CellsOf(column, collectors[at].Take()))], count,
+                    new(Name, "row", first));
+            }
+
             if (count < BatchRows) break;
         }
     }
@@ -40,11 +45,15 @@ internal sealed class DataViewReader : FileReader
         return type == typeof(float) ? Collect<float, double>(ColumnKind.Number, static value => value)
             : type == typeof(double) ? Collect<double, double>(ColumnKind.Number, static value => value)
             : type == typeof(bool) ? Collect<bool, double>(ColumnKind.Boolean, static value => value ? 1 : 0)
-            : type == typeof(ReadOnlyMemory<char>) ? Collect<ReadOnlyMemory<char>, string?>(ColumnKind.Text, static value => value.ToString())
+            : type == typeof(ReadOnlyMemory<char>)
+                ? Collect<ReadOnlyMemory<char>, string?>(ColumnKind.Text, static value => value.ToString())
             : type == typeof(DateTimeOffset) ? Collect<DateTimeOffset, double>(ColumnKind.DateTime, DateText.Seconds)
-            : type == typeof(DateTime) ? Collect<DateTime, double>(ColumnKind.DateTime, static value => DateText.Seconds(new(value.Ticks, default)))
-            : type == typeof(VBuffer<float>) ? Collect<VBuffer<float>, double[]?>(ColumnKind.Vector, static value => [.. value.DenseValues()])
-            : type == typeof(VBuffer<double>) ? Collect<VBuffer<double>, double[]?>(ColumnKind.Vector, static value => [.. value.DenseValues()])
+            : type == typeof(DateTime)
+                ? Collect<DateTime, double>(ColumnKind.DateTime, static value => DateText.Seconds(new(value.Ticks, default)))
+            : type == typeof(VBuffer<float>)
+                ? Collect<VBuffer<float>, double[]?>(ColumnKind.Vector, static value => [.. value.DenseValues()])
+            : type == typeof(VBuffer<double>)
+                ? Collect<VBuffer<double>, double[]?>(ColumnKind.Vector, static value => [.. value.DenseValues()])
             : Type.GetTypeCode(type) switch
             {
                 TypeCode.SByte => Integers<sbyte>(),
@@ -55,12 +64,14 @@ internal sealed class DataViewReader : FileReader
                 TypeCode.UInt32 => Integers<uint>(),
                 TypeCode.Int64 => Integers<long>(),
                 TypeCode.UInt64 => Collect<ulong, string?>(ColumnKind.Text, static value => value.ToString(CultureInfo.InvariantCulture)),
-                _ => throw new InvalidDataException($"column '{column.Name}' of the data view has the unsupported type {column.Type}; drop it"),
+                _ => throw new InvalidDataException(
+                    $"column '{column.Name}' of the data view has the unsupported type {column.Type}; drop it"),
             };
 
         // In a key column, 0 is missing.
         Collector Integers<T>() where T : System.Numerics.INumber<T> =>
-            Collect<T, long?>(ColumnKind.WholeNumber, value => column.Type is KeyDataViewType && T.IsZero(value) ? null : long.CreateChecked(value));
+            Collect<T, long?>(ColumnKind.WholeNumber, value =>
+                column.Type is KeyDataViewType && T.IsZero(value) ? null : long.CreateChecked(value));
 
         Collector Collect<TStored, TValue>(ColumnKind kind, Func<TStored, TValue> convert)
         {

@@ -23,12 +23,17 @@ internal sealed class ExcelFile : FileReader
         long bytes = Guard(Format, ExpandedBytes);
         if (bytes > Math.Clamp(file.Length * MaxRatio, FreeBytes, MaxBytes))
         {
-            throw new InvalidDataException($"{Name} expands to {bytes} bytes; the limits are 2 GiB and {MaxRatio} times its size: save it as CSV");
+            throw new InvalidDataException(
+                $"{Name} expands to {bytes} bytes; the limits are 2 GiB and {MaxRatio} times its size: save it as CSV");
         }
 
         using IExcelDataReader reader = Open();
         var sheets = new List<(string Name, bool IsVisible, string[][] Sample)>();
-        do sheets.Add((reader.Name, reader.VisibleState == "visible", [.. Rows(reader).Take(200).Select(static row => Array.ConvertAll(row.Cells, Spell))]));
+        do
+        {
+            sheets.Add((reader.Name, reader.VisibleState == "visible",
+                [.. Rows(reader).Take(200).Select(static row => Array.ConvertAll(row.Cells, Spell))]));
+        }
         while (Guard(Format, reader.NextResult));
 
         // A sheet of notes has one column.
@@ -60,19 +65,25 @@ internal sealed class ExcelFile : FileReader
                 if (!fits) Skip($"{Name}, row {row.Number} has a value in a column without a name; name the column", ref skipped);
                 return fits;
             }).ToArray();
-            Cells[] cells = [.. columns.Select(column => CellsOf(column, ToColumn(Names[column], [.. rows.Select(row => row.Cells[header.Fields[column]])])))];
+            Cells[] cells = [.. columns.Select(column =>
+                CellsOf(column, ToColumn(Names[column], [.. rows.Select(row => row.Cells[header.Fields[column]])])))];
             yield return new(cells, rows.Length, new(Name, "row", 0, [.. rows.Select(static row => row.Number)]), default, skipped);
         }
     }
 
     private static Column ToColumn(string name, object?[] cells)
     {
-        if (cells.All(static cell => cell is null or double)) return Column.FromNumbers(name, [.. cells.Select(static cell => cell as double? ?? double.NaN)]);
-        // Beside text with decimal commas, a stored 1.234 must not be read as 1,234: a fourth decimal makes it unambiguous.
-        bool hasCommas = cells.Any(static cell => cell is string text && text.Contains(',') && NumberParser.IsNumber(text));
+        if (cells.All(static cell => cell is null or double))
+        {
+            return Column.FromNumbers(name, [.. cells.Select(static cell => cell as double? ?? double.NaN)]);
+        }
+
+        // Beside text with decimal commas, stored numbers take that notation, so that 1.234 is not read as a thousand.
+        bool hasCommas = cells.Any(static cell => cell is string text && text.Contains(',') && !new NumberParser('.').TryParse(text, out _)
+            && NumberParser.IsNumber(text));
         return Column.FromTexts(name, [.. cells.Select(cell => Spell(cell) switch
         {
-            [.., '.', _, _, _] text when hasCommas && cell is double => text + "0",
+            var text when hasCommas && cell is double => text.Replace('.', ','),
             var text => CellText.IsMissing(text) ? null : text,
         })]);
     }
@@ -90,7 +101,11 @@ internal sealed class ExcelFile : FileReader
         for (long number = 1; Guard(Format, reader.Read); number++)
         {
             var cells = new object?[reader.FieldCount];
-            for (int at = 0; at < cells.Length; at++) cells[at] = reader.GetValue(at) is var value and not string ? value : Trim(reader.GetString(at));
+            for (int at = 0; at < cells.Length; at++)
+            {
+                cells[at] = reader.GetValue(at) is var value and not string ? value : Trim(reader.GetString(at));
+            }
+
             if (cells.Any(static cell => cell is not null)) yield return (number, cells);
         }
 

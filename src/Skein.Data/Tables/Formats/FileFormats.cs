@@ -23,7 +23,8 @@ internal static class FileFormats
         {
             ([0x50, 0x41, 0x52, 0x31, < 0x20, ..], _) or (_, ".parquet" or ".pq") => new ParquetFile(file, options),
             ([0x41, 0x52, 0x52, 0x4F, 0x57, 0x31, 0, 0], _) => new ArrowFile(file, options, isStream: false),
-            ([0xFF, 0xFF, 0xFF, 0xFF, ..], _) or (_, ".arrow" or ".arrows" or ".feather" or ".ipc") => new ArrowFile(file, options, isStream: true),
+            ([0xFF, 0xFF, 0xFF, 0xFF, ..], _) or (_, ".arrow" or ".arrows" or ".feather" or ".ipc") =>
+                new ArrowFile(file, options, isStream: true),
             ([0x50, 0x4B, 3, 4, ..] or [0xD0, 0xCF, 0x11, 0xE0, ..], _) or (_, ".xlsx") => new ExcelFile(file, options),
             ([0x7B, 0x22, ..], _) or (_, ".jsonl" or ".ndjson" or ".json") => new JsonLinesFile(file, options),
             _ => new CsvFile(file, options),

@@ -47,7 +47,8 @@ internal abstract class FileReader(string name, TableOptions options, string fol
         catch (Exception error) when (error is not (UnauthorizedAccessException or FileNotFoundException or OperationCanceledException)
             && !error.Message.StartsWith(name, StringComparison.Ordinal))
         {
-            throw new InvalidDataException($"{name}{place} is truncated, damaged or not {format}: {error.Message.Split('\n')[0]}", error);
+            string cause = error.GetBaseException().Message.Split('\n')[0];
+            throw new InvalidDataException($"{name}{place} is truncated, damaged or not {format}: {cause}", error);
         }
     }
 

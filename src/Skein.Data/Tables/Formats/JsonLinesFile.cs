@@ -10,7 +10,8 @@ namespace Skein.Data;
 /// </summary>
 internal sealed class JsonLinesFile : FileReader
 {
-    private static readonly JsonReaderOptions Syntax = new() { MaxDepth = 32, AllowTrailingCommas = true, CommentHandling = JsonCommentHandling.Skip };
+    private static readonly JsonReaderOptions Syntax =
+        new() { MaxDepth = 32, AllowTrailingCommas = true, CommentHandling = JsonCommentHandling.Skip };
     private readonly DataFile file;
     private readonly Dictionary<string, int> keys = [];
     private readonly List<string> names = [];
@@ -70,8 +71,11 @@ internal sealed class JsonLinesFile : FileReader
             }
         }
 
-        Cells[] cells = [.. columns.Select((column, at) => CellsOf(column, Column.FromTexts(names[column], [.. rows.Select(row => row[at])])))];
-        return new(cells, rows.Count, new(Name, "line", 0, [.. lines]), blocks.CanSeek ? new(0, blocks.Offset, blocks.Line, 0) : default, skipped);
+        Cells[] cells =
+            [.. columns.Select((column, at) => CellsOf(column, Column.FromTexts(names[column], [.. rows.Select(row => row[at])])))];
+        return new(cells, rows.Count, new(Name, "line", 0, [.. lines]), blocks.CanSeek
+            ? new(0, blocks.Offset, blocks.Line, 0)
+            : default, skipped);
     }
 
     private string?[] ReadRow(ReadOnlySpan<byte> line, int[] columns, HashSet<int> seen)
@@ -111,7 +115,9 @@ internal sealed class JsonLinesFile : FileReader
             int start = (int)json.TokenStartIndex, at = Array.BinarySearch(columns, column);
             json.Skip();
             if (at < 0 || json.TokenType == JsonTokenType.Null) continue;
-            row[at] = json.TokenType == JsonTokenType.String ? json.GetString() : Encoding.UTF8.GetString(line[start..(int)json.BytesConsumed]);
+            row[at] = json.TokenType == JsonTokenType.String
+                ? json.GetString()
+                : Encoding.UTF8.GetString(line[start..(int)json.BytesConsumed]);
         }
 
         return json.Read() ? throw new JsonException("it has text after the object") : row;

@@ -35,10 +35,12 @@ internal sealed class ParquetFile : FileReader
         {
             using RowGroupReader rows = parquet.RowGroup(group);
             long count = rows.MetaData.NumRows, bytes = rows.MetaData.TotalByteSize;
-            if (count < 0 || bytes / Math.Max(1, count) > Csv.TextBlocks.MaxRowBytes || (bytes > MaxBatchBytes && bytes / 1000 > file.Length))
+            if (count < 0 || bytes / Math.Max(1, count) > Csv.TextBlocks.MaxRowBytes
+                || (bytes > MaxBatchBytes && bytes / 1000 > file.Length))
             {
                 throw new InvalidDataException(
-                    $"{Name}, row {first}: {count} rows expand to {bytes} bytes; the limits are {Csv.TextBlocks.MaxRowBytes} bytes a row and "
+                    $"{Name}, row {first}: {count} rows expand to {bytes} bytes; the limits are "
+                    + $"{Csv.TextBlocks.MaxRowBytes} bytes a row and "
                     + "1,000 times the file's size");
             }
 
@@ -69,7 +71,8 @@ internal sealed class ParquetFile : FileReader
                 {
                     int damaged = columns.FirstOrDefault(column => IsDamaged(reader, group, column), -1);
                     string place = $", rows {row} to {group.Line + group.Rows - 1}{(damaged < 0 ? "" : $", column '{Names[damaged]}'")}";
-                    throw new InvalidDataException($"{Name}{place} cannot be read: {error.InnerException?.Message.Split('\n')[0]}", error);
+                    string cause = (error.InnerException ?? error).GetBaseException().Message.Split('\n')[0];
+                    throw new InvalidDataException($"{Name}{place} cannot be read: {cause}", error);
                 }
 
                 row += batch.Count;

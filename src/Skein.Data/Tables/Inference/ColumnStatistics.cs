@@ -11,7 +11,7 @@ internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst
     // A sample of the distinct values by hash, which does not depend on their order: those whose top `level` bits are zero.
     private readonly HashSet<ulong> hashes = [];
     private int level, minLength = int.MaxValue, maxLength, minVector = int.MaxValue, maxVector;
-    private long placeholders, fractions, dayOnly, monthOnly, ambiguous, bases, characters;
+    private long placeholders, fractions, dayOnly, monthOnly, ambiguous, shortDates, bases, characters;
     private double compensation;
     private ulong lastRepeat = ulong.MaxValue;
 
@@ -38,6 +38,7 @@ internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst
     public long Distinct => Math.Min(Values, (long)hashes.Count << level);
     public bool IsUnique => lastRepeat == ulong.MaxValue || !IsSampled(lastRepeat);
     public bool IsInteger => Numbers > 0 && Numbers == Known && fractions == 0 && Math.Max(-Min, Max) <= long.MaxValue;
+    public bool HasUnclearShortDates => dayFirst is null && shortDates == Dates && ambiguous > 0 && dayOnly + monthOnly == 0;
     public bool IsSequence => minLength >= 8 && bases >= 0.98 * characters;
 
     public void Add(Cells cells, RawBatch batch, bool[]? isSkipped)
@@ -65,7 +66,8 @@ internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst
         ColumnType.Number => Numbers + Booleans == Known,
         ColumnType.Boolean => Booleans == Known,
         ColumnType.Vector => Vectors == Known,
-        ColumnType.DateTime => Dates == Known && (dayOnly + monthOnly + ambiguous == 0 || (dayFirst is null && (dayOnly > 0) != (monthOnly > 0))),
+        ColumnType.DateTime =>
+            Dates == Known && (dayOnly + monthOnly + ambiguous == 0 || (dayFirst is null && (dayOnly > 0) != (monthOnly > 0))),
         _ => true,
     };
 
@@ -79,7 +81,7 @@ internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst
             Distinct = Distinct,
             Min = isNumeric ? Min : null,
             Max = isNumeric ? Max : null,
-            Mean = isNumeric ? Math.Clamp(double.IsFinite(Sum) ? Sum / (Numbers - Infinite) : 0, Min, Max) : null,
+            Mean = isNumeric && double.IsFinite(Sum) ? Math.Clamp(Sum / (Numbers - Infinite), Min, Max) : null,
             IsInteger = isNumeric && IsInteger,
             MinLength = type == ColumnType.Vector ? Math.Min(minVector, maxVector) : isText ? Math.Min(minLength, maxLength) : 0,
             MaxLength = type == ColumnType.Vector ? maxVector : isText ? maxLength : 0,
@@ -109,6 +111,7 @@ internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst
         else if (DateText.Parse(text) is var (day, month) && !(double.IsNaN(day) && double.IsNaN(month)))
         {
             Dates += Count(double.IsNaN(day) ? month : day);
+            if (text is [.., '/', _, _]) shortDates++;
             if (double.IsNaN(month)) dayOnly++;
             else if (double.IsNaN(day)) monthOnly++;
             else if (day != month) ambiguous++;

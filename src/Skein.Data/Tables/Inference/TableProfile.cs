@@ -61,7 +61,8 @@ public sealed class TableProfile
         Table table, int[] indices, BatchConverter? converter, TotalsRow totals)
     {
         int capacity = Math.Clamp((4 << 20) / table.ColumnNames.Count, 64, 4096);
-        ColumnStatistics[] columns = [.. indices.Select(at => new ColumnStatistics(table.ColumnNames[at], capacity, table.Options.DayFirst))];
+        ColumnStatistics[] columns =
+            [.. indices.Select(at => new ColumnStatistics(table.ColumnNames[at], capacity, table.Options.DayFirst))];
         long rows = 0, skipped = 0;
         foreach (RawBatch batch in table.ReadRaw(indices))
         {

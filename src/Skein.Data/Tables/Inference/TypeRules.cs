@@ -11,6 +11,12 @@ internal static partial class TypeRules
         if (known == 0) return ColumnType.Category;
         if (column.Booleans == known) return ColumnType.Boolean;
         if (column.Vectors == known || IsMostly(column.Vectors)) return ColumnType.Vector;
+        if (column.Dates == known && column.HasUnclearShortDates)
+        {
+            notices.Add($"column '{column.Name}' is read as a category, since dates like 03/01/09 are ambiguous (see --date-order)");
+            return ColumnType.Category;
+        }
+
         if (column.Dates == known || IsMostly(column.Dates)) return ColumnType.DateTime;
         bool isNamedAsKey = KeyName().IsMatch(column.Name), isNearlyUnique = column.Distinct >= 0.9 * column.Values;
         if (column.Numbers + column.OtherNotation == known && column.LeadingZeros == 0)
@@ -18,7 +24,9 @@ internal static partial class TypeRules
             if (!column.IsInteger) return ColumnType.Number;
             if (isNamedAsKey) return isNearlyUnique ? ColumnType.Identifier : ColumnType.Category;
             bool countsRows = known >= 100 && column.Min is 0 or 1 && column.Max - column.Min + 1 == known;
-            return column.IsUnique && (countsRows || (known >= 20 && SerialName().IsMatch(column.Name))) ? ColumnType.Identifier : ColumnType.Number;
+            return column.IsUnique && (countsRows || (known >= 20 && SerialName().IsMatch(column.Name)))
+                ? ColumnType.Identifier
+                : ColumnType.Number;
         }
 
         if (column.LeadingZeros == 0 && !isNamedAsKey)
@@ -57,7 +65,9 @@ internal static partial class TypeRules
     private static partial Regex SerialName();
 }
 
-/// <summary>Refuses a last row that is labelled as a total and holds the sum of a column, which would otherwise be read as a sample.</summary>
+/// <summary>
+/// Refuses a last row that is labelled as a total and holds the sum of a column, which would otherwise be read as a sample.
+/// </summary>
 internal sealed class TotalsRow
 {
     private (string Place, double[] Values)? last;
@@ -66,10 +76,13 @@ internal sealed class TotalsRow
     {
         if (batch.Count == 0) return;
         int row = batch.Count - 1;
-        last = batch.Columns.Any(cells => cells.TextOf(row).TrimEnd(':') is "Total" or "TOTAL" or "Totals" or "Grand Total" or "Sum" or "Summe")
+        last = batch.Columns.Any(cells => cells.Text is not null && IsLabel(cells.Text(row)))
             ? (batch.Places.Describe(row), [.. batch.Columns.Select(cells =>
                 (cells.Numbers ?? new('.')).TryParse(cells.TextOf(row), out double value) ? value : 0)])
             : null;
+
+        static bool IsLabel(ReadOnlySpan<char> cell) =>
+            cell.TrimEnd(':') is "Total" or "TOTAL" or "Totals" or "Grand Total" or "Sum" or "Summe";
     }
 
     public void Check(ColumnStatistics[] columns, long rows)

@@ -43,7 +43,8 @@ internal static class ParquetOutput
             case ColumnKind.Text:
                 return rows.Aggregate(new StringArray.Builder(), (all, row) => all.Append(column.Format(row))).Build();
             case ColumnKind.Boolean:
-                return rows.Aggregate(new BooleanArray.Builder(), (all, row) => all.NullableAppend(column.IsMissing(row) ? null : column.Numbers[row] != 0))
+                return rows.Aggregate(new BooleanArray.Builder(), (all, row) =>
+                    all.NullableAppend(column.IsMissing(row) ? null : column.Numbers[row] != 0))
                     .Build();
             case ColumnKind.Vector:
                 var lists = new ListArray.Builder(DoubleType.Default);
@@ -57,7 +58,8 @@ internal static class ParquetOutput
             default:
                 ArrayData data = rows.Aggregate(new Int64Array.Builder(), (all, row) => column.IsMissing(row)
                     ? all.AppendNull()
-                    : all.Append(column.Kind == ColumnKind.DateTime ? DateText.Microseconds(column.Numbers[row]) : column.Integers[row])).Build().Data;
+                    : all.Append(column.Kind == ColumnKind.DateTime ? DateText.Microseconds(column.Numbers[row]) : column.Integers[row]))
+                        .Build().Data;
                 return ArrowArrayFactory.BuildArray(new(TypeOf(column.Kind), data.Length, data.NullCount, 0, data.Buffers));
         }
     }

@@ -19,7 +19,9 @@ public static class TableWriter
     /// <param name="columns">The names and kinds of the columns.</param>
     /// <param name="batches">Each has one column of equal length for each of <paramref name="columns"/>, of that kind.</param>
     /// <returns>The number of rows written.</returns>
-    /// <exception cref="ArgumentException">The path is refused by <see cref="CheckPath"/>, or a batch does not match the columns.</exception>
+    /// <exception cref="ArgumentException">
+    /// The path is refused by <see cref="CheckPath"/>, or a batch does not match the columns.
+    /// </exception>
     /// <exception cref="IOException">The file cannot be written.</exception>
     public static long Write(string path, IReadOnlyList<ColumnSpec> columns, IEnumerable<IReadOnlyList<Column>> batches)
     {
