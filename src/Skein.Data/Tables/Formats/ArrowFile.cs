@@ -46,7 +46,7 @@ internal sealed class ArrowFile : FileReader
         {
             string place = $", from row {row},";
             // Arrow has no synchronous call for a batch by index.
-            using RecordBatch? batch = Guard(
+            RecordBatch? batch = Guard(
                 Format, () => isOneBatch
                     ? ((ArrowFileReader)reader).ReadRecordBatchAsync((int)index).AsTask().Result
                     : reader.ReadNextRecordBatch(), place);
@@ -73,10 +73,16 @@ internal sealed class ArrowFile : FileReader
             : new ArrowFileReader(file.Open(), allocator, new CompressionCodecFactory(), leaveOpen: false);
     }
 
-    private sealed class LimitedAllocator(long limit) : NativeMemoryAllocator
+    // Batches share their dictionaries, so none can be disposed; managed memory leaves them to the garbage collector.
+    private sealed class LimitedAllocator(long limit) : MemoryAllocator
     {
         protected override System.Buffers.IMemoryOwner<byte> AllocateInternal(int length, out int bytesAllocated) => length <= limit
-            ? base.AllocateInternal(length, out bytesAllocated)
+            ? new ManagedBuffer(new byte[bytesAllocated = length])
             : throw new InvalidDataException($"a buffer of {length} bytes is above the limit of 1,000 times the file's size");
+    }
+
+    private sealed record ManagedBuffer(Memory<byte> Memory) : System.Buffers.IMemoryOwner<byte>
+    {
+        public void Dispose() { }
     }
 }
