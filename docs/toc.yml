@@ -6,6 +6,8 @@
     - href: tutorials/first-run.md
     - href: tutorials/train-your-model.md
     - href: tutorials/from-pytorch.md
+    - href: tutorials/medical-images.md
+    - href: tutorials/object-detection.md
     - href: tutorials/federated-hospitals.md
     - href: tutorials/federated-recommender.md
     - href: tutorials/federated-mobile.md
@@ -18,6 +20,7 @@
     - href: how-to/define-a-job.md
     - href: how-to/use-callbacks.md
     - href: how-to/custom-loop.md
+    - href: how-to/train-on-images.md
     - href: how-to/save-a-model.md
     - href: how-to/train-a-language-model.md
     - href: how-to/choose-a-strategy.md

@@ -6,6 +6,7 @@ using Skein.Benchmarks.Dashboards;
 using Skein.Benchmarks.Diagnosing;
 using Skein.Benchmarks.Faults;
 using Skein.Benchmarks.Federated;
+using Skein.Benchmarks.Images;
 using Skein.Benchmarks.ModelParallel;
 using Skein.Benchmarks.Network;
 using Skein.Benchmarks.ParameterServers;
@@ -34,6 +35,7 @@ return await new RootCommand("Benchmarks of whole processes")
     SecureSumBenchmark.Command(),
     FederatedCommand.Create(),
     CheckpointBenchmark.Command(),
+    ImageReadingBenchmark.Command(),
     DashboardBenchmark.Command(),
     NetworkBenchmark.Command(),
     TableReadingBenchmark.Command(),

@@ -92,16 +92,17 @@ public sealed class PackageTests(PackageFeed feed)
     {
         string torchSharp = Path.Combine(PackageFeed.LibTorchCache, "torchsharp", "0.107.0", "torchsharp.0.107.0.nupkg");
         // Skein's own gRPC code needs a newer Protobuf, which is compatible and has no native part.
-        string[] owned = [.. Dependencies(torchSharp).Except(["Google.Protobuf"])];
-        Assert.Contains("SkiaSharp", owned);
+        (string Id, string Version)[] owned = [.. Dependencies(torchSharp).Where(static other => other.Id != "Google.Protobuf")];
+        Assert.Contains(("SkiaSharp", "2.88.6"), owned);
         Assert.Empty(
             from path in Directory.GetFiles(feed.Folder, "Skein.*.nupkg")
-            from id in Dependencies(path)
-            where owned.Any(name => id.StartsWith(name, StringComparison.Ordinal))
-            select $"{Path.GetFileName(path)}: {id}");
+            from own in Dependencies(path)
+            where owned.Any(other => own.Id.StartsWith(other.Id, StringComparison.Ordinal) && own.Version != other.Version)
+            select $"{Path.GetFileName(path)}: {own}");
 
-        static IEnumerable<string> Dependencies(string path) => PackageFeed.Metadata(path).Descendants()
-            .Where(static element => element.Name.LocalName == "dependency").Select(static element => element.Attribute("id")!.Value);
+        static IEnumerable<(string Id, string Version)> Dependencies(string path) => PackageFeed.Metadata(path).Descendants()
+            .Where(static element => element.Name.LocalName == "dependency")
+            .Select(static element => (element.Attribute("id")!.Value, element.Attribute("version")!.Value));
     }
 
     private static string Value(XElement metadata, string name) =>
