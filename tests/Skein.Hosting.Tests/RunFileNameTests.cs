@@ -14,8 +14,11 @@ public sealed partial class RunFileNameTests
         where Name().IsMatch(line)
         select $"{path}: {line.Trim()}");
 
-    [GeneratedRegex("""
-        "((\*?metrics|membership|checkpoints|faults|ledger|outside-guarantee)\.jsonl"|(summary|job|trace|model)\.json"|run\.lock"|rank-[{*\d]|events\.out\.)
-        """)]
+    [GeneratedRegex(
+        """
+        "( (\*?metrics|membership|checkpoints|faults|ledger|outside-guarantee)\.jsonl"
+         | (summary|job|trace|model)\.json" | run\.lock" | rank-[{*\d] | events\.out\. )
+        """,
+        RegexOptions.IgnorePatternWhitespace)]
     private static partial Regex Name();
 }

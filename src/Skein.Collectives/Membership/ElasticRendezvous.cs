@@ -31,7 +31,8 @@ internal sealed class ElasticRendezvous(RankMembership member, Heartbeat heartbe
         await store.SetAsync(Generation.EnteredKey(job, process), ReadOnlyMemory<byte>.Empty, cancellationToken).ConfigureAwait(false);
         while (true)
         {
-            if (await heartbeat.ListenAsync([(process, member.Options.Restarts)], cancellationToken).ConfigureAwait(false) is [Liveness.Ended])
+            if (await heartbeat.ListenAsync([(process, member.Options.Restarts)], cancellationToken).ConfigureAwait(false)
+                is [Liveness.Ended])
             {
                 throw new PeerLostException($"process {process} lost contact with its job, and another process has replaced it");
             }

@@ -128,7 +128,8 @@ internal sealed class FailureDetector : IAsyncDisposable
         }
 
         Changed -= changed.Set;
-        Apply(new FailureDetectorMessage.Failed(own with { Message = $"{message}; rank 0 does not answer: it is frozen, or its host is lost" }));
+        Apply(new FailureDetectorMessage.Failed(
+            own with { Message = $"{message}; rank 0 does not answer: it is frozen, or its host is lost" }));
         return failure!;
     }
 

@@ -62,7 +62,8 @@ internal sealed partial class Job
             {
                 if (watchEnd.IsCancellationRequested) return;
                 Abandon(
-                    $"rank {Rank} has not reached the job's store for {heartbeat.Silence.TotalSeconds:0.#} s: it is cut off from the others");
+                    $"rank {Rank} has not reached the job's store for {heartbeat.Silence.TotalSeconds:0.#} s: "
+                    + "it is cut off from the others");
                 return;
             }
         }

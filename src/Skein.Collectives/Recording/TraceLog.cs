@@ -78,7 +78,8 @@ public sealed class TraceLog
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException or FormatException)
         {
-            LauncherEnvironment.CreateLogger().LogWarning("rank {Rank} cannot write a trace: {Message}", read("RANK") ?? "0", error.Message);
+            LauncherEnvironment.CreateLogger().LogWarning(
+                "rank {Rank} cannot write a trace: {Message}", read("RANK") ?? "0", error.Message);
             return;
         }
 

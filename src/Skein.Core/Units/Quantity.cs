@@ -3,7 +3,7 @@ using System.Globalization;
 
 namespace Skein.Core.Units;
 
-/// <summary>Parses and formats sizes, durations and bandwidths. Numbers are decimal, unsigned, and directly followed by their unit.</summary>
+/// <summary>Parses and formats sizes, durations and bandwidths. Numbers are unsigned, and directly followed by their unit.</summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public static class Quantity
 {
@@ -15,7 +15,7 @@ public static class Quantity
 
     private static readonly (string Suffix, double Factor)[] Rates = [("Gbit", 1e9), ("Mbit", 1e6), ("Kbit", 1e3), ("bit", 1)];
 
-    /// <summary>Parses a size in B, KiB, MiB, GiB or TiB, such as <c>1.5GiB</c>. Case matters, because <c>b</c> usually means bits.</summary>
+    /// <summary>Parses a size in B, KiB, MiB, GiB or TiB, such as <c>1.5GiB</c>. Case matters: <c>b</c> usually means bits.</summary>
     /// <returns>The number of bytes, rounded down; null if the text is invalid or the size overflows.</returns>
     public static long? ParseBytes(string text) =>
         Parse(text, Sizes, StringComparison.Ordinal) is < long.MaxValue and var bytes ? (long)bytes : null;

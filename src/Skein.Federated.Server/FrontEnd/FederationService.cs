@@ -51,7 +51,8 @@ internal sealed class FederationService(
         if (request.Secret.Length is < 32 or > DeviceSessions.LongestName || request.Name.Length > DeviceSessions.LongestName
             || request.SigningKey.Length is not (0 or 32))
         {
-            throw UpdateReceiver.Refusal("a device enrols with a secret of 32 to 255 characters, a name of at most 255, and a key of 32 bytes");
+            throw UpdateReceiver.Refusal(
+                "a device enrols with a secret of 32 to 255 characters, a name of at most 255, and a key of 32 bytes");
         }
 
         Enrolment enrolment = await grains.GetGrain<IPopulationGrain>(0).EnrolAsync(
@@ -174,7 +175,8 @@ internal sealed class FederationService(
     public override async Task<Nothing> Leave(Farewell request, ServerCallContext context)
     {
         int client = await IdentifyAsync(context).ConfigureAwait(false);
-        if (UpdateReceiver.ToReport(request.Evaluation) is { } evaluation) await Training.JudgeAsync(client, evaluation).ConfigureAwait(false);
+        if (UpdateReceiver.ToReport(request.Evaluation) is { } evaluation) await Training.JudgeAsync(client, evaluation)
+            .ConfigureAwait(false);
         await sessions.EndAsync(client).ConfigureAwait(false);
         return new Nothing();
     }

@@ -79,7 +79,8 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
         using var answer = new MemoryStream();
         do
         {
-            if (parts.Current.Content.Length > expected - answer.Length) throw UpdateReceiver.Refusal($"the answer exceeds {expected} bytes");
+            if (parts.Current.Content.Length > expected - answer.Length) throw UpdateReceiver.Refusal(
+                $"the answer exceeds {expected} bytes");
             parts.Current.Content.WriteTo(answer);
         }
         while (await parts.MoveNext(cancellationToken).ConfigureAwait(false));

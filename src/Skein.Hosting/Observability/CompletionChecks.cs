@@ -13,7 +13,8 @@ internal static class CompletionChecks
         if (run.Steps.Count == 0 || run.Text("skein_version") is null || HasSummary(run) || !HasEnded(run)) return null;
         long step = run.Steps.Values.Max(static lines => lines[^1].Step!.Value);
         long saved = RunTimeline.Checkpoints(run.Directory)
-            .LastOrDefault(static checkpoint => checkpoint.State is RunTimeline.SavedState.Kept or RunTimeline.SavedState.Elsewhere)?.Step ?? 0;
+            .LastOrDefault(static checkpoint => checkpoint.State is RunTimeline.SavedState.Kept or RunTimeline.SavedState.Elsewhere)
+                ?.Step ?? 0;
         // A killed process may not have written its last lines, so a checkpoint can be later than they are.
         if (saved >= step)
         {

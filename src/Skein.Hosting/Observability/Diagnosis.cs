@@ -27,12 +27,13 @@ public static class Diagnosis
         List<string> notes = [];
         if (found.Length == 0 && CompletionChecks.Interrupted(run, notes.Add) is { } interrupted) found = [interrupted];
         StepReplay? replay = StepReplay.Of(run);
-        Finding[] slow = replay is null ? [] : [.. AgreementChecks.Find(replay), .. SpeedChecks.Find(run, replay), .. TrendChecks.Find(run, replay)];
+        Finding[] slow =
+            replay is null ? [] : [.. AgreementChecks.Find(replay), .. SpeedChecks.Find(run, replay), .. TrendChecks.Find(run, replay)];
         if (found.Length + slow.Length == 0)
         {
             notes.AddRange(CompletionChecks.Unjudged(run));
             if (replay is not null && SpeedChecks.SharedCores(replay) is { } remark) notes.Add(remark);
-            if (replay is null && run.Rounds.Count == 0) notes.Add("the run has too few recorded steps to judge its speed, memory and loss");
+            if (replay is null && run.Rounds.Count == 0) notes.Add("too few steps are recorded to judge speed, memory and loss");
             foreach (string note in notes) leftOut?.Invoke(note);
         }
 

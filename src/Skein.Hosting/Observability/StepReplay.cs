@@ -71,7 +71,8 @@ internal sealed class StepReplay
         int width = (int)Math.Ceiling(members.Max(static rank => rank.Value.Average(static line => (int?)line.Steps)) ?? 1);
         (int Rank, Dictionary<long, StepLine> Steps)[] ranks =
         [
-            .. members.Select(rank => (rank.Key, Resample([.. rank.Value.Where(line => line.FirstStep > after && line.StepSeconds > 0)], width)))
+            .. members.Select(rank =>
+                (rank.Key, Resample([.. rank.Value.Where(line => line.FirstStep > after && line.StepSeconds > 0)], width)))
                 .Where(static rank => rank.Item2.Count >= FewestSteps),
         ];
         if (ranks.Length == 0) return null;

@@ -228,7 +228,7 @@ internal sealed class ProgramRecorder(string directory, ProcessGroupOptions plac
             catch (Exception error) when (error is IOException or UnauthorizedAccessException or InvalidDataException
                 or NotSupportedException or ArgumentException)
             {
-                if (!hasWarned) place.Logger.LogWarning("the record of the run in {Directory} is incomplete: {Message}", directory, error.Message);
+                if (!hasWarned) place.Logger.LogWarning("cannot record the run in {Directory}: {Message}", directory, error.Message);
                 hasWarned = true;
             }
         }

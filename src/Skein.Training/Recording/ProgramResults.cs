@@ -158,7 +158,7 @@ internal sealed class ProgramResults(RunWriter run, int worldSize)
 
     private void Summarize(EvaluationReport? evaluation) => Write(
         RunFiles.Summary,
-        With(summary!, new { TestLoss = evaluation?.Loss, TestAccuracy = evaluation?.Accuracy, TestMetrics = evaluation?.Metrics }));
+        With(summary!, new { TestLoss = evaluation?.Loss, TestAccuracy = evaluation?.Accuracy, CustomMetrics = evaluation?.Metrics }));
 
     private void Write(string name, JsonObject content)
     {

@@ -44,7 +44,8 @@ internal sealed class SharedMetricsFile(RunWriter run, int? rank, bool appends) 
         {
             if (isReleased) return;
             isReleased = true;
-            isForeign |= ProgramFiles.IsOpen(run.PathOf(name)) || (rank is null && ProgramFiles.IsOpen(run.PathOf(RunFiles.RankMetrics(0))));
+            isForeign |= ProgramFiles.IsOpen(run.PathOf(name))
+                || (rank is null && ProgramFiles.IsOpen(run.PathOf(RunFiles.RankMetrics(0))));
             if (!isForeign && expected < 0) Open();
             Append(held.GetBuffer().AsSpan(0, (int)held.Length));
             held.SetLength(0);
@@ -77,7 +78,8 @@ internal sealed class SharedMetricsFile(RunWriter run, int? rank, bool appends) 
     private void Open()
     {
         // Only Skein's own lines have phase times.
-        isForeign = CurrentLength > 0 && !BoundedFile.ReadLines(run.PathOf(name)).First().Contains("\"step_seconds\"", StringComparison.Ordinal);
+        isForeign = CurrentLength > 0
+            && !BoundedFile.ReadLines(run.PathOf(name)).First().Contains("\"step_seconds\"", StringComparison.Ordinal);
         if (isForeign) return;
         using FileStream file = run.OpenMetrics(name, appends);
         expected = file.Length;

@@ -32,7 +32,8 @@ internal sealed class StepEvents(TensorBoardWriter writer)
     {
         for (int at = 0; at < window.Fields.Count; at++)
         {
-            if (window.Fields[at] is { Kind: FieldKind.Evaluation } field) values.Add(($"test/{field.Name["test_".Length..]}", field.Value));
+            if (window.Fields[at] is not { Kind: FieldKind.Evaluation } field) continue;
+            values.Add(($"test/{field.Name["test_".Length..]}", field.Value));
         }
 
         int bytes = values.Count > 0 ? Write(window.Step - 1) : 0;

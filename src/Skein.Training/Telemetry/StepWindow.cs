@@ -21,8 +21,8 @@ internal enum FieldKind
 }
 
 /// <summary>
-/// The consecutive steps that the next line of a metrics file will cover. For several steps the line has each field's mean and extremes; the
-/// mean is null if any value was NaN or infinite. Not thread-safe.
+/// The consecutive steps that the next line of a metrics file will cover. For several steps the line has each field's mean and extremes;
+/// the mean is null if any value was NaN or infinite. Not thread-safe.
 /// </summary>
 internal sealed class StepWindow
 {

@@ -28,7 +28,8 @@ public sealed class HeartbeatTests
         Assert.True(await HearsAsync(third));
 
         Heartbeat Of(int process) => new(store, "job", process, TimeSpan.FromSeconds(1), clock);
-        static async Task<bool> HearsAsync(Heartbeat pulse) => await pulse.ListenAsync([(3, 0)], CancellationToken.None) is [Liveness.Heard];
+        static async Task<bool> HearsAsync(Heartbeat pulse) =>
+            await pulse.ListenAsync([(3, 0)], CancellationToken.None) is [Liveness.Heard];
     }
 
     [Fact]

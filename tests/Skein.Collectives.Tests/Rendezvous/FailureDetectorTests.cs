@@ -260,7 +260,8 @@ public sealed class FailureDetectorTests : IAsyncLifetime
 
     private async Task<FailureDetector> ConnectAsync(int rank, int worldSize)
     {
-        FailureDetector lifeline = await FailureDetector.ConnectAsync("127.0.0.1", listener.Endpoint.Port, rank, worldSize, secret, Patience);
+        FailureDetector lifeline =
+            await FailureDetector.ConnectAsync("127.0.0.1", listener.Endpoint.Port, rank, worldSize, secret, Patience);
         lifelines.Add(lifeline);
         return lifeline;
     }

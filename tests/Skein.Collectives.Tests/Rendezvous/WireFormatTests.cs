@@ -109,9 +109,11 @@ public sealed class WireFormatTests
         Assert.True(IsRejected(() => StoreRequest.Decode(Content(
             new StoreRequest(StoreOperation.Set, 1, "k", Value: new byte[Store.MaximumValueLength + 1]).Encode()))));
         Assert.True(IsRejected(
-            () => FailureDetectorMessage.Decode(Content(new FailureDetectorMessage.StateChanged(WorldSize, PeerState.Lost).Encode()), WorldSize)));
+            () => FailureDetectorMessage.Decode(
+                Content(new FailureDetectorMessage.StateChanged(WorldSize, PeerState.Lost).Encode()), WorldSize)));
         Assert.True(
-            IsRejected(() => FailureDetectorMessage.Decode(Content(new FailureDetectorMessage.StateChanged(-1, PeerState.Lost).Encode()), WorldSize)));
+            IsRejected(() => FailureDetectorMessage.Decode(
+                Content(new FailureDetectorMessage.StateChanged(-1, PeerState.Lost).Encode()), WorldSize)));
     }
 
     [Fact]

@@ -55,15 +55,18 @@ public sealed class WireFuzzTests
     {
         FailureDetectorMessage[] messages =
         [
-            new FailureDetectorMessage.Welcome(), new FailureDetectorMessage.Rejected("no"), new FailureDetectorMessage.Goodbye(), new FailureDetectorMessage.Ping(),
-            new FailureDetectorMessage.Failed(new JobFailure(FailureKind.Timeout, 3, "late")), new FailureDetectorMessage.Leaving(2, "full disk"),
+            new FailureDetectorMessage.Welcome(), new FailureDetectorMessage.Rejected("no"), new FailureDetectorMessage.Goodbye(),
+            new FailureDetectorMessage.Ping(),
+            new FailureDetectorMessage.Failed(new JobFailure(FailureKind.Timeout, 3, "late")),
+            new FailureDetectorMessage.Leaving(2, "full disk"),
             new FailureDetectorMessage.Waiting(new WaitReport(1, 2, 3, new byte[4], "Barrier")), new FailureDetectorMessage.Pong(),
             new FailureDetectorMessage.StateChanged(7, PeerState.Lost),
         ];
         Fuzz.Run([.. messages.Select(static message => Content(message.Encode()))], Mutants, static bytes =>
             Assert.True(FailureDetectorMessage.Decode(bytes, WorldSize) switch
             {
-                FailureDetectorMessage.Failed { Failure: var failure } => Enum.IsDefined(failure.Kind) && failure.Rank is >= 0 and < WorldSize,
+                FailureDetectorMessage.Failed { Failure: var failure } =>
+                    Enum.IsDefined(failure.Kind) && failure.Rank is >= 0 and < WorldSize,
                 FailureDetectorMessage.StateChanged change => Enum.IsDefined(change.State) && change.Rank is >= 0 and < WorldSize,
                 FailureDetectorMessage.Leaving leaving => leaving.Rank is >= 0 and < WorldSize,
                 FailureDetectorMessage.Waiting waiting => waiting.Report.Rank is >= 0 and < WorldSize,

@@ -47,7 +47,8 @@ public sealed class RunHistoryTests : IDisposable
     [Fact]
     public void An_aggregated_line_counts_for_all_its_steps_and_keeps_its_extremes()
     {
-        File.WriteAllLines(Metrics, [.. Steps(1, 10, "1"), """{"step":100,"aggregated_steps":90,"loss":2,"min":{"loss":0.5},"max":{"loss":9}}"""]);
+        File.WriteAllLines(
+            Metrics, [.. Steps(1, 10, "1"), """{"step":100,"aggregated_steps":90,"loss":2,"min":{"loss":0.5},"max":{"loss":9}}"""]);
         MetricFile file = Read(new MetricFile(Metrics, 16));
         Assert.Equal((190, 9), (file.Sum("loss"), file.High("loss")));
         MetricCurve zoomed = file.Curves(["loss"], 50, 60, 100).Curves["loss"];

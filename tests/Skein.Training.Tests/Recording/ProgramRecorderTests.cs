@@ -101,7 +101,8 @@ public sealed class ProgramRecorderTests : IDisposable
         }
 
         string written = Assert.Single(Directory.GetFiles(directory, "*metrics.jsonl"));
-        Assert.Equal(Enumerable.Range(1, 10), File.ReadLines(written).Select(static line => JsonElement.Parse(line).GetProperty("step").GetInt32()));
+        Assert.Equal(
+            Enumerable.Range(1, 10), File.ReadLines(written).Select(static line => JsonElement.Parse(line).GetProperty("step").GetInt32()));
     }
 
     [Fact]
@@ -112,7 +113,8 @@ public sealed class ProgramRecorderTests : IDisposable
         foreach (string name in names) await File.WriteAllTextAsync(PathOf(name), "{\"mine\":1}", Token);
         using (ProgramRecorder recorder = Recorder())
         {
-            await Create(recorder, step => File.AppendAllText(PathOf("metrics.jsonl"), $"{{\"step\":{step.Step}}}\n")).FitAsync(data, 1, Token);
+            await Create(recorder, step => File.AppendAllText(PathOf("metrics.jsonl"), $"{{\"step\":{step.Step}}}\n"))
+                .FitAsync(data, 1, Token);
         }
 
         Assert.All(names, name => Assert.Equal("{\"mine\":1}", File.ReadAllText(PathOf(name))));

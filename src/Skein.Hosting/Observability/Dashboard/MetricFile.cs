@@ -260,7 +260,8 @@ internal sealed class MetricFile(string path, int detail)
             previous = line.Step;
             long end = Math.Min(line.Step, resumes.LastKeptStep(offset));
             table.Add(0, end);
-            if (line.FirstStep <= end) piece = piece with { First = Math.Min(piece.First, line.FirstStep), Last = Math.Max(piece.Last, end) };
+            if (line.FirstStep > end) continue;
+            piece = piece with { First = Math.Min(piece.First, line.FirstStep), Last = Math.Max(piece.Last, end) };
         }
 
         return piece;
