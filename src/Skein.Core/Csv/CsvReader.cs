@@ -52,6 +52,20 @@ public sealed class CsvReader : IDisposable
     public bool IsQuoted(int record, int field) =>
         cells[records[record].First + field].Start is > 0 and var start && text[start - 1] == '"';
 
+    /// <summary>Parses one field of records that all have it. Empty cells become NaN; returns false at any other non-number.</summary>
+    public bool TryParseNumbers(ReadOnlySpan<int> rows, int field, NumberParser parser, Span<double> values)
+    {
+        var all = System.Runtime.InteropServices.CollectionsMarshal.AsSpan(records);
+        for (int row = 0; row < rows.Length; row++)
+        {
+            (int start, int length) = cells[all[rows[row]].First + field];
+            if (length == 0) values[row] = double.NaN;
+            else if (!parser.TryParse(text.AsSpan(start, length), out values[row])) return false;
+        }
+
+        return true;
+    }
+
     /// <summary>Reads the next block, which may have no records. Returns false at the end of the file.</summary>
     /// <exception cref="InvalidDataException">A row is above the limit, or the file is damaged or not text.</exception>
     public bool ReadBlock()

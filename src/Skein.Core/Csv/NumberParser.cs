@@ -53,13 +53,16 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
     {
         value = 0;
         long digits = 0;
-        int count = 0, whole = -1, at = cell is ['-' or '+', ..] ? 1 : 0;
-        for (; at < cell.Length; at++)
+        if (cell.IsEmpty) return false;
+        // Signs vary at random, so they are handled without branches.
+        int isNegative = cell[0] == '-' ? 1 : 0, at = isNegative | (cell[0] == '+' ? 1 : 0), start = at;
+        for (uint digit; (uint)at < (uint)cell.Length && (digit = (uint)(cell[at] - '0')) <= 9; at++) digits = (digits * 10) + digit;
+        int whole = at - start, count = whole;
+        if ((uint)at < (uint)cell.Length && cell[at] == point)
         {
-            uint digit = (uint)(cell[at] - '0');
-            if (digit <= 9) (digits, count) = ((digits * 10) + digit, count + 1);
-            else if (cell[at] == point && whole < 0) whole = count;
-            else break;
+            start = ++at;
+            for (uint digit; (uint)at < (uint)cell.Length && (digit = (uint)(cell[at] - '0')) <= 9; at++) digits = (digits * 10) + digit;
+            count += at - start;
         }
 
         if (count == 0) return false;
@@ -71,7 +74,7 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
         else if (count <= 15)
         {
             // Both operands are exact, so the quotient is correctly rounded.
-            value = (whole < 0 ? digits : digits / Powers[count - whole]) * (cell[0] == '-' ? -1 : 1);
+            value = digits / Powers[count - whole] * (1 - (2 * isNegative));
             return true;
         }
 

@@ -74,6 +74,7 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, bool ski
         }
 
         double[] numbers = GC.AllocateUninitializedArray<double>(count);
+        if (kind == ColumnKind.Number && cells.TryParseAll?.Invoke(numbers) == true) return new(name, kind, numbers);
         if (cells.Typed?.Kind == ColumnKind.WholeNumber && kind == ColumnKind.Number)
         {
             ReadOnlySpan<long?> stored = cells.Typed.Integers;

@@ -112,6 +112,11 @@ internal static class ArrowColumns
     private static Column Integers<T>(string name, PrimitiveArray<T> array) where T : struct, INumber<T>
     {
         ReadOnlySpan<T> stored = array.Values;
+        // Below 1e15 a double holds an integer exactly and prints the same digits, in half the memory of a nullable long.
+        Column numbers = Floats(name, array);
+        bool isExact = true;
+        foreach (double number in numbers.Numbers) isExact &= !(Math.Abs(number) >= 1e15);
+        if (isExact) return numbers;
         var values = new long?[stored.Length];
         bool hasNulls = array.NullCount != 0;
         for (int row = 0; row < values.Length; row++)
@@ -128,7 +133,7 @@ internal static class ArrowColumns
             CultureInfo.InvariantCulture));
 
     private static Column Lookup(Column dictionary, Column indices) =>
-        dictionary.Take([.. indices.Integers.ToArray().Select(static index => checked((int)(index ?? -1)))]);
+        dictionary.Take([.. indices.Numbers.ToArray().Select(static index => double.IsNaN(index) ? -1 : checked((int)index))]);
 
     private static Column Lists(string name, IArrowArray array, IArrowArray flat, Func<int, (int Start, int Length)> range)
     {

@@ -1,3 +1,4 @@
+using System.Runtime.InteropServices;
 using Skein.Data.Csv;
 
 namespace Skein.Data;
@@ -44,6 +45,9 @@ internal sealed class CsvFile : FileReader
             if (canSeek && part is not null) break;
         }
 
-        Cells ColumnAt(int field, NumberParser numbers) => new(null, row => table.TextOf(reader, rows[row], field), numbers);
+        Cells ColumnAt(int field, NumberParser numbers) => new(null, row => table.TextOf(reader, rows[row], field), numbers)
+        {
+            TryParseAll = values => reader.TryParseNumbers(CollectionsMarshal.AsSpan(rows), field, numbers, values),
+        };
     }
 }

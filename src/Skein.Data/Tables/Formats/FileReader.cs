@@ -59,6 +59,9 @@ internal abstract class FileReader(string name, TableOptions options, string fol
 /// <summary>A batch's cells in one column, as stored: either typed values, or text (empty if missing) with its number parser.</summary>
 internal sealed record Cells(Column? Typed, Func<int, ReadOnlySpan<char>>? Text, NumberParser Numbers)
 {
+    /// <summary>Parses all cells as numbers at once, and returns false if some need the general conversion.</summary>
+    public Func<double[], bool>? TryParseAll { get; init; }
+
     public static Cells Constant(string? text) => new(null, _ => text, new NumberParser());
 
     public ReadOnlySpan<char> TextOf(int row) => Text is null ? Typed!.Format(row) : Text(row);
