@@ -22,15 +22,15 @@ internal sealed class S3Download : Stream
     private Connection? connection;
     private Memory<byte> unread;
 
-    /// <summary>Requests the range, which ends early if the object does.</summary>
+    /// <summary>Requests the range, which ends early if the object does. With an ETag, only that version is accepted.</summary>
     /// <exception cref="IOException">The object cannot be read.</exception>
-    public S3Download(S3Bucket bucket, string key, long offset, long length)
+    public S3Download(S3Bucket bucket, string key, long offset, long length, string? version = null)
     {
         (this.bucket, this.key, retry) = (bucket, key, new S3Retry(bucket, bucket.Timeouts));
-        (received, end) = (offset, offset + length);
+        (received, end, this.version) = (offset, offset + length, version);
         connection = retry.SendAsync(attempt => ConnectAsync(attempt.Token)).Block();
         GetObjectResponse response = connection.Response;
-        version = response.ETag;
+        this.version ??= response.ETag;
         // A chunked response states its length only in Content-Range: "bytes FIRST-LAST/SIZE".
         if (ContentRangeHeaderValue.TryParse(response.ContentRange, out var range) && range.To is { } last)
         {

@@ -85,6 +85,11 @@ internal sealed class S3Retry(S3Bucket bucket, S3Timeouts timeouts)
                 error);
         }
 
+        if (error is AmazonServiceException { StatusCode: HttpStatusCode.PreconditionFailed })
+        {
+            throw new IOException($"an object in {bucket.Address} changed while it was being read", error);
+        }
+
         string reason = hasStalled ? $"no data for {timeouts.Stall.TotalSeconds:0.#} s"
             : error is AmazonServiceException { StatusCode: not 0 and var status } ? $"HTTP {(int)status}, {error.Message.TrimEnd('.')}"
             : error.Message.TrimEnd('.');

@@ -1,4 +1,5 @@
 using System.Collections.Concurrent;
+using System.ComponentModel;
 using System.Text;
 using System.Text.RegularExpressions;
 using Amazon.Runtime;
@@ -175,6 +176,32 @@ public sealed partial class S3Storage : CheckpointStorage
         // Other programs and jobs may upload elsewhere under the same prefix.
         bool IsCheckpointFile(string key) => key.StartsWith(root, StringComparison.Ordinal) && StepFile().IsMatch(key.AsSpan(root.Length));
     }
+
+    /// <summary>Lists the objects whose keys start with a prefix, at any depth, with their sizes and ETags.</summary>
+    /// <exception cref="FileNotFoundException">The bucket does not exist.</exception>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public IEnumerable<(string Key, long Length, string Version)> ListObjects(string prefix)
+    {
+        using IEnumerator<S3Object> found = Objects(prefix, null, Timeouts).GetEnumerator();
+        while (MoveNext()) yield return (found.Current.Key[root.Length..], found.Current.Size ?? 0, found.Current.ETag);
+
+        bool MoveNext()
+        {
+            try
+            {
+                return found.MoveNext();
+            }
+            catch (IOException error) when (error.InnerException is AmazonServiceException { ErrorCode: "NoSuchBucket" })
+            {
+                throw new FileNotFoundException($"the bucket {Name} does not exist: check its name and the endpoint", error);
+            }
+        }
+    }
+
+    /// <summary>Reads a byte range of an object that <see cref="ListObjects"/> returned, and fails if it has changed since.</summary>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public Stream OpenObject(string key, string version, long offset, long length) =>
+        new S3Download(bucket, root + key, offset, length, version);
 
     /// <summary>Writes a short text without checking the lock.</summary>
     internal void Put(string file, string text, S3Timeouts limits) =>

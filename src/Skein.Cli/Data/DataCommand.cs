@@ -10,7 +10,7 @@ namespace Skein.Cli.Data;
 /// <summary><c>skein data</c>: shows and converts a table as Skein reads it, without loading LibTorch.</summary>
 internal static class DataCommand
 {
-    private static readonly Argument<string> Source = new("DATA") { Description = "A table file, a folder of them, or a quoted pattern" };
+    private static readonly Argument<string> Source = new("DATA") { Description = "A table file, folder, quoted glob or s3:// URL" };
     private static readonly Argument<string> Output = new("OUTPUT") { Description = "A .parquet, .csv, .tsv or .jsonl file" };
     private static readonly Option<string?> Ignore = NewOption.Text("--ignore", "A,B", "Columns to leave out");
     private static readonly Option<string[]> Types = new("--column")
@@ -27,7 +27,7 @@ internal static class DataCommand
 
     private static Command Create(Command command, Action<ParseResult> run)
     {
-        foreach (Option option in (Option[])[Types, Ignore, .. TableFlags.All]) command.Add(option);
+        foreach (Option option in (Option[])[Types, Ignore, .. TableFlags.All, CheckpointPlace.Endpoint]) command.Add(option);
         command.SetAction(parsed =>
         {
             try
@@ -48,6 +48,7 @@ internal static class DataCommand
     {
         IReadOnlyDictionary<string, ColumnType> types = ColumnTypes.ParseOverrides(parsed.GetValue(Types) ?? []);
         string[]? ignored = parsed.GetValue(Ignore)?.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries);
+        S3Data.Register(parsed.GetValue(CheckpointPlace.Endpoint));
         Table table = Table.Open(parsed.GetRequiredValue(Source), TableFlags.Read(parsed));
         TableProfile profile = TableProfile.Infer(table, types, ignored);
         foreach (string notice in profile.Notices) Console.Error.WriteLine($"note: {notice}");

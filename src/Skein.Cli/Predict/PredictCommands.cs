@@ -1,6 +1,7 @@
 using System.CommandLine;
 using System.Diagnostics;
 using System.Text.Json;
+using Skein.Cli.Checkpoints;
 using Skein.Cli.LibTorch;
 using Skein.Data;
 using Skein.Data.Prediction;
@@ -16,7 +17,7 @@ internal static class PredictCommands
     private static readonly TimeSpan ProgressInterval = TimeSpan.FromSeconds(2), InterruptGrace = TimeSpan.FromSeconds(10);
 
     private static readonly Argument<string> Model = new("MODEL") { Description = "Run directory, model folder or exported .onnx file" };
-    private static readonly Argument<string> Data = new("DATA") { Description = "Data file, folder or glob" };
+    private static readonly Argument<string> Data = new("DATA") { Description = "Data file, folder, glob or s3:// URL" };
     private static readonly Option<string> Output = new("--output")
     {
         HelpName = "FILE",
@@ -33,6 +34,7 @@ internal static class PredictCommands
     public static Command CreatePredict()
     {
         var command = new Command("predict", "Write a trained model's predictions for new data") { Model, Data, Output, Workers, Copy };
+        command.Add(CheckpointPlace.Endpoint);
         command.SetAction(static (parsed, _) => RunAsync(parsed, (predictor, data, options) =>
         {
             string output = parsed.GetRequiredValue(Output);
@@ -46,6 +48,7 @@ internal static class PredictCommands
     public static Command CreateEvaluate()
     {
         var command = new Command("evaluate", "Measure a trained model on labeled data") { Model, Data, Workers, SkipBadRows };
+        command.Add(CheckpointPlace.Endpoint);
         command.SetAction(static (parsed, _) => RunAsync(parsed, (predictor, data, options) =>
         {
             Evaluation result = predictor.Evaluate(data, options with { Table = new TableOptions { SkipBadRows = parsed.GetValue(SkipBadRows) } });
@@ -80,6 +83,7 @@ internal static class PredictCommands
         int workers = (int)Usage.AtLeast(Workers.Name, parsed.GetValue(Workers) ?? Math.Min(Environment.ProcessorCount, MostDefaultWorkers), 1);
         try
         {
+            S3Data.Register(parsed.GetValue(CheckpointPlace.Endpoint));
             using Predictor predictor = await OpenAsync(parsed.GetRequiredValue(Model));
             using var interruption = new Interruption(InterruptGrace);
             (object json, string text) = run(predictor, parsed.GetRequiredValue(Data), new PredictionOptions

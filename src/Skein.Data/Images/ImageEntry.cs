@@ -10,6 +10,8 @@ public sealed class ImageEntry
     internal ImageEntry(string path, string? label, Func<byte[]>? read = null) =>
         (Path, File, Label, this.read) = (path, path, label, read);
 
+    internal ImageEntry(DataFile file, string? label) : this(file.Name, label, Reader(file.Open, 0, file.Length)) { }
+
     /// <summary>The file; for a shard, its path followed by the member's name.</summary>
     public string Path { get; }
 
@@ -27,7 +29,7 @@ public sealed class ImageEntry
         {
             return ImageDecoder.Measure(ReadBytes());
         }
-        catch (Exception error) when (error is InvalidDataException or IOException or UnauthorizedAccessException)
+        catch (Exception error) when (IsDamage(error))
         {
             throw Undecodable(error);
         }
@@ -41,14 +43,29 @@ public sealed class ImageEntry
         {
             ImageDecoder.Decode(ReadBytes(), shape, pixels);
         }
-        catch (Exception error) when (error is InvalidDataException or IOException or UnauthorizedAccessException)
+        catch (Exception error) when (IsDamage(error))
         {
             throw Undecodable(error);
         }
     }
 
+    /// <summary>Returns a function that reads an image's bytes from a range of a file.</summary>
+    internal static Func<byte[]> Reader(Func<Stream> open, long offset, long length) => () =>
+    {
+        if (length > ImageDecoder.MaxBytes) throw new InvalidDataException($"it has {length} bytes, and the limit is {ImageDecoder.MaxBytes}");
+        using Stream file = open();
+        file.Position = offset;
+        var bytes = new byte[length];
+        return file.ReadAtLeast(bytes, bytes.Length, throwOnEndOfStream: false) == length
+            ? bytes
+            : throw new InvalidDataException("the shard is truncated");
+    };
+
     internal InvalidDataException Unlabeled() => new(
         $"{Path} has no label: put it into the folder of its class (in a shard, add a .cls member), or pass --skip-bad-rows");
+
+    private static bool IsDamage(Exception error) =>
+        error is (InvalidDataException or IOException or UnauthorizedAccessException) and not DownloadException;
 
     private byte[] ReadBytes() => read?.Invoke() ?? BoundedFile.ReadAllBytes(Path, ImageDecoder.MaxBytes);
 

@@ -22,8 +22,9 @@ public static partial class ImageSet
     {
         ArgumentNullException.ThrowIfNull(path);
         if (!Directory.Exists(path) && (IsImage(path) || TarShard.IsShard(path))) return true;
-        if (File.Exists(path) || !(Directory.Exists(path) || path.AsSpan().ContainsAny('*', '?'))) return false;
-        string[] names = LocalFiles.List(path, IsHidden).Names;
+        var remote = RemoteFiles.Of(path);
+        if (remote is null && (File.Exists(path) || !(Directory.Exists(path) || path.AsSpan().ContainsAny('*', '?')))) return false;
+        string[] names = (remote?.List(IsHidden) ?? LocalFiles.List(path, IsHidden)).Names;
         return names.Count(static name => IsImage(name) || TarShard.IsShard(name)) is > 0 and var images
             && images >= names.Count(static name => FileFormats.Likelihood(name) > 1);
     }
@@ -43,14 +44,16 @@ public static partial class ImageSet
         long unpacked = 0;
         foreach (string part in Expand(path))
         {
-            (string root, string[] names) = File.Exists(part) ? (part, [""]) : LocalFiles.List(part, IsHidden);
-            int depth = FindSplits(root) is null ? 0 : 1;
+            var remote = RemoteFiles.Of(part);
+            (string root, string[] names) = remote?.List(IsHidden) ?? (File.Exists(part) ? (part, [""]) : LocalFiles.List(part, IsHidden));
+            int depth = (remote is null ? FindSplits(root) : FindSplits(remote)) is null ? 0 : 1;
             foreach (string name in names)
             {
                 string file = Path.Join(root, name);
                 string[] folders = name.Split('/')[..^1];
-                if (TarShard.IsShard(file)) images.AddRange(TarShard.Read(file, ref unpacked));
-                else if (IsImage(file)) images.Add(new ImageEntry(file, folders.ElementAtOrDefault(depth)));
+                (DataFile? stored, string? label) = (remote?.Describe(name), folders.ElementAtOrDefault(depth));
+                if (TarShard.IsShard(file)) images.AddRange(TarShard.Read(file, stored?.Open ?? (() => File.OpenRead(file)), ref unpacked));
+                else if (IsImage(file)) images.Add(stored is null ? new(file, label) : new(stored, label));
             }
         }
 
@@ -63,21 +66,42 @@ public static partial class ImageSet
     /// </summary>
     public static (string Train, string? Validation, string? Test)? FindSplits(string path)
     {
-        if (!Directory.Exists(path)) return null;
-        string[] folders = [.. Directory.GetDirectories(path).Where(static folder => !IsHidden(Path.GetFileName(folder))).Order()];
+        if (ObjectStore.Of(path) is not null)
+        {
+            return path.AsSpan().ContainsAny('*', '?') || TarShard.IsShard(path) || IsImage(path) ? null : FindSplits(RemoteFiles.Of(path)!);
+        }
+
+        return Directory.Exists(path)
+            ? FindSplits(
+                Directory.GetDirectories(path),
+                static train => Directory.EnumerateDirectories(train).Any() || Directory.EnumerateFiles(train).Any(TarShard.IsShard))
+            : null;
+    }
+
+    internal static bool IsImage(string name) => Extensions.Contains(Path.GetExtension(name));
+
+    internal static bool IsHidden(string name) => name is ['.', ..] or "__MACOSX" or "@eaDir";
+
+    private static (string Train, string? Validation, string? Test)? FindSplits(RemoteFiles remote)
+    {
+        string[][] paths = [.. remote.List(IsHidden).Names.Select(static name => name.Split('/')).Where(static parts => parts.Length > 1)];
+        return FindSplits(
+            paths.Select(static parts => parts[0]).Distinct().Select(folder => Path.Join(remote.Root, folder)),
+            train => paths.Any(parts => parts[0] == Path.GetFileName(train) && (parts.Length > 2 || TarShard.IsShard(parts[1]))));
+    }
+
+    private static (string Train, string? Validation, string? Test)? FindSplits(IEnumerable<string> all, Func<string, bool> holdsClasses)
+    {
+        string[] folders = [.. all.Where(static folder => !IsHidden(Path.GetFileName(folder))).Order()];
         (string? train, string? validation, string? test) = (Named("train", "training"), Named(Validation), Named("test", "testing"));
         return train is not null && folders.Length == new[] { train, validation, test }.Count(static folder => folder is not null)
-            && (Directory.EnumerateDirectories(train).Any() || Directory.EnumerateFiles(train).Any(TarShard.IsShard))
+            && holdsClasses(train)
             ? (train, validation, test)
             : null;
 
         string? Named(params string[] names) =>
             folders.FirstOrDefault(folder => names.Contains(Path.GetFileName(folder), StringComparer.OrdinalIgnoreCase));
     }
-
-    internal static bool IsImage(string name) => Extensions.Contains(Path.GetExtension(name));
-
-    internal static bool IsHidden(string name) => name is ['.', ..] or "__MACOSX" or "@eaDir";
 
     private static IEnumerable<string> Expand(string path)
     {

@@ -2,7 +2,6 @@ using System.Formats.Tar;
 using System.IO.Compression;
 using System.Text;
 using System.Text.Json;
-using Microsoft.Win32.SafeHandles;
 
 namespace Skein.Data.Images;
 
@@ -19,11 +18,11 @@ internal static class TarShard
 
     public static bool IsShard(string path) => path.EndsWith(".tar", StringComparison.OrdinalIgnoreCase) || IsCompressed(path);
 
-    public static List<ImageEntry> Read(string path, ref long unpacked)
+    public static List<ImageEntry> Read(string path, Func<Stream> open, ref long unpacked)
     {
         var images = new List<(string Name, Func<byte[]> Read)>();
         var labels = new Dictionary<string, string>();
-        using FileStream file = File.OpenRead(path);
+        using Stream file = open();
         using Stream stream = IsCompressed(path) ? new GZipStream(file, CompressionMode.Decompress) : file;
         string name = "";
         try
@@ -38,7 +37,7 @@ internal static class TarShard
 
                 name = entry.Name.StartsWith("./", StringComparison.Ordinal) ? entry.Name[2..] : entry.Name;
                 if (entry.EntryType is TarEntryType.Directory || name.Split('/').Any(ImageSet.IsHidden)) continue;
-                if (ImageSet.IsImage(name)) images.Add((name, Reader(path, entry, stream.CanSeek)));
+                if (ImageSet.IsImage(name)) images.Add((name, Reader(open, entry, stream.CanSeek)));
                 else if (LabelOf(name, entry) is { } label) labels[KeyOf(name)] = label;
             }
 
@@ -65,26 +64,11 @@ internal static class TarShard
 
     private static string KeyOf(string name) => name[..name.IndexOf('.', name.LastIndexOf('/') + 1)];
 
-    private static Func<byte[]> Reader(string path, TarEntry entry, bool canSeek)
+    private static Func<byte[]> Reader(Func<Stream> open, TarEntry entry, bool canSeek)
     {
-        (long offset, long length) = (entry.DataOffset, entry.Length);
-        if (length > ImageDecoder.MaxBytes)
-        {
-            return () => throw new InvalidDataException($"it has {length} bytes, and the limit is {ImageDecoder.MaxBytes}");
-        }
-
-        if (!canSeek)
-        {
-            byte[] content = ContentOf(entry);
-            return () => content;
-        }
-
-        return () =>
-        {
-            using SafeFileHandle shard = File.OpenHandle(path);
-            var bytes = new byte[length];
-            return RandomAccess.Read(shard, bytes, offset) == length ? bytes : throw new InvalidDataException("the shard is truncated");
-        };
+        if (canSeek || entry.Length > ImageDecoder.MaxBytes) return ImageEntry.Reader(open, entry.DataOffset, entry.Length);
+        byte[] content = ContentOf(entry);
+        return () => content;
     }
 
     private static string? LabelOf(string name, TarEntry entry)
@@ -108,10 +92,12 @@ internal static class TarShard
         return bytes;
     }
 
-    private static bool EndsWithZeros(FileStream file)
+    private static bool EndsWithZeros(Stream file)
     {
+        if (file.Length < Block) return false;
         Span<byte> last = stackalloc byte[Block];
-        return file.Length >= Block && RandomAccess.Read(file.SafeFileHandle, last, file.Length - Block) == Block
-            && !last.ContainsAnyExcept((byte)0);
+        file.Position = file.Length - Block;
+        file.ReadExactly(last);
+        return !last.ContainsAnyExcept((byte)0);
     }
 }

@@ -11,16 +11,21 @@ namespace Skein.Data;
 /// <param name="Folder">
 /// The folders between the table's root and the file, joined by '/'. Those like <c>year=2024</c> become columns.
 /// </param>
-public sealed record DataFile(string Name, long Length, Func<Stream> Open, string Folder = "");
+public sealed record DataFile(string Name, long Length, Func<Stream> Open, string Folder = "")
+{
+    /// <summary>Changes whenever the content does; empty if unknown.</summary>
+    internal string Version { get; init; } = "";
+}
 
 /// <summary>Expands a path, folder or pattern to table files, in natural order (part-2 before part-10).</summary>
 internal static partial class LocalFiles
 {
     public static IReadOnlyList<DataFile> Find(string path, List<string> notices)
     {
-        if (File.Exists(LocalPath.Checked(path, "the data"))) return [Describe(path, "")];
-        (string root, string[] all) = List(path, IsHidden);
-        if (Directory.Exists(Path.Join(root, "_delta_log")))
+        var remote = RemoteFiles.Of(path);
+        if (remote?.IsSingle ?? File.Exists(LocalPath.Checked(path, "the data"))) return [remote?.Describe("") ?? Describe(path, "")];
+        (string root, string[] all) = remote?.List(IsHidden) ?? List(path, IsHidden);
+        if (remote?.HasFolder("_delta_log") ?? Directory.Exists(Path.Join(root, "_delta_log")))
         {
             throw new InvalidDataException(
                 $"{path} is a Delta Lake table, whose files may include deleted rows; export it as plain Parquet");
@@ -39,7 +44,7 @@ internal static partial class LocalFiles
             notices.Add($"ignored {isTable[false].Count()} other file(s) in {path}, such as {isTable[false].First()}");
         }
 
-        return [.. isTable[true].Select(name => Describe(Path.Join(root, name), Path.GetDirectoryName(name)!))];
+        return [.. isTable[true].Select(name => remote?.Describe(name) ?? Describe(Path.Join(root, name), Path.GetDirectoryName(name)!))];
     }
 
     /// <summary>Lists the files below a folder, or those that match a pattern, relative to the folder that the pattern starts with.</summary>
@@ -49,10 +54,12 @@ internal static partial class LocalFiles
         string root = wildcard < 0 ? path : path[..(path.LastIndexOf('/', wildcard) + 1)], folder = root == "" ? "." : root;
         if (!Directory.Exists(folder)) throw new FileNotFoundException($"{path} does not exist", path);
         string[] pattern = wildcard < 0 ? ["**", "*"] : path[root.Length..].Replace("**.", "**/*.").Split('/');
-        return (root, [.. Match(folder, "", pattern, isHidden, 0).Distinct()
-            .OrderBy(static name => Digits().Replace(name, static run => run.Value.PadLeft(20, '0')), StringComparer.Ordinal)
-            .ThenBy(static name => name, StringComparer.Ordinal)]);
+        return (root, InNaturalOrder(Match(folder, "", pattern, isHidden, 0).Distinct()));
     }
+
+    public static string[] InNaturalOrder(IEnumerable<string> names) =>
+        [.. names.OrderBy(static name => Digits().Replace(name, static run => run.Value.PadLeft(20, '0')), StringComparer.Ordinal)
+            .ThenBy(static name => name, StringComparer.Ordinal)];
 
     private static bool IsHidden(string name) => name is ['.', ..] or ['~', '$', ..] || (name[0] == '_' && !name.Contains('='));
 
@@ -77,7 +84,7 @@ internal static partial class LocalFiles
     {
         using FileStream file = Open();
         return file.CanSeek
-            ? new(path, file.Length, Open, folder)
+            ? new(path, file.Length, Open, folder) { Version = DataVersion.Of(file) }
             : throw new InvalidDataException($"{path} is a pipe, but a table is read more than once; save it to a file first");
 
         FileStream Open() => new(path, FileMode.Open, FileAccess.Read, FileShare.ReadWrite | FileShare.Delete);

@@ -44,7 +44,9 @@ public sealed class Table
     public IReadOnlyList<string> Notices { get; }
 
     /// <summary>Opens CSV, TSV, Parquet, Arrow IPC, JSON Lines or xlsx data, and checks that all files have the same columns.</summary>
-    /// <param name="path">A file, a folder (searched recursively), or a pattern with <c>*</c>, <c>?</c> or <c>**</c>.</param>
+    /// <param name="path">
+    /// A file, a folder (searched recursively), or a pattern with <c>*</c>, <c>?</c> or <c>**</c>; see also <see cref="ObjectStore"/>.
+    /// </param>
     /// <param name="options">Null for the defaults.</param>
     /// <exception cref="FileNotFoundException">The path matches no table file.</exception>
     /// <exception cref="InvalidDataException">A file is not a table, or its columns differ from those of the first file.</exception>

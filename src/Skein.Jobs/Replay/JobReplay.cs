@@ -37,7 +37,8 @@ public sealed class JobReplay
         string file = Path.Combine(run, RunFiles.Job);
         JobSpec spec = File.Exists(file) || parseCommand is null ? JobSpec.Load(file) : parseCommand(command);
         spec = spec with { RunDirectory = this.directory };
-        foreach (string option in CheckpointSettings.Options) spec = spec.With(option, null);
+        string[] kept = DataChoice.IsRemote(spec) ? ["--s3-endpoint"] : [];
+        foreach (string option in CheckpointSettings.Options.Except(kept)) spec = spec.With(option, null);
         TrainingGeneration[] generations = ReadGenerations(Path.Combine(run, RunFiles.Membership));
         segments = SegmentsOf(generations);
         CheckReproducible(JobResolver.Resolve(spec, segments[0].Workers), generations);

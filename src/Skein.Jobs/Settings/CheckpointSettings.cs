@@ -26,10 +26,10 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
         var settings = new CheckpointSettings(
             spec.CheckpointDirectory is { } directory ? CheckpointLocation.Open(directory, spec.S3Endpoint) : null, spec.Resume,
             spec.ResumeFrom is { } source ? CheckpointLocation.Source(source, spec.S3Endpoint) : null, LaunchSettings.ReadGrace(spec));
-        if (spec.S3Endpoint is not null && settings.Storage is null or FolderStorage
+        if (spec.S3Endpoint is not null && !DataChoice.IsRemote(spec) && settings.Storage is null or FolderStorage
             && settings.ResumeFrom?.Storage is null or FolderStorage)
         {
-            throw new UsageException("--s3-endpoint needs --checkpoint-dir s3://BUCKET/PREFIX");
+            throw new UsageException("--s3-endpoint needs --checkpoint-dir s3://BUCKET/PREFIX, or s3:// data");
         }
 
         return spec is { KeepEvery: not null, Keep: null }

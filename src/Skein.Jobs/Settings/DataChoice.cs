@@ -1,3 +1,6 @@
+using System.Text.Json;
+using Skein.Collectives.Files;
+using Skein.Collectives.Rendezvous;
 using Skein.Data;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
@@ -19,6 +22,9 @@ internal static class DataChoice
     public static bool NamesData(JobSpec spec) => spec.Workload is { } name && Workload.Find(name) is null
         && (Path.Exists(name) || name.AsSpan().IndexOfAny("./\\*?") >= 0 || Options.Any(spec.Has));
 
+    /// <summary>Returns whether a job reads any data from a URL.</summary>
+    public static bool IsRemote(JobSpec spec) => (LocalPath.SchemeOf(spec.Workload ?? "") ?? LocalPath.SchemeOf(spec.TestData ?? "")) is not null;
+
     /// <summary>Checks the data options, and returns a workload that has not read its data yet.</summary>
     /// <exception cref="UsageException">An option is invalid, or does not apply to the task.</exception>
     public static Workload Of(JobSpec spec)
@@ -36,7 +42,10 @@ internal static class DataChoice
             throw new UsageException("--test-data and --validation-split both choose the data for the final metrics: pass only one");
         }
 
-        if (HoldsImages(data)) return Images(spec, data);
+        if (IsRemote(spec)) S3Data.Register(spec.S3Endpoint);
+
+        // A target implies a table, so that validating a job needs no request to its storage.
+        if ((spec.Target is null || LocalPath.SchemeOf(data) is null) && HoldsImages(data)) return Images(spec, data);
         return ((string[])["--image-size", "--augment"]).FirstOrDefault(spec.Has) is { } given
             ? throw new UsageException($"{given} applies only to images, and {data} holds none")
             : Table(spec, data);
@@ -101,9 +110,25 @@ internal static class DataChoice
                 TestData = spec.TestData is null ? null : Data.Table.Open(spec.TestData, options),
                 Ignore = [.. (spec.Ignore ?? []).SelectMany(names => table.FindColumn(names) is null ? Split(names) : [names])],
             });
-        });
+        }, Streaming(spec));
 
         static string[] Split(string names) => names.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries);
+    }
+
+    private static TableStreaming Streaming(JobSpec spec)
+    {
+        int workers = Math.Max(spec.Workers ?? 1, LaunchSettings.ReadElastic(spec, null)?.Most ?? 1);
+        bool isRank = LauncherEnvironment.HasRank();
+        return new()
+        {
+            LocalWorkers = isRank ? LauncherEnvironment.Read().LocalWorldSize : workers,
+            IsShared = workers > 1 || (isRank && LauncherEnvironment.Read().WorldSize > 1),
+            Identify = () => JsonSerializer.Serialize<object?[]>(
+            [
+                spec.Seed ?? 0, .. Options.Select(option => JobOption.Get(option).ValueIn(spec)), DataVersion.Of(spec.Workload!),
+                spec.TestData is null ? null : DataVersion.Of(spec.TestData),
+            ]),
+        };
     }
 
     private static UsageException MissingTarget(string data)

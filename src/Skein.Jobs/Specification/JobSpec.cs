@@ -78,7 +78,8 @@ public sealed partial record JobSpec
     /// </summary>
     public JobSpec ToRepeatable()
     {
-        JobSpec copy = this with { S3Endpoint = ResumeFrom is not null && LocalPath.SchemeOf(ResumeFrom) is not null ? S3Endpoint : null };
+        bool readsUrl = DataChoice.IsRemote(this) || LocalPath.SchemeOf(ResumeFrom ?? "") is not null;
+        JobSpec copy = this with { S3Endpoint = readsUrl ? S3Endpoint : null };
         foreach (JobOption option in JobOption.All)
         {
             if (!option.IsRecorded) option.SetValue(copy, null);

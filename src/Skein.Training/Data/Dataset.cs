@@ -16,6 +16,12 @@ public abstract class Dataset<TBatch>
     public abstract int Count { get; }
 
     /// <summary>
+    /// A checksum of all samples, if one is known. Ranks with different checksums refuse to train together, and resuming warns if it has
+    /// changed since the checkpoint.
+    /// </summary>
+    public uint? Checksum { get; init; }
+
+    /// <summary>
     /// Collates the samples at the given indices into one batch of new tensors. Prefetching calls this early and from several threads at
     /// once, so random augmentation must use the dataset's own generator.
     /// </summary>
@@ -62,10 +68,10 @@ public abstract class Dataset<TBatch>
     internal virtual bool IsInMemory => false;
 
     /// <summary>Returns what ranks that hold the same data have in common, besides their number.</summary>
-    internal virtual string Digest() => "";
+    internal virtual string Digest() => Checksum is { } sum ? $"samples with checksum {sum:x8}" : "";
 
     /// <summary>Returns a checksum that shows whether the data changed between two runs; null if only the count is known.</summary>
-    internal virtual uint? Fingerprint() => null;
+    internal virtual uint? Fingerprint() => Checksum;
 
     private sealed class Shard(Dataset<TBatch> source) : Dataset<TBatch>
     {

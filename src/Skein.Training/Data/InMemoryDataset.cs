@@ -47,6 +47,9 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
     /// <summary>The labels: [n, …].</summary>
     public Tensor Labels { get; }
 
+    /// <summary>Maps a seed and an epoch to the result of <see cref="Shuffle"/>, for example to match a copy on disk. Default: none.</summary>
+    public Func<long, int, EpochOrder?>? Order { get; init; }
+
     /// <summary>The samples at <paramref name="indices"/> (int64, [k]), as new tensors on <paramref name="device"/>.</summary>
     public (Tensor Features, Tensor Labels) Gather(Tensor indices, Device device)
     {
@@ -62,11 +65,15 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
         return Gather(indices, device);
     }
 
+    /// <inheritdoc/>
+    protected internal override EpochOrder? Shuffle(long seed, int epoch) => Order?.Invoke(seed, epoch);
+
     internal override bool IsInMemory => true;
 
     /// <summary>The shapes, and a hash of a few samples as they are stored.</summary>
     internal override string Digest()
     {
+        if (Checksum is not null) return base.Digest();
         using DisposeScope scope = NewDisposeScope();
         int compared = Math.Min(ComparedSamples, Count);
         long[] indices = [.. Enumerable.Range(0, compared).Select(i => compared == 1 ? 0 : (long)i * (Count - 1) / (compared - 1))];
@@ -81,7 +88,7 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
         return $"{shapes}with digest {Convert.ToHexStringLower(hash.GetHashAndReset())[..12]}";
     }
 
-    internal override uint? Fingerprint() => SampleChecksum.Of(Features, Labels);
+    internal override uint? Fingerprint() => Checksum ?? SampleChecksum.Of(Features, Labels);
 
     /// <summary>Frees both tensors.</summary>
     public void Dispose()

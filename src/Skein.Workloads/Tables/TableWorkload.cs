@@ -12,10 +12,11 @@ public static class TableWorkload
     private static readonly Hyperparameters Unfitted = new(FewestEpochs, SmallestBatch, "adamw", 1e-2, WarmupSteps: 50, WeightDecay: 0.3);
 
     /// <summary>Returns a workload that reads no data until it is inspected or loaded.</summary>
-    /// <param name="prepare">Reads the table; called at most once.</param>
-    public static Workload Create(Func<PreparedTable> prepare)
+    /// <param name="prepare">Reads the table; called at most once, and not at all if its rows are in the cache.</param>
+    /// <param name="streaming">Null for the defaults.</param>
+    public static Workload Create(Func<PreparedTable> prepare, TableStreaming? streaming = null)
     {
-        var fitted = new Lazy<Workload>(() => Create(prepare()));
+        var fitted = new Lazy<Workload>(() => Create(EncodedTable.Open(prepare, streaming ?? new())));
         return Outline(static _ => throw new InvalidOperationException("a table's model depends on its data: use the fitted workload")) with
         {
             InspectData = () => fitted.Value.InspectData!(),
@@ -23,22 +24,27 @@ public static class TableWorkload
         };
     }
 
-    /// <summary>Returns the workload for a prepared table, with defaults that suit its size.</summary>
+    /// <summary>Returns the workload for a prepared table, with defaults that suit its size. A large table is streamed.</summary>
     public static Workload Create(PreparedTable table)
     {
         ArgumentNullException.ThrowIfNull(table);
+        return Create(EncodedTable.Open(() => table, new()));
+    }
+
+    private static Workload Create(EncodedTable table)
+    {
         TablePreprocessor preprocessor = table.Preprocessor;
         Workload? workload = null;
         return workload = Outline(model => TableModels.Create(preprocessor, model), table) with
         {
             DescribeModel = model => TableModels.Describe(preprocessor, model),
-            InspectData = () => new DataInspection(workload!, DataReport.Of(table)),
+            InspectData = () => new DataInspection(workload!, table.Report),
             PrepareAsync = cancellationToken =>
-                Task.FromResult(TableDatasets.Load(table, Patience(workload!.Defaults), cancellationToken) with { Fitted = workload }),
+                Task.FromResult(table.Load(Patience(workload!.Defaults), cancellationToken) with { Fitted = workload }),
         };
     }
 
-    private static Workload Outline(Func<string, nn.Module<Tensor, Tensor>> create, PreparedTable? table = null)
+    private static Workload Outline(Func<string, nn.Module<Tensor, Tensor>> create, EncodedTable? table = null)
     {
         Hyperparameters defaults = table is null ? Unfitted : DefaultsFor(table);
         return new Workload
@@ -59,9 +65,9 @@ public static class TableWorkload
     internal static double CosineDecay(long step, long steps) =>
         FinalRate + ((1 - FinalRate) * (1 + Math.Cos(Math.PI * Math.Min(1, (double)step / steps))) / 2);
 
-    private static Hyperparameters DefaultsFor(PreparedTable table)
+    private static Hyperparameters DefaultsFor(EncodedTable table)
     {
-        long rows = table.Split.TrainingRows;
+        long rows = table.TrainingRows;
         int batch = SmallestBatch * (rows < 30_000 ? 1 : rows < 300_000 ? 4 : 16);
         long stepsPerEpoch = (rows + batch - 1) / batch;
         return Unfitted with { BatchSize = batch, Epochs = (int)Math.Clamp(UsualSteps / stepsPerEpoch, FewestEpochs, MostEpochs) };

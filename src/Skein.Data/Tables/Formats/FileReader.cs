@@ -44,6 +44,10 @@ internal abstract class FileReader(string name, TableOptions options, string fol
         {
             return call();
         }
+        catch (Exception error) when (DownloadException.Behind(error) is { } download)
+        {
+            throw download;
+        }
         catch (Exception error) when (error is not (UnauthorizedAccessException or FileNotFoundException or OperationCanceledException)
             && !error.Message.StartsWith(name, StringComparison.Ordinal))
         {

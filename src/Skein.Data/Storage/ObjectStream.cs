@@ -1,0 +1,110 @@
+namespace Skein.Data;
+
+/// <summary>
+/// A seekable view of a remote object. Pieces are downloaded once for all processes that share the cache, and prefetched while the object
+/// is read in order. A piece for which the cache has no room is kept in memory. Not thread-safe.
+/// </summary>
+internal sealed class ObjectStream(ObjectStore store, StoredObject source) : Stream
+{
+    internal const int PieceBytes = 8 << 20;
+    private const int PiecesAhead = 2;
+
+    private readonly DataCache cache = store.Cache ?? DataCache.Default;
+    private Stream? piece;
+    private long index = -1, prefetched;
+
+    public override bool CanRead => true;
+
+    public override bool CanSeek => true;
+
+    public override bool CanWrite => false;
+
+    public override long Length => source.Length;
+
+    public override long Position { get; set; }
+
+    public override int Read(byte[] buffer, int offset, int count) => Read(buffer.AsSpan(offset, count));
+
+    // Fills the buffer across pieces, because Parquet's reader takes a short read for the end of the file.
+    public override int Read(Span<byte> buffer)
+    {
+        int total = (int)Math.Clamp(Length - Position, 0, buffer.Length);
+        for (buffer = buffer[..total]; !buffer.IsEmpty;)
+        {
+            (long wanted, long offset) = Math.DivRem(Position, PieceBytes);
+            if (wanted != index) MoveTo(wanted);
+            int count = (int)Math.Min(buffer.Length, PieceBytes - offset);
+            piece!.Position = offset;
+            piece.ReadExactly(buffer[..count]);
+            buffer = buffer[count..];
+            Position += count;
+        }
+
+        return total;
+    }
+
+    public override long Seek(long offset, SeekOrigin origin) =>
+        Position = offset + origin switch { SeekOrigin.Begin => 0, SeekOrigin.Current => Position, _ => Length };
+
+    public override void Flush() { }
+
+    public override void SetLength(long value) => throw new NotSupportedException();
+
+    public override void Write(byte[] buffer, int offset, int count) => throw new NotSupportedException();
+
+    protected override void Dispose(bool disposing)
+    {
+        if (disposing) piece?.Dispose();
+        base.Dispose(disposing);
+    }
+
+    private void MoveTo(long wanted)
+    {
+        bool isSequential = piece is FileStream && wanted == index + 1;
+        piece?.Dispose();
+        (piece, index) = (null, -1);
+        for (long next = Math.Max(wanted, prefetched) + 1; isSequential && next <= wanted + PiecesAhead && next * PieceBytes < Length; next++)
+        {
+            // A failure is reported when the piece is needed.
+            long ahead = prefetched = next;
+            _ = Task.Run(() => Fetch(ahead).Dispose()).ContinueWith(static done => done.Exception, TaskScheduler.Default);
+        }
+
+        (piece, index) = (Fetch(wanted), wanted);
+    }
+
+    private Stream Fetch(long number)
+    {
+        string key = $"{source.Url}\n{source.Version}\n{Length}\n{number}";
+        int length = (int)Math.Min(PieceBytes, Length - (number * PieceBytes));
+        if (Find() is { } known) return known;
+        using IDisposable? reservation = cache.Reserve(key);
+        if (Find() is { } added) return added;
+        byte[] bytes = GC.AllocateUninitializedArray<byte>(length);
+        try
+        {
+            store.Read(source, number * PieceBytes, bytes);
+        }
+        catch (IOException error)
+        {
+            throw new DownloadException($"{source.Url} cannot be downloaded: {error.Message}", error);
+        }
+
+        try
+        {
+            return cache.Add(key, length, file => file.Write(bytes));
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+        {
+            return new MemoryStream(bytes);
+        }
+
+        FileStream? Find()
+        {
+            FileStream? entry = cache.Find(key);
+            if (entry?.Length == length) return entry;
+            entry?.Dispose();
+            return null;
+        }
+    }
+}

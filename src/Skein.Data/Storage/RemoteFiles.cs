@@ -1,0 +1,63 @@
+using System.IO.Enumeration;
+
+namespace Skein.Data;
+
+/// <summary>The objects that a URL names: one object, those below a prefix, or those that match a pattern, as for local paths.</summary>
+internal sealed class RemoteFiles
+{
+    // An object is listed before the others that start with its name, so one page is enough to find it.
+    private const int FirstPage = 1000;
+
+    private readonly ObjectStore store;
+    private readonly string[] pattern = ["**"];
+    private readonly Dictionary<string, StoredObject> objects;
+
+    private RemoteFiles(ObjectStore store, string url)
+    {
+        (this.store, Root) = (store, url);
+        int wildcard = url.AsSpan().IndexOfAny('*', '?');
+        if (wildcard < 0 && !url.EndsWith('/') && store.List(url).Take(FirstPage).FirstOrDefault(found => found.Url == url) is { } single)
+        {
+            objects = new() { [""] = single };
+            return;
+        }
+
+        string folder = wildcard < 0 ? $"{url.TrimEnd('/')}/" : Root = url[..(url.LastIndexOf('/', wildcard) + 1)];
+        if (wildcard >= 0) pattern = url[folder.Length..].Replace("**.", "**/*.").Split('/');
+        // Some programs create an empty object for each folder.
+        objects = store.List(wildcard < 0 ? folder : url[..wildcard]).Where(static found => !found.Url.EndsWith('/'))
+            .ToDictionary(found => found.Url[folder.Length..]);
+        if (objects.Count == 0) throw new FileNotFoundException($"{url} does not exist", url);
+    }
+
+    /// <summary>The URL that names are relative to.</summary>
+    public string Root { get; }
+
+    /// <summary>Whether the URL names one object, whose relative name is empty.</summary>
+    public bool IsSingle => objects.ContainsKey("");
+
+    /// <summary>Lists a URL; returns null for a local path.</summary>
+    /// <exception cref="FileNotFoundException">There is no such object or prefix.</exception>
+    public static RemoteFiles? Of(string path) => ObjectStore.Of(path) is { } store ? new(store, path) : null;
+
+    /// <summary>Returns the matching names in natural order, without hidden files and the contents of hidden folders.</summary>
+    public (string Root, string[] Names) List(Func<string, bool> isHidden) => (Root, IsSingle ? [""] : LocalFiles.InNaturalOrder(
+        objects.Keys.Where(name => name.Split('/', StringSplitOptions.RemoveEmptyEntries) is var parts
+            && !parts.Any(isHidden) && Matches(pattern, parts))));
+
+    public bool HasFolder(string name) => objects.Keys.Any(key => key.StartsWith($"{name}/", StringComparison.Ordinal));
+
+    public DataFile Describe(string name)
+    {
+        StoredObject source = objects[name];
+        return new(source.Url, source.Length, () => new ObjectStream(store, source), name[..Math.Max(0, name.LastIndexOf('/'))])
+        {
+            Version = source.Version,
+        };
+    }
+
+    private static bool Matches(ReadOnlySpan<string> pattern, ReadOnlySpan<string> parts) =>
+        pattern.IsEmpty || parts.IsEmpty ? pattern.IsEmpty && parts.IsEmpty
+        : pattern[0] == "**" ? pattern.Length == 1 || Matches(pattern[1..], parts) || Matches(pattern, parts[1..])
+        : FileSystemName.MatchesSimpleExpression(pattern[0], parts[0], ignoreCase: false) && Matches(pattern[1..], parts[1..]);
+}

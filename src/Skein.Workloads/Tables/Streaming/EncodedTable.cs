@@ -1,0 +1,101 @@
+using Skein.Core.Units;
+using Skein.Data;
+using Skein.Data.Preprocessing;
+using Skein.Training.Data;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tables;
+
+/// <summary>
+/// A table as a workload needs it: its preprocessing, and the source of its encoded rows. Of the processes that share a cache, the first
+/// reads the table and writes a <see cref="RowFile"/>; the others, and later runs, read only that.
+/// </summary>
+internal sealed class EncodedTable
+{
+    private static readonly string Build = string.Join(
+        ' ', new[] { typeof(EncodedTable), typeof(Table), typeof(Quantity) }.Select(static type => type.Module.ModuleVersionId));
+
+    private readonly int[] counts;
+    private readonly Func<RowSink[], CancellationToken, uint> copy;
+    private readonly RowFile? streamed;
+
+    private EncodedTable(PreparedTable table, Action verify)
+    {
+        (Preprocessor, counts, Report) = (table.Preprocessor, TableDatasets.CountsOf(table), DataReport.Of(table));
+        copy = (sinks, cancellationToken) =>
+        {
+            uint checksum = TableDatasets.Encode(table, sinks, cancellationToken);
+            verify();
+            return checksum;
+        };
+    }
+
+    private EncodedTable(RowFile file, long budget, DataCache cache)
+    {
+        (Preprocessor, counts, Report, copy) = (file.Preprocessor, file.Counts, file.Report, file.CopyTo);
+        if (Bytes <= budget) return;
+        streamed = file;
+        Report = [.. Report, $"note: streaming {Quantity.FormatBytes(Bytes)} of encoded rows from {cache.Folder}"];
+    }
+
+    public TablePreprocessor Preprocessor { get; }
+
+    public int TrainingRows => counts[0];
+
+    public IReadOnlyList<string> Report { get; }
+
+    private long Bytes => counts.Sum(static rows => (long)rows) * RowFile.RowBytes(Preprocessor.Width);
+
+    /// <summary>Opens the cached rows, or else prepares the table and caches them if they are large or shared.</summary>
+    /// <exception cref="InvalidDataException">The data is bad, or changed while it was being read.</exception>
+    /// <exception cref="IOException">The table fits neither into memory nor into the cache.</exception>
+    public static EncodedTable Open(Func<PreparedTable> prepare, TableStreaming streaming)
+    {
+        long budget = streaming.Budget();
+        string? identity = streaming.Identify?.Invoke();
+        string key = $"{Build}\n{identity ?? Guid.NewGuid().ToString()}";
+        bool isShared = identity is not null && streaming.IsShared;
+        DataCache cache = streaming.Cache ?? DataCache.Default;
+        if (RowFile.Find(cache, key) is { } known) return new(known, budget, cache);
+        using IDisposable? reservation = isShared ? cache.Reserve(key) : null;
+        if (RowFile.Find(cache, key) is { } added) return new(added, budget, cache);
+
+        PreparedTable table = prepare();
+        var direct = new EncodedTable(table, Verify);
+        if (direct.Bytes <= budget && !isShared) return direct;
+        try
+        {
+            using IDisposable? late = isShared ? null : cache.Reserve(key);
+            RowFile file = RowFile.Write(cache, key, table, Verify);
+            if (identity is null) file.Unlink();
+
+            // Returns the readers' buffers to the system; a launcher would otherwise hold them for the whole job.
+            if (direct.Bytes > budget) GC.Collect(GC.MaxGeneration, GCCollectionMode.Aggressive, blocking: true, compacting: true);
+            return new(file, budget, cache);
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+        {
+            return direct.Bytes <= budget
+                ? direct
+                : throw new IOException($"{table.Table.Name} is too large for memory, and cannot be cached on disk: {error.Message}", error);
+        }
+
+        void Verify()
+        {
+            if (streaming.Identify?.Invoke() != identity) throw TableDatasets.Changed();
+        }
+    }
+
+    /// <summary>Returns the splits. Without test data, the validation rows are the test split too.</summary>
+    public TrainingData Load(int patience, CancellationToken cancellationToken)
+    {
+        Dataset<(Tensor Features, Tensor Labels)>[] splits = streamed is null
+            ? [.. TableDatasets.Load(Preprocessor, counts, sinks => copy(sinks, cancellationToken))]
+            : [.. counts.Select((_, split) => streamed.Split(split))];
+        return new TrainingData(splits[0], splits[^1])
+        {
+            Validation = new(splits[1]) { Patience = patience, MinimumChange = 1e-4, KeepBest = true },
+            Target = Preprocessor.Target,
+        };
+    }
+}

@@ -1,0 +1,84 @@
+using System.Buffers;
+using System.Runtime.InteropServices;
+using Microsoft.Win32.SafeHandles;
+using Skein.Training.Data;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tables;
+
+/// <summary>
+/// One split of a <see cref="RowFile"/>. Rows are read through the operating system's page cache, which the ranks of a host share and which
+/// yields to memory limits; this class keeps none. Thread-safe.
+/// </summary>
+internal sealed class StreamedRows(FileStream file, long offset, int count, int width, bool hasClasses)
+    : Dataset<(Tensor Features, Tensor Labels)>
+{
+    private const int RunBytes = 256 << 10;
+
+    private readonly SafeFileHandle handle = file.SafeFileHandle;
+    private readonly int rowBytes = RowFile.RowBytes(width);
+
+    public override int Count => count;
+
+    public override (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, Device device)
+    {
+        using var scope = NewDisposeScope();
+        Tensor features = empty([samples.Length, width], float32), labels = empty([samples.Length], hasClasses ? int64 : float32);
+        Span<byte> featureBytes = features.bytes, labelBytes = labels.bytes;
+        int featureLength = width * sizeof(float), longest = Math.Max(1, RunBytes / rowBytes);
+        byte[] buffer = ArrayPool<byte>.Shared.Rent(longest * rowBytes);
+        for (int done = 0; done < samples.Length;)
+        {
+            // Evaluation asks for consecutive rows, which take one read.
+            int run = 1;
+            while (run < longest && done + run < samples.Length && samples[done + run] == samples[done] + run) run++;
+            Read(samples[done], buffer.AsSpan(0, run * rowBytes));
+            for (int row = 0; row < run; row++, done++)
+            {
+                buffer.AsSpan(row * rowBytes, featureLength).CopyTo(featureBytes[(done * featureLength)..]);
+                float label = BitConverter.ToSingle(buffer, (row * rowBytes) + featureLength);
+                if (hasClasses) MemoryMarshal.Cast<byte, long>(labelBytes)[done] = (long)label;
+                else MemoryMarshal.Cast<byte, float>(labelBytes)[done] = label;
+            }
+        }
+
+        ArrayPool<byte>.Shared.Return(buffer);
+        return scope.MoveToOuter(features.to(device), labels.to(device));
+    }
+
+    /// <summary>Passes every row to <paramref name="sink"/>, in order.</summary>
+    public void CopyTo(RowSink sink, CancellationToken cancellationToken)
+    {
+        int longest = Math.Max(1, 4 * RunBytes / rowBytes);
+        var buffer = new float[longest * (width + 1)];
+        for (long first = 0; first < count; first += longest)
+        {
+            cancellationToken.ThrowIfCancellationRequested();
+            Span<float> rows = buffer.AsSpan(0, (int)Math.Min(longest, count - first) * (width + 1));
+            Read(first, MemoryMarshal.AsBytes(rows));
+            for (; !rows.IsEmpty; rows = rows[(width + 1)..]) sink(rows[..width], rows[width]);
+        }
+    }
+
+    protected override EpochOrder? Shuffle(long seed, int epoch) => BlockShuffle.For(count, rowBytes, seed, epoch, Prefetch);
+
+    /// <summary>Brings blocks into the page cache in the background. A failure is reported when their rows are gathered.</summary>
+    private void Prefetch((int First, int Count)[] blocks) => Task.Factory.StartNew(
+        () =>
+        {
+            var buffer = new byte[blocks[0].Count * rowBytes];
+            foreach ((int first, int rows) in blocks) Read(first, buffer.AsSpan(0, rows * rowBytes));
+        },
+        CancellationToken.None, TaskCreationOptions.LongRunning, TaskScheduler.Default);
+
+    private void Read(long row, Span<byte> bytes)
+    {
+        for (long position = offset + (row * rowBytes); !bytes.IsEmpty;)
+        {
+            int read = RandomAccess.Read(handle, bytes, position);
+            if (read == 0) throw new IOException($"the cached rows in {file.Name} were truncated during training: rerun with --resume");
+            bytes = bytes[read..];
+            position += read;
+        }
+    }
+}

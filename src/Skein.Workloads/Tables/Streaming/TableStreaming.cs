@@ -1,0 +1,44 @@
+using System.ComponentModel;
+using Skein.Data;
+
+namespace Skein.Workloads.Tables;
+
+/// <summary>Decides where a table's encoded rows are kept: in memory, or in a cache on disk. No result depends on it. Immutable.</summary>
+public sealed record TableStreaming
+{
+    private const long WorkerBytes = 256 << 20, LeastBytes = 16 << 20;
+
+    /// <summary>
+    /// The most bytes of encoded rows (4 per feature) that a process keeps in memory; a larger table is streamed. Default:
+    /// <c>SKEIN_DATA_MEMORY</c>, or else a quarter of each local worker's share of the free memory, within any cgroup limit.
+    /// </summary>
+    public long? MemoryBytes { get; init; }
+
+    /// <summary>The number of processes on this host that load the table, 1 or more. Default 1.</summary>
+    public int LocalWorkers { get; init; } = 1;
+
+    /// <summary>
+    /// Returns a text that changes whenever the files (<see cref="DataVersion"/>) or the task do. With it, processes and later runs share
+    /// the cached rows, and a change during reading is an error. Null keeps streamed rows private to this process.
+    /// </summary>
+    public Func<string>? Identify { get; init; }
+
+    /// <summary>Whether to cache a table that fits into memory too, because other processes need it. Needs <see cref="Identify"/>.</summary>
+    public bool IsShared { get; init; }
+
+    /// <summary>The cache; null for the user's.</summary>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public DataCache? Cache { get; init; }
+
+    /// <exception cref="ArgumentException"><c>SKEIN_DATA_MEMORY</c> is not a size.</exception>
+    internal long Budget()
+    {
+        if ((MemoryBytes ?? DataCache.ReadSize("SKEIN_DATA_MEMORY")) is { } given) return given;
+
+        // The runtime knows the cgroup's limit and usage, but samples them only when it collects.
+        GC.Collect(0);
+        GCMemoryInfo memory = GC.GetGCMemoryInfo();
+        long share = (memory.TotalAvailableMemoryBytes - memory.MemoryLoadBytes) / Math.Max(1, LocalWorkers);
+        return Math.Max(LeastBytes, (share - WorkerBytes) / 4);
+    }
+}
