@@ -49,14 +49,27 @@ public sealed class DeviceClient : IDisposable
     /// <summary>Enrols if necessary, and downloads the package that a device needs to train without LibTorch.</summary>
     /// <param name="known">The package that the device has, or an empty array. It is returned if it is still current.</param>
     /// <param name="largest">The size limit in bytes.</param>
+    /// <param name="columns">Returns the device's rows, if the coordinator computes column statistics first.</param>
     /// <param name="cancellationToken">Stops the download.</param>
     /// <exception cref="FederatedException">The coordinator has no package for its model, or stays unreachable.</exception>
-    public async Task<byte[]> DownloadPackageAsync(byte[] known, long largest, CancellationToken cancellationToken)
+    public async Task<byte[]> DownloadPackageAsync(
+        byte[] known, long largest, Func<LocalColumns> columns, CancellationToken cancellationToken)
     {
         ArgumentNullException.ThrowIfNull(known);
+        ArgumentNullException.ThrowIfNull(columns);
         await coordinator.EnrolAsync(cancellationToken).ConfigureAwait(false);
-        return await coordinator.DownloadPackageAsync(known, largest, cancellationToken).ConfigureAwait(false);
+        while (true)
+        {
+            if (await coordinator.DownloadPackageAsync(known, largest, cancellationToken).ConfigureAwait(false) is { } package) return package;
+            await ContributeAsync(columns(), cancellationToken).ConfigureAwait(false);
+        }
     }
+
+    /// <summary>Proposes an order of the feature columns, and returns the federation's, which the first device to propose one has set.</summary>
+    /// <exception cref="FederatedException">The coordinator refuses the device or its model, or stays unreachable.</exception>
+    public async Task<IReadOnlyList<string>> AgreeOnColumnsAsync(
+        ModelSignature model, IEnumerable<string> columns, CancellationToken cancellationToken) =>
+        (await coordinator.DescribeAsync(model, columns, cancellationToken).ConfigureAwait(false)).Columns;
 
     /// <summary>Enrols if necessary, and trains whenever selected until the coordinator's last round has ended.</summary>
     /// <returns>The number of rounds that accepted its update.</returns>

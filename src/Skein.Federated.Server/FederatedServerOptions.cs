@@ -147,9 +147,10 @@ public sealed record FederatedServerOptions
     /// <summary>
     /// Creates the training package for <c>Skein.Edge</c> devices, usually with <c>TrainingGraph.CreatePackage</c> of <c>Skein.Export</c>.
     /// It is called once, on another thread, when the first such device connects, so it must use its own copy of the model. If it throws,
-    /// those devices are refused and LibTorch clients continue. Default null: only LibTorch clients can join.
+    /// those devices are refused and LibTorch clients continue. Its argument is the preprocessing that followed from the column statistics,
+    /// or null if there are none. Default null: only LibTorch clients can join.
     /// </summary>
-    public Func<byte[]>? CreateTrainingPackage { get; init; }
+    public Func<string?, byte[]>? CreateTrainingPackage { get; init; }
 
     /// <summary>Receives warnings and errors, such as refused updates and database outages. Default: none.</summary>
     public ILogger Logger { get; init; } = NullLogger.Instance;

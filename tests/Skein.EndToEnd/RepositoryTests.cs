@@ -23,7 +23,7 @@ public sealed class RepositoryTests
         ["Skein.Federated.Server"] = ["Skein.Federated"],
         ["Skein.Hosting"] = ["Skein.Collectives", "Skein.ParameterServer"],
         ["Skein.Workloads"] = ["Skein.Data", "Skein.Training"],
-        ["Skein.Export"] = ["Skein.Edge", "Skein.Workloads"],
+        ["Skein.Export"] = ["Skein.Edge", "Skein.Federated", "Skein.Workloads"],
         ["Skein.Jobs"] = ["Skein.Federated.Server", "Skein.Hosting", "Skein.Training.S3", "Skein.Workloads"],
         ["Skein.Workloads.LectureRatings"] = [],
         ["Skein.Templates"] = [],

@@ -2,6 +2,7 @@ using System.CommandLine;
 using System.Net;
 using Skein.Cli.Checkpoints;
 using Skein.Cli.Train;
+using Skein.Export;
 using Skein.Federated.Server;
 using Skein.Hosting.Observability;
 
@@ -55,6 +56,7 @@ internal static class ServerCommand
             Updates = parsed.GetValue(Updates) is { } place ? CheckpointPlace.Open(place, parsed) : null,
             SiloPort = parsed.GetValue(SiloPort),
             SiloAddress = parsed.GetValue(SiloAddress) is { } address ? ParseSiloAddress(address) : null,
+            CreateTrainingPackage = TrainingGraph.CreatePackage,
             Listen = ParseListen(parsed.GetRequiredValue(Listen)),
         });
         job.Validate();

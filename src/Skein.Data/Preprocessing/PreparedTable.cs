@@ -1,3 +1,4 @@
+using Skein.Data.Csv;
 using Skein.Data.Prediction;
 
 namespace Skein.Data.Preprocessing;
@@ -170,7 +171,7 @@ public sealed class PreparedTable
     private void WarnOfClasses(long[] classRows)
     {
         Target target = Preprocessor.Target;
-        if (target.Labels.GroupBy(TargetReader.MeaningOf).FirstOrDefault(static same => same.Count() > 1) is { } alike)
+        if (target.Labels.GroupBy(LabelLookup.MeaningOf).FirstOrDefault(static same => same.Count() > 1) is { } alike)
         {
             warnings.Add($"the labels '{alike.First()}' and '{alike.Last()}' are separate classes; if they mean the same, spell them alike");
         }

@@ -1,5 +1,6 @@
 using System.Globalization;
 using System.Runtime.InteropServices;
+using Skein.Data.Csv;
 using Skein.Data.Prediction;
 
 namespace Skein.Data.Preprocessing;
@@ -83,7 +84,7 @@ internal static class TargetFit
     public static Target Of(string name, (string Label, long Rows)[] classes)
     {
         // Of two named classes, such as "fraud" and "legitimate", the rarer one is the one to find.
-        bool isFirstPositive = classes is [var first, var second] && TargetReader.ValueOf(first.Label) is null && first.Rows < second.Rows;
+        bool isFirstPositive = classes is [var first, var second] && LabelLookup.ValueOf(first.Label) is null && first.Rows < second.Rows;
         return new Target(name) { Labels = [.. classes.Select(static c => c.Label)], PositiveClass = isFirstPositive ? 0 : 1 };
     }
 
@@ -91,10 +92,10 @@ internal static class TargetFit
     public static (string Label, long Rows)[] Classes(Dictionary<string, long> spellings)
     {
         KeyValuePair<string, long>[] sorted = [.. spellings.OrderBy(static entry => entry.Key, StringComparer.Ordinal)];
-        if (sorted.Any(static entry => TargetReader.ValueOf(entry.Key) is null)) return [.. sorted.Select(static e => (e.Key, e.Value))];
+        if (sorted.Any(static entry => LabelLookup.ValueOf(entry.Key) is null)) return [.. sorted.Select(static e => (e.Key, e.Value))];
         return
         [
-            .. sorted.GroupBy(static entry => TargetReader.ValueOf(entry.Key)).OrderBy(static same => same.Key)
+            .. sorted.GroupBy(static entry => LabelLookup.ValueOf(entry.Key)).OrderBy(static same => same.Key)
                 .Select(static same => (same.MaxBy(static entry => entry.Value).Key, same.Sum(static entry => entry.Value))),
         ];
     }

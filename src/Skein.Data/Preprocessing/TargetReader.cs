@@ -1,4 +1,4 @@
-using System.Globalization;
+using Skein.Data.Csv;
 using Skein.Data.Prediction;
 
 namespace Skein.Data.Preprocessing;
@@ -9,25 +9,21 @@ namespace Skein.Data.Preprocessing;
 /// </summary>
 public sealed class TargetReader
 {
-    private readonly Dictionary<string, int> exact = [], byMeaning = [];
+    private readonly LabelLookup labels;
 
     /// <summary>Creates a reader for a model's target.</summary>
     public TargetReader(Target target)
     {
         ArgumentNullException.ThrowIfNull(target);
         Spec = new(target.Name, target.IsClassification ? ColumnKind.Text : ColumnKind.Number);
-        foreach ((int index, string label) in target.Labels.Index())
-        {
-            exact[label] = index;
-            if (!byMeaning.TryAdd(MeaningOf(label), index)) byMeaning[MeaningOf(label)] = -1;
-        }
+        labels = new(target.Labels);
     }
 
     /// <summary>The request that reads the target column.</summary>
     public ColumnSpec Spec { get; }
 
     /// <summary>Returns the index of a label's class, or -1 if there is none.</summary>
-    public int ClassOf(string label) => exact.TryGetValue(label, out int index) ? index : byMeaning.GetValueOrDefault(MeaningOf(label), -1);
+    public int ClassOf(string label) => labels.IndexOf(label);
 
     /// <summary>Returns each row's class index (-1 if unknown) or number. NaN marks a target that is missing or beyond float32.</summary>
     public double[] Read(Column column)
@@ -42,18 +38,6 @@ public sealed class TargetReader
 
         return values;
     }
-
-    /// <summary>Returns the value of a label that is a number or a boolean; otherwise null. Codes such as 007 are not numbers.</summary>
-    internal static decimal? ValueOf(string label) => label.Trim().ToLowerInvariant() switch
-    {
-        "true" or "yes" or "t" or "y" => 1,
-        "false" or "no" or "f" or "n" => 0,
-        ['0', >= '0' and <= '9', ..] => null,
-        var text => decimal.TryParse(text.Replace(',', '.'), NumberStyles.Float, CultureInfo.InvariantCulture, out decimal value) ? value : null,
-    };
-
-    internal static string MeaningOf(string label) =>
-        ValueOf(label)?.ToString("G29", CultureInfo.InvariantCulture) ?? label.Trim().ToLowerInvariant();
 }
 
 /// <summary>Rows that all have a target.</summary>

@@ -27,6 +27,7 @@ internal sealed class OperatorTable
         PoolingRules.AddTo(this);
         NormalizationRules.AddTo(this);
         RecurrentRules.AddTo(this);
+        LossRules.AddTo(this);
     }
 
     public static OperatorTable Instance { get; } = new();

@@ -165,16 +165,18 @@ internal sealed class CoordinatorConnection : IDisposable
     /// <param name="known">The package that the device has, or an empty array. It is returned if it is still current.</param>
     /// <param name="largest">The size limit in bytes.</param>
     /// <param name="cancellationToken">Stops the download.</param>
+    /// <returns>The package; null if the column statistics must be completed first.</returns>
     /// <exception cref="FederatedException">The coordinator has no package, or it is too large or damaged.</exception>
-    public async Task<byte[]> DownloadPackageAsync(byte[] known, long largest, CancellationToken cancellationToken)
+    public async Task<byte[]?> DownloadPackageAsync(byte[] known, long largest, CancellationToken cancellationToken)
     {
         (byte[] content, string hash, int received) = (known, HashOf(known), known.Length);
-        await AskAsync(
+        bool exists = await AskAsync(
             async limit =>
             {
                 using var call = calls.DownloadPackage(new() { Hash = hash, Offset = received }, Headers, cancellationToken: limit);
                 await foreach (PackagePart part in call.ResponseStream.ReadAllAsync(limit).ConfigureAwait(false))
                 {
+                    if (part.NeedsStatistics) return false;
                     if (part.Hash.Length > 0 && part.Hash != hash) (content, hash, received) = (Allocate(part.Bytes), part.Hash, 0);
                     if (part.Content.Length > content.Length - received) break;
                     part.Content.Span.CopyTo(content.AsSpan(received));
@@ -185,6 +187,7 @@ internal sealed class CoordinatorConnection : IDisposable
                 return true;
             },
             cancellationToken).ConfigureAwait(false);
+        if (!exists) return null;
         return HashOf(content) == hash
             ? content
             : throw new FederatedException($"the coordinator at {options.Server} sent a package that does not match the hash {hash}");

@@ -39,9 +39,17 @@ internal sealed class DeviceState : IDisposable
                 error);
         }
 
-        // On disk before it is known elsewhere: when the answer to its enrolment is lost, the device asks again as the same.
-        if (Peek(folder) is { } stored) identity = stored;
-        else Identity = identity = new DeviceIdentity(null, NewSecret(), NewSecret());
+        try
+        {
+            // Stored before enrolment, so that a device whose reply was lost asks again with the same secret.
+            if (Peek(folder) is { } stored) identity = stored;
+            else Identity = identity = new DeviceIdentity(null, NewSecret(), NewSecret());
+        }
+        catch
+        {
+            held.Dispose();
+            throw;
+        }
     }
 
     /// <summary>The device's identity. What is set is on the disk, readable by this user only.</summary>

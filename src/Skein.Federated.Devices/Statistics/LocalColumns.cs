@@ -3,8 +3,13 @@ namespace Skein.Federated.Statistics;
 /// <summary>One device's values of the columns in a <see cref="StatisticsPlan"/>. Only sums over them leave the device.</summary>
 public sealed class LocalColumns
 {
+    // Lazily read numbers are kept for later queries up to this count: 8 MiB.
+    private const int CachedNumbers = 1 << 20;
+
     private readonly Dictionary<string, double[]> numbers = [];
     private readonly Dictionary<string, KeyValuePair<string, int>[]> categories = [];
+    private readonly Func<string, IEnumerable<double>> readNumbers = static name => throw Missing(name);
+    private readonly Func<string, IEnumerable<string?>> readCategories = static name => throw Missing(name);
 
     /// <summary>Creates an empty set of columns for the given number of rows, 1 or more.</summary>
     public LocalColumns(int rows)
@@ -12,6 +17,13 @@ public sealed class LocalColumns
         ArgumentOutOfRangeException.ThrowIfLessThan(rows, 1);
         Rows = rows;
     }
+
+    /// <summary>Creates columns that are read only when the coordinator asks for them, so that memory stays small.</summary>
+    /// <param name="rows">The number of rows, 1 or more.</param>
+    /// <param name="readNumbers">Returns the values of a number column, as for <see cref="AddNumbers"/>.</param>
+    /// <param name="readCategories">Returns the values of a category column, as for <see cref="AddCategories"/>.</param>
+    public LocalColumns(int rows, Func<string, IEnumerable<double>> readNumbers, Func<string, IEnumerable<string?>> readCategories)
+        : this(rows) => (this.readNumbers, this.readCategories) = (readNumbers, readCategories);
 
     /// <summary>The number of rows.</summary>
     public int Rows { get; }
@@ -27,10 +39,21 @@ public sealed class LocalColumns
         name, [.. Checked(name, values).Where(static value => !string.IsNullOrEmpty(value)).CountBy(static value => value!)]);
 
     /// <summary>Returns the values that are not missing.</summary>
-    internal double[] NumbersOf(string name) => numbers.GetValueOrDefault(name) ?? throw Missing(name);
+    internal double[] NumbersOf(string name)
+    {
+        if (numbers.TryGetValue(name, out double[]? values)) return values;
+        AddNumbers(name, readNumbers(name));
+        values = numbers[name];
+        if ((long)numbers.Count * Rows > CachedNumbers) numbers.Remove(name);
+        return values;
+    }
 
     /// <summary>Returns each category with its number of rows.</summary>
-    internal KeyValuePair<string, int>[] CategoriesOf(string name) => categories.GetValueOrDefault(name) ?? throw Missing(name);
+    internal KeyValuePair<string, int>[] CategoriesOf(string name)
+    {
+        if (!categories.ContainsKey(name)) AddCategories(name, readCategories(name));
+        return categories[name];
+    }
 
     // The bound on one row's influence, on which differential privacy rests, needs exactly one value per row.
     private T[] Checked<T>(string name, IEnumerable<T> values)

@@ -3,21 +3,38 @@ using Google.Protobuf;
 using Grpc.Core;
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Privacy;
 using Skein.Federated.Server.Grains;
 
 namespace Skein.Federated.Server.FrontEnd;
 
 /// <summary>Serves the training package, which is created once, when the first device without LibTorch asks. Thread-safe.</summary>
-internal sealed class PackageSource(FederatedServerOptions options)
+internal sealed class PackageSource(ModelSlot model, FederatedServerOptions options)
 {
-    private readonly Lazy<Task<Package>> package = new(() => Task.Run(() => Create(options)));
+    private readonly Lazy<Task<Package>> package = new(() => Task.Run(() => Create(options, model.Value.Preprocessing)));
 
     /// <summary>Sends the package from the requested offset, or only its hash if the device has it.</summary>
     /// <exception cref="RpcException">There is no package for this model.</exception>
     public async Task SendAsync(PackageRequest request, IServerStreamWriter<PackagePart> parts, CancellationToken cancellationToken)
     {
+        if (options.CreateTrainingPackage is null)
+        {
+            throw Refusal($"it serves only LibTorch clients, because its {nameof(options.CreateTrainingPackage)} option is not set");
+        }
+
+        if (options.CreatePrivacy?.Invoke() is SamplePrivacy)
+        {
+            throw Refusal("edge devices do not support sample-level privacy: use a LibTorch client, or --privacy clients or updates");
+        }
+
+        if (!model.Filled.IsCompleted)
+        {
+            await parts.WriteAsync(new PackagePart { NeedsStatistics = true }, cancellationToken).ConfigureAwait(false);
+            return;
+        }
+
         (byte[] content, string hash, string? refusal) = await package.Value.WaitAsync(cancellationToken).ConfigureAwait(false);
-        if (refusal is not null) throw new RpcException(new Status(StatusCode.FailedPrecondition, refusal));
+        if (refusal is not null) throw Refusal(refusal);
         await parts.WriteAsync(new PackagePart { Hash = hash, Bytes = content.Length }, cancellationToken).ConfigureAwait(false);
         for (long start = request.Hash == hash ? Math.Max(0, request.Offset) : 0; start < content.Length; start += RoundDeadline.PartBytes)
         {
@@ -27,16 +44,13 @@ internal sealed class PackageSource(FederatedServerOptions options)
         }
     }
 
-    private static Package Create(FederatedServerOptions options)
-    {
-        if (options.CreateTrainingPackage is not { } create)
-        {
-            return new([], "", $"it serves only LibTorch clients: set {nameof(options.CreateTrainingPackage)} in its options");
-        }
+    private static RpcException Refusal(string reason) => new(new Status(StatusCode.FailedPrecondition, reason));
 
+    private static Package Create(FederatedServerOptions options, string? preprocessing)
+    {
         try
         {
-            byte[] content = create();
+            byte[] content = options.CreateTrainingPackage!(preprocessing);
             return new(content, Convert.ToHexStringLower(SHA256.HashData(content)), null);
         }
         catch (Exception error) when (error is not OutOfMemoryException)

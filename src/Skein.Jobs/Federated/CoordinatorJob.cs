@@ -3,6 +3,8 @@ using Skein.Collectives.Rendezvous;
 using Skein.Federated;
 using Skein.Federated.Server;
 using Skein.Training.Checkpointing;
+using Skein.Workloads;
+using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
@@ -35,6 +37,12 @@ public sealed record CoordinatorJob : FederatedJob
 
     /// <inheritdoc cref="FederatedServerOptions.ChangesBudget"/>
     public bool ChangesBudget { get; init; }
+
+    /// <summary>
+    /// Derives the training package for edge devices from a copy of the model, its loss and its description: pass
+    /// <c>TrainingGraph.CreatePackage</c> of <c>Skein.Export</c>. Default null: only LibTorch clients can join.
+    /// </summary>
+    public Func<nn.Module<Tensor, Tensor>, Func<Tensor, Tensor, Tensor>, ModelDescription, byte[]>? CreateTrainingPackage { get; init; }
 
     /// <summary>Called when devices can connect, with the server whose address and folder they need. Default null.</summary>
     public Action<FederatedServer>? Started { get; init; }

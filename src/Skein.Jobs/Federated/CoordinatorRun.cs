@@ -15,6 +15,7 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
 
     public async Task<FederatedServer> StartAsync(FederatedServerOptions options, CancellationToken cancellationToken)
     {
+        if (job.CreateTrainingPackage is not null) options = options with { CreateTrainingPackage = CreateTrainingPackage };
         var workload = (WorkloadTask)task;
         data = await workload.LoadDataAsync(cancellationToken);
         return await FederatedServer.StartAsync(
@@ -76,6 +77,13 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
     }
 
     public void Dispose() => data?.Dispose();
+
+    // Edge devices always bring their own data.
+    private byte[] CreateTrainingPackage(string? preprocessing)
+    {
+        using nn.Module<Tensor, Tensor> model = ((WorkloadTask)task).Workload.CreateModel(task.Model, job.Seed);
+        return job.CreateTrainingPackage!(model, task.Loss, ((WorkloadTask)task).Describe(data!, hasOwnData: true, isPrivate: false));
+    }
 
     private ModelDescription Describe(FederatedServer server, bool isPrivate) =>
         ((WorkloadTask)task).Describe(data!, server.DevicesHaveOwnData, isPrivate);

@@ -1,0 +1,185 @@
+using Microsoft.Extensions.Logging;
+using Skein.Collectives.Files;
+using Skein.Edge.Federation;
+using Skein.Edge.Inputs;
+using Skein.Federated;
+using Skein.Federated.Devices;
+
+namespace Skein.Edge;
+
+/// <summary>
+/// A device in federated learning that trains on ONNX Runtime, without LibTorch. The coordinator sends it the model, the preprocessing and
+/// the gradient as ONNX graphs, so the program needs no model code.
+/// </summary>
+/// <remarks>
+/// Added records, an undelivered update and the latest model are kept in the state directory, and survive a power cut at any moment.
+/// <c>Add</c> is thread-safe, and works offline and while <see cref="RunAsync"/> runs.
+/// </remarks>
+public sealed class EdgeClient : IDisposable
+{
+    private const int LargestPackage = 1 << 30;
+
+    private readonly FederatedClientOptions connection;
+    private readonly EdgeOptions options;
+    private readonly DeviceClient device;
+    private readonly RecordLog records;
+    private readonly Lock encoding = new();
+    private SampleEncoder? encoder;
+
+    /// <summary>Opens and locks the device's state directory. It does not connect yet.</summary>
+    /// <param name="connection">The coordinator, the credentials, the privacy policy and the traffic limit.</param>
+    /// <param name="options">The data and the other limits. Default: no file, one thread.</param>
+    /// <exception cref="FederatedException">The directory is in use or damaged, or the address or certificate is invalid.</exception>
+    /// <exception cref="IOException">A data file cannot be read.</exception>
+    /// <exception cref="InvalidDataException">A data file is not CSV.</exception>
+    public EdgeClient(FederatedClientOptions connection, EdgeOptions? options = null)
+    {
+        ArgumentNullException.ThrowIfNull(connection);
+        (this.connection, this.options) = (connection, options ??= new());
+        foreach (string path in new[] { options.Data, options.TestData }.OfType<string>()) _ = Rows.ReadCsv(path, batchSize: 1).Any();
+        device = new DeviceClient(connection);
+        try
+        {
+            records = new RecordLog(PathOf("records.jsonl"));
+        }
+        catch
+        {
+            device.Dispose();
+            throw;
+        }
+    }
+
+    /// <summary>
+    /// The file with the latest global model that the device has received, for <see cref="EdgePredictor.Open"/>. It exists from the second
+    /// round on, and is the final model once <see cref="RunAsync"/> has returned.
+    /// </summary>
+    public string ModelPath => PathOf("model.onnx");
+
+    /// <inheritdoc cref="DeviceClient.Client"/>
+    public int? Client => device.Client;
+
+    /// <inheritdoc cref="DeviceClient.Epsilon"/>
+    public double? Epsilon => device.Epsilon;
+
+    /// <summary>Stores training records, which later rounds use. They are on the disk when the call returns.</summary>
+    /// <param name="rows">Each has the target and the other columns, with values as for <see cref="EdgePredictor"/>.</param>
+    /// <exception cref="InvalidDataException">
+    /// A record does not fit the model; none is added. Until the device has received the model it cannot check, and such a record is later
+    /// skipped with a warning.
+    /// </exception>
+    /// <exception cref="IOException">The records cannot be written.</exception>
+    public void Add(params IEnumerable<IReadOnlyDictionary<string, object?>> rows)
+    {
+        ArgumentNullException.ThrowIfNull(rows);
+        Store([.. rows.Select(Rows.ToText)]);
+    }
+
+    /// <summary>Stores a training image, which later rounds use. It is on the disk when the call returns.</summary>
+    /// <param name="pixels">Row after row, with the channels of a pixel together: grey, or red, green and blue.</param>
+    /// <param name="height">The number of rows.</param>
+    /// <param name="width">The number of columns.</param>
+    /// <param name="label">The image's class.</param>
+    /// <inheritdoc cref="Add(IEnumerable{IReadOnlyDictionary{string, object}})" path="/exception"/>
+    public void Add(ReadOnlySpan<byte> pixels, int height, int width, string label) =>
+        Store([SampleEncoder.ImageRecord(pixels, height, width, label)]);
+
+    /// <summary>
+    /// Takes part in the federation until the coordinator's last round has ended, retrying while it is unreachable. After an error or a
+    /// restart, call it again to resume. A device without data waits for its first record.
+    /// </summary>
+    /// <returns>The number of rounds that accepted its update.</returns>
+    /// <exception cref="FederatedException">
+    /// The model cannot be trained without LibTorch or within the limits, or the coordinator refuses the device or stays unreachable.
+    /// </exception>
+    /// <exception cref="InvalidDataException">A row of a data file does not fit the model; the message names its line and column.</exception>
+    public async Task<int> RunAsync(CancellationToken cancellationToken = default)
+    {
+        var data = new LocalData(options.Data, records, connection.Logger);
+        await WaitForDataAsync(data, cancellationToken).ConfigureAwait(false);
+        TrainingPackage package = await DownloadPackageAsync(data, cancellationToken).ConfigureAwait(false);
+        SampleEncoder current = await CreateEncoderAsync(package, data, cancellationToken).ConfigureAwait(false);
+        using var samples = new LocalSamples(data, current, connection.StateDirectory, package.Width);
+        using var trainer = new OnnxTrainer(package, samples, options, model => DeviceFiles.Write(ModelPath, file => file.Write(model)));
+        await Task.Run(() => samples.Load(options.TestData, cancellationToken), cancellationToken).ConfigureAwait(false);
+        return await device.RunAsync(trainer, cancellationToken).ConfigureAwait(false);
+    }
+
+    /// <summary>Closes the connection and unlocks the state directory. <see cref="RunAsync"/> must have ended.</summary>
+    public void Dispose()
+    {
+        Use(null);
+        records.Dispose();
+        device.Dispose();
+    }
+
+    private void Store(Dictionary<string, string?>[] added)
+    {
+        lock (encoding)
+        {
+            foreach ((int index, Dictionary<string, string?> record) in added.Index())
+            {
+                encoder?.Encode(Rows.Of([record], _ => $"record {index + 1}"));
+            }
+        }
+
+        records.Append(added);
+    }
+
+    private void Use(SampleEncoder? next)
+    {
+        lock (encoding)
+        {
+            encoder?.Dispose();
+            encoder = next;
+        }
+    }
+
+    private async Task WaitForDataAsync(LocalData data, CancellationToken cancellationToken)
+    {
+        if (records.HasRecord.IsCompleted || data.ReadFile(batchSize: 1).Any()) return;
+        connection.Logger.LogWarning("this device has no training data yet, and waits for its first record");
+        try
+        {
+            await records.HasRecord.WaitAsync(connection.Patience, cancellationToken).ConfigureAwait(false);
+        }
+        catch (TimeoutException error)
+        {
+            throw new FederatedException("this device has no training data: name a CSV file with rows, or add records", error);
+        }
+    }
+
+    private async Task<TrainingPackage> DownloadPackageAsync(LocalData data, CancellationToken cancellationToken)
+    {
+        string path = PathOf("package.zip");
+        long largest = Math.Min(LargestPackage, options.MemoryLimit ?? LargestPackage);
+        byte[] known = File.Exists(path) ? BoundedFile.ReadAllBytes(path, LargestPackage) : [];
+        byte[] content = await device.DownloadPackageAsync(known, largest, data.ToColumns, cancellationToken).ConfigureAwait(false);
+        var package = new TrainingPackage(content, largest);
+        if (content != known) DeviceFiles.Write(path, file => file.Write(content));
+        return package;
+    }
+
+    private async Task<SampleEncoder> CreateEncoderAsync(TrainingPackage package, LocalData data, CancellationToken cancellationToken)
+    {
+        var created = new SampleEncoder(package, options.Threads);
+        try
+        {
+            if (package.Manifest.IsPositional)
+            {
+                IReadOnlyList<string> own = data.Read(created.PositionalColumnsOf, batchSize: 1).FirstOrDefault([]);
+                var signature = ModelSignature.FromBytes(package.Read(TrainingPackage.Signature));
+                created.Columns = await device.AgreeOnColumnsAsync(signature, own, cancellationToken).ConfigureAwait(false);
+            }
+
+            Use(created);
+            return created;
+        }
+        catch
+        {
+            created.Dispose();
+            throw;
+        }
+    }
+
+    private string PathOf(string name) => Path.Combine(connection.StateDirectory, name);
+}

@@ -1,0 +1,76 @@
+using Microsoft.Extensions.Logging;
+using Skein.Edge.Inputs;
+using Skein.Federated.Statistics;
+
+namespace Skein.Edge.Federation;
+
+/// <summary>A device's raw training rows: those of its CSV file, then the records that were added.</summary>
+/// <remarks>A bad row of the file is an error, because the user can correct it. A bad record must not stop the device for good.</remarks>
+internal sealed class LocalData(string? file, RecordLog records, ILogger logger)
+{
+    private const int StatisticsBatch = 1024;
+
+    private readonly HashSet<long> reported = [];
+
+    /// <summary>Reads the file. A batch is valid until the next is requested.</summary>
+    public IEnumerable<Rows> ReadFile(int batchSize) => file is null ? [] : Rows.ReadCsv(file, batchSize);
+
+    /// <summary>Converts all rows, batch by batch.</summary>
+    public IEnumerable<T> Read<T>(Func<Rows, T> convert, int batchSize) =>
+        ReadFile(batchSize).Select(convert).Concat(ReadRecords(new Cursor(), convert, batchSize));
+
+    /// <summary>Converts the records after a cursor, and advances it. Those that fail with <see cref="InvalidDataException"/> are skipped.</summary>
+    public IEnumerable<T> ReadRecords<T>(Cursor cursor, Func<Rows, T> convert, int batchSize)
+    {
+        foreach ((Dictionary<string, string?>? Record, long Next)[] batch in records.ReadFrom(cursor.Offset).Chunk(batchSize))
+        {
+            Dictionary<string, string?>?[] all = [.. batch.Select(static line => line.Record)];
+            List<T> results = [];
+            if (Convert(all, cursor.Line, results) is not null)
+            {
+                for (int line = 0; line < all.Length; line++)
+                {
+                    if (Convert([all[line]], cursor.Line + line, results) is not { } problem || !reported.Add(cursor.Line + line)) continue;
+                    logger.LogWarning("a record is skipped: {Problem}", problem);
+                }
+            }
+
+            foreach (T result in results) yield return result;
+            (cursor.Offset, cursor.Line) = (batch[^1].Next, cursor.Line + batch.Length);
+        }
+
+        string? Convert(Dictionary<string, string?>?[] some, long line, List<T> results)
+        {
+            if (some.Contains(null)) return $"{records.Path}, line {line} is damaged";
+            try
+            {
+                results.Add(convert(Rows.Of(some!, row => $"{records.Path}, line {line + row}")));
+                return null;
+            }
+            catch (InvalidDataException error)
+            {
+                return error.Message;
+            }
+        }
+    }
+
+    /// <summary>Returns the rows that exist now for the column statistics. A column is read when the coordinator asks for it.</summary>
+    public LocalColumns ToColumns()
+    {
+        int count = Math.Max(1, Read(static rows => rows.Count, StatisticsBatch).Sum());
+        return new LocalColumns(
+            count, name => ValuesOf(rows => RawInputs.Numbers(rows, name), double.NaN), name => ValuesOf(rows => RawInputs.Texts(rows, name), ""));
+
+        // Skipped records count as missing values.
+        IEnumerable<T> ValuesOf<T>(Func<Rows, T[]> read, T missing) =>
+            Read(read, StatisticsBatch).SelectMany(static values => values).Concat(Enumerable.Repeat(missing, count)).Take(count);
+    }
+
+    /// <summary>A position in the records.</summary>
+    internal sealed class Cursor
+    {
+        public long Offset { get; set; }
+
+        public long Line { get; set; } = 1;
+    }
+}

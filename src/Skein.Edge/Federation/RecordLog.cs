@@ -1,0 +1,114 @@
+using System.Text.Json;
+using Skein.Collectives.Files;
+using Skein.Federated.Devices;
+
+namespace Skein.Edge.Federation;
+
+/// <summary>
+/// The records that a program has added, as JSON Lines that are only appended to. Each line is an object of strings and nulls. Thread-safe.
+/// </summary>
+internal sealed class RecordLog : IDisposable
+{
+    /// <summary>The size limit of one record in bytes.</summary>
+    public const int LargestRecord = BoundedFile.DefaultLimit;
+
+    private readonly Lock access = new();
+    private readonly FileStream file;
+    private readonly TaskCompletionSource firstRecord = new(TaskCreationOptions.RunContinuationsAsynchronously);
+    private long end;
+
+    /// <summary>Opens or creates the file, and removes the unfinished line that a power cut may have left at its end.</summary>
+    public RecordLog(string path)
+    {
+        if (!File.Exists(path)) DeviceFiles.Write(path, static _ => { }, ownerOnly: true);
+        file = new FileStream(path, FileMode.Open, FileAccess.ReadWrite, FileShare.Read, bufferSize: 0);
+        var block = new byte[4096];
+        for (end = file.Length; end > 0;)
+        {
+            int count = (int)Math.Min(block.Length, end);
+            RandomAccess.Read(file.SafeFileHandle, block.AsSpan(0, count), end -= count);
+            if (block.AsSpan(0, count).LastIndexOf((byte)'\n') is not (>= 0 and var last)) continue;
+            end += last + 1;
+            break;
+        }
+
+        if (end < file.Length) file.SetLength(end);
+        if (end > 0) firstRecord.SetResult();
+    }
+
+    public string Path => file.Name;
+
+    /// <summary>Completes when the log has a record.</summary>
+    public Task HasRecord => firstRecord.Task;
+
+    /// <summary>Appends records, which are on the disk when the call returns.</summary>
+    /// <exception cref="ArgumentException">A record exceeds the size limit; none is added.</exception>
+    /// <exception cref="IOException">The file cannot be written; none is added.</exception>
+    public void Append(IEnumerable<Dictionary<string, string?>> records)
+    {
+        using var lines = new MemoryStream();
+        foreach (Dictionary<string, string?> record in records)
+        {
+            long start = lines.Length;
+            JsonSerializer.Serialize(lines, record);
+            lines.WriteByte((byte)'\n');
+            if (lines.Length - start > LargestRecord) throw new ArgumentException($"a record exceeds the limit of {LargestRecord} bytes");
+        }
+
+        if (lines.Length == 0) return;
+        lock (access)
+        {
+            try
+            {
+                RandomAccess.Write(file.SafeFileHandle, lines.GetBuffer().AsSpan(0, (int)lines.Length), end);
+                file.Flush(flushToDisk: true);
+            }
+            catch (IOException)
+            {
+                file.SetLength(end);
+                throw;
+            }
+
+            end += lines.Length;
+        }
+
+        firstRecord.TrySetResult();
+    }
+
+    /// <summary>Enumerates the records from a byte offset up to the present end. A damaged line gives null.</summary>
+    /// <returns>Each record, and the offset of the next.</returns>
+    public IEnumerable<(Dictionary<string, string?>? Record, long Next)> ReadFrom(long offset)
+    {
+        long limit;
+        lock (access) limit = end;
+        var buffer = new byte[64 << 10];
+        while (offset < limit)
+        {
+            int filled = RandomAccess.Read(file.SafeFileHandle, buffer.AsSpan(0, (int)Math.Min(buffer.Length, limit - offset)), offset);
+            if (filled == 0) throw new IOException($"{Path} was truncated while the device ran");
+            int start = 0;
+            for (int length; (length = buffer.AsSpan(start..filled).IndexOf((byte)'\n')) >= 0; start += length + 1)
+            {
+                yield return (Parse(buffer.AsSpan(start, length)), offset + start + length + 1);
+            }
+
+            if (start > 0) offset += start;
+            else if (buffer.Length < LargestRecord) buffer = new byte[2 * buffer.Length];
+            else offset += filled;
+        }
+    }
+
+    public void Dispose() => file.Dispose();
+
+    private static Dictionary<string, string?>? Parse(ReadOnlySpan<byte> line)
+    {
+        try
+        {
+            return JsonSerializer.Deserialize<Dictionary<string, string?>>(line);
+        }
+        catch (JsonException)
+        {
+            return null;
+        }
+    }
+}

@@ -1,0 +1,123 @@
+using Skein.Data;
+using Skein.Data.Csv;
+
+namespace Skein.Edge.Inputs;
+
+/// <summary>Converts raw rows and pixels to the inputs of an exported model, by the rules with which training reads a table.</summary>
+internal static class RawInputs
+{
+    /// <summary>The name of an image model's only input, uint8 [n, height, width, channels].</summary>
+    public const string Image = "image";
+
+    /// <summary>Returns whether a model takes pixels.</summary>
+    public static bool TakesImages(OnnxModel model) => model.Inputs is [{ Name: Image, Shape.Count: 4 }];
+
+    /// <summary>Converts rows.</summary>
+    /// <exception cref="InvalidDataException">A column is absent, or a cell has the wrong type; the message names both.</exception>
+    public static Dictionary<string, OnnxTensor> Of(OnnxModel model, Rows rows) =>
+        model.Inputs.ToDictionary(static input => input.Name, input => Column(input, rows));
+
+    /// <summary>Wraps one image.</summary>
+    /// <exception cref="ArgumentException">The model takes no images, or none of this size.</exception>
+    public static Dictionary<string, OnnxTensor> Of(OnnxModel model, byte[] pixels, int height, int width)
+    {
+        if (!TakesImages(model)) throw new ArgumentException($"{model.Name} takes columns, not an image");
+        return new() { [Image] = new OnnxTensor(pixels, 1, height, width, ChannelsOf(pixels.Length, height, width)) };
+    }
+
+    /// <summary>Returns the number of channels of an image.</summary>
+    /// <exception cref="ArgumentException">The bytes are not an image of this size.</exception>
+    public static int ChannelsOf(int bytes, int height, int width) =>
+        height > 0 && width > 0 && Math.DivRem(bytes, (long)height * width) is ( >= 1 and <= 4 and var channels, 0)
+            ? (int)channels
+            : throw new ArgumentException($"{bytes} bytes are not an image of {height} rows and {width} columns with 1 to 4 channels");
+
+    /// <summary>Reads a number column, in which NaN is missing.</summary>
+    public static double[] Numbers(Rows rows, string column)
+    {
+        (Cells cells, var values) = (rows[column], new double[rows.Count]);
+        for (int row = 0; row < values.Length; row++)
+        {
+            ReadOnlySpan<char> text = cells.Text(row);
+            if (!text.IsEmpty && CellValues.TryNumber(text, cells.Numbers, out values[row])) continue;
+            values[row] = CellText.IsMissingNumber(text) ? double.NaN : throw rows.Invalid(row, column, "is not a number");
+        }
+
+        return values;
+    }
+
+    /// <summary>Reads a category column, in which the empty string is missing.</summary>
+    public static string[] Texts(Rows rows, string column)
+    {
+        Cells cells = rows[column];
+        return [.. Enumerable.Range(0, rows.Count).Select(row => cells.Text(row).ToString())];
+    }
+
+    /// <summary>Reads one tensor of features from a column for each element.</summary>
+    public static OnnxTensor Positional(OnnxValueInfo input, Rows rows, IReadOnlyList<string> features)
+    {
+        int width = WidthOf(input);
+        if (features.Count != width)
+        {
+            throw new InvalidDataException(
+                $"{rows.Place(0)} has {features.Count} feature columns, but the model takes {width}, or one list named '{input.Name}'");
+        }
+
+        var values = new float[checked(rows.Count * width)];
+        for (int column = 0; column < width; column++)
+        {
+            foreach ((int row, double value) in Numbers(rows, features[column]).Index())
+            {
+                values[(row * width) + column] = float.IsFinite((float)value)
+                    ? (float)value
+                    : throw rows.Invalid(row, features[column], "is missing or infinite, but this model needs every feature");
+            }
+        }
+
+        return new OnnxTensor(values, [rows.Count, .. input.Shape.Skip(1)]);
+    }
+
+    private static OnnxTensor Column(OnnxValueInfo input, Rows rows) => input switch
+    {
+        { Shape.Count: 1 } when input.ElementType == typeof(string) => new(Texts(rows, input.Name), rows.Count),
+        { Shape.Count: 1 } when input.ElementType == typeof(double) => new(Dates(rows, input.Name), rows.Count),
+        { Shape.Count: 1 } when input.ElementType == typeof(float) =>
+            new(Array.ConvertAll(Numbers(rows, input.Name), static value => (float)value), rows.Count),
+        { Shape.Count: > 1 } when input.ElementType == typeof(float) && !input.Shape.Skip(1).Contains(-1) => Vectors(input, rows),
+        _ => throw new InvalidDataException(
+            $"the model's input '{input.Name}' ({input.ElementType.Name}, {input.Shape.Count} axes) is not a table column: pass pixels, or "
+            + $"run the file with {nameof(OnnxModel)}"),
+    };
+
+    private static double[] Dates(Rows rows, string column)
+    {
+        (Cells cells, var values) = (rows[column], new double[rows.Count]);
+        for (int row = 0; row < values.Length; row++)
+        {
+            (double dayFirst, double monthFirst) = DateText.Parse(cells.Text(row));
+            values[row] = dayFirst.Equals(monthFirst) && (!double.IsNaN(dayFirst) || CellText.IsMissingNumber(cells.Text(row)))
+                ? dayFirst
+                : throw rows.Invalid(row, column, "is not an unambiguous date: write it as 2024-01-31");
+        }
+
+        return values;
+    }
+
+    private static OnnxTensor Vectors(OnnxValueInfo input, Rows rows)
+    {
+        (Cells cells, int width) = (rows[input.Name], WidthOf(input));
+        var values = new float[checked(rows.Count * width)];
+        Array.Fill(values, float.NaN);
+        for (int row = 0; row < rows.Count; row++)
+        {
+            double[]? vector = CellValues.ParseVector(cells.Text(row));
+            if (vector is [] || CellText.IsMissingNumber(cells.Text(row))) continue;
+            if (vector?.Length != width) throw rows.Invalid(row, input.Name, $"is not a list of {width} numbers");
+            for (int i = 0; i < width; i++) values[(row * width) + i] = (float)vector[i];
+        }
+
+        return new OnnxTensor(values, [rows.Count, .. input.Shape.Skip(1)]);
+    }
+
+    private static int WidthOf(OnnxValueInfo input) => checked((int)input.Shape.Skip(1).Aggregate(static (product, size) => product * size));
+}

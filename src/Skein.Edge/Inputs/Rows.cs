@@ -1,0 +1,99 @@
+using System.Collections;
+using System.Globalization;
+using System.Text.Json;
+using Skein.Collectives.Files;
+using Skein.Data.Csv;
+
+namespace Skein.Edge.Inputs;
+
+/// <summary>The text cells of one column, and the parser for its notation of numbers. An empty cell is missing.</summary>
+internal sealed record Cells(Func<int, ReadOnlySpan<char>> Text, NumberParser Numbers);
+
+/// <summary>A batch of raw rows, from a CSV file or a program's records.</summary>
+/// <param name="Count">The number of rows.</param>
+/// <param name="Names">The columns.</param>
+/// <param name="Find">Returns a column, or null. Letter case, spaces, hyphens and underscores need not match.</param>
+/// <param name="Place">Describes a row for messages.</param>
+internal sealed record Rows(int Count, IReadOnlyList<string> Names, Func<string, Cells?> Find, Func<int, string> Place)
+{
+    /// <summary>Returns a column.</summary>
+    /// <exception cref="InvalidDataException">There is no such column.</exception>
+    public Cells this[string name] => Find(name) ?? throw Lacks(Place(0), name, Names);
+
+    /// <summary>Creates the error for a cell.</summary>
+    public InvalidDataException Invalid(int row, string column, string problem) =>
+        new($"{Place(row)}, column '{column}': {CellText.Quote(this[column].Text(row))} {problem}");
+
+    /// <summary>Reads a CSV file. A batch is valid until the next is requested.</summary>
+    /// <exception cref="InvalidDataException">The file is empty or malformed; the message names the line.</exception>
+    public static IEnumerable<Rows> ReadCsv(string path, int batchSize)
+    {
+        using var reader = new CsvReader(File.OpenRead(LocalPath.Checked(path)), path);
+        var table = new CsvTable(reader, path);
+        var names = new NameLookup(table.Header.Names);
+        do
+        {
+            foreach (int[] records in Enumerable.Range(0, reader.Count).Where(record => table.IsData(reader, record)).Chunk(batchSize))
+            {
+                foreach (int record in records)
+                {
+                    if (table.FindProblem(reader, record) is { } problem) throw new InvalidDataException(problem);
+                }
+
+                yield return new Rows(
+                    records.Length, table.Header.Names,
+                    name => names.IndexOf(name) is >= 0 and var column
+                        ? new Cells(row => table.TextOf(reader, records[row], table.Header.Fields[column]), table.Numbers[column])
+                        : null,
+                    row => $"{path}, line {reader.LineOf(records[row])}");
+            }
+        }
+        while (reader.ReadBlock());
+    }
+
+    /// <summary>Wraps one or more records. A column exists if the first record has it, and then every record must.</summary>
+    public static Rows Of(IReadOnlyList<Dictionary<string, string?>> records, Func<int, string> place)
+    {
+        return new Rows(records.Count, [.. records[0].Keys], Find, place);
+
+        Cells? Find(string name)
+        {
+            var cells = new string?[records.Count];
+            for (int row = 0; row < cells.Length; row++)
+            {
+                if (records[row].TryGetValue(name, out cells[row])) continue;
+                int column = new NameLookup(records[row].Keys).IndexOf(name);
+                if (column < 0) return row == 0 ? null : throw Lacks(place(row), name, [.. records[row].Keys]);
+                cells[row] = records[row].Values.ElementAt(column);
+            }
+
+            return new Cells(row => cells[row], new NumberParser('.'));
+        }
+    }
+
+    /// <summary>Converts a record's values to the text that a CSV file would have.</summary>
+    /// <exception cref="ArgumentException">A value has a type that no column can have.</exception>
+    public static Dictionary<string, string?> ToText(IReadOnlyDictionary<string, object?> record)
+    {
+        ArgumentNullException.ThrowIfNull(record);
+        return record.ToDictionary(static field => field.Key, static field => TextOf(field.Key, field.Value, isElement: false));
+    }
+
+    private static string? TextOf(string column, object? value, bool isElement) => value switch
+    {
+        null or DBNull or double.NaN or float.NaN or JsonElement { ValueKind: JsonValueKind.Null } => null,
+        string text => text,
+        bool flag => flag ? "true" : "false",
+        char letter => $"{letter}",
+        JsonElement json => json.ValueKind == JsonValueKind.String ? json.GetString() : json.GetRawText(),
+        DateTime or DateTimeOffset or DateOnly => ((IFormattable)value).ToString("O", CultureInfo.InvariantCulture),
+        IFormattable formattable => formattable.ToString(null, CultureInfo.InvariantCulture),
+        IEnumerable list when !isElement =>
+            $"[{string.Join(',', list.Cast<object?>().Select(element => TextOf(column, element, isElement: true) ?? "null"))}]",
+        _ => throw new ArgumentException(
+            $"the column '{column}' has a {value.GetType().Name}: use a number, string, bool, date, list of numbers or null"),
+    };
+
+    private static InvalidDataException Lacks(string place, string name, IReadOnlyList<string> names) =>
+        new($"{place} has no column '{name}', only {NameLookup.List(names)}: add it, and leave it empty or null if its value is missing");
+}
