@@ -58,7 +58,7 @@
     - href: explanation/local-sgd.md
     - href: explanation/gossip.md
     - href: explanation/parameter-server.md
-    - href: explanation/architecture.md
+    - href: architecture.md
     - href: explanation/collectives.md
     - href: explanation/planner-model.md
     - href: explanation/native-memory.md
