@@ -7,6 +7,7 @@ using Skein.Benchmarks.Diagnosing;
 using Skein.Benchmarks.Faults;
 using Skein.Benchmarks.Federated;
 using Skein.Benchmarks.Images;
+using Skein.Benchmarks.Learning;
 using Skein.Benchmarks.ModelParallel;
 using Skein.Benchmarks.Network;
 using Skein.Benchmarks.ParameterServers;
@@ -23,6 +24,7 @@ return await new RootCommand("Benchmarks of whole processes")
     DataParallelWorker.Command(),
     PlainLoopBenchmark.Command(),
     LossCurve.Command(),
+    QualityBenchmark.Command(),
     LoopbackBaseline.PeerCommand(),
     ServersCommand.Create(),
     CompressionCommand.Create(),

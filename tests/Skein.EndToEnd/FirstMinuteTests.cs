@@ -44,7 +44,7 @@ public sealed class FirstMinuteTests : IDisposable
     {
         var (code, output, _) = await SkeinProcess.RunAsync("train", "--help");
         Assert.Equal(0, code);
-        string argument = Assert.Single(output, line => line.TrimStart().StartsWith("<WORKLOAD>", StringComparison.Ordinal));
+        string argument = Assert.Single(output, line => line.TrimStart().StartsWith("<DATA>", StringComparison.Ordinal));
         Assert.EndsWith("[default: digits]", argument, StringComparison.Ordinal);
     }
 

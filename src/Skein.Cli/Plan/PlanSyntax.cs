@@ -11,7 +11,7 @@ internal static class PlanSyntax
     private const int DefaultCheckSteps = 12;
     private const int FewestCheckSteps = 4;
 
-    private static readonly Argument<string> Workload = new("WORKLOAD") { Description = "Workload to plan for, as in skein train" };
+    private static readonly Argument<string> Workload = new("WORKLOAD") { Description = "Data or workload to plan for, as in skein train" };
     private static readonly Option<string?> Memory = NewOption.Text(
         "--memory", "SIZE", "Memory limit per worker, for example 24GiB [default: this machine's memory divided by the number of workers]");
     private static readonly Option<string?> Bandwidth = NewOption.Text(
@@ -31,7 +31,11 @@ internal static class PlanSyntax
         {
             Workload, Memory, Bandwidth, Latency, Check,
         };
-        string[] shared = ["--model", "--workers", "--batch-size", "--optimizer", "--text", "--tokenizer", "--context"];
+        string[] shared =
+        [
+            "--model", "--workers", "--batch-size", "--optimizer", "--text", "--tokenizer", "--context", "--target", "--task", "--ignore",
+            "--column", "--skip-bad-rows",
+        ];
         foreach (Option option in JobFlags.Named(shared)) command.Add(option);
         command.SetAction(Read, (options, _) => run(options));
         return command;

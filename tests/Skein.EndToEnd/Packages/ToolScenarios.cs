@@ -25,6 +25,7 @@ internal sealed class ToolScenarios
             "train", "digits --workers 2 --max-steps 20 --checkpoint-every 10 --trace steps=5..15 --run-dir run"));
         Add(TrainAsync, "train");
         Add(LaunchAndReplayAsync, "launch", "replay");
+        Add(PredictAsync, "predict", "evaluate");
         Add(GenerateAsync, "generate");
         Add(ParameterServersAsync, "parameter-server coordinate", "parameter-server serve");
         Add(PlacementAsync, "parameter-server placement");
@@ -71,6 +72,15 @@ internal sealed class ToolScenarios
         await TextAsync("launch", $"-n 2 --elastic 1:2 --run-dir elastic -- {feed.Tool} train digits --max-steps 4");
         JsonElement original = TrainingResult.Parse(await File.ReadAllTextAsync(PathOf("elastic/summary.json")));
         Assert.Equal(original.Checksum(), (await JsonAsync("replay", "elastic")).Checksum());
+    }
+
+    private async Task PredictAsync()
+    {
+        File.Copy(TestKit.Repository.PathOf("data/penguins.csv"), PathOf("birds.csv"));
+        await TextAsync("train", "birds.csv --target species --epochs 10 --run-dir birds");
+        await TextAsync("predict", "birds birds.csv --output species.csv");
+        Assert.StartsWith("Adelie,", File.ReadLines(PathOf("species.csv")).ElementAt(1), StringComparison.Ordinal);
+        Assert.Equal(344, Number(await JsonAsync("evaluate", "birds birds.csv"), "rows"));
     }
 
     private async Task GenerateAsync()

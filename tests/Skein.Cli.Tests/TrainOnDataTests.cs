@@ -1,0 +1,94 @@
+using System.Globalization;
+using System.Text.Json;
+
+namespace Skein.Cli.Tests;
+
+/// <summary><c>skein train DATA</c>, <c>predict</c> and <c>evaluate</c> in this process.</summary>
+public sealed class TrainOnDataTests : IDisposable
+{
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-learn-").FullName;
+
+    private string Run => Path.Combine(folder, "run");
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Theory]
+    [Trait("Tier", "Full")]
+    [InlineData("mlp", "size", "fp32")]
+    [InlineData("mlp", "color", "fp32")]
+    [InlineData("mlp", "dna", "fp32")]
+    [InlineData("mlp", "note", "bf16")]
+    [InlineData("linear", "note", "fp32")]
+    public async Task Model_finds_the_informative_column_and_its_folder_reproduces_the_metrics(string model, string column, string precision)
+    {
+        string train = Write("train.csv", column, 600), test = Write("test.csv", column, 100), output = Path.Combine(folder, "out.csv");
+
+        JsonElement summary = await JsonAsync(
+            "train", train, "--target", "label", "--test-data", test, "--model", model, "--precision", precision, "--epochs", "12",
+            "--run-dir", Run);
+        JsonElement evaluated = await JsonAsync("evaluate", Run, test);
+        await JsonAsync("predict", summary.GetProperty("model_directory").GetString()!, test, "--output", output);
+
+        double accuracy = File.ReadLines(output).Zip(File.ReadLines(test)).Skip(1)
+            .Average(static row => row.First.Split(',')[0] == row.Second.Split(',')[^1] ? 1 : 0);
+        Assert.InRange(accuracy, 0.85, 1);
+        Assert.Equal(accuracy, summary.GetProperty("test_metrics").GetProperty("accuracy").GetDouble(), 1e-9);
+        Assert.Equal(accuracy, evaluated.GetProperty("metrics").GetProperty("accuracy").GetDouble(), 1e-9);
+        Assert.Equal(("classification", 100), (summary.GetProperty("task").GetString(), evaluated.GetProperty("rows").GetInt32()));
+    }
+
+    [Fact]
+    public async Task Regression_predicts_in_the_units_of_the_target()
+    {
+        string data = Path.Combine(folder, "line.csv"), output = Path.Combine(folder, "out.csv");
+        await File.WriteAllLinesAsync(data, ["x,price", .. Enumerable.Range(0, 200).Select(static x => $"{x}.5,{500_000 + (1000 * x)}")]);
+
+        JsonElement summary = await JsonAsync("train", data, "--target", "price", "--epochs", "40", "--run-dir", Run);
+        await JsonAsync("predict", Run, data, "--output", output);
+
+        Assert.Equal(600_000, double.Parse(File.ReadLines(output).ElementAt(101), CultureInfo.InvariantCulture), 5000.0);
+        Assert.InRange(summary.GetProperty("baseline_metrics").GetProperty("rmse").GetDouble(), 55_000, 60_000);
+    }
+
+    [Theory]
+    [InlineData("pass --target …size, color…", "")]
+    [InlineData("…has no column 'lable'…", "--target lable")]
+    [InlineData("…has no column 'sise'…", "--target label --ignore color,sise")]
+    [InlineData("…line 2…", "--target label --task regression")]
+    [InlineData("--validation-split is 1…", "--target label --validation-split 1")]
+    [InlineData("…'size:float' is not NAME:TYPE…", "--target label --column size:float")]
+    [InlineData("…missing.csv…", "--target label --test-data missing.csv")]
+    [InlineData("unknown model…mlp, linear", "--target label --model cnn")]
+    [InlineData("--target does not apply…", "--target label --task language-model")]
+    public async Task Bad_options_are_refused_before_any_worker_or_file(string message, string options)
+    {
+        string[] words = options.Split(' ', StringSplitOptions.RemoveEmptyEntries);
+        await InProcess.RefusesAsync(message, ["train", Write("data.csv", "size", 50), .. words, "--workers", "2", "--run-dir", Run]);
+        Assert.False(Directory.Exists(Run));
+    }
+
+    private static async Task<JsonElement> JsonAsync(params string[] arguments)
+    {
+        (int code, string[] output, string[] errors) = await InProcess.RunAsync([.. arguments, "--json"]);
+        Assert.True(code == 0, string.Join('\n', errors));
+        return JsonSerializer.Deserialize<JsonElement>(output[^1]);
+    }
+
+    /// <summary>Writes random columns, of which one decides the label.</summary>
+    private string Write(string name, string informative, int rows)
+    {
+        var random = new Random(rows);
+        string path = Path.Combine(folder, name);
+        File.WriteAllLines(path, ["size,color,note,dna,label", .. Enumerable.Range(0, rows).Select(_ => Row(random.Next(2)))]);
+        return path;
+
+        string Row(int label)
+        {
+            int Bit(string column) => column == informative ? label : random.Next(2);
+            string dna = random.GetString("ACGT", 16).Insert(random.Next(16), Bit("dna") == 1 ? "GATTACA" : "CCGGTTC");
+            return string.Join(
+                ',', (Bit("size") * 100) + random.Next(90), $"c{(2 * random.Next(5)) + Bit("color")}",
+                $"the w{random.Next(20)} w{random.Next(20)} was {(Bit("note") == 1 ? "good" : "bad")}", dna, label == 1 ? "Yes" : "No");
+        }
+    }
+}
