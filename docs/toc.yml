@@ -8,6 +8,10 @@
     - href: tutorials/from-pytorch.md
     - href: tutorials/medical-images.md
     - href: tutorials/object-detection.md
+    - href: tutorials/fraud.md
+    - href: tutorials/genomics.md
+    - href: tutorials/sensors.md
+    - href: tutorials/text.md
     - href: tutorials/federated-hospitals.md
     - href: tutorials/federated-recommender.md
     - href: tutorials/federated-mobile.md
@@ -16,6 +20,7 @@
   items:
     - href: how-to/install.md
     - href: how-to/upgrade.md
+    - href: how-to/train-on-your-data.md
     - href: how-to/load-data.md
     - href: how-to/define-a-job.md
     - href: how-to/use-callbacks.md
@@ -44,6 +49,7 @@
     - href: reference/job-specification.md
     - href: reference/run-directory.md
     - href: reference/data-formats.md
+    - href: reference/model-folder.md
     - href: reference/checkpoint-format.md
     - href: reference/support-matrix.md
     - href: reference/benchmarks.md

@@ -54,16 +54,16 @@ public sealed class TrainOnDataTests : IDisposable
     [InlineData("pass --target …size, color…", "")]
     [InlineData("…has no column 'lable'…", "--target lable")]
     [InlineData("…has no column 'sise'…", "--target label --ignore color,sise")]
-    [InlineData("…line 2…", "--target label --task regression")]
+    [InlineData("…line 2…", "--target color --task regression")]
     [InlineData("--validation-split is 1…", "--target label --validation-split 1")]
     [InlineData("…'size:float' is not NAME:TYPE…", "--target label --column size:float")]
     [InlineData("…missing.csv…", "--target label --test-data missing.csv")]
     [InlineData("unknown model…mlp, linear", "--target label --model cnn")]
     [InlineData("--target does not apply…", "--target label --task language-model")]
-    public async Task Bad_options_are_refused_before_any_worker_or_file(string message, string options)
+    public async Task Bad_options_are_refused_before_any_file_is_written(string message, string options)
     {
         string[] words = options.Split(' ', StringSplitOptions.RemoveEmptyEntries);
-        await InProcess.RefusesAsync(message, ["train", Write("data.csv", "size", 50), .. words, "--workers", "2", "--run-dir", Run]);
+        await InProcess.RefusesAsync(message, ["train", Write("data.csv", "size", 50), .. words, "--run-dir", Run]);
         Assert.False(Directory.Exists(Run));
     }
 

@@ -73,7 +73,7 @@ public sealed class DocumentedCommandTests : IDisposable
             cd '{directory}'
             printf '#!/bin/sh\nexec dotnet "%s" "$@"\n' '{SkeinProcess.Program}' >skein
             chmod +x skein
-            ln -s '{Repository.PathOf("artifacts")}' '{Repository.PathOf("README.md")}' .
+            ln -s '{Repository.PathOf("artifacts")}' '{Repository.PathOf("README.md")}' '{Repository.PathOf("data")}' .
             PATH=$PWD:$PATH
 
             """;

@@ -38,7 +38,7 @@ internal abstract class EncoderFit
 
     private sealed class Numbers(string name) : EncoderFit
     {
-        private const int Pieces = 8;
+        private const int Pieces = 16;
         private const float NarrowestPiece = 0.02f;
 
         private readonly NumberSketch sketch = new();
@@ -95,13 +95,14 @@ internal abstract class EncoderFit
         private const double Day = 86_400, Week = 7 * Day, Year = 365.2425 * Day;
 
         private double start = double.PositiveInfinity, end = double.NegativeInfinity;
-        private bool hasTimes;
+        private bool hasTimes, hasMissing;
 
         public override void Add(Column column, ReadOnlySpan<int> rows)
         {
             ReadOnlySpan<double> values = column.Numbers;
             foreach (int row in rows)
             {
+                hasMissing |= double.IsNaN(values[row]);
                 if (!double.IsFinite(values[row])) continue;
                 (start, end) = (Math.Min(start, values[row]), Math.Max(end, values[row]));
                 hasTimes |= values[row] % Day != 0;
@@ -111,21 +112,23 @@ internal abstract class EncoderFit
         public override void Merge(EncoderFit other)
         {
             var dates = (Dates)other;
-            (start, end, hasTimes) = (Math.Min(start, dates.start), Math.Max(end, dates.end), hasTimes || dates.hasTimes);
+            (start, end) = (Math.Min(start, dates.start), Math.Max(end, dates.end));
+            (hasTimes, hasMissing) = (hasTimes || dates.hasTimes, hasMissing || dates.hasMissing);
         }
 
         // A cycle that the data does not repeat, or a trend over a few days, only lets the model memorize when things happened.
         public override ColumnEncoder? Fit(long rows, List<string> notices)
         {
-            if (start >= end) return null;
+            if (start > end || (start == end && !hasMissing)) return null;
             double[] periods = [.. ((double[])[Day, Week, Year]).Where(period => end - start >= 1.5 * period && (hasTimes || period > Day))];
             return new DateTimeEncoder
             {
                 Name = profile.Name,
                 Start = start,
-                End = end,
+                End = Math.Max(end, start + 1),
                 HasTrend = periods.Length == 0 || end - start >= 4 * Week,
                 Periods = periods,
+                FlagsMissing = hasMissing,
                 DayFirst = profile.DayFirst,
             };
         }

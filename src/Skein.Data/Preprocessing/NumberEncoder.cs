@@ -88,7 +88,7 @@ public sealed class VectorEncoder : ColumnEncoder
 /// <summary>
 /// Encodes an instant t, in seconds since 1970, in float64. With <see cref="HasTrend"/>, the first feature is
 /// <c>clamp((t - Start) / (End - Start), 0, 1) * 2 - 1</c>. Then come the sine and the cosine of <c>2π * t / period</c> for each of
-/// <see cref="Periods"/>. A missing value becomes zeros.
+/// <see cref="Periods"/>. A missing value becomes zeros, and with <see cref="FlagsMissing"/> a last feature is 1 for it.
 /// </summary>
 public sealed class DateTimeEncoder : ColumnEncoder
 {
@@ -104,6 +104,9 @@ public sealed class DateTimeEncoder : ColumnEncoder
     /// <summary>The cycles in seconds, such as a day, a week and a year.</summary>
     public IReadOnlyList<double> Periods { get; init; } = [];
 
+    /// <summary>Whether a last feature marks missing values.</summary>
+    public bool FlagsMissing { get; init; }
+
     /// <summary>Whether the training data wrote 01/02/2024 for 1 February; null if it had no such dates.</summary>
     public bool? DayFirst { get; init; }
 
@@ -115,6 +118,7 @@ public sealed class DateTimeEncoder : ColumnEncoder
         ReadOnlySpan<double> values = column.Numbers;
         for (int row = 0; row < values.Length; row++)
         {
+            if (FlagsMissing && double.IsNaN(values[row])) features[(row * stride) + Width - 1] = 1;
             if (!double.IsFinite(values[row])) continue;
             int at = row * stride;
             if (HasTrend) features[at++] = (float)((Math.Clamp((values[row] - Start) / (End - Start), 0, 1) * 2) - 1);
@@ -129,5 +133,5 @@ public sealed class DateTimeEncoder : ColumnEncoder
 
     internal override bool IsValid() => Start < End && Periods.All(static period => period > 0);
 
-    private protected override int CountFeatures() => (HasTrend ? 1 : 0) + (2 * Periods.Count);
+    private protected override int CountFeatures() => (HasTrend ? 1 : 0) + (2 * Periods.Count) + (FlagsMissing ? 1 : 0);
 }

@@ -37,7 +37,8 @@ public sealed class PreparedTable
 
         // Every pass must skip the same rows, so it must convert the same columns.
         Columns = [.. inputs.Select(static column => column.ToSpec()), targetSpec];
-        (Target target, long[] classRows) = TargetFit.Count(targetSpec, table.Read(table.Options.SkipBadRows ? Columns : [targetSpec]), table);
+        IEnumerable<TableBatch> labels = table.Read(table.Options.SkipBadRows ? Columns : [targetSpec]);
+        (Target target, long[] classRows) = TargetFit.Count(targetSpec, labels, table, notices);
         targets = new TargetReader(target);
         Split = new(classRows, task.ValidationSplit ?? (TestData is null ? DefaultSplit : DefaultSplitBesideTestData), task.Seed);
         if (Profile.Rows > classRows.Sum()) notices.Add($"skipped {Profile.Rows - classRows.Sum()} row(s) without a value in '{name}'");
@@ -171,7 +172,8 @@ public sealed class PreparedTable
     private void WarnOfClasses(long[] classRows)
     {
         Target target = Preprocessor.Target;
-        if (target.Labels.GroupBy(LabelLookup.MeaningOf).FirstOrDefault(static same => same.Count() > 1) is { } alike)
+        IEnumerable<IGrouping<string, string>> spellings = target.Labels.Where(static label => label.Length > 1).GroupBy(LabelLookup.MeaningOf);
+        if (spellings.FirstOrDefault(static same => same.Count() > 1) is { } alike)
         {
             warnings.Add($"the labels '{alike.First()}' and '{alike.Last()}' are separate classes; if they mean the same, spell them alike");
         }

@@ -36,7 +36,7 @@ internal static class TargetFit
 
     /// <summary>Reads the last column of the batches, and returns the target with the number of rows of each class, or of all.</summary>
     /// <exception cref="InvalidDataException">A target is missing, all are equal, or nearly all labels differ.</exception>
-    public static (Target Target, long[] Rows) Count(ColumnSpec column, IEnumerable<TableBatch> batches, Table table)
+    public static (Target Target, long[] Rows) Count(ColumnSpec column, IEnumerable<TableBatch> batches, Table table, List<string> notices)
     {
         Dictionary<string, long> spellings = [];
         (double Least, double Most) range = (double.PositiveInfinity, double.NegativeInfinity);
@@ -66,7 +66,7 @@ internal static class TargetFit
             return range.Least < range.Most ? (new(column.Name), [rows]) : throw Constant(range.Least.ToString(CultureInfo.InvariantCulture));
         }
 
-        (string Label, long Rows)[] classes = Classes(spellings);
+        (string Label, long Rows)[] classes = Classes(spellings, notices);
         if (classes.Length == 1) throw Constant(classes[0].Label);
         if (classes.Length > 0.75 * rows) throw TooMany($"{classes.Length} different values in {rows} rows");
 
@@ -88,15 +88,22 @@ internal static class TargetFit
         return new Target(name) { Labels = [.. classes.Select(static c => c.Label)], PositiveClass = isFirstPositive ? 0 : 1 };
     }
 
-    // Numbers and booleans are ordered by value, and 1 and 1.0 are one class, under its most frequent spelling.
-    public static (string Label, long Rows)[] Classes(Dictionary<string, long> spellings)
+    // Numbers and booleans are ordered by value. 1 and 1.0, or Yes and yes, are one class under its most frequent spelling; but letters
+    // such as F and N stay apart, although both can mean false.
+    public static (string Label, long Rows)[] Classes(Dictionary<string, long> spellings, List<string>? notices = null)
     {
-        KeyValuePair<string, long>[] sorted = [.. spellings.OrderBy(static entry => entry.Key, StringComparer.Ordinal)];
-        if (sorted.Any(static entry => LabelLookup.ValueOf(entry.Key) is null)) return [.. sorted.Select(static e => (e.Key, e.Value))];
-        return
+        (string Label, long Rows)[] all = [.. spellings.OrderBy(static e => e.Key, StringComparer.Ordinal).Select(static e => (e.Key, e.Value))];
+        if (all.Any(static entry => LabelLookup.ValueOf(entry.Label) is null)) return all;
+        IGrouping<string, (string Label, long Rows)>[] classes =
         [
-            .. sorted.GroupBy(static entry => LabelLookup.ValueOf(entry.Key)).OrderBy(static same => same.Key)
-                .Select(static same => (same.MaxBy(static entry => entry.Value).Key, same.Sum(static entry => entry.Value))),
+            .. all.OrderBy(static entry => LabelLookup.ValueOf(entry.Label))
+                .GroupBy(static entry => entry.Label.All(char.IsLetter) ? entry.Label.ToUpperInvariant() : LabelLookup.MeaningOf(entry.Label)),
         ];
+        if (classes.FirstOrDefault(static same => same.Count() > 1) is { } merged)
+        {
+            notices?.Add($"labels of equal value, such as '{merged.First().Label}' and '{merged.Last().Label}', count as one class");
+        }
+
+        return [.. classes.Select(static same => (same.MaxBy(static entry => entry.Rows).Label, same.Sum(static entry => entry.Rows)))];
     }
 }

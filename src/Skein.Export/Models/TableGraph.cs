@@ -96,6 +96,7 @@ internal static class TableGraph
         }
 
         Value all = seconds.Graph.Concat(1, [.. features]), single = seconds.Cast(DataType.Float);
-        return (single.Op("IsNaN") | single.Op("IsInf")).Where(all.Like(0), all);
+        Value known = (single.Op("IsNaN") | single.Op("IsInf")).Where(all.Like(0), all);
+        return column.FlagsMissing ? seconds.Graph.Concat(1, [known, single.Op("IsNaN").Cast(DataType.Float)]) : known;
     }
 }

@@ -18,7 +18,7 @@ internal sealed class ColumnEmbeddings : nn.Module<Tensor, Tensor>
     private const int MostEncodedNumbers = 200;
 
     // The learned scale moves this many times as fast as the weights, so that it can select columns (RealMLP's scaling layer).
-    private const double ScaleRate = 3;
+    private const double ScaleRate = 6, InitialScale = 0.4;
 
     private readonly FeatureLayout layout;
     private readonly Constant? source, slope, intercept, atMedian;
@@ -75,7 +75,7 @@ internal sealed class ColumnEmbeddings : nn.Module<Tensor, Tensor>
 
         if (categories is not null) parts.Add(categories.call(layout.CategoriesOf(input)).flatten(1));
         for (int i = 0; i < tokens.Count; i++) parts.Add(tokens[i].call(layout.TokensOf(input, i)));
-        return cat(parts, 1) * ((scale * ScaleRate) + 1);
+        return cat(parts, 1) * ((scale * ScaleRate) + InitialScale);
     }
 
     protected override void Dispose(bool disposing)

@@ -6,7 +6,7 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Tables;
 
 /// <summary>
-/// The default model for tables: <see cref="ColumnEmbeddings"/> and a residual MLP, which starts close to a linear model. It follows
+/// The default model for tables: <see cref="ColumnEmbeddings"/> and a residual MLP. It follows
 /// RealMLP (Holzmüller, Grinsztajn and Steinwart 2024, "Better by default") in its robust scaling, smooth activation and scaling layer. It
 /// has neither dropout nor batch norm, so any number of workers computes the same losses.
 /// </summary>
@@ -22,6 +22,7 @@ internal sealed class TableMlp : nn.Module<Tensor, Tensor>, ILayeredModel, IFull
         [
             columns,
             nn.Linear(columns.Width, width),
+            nn.SiLU(),
             .. Enumerable.Range(0, blocks).Select(_ => new Block(width)),
             nn.Linear(width, preprocessor.Target.Width),
         ]);

@@ -14,7 +14,7 @@ public static class TableModels
     public const string WorkloadName = "table";
 
     private const string Mlp = "mlp", Linear = "linear";
-    private const int Width = 64, TextWidth = 128, Blocks = 2;
+    private const int Width = 128, Blocks = 1;
 
     /// <summary>The names of the models; the first is the default.</summary>
     public static IReadOnlyList<string> Names { get; } = [Mlp, Linear];
@@ -47,10 +47,9 @@ public static class TableModels
     public static ModelDescription Describe(TablePreprocessor preprocessor, string model = Mlp)
     {
         ArgumentNullException.ThrowIfNull(preprocessor);
-        bool isWide = preprocessor.Target.Width > Width / 2 || preprocessor.Columns.Any(static column => column is TextEncoder);
         return new ModelDescription
         {
-            Architecture = new(WorkloadName, model, model == Mlp ? new() { ["width"] = isWide ? TextWidth : Width, ["blocks"] = Blocks } : null),
+            Architecture = new(WorkloadName, model, model == Mlp ? new() { ["width"] = Width, ["blocks"] = Blocks } : null),
             Task = preprocessor.Target.IsClassification ? ModelTasks.Classification : ModelTasks.Regression,
             Preprocessing = preprocessor.ToJson(),
             Labels = preprocessor.Target.Labels,

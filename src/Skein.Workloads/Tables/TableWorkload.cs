@@ -6,10 +6,10 @@ namespace Skein.Workloads.Tables;
 /// <summary>Creates the workload that learns to predict one column of a table from the others.</summary>
 public static class TableWorkload
 {
-    private const int SmallestBatch = 96, UsualSteps = 1500, FewestEpochs = 10, MostEpochs = 200;
+    private const int SmallestBatch = 96, UsualSteps = 2000, FewestEpochs = 10, MostEpochs = 200;
     private const double FinalRate = 0.01;
 
-    private static readonly Hyperparameters Unfitted = new(FewestEpochs, SmallestBatch, "adamw", 1e-2, WarmupSteps: 50, WeightDecay: 0.3);
+    private static readonly Hyperparameters Unfitted = new(FewestEpochs, SmallestBatch, "adamw", 6e-3, WarmupSteps: 50, WeightDecay: 0.3);
 
     /// <summary>Returns a workload that reads no data until it is inspected or loaded.</summary>
     /// <param name="prepare">Reads the table; called at most once, and not at all if its rows are in the cache.</param>

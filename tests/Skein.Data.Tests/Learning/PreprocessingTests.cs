@@ -86,9 +86,10 @@ public sealed class PreprocessingTests : TableTest
     }
 
     [Theory]
-    [InlineData("10 9 10.0 9 10 2 2 9", "2|9|10", 1)]
+    [InlineData("10 9 10.0 9 10 2 2 9 2", "2|9|10", 1)]
     [InlineData("Yes no yes no Yes no", "no|Yes", 1)]
     [InlineData("fraud ok ok ok fraud ok", "fraud|ok", 0)]
+    [InlineData("F N T F N T", "F|N|T", 1)]
     [InlineData("007 7 007 7 7 007", "007|7", 1)]
     [InlineData("1.5 2.5 3.5 4 5 6", "", 1)]
     public void Labels_keep_their_spelling(string values, string labels, int positive)
