@@ -108,13 +108,17 @@ internal static class OperatorCases
     /// <summary>Returns an input whose dynamic axes have the given size, plus their position.</summary>
     public static Tensor Input(string name, long size) => Noise([.. All[name].Shape.Select((one, axis) => one < 0 ? size + axis : one)]);
 
-    /// <summary>Creates a case's module with seeded parameters. TorchSharp leaves those of some normalization layers uninitialized.</summary>
-    public static nn.Module<Tensor, Tensor> Create(string name)
+    /// <summary>Exports a case, and returns its module in evaluation mode.</summary>
+    public static nn.Module<Tensor, Tensor> Export(string name, string path)
     {
         nn.Module<Tensor, Tensor> module = All[name].Create();
         using var noGradients = no_grad();
+        // TorchSharp leaves the parameters of some normalization layers uninitialized.
         var random = new Generator(1);
         foreach (Tensor parameter in module.parameters()) parameter.copy_(randn(parameter.shape, generator: random) * 0.3);
+        DynamicAxis[] axes = [.. All[name].Shape.Index().Where(axis => axis.Item < 0).Select(axis => new DynamicAxis(0, axis.Index, $"d{axis.Index}"))];
+        OnnxExporter.Export(module, path, [Input(name, 7)], new() { DynamicAxes = axes });
+        module.eval();
         return module;
     }
 

@@ -11,12 +11,8 @@ public sealed class OperatorTests : ExportTest
     public void Export_matches_the_module_at_another_size(string name)
     {
         using var scope = NewDisposeScope();
-        using nn.Module<Tensor, Tensor> module = OperatorCases.Create(name);
-        DynamicAxis[] axes = [.. OperatorCases.All[name].Shape.Index().Where(a => a.Item < 0).Select(a => new DynamicAxis(0, a.Index, $"d{a.Index}"))];
+        using nn.Module<Tensor, Tensor> module = OperatorCases.Export(name, OnnxPath);
 
-        OnnxExporter.Export(module, OnnxPath, [OperatorCases.Input(name, 7)], new() { DynamicAxes = axes });
-
-        module.eval();
         Tensor input = OperatorCases.Input(name, 13);
         AssertComputes([input], module.call(input));
     }
