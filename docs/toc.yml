@@ -27,6 +27,7 @@
     - href: how-to/custom-loop.md
     - href: how-to/train-on-images.md
     - href: how-to/save-a-model.md
+    - href: how-to/export-a-model.md
     - href: how-to/train-a-language-model.md
     - href: how-to/choose-a-strategy.md
     - href: how-to/run-on-a-cluster.md
@@ -51,6 +52,7 @@
     - href: reference/data-formats.md
     - href: reference/model-folder.md
     - href: reference/checkpoint-format.md
+    - href: reference/onnx-export.md
     - href: reference/support-matrix.md
     - href: reference/benchmarks.md
     - href: reference/data-benchmarks.md

@@ -1,8 +1,8 @@
 using System.Text;
-using Skein.Data.Prediction;
 using Skein.Edge;
 using Skein.Export.Models;
 using Skein.Workloads;
+using Predictor = Skein.Data.Prediction.Predictor;
 
 namespace Skein.Export;
 

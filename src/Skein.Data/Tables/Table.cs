@@ -86,7 +86,7 @@ public sealed class Table
     public IEnumerable<TableBatch> Read(params IReadOnlyList<ColumnSpec> columns)
     {
         BatchConverter converter = ConverterFor(columns);
-        return ReadRaw(converter.Indices).Select(converter.Convert);
+        return Convert(ReadRaw(converter.Indices), converter);
     }
 
     /// <summary>Reads the given columns of one part that <see cref="GetParts"/> returned. Parts can be read in any order.</summary>
@@ -94,7 +94,7 @@ public sealed class Table
     public IEnumerable<TableBatch> ReadPart(TablePart part, IReadOnlyList<ColumnSpec> columns)
     {
         BatchConverter converter = ConverterFor(columns);
-        return schema.Read(part.File, converter.Indices, part).Select(converter.Convert);
+        return Convert(schema.Read(part.File, converter.Indices, part), converter);
     }
 
     /// <summary>Lists the parts of one file, in row order. This reads the file once, unless its metadata has the row counts.</summary>
@@ -133,6 +133,12 @@ public sealed class Table
     {
         ArgumentNullException.ThrowIfNull(columns);
         return new([.. columns], [.. columns.Select(column => IndexOf(column.Name))], Options.SkipBadRows, dateOrders);
+    }
+
+    // Not Select: its First and ElementAt convert after disposing the reader, which owns the raw batch.
+    private static IEnumerable<TableBatch> Convert(IEnumerable<RawBatch> batches, BatchConverter converter)
+    {
+        foreach (RawBatch batch in batches) yield return converter.Convert(batch);
     }
 
     private static Table Open(string name, IReadOnlyList<DataFile> files, TableOptions? options, List<string> notices)

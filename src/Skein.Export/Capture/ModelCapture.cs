@@ -111,6 +111,7 @@ internal sealed class ModelCapture(ModuleRunner runner, Tensor[] examples, OnnxE
     private List<Trace> Record(List<AxisGroup> axes)
     {
         Trace first = runner.Trace(Inputs(0));
+        TraceLowering.RequireRules(first);
         if (!options.AllowUnusedValues) TraceChecks.RequireNoEscapingValue(first);
 
         // Sizes alternate, so that a module that caches a table for the last size rebuilds it in every trace.

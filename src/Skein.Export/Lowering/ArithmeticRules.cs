@@ -43,6 +43,7 @@ internal static class ArithmeticRules
         table.Add("addcmul", c => c.Promoted + Scaled(c, c.Operand(1) * c.Operand(2), 3));
         table.Add("addcdiv", c => c.Promoted + Scaled(c, c.Operand(1) / c.Operand(2), 3));
         table.Add("lerp", c => c.Promoted + (c.Operand(2) * (c.Operand(1) - c.Promoted)));
+        table.Add("xlogy special_xlogy", c => c.Promoted.EqualTo(0).Where(c.Promoted, c.Promoted * c.Operand(1).Op("Log")));
         table.Add("hypot", c => ((c.Promoted * c.Promoted) + (c.Operand(1) * c.Operand(1))).Op("Sqrt"));
         table.Add("logaddexp", c => c.Promoted.Op("Max", c.Operand(1)) + (-(c.Promoted - c.Operand(1)).Op("Abs")).Op("Softplus"));
         table.Add("atan2 arctan2", c => Atan2(c.Promoted, c.Operand(1)));
@@ -60,6 +61,8 @@ internal static class ArithmeticRules
         table.Add("isnan", c => Real(c.X).Op("IsNaN"));
         table.Add("isinf", c => Real(c.X).Op("IsInf"));
         table.Add("isfinite", c => !(Real(c.X).Op("IsNaN") | Real(c.X).Op("IsInf")));
+        table.Add("isposinf", c => Real(c.X).EqualTo(double.PositiveInfinity));
+        table.Add("isneginf", c => Real(c.X).EqualTo(double.NegativeInfinity));
         table.Add("logical_not", c => !c.X.Cast(DataType.Bool));
         table.Add("bitwise_not", c => c.X.Op(c.Type == DataType.Bool ? "Not" : "BitwiseNot"));
         foreach (string op in new[] { "And", "Or", "Xor" })

@@ -19,9 +19,11 @@ internal static class ReductionRules
         table.Add("count_nonzero", c => Reduce(c, Indicator(c.X), "ReduceSum"));
         table.AddMany("max", c => Extreme(c, "Max"));
         table.AddMany("min", c => Extreme(c, "Min"));
+        table.AddMany("aminmax", c => [Reduce(c, c.X, "ReduceMin"), Reduce(c, c.X, "ReduceMax")]);
         table.Add("argmax", c => Position(c, "ArgMax"));
         table.Add("argmin", c => Position(c, "ArgMin"));
         table.Add("cumsum", c => c.Promoted.Op("CumSum", c.Graph.Scalar(c.Axis(1))));
+        table.Add("cumprod", CumulativeProduct);
 
         table.Add("var", c => Moments(c).Variance);
         table.Add("std", c => Moments(c).Variance.Op("Sqrt"));
@@ -90,6 +92,15 @@ internal static class ReductionRules
         return (Unit(call.Promoted) * Unit(call.Operand(1))).Reduce("ReduceSum", axis);
 
         Value Unit(Value x) => x / Norm(x, 2, axis, keep: true).Op("Max", call.Operand(3, x.Type));
+    }
+
+    // ONNX has no running product. The magnitudes add as logarithms, and the number of negative factors gives the sign.
+    private static Value CumulativeProduct(Call call)
+    {
+        if (!call.Type.IsFloat()) throw call.Unsupported("only floating-point products have a translation");
+        (Value x, Value axis) = (call.Promoted, call.Graph.Scalar(call.Axis(1)));
+        Value flips = (x < 0).Cast(DataType.Int64).Op("CumSum", axis).Op("Mod", call.Graph.Scalar(2));
+        return x.Op("Abs").Op("Log").Op("CumSum", axis).Op("Exp") * (1 - (flips.Cast(x.Type) * 2));
     }
 
     // (x, dim, descending) or (x, stable, dim, descending)

@@ -47,6 +47,10 @@ internal static class ShapeRules
         table.Add("flip", c => c.Axes(1).Aggregate(c.X, static (x, axis) =>
             x.Op("Slice", x.Graph.Ints(-1), x.Graph.Ints(long.MinValue), x.Graph.Ints(axis), x.Graph.Ints(-1))));
         table.Add("roll", Roll);
+        table.Add("diag", c => c.X.Rank == 2 ? Diagonal(c with { Arguments = [c.X, c[1], 0L, 1L] }) : EmbedDiagonal(c));
+        table.Add("diag_embed", c => c.Axis(2, c.X.Rank + 1) == c.X.Rank - 1 && c.Axis(3, c.X.Rank + 1) == c.X.Rank
+            ? EmbedDiagonal(c)
+            : throw c.Unsupported("only the last two axes have a translation"));
         table.Add("tril", c => Triangle(c, upper: false));
         table.Add("triu", c => Triangle(c, upper: true));
         table.AddMany("broadcast_tensors", c => Broadcast(c.Tensors(0)));
@@ -118,6 +122,13 @@ internal static class ShapeRules
         (Value rows, Value columns, long top, long left) = (call.X.Size(first), call.X.Size(second), Math.Max(0, -offset), Math.Max(0, offset));
         Value steps = (rows - top).Op("Min", columns - left).Range();
         return matrices.Reshape([.. new long[rank - 2], -1]).Gather(((steps + top) * columns) + steps + left, -1);
+    }
+
+    private static Value EmbedDiagonal(Call call)
+    {
+        if (call.Int(1) != 0) throw call.Unsupported("only the main diagonal has a translation");
+        Value steps = call.X.Size(-1).Range();
+        return steps.Unsqueeze(1).Op("Equal", steps).Where(call.X.Unsqueeze(-1), call.X.Like(0));
     }
 
     private static Value[] Split(Call call, Func<Value> dynamicLength)

@@ -27,11 +27,20 @@ internal sealed class TraceLowering(
 
     public IReadOnlyList<string> Notices => [.. notices.Distinct()];
 
-    /// <exception cref="ExportException">An operator has no rule, or a number has no formula.</exception>
+    /// <summary>Names all operators that an output needs and that have no rule. Call it before <see cref="Lower"/>.</summary>
+    public static void RequireRules(Trace trace)
+    {
+        HashSet<int> live = LiveValues(trace);
+        string missing = string.Join(", ", trace.Nodes.Where(node => node.Kind == NodeKind.Operator && node.Outputs.Any(live.Contains))
+            .Where(static node => OperatorTable.Instance.Find(node.Function) is null).DistinctBy(static node => node.Name));
+        if (missing.Length == 0) return;
+        throw new ExportException(ExportFailure.Unsupported, $"no ONNX translation exists for {missing}: use other operators there");
+    }
+
+    /// <exception cref="ExportException">An operator's arguments have no translation, or a number has no formula.</exception>
     public GraphBuilder Lower(IReadOnlyList<AxisGroup> axes)
     {
-        HashSet<int> live = LiveValues();
-        RequireRules(live);
+        HashSet<int> live = LiveValues(first);
         foreach ((int index, TraceNode node) in first.Nodes.Index())
         {
             if (node.Kind != NodeKind.Input && !node.Outputs.Any(live.Contains)) continue;
@@ -65,28 +74,16 @@ internal sealed class TraceLowering(
     }
 
     // A write may reach an output through any view, so it is always live.
-    private HashSet<int> LiveValues()
+    private static HashSet<int> LiveValues(Trace trace)
     {
-        HashSet<int> live = [.. first.Outputs];
-        foreach (TraceNode node in first.Nodes.Reverse().Where(node => node.IsInPlace || node.Outputs.Any(live.Contains)))
+        HashSet<int> live = [.. trace.Outputs];
+        foreach (TraceNode node in trace.Nodes.Reverse().Where(node => node.IsInPlace || node.Outputs.Any(live.Contains)))
         {
             live.UnionWith(node.Inputs);
             if (node.IsInPlace) live.UnionWith(node.Outputs);
         }
 
         return live;
-    }
-
-    private void RequireRules(HashSet<int> live)
-    {
-        TraceNode[] missing =
-        [
-            .. first.Nodes.Where(node => node.Kind == NodeKind.Operator && node.Outputs.Any(live.Contains))
-                .Where(static node => OperatorTable.Instance.Find(node.Function) is null).DistinctBy(static node => node.Name),
-        ];
-        if (missing.Length == 0) return;
-        throw new ExportException(
-            ExportFailure.Unsupported, $"no ONNX translation exists for {string.Join(", ", missing.AsEnumerable())}: use other operators there");
     }
 
     private void Apply(TraceNode node)

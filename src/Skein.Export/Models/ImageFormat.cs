@@ -1,5 +1,9 @@
+using Skein.Data.Images;
+using Skein.Data.Preprocessing;
+using Skein.Edge;
 using Skein.Export.Graphs;
 using Skein.Workloads;
+using Skein.Workloads.Images;
 using static TorchSharp.torch;
 
 namespace Skein.Export.Models;
@@ -7,19 +11,74 @@ namespace Skein.Export.Models;
 /// <summary>Pixels at the model's size: uint8 [batch, height, width, channels].</summary>
 internal sealed class ImageFormat(ModelDescription description) : TensorFormat(description)
 {
+    private readonly ImagePreprocessing preprocessing = ImagePreprocessing.FromJson(description.Preprocessing);
+
     public override IReadOnlyList<string> Names => ["image"];
 
-    private long[] Pixels => [Field<long>("height"), Field<long>("width"), Field<long>("channels")];
+    private long[] Pixels => [preprocessing.Shape.Height, preprocessing.Shape.Width, preprocessing.Shape.Channels];
 
-    private float[] Mean => [.. Field<double[]>("mean").Select(static value => (float)(255 * value))];
+    private float[] Mean => [.. preprocessing.Mean.Select(static value => (float)(255 * value))];
 
-    private float[] Scale => [.. Field<double[]>("std").Select(static value => (float)(1 / (255 * value)))];
+    private float[] Scale => [.. preprocessing.Deviation.Select(static value => (float)(1 / (255 * value)))];
 
     public override Value Preprocess(GraphBuilder graph)
     {
         Value pixels = graph.Input(Names[0], DataType.Uint8, [ModelGraph.BatchAxis, .. Pixels.Cast<object>()]).Cast(DataType.Float);
         Value planes = ((pixels - graph.Floats(Mean)) * graph.Floats(Scale)).Transpose(0, 3, 1, 2);
         return Shape.Length == 3 ? planes : planes.Reshape([0, .. Shape]);
+    }
+
+    // Verification goes to several times the example's size, which is slow for images.
+    public override Tensor Example(Batch synthetic) => synthetic.Features().narrow(0, 0, 2);
+
+    public override Task<List<Batch>> ReadAsync(string data, int limit, CancellationToken cancellationToken)
+    {
+        IReadOnlyList<ImageEntry> all = ImageSet.Open(data);
+        TargetReader? labels = ModelGraph.TargetOf(Description) is { IsClassification: true } target
+            && all.All(static image => image.Label is not null) ? new(target) : null;
+        List<Batch> batches = [];
+        foreach (ImageEntry[] images in Spread(all.Count, limit).Select(index => all[(int)index]).Chunk(BatchRows))
+        {
+            cancellationToken.ThrowIfCancellationRequested();
+            using var scope = NewDisposeScope();
+            int length = preprocessing.Shape.Length;
+            var pixels = new byte[images.Length * length];
+            for (int i = 0; i < images.Length; i++) images[i].Decode(preprocessing.Shape, pixels.AsSpan(i * length, length));
+            double[]? truth = labels is null ? null : Array.ConvertAll(images, image => (double)labels.ClassOf(image.Label!));
+            batches.Add(ToBatch(Standardize(tensor(pixels, [images.Length, .. Pixels])), truth));
+        }
+
+        return Task.FromResult(batches);
+    }
+
+    public override Task<List<Batch>> ReadHeldOutAsync(RecordedJob job, Workload? workload, int limit, CancellationToken cancellationToken)
+    {
+        if (workload is not null || job.Data is null) return base.ReadHeldOutAsync(job, workload, limit, cancellationToken);
+        var images = new PreparedImages(job.Data, new ImageTask
+        {
+            TestData = job.TestData,
+            ValidationSplit = job.ValidationSplit,
+            Size = job.ImageSize,
+            SkipBadImages = job.SkipBadRows,
+            Seed = job.Seed,
+            CacheBytes = 0,
+        });
+        return images.Preprocessing.ToJson().ToJsonString() == preprocessing.ToJson().ToJsonString()
+            && images.Target.Labels.SequenceEqual(Description.Labels)
+            ? base.ReadHeldOutAsync(job, ImageWorkload.Create(images), limit, cancellationToken)
+            : throw new InvalidDataException($"{job.Data} has changed since the training");
+    }
+
+    public override Data.Prediction.Predictor? CreatePredictor(OnnxModel model)
+    {
+        if (ModelGraph.TargetOf(Description) is not { IsClassification: true } target) return null;
+        return new ImagePredictor(preprocessing.Shape, target, Predict, model);
+
+        float[] Predict(byte[] pixels)
+        {
+            var images = new OnnxTensor(pixels, [pixels.Length / preprocessing.Shape.Length, .. Pixels]);
+            return ModelGraph.Predict(model, new Dictionary<string, OnnxTensor> { [Names[0]] = images }, target);
+        }
     }
 
     protected override Tensor RandomFeatures(int rows, Generator random) => Standardize((rand([rows, .. Pixels], generator: random) * 256).floor());

@@ -1,10 +1,11 @@
 using System.Text.Json;
-using Skein.Data.Prediction;
+using Skein.Data.Images;
 using Skein.Data.Preprocessing;
 using Skein.Edge;
 using Skein.Export.Graphs;
 using Skein.Workloads;
 using static TorchSharp.torch;
+using Predictor = Skein.Data.Prediction.Predictor;
 
 namespace Skein.Export.Models;
 
@@ -49,7 +50,7 @@ internal abstract class InputFormat
                 TablePreprocessor.Kind => new TableFormat(TablePreprocessor.FromJson(description.Preprocessing!)),
                 _ when description.Input is null => throw new InvalidDataException(
                     $"the model's {ModelFolder.DescriptionFile} does not state its input: export it with {nameof(OnnxExporter)} and an example"),
-                "image" => new ImageFormat(description),
+                ImagePreprocessing.Kind => new ImageFormat(description),
                 "tokens" => new TokenFormat(description),
                 "standardize" or null => new TensorFormat(description),
                 var other => throw new InvalidDataException($"the model's preprocessing '{other}' is unknown: upgrade Skein"),

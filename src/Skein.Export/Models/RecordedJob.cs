@@ -21,6 +21,8 @@ internal sealed record RecordedJob
 
     public double? ValidationSplit { get; init; }
 
+    public int? ImageSize { get; init; }
+
     public long Seed { get; init; }
 
     public bool SkipBadRows { get; init; }

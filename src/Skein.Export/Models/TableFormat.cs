@@ -7,6 +7,7 @@ using Skein.Edge;
 using Skein.Export.Graphs;
 using Skein.Workloads;
 using static TorchSharp.torch;
+using Predictor = Skein.Data.Prediction.Predictor;
 
 namespace Skein.Export.Models;
 

@@ -39,6 +39,7 @@ internal sealed class ToolScenarios
         Add(InspectRunAsync, "diagnose", "recorder", "top");
         Add(TraceAsync, "trace summary", "trace diff");
         Add(PlotAsync, "plot");
+        Add(ExportAsync, "export");
         Add(ShowRunAsync, "report", "dashboard");
         Add(BenchAsync, "bench");
         Add(PlanAsync, "plan");
@@ -105,6 +106,13 @@ internal sealed class ToolScenarios
         Assert.Equal(3, Assert.Single((await TrainingResult.OfAsync(worker)).Numbers<long>("server_updates")));
         await SucceedAsync(server);
         await SucceedAsync(coordinator);
+    }
+
+    private async Task ExportAsync()
+    {
+        await training.Value;
+        JsonElement result = await JsonAsync("export", "run --output digits.onnx");
+        Assert.Equal(new FileInfo(PathOf("digits.onnx")).Length, Number(result, "bytes"));
     }
 
     private async Task PlacementAsync()

@@ -35,12 +35,12 @@ public sealed class BuiltInExportTests : ExportTest
     public async Task Image_model_takes_pixels(string name)
     {
         Workload fashion = Workload.Find("fashion-mnist")!;
-        using var scope = NewDisposeScope();
         using TrainedModel model = TrainedModel.Load(MessyTable.SaveRun(Run, fashion, name));
         Workload withoutData = fashion with { External = fashion.External! with { Find = () => null } };
 
         await ModelExporter.ExportAsync(model, OnnxPath, new() { Workload = withoutData });
 
+        using var scope = NewDisposeScope();
         Tensor pixels = (Noise(3, 28, 28, 1).sigmoid() * 255).to(uint8);
         (double mean, double deviation) = ((double)model.Description.Preprocessing!["mean"]![0]!, (double)model.Description.Preprocessing["std"]![0]!);
         Tensor expected = model.Module.call((((pixels / 255) - mean) / deviation).reshape([3, .. fashion.SampleShape])).softmax(1);
@@ -58,7 +58,6 @@ public sealed class BuiltInExportTests : ExportTest
         string text = Path.Combine(Folder, "text.txt");
         File.WriteAllText(text, string.Concat(Enumerable.Range(0, 300).Select(line => $"line {line}\n")));
         Workload workload = Workload.Find("language-model")!.WithLanguage(name, new LanguageOptions { Tokenizer = tokenizer, Context = context });
-        using var scope = NewDisposeScope();
         using TrainedModel model = TrainedModel.Load(MessyTable.SaveRun(Run, workload, name));
 
         ModelExportResult result = await ModelExporter.ExportAsync(model, OnnxPath, new() { CalibrationData = text });
@@ -67,6 +66,7 @@ public sealed class BuiltInExportTests : ExportTest
         Assert.Equal(result.Metrics.Original["loss"], result.Metrics.Export["loss"], 1e-4);
         foreach (long length in new[] { 1, context })
         {
+            using var scope = NewDisposeScope();
             Tensor tokens = (Noise(2, length).sigmoid() * 255).to(int64);
             AssertComputes([tokens], model.Module.call(tokens));
         }

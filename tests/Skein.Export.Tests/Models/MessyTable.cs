@@ -35,7 +35,8 @@ internal static class MessyTable
     public static PreparedTable Prepare(string data, string target) => new(Table.Open(data), new TableTask(target)
     {
         Seed = 4,
-        ColumnTypes = new Dictionary<string, ColumnType> { ["dna"] = ColumnType.Sequence, ["note"] = ColumnType.Text },
+        ColumnTypes = new Dictionary<string, ColumnType> { ["dna"] = ColumnType.Sequence, ["note"] = ColumnType.Text }
+            .Where(column => Table.Open(data).FindColumn(column.Key) is not null).ToDictionary(),
     });
 
     /// <summary>Saves an untrained model into a run directory.</summary>

@@ -63,6 +63,17 @@ internal static class OperatorCases
                 ? Joined(x.scatter(1, ids, x.cos()), x.scatter_add(1, ids, x), x.index_add(1, tensor(new[] { 1L, 1 }), x[.., ..2], 2),
                     x.index_fill(1, tensor(new[] { 3L }), 7))
                 : x),
+            ["diagonals"] = Of(Rows, x => Joined(x.diag(1), x[0].diag(), x.diag_embed(), x.cumprod(1), x.aminmax(1).min, x.xlogy(x.exp()))),
+            ["folding"] = Of([-1, 4, 6, 6], x => Joined(
+                F.fold(F.unfold(x, 2, stride: 2), 6, 2, stride: 2), F.adaptive_avg_pool2d(x, [2, 3]), F.avg_pool2d(x, 3, 2, 1, ceil_mode: true),
+                F.max_pool2d_with_indices(x, [2, 2]) is var (values, indices) ? F.max_unpool2d(values, indices, [2, 2]) : x)),
+            ["other layers"] = Layers(Image, () =>
+            [
+                nn.ZeroPad2d(1), nn.ReflectionPad2d(1), nn.ReplicationPad2d(1), nn.ChannelShuffle(2), nn.RReLU(), nn.ReLU(true), nn.Softmax2d(),
+                nn.Conv2d(4, 4, 3, padding: 1, padding_mode: PaddingModes.Circular), nn.AlphaDropout(), nn.Hardswish(true), nn.SiLU(true),
+                nn.BatchNorm2d(4, affine: false), nn.InstanceNorm2d(4), nn.AdaptiveMaxPool2d([1, 1]), nn.Flatten(), nn.LogSigmoid(),
+            ]),
+            ["float64"] = Of(Rows, x => x.to(float64) is var d ? Joined(d.matmul(d.t()).softmax(1), d.tanh().mean([1]), d.exp().sqrt()) : x),
             ["writes into views"] = Of(Sequence, WriteIntoViews),
             ["products"] = Of(Sequence, x => Joined(
                 x.matmul(x.transpose(1, 2)), x.bmm(x.mT), x[0].mm(x[0].t()), einsum("bti,bsi->bts", x, x.cos()), x[0].mv(x[0, 0]), x[0, 0].outer(x[0, 0]),
@@ -74,9 +85,9 @@ internal static class OperatorCases
                 F.pad(x, [1, 2, 0, 1], value: 3), F.pad(x, [1, 0, 1, 1], PaddingModes.Reflect), F.pad(x, [2, 0, 1, 1], PaddingModes.Replicate),
                 F.pad(x, [1, 1, 0, 1], PaddingModes.Circular))),
             ["resampling"] = Of(Image, x => Joined(
-                F.interpolate(x, scale_factor: [2, 2]), F.interpolate(x, [5, 9]), F.interpolate(x, [x.shape[2] + 1, 3], mode: InterpolationMode.Bilinear),
+                F.interpolate(x, scale_factor: [2, 2]), F.interpolate(x, [5, 9]), F.interpolate(x, [x.shape[2] + 1, 3], mode: InterpolationMode.Bilinear, align_corners: false),
                 F.interpolate(x, scale_factor: [1.5, 2], mode: InterpolationMode.Bilinear, align_corners: true),
-                F.interpolate(x, [6, 7], mode: InterpolationMode.Bicubic), F.pixel_unshuffle(F.pixel_shuffle(x, 2), 2), F.unfold(x, 2, padding: 1),
+                F.interpolate(x, [6, 7], mode: InterpolationMode.Bicubic, align_corners: false), F.pixel_unshuffle(F.pixel_shuffle(x, 2), 2), F.unfold(x, 2, padding: 1),
                 F.grid_sample(x, x[.., ..2].permute(0, 2, 3, 1).tanh(), align_corners: false))),
             ["pooling 1d"] = Of(Signal, x => Joined(F.max_pool1d(x, 2), F.avg_pool1d(x, 3, 2, 1), F.adaptive_avg_pool1d(x, 3), F.adaptive_max_pool1d(x, 1))),
             ["pooling 2d"] = Of(Image, x => Joined(
