@@ -11,7 +11,9 @@ public sealed record ModelExportOptions
     /// </summary>
     public string? CalibrationData { get; init; }
 
-    /// <summary>The workload whose test split is the held-out data. Default null: the one that the model names, if Skein knows it.</summary>
+    /// <summary>
+    /// The workload whose test split is the held-out data. Default null: the one that the model names, if Skein knows it.
+    /// </summary>
     public Workload? Workload { get; init; }
 
     /// <summary>Stops the export between its steps. No file is written.</summary>

@@ -59,7 +59,8 @@ public static class ModelExporter
     private static ModelExportResult Export(TrainedModel model, InputFormat format, ExportData data, string path, CancellationToken token)
     {
         using var scope = NewDisposeScope();
-        CapturedModel network = ModelCapture.Run(model.Module, [format.Example(data.Synthetic)], new() { DynamicAxes = format.DynamicAxes });
+        CapturedModel network = ModelCapture.Run(
+            model.Module, [format.Example(data.Synthetic)], new() { DynamicAxes = format.DynamicAxes });
         token.ThrowIfCancellationRequested();
 
         var graph = new ModelGraph(model.Description, format, network.Outputs[0].Shape);

@@ -32,7 +32,7 @@ public static class OnnxPredictor
 
             var description = ModelDescription.Parse(Encoding.UTF8.GetBytes(json), $"the metadata of {path}");
             return InputFormat.Of(description).CreatePredictor(model) ?? throw new InvalidDataException(
-                $"{path} holds a model of the workload '{description.Architecture.Workload}', which reads neither table columns nor images: "
+                $"{path} holds a model of the workload '{description.Architecture.Workload}', which reads neither tables nor images: "
                 + "run it with Skein.Edge.OnnxModel");
         }
         catch

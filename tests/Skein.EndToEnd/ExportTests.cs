@@ -51,10 +51,13 @@ public sealed class ExportTests : IDisposable
     private async Task<(JsonElement Result, string[] Libraries)> RunAsync(params string[] arguments)
     {
         string logs = Directory.CreateDirectory(Path.Combine(folder, Guid.NewGuid().ToString())).FullName;
-        await using var process = SkeinProcess.Start([("LD_DEBUG", "libs"), ("LD_DEBUG_OUTPUT", Path.Combine(logs, "ld"))], [.. arguments, "--json"]);
+        await using var process = SkeinProcess.Start(
+            [("LD_DEBUG", "libs"), ("LD_DEBUG_OUTPUT", Path.Combine(logs, "ld"))], [.. arguments, "--json"]);
         Assert.True(await process.ExitAsync() == 0, string.Join('\n', process.Errors));
-        string[] started = [.. Directory.GetFiles(logs).SelectMany(File.ReadLines).Where(line => line.Contains("calling init", StringComparison.Ordinal))];
+        string[] started =
+            [.. Directory.GetFiles(logs).SelectMany(File.ReadLines).Where(line => line.Contains("calling init", StringComparison.Ordinal))];
         string[] known = [LibTorch, OnnxRuntime];
-        return (JsonElement.Parse(process.Output[^1]), [.. known.Where(name => started.Any(line => line.Contains(name, StringComparison.Ordinal)))]);
+        return (JsonElement.Parse(process.Output[^1]),
+            [.. known.Where(name => started.Any(line => line.Contains(name, StringComparison.Ordinal)))]);
     }
 }

@@ -16,13 +16,17 @@ internal static class ExportCommand
     private static readonly TimeSpan InterruptGrace = TimeSpan.FromSeconds(10);
 
     private static readonly Argument<string> Model = new("MODEL") { Description = "Run directory or model folder" };
-    private static readonly Option<string> Output = new("--output") { HelpName = "FILE", Description = "The .onnx file to write", Required = true };
+    private static readonly Option<string> Output =
+        new("--output") { HelpName = "FILE", Description = "The .onnx file to write", Required = true };
     private static readonly Option<string?> CalibrationData = NewOption.Text(
         "--calibration-data", "DATA", "Data on which to verify and measure the export [default: the run's held-out data]");
 
     public static Command Create()
     {
-        var command = new Command("export", "Write a trained model, with its preprocessing, as one ONNX file") { Model, Output, CalibrationData };
+        var command = new Command("export", "Write a trained model, with its preprocessing, as one ONNX file")
+        {
+            Model, Output, CalibrationData,
+        };
         command.SetAction(static (parsed, _) => RunAsync(parsed));
         return command;
     }
@@ -44,7 +48,8 @@ internal static class ExportCommand
                 CancellationToken = interruption.Token,
             });
         }
-        catch (Exception error) when (error is InvalidDataException or FileNotFoundException or DirectoryNotFoundException or ArgumentException)
+        catch (Exception error) when (
+            error is InvalidDataException or FileNotFoundException or DirectoryNotFoundException or ArgumentException)
         {
             throw new UsageException(Messages.Describe(error));
         }
@@ -80,7 +85,8 @@ internal static class ExportCommand
         Line($"outputs: {List(result.Outputs)}\n");
         Row(result.Rows > 0 ? $"{result.Rows:N0} rows" : "", "original", "export");
         Row("bytes", $"{result.OriginalBytes:N0}", $"{result.Bytes:N0}");
-        Row($"ms per batch of {result.LatencyBatchSize}", $"{1000 * result.LatencySeconds.Original:F3}", $"{1000 * result.LatencySeconds.Export:F3}");
+        Row($"ms per batch of {result.LatencyBatchSize}", $"{1000 * result.LatencySeconds.Original:F3}",
+            $"{1000 * result.LatencySeconds.Export:F3}");
         foreach ((string name, double original) in result.Metrics.Original)
         {
             Row(name, $"{original:F4}", $"{result.Metrics.Export.GetValueOrDefault(name, double.NaN):F4}");

@@ -52,15 +52,16 @@ internal sealed class AxisSearch(ModuleRunner runner, InputSampler sampler)
         foreach (IGrouping<string, DynamicAxis> named in declared.GroupBy(static axis => axis.Name))
         {
             (int Input, int Axis)[] members = [.. named.Select(static axis => (axis.Input, axis.Axis))];
-            if (string.IsNullOrEmpty(named.Key) || members.Any(axis => !Exists(axis) || IsTaken(axis) || SizeOf(axis) != SizeOf(members[0])))
+            if (string.IsNullOrEmpty(named.Key)
+                || members.Any(axis => !Exists(axis) || IsTaken(axis) || SizeOf(axis) != SizeOf(members[0])))
             {
                 throw new ArgumentException(
-                    $"the dynamic axes named '{named.Key}' must exist in the examples, have one size above 0 there, and have no other name");
+                    $"the dynamic axes named '{named.Key}' must exist in the examples with one size above 0, and have no other name");
             }
 
             long? maximum = named.Min(static axis => axis.Maximum);
             long[] sizes = FindSizes(members, maximum, isGuess: false);
-            if (sizes.Length < 2) throw new ArgumentException($"the module accepts no other size than {SizeOf(members[0])} for '{named.Key}'");
+            if (sizes.Length < 2) throw new ArgumentException($"the module accepts only the size {SizeOf(members[0])} for '{named.Key}'");
             groups.Add(new AxisGroup(named.Key, members, sizes, maximum));
         }
 
@@ -130,7 +131,8 @@ internal sealed class AxisSearch(ModuleRunner runner, InputSampler sampler)
     }
 
     private static bool AreCollinear(long[] x, long[] y) => y.Length > 2
-        && Enumerable.Range(2, TracedSizes - 2).All(i => (x[i % x.Length] - x[0]) * (y[1] - y[0]) == (y[i % y.Length] - y[0]) * (x[1] - x[0]));
+        && Enumerable.Range(2, TracedSizes - 2)
+            .All(i => (x[i % x.Length] - x[0]) * (y[1] - y[0]) == (y[i % y.Length] - y[0]) * (x[1] - x[0]));
 
     private bool Accepts(AxisGroup[] axes)
     {

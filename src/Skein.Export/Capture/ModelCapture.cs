@@ -34,7 +34,8 @@ internal sealed class ModelCapture(ModuleRunner runner, Tensor[] examples, OnnxE
         ArgumentNullException.ThrowIfNull(examples);
         ArgumentNullException.ThrowIfNull(options);
         JitTracer.EnsureAvailable();
-        if (examples.Count == 0 || examples.Any(static one => one is not { IsInvalid: false, is_sparse: false, device_type: DeviceType.CPU }))
+        if (examples.Count == 0
+            || examples.Any(static one => one is not { IsInvalid: false, is_sparse: false, device_type: DeviceType.CPU }))
         {
             throw new ArgumentException("pass one dense CPU tensor, not disposed, as an example for each input", nameof(examples));
         }

@@ -16,7 +16,8 @@ internal static class TraceChecks
         for (int index = 0; index < first.Nodes.Count; index++)
         {
             (TraceNode a, TraceNode? b) = (first.Nodes[index], other.Nodes.ElementAtOrDefault(index));
-            if (b is null || (a.Kind, a.Name) != (b.Kind, b.Name) || !a.Inputs.SequenceEqual(b.Inputs) || !a.Outputs.SequenceEqual(b.Outputs)
+            if (b is null || (a.Kind, a.Name) != (b.Kind, b.Name) || !a.Inputs.SequenceEqual(b.Inputs)
+                || !a.Outputs.SequenceEqual(b.Outputs)
                 || a.Outputs.Any(value => Signature(first.Types[value]) != Signature(other.Types[value]))
                 || (index == first.Nodes.Count - 1 && other.Nodes.Count > first.Nodes.Count))
             {
@@ -56,7 +57,8 @@ internal static class TraceChecks
             fromInputs.UnionWith(node.Outputs);
             if (node.Kind != NodeKind.Operator || node.IsInPlace || node.Outputs.Any(used.Contains)) continue;
             // TorchSharp's var over some axes first computes the variance of everything, and discards it.
-            if (node.Name == "var" && trace.Nodes.Any(next => next is { Name: "var", Inputs.Length: > 2 } && next.Inputs[0] == node.Inputs[0]))
+            if (node.Name == "var"
+                && trace.Nodes.Any(next => next is { Name: "var", Inputs.Length: > 2 } && next.Inputs[0] == node.Inputs[0]))
             {
                 continue;
             }
@@ -78,5 +80,6 @@ internal static class TraceChecks
         return left.shape.SequenceEqual(right.shape) && (left.eq(right) | (left.isnan() & right.isnan())).all().item<bool>();
     }
 
-    private static TraceNode OperatorAt(Trace trace, int index) => trace.Nodes.Skip(index).First(static node => node.Kind == NodeKind.Operator);
+    private static TraceNode OperatorAt(Trace trace, int index) =>
+        trace.Nodes.Skip(index).First(static node => node.Kind == NodeKind.Operator);
 }

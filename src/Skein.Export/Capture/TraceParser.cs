@@ -4,7 +4,9 @@ using static TorchSharp.torch;
 
 namespace Skein.Export.Capture;
 
-/// <summary>Reads the TorchScript IR that the tracer prints, one node per line: <c>%3 : Float(2, 4, …) = aten::relu(%2), scope: 0/1</c>.</summary>
+/// <summary>
+/// Reads the TorchScript IR that the tracer prints, one node per line: <c>%3 : Float(2, 4, …) = aten::relu(%2), scope: 0/1</c>.
+/// </summary>
 internal static partial class TraceParser
 {
     /// <param name="text">The IR.</param>
@@ -40,7 +42,9 @@ internal static partial class TraceParser
                 nodes.Add(new TraceNode(kind, kind == NodeKind.State ? state[position - inputs] : name, [], results, module)
                 {
                     Position = position,
-                    Literal = kind == NodeKind.Literal ? Literal(match.Groups["outputs"].Value.Split(" : ")[1], match.Groups["value"]) : null,
+                    Literal = kind == NodeKind.Literal
+                        ? Literal(match.Groups["outputs"].Value.Split(" : ")[1], match.Groups["value"])
+                        : null,
                 });
             }
             else
@@ -113,6 +117,7 @@ internal static partial class TraceParser
     [GeneratedRegex(@"%(?<id>\S+) : (?<type>.*?)(?=, %|$)")]
     private static partial Regex OutputPattern();
 
-    [GeneratedRegex(@"^(?<element>\w+)\(((?<size>\d+), )*(strides=\[((?<stride>\d+)(, )?)*\], )?requires_grad", RegexOptions.ExplicitCapture)]
+    [GeneratedRegex(
+        @"^(?<element>\w+)\(((?<size>\d+), )*(strides=\[((?<stride>\d+)(, )?)*\], )?requires_grad", RegexOptions.ExplicitCapture)]
     private static partial Regex TensorPattern();
 }

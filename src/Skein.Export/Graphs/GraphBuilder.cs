@@ -98,7 +98,7 @@ internal sealed class GraphBuilder
     /// <returns>Its outputs.</returns>
     public Value[] Inline(ModelProto model, params Value[] inputs)
     {
-        Dictionary<string, string> renamed = model.Graph.Input.Zip(inputs).ToDictionary(static p => p.First.Name, static p => p.Second.Name);
+        var renamed = model.Graph.Input.Zip(inputs).ToDictionary(static p => p.First.Name, static p => p.Second.Name);
         renamed[""] = "";
         foreach (TensorProto tensor in model.Graph.Initializer) renamed[tensor.Name] = Constant(tensor.Clone(), tensor.Name).Name;
         foreach (NodeProto node in model.Graph.Node.Select(static node => node.Clone()))
@@ -123,7 +123,8 @@ internal sealed class GraphBuilder
             model.OpsetImport.Add(new OperatorSetIdProto { Domain = MachineLearningDomain, Version = MachineLearningOpset });
         }
 
-        model.MetadataProps.Add((metadata ?? []).Select(static entry => new StringStringEntryProto { Key = entry.Key, Value = entry.Value }));
+        model.MetadataProps.Add(
+            (metadata ?? []).Select(static entry => new StringStringEntryProto { Key = entry.Key, Value = entry.Value }));
         return model;
     }
 

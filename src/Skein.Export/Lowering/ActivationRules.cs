@@ -31,7 +31,8 @@ internal static class ActivationRules
         table.Add("glu", Glu);
         table.Add("softmax special_softmax _softmax", c => c.Promoted.With("Softmax", ("axis", c.Axis(1))));
         table.Add("log_softmax special_log_softmax _log_softmax", c => c.Promoted.With("LogSoftmax", ("axis", c.Axis(1))));
-        table.AddView("dropout feature_dropout alpha_dropout feature_alpha_dropout", c => c.Flag(2) && c.Number(1) > 0 ? throw IsRandom(c) : c.X);
+        table.AddView("dropout feature_dropout alpha_dropout feature_alpha_dropout", c =>
+            c.Flag(2) && c.Number(1) > 0 ? throw IsRandom(c) : c.X);
     }
 
     public static ExportException IsRandom(Call call) =>

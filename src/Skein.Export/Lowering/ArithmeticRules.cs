@@ -72,7 +72,8 @@ internal static class ArithmeticRules
             table.Add($"bitwise_{name} __{name}__", c => c.Promoted.Op(c.Type == DataType.Bool ? op : $"Bitwise{op}", c.Operand(1)));
         }
 
-        table.Add("where", c => c.Count == 3 ? c.X.Cast(DataType.Bool).Where(c.Operand(1), c.Operand(2)) : throw c.Unsupported("use nonzero"));
+        table.Add("where", c =>
+            c.Count == 3 ? c.X.Cast(DataType.Bool).Where(c.Operand(1), c.Operand(2)) : throw c.Unsupported("use nonzero"));
         table.Add("masked_fill", c => c.Tensor(1).Cast(DataType.Bool).Where(c.Operand(2), c.X));
 
         table.AddView("view_as_complex view_as_real", c => c.X);
@@ -83,7 +84,8 @@ internal static class ArithmeticRules
     }
 
     /// <summary>Multiplies by an argument such as <c>alpha</c>, unless it is absent or 1.</summary>
-    public static Value Scaled(Call call, Value value, int factor) => call[factor] is null or 1L or 1.0 ? value : value * call.Operand(factor);
+    public static Value Scaled(Call call, Value value, int factor) =>
+        call[factor] is null or 1L or 1.0 ? value : value * call.Operand(factor);
 
     public static Value Clamp(Call call, int low, int high)
     {

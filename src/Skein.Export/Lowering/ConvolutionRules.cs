@@ -21,7 +21,8 @@ internal static class ConvolutionRules
         table.Add("upsample_bicubic2d", c => Resize(c, "cubic", Alignment(c)));
         table.Add("pixel_shuffle", c => c.X.With("DepthToSpace", ("blocksize", c.Int(1)), ("mode", "CRD")));
         table.Add("pixel_unshuffle", PixelUnshuffle);
-        table.Add("channel_shuffle", c => c.X.Reshape(0, c.Int(1), c.Fixed(c.X.Shape[1]) / c.Int(1), -1).Transpose(0, 2, 1, 3).Reshape(c.X.Sizes()));
+        table.Add("channel_shuffle", c =>
+            c.X.Reshape(0, c.Int(1), c.Fixed(c.X.Shape[1]) / c.Int(1), -1).Transpose(0, 2, 1, 3).Reshape(c.X.Sizes()));
         table.Add("im2col", Patches);
         table.Add("col2im", c => c.Graph.Op(
             "Col2Im", [c.X, c.Vector(1), c.Vector(2)], ("dilations", c.Ints(3)), ("pads", BothSides(c.Ints(4))), ("strides", c.Ints(5))));
@@ -43,7 +44,8 @@ internal static class ConvolutionRules
     // (input, weight, bias, stride, "same" or "valid", dilation, groups)
     private static Value NamedPadding(Call call)
     {
-        long[] total = [.. call.Ints(5, call.X.Rank - 2).Select((step, i) => call[4] is "same" ? step * (call.Tensor(1).Shape[i + 2] - 1) : 0)];
+        long[] total =
+            [.. call.Ints(5, call.X.Rank - 2).Select((step, i) => call[4] is "same" ? step * (call.Tensor(1).Shape[i + 2] - 1) : 0)];
         long[] pads = [.. total.Select(static both => both / 2), .. total.Select(static both => both - (both / 2))];
         return call.Graph.Op("Conv", Operands(call), Attributes(call, pads, call.Int(6)));
     }
@@ -52,7 +54,8 @@ internal static class ConvolutionRules
 
     private static (string, object)[] Attributes(Call call, long[] pads, long groups) =>
     [
-        ("kernel_shape", call.Tensor(1).Shape[2..].Select(call.Fixed).ToArray()), ("strides", call.Ints(3, call.X.Rank - 2)), ("pads", pads),
+        ("kernel_shape", call.Tensor(1).Shape[2..].Select(call.Fixed).ToArray()), ("strides", call.Ints(3, call.X.Rank - 2)),
+        ("pads", pads),
         ("dilations", call.Ints(5, call.X.Rank - 2)), ("group", groups),
     ];
 
@@ -60,7 +63,8 @@ internal static class ConvolutionRules
     private static Value Pad(Call call, string mode, Value? fill)
     {
         object?[] pairs = [.. call.List(1), .. Enumerable.Repeat<object?>(0L, (2 * call.X.Rank) - call.List(1).Length)];
-        Value pads = call.Vector([.. pairs.Where(static (_, i) => i % 2 == 0).Reverse(), .. pairs.Where(static (_, i) => i % 2 == 1).Reverse()]);
+        Value pads = call.Vector(
+            [.. pairs.Where(static (_, i) => i % 2 == 0).Reverse(), .. pairs.Where(static (_, i) => i % 2 == 1).Reverse()]);
         string name = mode switch { "replicate" => "edge", "circular" => "wrap", _ => mode };
         return call.Graph.Op("Pad", [call.X, pads, mode == "constant" ? fill : null], ("mode", name));
     }
@@ -70,7 +74,8 @@ internal static class ConvolutionRules
     // (input, size, [align_corners,] scales), where the scales are one list or one argument for each axis.
     private static Value Resize(Call call, string mode, string coordinates)
     {
-        float[] scales = [.. call.Arguments[2..].SelectMany(static one => one as object?[] ?? [one]).OfType<double>().Select(static s => (float)s)];
+        float[] scales =
+            [.. call.Arguments[2..].SelectMany(static one => one as object?[] ?? [one]).OfType<double>().Select(static s => (float)s)];
         Value?[] target = scales.Length == call.X.Rank - 2
             ? [call.Graph.Floats([1, 1, .. scales])]
             : [null, call.Vector([call.X.Sizes(0, 2), .. call.List(1)])];
@@ -83,13 +88,15 @@ internal static class ConvolutionRules
     {
         (Value x, long factor) = (call.X, call.Int(1));
         (Value height, Value width) = (x.Sizes(2, 3) / factor, x.Sizes(3, 4) / factor);
-        return x.Reshape(call.Vector(0L, 0L, height, factor, width, factor)).Transpose(0, 1, 3, 5, 2, 4).Reshape(call.Vector(0L, -1L, height, width));
+        return x.Reshape(call.Vector(0L, 0L, height, factor, width, factor)).Transpose(0, 1, 3, 5, 2, 4)
+            .Reshape(call.Vector(0L, -1L, height, width));
     }
 
     // (input, kernel_size, dilation, padding, stride)
     private static Value Patches(Call call)
     {
-        (long[] kernel, long[] dilation, long[] padding, long[] stride) = (call.Ints(1, 2), call.Ints(2, 2), call.Ints(3, 2), call.Ints(4, 2));
+        (long[] kernel, long[] dilation, long[] padding, long[] stride) = (
+            call.Ints(1, 2), call.Ints(2, 2), call.Ints(3, 2), call.Ints(4, 2));
         Value padded = call.X.Op("Pad", call.Graph.Ints(BothSides([0, 0, .. padding])));
         return padded.Gather(Windows(1), 3).Gather(Windows(0), 2)       // [n, c, kernel rows, rows, kernel columns, columns]
             .Transpose(0, 1, 2, 4, 3, 5).Reshape(0, call.Fixed(call.Shape[1]), -1);

@@ -19,7 +19,7 @@ internal static class IndexingRules
         table.Add("take_along_dim", TakeAlong);
         table.Add("index", c => Index(c.X, c.X.Rank, c.List(1)));
         table.Add("nonzero", c => c.X.Cast(DataType.Bool).Op("NonZero").Transpose(1, 0));
-        table.Add("masked_select", c => ShapeRules.Broadcast([c.X, c.Tensor(1)]) is var both ? both[0].Op("Compress", both[1].Reshape(-1)) : c.X);
+        table.Add("masked_select", c => c.X.Expand(c.Tensor(1).Sizes()).Op("Compress", c.Tensor(1).Expand(c.X.Sizes()).Reshape(-1)));
         table.Add("bucketize", c => c.X.Unsqueeze(-1).Op(c.Flag(3) ? "GreaterOrEqual" : "Greater", c.Operand(1, c.X.Type))
             .Cast(DataType.Int64).Reduce("ReduceSum", [-1]));
 
@@ -35,7 +35,8 @@ internal static class IndexingRules
 
     /// <summary>Returns a copy with <paramref name="values"/>, broadcast, written at row-major <paramref name="positions"/>.</summary>
     public static Value Put(Value x, Value positions, Value values, string reduction = "none") => x.Graph
-        .Op("ScatterElements", [x.Reshape(-1), positions.Reshape(-1), values.Expand(positions.Sizes()).Reshape(-1)], ("reduction", reduction))
+        .Op("ScatterElements", [x.Reshape(-1), positions.Reshape(-1), values.Expand(positions.Sizes()).Reshape(-1)],
+            ("reduction", reduction))
         .Reshape(x.Sizes());
 
     private static Value Selected(Call call) => Positions(call.X).Gather(call.Tensor(2).Reshape(-1), call.Axis(1));

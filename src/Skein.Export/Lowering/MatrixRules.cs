@@ -14,7 +14,8 @@ internal static class MatrixRules
         table.Add("addmm", c => c.Number(3) == 1 && c.Number(4) == 1 ? Gemm(c.Tensor(1), c.Tensor(2), c.X) : AddProduct(c));
         table.Add("baddbmm addmv", AddProduct);
         table.Add("outer ger", c => c.Promoted.Unsqueeze(1) * c.Operand(1));
-        table.Add("einsum", c => c.Graph.Op("Einsum", c.Tensors(1), ("equation", ((string)c[0]!).Replace(" ", "", StringComparison.Ordinal))));
+        table.Add("einsum", c =>
+            c.Graph.Op("Einsum", c.Tensors(1), ("equation", ((string)c[0]!).Replace(" ", "", StringComparison.Ordinal))));
         table.Add("tensordot", TensorDot);
         table.Add("bilinear", Bilinear);
         table.Add("scaled_dot_product_attention", Attention);

@@ -40,7 +40,8 @@ internal static class RecurrentRules
             final.Add(results[1..]);
         }
 
-        return [call.Flag(8) ? x.Transpose(1, 0, 2) : x, .. initial.Select((_, i) => graph.Concat(0, [.. final.Select(states => states[i])]))];
+        Value output = call.Flag(8) ? x.Transpose(1, 0, 2) : x;
+        return [output, .. initial.Select((_, i) => graph.Concat(0, [.. final.Select(states => states[i])]))];
 
         Value Stacked(int first, int kind) => graph.Concat(
             0, [.. Enumerable.Range(first, directions).Select(cell => weights[(cell * perDirection) + kind].Gather(rows, 0).Unsqueeze(0))]);

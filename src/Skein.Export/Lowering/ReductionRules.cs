@@ -27,8 +27,8 @@ internal static class ReductionRules
 
         table.Add("var", c => Moments(c).Variance);
         table.Add("std", c => Moments(c).Variance.Op("Sqrt"));
-        table.AddMany("var_mean", c => Moments(c) is var moments ? [moments.Variance, moments.Mean] : []);
-        table.AddMany("std_mean", c => Moments(c) is var moments ? [moments.Variance.Op("Sqrt"), moments.Mean] : []);
+        table.AddMany("var_mean", c => [Moments(c).Variance, Moments(c).Mean]);
+        table.AddMany("std_mean", c => [Moments(c).Variance.Op("Sqrt"), Moments(c).Mean]);
 
         table.Add("norm linalg_vector_norm", c => Norm(c.Promoted, c.Number(1, 2), c[2] is object[] ? c.Axes(2) : [], c.Flag(3)));
         table.Add("linalg_norm", c => c[1] is null or "fro" || c.Axes(2).Length == 1 || c.X.Rank == 1

@@ -17,7 +17,8 @@ internal static class ShapeRules
         table.AddView("ravel", c => c.X.Reshape(-1));
         table.AddView("unflatten", c => Replace(c, c.Axis(1), c.Axis(1) + 1, c.Vector(2)));
         table.AddView("unsqueeze", c => c.X.Unsqueeze(c.Axis(1, c.X.Rank + 1)));
-        table.AddView("squeeze", c => c.X.Squeeze([.. (c.Count == 1 ? Axes(0, c.X.Rank) : c.Axes(1)).Where(a => c.X.Shape.ElementAtOrDefault((int)a) == 1)]));
+        table.AddView("squeeze", c =>
+            c.X.Squeeze([.. (c.Count == 1 ? Axes(0, c.X.Rank) : c.Axes(1)).Where(a => c.X.Shape.ElementAtOrDefault((int)a) == 1)]));
         table.AddView("permute", c => c.X.Transpose(c.Axes(1)));
         table.AddView("transpose swapaxes swapdims", c => Swap(c.X, c.Axis(1), c.Axis(2)));
         table.AddView("t", c => c.X.Rank < 2 ? c.X : Swap(c.X, 0, 1));
@@ -57,7 +58,8 @@ internal static class ShapeRules
         table.AddMany("meshgrid", Grid);
     }
 
-    public static Value Swap(Value x, int a, int b) => x.Transpose([.. Axes(0, x.Rank).Select(axis => axis == a ? b : axis == b ? a : axis)]);
+    public static Value Swap(Value x, int a, int b) =>
+        x.Transpose([.. Axes(0, x.Rank).Select(axis => axis == a ? b : axis == b ? a : axis)]);
 
     /// <summary>Expands tensors to their common shape.</summary>
     public static Value[] Broadcast(Value[] tensors)
@@ -98,7 +100,8 @@ internal static class ShapeRules
 
     private static Value Slice(Call call) => call[2] is null or 0L && call[3] is null or long.MaxValue && call[4] is 1L
         ? call.X
-        : call.X.Op("Slice", call.Vector(call[2] ?? 0L), call.Vector(call[3] ?? long.MaxValue), call.Graph.Ints(call.Axis(1)), call.Vector(4));
+        : call.X.Op(
+            "Slice", call.Vector(call[2] ?? 0L), call.Vector(call[3] ?? long.MaxValue), call.Graph.Ints(call.Axis(1)), call.Vector(4));
 
     // Two slices, because a negative start plus the length may be 0, which as an end would select nothing.
     private static Value Narrow(Call call)
@@ -119,7 +122,8 @@ internal static class ShapeRules
     {
         (long offset, int first, int second, int rank) = (call.Int(1), call.Axis(2), call.Axis(3), call.X.Rank);
         Value matrices = call.X.Transpose([.. Axes(0, rank).Except([first, second]), first, second]);
-        (Value rows, Value columns, long top, long left) = (call.X.Size(first), call.X.Size(second), Math.Max(0, -offset), Math.Max(0, offset));
+        (Value rows, Value columns, long top, long left) = (
+            call.X.Size(first), call.X.Size(second), Math.Max(0, -offset), Math.Max(0, offset));
         Value steps = (rows - top).Op("Min", columns - left).Range();
         return matrices.Reshape([.. new long[rank - 2], -1]).Gather(((steps + top) * columns) + steps + left, -1);
     }

@@ -100,7 +100,7 @@ internal sealed class TraceLowering(
         bool isView = OperatorTable.Instance.IsView(node.Function);
         if (node.IsInPlace && !isView)
         {
-            if (source!.Persistent is { } name) throw call.Unsupported($"it modifies {name}, and an ONNX model has no state; clone it first");
+            if (source!.Persistent is { } name) throw call.Unsupported($"it modifies {name}, but ONNX has no state; clone it first");
             source.Write(results[0]!.Cast(call.Type));
             Define(node.Outputs[0], source);
             return;
@@ -117,7 +117,8 @@ internal sealed class TraceLowering(
 
             slots.Add(!isView || !SharesMemory(node, call) ? new TensorSlot(result.Cast(TypeOf(id)))
                 : result.Name == call.X.Name ? source!
-                : new TensorSlot(result, source!, parent => rule(call with { Arguments = [Like(call.X, parent), .. call.Arguments[1..]] })[index]!));
+                : new TensorSlot(result, source!, parent =>
+                    rule(call with { Arguments = [Like(call.X, parent), .. call.Arguments[1..]] })[index]!));
             Define(id, slots[^1]);
         }
 
@@ -215,6 +216,6 @@ internal sealed class TraceLowering(
                 $"an argument of {user} changes with the input's values, so C# code reads them, as with item(). Keep the values in tensors")
             : new ExportException(
                 ExportFailure.SizeDependent,
-                $"an argument of {user} follows the input's size ({string.Join(", ", observed.Distinct())}) by no formula that Skein knows");
+                $"an argument of {user} follows the input's size ({string.Join(", ", observed.Distinct())}) by no known formula");
     }
 }

@@ -37,11 +37,13 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
         try
         {
             Workload? workload = options.Workload ?? Workload.Find(model.Description.Architecture.Workload);
-            List<Batch> heldOut = await format.ReadHeldOutAsync(RecordedJob.Beside(model.Folder), workload, limit, options.CancellationToken)
+            List<Batch> heldOut = await format.ReadHeldOutAsync(
+                RecordedJob.Beside(model.Folder), workload, limit, options.CancellationToken)
                 .ConfigureAwait(false);
             if (heldOut.Count > 0) return new(heldOut, synthetic, []);
         }
-        catch (Exception error) when (error is IOException or InvalidDataException or UnauthorizedAccessException or JsonException or ArgumentException)
+        catch (Exception error) when (
+            error is IOException or InvalidDataException or UnauthorizedAccessException or JsonException or ArgumentException)
         {
             reason = $" ({error.Message})";
         }

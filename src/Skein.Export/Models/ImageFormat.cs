@@ -81,7 +81,8 @@ internal sealed class ImageFormat(ModelDescription description) : TensorFormat(d
         }
     }
 
-    protected override Tensor RandomFeatures(int rows, Generator random) => Standardize((rand([rows, .. Pixels], generator: random) * 256).floor());
+    protected override Tensor RandomFeatures(int rows, Generator random) =>
+        Standardize((rand([rows, .. Pixels], generator: random) * 256).floor());
 
     protected override Tensor ToRaw(Tensor features) =>
         ((features.reshape(-1, Pixels[2], Pixels[0], Pixels[1]).permute(0, 2, 3, 1) / tensor(Scale)) + tensor(Mean)).round().to(uint8);

@@ -49,7 +49,7 @@ internal abstract class InputFormat
             {
                 TablePreprocessor.Kind => new TableFormat(TablePreprocessor.FromJson(description.Preprocessing!)),
                 _ when description.Input is null => throw new InvalidDataException(
-                    $"the model's {ModelFolder.DescriptionFile} does not state its input: export it with {nameof(OnnxExporter)} and an example"),
+                    $"the model's {ModelFolder.DescriptionFile} does not state its input: use {nameof(OnnxExporter)} with an example"),
                 ImagePreprocessing.Kind => new ImageFormat(description),
                 "tokens" => new TokenFormat(description),
                 "standardize" or null => new TensorFormat(description),

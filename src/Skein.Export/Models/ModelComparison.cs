@@ -26,11 +26,12 @@ internal sealed class ModelComparison(nn.Module<Tensor, Tensor> module, OnnxMode
     public OriginalAndExport<IReadOnlyDictionary<string, double>> Metrics => new(scores.Original.Metrics(), scores.Export.Metrics());
 
     /// <summary>Describes each way in which the export is noticeably slower or worse than the original.</summary>
-    public static IEnumerable<string> Regressions(OriginalAndExport<IReadOnlyDictionary<string, double>> metrics, OriginalAndExport<double> latency)
+    public static IEnumerable<string> Regressions(
+        OriginalAndExport<IReadOnlyDictionary<string, double>> metrics, OriginalAndExport<double> latency)
     {
         if (latency.Export > latency.Original)
         {
-            yield return $"the export is slower than the original on this machine: it takes {latency.Export / latency.Original:F2} times as long";
+            yield return $"the export is slower than the original here: it takes {latency.Export / latency.Original:F2} times as long";
         }
 
         foreach ((string name, double original) in metrics.Original)
@@ -64,7 +65,7 @@ internal sealed class ModelComparison(nn.Module<Tensor, Tensor> module, OnnxMode
         if (MaxDifference <= OnnxExporter.Tolerance) return;
         throw new ExportException(
             ExportFailure.Mismatch,
-            $"the export differs from the model by {MaxDifference:G3} on the same rows (limit {OnnxExporter.Tolerance}), so it was not written");
+            $"the export differs from the model by {MaxDifference:G3} (limit {OnnxExporter.Tolerance}), so it was not written");
     }
 
     /// <summary>Returns the median seconds for a batch. The two alternate, so that other load on the machine affects both alike.</summary>

@@ -59,9 +59,11 @@ internal sealed class ModelGraph
     public static float[] Predict(OnnxModel model, IReadOnlyDictionary<string, OnnxTensor> inputs, Target target)
     {
         string output = target.IsClassification ? Probabilities : Prediction;
-        return model.Run(inputs).GetValueOrDefault(output)?.Values is float[] values && values.Length == inputs.Values.First().Shape[0] * target.Width
+        return model.Run(inputs).GetValueOrDefault(output)?.Values is float[] values
+            && values.Length == inputs.Values.First().Shape[0] * target.Width
             ? values
-            : throw new InvalidDataException($"{model.Name} does not return {target.Width} value(s) for each row in '{output}': export it again");
+            : throw new InvalidDataException(
+                $"{model.Name} does not return {target.Width} value(s) for each row in '{output}': export it again");
     }
 
     /// <summary>Returns the complete model for a network with one input and one output. The network is not modified.</summary>

@@ -29,7 +29,8 @@ internal sealed record RecordedJob
 
     /// <summary>The path of the training data; null for a named workload.</summary>
     [JsonIgnore]
-    public string? Data => Workload is not null && (Path.IsPathRooted(Workload) || LocalPath.SchemeOf(Workload) is not null) ? Workload : null;
+    public string? Data =>
+        Workload is not null && (Path.IsPathRooted(Workload) || LocalPath.SchemeOf(Workload) is not null) ? Workload : null;
 
     /// <summary>Reads the job of the run that holds a model folder. It is empty if the folder was moved out of its run.</summary>
     /// <exception cref="JsonException">The file is damaged.</exception>

@@ -28,7 +28,8 @@ internal static class SequenceGraph
         for (int bit = 0; bit < BitsOf(column); bit++)
         {
             // An unknown character has the id 1, so the lowest bit is defined by the characters that lack it.
-            string Those(int value) => string.Concat(known.Where(one => (one.Id >> bit & 1) == value).Select(static one => $@"\x{{{one.Character.Value:X}}}"));
+            string Those(int value) =>
+                string.Concat(known.Where(one => (one.Id >> bit & 1) == value).Select(static one => $@"\x{{{one.Character.Value:X}}}"));
             string set = bit == 0 ? $"[^{Spaces}{Those(0)}]" : Those(1) is { Length: > 0 } members ? $"[{members}]" : "";
             if (set.Length == 0) continue;
             Value[] positions =

@@ -12,10 +12,13 @@ internal static class SyntheticColumns
     {
         return column switch
         {
-            NumberEncoder number => Column.FromNumbers(column.Name, Cells(() => Number(number.Center, number.Spread), double.NaN, -1e30, double.PositiveInfinity)),
+            NumberEncoder number => Column.FromNumbers(
+                column.Name, Cells(() => Number(number.Center, number.Spread), double.NaN, -1e30, double.PositiveInfinity)),
             BooleanEncoder => Column.FromNumbers(column.Name, Cells<double>(() => random.Next(2), double.NaN)),
-            DateTimeEncoder date => Column.FromNumbers(column.Name, Cells(() => Number(date.Start, date.End - date.Start), double.NaN, -1e9)),
-            VectorEncoder vector => Column.FromVectors(column.Name, Cells<double[]?>(() => [.. vector.Centers.Zip(vector.Spreads, (c, s) => Number(c, s))], [null])),
+            DateTimeEncoder date =>
+                Column.FromNumbers(column.Name, Cells(() => Number(date.Start, date.End - date.Start), double.NaN, -1e9)),
+            VectorEncoder vector => Column.FromVectors(
+                column.Name, Cells<double[]?>(() => [.. vector.Centers.Zip(vector.Spreads, (c, s) => Number(c, s))], [null])),
             CategoryEncoder category => Column.FromTexts(column.Name, Cells<string?>(() => One(category.Values), null, "unseen é")),
             _ => Column.FromTexts(column.Name, Cells<string?>(() => Text((TokenEncoder)column), null, " a\tcé?\n😀")),
         };
@@ -27,7 +30,7 @@ internal static class SyntheticColumns
 
         string One(IReadOnlyList<string> values) => values.Count == 0 ? "" : values[random.Next(values.Count)];
 
-        string Text(TokenEncoder tokens) =>
-            string.Join(tokens is TextEncoder ? " " : "", Enumerable.Range(0, random.Next(2 * tokens.Length)).Select(_ => One(tokens.Vocabulary)));
+        string Text(TokenEncoder tokens) => string.Join(
+            tokens is TextEncoder ? " " : "", Enumerable.Range(0, random.Next(2 * tokens.Length)).Select(_ => One(tokens.Vocabulary)));
     }
 }

@@ -22,7 +22,9 @@ internal sealed class TableFormat : InputFormat
     {
         this.preprocessor = preprocessor;
         // An input cannot have an output's name. Skein's column lookup ignores underscores, so the new name still finds the column.
-        string[] outputs = preprocessor.Target.IsClassification ? ["", ModelGraph.Prediction, ModelGraph.Probabilities] : ["", ModelGraph.Prediction];
+        string[] outputs = preprocessor.Target.IsClassification
+            ? ["", ModelGraph.Prediction, ModelGraph.Probabilities]
+            : ["", ModelGraph.Prediction];
         HashSet<string> taken = [.. outputs, .. preprocessor.Columns.Select(static column => column.Name)];
         Names = [.. preprocessor.Columns.Select(column => outputs.Contains(column.Name) ? Free(column.Name) : column.Name)];
 
@@ -77,9 +79,9 @@ internal sealed class TableFormat : InputFormat
     public override IEnumerable<Sidecar> Sidecars(string modelFolder)
     {
         var tokenizers = new JsonObject();
-        foreach ((ColumnEncoder column, string name) in preprocessor.Columns.Zip(Names).Where(static pair => TableGraph.TakesTokens(pair.First)))
+        foreach ((ColumnEncoder column, string name) in preprocessor.Columns.Zip(Names))
         {
-            var tokens = (TokenEncoder)column;
+            if (column is not TokenEncoder tokens || !TableGraph.TakesTokens(column)) continue;
             tokenizers[name] = new JsonObject
             {
                 ["type"] = column is TextEncoder ? "text" : "sequence",
@@ -113,14 +115,16 @@ internal sealed class TableFormat : InputFormat
             new(column.Texts.ToArray().SelectMany(tokens.Tokenize).ToArray(), column.Length, tokens.Length),
         CategoryEncoder or SequenceEncoder => new(Array.ConvertAll(column.Texts.ToArray(), static text => text ?? ""), column.Length),
         DateTimeEncoder => new(column.Numbers.ToArray(), column.Length),
-        VectorEncoder => new(column.Vectors.ToArray().SelectMany(vector => Elements(encoder, vector)).ToArray(), column.Length, encoder.Width),
+        VectorEncoder =>
+            new(column.Vectors.ToArray().SelectMany(vector => Elements(encoder, vector)).ToArray(), column.Length, encoder.Width),
         _ => new(Array.ConvertAll(column.Numbers.ToArray(), static value => (float)value), column.Length),
     };
 
     private static IEnumerable<float> Elements(ColumnEncoder encoder, double[]? vector) =>
         vector is null or [] ? Enumerable.Repeat(float.NaN, encoder.Width)
         : vector.Length == encoder.Width ? vector.Select(static value => (float)value)
-        : throw new InvalidDataException($"column '{encoder.Name}' has a list of {vector.Length} numbers, but the model takes {encoder.Width}");
+        : throw new InvalidDataException(
+            $"column '{encoder.Name}' has a list of {vector.Length} numbers, but the model takes {encoder.Width}");
 
     private static Column Take(Column column, int[] rows) => column.Kind switch
     {
@@ -140,7 +144,8 @@ internal sealed class TableFormat : InputFormat
         {
             cancellationToken.ThrowIfCancellationRequested();
             double[]? truth = reader?.Read(batch.Columns[^1]);
-            IEnumerable<int> kept = Enumerable.Range(0, batch.RowCount).Where(row => truth is null || (!double.IsNaN(truth[row]) && keeps(truth[row])));
+            IEnumerable<int> kept = Enumerable.Range(0, batch.RowCount)
+                .Where(row => truth is null || (!double.IsNaN(truth[row]) && keeps(truth[row])));
             foreach (int[] rows in kept.Take(limit).Chunk(BatchRows))
             {
                 Column[] columns = [.. batch.Columns.Take(Names.Count).Select(column => Take(column, rows))];

@@ -30,7 +30,8 @@ internal static class TableGraph
                 numbers.Select(one => preprocessor.OffsetOf(one.Column))));
             // Flags that no feature uses get the position -1.
             blocks.Add((
-                all.Op("IsNaN").Cast(DataType.Float), numbers.Select(one => one.Column.FlagsMissing ? preprocessor.OffsetOf(one.Column) + 1 : -1)));
+                all.Op("IsNaN").Cast(DataType.Float),
+                numbers.Select(one => one.Column.FlagsMissing ? preprocessor.OffsetOf(one.Column) + 1 : -1)));
         }
 
         long[] order =
@@ -76,7 +77,8 @@ internal static class TableGraph
         // LabelEncoder needs at least one key.
         string[] keys = [.. column.Values.DefaultIfEmpty("")];
         float[] ids = Array.ConvertAll(keys, key => (float)column.IdOf(key));
-        return input.With("LabelEncoder", ("keys_strings", keys), ("values_floats", ids), ("default_float", 0.0)) with { Type = DataType.Float };
+        return input.With(
+            "LabelEncoder", ("keys_strings", keys), ("values_floats", ids), ("default_float", 0.0)) with { Type = DataType.Float };
     }
 
     // Seconds since 1970 need float64 until they are reduced to a fraction.

@@ -53,11 +53,13 @@ internal class TensorFormat : InputFormat
         return ToBatch(RandomFeatures(rows, new Generator((ulong)rows)), truth: null);
     }
 
-    public override Task<List<Batch>> ReadAsync(string data, int limit, CancellationToken cancellationToken) => throw new InvalidDataException(
+    public override Task<List<Batch>> ReadAsync(string data, int limit, CancellationToken cancellationToken) =>
+        throw new InvalidDataException(
         $"a model of the workload '{Description.Architecture.Workload}' reads no data files, so it cannot use {data}: omit it, and the "
         + "workload's test split is used");
 
-    public override async Task<List<Batch>> ReadHeldOutAsync(RecordedJob job, Workload? workload, int limit, CancellationToken cancellationToken)
+    public override async Task<List<Batch>> ReadHeldOutAsync(
+        RecordedJob job, Workload? workload, int limit, CancellationToken cancellationToken)
     {
         // An export does not start a download.
         if (workload is null || (workload.External is { } external && external.Find() is null)) return [];
@@ -86,8 +88,9 @@ internal class TensorFormat : InputFormat
 
     // Every table of embeddings has the rows 0 and 1.
     protected virtual Tensor RandomFeatures(int rows, Generator random) =>
-        (Type is ScalarType.Float32 or ScalarType.Float64 ? randn([rows, .. Shape], generator: random) : rand([rows, .. Shape], generator: random) * 2)
-        .to(Type);
+        Type is ScalarType.Float32 or ScalarType.Float64
+            ? randn([rows, .. Shape], Type, generator: random)
+            : (rand([rows, .. Shape], generator: random) * 2).to(Type);
 
     /// <summary>Returns the file's input that gives these features.</summary>
     protected virtual Tensor ToRaw(Tensor features) => mean is null ? features : (features * tensor(deviation!)) + tensor(mean);

@@ -13,7 +13,8 @@ internal sealed class TokenFormat(ModelDescription description) : TensorFormat(d
 
     public override IReadOnlyList<string> Names => ["tokens"];
 
-    public override IReadOnlyList<DynamicAxis> DynamicAxes => Context < 3 ? base.DynamicAxes : [.. base.DynamicAxes, new(0, 1, LengthAxis, Context)];
+    public override IReadOnlyList<DynamicAxis> DynamicAxes =>
+        Context < 3 ? base.DynamicAxes : [.. base.DynamicAxes, new(0, 1, LengthAxis, Context)];
 
     public override IEnumerable<string> Notices =>
         [$"the input 'tokens' takes up to {Context} token ids{(Field<string>("tokenizer") == "bytes" ? ": the text's UTF-8 bytes" : "")}"];
@@ -35,13 +36,16 @@ internal sealed class TokenFormat(ModelDescription description) : TensorFormat(d
 
     public override Task<List<Batch>> ReadHeldOutAsync(RecordedJob job, Workload? workload, int limit, CancellationToken cancellationToken)
     {
-        var options = new LanguageOptions { TextFile = job.Text ?? job.Data, Tokenizer = Field<string>("tokenizer"), Context = (int)Context };
+        var options =
+            new LanguageOptions { TextFile = job.Text ?? job.Data, Tokenizer = Field<string>("tokenizer"), Context = (int)Context };
         workload = workload?.Language is null ? workload : workload.WithLanguage(Description.Architecture.Model, options);
         return base.ReadHeldOutAsync(job, workload, limit, cancellationToken);
     }
 
     public override IEnumerable<Sidecar> Sidecars(string modelFolder) => Directory.EnumerateFiles(modelFolder, "tokenizer.*")
-        .Select(static file => new Sidecar(Path.GetFileName(file), File.ReadAllBytes(file), "standard ONNX operators cannot tokenize text"));
+        .Select(static file =>
+            new Sidecar(Path.GetFileName(file), File.ReadAllBytes(file), "standard ONNX operators cannot tokenize text"));
 
-    protected override Tensor RandomFeatures(int rows, Generator random) => (rand([rows, Context], generator: random) * ByteTokens).to(int64);
+    protected override Tensor RandomFeatures(int rows, Generator random) =>
+        (rand([rows, Context], generator: random) * ByteTokens).to(int64);
 }

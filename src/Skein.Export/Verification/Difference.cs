@@ -10,7 +10,8 @@ internal static class Difference
     private const int MedianSamples = 4095;
 
     /// <summary>Returns infinity if the numbers of elements differ, or only one side is NaN or infinite.</summary>
-    public static double Between(OnnxTensor expected, OnnxTensor actual) => expected.Values is float[] left && actual.Values is float[] right
+    public static double Between(OnnxTensor expected, OnnxTensor actual) =>
+        expected.Values is float[] left && actual.Values is float[] right
         ? Between<float>(left, right)
         : Between<double>(ToDoubles(expected), ToDoubles(actual));
 

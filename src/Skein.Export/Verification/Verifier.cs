@@ -69,7 +69,8 @@ internal sealed class Verifier(OnnxModel export, ModuleRunner runner, InputSampl
         IReadOnlyDictionary<string, OnnxTensor> results;
         try
         {
-            results = export.Run(export.Inputs.Zip(inputs).ToDictionary(static p => p.First.Name, static p => OnnxFormat.ToRuntime(p.Second)));
+            results = export.Run(
+                export.Inputs.Zip(inputs).ToDictionary(static p => p.First.Name, static p => OnnxFormat.ToRuntime(p.Second)));
         }
         catch (InvalidDataException error)
         {
@@ -92,7 +93,7 @@ internal sealed class Verifier(OnnxModel export, ModuleRunner runner, InputSampl
             {
                 throw new ExportException(
                     failure,
-                    $"'{output.Name}' of the export differs from the module's by {difference:G3} (limit {OnnxExporter.Tolerance}) {where}{hint}");
+                    $"'{output.Name}' of the export differs by {difference:G3} (limit {OnnxExporter.Tolerance}) {where}{hint}");
             }
 
             largest = Math.Max(largest, difference);

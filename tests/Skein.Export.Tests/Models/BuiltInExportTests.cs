@@ -21,7 +21,8 @@ public sealed class BuiltInExportTests : ExportTest
     {
         Workload workload = Workload.Find(name)!;
 
-        ModelExportResult result = await ModelExporter.ExportAsync(MessyTable.SaveRun(Run, workload, model ?? workload.Models[0].Name), OnnxPath);
+        ModelExportResult result = await ModelExporter.ExportAsync(
+            MessyTable.SaveRun(Run, workload, model ?? workload.Models[0].Name), OnnxPath);
 
         using TrainingData data = await workload.LoadAsync(TestContext.Current.CancellationToken);
         Assert.Equal(data.Test.Count, result.Rows);
@@ -42,12 +43,14 @@ public sealed class BuiltInExportTests : ExportTest
 
         using var scope = NewDisposeScope();
         Tensor pixels = (Noise(3, 28, 28, 1).sigmoid() * 255).to(uint8);
-        (double mean, double deviation) = ((double)model.Description.Preprocessing!["mean"]![0]!, (double)model.Description.Preprocessing["std"]![0]!);
+        (double mean, double deviation) = (
+            (double)model.Description.Preprocessing!["mean"]![0]!, (double)model.Description.Preprocessing["std"]![0]!);
         Tensor expected = model.Module.call((((pixels / 255) - mean) / deviation).reshape([3, .. fashion.SampleShape])).softmax(1);
         using OnnxModel file = OnnxModel.Open(OnnxPath);
         var outputs = file.Run(new Dictionary<string, OnnxTensor> { ["image"] = OnnxFormat.ToRuntime(pixels) });
         Assert.Equal(expected.data<float>().ToArray(), outputs["probabilities"].As<float>(), (a, b) => Math.Abs(a - b) < 1e-4);
-        Assert.Equal(expected.argmax(1).data<long>().Select(label => model.Description.Labels[(int)label]), outputs["prediction"].As<string>());
+        Assert.Equal(
+            expected.argmax(1).data<long>().Select(label => model.Description.Labels[(int)label]), outputs["prediction"].As<string>());
     }
 
     [Theory]
@@ -57,7 +60,8 @@ public sealed class BuiltInExportTests : ExportTest
     {
         string text = Path.Combine(Folder, "text.txt");
         File.WriteAllText(text, string.Concat(Enumerable.Range(0, 300).Select(line => $"line {line}\n")));
-        Workload workload = Workload.Find("language-model")!.WithLanguage(name, new LanguageOptions { Tokenizer = tokenizer, Context = context });
+        Workload workload = Workload.Find("language-model")!.WithLanguage(
+            name, new LanguageOptions { Tokenizer = tokenizer, Context = context });
         using TrainedModel model = TrainedModel.Load(MessyTable.SaveRun(Run, workload, name));
 
         ModelExportResult result = await ModelExporter.ExportAsync(model, OnnxPath, new() { CalibrationData = text });

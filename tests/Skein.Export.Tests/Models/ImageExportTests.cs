@@ -18,7 +18,8 @@ public sealed class ImageExportTests : ExportTest
         byte[][] pictures = [.. Enumerable.Range(0, 20).Select(Picture)];
         foreach ((int index, byte[] picture) in pictures.Index())
         {
-            File.WriteAllBytes(Path.Combine(Directory.CreateDirectory(Path.Combine(data, $"class {index % 2}")).FullName, $"{index}.png"), picture);
+            File.WriteAllBytes(
+                Path.Combine(Directory.CreateDirectory(Path.Combine(data, $"class {index % 2}")).FullName, $"{index}.png"), picture);
         }
 
         MessyTable.SaveRun(run, ImageWorkload.Create(new PreparedImages(data)), "cnn");

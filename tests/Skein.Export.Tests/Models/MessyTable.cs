@@ -20,7 +20,8 @@ internal static class MessyTable
         File.WriteAllLines(path, [
             "prediction,0.weight,color é,paid,when,dna,note,embedding,kind,price",
             .. Enumerable.Range(0, rows).Select(row => string.Create(CultureInfo.InvariantCulture,
-                $"{random.NextDouble():F4},{(row % 7 == 0 ? "" : unseen ? "1e20" : $"{random.Next(1000)}")},{(unseen && row % 2 == 0 ? "mauve" : One(Colors))},"
+                $"{random.NextDouble():F4},{(row % 7 == 0 ? "" : unseen ? "1e20" : $"{random.Next(1000)}")},"
+                + $"{(unseen && row % 2 == 0 ? "mauve" : One(Colors))},"
                 + $"{One(["yes", "no", ""])},{(row % 9 == 0 ? "" : new DateTime(2020, 1, 1).AddHours(random.Next(40_000)).ToString("s"))},"
                 + $"{Some(unseen ? ["a", "C", " ", "N", "é"] : ["A", "C", "G", "T"], "", unseen ? row % 30 : 12)},{Some(Words, " ", 5)},"
                 + $"\"[{random.NextDouble():F3}, {random.Next(9)}]\",{One(["01", "b", "é"])},{random.Next(100_000, 900_000)}.5")),
@@ -29,7 +30,8 @@ internal static class MessyTable
 
         string One(string[] values) => values[random.Next(values.Length)];
 
-        string Some(string[] values, string separator, int count) => string.Join(separator, Enumerable.Range(0, count).Select(_ => One(values)));
+        string Some(string[] values, string separator, int count) =>
+            string.Join(separator, Enumerable.Range(0, count).Select(_ => One(values)));
     }
 
     public static PreparedTable Prepare(string data, string target) => new(Table.Open(data), new TableTask(target)

@@ -68,7 +68,8 @@ public sealed class TableExportTests : ExportTest
         MessyTable.SaveRun(Run, Data, "kind", "linear");
         File.WriteAllText(Path.Combine(Run, "job.json"), JsonSerializer.Serialize(new { workload = Data, seed = 4 }));
         using TrainedModel model = TrainedModel.Load(Run);
-        using TrainingData splits = await TableWorkload.Create(MessyTable.Prepare(Data, "kind")).LoadAsync(TestContext.Current.CancellationToken);
+        using TrainingData splits = await TableWorkload.Create(MessyTable.Prepare(Data, "kind"))
+            .LoadAsync(TestContext.Current.CancellationToken);
         using Predictor predictor = TrainedModel.LoadPredictor(Run);
 
         AssertMeasured(ModelScoring.Score(model.Module, splits), await ModelExporter.ExportAsync(Run, OnnxPath));
@@ -121,7 +122,8 @@ public sealed class TableExportTests : ExportTest
         foreign.MetadataProps.Clear();
         damaged.MetadataProps[0].Value = "{";
 
-        foreach (byte[] bytes in new[] { content[..(content.Length / 2)], "a,b\n"u8.ToArray(), OnnxFormat.Serialize(foreign), OnnxFormat.Serialize(damaged) })
+        byte[][] files = [content[..(content.Length / 2)], [.. "a,b"u8], OnnxFormat.Serialize(foreign), OnnxFormat.Serialize(damaged)];
+        foreach (byte[] bytes in files)
         {
             File.WriteAllBytes(OnnxPath, bytes);
             Assert.Contains(OnnxPath, Assert.Throws<InvalidDataException>(() => OnnxPredictor.Open(OnnxPath)).Message);
@@ -131,7 +133,8 @@ public sealed class TableExportTests : ExportTest
     [Fact]
     public void Slower_or_worse_export_is_reported()
     {
-        Dictionary<string, double> original = new() { ["accuracy"] = 0.9, ["rmse"] = 2 }, worse = new() { ["accuracy"] = 0.8, ["rmse"] = 3 };
+        Dictionary<string, double> original = new() { ["accuracy"] = 0.9, ["rmse"] = 2 },
+            worse = new() { ["accuracy"] = 0.8, ["rmse"] = 3 };
 
         Assert.Empty(ModelComparison.Regressions(new(worse, original), new(2, 1)));
         Assert.Collection(

@@ -30,7 +30,8 @@ public sealed class ExportedModels : IDisposable
     public void AssertReproduced(string json)
     {
         JsonElement results = JsonElement.Parse(json);
-        string[] failures = [.. expected.Select(one => Problem(results.GetProperty(one.Key), one.Value) is { } problem ? $"{one.Key}: {problem}" : null).OfType<string>()];
+        string[] failures = [.. expected.Select(one =>
+            Problem(results.GetProperty(one.Key), one.Value) is { } problem ? $"{one.Key}: {problem}" : null).OfType<string>()];
         Assert.True(failures.Length == 0, string.Join('\n', failures));
 
         static string? Problem(JsonElement result, (string Output, float[] Values, double Unit) wanted)
@@ -65,7 +66,8 @@ public sealed class ExportedModels : IDisposable
         async Task AddAsync(string run)
         {
             using TrainedModel model = TrainedModel.Load(run);
-            await ModelExporter.ExportAsync(model, $"{run}.onnx", new() { Workload = fashion with { External = fashion.External! with { Find = () => null } } });
+            await ModelExporter.ExportAsync(
+                model, $"{run}.onnx", new() { Workload = fashion with { External = fashion.External! with { Find = () => null } } });
             using var scope = NewDisposeScope();
             Batch batch = InputFormat.Of(model.Description).Synthesize(11);
             (string name, Tensor output) = (Path.GetFileName(run), model.Module.call(batch.Features()));
@@ -82,7 +84,14 @@ public sealed class ExportedModels : IDisposable
 
         static object Describe(OnnxTensor tensor) => new
         {
-            type = tensor.Values switch { float[] => "float32", double[] => "float64", long[] => "int64", byte[] => "uint8", _ => "string" },
+            type = tensor.Values switch
+            {
+                float[] => "float32",
+                double[] => "float64",
+                long[] => "int64",
+                byte[] => "uint8",
+                _ => "string",
+            },
             shape = tensor.Shape,
             values = tensor.Values.Cast<object>().ToArray(),
         };

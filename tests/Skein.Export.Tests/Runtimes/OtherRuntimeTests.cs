@@ -44,7 +44,8 @@ public sealed class OtherRuntimeTests(ExportedModels models) : IClassFixture<Exp
         await page.RouteAsync("**/*", route =>
         {
             string name = Path.GetFileName(new Uri(route.Request.Url).LocalPath);
-            string? file = new[] { models.Folder, Scripts, runtime }.Select(folder => Path.Combine(folder, name)).FirstOrDefault(File.Exists);
+            string? file = new[] { models.Folder, Scripts, runtime }.Select(folder => Path.Combine(folder, name))
+                .FirstOrDefault(File.Exists);
             string type = Path.GetExtension(name) switch { ".mjs" => "text/javascript", ".wasm" => "application/wasm", _ => "text/html" };
             return route.FulfillAsync(file is null ? new() { Body = "", ContentType = type } : new() { Path = file, ContentType = type });
         });
