@@ -4,6 +4,7 @@ using System.Text.Json.Nodes;
 using Skein.Cli.Checkpoints;
 using Skein.Data;
 using Skein.Data.Csv;
+using Skein.Data.Schemas;
 
 namespace Skein.Cli.Data;
 
@@ -19,11 +20,37 @@ internal static class DataCommand
         Description = "Set a column's type: number, boolean, category, text, datetime, sequence, vector or identifier; repeatable",
     };
 
+    private static readonly Option<string?> WriteSchema = NewOption.Text(
+        "--write-schema", "FILE", "Write a first schema for skein federated server --schema; a table needs --target");
+
     public static Command Create() => new("data", "Inspect and convert tables")
     {
-        Create(new("inspect", "Show a table's columns, their inferred types and statistics") { Source }, Inspect),
+        Create(InspectCommand(), Inspect),
         Create(new("convert", "Write a table, as Skein reads it, as Parquet, CSV or JSON Lines") { Source, Output }, Convert),
     };
+
+    private static Command InspectCommand()
+    {
+        var command = new Command("inspect", "Show a table's columns, their inferred types and statistics") { Source, WriteSchema };
+        foreach (Option option in SchemaSyntax.InferenceOptions) command.Add(option);
+        return command;
+    }
+
+    /// <summary>Writes the schema, if one is asked for, and returns it.</summary>
+    private static DataSchema? DraftSchema(ParseResult parsed)
+    {
+        if (parsed.GetValue(WriteSchema) is not { } path)
+        {
+            return SchemaSyntax.InferenceOptions.FirstOrDefault(parsed.IsWritten) is { } useless
+                ? throw new UsageException($"{useless.Name} requires {WriteSchema.Name}")
+                : null;
+        }
+
+        string[] ignored = parsed.GetValue(Ignore) is { } names ? [names] : [];
+        DataSchema schema = SchemaSyntax.Infer(parsed, parsed.GetRequiredValue(Source), ignored, parsed.GetValue(Types) ?? []);
+        SchemaSyntax.Write(schema, path);
+        return schema;
+    }
 
     private static Command Create(Command command, Action<ParseResult> run)
     {
@@ -57,6 +84,12 @@ internal static class DataCommand
 
     private static void Inspect(ParseResult parsed)
     {
+        if (DraftSchema(parsed) is { Image: { } shape } images)
+        {
+            Print(parsed, JsonNode.Parse(images.ToJson())!.AsObject(), [$"{shape} images of {string.Join(", ", images.Target.Values)}"]);
+            return;
+        }
+
         (Table table, TableProfile profile) = Open(parsed);
         var result = new JsonObject
         {

@@ -2,6 +2,7 @@ using System.CommandLine;
 using System.Security.Cryptography;
 using System.Text;
 using System.Text.Json;
+using Skein.Cli.Data;
 using Skein.Cli.LibTorch;
 using Skein.Cli.Train;
 using Skein.Collectives.Files;
@@ -37,7 +38,7 @@ internal static class ClientCommand
         "How the workload's data is partitioned; accepts the values of --partition in skein federated simulate", "iid");
     private static readonly Option<string?> Data = NewOption.Text(
         "--data", "FILE",
-        "This device's own data: a table in any format, or a folder with train and test tables [default: the workload's data]");
+        "This device's own data: a table in any format, images, or a folder with train and test [default: the workload's data]");
     private static readonly Option<string?> TestData = NewOption.Text(
         "--test-data", "FILE", "Held-out data on which this device evaluates each global model");
     private static readonly Option<string?> Members = NewOption.Text(
@@ -56,7 +57,7 @@ internal static class ClientCommand
             Server, TokenFile, Certificate, FederatedSyntax.WorkloadName, TrainSyntax.Model, Data, TestData, Part, Kind, Members, State,
             Name,
         };
-        foreach (Option option in PrivacyPolicySyntax.Options) command.Add(option);
+        foreach (Option option in PrivacyPolicySyntax.Options.Concat(TableFlags.All)) command.Add(option);
         command.SetAction(Read, static (asked, _) => RunAsync(asked.Job, asked.Json));
         return command;
     }
@@ -104,6 +105,7 @@ internal static class ClientCommand
             Options = options,
             Data = data,
             TestData = parsed.GetValue(TestData),
+            TableOptions = TableFlags.Read(parsed),
             Workload = FederatedSyntax.ReadWorkload(parsed),
             Model = parsed.GetValue(TrainSyntax.Model),
             Partitions = clients,

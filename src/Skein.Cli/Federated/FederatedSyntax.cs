@@ -1,4 +1,5 @@
 using System.CommandLine;
+using Skein.Cli.Data;
 using Skein.Cli.LibTorch;
 using Skein.Cli.Train;
 using Skein.Federated;
@@ -19,7 +20,7 @@ internal static class FederatedSyntax
     public static readonly Option<string> Partition = NewOption.WithDefault(
         "--partition", "P",
         "How data is split across clients: iid, dirichlet:ALPHA or shards:K (label skew), quantity:ALPHA (size skew), natural (by data "
-        + "source), or drawn:K (K random samples each, which allows more clients than samples)",
+        + "source), column:NAME (by a table's column), or drawn:K (K random samples each, which allows more clients than samples)",
         "iid");
 
     private static readonly Option<string> Strategy = NewOption.WithDefault(
@@ -28,7 +29,7 @@ internal static class FederatedSyntax
         "--fraction", "C", "Fraction of the clients sampled in each round, in (0, 1]", 1.0);
     private static readonly Option<int> Rounds = NewOption.WithDefault("--rounds", "R", "Number of rounds", 20);
     private static readonly Option<int?> LocalEpochs = NewOption.Number<int?>(
-        "--local-epochs", "E", "Number of epochs that each client trains per round [default: 5; 1 for your own data]");
+        "--local-epochs", "E", "Number of epochs that each client trains per round [default: 5; 2 for your own data]");
     private static readonly Option<int?> BatchSize = NewOption.Number<int?>(
         "--batch-size", "B", "Batch size of local training [default: 16; 32 for your own data]");
     private static readonly Option<string?> Optimizer = NewOption.Text(
@@ -48,7 +49,7 @@ internal static class FederatedSyntax
 
     /// <summary>The options of every <see cref="FederatedJob"/> that <c>skein train</c> does not have itself.</summary>
     public static IReadOnlyList<Option> RoundOptions { get; } =
-        [Fraction, Rounds, LocalEpochs, .. PrivacySyntax.Options, OverSelection, ModelCompression, WeightCap];
+        [SchemaSyntax.Schema, Fraction, Rounds, LocalEpochs, .. PrivacySyntax.Options, OverSelection, ModelCompression, WeightCap];
 
     /// <summary>All options of every <see cref="FederatedJob"/>.</summary>
     public static IReadOnlyList<Option> JobOptions { get; } =
@@ -60,7 +61,7 @@ internal static class FederatedSyntax
     /// <summary>Returns the job with the values of <see cref="JobOptions"/>.</summary>
     public static T Read<T>(ParseResult parsed, T job) where T : FederatedJob => (T)((FederatedJob)job with
     {
-        Workload = ReadWorkload(parsed),
+        Schema = SchemaSyntax.Read(parsed),
         Model = parsed.GetValue(TrainSyntax.Model),
         Strategy = parsed.GetRequiredValue(Strategy),
         Rounds = parsed.GetValue(Rounds),

@@ -48,6 +48,7 @@ internal static class ServerCommand
     {
         CoordinatorJob job = FederatedSyntax.Read(parsed, new CoordinatorJob
         {
+            Workload = FederatedSyntax.ReadWorkload(parsed),
             MinimumClients = parsed.GetValue(MinimumClients),
             Clients = parsed.GetValue(Clients),
             ChangesBudget = parsed.GetValue(ChangeBudget),

@@ -22,16 +22,17 @@ internal static class FederatedTraining
         Dictionary<string, string> values = new(spec.Federated ?? new Dictionary<string, string>());
         foreach (Option option in Options.Where(parsed.IsWritten))
         {
-            values[option.Name[2..]] = parsed.GetResult(option)!.Tokens is [.., var last] ? last.Value : "true";
+            string value = parsed.GetResult(option)!.Tokens is [.., var last] ? last.Value : "true";
+            values[option.Name[2..]] = option.HelpName == "FILE" ? Path.GetFullPath(value) : value;
         }
 
         return values.Count == 0 ? spec : spec with { Federated = values };
     }
 
     /// <summary>Returns the job of a <c>skein federated simulate</c> command line, for its <c>job.json</c>.</summary>
-    public static JobSpec OfSimulation(ParseResult parsed)
+    public static JobSpec OfSimulation(ParseResult parsed, string? workload)
     {
-        var spec = new JobSpec();
+        var spec = new JobSpec { Workload = workload };
         foreach (Option option in SimulateCommand.Options.Append(CommonOptions.Seed).Except(Options).Where(parsed.IsWritten))
         {
             if (JobOption.Find(option.Name) is null) continue;

@@ -89,7 +89,7 @@ public sealed class PreparedTable
         }
     }
 
-    private static TableProfile Infer(Table table, TableTask task, string target)
+    internal static TableProfile Infer(Table table, TableTask task, string target)
     {
         if (task.Ignore.Any(column => table.GetColumn(column) == target))
         {

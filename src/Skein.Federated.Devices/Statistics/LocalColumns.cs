@@ -7,7 +7,7 @@ public sealed class LocalColumns
     private const int CachedNumbers = 1 << 20;
 
     private readonly Dictionary<string, double[]> numbers = [];
-    private readonly Dictionary<string, KeyValuePair<string, int>[]> categories = [];
+    private readonly Dictionary<string, (KeyValuePair<string, int>[] Rows, int MostPerRow)> categories = [];
     private readonly Func<string, IEnumerable<double>> readNumbers = static name => throw Missing(name);
     private readonly Func<string, IEnumerable<string?>> readCategories = static name => throw Missing(name);
 
@@ -35,8 +35,20 @@ public sealed class LocalColumns
 
     /// <summary>Adds a category column with one value per row. Null and the empty string count as missing.</summary>
     /// <inheritdoc cref="AddNumbers" path="/exception"/>
-    public void AddCategories(string name, IEnumerable<string?> values) => categories.Add(
-        name, [.. Checked(name, values).Where(static value => !string.IsNullOrEmpty(value)).CountBy(static value => value!)]);
+    public void AddCategories(string name, IEnumerable<string?> values) =>
+        AddTokens(name, values.Select(static value => string.IsNullOrEmpty(value) ? [] : (string[])[value]), mostPerRow: 1);
+
+    /// <summary>Adds a column with several categories per row, such as words. Each counts once per row.</summary>
+    /// <param name="name">The column.</param>
+    /// <param name="rows">Each row's categories.</param>
+    /// <param name="mostPerRow">A public limit on the categories of one row, 1 or more. Further ones are ignored.</param>
+    /// <inheritdoc cref="AddNumbers" path="/exception"/>
+    public void AddTokens(string name, IEnumerable<IEnumerable<string>> rows, int mostPerRow)
+    {
+        ArgumentOutOfRangeException.ThrowIfLessThan(mostPerRow, 1);
+        IEnumerable<string> tokens = Checked(name, rows).SelectMany(row => row.Distinct().Take(mostPerRow));
+        categories.Add(name, ([.. tokens.CountBy(static token => token)], mostPerRow));
+    }
 
     /// <summary>Returns the values that are not missing.</summary>
     internal double[] NumbersOf(string name)
@@ -48,8 +60,8 @@ public sealed class LocalColumns
         return values;
     }
 
-    /// <summary>Returns each category with its number of rows.</summary>
-    internal KeyValuePair<string, int>[] CategoriesOf(string name)
+    /// <summary>Returns each category with its number of rows, and the largest number of categories in one row.</summary>
+    internal (KeyValuePair<string, int>[] Rows, int MostPerRow) CategoriesOf(string name)
     {
         if (!categories.ContainsKey(name)) AddCategories(name, readCategories(name));
         return categories[name];

@@ -70,13 +70,14 @@ public sealed record CoordinatorJob : FederatedJob
             Messages.Report(warning);
         }
 
+        if (task.Plan is not null) await Console.Error.WriteLineAsync("the devices' column statistics come before the first round");
         Started?.Invoke(server);
         return await run.CoordinateAsync(server, options, directory, cancellationToken);
     }
 
     private (FederatedTask Task, FederatedServerOptions Options) Resolve()
     {
-        FederatedTask task = new WorkloadTask(Workload, Model);
+        FederatedTask task = CreateTask();
         Usage.AtLeast("--min-clients", MinimumClients, 1);
         int clients = (int)Usage.AtLeast("--clients", Clients ?? MinimumClients, MinimumClients);
         FederatedStrategy strategy = CreateStrategy(clients);

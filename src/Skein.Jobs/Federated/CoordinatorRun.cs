@@ -3,6 +3,7 @@ using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server;
+using Skein.Federated.Statistics;
 using Skein.Workloads;
 using static TorchSharp.torch;
 
@@ -12,10 +13,25 @@ namespace Skein.Jobs;
 internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : IDisposable
 {
     private WorkloadData? data;
+    private ModelDescription? agreed;
 
     public async Task<FederatedServer> StartAsync(FederatedServerOptions options, CancellationToken cancellationToken)
     {
         if (job.CreateTrainingPackage is not null) options = options with { CreateTrainingPackage = CreateTrainingPackage };
+        if (task is SchemaTask own)
+        {
+            try
+            {
+                return await (task.Plan is { } plan
+                    ? FederatedServer.StartWithStatisticsAsync(new(plan, pooled => Prepare(own, pooled)), task.Loss, options, cancellationToken)
+                    : FederatedServer.StartAsync(Prepare(own, null).Model, task.Loss, options, cancellationToken));
+            }
+            catch (ArgumentException error)
+            {
+                throw new UsageException(Messages.Describe(error));
+            }
+        }
+
         var workload = (WorkloadTask)task;
         data = await workload.LoadDataAsync(cancellationToken);
         return await FederatedServer.StartAsync(
@@ -51,6 +67,7 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
         }
 
         server.Model.eval();
+        ModelDescription description = agreed ?? ((WorkloadTask)task).Describe(data!, server.DevicesHaveOwnData, privacy is not null);
         TrainSummary summary = FederatedSummary.Of(
             task.Name, task.Model, job.Strategy, job.Seed, options.Local, server.Model, [.. rounds.Select(static record => record.Round)],
             DeviceResults.EvaluationsOf(server, rounds), clock.Elapsed, directory.FullPath) with
@@ -62,7 +79,8 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
             Epsilon = privacy?.Epsilon,
             Delta = privacy?.Delta,
             NoiseMultiplier = privacy?.NoiseMultiplier,
-            ModelDirectory = results.WriteModel(Describe(server, isPrivate: privacy is not null), server.Model),
+            Task = description.Task,
+            ModelDirectory = results.WriteModel(description, server.Model),
         };
         summary = await DeviceResults.AddAsync(summary, server, cancellationToken);
         if (task is WorkloadTask { Workload.Evaluate: { } evaluate } && !server.DevicesHaveOwnData)
@@ -81,10 +99,16 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
     // Edge devices always bring their own data.
     private byte[] CreateTrainingPackage(string? preprocessing)
     {
-        using nn.Module<Tensor, Tensor> model = ((WorkloadTask)task).Workload.CreateModel(task.Model, job.Seed);
-        return job.CreateTrainingPackage!(model, task.Loss, ((WorkloadTask)task).Describe(data!, hasOwnData: true, isPrivate: false));
+        using nn.Module<Tensor, Tensor> model = task is SchemaTask own
+            ? own.CreateModel(agreed!, job.Seed)
+            : ((WorkloadTask)task).Workload.CreateModel(task.Model, job.Seed);
+        return job.CreateTrainingPackage!(
+            model, task.Loss, agreed ?? ((WorkloadTask)task).Describe(data!, hasOwnData: true, isPrivate: false));
     }
 
-    private ModelDescription Describe(FederatedServer server, bool isPrivate) =>
-        ((WorkloadTask)task).Describe(data!, server.DevicesHaveOwnData, isPrivate);
+    private (nn.Module<Tensor, Tensor> Model, string Preprocessing) Prepare(SchemaTask own, PooledStatistics? statistics)
+    {
+        agreed = own.Describe(statistics);
+        return (own.CreateModel(agreed, job.Seed), SchemaTask.TextOf(agreed));
+    }
 }

@@ -1,5 +1,6 @@
 using System.ComponentModel;
 using Skein.Core.Runs;
+using Skein.Data;
 using Skein.Federated;
 using Skein.Training;
 using Skein.Workloads;
@@ -16,13 +17,16 @@ public sealed record DeviceJob
     public required FederatedClientOptions Options { get; init; }
 
     /// <summary>
-    /// The device's own data: a table in any format, or a folder with <c>train</c> and optionally <c>test</c> tables. Default null: a
-    /// partition of the workload's data, for experiments.
+    /// The device's own data: a table in any format, images, or a folder with <c>train</c> and optionally <c>test</c>. It must fit
+    /// into memory. Default null: a partition of the workload's data, for experiments.
     /// </summary>
     public string? Data { get; init; }
 
     /// <summary>Held-out data of the same kind, on which the device evaluates each global model. Default null.</summary>
     public string? TestData { get; init; }
+
+    /// <inheritdoc cref="SimulationJob.TableOptions"/>
+    public TableOptions TableOptions { get; init; } = new();
 
     /// <summary>The workload. Default null: the one that the coordinator names.</summary>
     public Workload? Workload { get; init; }
@@ -84,6 +88,9 @@ public sealed record DeviceJob
         {
             null => new WorkloadTask(null, Model),
             WorkloadTask named when Model is not null => new WorkloadTask(named.Workload, Model),
+            SchemaTask when Data is null => throw new UsageException("the coordinator trains on its partners' own data: pass --data"),
+            SchemaTask own when Model is not null && Model != own.Model =>
+                throw new UsageException($"the coordinator trains the model {own.Model}: omit --model"),
             var task => task,
         };
     }

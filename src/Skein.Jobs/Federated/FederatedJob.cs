@@ -1,4 +1,5 @@
 using System.ComponentModel;
+using Skein.Data.Schemas;
 using Skein.Federated;
 using Skein.Training.Compression;
 using Skein.Workloads;
@@ -20,8 +21,11 @@ public abstract record FederatedJob
     /// <summary>The algorithms of <see cref="Strategy"/>, each with its parameter and that parameter's default.</summary>
     public static string StrategyNames => AlgorithmChoice.Names;
 
-    /// <summary>A built-in workload or your own. Default null: <c>digits</c>, unless the job has data or a schema.</summary>
+    /// <summary>A built-in workload or your own. Default null: <c>digits</c>, unless the job has a schema.</summary>
     public Workload? Workload { get; init; }
+
+    /// <summary>The partners' own tables or images, in place of a workload. Default null.</summary>
+    public DataSchema? Schema { get; init; }
 
     /// <summary>The name of the model. Default null: the first of the workload, or the default for the data.</summary>
     public string? Model { get; init; }
@@ -35,10 +39,10 @@ public abstract record FederatedJob
     /// <summary>The fraction of the clients that each round samples, in (0, 1]. Default 1.</summary>
     public double Fraction { get; init; } = 1;
 
-    /// <summary>The epochs that a client trains in a round, 1 or more. Default null: 5 for a workload, 1 for your own data.</summary>
+    /// <summary>The epochs that a client trains in a round, 1 or more. Default null: 5 for a workload, 2 with a schema.</summary>
     public int? LocalEpochs { get; init; }
 
-    /// <summary>The batch size of local training, 1 or more. Default null: 16 for a workload, 32 for your own data.</summary>
+    /// <summary>The batch size of local training, 1 or more. Default null: 16 for a workload, 32 with a schema.</summary>
     public int? BatchSize { get; init; }
 
     /// <summary>The clients' optimizer, one of <see cref="LocalTraining.Optimizers"/>. Default null: <c>sgd</c>.</summary>
@@ -80,6 +84,11 @@ public abstract record FederatedJob
     /// <exception cref="UsageException">A setting or the data is invalid. No file has changed.</exception>
     /// <exception cref="FederatedException">A coordinator's state or address cannot be used. No file has changed.</exception>
     public abstract Task<FederatedResult> RunAsync(CancellationToken cancellationToken = default);
+
+    /// <summary>Returns what the job trains.</summary>
+    private protected FederatedTask CreateTask() => Schema is null ? new WorkloadTask(Workload, Model)
+        : Workload is null ? SchemaTask.Of(Schema, Model)
+        : throw new UsageException("--schema describes your own data, so it cannot be used with --workload");
 
     /// <summary>Checks the shared settings, and returns the local training with the defaults filled in.</summary>
     private protected LocalTraining Resolve(FederatedTask task)

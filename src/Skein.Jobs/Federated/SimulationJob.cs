@@ -1,4 +1,5 @@
 using System.ComponentModel;
+using Skein.Data;
 using Skein.Federated;
 using Skein.Federated.Privacy;
 using Skein.Training;
@@ -10,12 +11,27 @@ public sealed record SimulationJob : FederatedJob
 {
     private const int MostCompared = 100;
 
-    /// <summary>The number of clients, 1 or more. Default null: 10, or as many as a natural partition has.</summary>
+    /// <summary>
+    /// A table or images to split across the clients, as <see cref="FederatedJob.Schema"/> describes them, or a folder with <c>train</c>
+    /// and <c>test</c>. They must fit into memory. Default null: the workload's data.
+    /// </summary>
+    public string? Data { get; init; }
+
+    /// <summary>Separate data for the test metrics. Differential privacy requires it, and treats it as public. Default null.</summary>
+    public string? TestData { get; init; }
+
+    /// <summary>The share of <see cref="Data"/> to hold out in place of test data, above 0 and below 1. Default null: 0.2.</summary>
+    public double? ValidationSplit { get; init; }
+
+    /// <summary>How tables are read, and whether bad rows and images are skipped. Default: detected, and not skipped.</summary>
+    public TableOptions TableOptions { get; init; } = new();
+
+    /// <summary>The number of clients, 1 or more. Default null: 10, or as many as the data has sources.</summary>
     public int? Clients { get; init; }
 
     /// <summary>
-    /// How the data is split: <c>iid</c>, <c>dirichlet:ALPHA</c>, <c>shards:K</c>, <c>quantity:ALPHA</c>, <c>drawn:K</c>, or
-    /// <c>natural</c> for a workload's sources. Default: <c>iid</c>.
+    /// How the data is split: <c>iid</c>, <c>dirichlet:ALPHA</c>, <c>shards:K</c>, <c>quantity:ALPHA</c>, <c>drawn:K</c>,
+    /// <c>natural</c> for a workload's sources, or <c>column:NAME</c> for one client per value of a table's column. Default: <c>iid</c>.
     /// </summary>
     public string Partition { get; init; } = "iid";
 
@@ -54,15 +70,18 @@ public sealed record SimulationJob : FederatedJob
     /// <inheritdoc/>
     public override async Task<FederatedResult> RunAsync(CancellationToken cancellationToken = default)
     {
-        (WorkloadTask task, ClientSplit split, LocalTraining local) = Resolve();
+        (FederatedTask task, ClientSplit split, LocalTraining local) = Resolve();
         await InstallLibTorch();
         using var claim = RunClaim.Take(RunDirectory, task.Name);
-        using SimulationData data = await SimulationData.LoadAsync(task, split, cancellationToken);
+        using SimulationData data = task is SchemaTask schema
+            ? OwnSimulationData.Read(this, schema, split)
+            : await SimulationData.LoadAsync((WorkloadTask)task, split, cancellationToken);
         int clients = data.Clients.Count;
         FederatedStrategy strategy = StrategyFor(clients);
         double samples = Privacy.DeviceSamples ?? data.Clients.Average(static own => (double)own.Count);
-        var shape = new RunShape(Rounds, Fraction, strategy.Configure(local), ((FederatedTask)task).Plan is not null);
+        var shape = new RunShape(Rounds, Fraction, strategy.Configure(local), task.Plan is not null);
         DifferentialPrivacy? privacy = Usage.Of(() => Privacy.CreateForSimulation(shape, clients, samples));
+        data.Prepare(privacy, Privacy.SecureAggregation);
         using var simulation = new FederatedSimulation(() => data.CreateModel(Seed), task.Loss, data.Samples.Train, data.Clients)
         {
             Strategy = strategy,
@@ -86,10 +105,21 @@ public sealed record SimulationJob : FederatedJob
         return await new SimulationRun(this, task, data, simulation, directory).RunAsync(cancellationToken);
     }
 
-    private (WorkloadTask Task, ClientSplit Split, LocalTraining Local) Resolve()
+    private (FederatedTask Task, ClientSplit Split, LocalTraining Local) Resolve()
     {
-        var task = new WorkloadTask(Workload, Model);
-        ClientSplit split = ClientSplit.Of(task.Workload, Partition, Clients, Seed);
+        FederatedTask task = CreateTask();
+        if (Data is null != Schema is null) throw new UsageException("simulating your own data needs both the data and a schema");
+        if (Data is null && (TestData is not null || ValidationSplit is not null))
+        {
+            throw new UsageException($"--test-data and --validation-split apply only to your own data, and {task.Name} is a workload");
+        }
+
+        if (ValidationSplit is not null && (TestData is not null || Privacy.Scope is not null))
+        {
+            throw new UsageException("--validation-split cannot be used with --test-data or differential privacy, which needs test data");
+        }
+
+        ClientSplit split = ClientSplit.Of((task as WorkloadTask)?.Workload, Partition, Clients, Seed);
         LocalTraining local = Resolve(task);
         if (Dropout != 0) Usage.Within("--dropout", Dropout, 0, 1);
         Usage.OneOf("selection", Selection, ["uniform", "capability", "importance"]);

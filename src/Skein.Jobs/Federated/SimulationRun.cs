@@ -25,7 +25,7 @@ internal sealed class SimulationRun(
         simulation.Model.eval();
         using (no_grad()) summary = data.AddMetrics(summary, simulation.Model);
         ModelDescription description = data.Describe(isPrivate: simulation.Privacy is not null);
-        summary = summary with { ModelDirectory = results.WriteModel(description, simulation.Model) };
+        summary = summary with { Task = description.Task, ModelDirectory = results.WriteModel(description, simulation.Model) };
         if (simulation.HasPersonalModels) WritePersonalModels(results, description);
         if (!job.Compare) return results.Finish(simulation.Privacy?.Round, summary);
 

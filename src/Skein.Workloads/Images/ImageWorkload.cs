@@ -42,14 +42,7 @@ public static class ImageWorkload
         {
             Defaults = Unfitted with { Epochs = epochs },
             SampleShape = [shape.Channels, shape.Height, shape.Width],
-            DescribeModel = model => new ModelDescription
-            {
-                Architecture = new(Name, model),
-                Task = ModelTasks.Classification,
-                Preprocessing = preprocessing.ToJson(),
-                Labels = target.Labels,
-                Input = new("float32", workload!.SampleShape),
-            }.WithTarget(target),
+            DescribeModel = model => Describe(preprocessing, target, model),
             InspectData = () => new DataInspection(workload!, DataReport.Of(images)),
             PrepareAsync = _ =>
             {
@@ -64,6 +57,33 @@ public static class ImageWorkload
             },
         };
     }
+
+    /// <summary>Returns the content of an image classifier's <c>model.json</c>.</summary>
+    public static ModelDescription Describe(ImagePreprocessing preprocessing, Target target, string model)
+    {
+        ArgumentNullException.ThrowIfNull(preprocessing);
+        ArgumentNullException.ThrowIfNull(target);
+        return new ModelDescription
+        {
+            Architecture = new(Name, model),
+            Task = ModelTasks.Classification,
+            Preprocessing = preprocessing.ToJson(),
+            Labels = target.Labels,
+            Input = new("float32", [preprocessing.Shape.Channels, preprocessing.Shape.Height, preprocessing.Shape.Width]),
+        }.WithTarget(target);
+    }
+
+    /// <summary>Builds the model of a <c>model.json</c>, with parameters drawn from LibTorch's generator.</summary>
+    /// <exception cref="ArgumentException">There is no such model.</exception>
+    public static nn.Module<Tensor, Tensor> CreateModel(ModelDescription description)
+    {
+        ArgumentNullException.ThrowIfNull(description);
+        ImageShape shape = ImagePreprocessing.FromJson(description.Preprocessing).Shape;
+        return ImageModels.Create(description.Architecture.Model, shape, description.Labels.Count);
+    }
+
+    /// <summary>Turns bytes [n, height, width, channels] into the model's input [n, channels, height, width].</summary>
+    public static Tensor Standardize(Tensor pixels, ImagePreprocessing preprocessing) => ImageDataset.Standardize(pixels, preprocessing);
 
     private static Workload Outline(Func<string, nn.Module<Tensor, Tensor>> create) => new()
     {

@@ -6,13 +6,13 @@ using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
-/// <summary>How a workload's data is split across clients. Immutable.</summary>
+/// <summary>How a simulation's data is split across clients. Immutable.</summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class ClientSplit
 {
     internal const string Natural = "natural";
 
-    private const string Drawn = "drawn:";
+    private const string Drawn = "drawn:", ByColumn = "column:";
     private const int UsualClients = 10;
 
     private readonly Workload? workload;
@@ -27,6 +27,13 @@ public sealed class ClientSplit
     /// <summary>The number of clients; null if the data decides.</summary>
     public int? Clients { get; }
 
+    /// <summary>The column whose values are the clients; null for another kind of split.</summary>
+    public string? Column => ColumnOf(Partition);
+
+    /// <summary>Returns the column that a value of <c>--partition</c> names, or null.</summary>
+    public static string? ColumnOf(string partition) =>
+        partition?.StartsWith(ByColumn, StringComparison.Ordinal) == true ? partition[ByColumn.Length..] : null;
+
     /// <summary>Checks a split without loading data.</summary>
     /// <param name="workload">The workload, whose sources a natural partition uses; null for other data.</param>
     /// <param name="partition">The value of <c>--partition</c>.</param>
@@ -36,6 +43,13 @@ public sealed class ClientSplit
     public static ClientSplit Of(Workload? workload, string partition, int? clients, long seed)
     {
         Usage.AtLeast("--seed", seed, 0);
+        if (ColumnOf(partition) is not null)
+        {
+            return workload is not null ? throw new UsageException($"--partition {partition} needs a table, and {workload.Name} is a workload")
+                : clients is not null ? throw new UsageException($"--partition {partition} takes the number of clients from the data: omit --clients")
+                : new ClientSplit(null, partition, null, seed);
+        }
+
         if (partition != Natural)
         {
             try
@@ -44,7 +58,7 @@ public sealed class ClientSplit
             }
             catch (FormatException error)
             {
-                throw new UsageException($"{error.Message}; federated runs also accept natural, or drawn:K with K a positive integer");
+                throw new UsageException($"{error.Message}; federated runs also accept natural, column:NAME, or drawn:K with K a positive integer");
             }
 
             return new ClientSplit(workload, partition, (int)Usage.AtLeast("--clients", clients ?? UsualClients, 1), seed);
@@ -96,6 +110,17 @@ public sealed class ClientSplit
         {
             throw new UsageException(error.Message);
         }
+    }
+
+    /// <summary>Returns the indices of each client's samples, given every sample's class.</summary>
+    /// <exception cref="UsageException">There are too few for so many clients, or the partition needs classes.</exception>
+    internal IReadOnlyList<IReadOnlyList<int>> Divide(long[] classes, bool areClasses)
+    {
+        if (SamplesDrawn(Partition) is { } samples) return new DrawnClients(classes.Length, Clients!.Value, samples, seed);
+        DataPartition partition = DataPartition.Parse(Partition) ?? new EvenPartition();
+        return partition.NeedsClasses && !areClasses
+            ? throw new UsageException($"--partition {Partition} needs classes: for a regression use iid, quantity:ALPHA or column:NAME")
+            : Usage.Of(() => partition.Divide(classes, Clients!.Value, seed));
     }
 
     /// <summary>Returns the indices of the test samples from each client's source; null unless the partition is natural.</summary>

@@ -1,5 +1,7 @@
+using System.Text;
 using Skein.Federated;
 using Skein.Federated.Devices;
+using Skein.Federated.Statistics;
 using Skein.Training.Data;
 using Skein.Workloads;
 using static TorchSharp.torch;
@@ -20,11 +22,12 @@ internal sealed record DeviceData(nn.Module<Tensor, Tensor> Model, ModelDescript
     /// <summary>The indices of the test samples that resemble its partition; null for all.</summary>
     public IReadOnlyList<int>? TestSamples { get; init; }
 
-    /// <summary>Reads and checks the data, and has the coordinator check the device, without changing a file.</summary>
+    /// <summary>Reads and checks the data, and has the coordinator check the device, before any file changes.</summary>
     /// <exception cref="UsageException">The data does not suit the task.</exception>
     /// <exception cref="FederatedException">The coordinator refuses the device.</exception>
     public static async Task<DeviceData> LoadAsync(DeviceJob job, FederatedTask task, OwnFiles? files, CancellationToken cancellationToken)
     {
+        if (task is SchemaTask schema) return await PrepareAsync(job, schema, files!, cancellationToken);
         var workload = (WorkloadTask)task;
         nn.Module<Tensor, Tensor> model = workload.Workload.CreateModel(task.Model, job.Seed);
         if (files is null)
@@ -34,8 +37,8 @@ internal sealed record DeviceData(nn.Module<Tensor, Tensor> Model, ModelDescript
             return part;
         }
 
-        var reader = new SampleFile(workload.Workload, model);
-        IReadOnlyList<string> own = SampleFile.FeaturesOf(files.Train);
+        var reader = new SampleFile(workload.Workload, model, job.TableOptions);
+        IReadOnlyList<string> own = reader.FeaturesOf(files.Train);
         DeviceData data = Read(own);
         IReadOnlyList<string> agreed = await IntroduceAsync(job, model, own, cancellationToken);
         if (agreed.Count == 0 || agreed.SequenceEqual(own)) return data;
@@ -58,12 +61,26 @@ internal sealed record DeviceData(nn.Module<Tensor, Tensor> Model, ModelDescript
         Test?.Dispose();
     }
 
+    /// <summary>Checks the data against the schema, takes part in the column statistics, and applies the agreed preprocessing.</summary>
+    private static async Task<DeviceData> PrepareAsync(DeviceJob job, SchemaTask task, OwnFiles files, CancellationToken cancellationToken)
+    {
+        OwnSamples train = task.Read(files.Train, job.TableOptions);
+        OwnSamples? test = files.Test is null ? null : task.Read(files.Test, job.TableOptions);
+        ModelDescription description = task.Plan is null ? task.Describe(null) : ModelDescription.Parse(
+            Encoding.UTF8.GetBytes(await DeviceStatistics.ContributeAsync(job.Options, train.ColumnsOf(train.All), cancellationToken)),
+            "the coordinator's model description");
+        return new DeviceData(
+            task.CreateModel(description, job.Seed), description, train.Encode(description, train.All), test?.Encode(description, test.All));
+    }
+
     /// <summary>Has the coordinator check the credentials and the model, and returns the federation's order of the features.</summary>
     private static async Task<IReadOnlyList<string>> IntroduceAsync(
         DeviceJob job, nn.Module model, IReadOnlyList<string>? features, CancellationToken cancellationToken)
     {
         FederationInfo info = await FederationInfo.FetchAsync(job.Options, ModuleSignature.Of(model), features, cancellationToken);
-        return info.Columns;
+        return FederatedTask.HasSchema(info.Description)
+            ? throw new UsageException("the coordinator trains with a schema: pass --data, and omit --workload")
+            : info.Columns;
     }
 
     private static DeviceData PartOf(DeviceJob job, WorkloadTask task, nn.Module<Tensor, Tensor> model, WorkloadData data)

@@ -8,16 +8,16 @@ using static TorchSharp.torch;
 namespace Skein.Jobs;
 
 /// <summary>Reads a device's table as the numeric input of a workload's model, and checks every row against that model.</summary>
-internal sealed class SampleFile(Workload workload, nn.Module<Tensor, Tensor> model)
+internal sealed class SampleFile(Workload workload, nn.Module<Tensor, Tensor> model, TableOptions options)
 {
     private const string Label = "label";
     private const int CheckedRows = 256;
 
     /// <summary>Returns the names of all columns but the label, in the file's order.</summary>
     /// <exception cref="UsageException">The file is not a table, or has no label.</exception>
-    public static IReadOnlyList<string> FeaturesOf(string path) => BadInput.Refuse<IReadOnlyList<string>>(() =>
+    public IReadOnlyList<string> FeaturesOf(string path) => BadInput.Refuse<IReadOnlyList<string>>(() =>
     {
-        Table table = Table.Open(path);
+        Table table = Table.Open(path, options);
         return [.. table.ColumnNames.Except([table.GetColumn(Label)])];
     });
 
@@ -34,7 +34,8 @@ internal sealed class SampleFile(Workload workload, nn.Module<Tensor, Tensor> mo
         List<float> values = [];
         List<double> labels = [];
         using TrainingModes modes = TrainingModes.Evaluate(model);
-        foreach (TableBatch batch in Table.Open(path).Read([.. features.Append(Label).Select(static name => new ColumnSpec(name, ColumnKind.Number))]))
+        ColumnSpec[] columns = [.. features.Append(Label).Select(static name => new ColumnSpec(name, ColumnKind.Number))];
+        foreach (TableBatch batch in Table.Open(path, options).Read(columns))
         {
             for (int start = 0; start < batch.RowCount; start += CheckedRows)
             {
@@ -115,7 +116,8 @@ internal static class BadInput
         {
             return read();
         }
-        catch (Exception error) when (error is InvalidDataException or FileNotFoundException or DirectoryNotFoundException)
+        catch (Exception error) when (error is InvalidDataException or FileNotFoundException or DirectoryNotFoundException
+            or UnauthorizedAccessException)
         {
             throw new UsageException(error.Message);
         }

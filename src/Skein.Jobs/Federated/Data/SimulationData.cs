@@ -1,3 +1,4 @@
+using Skein.Federated.Privacy;
 using Skein.Workloads;
 using static TorchSharp.torch;
 
@@ -21,6 +22,11 @@ internal abstract class SimulationData : IDisposable
     {
         WorkloadData samples = await task.LoadDataAsync(cancellationToken);
         return new OfWorkload(task, samples) { Clients = split.Divide(samples), TestClients = split.DivideTest(samples) };
+    }
+
+    /// <summary>Fits the preprocessing, if it depends on the data. Call it before using <see cref="Samples"/> or the model.</summary>
+    public virtual void Prepare(DifferentialPrivacy? privacy, bool secureAggregation)
+    {
     }
 
     public abstract nn.Module<Tensor, Tensor> CreateModel(long seed);

@@ -25,7 +25,8 @@ internal sealed class PublishedResults(RunDirectory directory, RunEnvironment? c
         "workload", "model", "strategy", "world_size", "seed", "epochs", "global_batch_size", "parameter_count", "compression", "restarts",
         "clients", "round", "rounds", "is_applied", "epsilon", "delta", "noise_multiplier", "clip", "parameter_checksum", "run_directory",
         "test_loss", "test_accuracy", "test_rmse", "accuracy_history", "elapsed_seconds", "wall_seconds", "compute_seconds",
-        "communication_seconds", "bytes_sent_per_worker", "peak_rss_bytes", "test_data", "model_directory",
+        "communication_seconds", "bytes_sent_per_worker", "peak_rss_bytes", "test_data", "model_directory", "task", "test_metrics",
+        "test_rows", "test_charts",
     ];
 
     // Public unless the noise is to hide who participated.

@@ -25,14 +25,24 @@ internal abstract class FederatedTask
 
     /// <summary>Recreates the task that a coordinator has published; null if the text is another program's.</summary>
     /// <exception cref="UsageException">This process does not know the workload.</exception>
-    public static FederatedTask? Parse(string? description)
+    public static FederatedTask? Parse(string? description) => Read(description) switch
+    {
+        { Schema: { } schema } published => SchemaTask.Of(schema, published.Model),
+        { Workload: { } name } published => new WorkloadTask(WorkloadChoice.Find(name), published.Model),
+        _ => null,
+    };
+
+    /// <summary>Returns whether a coordinator has published a schema.</summary>
+    public static bool HasSchema(string? description) => Read(description)?.Schema is not null;
+
+    /// <summary>Returns the default settings of local training with an optimizer.</summary>
+    public abstract LocalTraining LocalDefaults(string optimizer);
+
+    private static PublishedTask? Read(string? description)
     {
         try
         {
-            return description is not null
-                && JsonSerializer.Deserialize<PublishedTask>(description, JsonSerializerOptions.Web) is { Workload: { } name } published
-                ? new WorkloadTask(WorkloadChoice.Find(name), published.Model)
-                : null;
+            return description is null ? null : JsonSerializer.Deserialize<PublishedTask>(description, JsonSerializerOptions.Web);
         }
         catch (JsonException)
         {
@@ -40,10 +50,7 @@ internal abstract class FederatedTask
         }
     }
 
-    /// <summary>Returns the default settings of local training with an optimizer.</summary>
-    public abstract LocalTraining LocalDefaults(string optimizer);
-
-    protected sealed record PublishedTask(string? Workload, string? Model);
+    protected sealed record PublishedTask(string? Workload, string? Model, string? Schema = null);
 }
 
 /// <summary>One model of a built-in or registered workload.</summary>

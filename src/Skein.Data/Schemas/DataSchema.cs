@@ -1,0 +1,122 @@
+using System.Text;
+using Skein.Collectives.Files;
+using Skein.Data.Images;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+
+namespace Skein.Data.Schemas;
+
+/// <summary>
+/// What the partners of a federation agree on before they train: the target, and the columns of their tables or the size of their images.
+/// A schema is public, and is stored as JSON that people edit. Immutable.
+/// </summary>
+public sealed record DataSchema
+{
+    /// <summary>The largest schema file, in bytes.</summary>
+    public const int SizeLimit = 8 << 20;
+
+    /// <summary>The target column, of type number for regression, or category with the labels as its values.</summary>
+    public required SchemaColumn Target { get; init; }
+
+    /// <summary>Of two labels, the one that F1 and average precision refer to. Default null: the second.</summary>
+    public string? PositiveLabel { get; init; }
+
+    /// <summary>The input columns of a table. Identifiers are not read. Empty for images.</summary>
+    public IReadOnlyList<SchemaColumn> Columns { get; init; } = [];
+
+    /// <summary>The shape to which images are decoded; null for a table.</summary>
+    public ImageShape? Image { get; init; }
+
+    /// <summary>
+    /// The number of rows, over all devices, that a category or word needs to join a vocabulary; 1 or more. Devices are never asked for
+    /// a rarer one. Default 5.
+    /// </summary>
+    public int MinimumCount { get; init; } = SchemaInference.MinimumCount;
+
+    /// <summary>The columns that the model reads.</summary>
+    public IEnumerable<SchemaColumn> Inputs => Columns.Where(static column => column.Type != ColumnType.Identifier);
+
+    /// <summary>
+    /// Drafts a schema from one partner's table. It discloses the columns' names and types, all labels, a rounded range that holds 98% of
+    /// each number or date column, and the categories and words that occur in at least five rows.
+    /// </summary>
+    /// <exception cref="InvalidDataException">The table is bad, or its target is absent or constant.</exception>
+    public static DataSchema Infer(Table table, TableTask task)
+    {
+        ArgumentNullException.ThrowIfNull(table);
+        ArgumentNullException.ThrowIfNull(task);
+        return SchemaInference.OfTable(table, task);
+    }
+
+    /// <summary>Drafts a schema from one partner's images. It discloses the classes, the input size, and whether the images are gray.</summary>
+    /// <exception cref="InvalidDataException">An image is bad, or there are too few images or classes.</exception>
+    public static DataSchema Infer(string images, ImageTask? task = null)
+    {
+        var prepared = new PreparedImages(images, (task ?? new()) with { CacheBytes = 0 });
+        return SchemaInference.WithLabels(prepared.Target) with { Image = prepared.Preprocessing.Shape };
+    }
+
+    /// <summary>Reads a schema file: JSON in UTF-8, UTF-16 or Windows-1252, which may have comments and trailing commas.</summary>
+    /// <exception cref="InvalidDataException">The file is invalid or from a newer version of Skein; the message names the field.</exception>
+    /// <exception cref="IOException">The file cannot be read.</exception>
+    public static DataSchema Load(string path)
+    {
+        byte[] content = BoundedFile.ReadAllBytes(path, SizeLimit);
+        Encoding fallback = System.Text.Unicode.Utf8.IsValid(content) ? Encoding.UTF8 : CodePagesEncodingProvider.Instance.GetEncoding(1252)!;
+        using var reader = new StreamReader(new MemoryStream(content), fallback, detectEncodingFromByteOrderMarks: true);
+        return Parse(reader.ReadToEnd(), path);
+    }
+
+    /// <summary>Parses the text of a schema file.</summary>
+    /// <param name="json">The text.</param>
+    /// <param name="source">The file's name, for error messages.</param>
+    /// <exception cref="InvalidDataException">The text is invalid or from a newer version of Skein; the message names the field.</exception>
+    public static DataSchema Parse(string json, string source) => new SchemaReader(source).Read(json);
+
+    /// <summary>Returns the text of the schema file, with one line for each column.</summary>
+    public string ToJson() => SchemaWriter.Write(this);
+
+    /// <summary>Writes the schema file atomically.</summary>
+    /// <exception cref="IOException">The file cannot be written.</exception>
+    public void Save(string path) => DurableFile.Write(path, file => file.Write(Encoding.UTF8.GetBytes(ToJson())));
+
+    /// <summary>Returns the model's target. That of a regression is not scaled yet.</summary>
+    public Target ToTarget() => new(Target.Name)
+    {
+        Labels = Target.Type == ColumnType.Category ? Target.Values : [],
+        PositiveClass = Target.Values is [var first, _] && first == PositiveLabel ? 0 : 1,
+    };
+}
+
+/// <summary>A column of a <see cref="DataSchema"/>.</summary>
+/// <param name="Name">The column. Letter case, spaces, hyphens and underscores need not match a device's table.</param>
+/// <param name="Type">The column's type.</param>
+public sealed record SchemaColumn(string Name, ColumnType Type)
+{
+    /// <summary>
+    /// A public lower bound of a number, of a vector's elements, or of a date in seconds since 1970. Differential privacy requires it, and
+    /// clamps values to it while the scaling is computed. Default null.
+    /// </summary>
+    public double? Minimum { get; init; }
+
+    /// <summary>The matching upper bound. Default null.</summary>
+    public double? Maximum { get; init; }
+
+    /// <summary>The categories or tokens that are in the vocabulary however often they occur; for the target, all labels.</summary>
+    public IReadOnlyList<string> Values { get; init; } = [];
+
+    /// <summary>The number of elements of a vector, or of tokens that the model reads of a text or a sequence.</summary>
+    public int Length { get; init; }
+
+    /// <summary>Whether the time of day of a date column is a feature.</summary>
+    public bool HasTime { get; init; }
+
+    /// <summary>Returns the different tokens among the first <see cref="Length"/> of a text or a sequence.</summary>
+    public IReadOnlyCollection<string> TokensOf(string? text)
+    {
+        HashSet<string> found = [];
+        var tokens = new TokenReader(text, Type, stackalloc char[TokenReader.LongestToken]);
+        for (int read = 0; read < Length && tokens.MoveNext(); read++) found.Add(tokens.Current.ToString());
+        return found;
+    }
+}

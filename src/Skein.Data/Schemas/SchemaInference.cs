@@ -1,0 +1,118 @@
+using System.Globalization;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+
+namespace Skein.Data.Schemas;
+
+/// <summary>Drafts a schema from a table, in bounded memory. No value of a single row appears in it, except as a label.</summary>
+internal static class SchemaInference
+{
+    public const int MinimumCount = 5;
+
+    private const int MostValues = 5000, LongestText = 256;
+    private const double Day = 86_400, Tail = 0.01;
+
+    public static DataSchema OfTable(Table table, TableTask task)
+    {
+        string name = table.GetColumn(task.Target);
+        TableProfile profile = PreparedTable.Infer(table, task, name);
+        ColumnProfile own = profile.Columns.First(column => column.Name == name);
+        bool isClassification = task.IsClassification ?? TargetFit.IsClassification(own, profile.Rows, []);
+        var spec = new ColumnSpec(name, isClassification ? ColumnKind.Text : ColumnKind.Number);
+        (Target target, _) = TargetFit.Count(spec, table.Read(spec), table);
+
+        Draft[] drafts =
+        [
+            .. profile.Columns.Where(column => column.Name != name).Select(static column => new Draft(column)),
+            new(own with { Type = isClassification ? ColumnType.Identifier : ColumnType.Number }),
+        ];
+        foreach (TableBatch batch in table.Read([.. drafts.Select(static draft => draft.Profile.ToSpec())]))
+        {
+            for (int column = 0; column < drafts.Length; column++) drafts[column].Add(batch[column]);
+        }
+
+        DataSchema schema = isClassification ? WithLabels(target) : new DataSchema { Target = drafts[^1].ToColumn() };
+        schema = schema with { Columns = [.. drafts[..^1].Select(static draft => draft.ToColumn())] };
+        return schema.Inputs.Any()
+            ? schema
+            : throw new InvalidDataException($"{table.Name} has no column to learn from; --column NAME:TYPE overrides a type");
+    }
+
+    public static DataSchema WithLabels(Target target) => new()
+    {
+        Target = new SchemaColumn(target.Name, ColumnType.Category) { Values = target.Labels },
+        PositiveLabel = target.Labels.Count == 2 ? target.Labels[target.PositiveClass] : null,
+    };
+
+    private sealed class Draft(ColumnProfile profile)
+    {
+        private readonly SchemaColumn column = new(profile.Name, profile.Type) { Length = TokenEncoder.LongestInput };
+        private readonly NumberSketch sketch = new();
+        private readonly ValueCounts counts = new();
+        private bool hasTime;
+
+        public ColumnProfile Profile => profile;
+
+        public void Add(Column cells)
+        {
+            for (int row = 0; row < cells.Length; row++)
+            {
+                if (cells.IsMissing(row)) continue;
+                switch (profile.Type)
+                {
+                    case ColumnType.Number or ColumnType.DateTime:
+                        sketch.Add((float)cells.Numbers[row]);
+                        hasTime |= cells.Numbers[row] % Day != 0;
+                        break;
+                    case ColumnType.Vector:
+                        foreach (double element in cells.Vectors[row]!) sketch.Add((float)element);
+                        break;
+                    case ColumnType.Category:
+                        counts.Add(cells.Texts[row]);
+                        break;
+                    case ColumnType.Text or ColumnType.Sequence:
+                        foreach (string token in column.TokensOf(cells.Texts[row])) counts.Add(token);
+                        sketch.Add(CountTokens(cells.Texts[row]));
+                        break;
+                }
+            }
+        }
+
+        public SchemaColumn ToColumn()
+        {
+            SchemaColumn plain = column with { Length = 0, Values = [.. counts.MostFrequent(MostValues, MinimumCount).Order(StringComparer.Ordinal)] };
+            if (profile.Type is ColumnType.Text or ColumnType.Sequence)
+            {
+                int usual = sketch.Count == 0 ? 1 : (int)sketch.Quantiles(1 - Tail)[0];
+                return plain with { Length = Math.Clamp(usual, 1, profile.Type == ColumnType.Text ? LongestText : TokenEncoder.LongestInput) };
+            }
+
+            if (profile.Type == ColumnType.Vector) plain = plain with { Length = profile.MaxLength };
+            if (sketch.Count == 0) return plain;
+            (double minimum, double maximum) = RoundedRange();
+            return plain with { Minimum = minimum, Maximum = maximum, HasTime = hasTime && profile.Type == ColumnType.DateTime };
+        }
+
+        // Without the extremes, and rounded outwards to the leading digit of its width, so that it names no row's value.
+        private (double Minimum, double Maximum) RoundedRange()
+        {
+            float[] ends = sketch.Quantiles(Tail, 1 - Tail);
+            (double low, double high) = ends[0] < ends[1] ? (ends[0], ends[1]) : (sketch.Minimum, sketch.Maximum);
+            double unit = profile.Type == ColumnType.DateTime ? Day : 1, width = (low < high ? high - low : Math.Max(1, Math.Abs(low))) / unit;
+            double step = unit * Math.Pow(10, Math.Max(unit == 1 ? -45 : 0, Math.Floor(Math.Log10(width))));
+            double first = Math.Floor((low / step) + 1e-6), last = Math.Max(first + 1, Math.Ceiling((high / step) - 1e-6));
+            return (Tidy(first * step), Tidy(last * step));
+
+            static double Tidy(double value) => Math.Clamp(
+                double.Parse(value.ToString("G12", CultureInfo.InvariantCulture), CultureInfo.InvariantCulture), float.MinValue, float.MaxValue);
+        }
+
+        private int CountTokens(string? text)
+        {
+            var tokens = new TokenReader(text, profile.Type, stackalloc char[TokenReader.LongestToken]);
+            int count = 0;
+            while (tokens.MoveNext()) count++;
+            return count;
+        }
+    }
+}

@@ -1,0 +1,202 @@
+using System.Globalization;
+using System.Text.Json;
+using Skein.Collectives.Files;
+using Skein.Data.Csv;
+using Skein.Data.Images;
+using Skein.Data.Preprocessing;
+
+namespace Skein.Data.Schemas;
+
+/// <summary>Parses and validates a schema that a person may have edited. An unknown field is an error, since it is usually a typo.</summary>
+/// <param name="source">The file's name, for error messages.</param>
+internal sealed class SchemaReader(string source)
+{
+    public const string FormatName = "skein-schema";
+
+    private const int MostColumns = 10_000, LongestVector = 1 << 16, DefaultTokens = 64;
+
+    public static StoredFormat Format { get; } = new(FormatName, 1);
+
+    public DataSchema Read(string json)
+    {
+        try
+        {
+            var options = new JsonDocumentOptions { CommentHandling = JsonCommentHandling.Skip, AllowTrailingCommas = true, MaxDepth = 8 };
+            using JsonDocument document = JsonDocument.Parse(json, options);
+            return Read(document.RootElement);
+        }
+        catch (Exception error) when (error is JsonException or InvalidOperationException)
+        {
+            string line = error is JsonException { LineNumber: { } number } ? $", line {number + 1}" : "";
+            throw new InvalidDataException($"{source}{line} is not valid JSON: {error.Message.Split(" LineNumber:")[0]}", error);
+        }
+    }
+
+    private DataSchema Read(JsonElement json)
+    {
+        var root = new Fields(this, json, "the schema");
+        if (root.Text("format") != FormatName)
+        {
+            throw Invalid($"its 'format' is not \"{FormatName}\": write a schema with skein data inspect DATA --write-schema FILE");
+        }
+
+        Format.Check(source, root.Integer("version", 1, int.MaxValue) ?? 1);
+        var target = new Fields(this, root.Take("target") ?? throw Invalid("it has no 'target'"), "the target");
+        (string? task, string[]? labels, string? positive) = (root.Text("task"), target.Texts("labels"), target.Text("positive"));
+        if (task is not (null or "classification" or "regression")) throw Invalid($"the task is '{task}': use classification or regression");
+        bool isClassification = task is null ? labels is not null : task == "classification";
+        if (isClassification ? labels is not { Length: >= 2 } : labels is not null)
+        {
+            throw Invalid(isClassification ? "the target needs 'labels': list all classes, two or more" : "a regression has no 'labels'");
+        }
+
+        if (positive is not null && labels?.Contains(positive) != true) throw Invalid($"the positive label '{positive}' is not in 'labels'");
+        var column = new SchemaColumn(target.Text("name") ?? throw Invalid("the target has no 'name'"), ColumnType.Category) { Values = labels ?? [] };
+        var schema = new DataSchema
+        {
+            Target = isClassification ? column : WithRange(column with { Type = ColumnType.Number }, target),
+            PositiveLabel = positive,
+            Image = root.Take("image") is { } image ? ReadImage(new Fields(this, image, "'image'")) : null,
+            Columns = [.. (root.List("columns") ?? []).Select(ReadColumn)],
+            MinimumCount = root.Integer("min_count", 1, int.MaxValue) ?? SchemaInference.MinimumCount,
+        };
+        target.End();
+        root.End();
+        Check(schema);
+        return schema;
+    }
+
+    private void Check(DataSchema schema)
+    {
+        if (schema.Image is not null ? schema.Columns.Count > 0 || schema.Target.Type != ColumnType.Category : !schema.Inputs.Any())
+        {
+            throw Invalid("it needs either 'columns' to learn from, or an 'image' with a target that has labels");
+        }
+
+        if (schema.Columns.Count > MostColumns) throw Invalid($"it has {schema.Columns.Count} columns, and the limit is {MostColumns}");
+        if (schema.Columns.Append(schema.Target).CountBy(static column => column.Name).FirstOrDefault(static one => one.Value > 1).Key is { } twice)
+        {
+            throw Invalid($"the column '{twice}' appears twice; the target must not be among the columns");
+        }
+    }
+
+    private ImageShape ReadImage(Fields image)
+    {
+        int Side(string name) => image.Integer(name, 1, ImagePreprocessing.MaxSide) ?? throw Invalid($"'image' has no '{name}'");
+        var shape = new ImageShape(Side("height"), Side("width"), image.Integer("channels", 1, 3) ?? 3);
+        image.End();
+        return shape.Channels != 2 ? shape : throw Invalid("'channels' is 2: use 1 for gray or 3 for color");
+    }
+
+    private SchemaColumn ReadColumn(JsonElement json, int index)
+    {
+        var fields = new Fields(this, json, $"column {index + 1}");
+        string name = fields.Text("name") ?? throw Invalid($"column {index + 1} has no 'name'");
+        fields.Owner = $"column '{name}'";
+        string? typeName = fields.Text("type")?.Trim();
+        ColumnType[] types = Enum.GetValues<ColumnType>();
+        int found = Array.FindIndex(types, type => type.ToName().Equals(typeName, StringComparison.OrdinalIgnoreCase));
+        if (found < 0) throw Invalid($"column '{name}' has the type '{typeName}': use one of {string.Join(", ", types.Select(ColumnTypes.ToName))}");
+
+        // Fields of another type are accepted, so that changing a type is a one-word edit.
+        var column = new SchemaColumn(name, types[found]) { Values = fields.Texts("values") ?? [], HasTime = fields.Flag("has_time") };
+        int? length = fields.Integer("length", 1, column.Type == ColumnType.Vector ? LongestVector : TokenEncoder.LongestInput);
+        column = column.Type switch
+        {
+            ColumnType.Number or ColumnType.DateTime => WithRange(column, fields),
+            ColumnType.Vector => WithRange(column, fields) with { Length = length ?? throw Invalid($"the vector '{name}' has no 'length'") },
+            ColumnType.Text or ColumnType.Sequence => column with { Length = length ?? DefaultTokens },
+            _ => column,
+        };
+        _ = (fields.Take("min"), fields.Take("max"));
+        fields.End();
+        return column;
+    }
+
+    private SchemaColumn WithRange(SchemaColumn column, Fields fields)
+    {
+        (double? minimum, double? maximum) = (Bound("min"), Bound("max"));
+        return (minimum is null && maximum is null) || minimum < maximum
+            ? column with { Minimum = minimum, Maximum = maximum }
+            : throw Invalid($"{fields.Owner} needs a 'min' and a larger 'max', or neither");
+
+        double? Bound(string name)
+        {
+            if (fields.Text(name) is not { } text) return null;
+            if (column.Type == ColumnType.DateTime)
+            {
+                (double dayFirst, double monthFirst) = DateText.Parse(text);
+                return dayFirst == monthFirst ? dayFirst : throw Invalid($"'{name}' of {fields.Owner} is '{text}': write a date like 2024-01-31");
+            }
+
+            return double.TryParse(text, NumberStyles.Float, CultureInfo.InvariantCulture, out double value) && Math.Abs(value) <= float.MaxValue
+                ? value
+                : throw Invalid($"'{name}' of {fields.Owner} is '{text}': write a number like 1234.5, within the range of float32");
+        }
+    }
+
+    private InvalidDataException Invalid(string problem) => new($"{source} is not a valid schema: {problem}");
+
+    /// <summary>The fields of a JSON object that have not been read yet. Names ignore letter case, and null counts as absent.</summary>
+    private sealed class Fields
+    {
+        private readonly Dictionary<string, JsonElement> unread = new(StringComparer.OrdinalIgnoreCase);
+        private readonly SortedSet<string> known = new(StringComparer.Ordinal);
+        private readonly SchemaReader reader;
+
+        public Fields(SchemaReader reader, JsonElement json, string owner)
+        {
+            (this.reader, Owner) = (reader, owner);
+            if (json.ValueKind != JsonValueKind.Object) throw reader.Invalid($"{owner} must be an object in braces");
+            foreach (JsonProperty field in json.EnumerateObject())
+            {
+                if (!unread.TryAdd(field.Name, field.Value)) throw reader.Invalid($"{owner} has '{field.Name}' twice");
+            }
+        }
+
+        public string Owner { get; set; }
+
+        public JsonElement? Take(string name)
+        {
+            known.Add(name);
+            return unread.Remove(name, out JsonElement value) && value.ValueKind != JsonValueKind.Null ? value : null;
+        }
+
+        public string? Text(string name) => Take(name) is { } value ? TextOf(value, name) : null;
+
+        public bool Flag(string name) => Text(name) is { } text && (bool.TryParse(text, out bool flag) ? flag : throw Wrong(name, "true or false"));
+
+        public int? Integer(string name, int least, int most) => Text(name) is not { } text ? null
+            : decimal.TryParse(text, NumberStyles.Float, CultureInfo.InvariantCulture, out decimal value) && decimal.IsInteger(value)
+                && value >= least && value <= most ? (int)value
+            : throw Wrong(name, $"a whole number from {least} to {most}");
+
+        public JsonElement[]? List(string name) => Take(name) is not { } value ? null
+            : value.ValueKind == JsonValueKind.Array ? [.. value.EnumerateArray()]
+            : throw Wrong(name, "a list in brackets");
+
+        public string[]? Texts(string name)
+        {
+            string[]? texts = List(name)?.Select(value => TextOf(value, name)).ToArray();
+            return texts?.CountBy(static text => text).FirstOrDefault(static one => one.Value > 1).Key is { } twice
+                ? throw reader.Invalid($"'{name}' of {Owner} has '{twice}' twice")
+                : texts;
+        }
+
+        public void End()
+        {
+            if (unread.Keys.FirstOrDefault() is not { } name) return;
+            throw reader.Invalid($"{Owner} has the unknown field '{name}'; its fields are {string.Join(", ", known)}");
+        }
+
+        // A label may be written as 1 or true, without quotes.
+        private string TextOf(JsonElement value, string name) => value.ValueKind switch
+        {
+            JsonValueKind.String when value.GetString() is { } text && !string.IsNullOrWhiteSpace(text) => text,
+            JsonValueKind.Number or JsonValueKind.True or JsonValueKind.False => value.GetRawText(),
+            _ => throw Wrong(name, "made of numbers or text that is not empty"),
+        };
+
+        private InvalidDataException Wrong(string name, string expected) => reader.Invalid($"'{name}' of {Owner} must be {expected}");
+    }
+}

@@ -1,0 +1,56 @@
+using System.Text.Encodings.Web;
+using System.Text.Json;
+using System.Text.Json.Nodes;
+using Skein.Data.Csv;
+
+namespace Skein.Data.Schemas;
+
+/// <summary>Writes a schema as JSON with one line for each column, so that it is easy to review and edit.</summary>
+internal static class SchemaWriter
+{
+    private static readonly JsonSerializerOptions Readable = new() { Encoder = JavaScriptEncoder.UnsafeRelaxedJsonEscaping };
+
+    public static string Write(DataSchema schema)
+    {
+        bool isClassification = schema.Target.Type == ColumnType.Category;
+        IEnumerable<(string, JsonNode?)> target = isClassification
+            ? [("name", schema.Target.Name), ("labels", ListOf(schema.Target.Values)), ("positive", schema.PositiveLabel)]
+            : FieldsOf(schema.Target).Where(static field => field.Name != "type");
+        List<string> lines =
+        [
+            $"\"format\": \"{SchemaReader.FormatName}\"", $"\"version\": {SchemaReader.Format.Version}",
+            $"\"task\": \"{(isClassification ? "classification" : "regression")}\"", $"\"target\": {Line(target)}",
+        ];
+        if (schema.Image is { } image)
+        {
+            lines.Add($"\"image\": {Line([("height", image.Height), ("width", image.Width), ("channels", image.Channels)])}");
+        }
+        else
+        {
+            lines.Add($"\"min_count\": {schema.MinimumCount}");
+            lines.Add($"\"columns\": [\n    {string.Join(",\n    ", schema.Columns.Select(static column => Line(FieldsOf(column))))}\n  ]");
+        }
+
+        return $"{{\n  {string.Join(",\n  ", lines)}\n}}\n";
+    }
+
+    private static (string Name, JsonNode? Value)[] FieldsOf(SchemaColumn column)
+    {
+        return
+        [
+            ("name", column.Name), ("type", column.Type.ToName()), ("length", column.Length > 0 ? column.Length : null),
+            ("min", Bound(column.Minimum)), ("max", Bound(column.Maximum)), ("has_time", column.HasTime ? true : null),
+            ("values", column.Type is ColumnType.Category or ColumnType.Text or ColumnType.Sequence ? ListOf(column.Values) : null),
+        ];
+
+        JsonNode? Bound(double? value) => value is not { } bound ? null : column.Type == ColumnType.DateTime ? (JsonNode)DateText.Format(bound) : bound;
+    }
+
+    private static JsonArray ListOf(IEnumerable<string> values) => [.. values.Select(static value => (JsonNode)value)];
+
+    private static string Line(IEnumerable<(string Name, JsonNode? Value)> fields) =>
+        $"{{ {string.Join(", ", fields.Where(static field => field.Value is not null).Select(static field => $"\"{field.Name}\": {Text(field.Value!)}"))} }}";
+
+    private static string Text(JsonNode value) =>
+        value is JsonArray list ? $"[{string.Join(", ", list.Select(static item => Text(item!)))}]" : value.ToJsonString(Readable);
+}

@@ -1,0 +1,110 @@
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using Skein.Federated.Privacy;
+using Skein.Federated.Statistics;
+using Skein.Workloads;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>A user's table or images, split across simulated clients. The preprocessing comes from the clients' column statistics.</summary>
+internal sealed class OwnSimulationData(SchemaTask task, Selection train, Selection test, IReadOnlyList<string>? names) : SimulationData
+{
+    private const double DefaultSplit = 0.2;
+
+    private ModelDescription? description;
+    private WorkloadData? samples;
+    private bool isPrivate;
+
+    public override string Name => task.Name;
+
+    public override WorkloadData Samples => samples!;
+
+    /// <summary>Reads the data, holds out the test samples, and splits the others.</summary>
+    /// <exception cref="UsageException">The data is bad, or cannot be split as asked.</exception>
+    public static OwnSimulationData Read(SimulationJob job, SchemaTask task, ClientSplit split)
+    {
+        var files = OwnFiles.Find(job.Data!, job.TestData);
+        if (files.Test is null && job.Privacy.Scope is not null)
+        {
+            throw new UsageException("epsilon does not cover results on rows held out from private data: pass public data as --test-data");
+        }
+
+        OwnSamples all = task.Read(files.Train, job.TableOptions, split.Column);
+        (Selection train, Selection test) = files.Test is null || job.ValidationSplit is not null
+            ? HoldOut(all, task.Schema.ToTarget().Width, job.ValidationSplit ?? DefaultSplit, job.Seed)
+            : (new Selection(all), new Selection(task.Read(files.Test, job.TableOptions)));
+        if (split.Column is null)
+        {
+            long[] classes = [.. train.Rows.Select(row => all.Classes[row])];
+            return new(task, train, test, null) { Clients = split.Divide(classes, task.Schema.ToTarget().IsClassification), TestClients = null };
+        }
+
+        ILookup<string, int> trained = train.BySource();
+        string[] names = [.. trained.Select(static source => source.Key).Order(StringComparer.Ordinal)];
+        ILookup<string, int>? tested = test.Samples.Sources is null ? null : test.BySource();
+        return new(task, train, test, names)
+        {
+            Clients = [.. names.Select(name => trained[name].ToArray())],
+            TestClients = tested is null ? null : [.. names.Select(name => tested[name].ToArray())],
+        };
+    }
+
+    public override void Prepare(DifferentialPrivacy? privacy, bool secureAggregation)
+    {
+        PooledStatistics? statistics = task.Plan is not { } plan ? null : Usage.Of(() => SimulatedStatistics.Compute(
+            plan, [.. Clients.Select(own => train.Samples.ColumnsOf([.. own.Select(place => train.Rows[place])]))], privacy, secureAggregation));
+        (description, isPrivate) = (Usage.Of(() => task.Describe(statistics)), privacy is not null);
+        samples = new WorkloadData(train.Samples.Encode(description, train.Rows), test.Samples.Encode(description, test.Rows));
+    }
+
+    public override nn.Module<Tensor, Tensor> CreateModel(long seed) => task.CreateModel(description!, seed);
+
+    public override ModelDescription Describe(bool isPrivate) => description!;
+
+    public override TrainSummary AddMetrics(TrainSummary summary, nn.Module<Tensor, Tensor> model)
+    {
+        Target target = description!.ReadTarget();
+        if (target.IsClassification && !isPrivate)
+        {
+            var shares = new double[target.Width];
+            foreach (int row in train.Rows) shares[train.Samples.Classes[row]] += 1.0 / train.Rows.Count;
+            target = target with { Shares = shares };
+        }
+
+        Evaluation evaluation = ModelScoring.Score(model, new TrainingData(Samples.Train, Samples.Test) { Target = target });
+        return summary with
+        {
+            TestMetrics = evaluation.Metrics(),
+            BaselineMetrics = isPrivate ? null : evaluation.BaselineMetrics(),
+            TestRows = evaluation.Rows,
+            TestCharts = EvaluationCharts.Of(evaluation),
+            ClientNames = names is null ? null : summary.ClientIds?.Select(client => names[client]).ToArray(),
+        };
+    }
+
+    public override void Dispose() => samples?.Dispose();
+
+    private static (Selection Train, Selection Test) HoldOut(OwnSamples all, int classes, double fraction, long seed)
+    {
+        long[] rows = new long[classes], seen = new long[classes];
+        foreach (long label in all.Classes) rows[label]++;
+        ValidationSplit split = Usage.Of(() => new ValidationSplit(rows, fraction, seed));
+        ILookup<bool, int> parts = all.All.ToLookup(row => split.IsHeldOut((int)all.Classes[row], seen[all.Classes[row]]++));
+        return parts.Contains(true)
+            ? (new Selection(all, [.. parts[false]]), new Selection(all, [.. parts[true]]))
+            : throw new UsageException("the data has too few samples to hold any out: add more, or pass --test-data");
+    }
+}
+
+/// <summary>Some of a party's samples, in a given order.</summary>
+internal sealed record Selection(OwnSamples Samples, IReadOnlyList<int> Rows)
+{
+    public Selection(OwnSamples samples)
+        : this(samples, samples.All)
+    {
+    }
+
+    /// <summary>Returns the places in <see cref="Rows"/> by the client that each sample names.</summary>
+    public ILookup<string, int> BySource() => Rows.Index().ToLookup(row => Samples.Sources![row.Item], static row => row.Index);
+}
