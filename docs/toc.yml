@@ -39,6 +39,7 @@
     - href: how-to/debug-a-run.md
     - href: how-to/simulate-federation.md
     - href: how-to/deploy-federation.md
+    - href: how-to/federate-your-data.md
     - href: how-to/edge-devices.md
     - href: how-to/configure-privacy.md
 - name: Reference

@@ -34,7 +34,8 @@ internal static class FederatedSyntax
         "--batch-size", "B", "Batch size of local training [default: 16; 32 for your own data]");
     private static readonly Option<string?> Optimizer = NewOption.Text(
         "--optimizer", "NAME",
-        $"Optimizer of local training, restarted in each round: {string.Join(", ", LocalTraining.Optimizers)} [default: sgd]");
+        $"Optimizer of local training, restarted in each round: {string.Join(", ", LocalTraining.Optimizers)} "
+        + "[default: sgd; adam for a table]");
     private static readonly Option<double?> LearningRate = NewOption.Number<double?>(
         "--learning-rate", "LR", "Learning rate of local training [default: set by the model and the optimizer]");
     private static readonly Option<int?> WeightCap = NewOption.Number<int?>(

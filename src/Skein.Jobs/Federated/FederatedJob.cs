@@ -45,7 +45,10 @@ public abstract record FederatedJob
     /// <summary>The batch size of local training, 1 or more. Default null: 16 for a workload, 32 with a schema.</summary>
     public int? BatchSize { get; init; }
 
-    /// <summary>The clients' optimizer, one of <see cref="LocalTraining.Optimizers"/>. Default null: <c>sgd</c>.</summary>
+    /// <summary>
+    /// The clients' optimizer, one of <see cref="LocalTraining.Optimizers"/>. Default null: <c>adam</c> for a table if the strategy
+    /// allows it, otherwise <c>sgd</c>.
+    /// </summary>
     public string? Optimizer { get; init; }
 
     /// <summary>The learning rate of local training, above 0. Default null: one that suits the model and the optimizer.</summary>
@@ -99,7 +102,9 @@ public abstract record FederatedJob
         Usage.Within("--over-selection", OverSelection, 1, LargestFactor);
         Usage.AtLeast("--max-client-weight", MaxClientWeight ?? 1, 1);
         _ = (UpdateCodec, ModelCodec);
-        string optimizer = Usage.OneOf("optimizer", Optimizer ?? LocalTraining.Sgd, LocalTraining.Optimizers);
+        bool needsSgd = Usage.Of(() => AlgorithmChoice.Create(Strategy, clients: 1)).NeedsSgd is not null;
+        string optimizer =
+            Usage.OneOf("optimizer", Optimizer ?? (needsSgd ? LocalTraining.Sgd : task.DefaultOptimizer), LocalTraining.Optimizers);
         LocalTraining usual = task.LocalDefaults(optimizer);
         return new LocalTraining(
             (int)Usage.AtLeast("--local-epochs", LocalEpochs ?? usual.Epochs, 1),

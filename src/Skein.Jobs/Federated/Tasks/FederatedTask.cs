@@ -20,6 +20,9 @@ internal abstract class FederatedTask
     /// <summary>The column statistics that the model depends on; null for none.</summary>
     public virtual StatisticsPlan? Plan => null;
 
+    /// <summary>The clients' optimizer, unless the user or the strategy requires another.</summary>
+    public virtual string DefaultOptimizer => LocalTraining.Sgd;
+
     /// <summary>Maps outputs and labels to the mean loss over the batch.</summary>
     public abstract Func<Tensor, Tensor, Tensor> Loss { get; }
 

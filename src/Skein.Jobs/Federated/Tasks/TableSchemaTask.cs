@@ -36,7 +36,10 @@ internal sealed class TableSchemaTask(DataSchema schema, string? model) : Schema
         MaximumCategories = MostNewValues,
     };
 
-    protected override double SgdRate => 0.1;
+    public override string DefaultOptimizer => "adam";
+
+    // The gradient of the squared error is unbounded.
+    protected override double SgdRate => Schema.Target.Type == ColumnType.Category ? 0.05 : 0.01;
 
     protected override double AdamRate => 3e-3;
 
