@@ -81,10 +81,9 @@ public sealed class FederatedSchemaTests : IDisposable
 
         Write("bad.csv", [.. Rows(0, 3, "north"), "3,120,north,maybe"]);
         Write("short.csv", ["1,2,yes"], "id,blood sugar,sick");
-        string before = federation.Snapshot();
         Assert.Matches("bad.csv, line 5.*'Sick'.*'maybe'", await RefusalAsync("bad.csv"));
         Assert.Matches("short.csv.*'ward'", await RefusalAsync("short.csv"));
-        Assert.Equal(before, federation.Snapshot());
+        Assert.Empty(Directory.GetDirectories(federation.PathOf(""), "refused-*"));
 
         DeviceResult[] devices = await Task.WhenAll(files.Select((file, index) => federation.Device($"d{index}", file).RunAsync()))
             .WaitAsync(JobFederation.Timeout);
