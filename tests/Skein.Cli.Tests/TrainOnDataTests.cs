@@ -19,7 +19,7 @@ public sealed class TrainOnDataTests : IDisposable
     [InlineData("mlp", "dna", "fp32")]
     [InlineData("mlp", "note", "bf16")]
     [InlineData("linear", "note", "fp32")]
-    public async Task Model_finds_the_informative_column_and_its_folder_reproduces_the_metrics(string model, string column, string precision)
+    public async Task Model_finds_the_informative_column_and_predict_reproduces_its_metrics(string model, string column, string precision)
     {
         string train = Write("train.csv", column, 600), test = Write("test.csv", column, 100), output = Path.Combine(folder, "out.csv");
 

@@ -25,7 +25,8 @@ internal static class QualityBenchmark
         var command = new Command("table-quality", "Default quality on real tables") { folder, splits, python, TrainRun.Skein };
         command.SetAction(async (parsed, cancellationToken) =>
         {
-            Console.WriteLine("| Table | Rows | Metric | Skein | LightGBM | Linear | Within target |\n| --- | --- | --- | --- | --- | --- | --- |");
+            Console.WriteLine("| Table | Rows | Metric | Skein | LightGBM | Linear | Within target |");
+            Console.WriteLine("| --- | --- | --- | --- | --- | --- | --- |");
             foreach ((string name, string target, string ignored) in Tables)
             {
                 string file = Path.Combine(parsed.GetRequiredValue(folder), $"{name}.csv");
@@ -39,7 +40,8 @@ internal static class QualityBenchmark
         return command;
     }
 
-    private static async Task<string> CompareAsync(string skein, string python, string[] peer, string target, CancellationToken cancellationToken)
+    private static async Task<string> CompareAsync(
+        string skein, string python, string[] peer, string target, CancellationToken cancellationToken)
     {
         string folder = Directory.CreateTempSubdirectory("skein-quality-").FullName;
         try

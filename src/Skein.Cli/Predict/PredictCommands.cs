@@ -27,7 +27,8 @@ internal static class PredictCommands
 
     private static readonly Option<int?> Workers = NewOption.Number<int?>(
         "--workers", "N", $"Number of threads that run the model [default: the number of cores, at most {MostDefaultWorkers}]");
-    private static readonly Option<string?> Copy = NewOption.Text("--copy", "A,B", "Input columns to copy to the output, such as an identifier");
+    private static readonly Option<string?> Copy = NewOption.Text(
+        "--copy", "A,B", "Input columns to copy to the output, such as an identifier");
     private static readonly Option<bool> SkipBadRows = NewOption.Flag(
         "--skip-bad-rows", "Skip and count rows that cannot be read or have no target, instead of refusing the data");
 
@@ -38,7 +39,8 @@ internal static class PredictCommands
         command.SetAction(static (parsed, _) => RunAsync(parsed, (predictor, data, options) =>
         {
             string output = parsed.GetRequiredValue(Output);
-            string[] copied = parsed.GetValue(Copy)?.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries) ?? [];
+            string[] copied =
+                parsed.GetValue(Copy)?.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries) ?? [];
             long rows = predictor.Predict(data, output, options with { CopyColumns = copied });
             return (new { Rows = rows, Output = Path.GetFullPath(output) }, $"wrote {rows:N0} predictions to {output}");
         }));
@@ -51,13 +53,14 @@ internal static class PredictCommands
         command.Add(CheckpointPlace.Endpoint);
         command.SetAction(static (parsed, _) => RunAsync(parsed, (predictor, data, options) =>
         {
-            Evaluation result = predictor.Evaluate(data, options with { Table = new TableOptions { SkipBadRows = parsed.GetValue(SkipBadRows) } });
+            Evaluation result =
+                predictor.Evaluate(data, options with { Table = new TableOptions { SkipBadRows = parsed.GetValue(SkipBadRows) } });
             if (result.RowsWithUnknownLabel > 0)
             {
-                Console.Error.WriteLine($"warning: {result.RowsWithUnknownLabel} row(s) have labels unseen in training, and count as wrong");
+                Console.Error.WriteLine($"warning: {result.RowsWithUnknownLabel} row(s) have unknown labels, which count as wrong");
             }
 
-            (IReadOnlyDictionary<string, double> metrics, IReadOnlyDictionary<string, double> baseline) = (result.Metrics(), result.BaselineMetrics());
+            IReadOnlyDictionary<string, double> metrics = result.Metrics(), baseline = result.BaselineMetrics();
             return (
                 new { result.Rows, Metrics = metrics, BaselineMetrics = baseline, result.RowsWithUnknownLabel },
                 MetricTable.Format($"{result.Rows:N0} rows", metrics, baseline));
@@ -80,7 +83,8 @@ internal static class PredictCommands
 
     private static async Task<int> RunAsync(ParseResult parsed, Func<Predictor, string, PredictionOptions, (object Json, string Text)> run)
     {
-        int workers = (int)Usage.AtLeast(Workers.Name, parsed.GetValue(Workers) ?? Math.Min(Environment.ProcessorCount, MostDefaultWorkers), 1);
+        int workers = (int)Usage.AtLeast(
+            Workers.Name, parsed.GetValue(Workers) ?? Math.Min(Environment.ProcessorCount, MostDefaultWorkers), 1);
         try
         {
             S3Data.Register(parsed.GetValue(CheckpointPlace.Endpoint));
@@ -96,7 +100,8 @@ internal static class PredictCommands
             Console.WriteLine(parsed.GetValue(CommonOptions.Json) ? JsonSerializer.Serialize(json, TrainSummary.Json) : text);
             return ExitCodes.Done;
         }
-        catch (Exception error) when (error is InvalidDataException or FileNotFoundException or DirectoryNotFoundException or ArgumentException)
+        catch (Exception error)
+            when (error is InvalidDataException or FileNotFoundException or DirectoryNotFoundException or ArgumentException)
         {
             throw new UsageException(Messages.Describe(error));
         }

@@ -19,12 +19,13 @@ public static class MetricTable
         table.Append(model.ContainsKey("rmse") ? " (the training mean)" : " (the most frequent class)");
         foreach ((string name, double value) in model)
         {
-            table.Append(CultureInfo.InvariantCulture, $"\n{name.PadRight(width)}  {Text(value),10}  {Text(baseline.GetValueOrDefault(name)),10}");
+            table.Append(CultureInfo.InvariantCulture,
+                $"\n{name.PadRight(width)}  {Text(value),10}  {Text(baseline.GetValueOrDefault(name)),10}");
         }
 
         return table.ToString();
 
-        static string Text(double value) =>
-            value.ToString(Math.Abs(value) switch { >= 1e9 or (> 0 and < 1e-4) => "0.00e0", >= 1000 => "0", _ => "0.0000" }, CultureInfo.InvariantCulture);
+        static string Text(double value) => value.ToString(
+            Math.Abs(value) switch { >= 1e9 or (> 0 and < 1e-4) => "0.00e0", >= 1000 => "0", _ => "0.0000" }, CultureInfo.InvariantCulture);
     }
 }

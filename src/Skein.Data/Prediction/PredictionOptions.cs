@@ -26,7 +26,8 @@ public sealed record PredictionOptions
 /// <param name="Files">The files that are read, none of which may be the output.</param>
 /// <param name="Columns">The columns that precede the predictions in the output, such as an image's path.</param>
 /// <param name="Chunks">The work in input order. It is enumerated on one thread, and each function is called once, on any thread.</param>
-public sealed record PredictionInput(IReadOnlyList<string> Files, IReadOnlyList<ColumnSpec> Columns, IEnumerable<Func<PredictedRows>> Chunks);
+public sealed record PredictionInput(
+    IReadOnlyList<string> Files, IReadOnlyList<ColumnSpec> Columns, IEnumerable<Func<PredictedRows>> Chunks);
 
 /// <summary>The predictions for consecutive rows.</summary>
 /// <param name="Predictions">For each row, the probability of every class or the predicted number; see <see cref="Target.Decode"/>.</param>

@@ -14,8 +14,8 @@ public abstract class Predictor : IDisposable
     public abstract Target Target { get; }
 
     /// <summary>
-    /// Writes one row for each input row, in input order: <c>prediction</c> and, for classes, <c>probability_LABEL</c>. The file appears only
-    /// when it is complete.
+    /// Writes one row for each input row, in input order: <c>prediction</c> and, for classes, <c>probability_LABEL</c>. The file appears
+    /// only when it is complete.
     /// </summary>
     /// <param name="data">A file, a folder or a pattern.</param>
     /// <param name="output">A CSV, Parquet or JSON Lines file, by extension.</param>

@@ -55,11 +55,13 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
         }
 
         foreach (string notice in table.Notices) options.Notice?.Invoke(notice);
-        ColumnSpec[] copied = [.. options.CopyColumns.Select(table.GetColumn).Distinct().Select(name => new ColumnSpec(name, ColumnKind.Text))];
+        ColumnSpec[] copied =
+            [.. options.CopyColumns.Select(table.GetColumn).Distinct().Select(name => new ColumnSpec(name, ColumnKind.Text))];
         return new(table.Files, copied, Chunks(table, copied, withTarget ? new TargetReader(Target) : null, options.Notice));
 
         static string Some(IReadOnlyList<string> names) => (names.Count == 1 ? "the column " : "the columns ")
-            + string.Join(", ", names.Take(12).Select(static name => $"'{name}'")) + (names.Count > 12 ? $" and {names.Count - 12} more" : "");
+            + string.Join(", ", names.Take(12).Select(static name => $"'{name}'"))
+            + (names.Count > 12 ? $" and {names.Count - 12} more" : "");
     }
 
     private IEnumerable<Func<PredictedRows>> Chunks(Table table, ColumnSpec[] copied, TargetReader? targets, Action<string>? notice)
@@ -67,10 +69,12 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
         int inputs = preprocessor.Inputs.Count;
         var unusual = new UnusualValues(preprocessor);
         long skipped = 0;
-        foreach (TableBatch batch in table.Read([.. preprocessor.Inputs, .. copied, .. targets is null ? [] : (ColumnSpec[])[targets.Spec]]))
+        ColumnSpec[] target = targets is null ? [] : [targets.Spec];
+        foreach (TableBatch batch in table.Read([.. preprocessor.Inputs, .. copied, .. target]))
         {
             unusual.Add(batch);
-            LabeledRows all = targets is null ? new(batch.Columns, new double[batch.RowCount]) : LabeledRows.Of(batch, targets, table.Options);
+            LabeledRows all =
+                targets is null ? new(batch.Columns, new double[batch.RowCount]) : LabeledRows.Of(batch, targets, table.Options);
             skipped += batch.SkippedRows + batch.RowCount - all.Targets.Length;
             foreach (LabeledRows rows in all.Chunks(preprocessor.Width))
             {

@@ -120,7 +120,8 @@ internal abstract class EncoderFit
         public override ColumnEncoder? Fit(long rows, List<string> notices)
         {
             if (start > end || (start == end && !hasMissing)) return null;
-            double[] periods = [.. ((double[])[Day, Week, Year]).Where(period => end - start >= 1.5 * period && (hasTimes || period > Day))];
+            double[] periods =
+                [.. ((double[])[Day, Week, Year]).Where(period => end - start >= 1.5 * period && (hasTimes || period > Day))];
             return new DateTimeEncoder
             {
                 Name = profile.Name,
@@ -162,7 +163,7 @@ internal abstract class EncoderFit
                 if (vector.Length > 0 && vector.Length != sketches.Length)
                 {
                     throw new InvalidDataException(
-                        $"column '{name}' has lists of {vector.Length} and of {sketches.Length} numbers: pad them, or pass --ignore {name}");
+                        $"column '{name}' has lists of {vector.Length} and of {sketches.Length} numbers: pad them, or ignore it");
                 }
 
                 for (int i = 0; i < vector.Length; i++) sketches[i].Add((float)vector[i]);
@@ -201,7 +202,9 @@ internal abstract class EncoderFit
         public override ColumnEncoder? Fit(long rows, List<string> notices)
         {
             string[] values = Counts!.MostFrequent(MostValues, minimumCount: rows < 50 ? 1 : rows < 1000 ? 2 : 3);
-            return values.Length == 0 || Counts.MostFrequent(1, rows).Length > 0 ? null : new CategoryEncoder { Name = name, Values = values };
+            return values.Length == 0 || Counts.MostFrequent(1, rows).Length > 0
+                ? null
+                : new CategoryEncoder { Name = name, Values = values };
         }
     }
 

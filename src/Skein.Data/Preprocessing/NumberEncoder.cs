@@ -72,10 +72,14 @@ public sealed class VectorEncoder : ColumnEncoder
             if (values[row] is not { Length: > 0 } vector) continue;
             if (vector.Length != Centers.Count)
             {
-                throw new InvalidDataException($"column '{Name}' has a list of {vector.Length} numbers, but the model takes {Centers.Count}");
+                throw new InvalidDataException(
+                    $"column '{Name}' has a list of {vector.Length} numbers, but the model takes {Centers.Count}");
             }
 
-            for (int i = 0; i < vector.Length; i++) features[(row * stride) + i] = NumberEncoder.Squash((float)vector[i], Centers[i], Spreads[i]);
+            for (int i = 0; i < vector.Length; i++)
+            {
+                features[(row * stride) + i] = NumberEncoder.Squash((float)vector[i], Centers[i], Spreads[i]);
+            }
         }
     }
 

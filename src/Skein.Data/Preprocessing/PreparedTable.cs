@@ -141,8 +141,12 @@ public sealed class PreparedTable
         warnings.AddRange(
             from column in encoders.Index()
             where column.Item is not null && leakage.GivesAway(column.Index, column.Item, target.IsClassification)
-            select $"column '{column.Item!.Name}' alone predicts '{target.Name}' almost perfectly, which suggests target leakage; if it is "
-                + $"not known at prediction time, pass --ignore {column.Item.Name}");
+            where column.Item is not DateTimeEncoder { FlagsMissing: false } || TestData is null
+            select column.Item is DateTimeEncoder { FlagsMissing: false }
+                ? $"rows that are close in '{column.Item.Name}' nearly always share their '{target.Name}', so metrics on a random split are "
+                    + "too good: pass later rows as --test-data"
+                : $"column '{column.Item!.Name}' alone predicts '{target.Name}' almost perfectly, which suggests target leakage; if it is "
+                    + $"not known at prediction time, pass --ignore {column.Item.Name}");
         float deviation = (float)Math.Sqrt(squares / count);
         target = target.IsClassification
             ? target with { Shares = [.. Enumerable.Range(0, classes).Select(label => Split.TrainingRowsOf(label) / count)] }
@@ -152,7 +156,8 @@ public sealed class PreparedTable
         IEnumerable<(LabeledRows Rows, int[] Training)> TrainingRows()
         {
             var seen = new long[classes];
-            return ReadLabeled().Select(rows => (rows, HeldOut(rows, seen).Index().Where(row => !row.Item).Select(row => row.Index).ToArray()));
+            return ReadLabeled()
+                .Select(rows => (rows, HeldOut(rows, seen).Index().Where(row => !row.Item).Select(row => row.Index).ToArray()));
         }
     }
 
@@ -162,7 +167,8 @@ public sealed class PreparedTable
         IEnumerable<ColumnProfile> unused = Profile.Columns.Where(column => !used.Contains(column.Name));
         foreach (IGrouping<bool, ColumnProfile> group in unused.GroupBy(static column => column.Type == ColumnType.Identifier))
         {
-            string names = string.Join(", ", group.Take(10).Select(static column => $"'{column.Name}'")) + (group.Count() > 10 ? ", …" : "");
+            string names = string.Join(", ", group.Take(10).Select(static column => $"'{column.Name}'"))
+                + (group.Count() > 10 ? ", …" : "");
             notices.Add(group.Key
                 ? $"left out {names}: an identifier does not generalize to new rows; --column NAME:TYPE overrides the type"
                 : $"left out {names}: constant, empty, or without repeated values in the training rows");
@@ -172,10 +178,11 @@ public sealed class PreparedTable
     private void WarnOfClasses(long[] classRows)
     {
         Target target = Preprocessor.Target;
-        IEnumerable<IGrouping<string, string>> spellings = target.Labels.Where(static label => label.Length > 1).GroupBy(LabelLookup.MeaningOf);
+        IEnumerable<IGrouping<string, string>> spellings =
+            target.Labels.Where(static label => label.Length > 1).GroupBy(LabelLookup.MeaningOf);
         if (spellings.FirstOrDefault(static same => same.Count() > 1) is { } alike)
         {
-            warnings.Add($"the labels '{alike.First()}' and '{alike.Last()}' are separate classes; if they mean the same, spell them alike");
+            warnings.Add($"the labels '{alike.First()}' and '{alike.Last()}' are separate classes, but may mean the same");
         }
 
         string[] single = [.. target.Labels.Where((_, label) => classRows[label] == 1)];
@@ -192,7 +199,7 @@ public sealed class PreparedTable
         }
 
         if (unknown == rows) throw new InvalidDataException($"{test.Name} has no row with a label or value that the model could predict");
-        if (unknown > 0) warnings.Add($"the test metrics leave out {unknown} row(s) of {test.Name} with labels that the training data lacks");
+        if (unknown > 0) warnings.Add($"the test metrics leave out {unknown} row(s) of {test.Name} with labels unseen in training");
         return rows - unknown;
     }
 

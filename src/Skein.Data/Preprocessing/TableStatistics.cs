@@ -9,7 +9,7 @@ internal sealed class TableStatistics(IReadOnlyList<ColumnProfile> columns)
     private readonly EncoderFit[] fits = [.. columns.Select(EncoderFit.For)];
     private long rows;
 
-    /// <summary>Whether a column had so many different values that <see cref="Fit"/> needs a second pass, into <see cref="Again"/>.</summary>
+    /// <summary>Whether a column had so many values that <see cref="Fit"/> needs a second pass, into <see cref="Again"/>.</summary>
     public bool NeedsSecondPass => fits.Any(static fit => fit.Counts?.NeedsRecount == true);
 
     /// <summary>Adds the given rows of a batch that starts with the columns of the constructor.</summary>

@@ -63,7 +63,9 @@ internal static class TargetFit
         if (rows == 0) throw new InvalidDataException($"{table.Name} has no row with a value in the target '{column.Name}'");
         if (column.Kind == ColumnKind.Number)
         {
-            return range.Least < range.Most ? (new(column.Name), [rows]) : throw Constant(range.Least.ToString(CultureInfo.InvariantCulture));
+            return range.Least < range.Most
+                ? (new(column.Name), [rows])
+                : throw Constant(range.Least.ToString(CultureInfo.InvariantCulture));
         }
 
         (string Label, long Rows)[] classes = Classes(spellings, notices);
@@ -92,12 +94,13 @@ internal static class TargetFit
     // such as F and N stay apart, although both can mean false.
     public static (string Label, long Rows)[] Classes(Dictionary<string, long> spellings, List<string>? notices = null)
     {
-        (string Label, long Rows)[] all = [.. spellings.OrderBy(static e => e.Key, StringComparer.Ordinal).Select(static e => (e.Key, e.Value))];
+        (string Label, long Rows)[] all =
+            [.. spellings.OrderBy(static e => e.Key, StringComparer.Ordinal).Select(static e => (e.Key, e.Value))];
         if (all.Any(static entry => LabelLookup.ValueOf(entry.Label) is null)) return all;
         IGrouping<string, (string Label, long Rows)>[] classes =
         [
             .. all.OrderBy(static entry => LabelLookup.ValueOf(entry.Label))
-                .GroupBy(static entry => entry.Label.All(char.IsLetter) ? entry.Label.ToUpperInvariant() : LabelLookup.MeaningOf(entry.Label)),
+                .GroupBy(static e => e.Label.All(char.IsLetter) ? e.Label.ToUpperInvariant() : LabelLookup.MeaningOf(e.Label)),
         ];
         if (classes.FirstOrDefault(static same => same.Count() > 1) is { } merged)
         {

@@ -32,7 +32,8 @@ public sealed class TargetReader
         var values = new double[column.Length];
         for (int row = 0; row < values.Length; row++)
         {
-            values[row] = column.IsMissing(row) ? double.NaN : Spec.Kind == ColumnKind.Text ? ClassOf(column.Texts[row]!) : column.Numbers[row];
+            values[row] = column.IsMissing(row) ? double.NaN
+                : Spec.Kind == ColumnKind.Text ? ClassOf(column.Texts[row]!) : column.Numbers[row];
             if (!float.IsFinite((float)values[row])) values[row] = double.NaN;
         }
 
@@ -59,7 +60,8 @@ internal sealed record LabeledRows(IReadOnlyList<Column> Columns, double[] Targe
     {
         Column target = batch.Columns[^1];
         string problem = target.IsMissing(row) ? "missing" : $"{target.Format(row)}, which is out of range";
-        return new($"{batch.Locate(row)}: the target '{target.Name}' is {problem}; correct it, or pass --skip-bad-rows to leave such rows out");
+        return new(
+            $"{batch.Locate(row)}: the target '{target.Name}' is {problem}; correct it, or pass --skip-bad-rows to leave such rows out");
     }
 
     /// <summary>Returns the number of rows to process at once, so that their features take a few megabytes at most.</summary>

@@ -1,3 +1,4 @@
+using System.Buffers;
 using System.Globalization;
 using System.Text;
 
@@ -87,7 +88,7 @@ internal ref struct TokenReader(ReadOnlySpan<char> text, ColumnType type, Span<c
         Rune.DecodeFromUtf16(rest, out Rune first, out int end);
         if (type == ColumnType.Text && JoinsWord(first))
         {
-            while (Rune.DecodeFromUtf16(rest[end..], out Rune next, out int units) == System.Buffers.OperationStatus.Done && JoinsWord(next))
+            while (Rune.DecodeFromUtf16(rest[end..], out Rune next, out int units) == OperationStatus.Done && JoinsWord(next))
             {
                 end += units;
             }

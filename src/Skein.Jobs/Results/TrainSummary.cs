@@ -280,7 +280,7 @@ public sealed record TrainSummary
     /// <summary>The number of held-out rows behind <see cref="TestMetrics"/>.</summary>
     public long? TestRows { get; init; }
 
-    /// <summary>For your own data, the saved model's <see cref="Evaluation.Metrics"/> on the test data, or on the validation rows.</summary>
+    /// <summary>For your own data, the saved model's <see cref="Evaluation.Metrics"/> on the held-out rows.</summary>
     public IReadOnlyDictionary<string, double>? TestMetrics { get; init; }
 
     /// <summary>The same metrics for always predicting the training data's most frequent class, or its mean.</summary>
@@ -407,7 +407,7 @@ public sealed record TrainSummary
     private string Quality => TestMetrics is null || BaselineMetrics is null
         ? ""
         : $"\n{MetricTable.Format($"{TestRows:N0} held-out rows", TestMetrics, BaselineMetrics)}"
-            + (DecisionThreshold is { } least ? $"\nthe rare class is predicted from a probability of {least:0.###}, which maximizes F1" : "");
+            + (DecisionThreshold is { } least ? $"\nthe rare class is predicted from a probability of {least:0.###} (best F1)" : "");
 
     private string Language => Perplexity is null
         ? ""

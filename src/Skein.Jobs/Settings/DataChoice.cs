@@ -23,14 +23,16 @@ internal static class DataChoice
         && (Path.Exists(name) || name.AsSpan().IndexOfAny("./\\*?") >= 0 || Options.Any(spec.Has));
 
     /// <summary>Returns whether a job reads any data from a URL.</summary>
-    public static bool IsRemote(JobSpec spec) => (LocalPath.SchemeOf(spec.Workload ?? "") ?? LocalPath.SchemeOf(spec.TestData ?? "")) is not null;
+    public static bool IsRemote(JobSpec spec) =>
+        (LocalPath.SchemeOf(spec.Workload ?? "") ?? LocalPath.SchemeOf(spec.TestData ?? "")) is not null;
 
     /// <summary>Checks the data options, and returns a workload that has not read its data yet.</summary>
     /// <exception cref="UsageException">An option is invalid, or does not apply to the task.</exception>
     public static Workload Of(JobSpec spec)
     {
         string data = spec.Workload!;
-        if (spec.Task is not null) Usage.OneOf("task", spec.Task, [ModelTasks.Classification, ModelTasks.Regression, ModelTasks.LanguageModel]);
+        string[] tasks = [ModelTasks.Classification, ModelTasks.Regression, ModelTasks.LanguageModel];
+        if (spec.Task is not null) Usage.OneOf("task", spec.Task, tasks);
         if (spec.Task == ModelTasks.LanguageModel) return LanguageModel(spec, data);
         if (spec.ValidationSplit is { } split and not (> 0 and < 1))
         {
@@ -88,7 +90,8 @@ internal static class DataChoice
 
         Workload workload = Workload.Find(ModelTasks.LanguageModel)!;
         return workload.WithLanguage(
-            WorkloadChoice.ModelOf(workload, spec.Model), new LanguageOptions { TextFile = file, Tokenizer = spec.Tokenizer, Context = spec.Context });
+            WorkloadChoice.ModelOf(workload, spec.Model),
+            new LanguageOptions { TextFile = file, Tokenizer = spec.Tokenizer, Context = spec.Context });
     }
 
     private static Workload Table(JobSpec spec, string data)

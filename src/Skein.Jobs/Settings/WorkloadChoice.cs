@@ -29,7 +29,7 @@ public static class WorkloadChoice
         if (!namesData && DataChoice.Options.FirstOrDefault(spec.Has) is { } option)
         {
             throw new UsageException(
-                $"{option} applies only to your own data, and {workload.Name} is a workload: name a file, as in skein train ./data.csv {option} …");
+                $"{option} applies only to your own data, and {workload.Name} is a workload: name a file, such as ./data.csv");
         }
 
         string model = ModelOf(workload, spec.Model);

@@ -9,7 +9,8 @@ public sealed partial record JobSpec
 
     /// <summary>What to learn: classification, regression or language-model.</summary>
     [JobOption(
-        "--task", "TASK", "What to learn: classification, regression, or language-model for a text file [default: inferred from the target]")]
+        "--task", "TASK",
+        "What to learn: classification, regression, or language-model for a text file [default: inferred from the target]")]
     public string? Task { get; init; }
 
     /// <summary>Separate data for the final metrics.</summary>
@@ -18,7 +19,8 @@ public sealed partial record JobSpec
 
     /// <summary>Share of the data to hold out for early stopping and the final metrics.</summary>
     [JobOption(
-        "--validation-split", "F", "Share of the data to hold out for early stopping and the final metrics [default: 0.2; 0.1 with --test-data]")]
+        "--validation-split", "F",
+        "Share of the data to hold out for early stopping and the final metrics [default: 0.2; 0.1 with --test-data]")]
     public double? ValidationSplit { get; init; }
 
     /// <summary>Columns to leave out. An entry may list several, separated by commas.</summary>
@@ -27,7 +29,8 @@ public sealed partial record JobSpec
 
     /// <summary>Column types that replace the inferred ones, each as <c>NAME:TYPE</c>.</summary>
     [JobOption(
-        "--column", "NAME:TYPE", "Set a column's type: number, boolean, category, text, datetime, sequence, vector or identifier; repeatable")]
+        "--column", "NAME:TYPE",
+        "Set a column's type: number, boolean, category, text, datetime, sequence, vector or identifier; repeatable")]
     public IReadOnlyList<string>? Columns { get; init; }
 
     /// <summary>Skip and count rows that cannot be read or have no target, instead of refusing the data.</summary>

@@ -24,7 +24,7 @@ internal sealed class ColumnEmbeddings : nn.Module<Tensor, Tensor>
     private readonly Constant? source, slope, intercept, atMedian;
     private readonly Embedding? categories;
     private readonly ModuleList<TokenConvolution> tokens;
-    private readonly Parameter scale;
+    private readonly Parameter? scale;
 
     public ColumnEmbeddings(TablePreprocessor preprocessor)
         : base(nameof(ColumnEmbeddings))
@@ -55,8 +55,9 @@ internal sealed class ColumnEmbeddings : nn.Module<Tensor, Tensor>
         }
 
         tokens = nn.ModuleList([.. layout.Tokens.Select(static column => new TokenConvolution(column.Encoder))]);
-        Width = layout.Numbers + pieces.Length + (layout.Categories * CategoryDimension) + tokens.Sum(static column => column.Width);
-        scale = nn.Parameter(zeros(Width));
+        int scaled = layout.Numbers + pieces.Length + (layout.Categories * CategoryDimension);
+        if (scaled > 0) scale = nn.Parameter(zeros(scaled));
+        Width = scaled + tokens.Sum(static column => column.Width);
         RegisterComponents();
     }
 
@@ -66,16 +67,17 @@ internal sealed class ColumnEmbeddings : nn.Module<Tensor, Tensor>
     public override Tensor forward(Tensor input)
     {
         List<Tensor> parts = [];
-        if (layout.Numbers > 0) parts.Add(input.narrow(1, 0, layout.Numbers).to(scale.dtype));
+        if (layout.Numbers > 0) parts.Add(input.narrow(1, 0, layout.Numbers).to(scale!.dtype));
         if (source is not null)
         {
             Tensor along = (input.index_select(1, source.On(input)) * slope!.On(input)) + intercept!.On(input);     // [n, pieces]
-            parts.Add((along.clamp(0, 1) - atMedian!.On(input)).to(scale.dtype));
+            parts.Add((along.clamp(0, 1) - atMedian!.On(input)).to(scale!.dtype));
         }
 
         if (categories is not null) parts.Add(categories.call(layout.CategoriesOf(input)).flatten(1));
+        if (scale is not null) parts = [cat(parts, 1) * ((scale * ScaleRate) + InitialScale)];
         for (int i = 0; i < tokens.Count; i++) parts.Add(tokens[i].call(layout.TokensOf(input, i)));
-        return cat(parts, 1) * ((scale * ScaleRate) + InitialScale);
+        return cat(parts, 1);
     }
 
     protected override void Dispose(bool disposing)

@@ -8,7 +8,8 @@ namespace Skein.Workloads.Tables;
 /// <summary>
 /// The default model for tables: <see cref="ColumnEmbeddings"/> and a residual MLP. It follows
 /// RealMLP (Holzmüller, Grinsztajn and Steinwart 2024, "Better by default") in its robust scaling, smooth activation and scaling layer. It
-/// has neither dropout nor batch norm, so any number of workers computes the same losses.
+/// has neither dropout nor batch norm, so any number of workers computes the same losses. Without blocks, the output layer reads the
+/// embeddings directly.
 /// </summary>
 internal sealed class TableMlp : nn.Module<Tensor, Tensor>, ILayeredModel, IFullPrecisionInput
 {
@@ -18,14 +19,11 @@ internal sealed class TableMlp : nn.Module<Tensor, Tensor>, ILayeredModel, IFull
         : base(nameof(TableMlp))
     {
         var columns = new ColumnEmbeddings(preprocessor);
+        nn.Module<Tensor, Tensor>[] hidden = blocks == 0
+            ? []
+            : [nn.Linear(columns.Width, width), nn.SiLU(), .. Enumerable.Range(0, blocks).Select(_ => new Block(width))];
         layers = nn.ModuleList<nn.Module<Tensor, Tensor>>(
-        [
-            columns,
-            nn.Linear(columns.Width, width),
-            nn.SiLU(),
-            .. Enumerable.Range(0, blocks).Select(_ => new Block(width)),
-            nn.Linear(width, preprocessor.Target.Width),
-        ]);
+            [columns, .. hidden, nn.Linear(blocks == 0 ? columns.Width : width, preprocessor.Target.Width)]);
         TableModels.SetPriors(((Linear)layers[layers.Count - 1]).bias!, preprocessor.Target);
         RegisterComponents();
     }

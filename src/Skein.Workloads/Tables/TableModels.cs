@@ -21,7 +21,8 @@ public static class TableModels
 
     /// <summary>Builds a model with parameters drawn from LibTorch's generator.</summary>
     /// <exception cref="ArgumentException">There is no such model.</exception>
-    public static nn.Module<Tensor, Tensor> Create(TablePreprocessor preprocessor, string model = Mlp) => Create(Describe(preprocessor, model));
+    public static nn.Module<Tensor, Tensor> Create(TablePreprocessor preprocessor, string model = Mlp) =>
+        Create(Describe(preprocessor, model));
 
     /// <summary>Builds the model of a <c>model.json</c>, with parameters drawn from LibTorch's generator.</summary>
     /// <exception cref="ArgumentException">There is no such model, or its sizes are invalid.</exception>
@@ -32,24 +33,25 @@ public static class TableModels
         var preprocessor = TablePreprocessor.FromJson(description.Preprocessing!);
         return description.Architecture.Model switch
         {
-            Mlp => new TableMlp(preprocessor, Size("width", 4096), Size("blocks", 64)),
+            Mlp => new TableMlp(preprocessor, Size("width", 1, 4096), Size("blocks", 0, 64)),
             Linear => new LinearModel(preprocessor),
             var other => throw new ArgumentException($"unknown table model '{other}'; choose one of: {string.Join(", ", Names)}"),
         };
 
-        int Size(string name, int limit) =>
-            int.TryParse(description.Architecture.Options?[name]?.ToString(), out int size) && size >= 1 && size <= limit
+        int Size(string name, int least, int limit) =>
+            int.TryParse(description.Architecture.Options?[name]?.ToString(), out int size) && size >= least && size <= limit
                 ? size
-                : throw new ArgumentException($"the architecture's '{name}' must be from 1 to {limit}");
+                : throw new ArgumentException($"the architecture's '{name}' must be from {least} to {limit}");
     }
 
     /// <summary>Returns the content of a table model's <c>model.json</c>.</summary>
     public static ModelDescription Describe(TablePreprocessor preprocessor, string model = Mlp)
     {
         ArgumentNullException.ThrowIfNull(preprocessor);
+        int blocks = HasOnlyTokens(preprocessor) ? 0 : Blocks;
         return new ModelDescription
         {
-            Architecture = new(WorkloadName, model, model == Mlp ? new() { ["width"] = Width, ["blocks"] = Blocks } : null),
+            Architecture = new(WorkloadName, model, model == Mlp ? new() { ["width"] = Width, ["blocks"] = blocks } : null),
             Task = preprocessor.Target.IsClassification ? ModelTasks.Classification : ModelTasks.Regression,
             Preprocessing = preprocessor.ToJson(),
             Labels = preprocessor.Target.Labels,
@@ -66,6 +68,9 @@ public static class TableModels
         ArgumentNullException.ThrowIfNull(labels);
         return labels.is_floating_point() ? nn.functional.mse_loss(output.squeeze(1), labels) : nn.functional.cross_entropy(output, labels);
     }
+
+    /// <summary>Returns whether all inputs are text or sequences, whose convolutions overfit under further hidden layers.</summary>
+    internal static bool HasOnlyTokens(TablePreprocessor preprocessor) => preprocessor.Columns.All(static column => column is TokenEncoder);
 
     /// <summary>Starts the output bias at the class frequencies, so that the first steps need not learn how rare a class is.</summary>
     internal static void SetPriors(Tensor bias, Target target)

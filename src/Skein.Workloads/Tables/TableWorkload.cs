@@ -6,7 +6,7 @@ namespace Skein.Workloads.Tables;
 /// <summary>Creates the workload that learns to predict one column of a table from the others.</summary>
 public static class TableWorkload
 {
-    private const int SmallestBatch = 96, UsualSteps = 2000, FewestEpochs = 10, MostEpochs = 200;
+    private const int SmallestBatch = 96, UsualSteps = 2000, TokenSteps = 600, FewestEpochs = 10, MostEpochs = 200;
     private const double FinalRate = 0.01;
 
     private static readonly Hyperparameters Unfitted = new(FewestEpochs, SmallestBatch, "adamw", 6e-3, WarmupSteps: 50, WeightDecay: 0.3);
@@ -70,7 +70,10 @@ public static class TableWorkload
         long rows = table.TrainingRows;
         int batch = SmallestBatch * (rows < 30_000 ? 1 : rows < 300_000 ? 4 : 16);
         long stepsPerEpoch = (rows + batch - 1) / batch;
-        return Unfitted with { BatchSize = batch, Epochs = (int)Math.Clamp(UsualSteps / stepsPerEpoch, FewestEpochs, MostEpochs) };
+        bool hasOnlyTokens = TableModels.HasOnlyTokens(table.Preprocessor);
+        int epochs = (int)Math.Clamp((hasOnlyTokens ? TokenSteps : UsualSteps) / stepsPerEpoch, FewestEpochs, MostEpochs);
+        Hyperparameters defaults = Unfitted with { BatchSize = batch, Epochs = epochs };
+        return hasOnlyTokens ? defaults with { LearningRate = 1e-2, WeightDecay = 0.2 } : defaults;
     }
 
     private static int Patience(Hyperparameters defaults) => 3 + (defaults.Epochs / 3);

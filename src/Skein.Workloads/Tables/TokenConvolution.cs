@@ -39,7 +39,8 @@ internal sealed class TokenConvolution : nn.Module<Tensor, Tensor>
         Tensor embedded = embedding.call(input).transpose(1, 2);                    // [n, dimension, length]
         Tensor present = input.clamp(0, 1).to(embedded.dtype).unsqueeze(1);         // [n, 1, length]; padding is 0
         embedded *= present;
-        Tensor found = nn.functional.silu(convolution.call(embedded)) * present;    // [n, filters, length]
+        Tensor filtered = convolution.call(embedded);                               // [n, filters, length]
+        Tensor found = (isText ? filtered.relu() : nn.functional.silu(filtered)) * present;
         List<Tensor> parts = [found.amax([2])];
         if (isText) parts.Add(embedded.sum(2) / (present.sum(2) + 1).sqrt());
         if (positions is not null) parts.Add(positions.call(found).flatten(1));

@@ -78,7 +78,11 @@ public static class ModelFolder
     public static string Find(string path)
     {
         LocalPath.Checked(path);
-        if (File.Exists(path) && Path.GetFileName(path) is DescriptionFile or WeightsFile) path = Path.GetDirectoryName(Path.GetFullPath(path))!;
+        if (File.Exists(path) && Path.GetFileName(path) is DescriptionFile or WeightsFile)
+        {
+            path = Path.GetDirectoryName(Path.GetFullPath(path))!;
+        }
+
         foreach (string folder in (string[])[Path.Combine(path, Name), path])
         {
             if (File.Exists(Path.Combine(folder, DescriptionFile))) return folder;

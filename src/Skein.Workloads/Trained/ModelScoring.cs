@@ -11,7 +11,7 @@ public static class ModelScoring
     private const int BatchSize = 256;
 
     /// <summary>
-    /// Chooses the decision threshold on the validation split (<see cref="Evaluation.TuneThreshold"/>), and evaluates the test split with it.
+    /// Chooses the decision threshold on the validation split (<see cref="Evaluation.TuneThreshold"/>), and evaluates the test split.
     /// The result's <see cref="Evaluation.Target"/> is the one to save with the model.
     /// </summary>
     /// <param name="model">The whole model, on the CPU.</param>
@@ -21,7 +21,7 @@ public static class ModelScoring
         ArgumentNullException.ThrowIfNull(data);
         Target target = data.Target ?? throw new ArgumentException("the data names no target", nameof(data));
         using var modes = TrainingModes.Evaluate(model);
-        if (target.Labels.Count == 2 && data.Validation is { } validation) target = Evaluate(model, validation.Data, target).TuneThreshold();
+        if (target.Labels.Count == 2 && data.Validation is { } heldOut) target = Evaluate(model, heldOut.Data, target).TuneThreshold();
         return Evaluate(model, data.Test, target);
     }
 

@@ -89,7 +89,7 @@ public sealed class TrainedModel : IDisposable
         if (description.PreprocessingKind == ImagePreprocessing.Kind) return Load(path).ToImagePredictor();
         throw new InvalidDataException(description.Task == ModelTasks.LanguageModel
             ? $"{path} holds a language model: use skein generate"
-            : $"{path} holds a model of the workload '{description.Architecture.Workload}', which has no named input columns: train on your "
+            : $"{path} holds a model of the workload '{description.Architecture.Workload}', which names no input columns: train on your "
                 + "own file with skein train DATA --target COLUMN, or run this model with TrainedModel.Load or skein export");
     }
 
@@ -97,7 +97,7 @@ public sealed class TrainedModel : IDisposable
     /// <exception cref="InvalidDataException">The model was not trained on a table.</exception>
     public TablePredictor ToTablePredictor()
     {
-        if (Description.PreprocessingKind != TablePreprocessor.Kind) throw new InvalidDataException($"{Folder} does not hold a table model");
+        if (Description.PreprocessingKind != TablePreprocessor.Kind) throw new InvalidDataException($"{Folder} holds no table model");
         var preprocessor = TablePreprocessor.FromJson(Description.Preprocessing!);
         return new TablePredictor(preprocessor, Predict, this);
 

@@ -22,7 +22,8 @@ public sealed class EvaluationTests
     {
         var evaluation = new Evaluation(new("y") { Labels = ["a", "b", "c"] });
         evaluation.Add(
-            [.7f, .2f, .1f, .3f, .4f, .3f, .2f, .5f, .3f, .1f, .1f, .8f, .5f, .3f, .2f, .4f, .35f, .25f, .3f, .3f, .4f], [0, 1, 2, 2, 1, 0, 2]);
+            [.7f, .2f, .1f, .3f, .4f, .3f, .2f, .5f, .3f, .1f, .1f, .8f, .5f, .3f, .2f, .4f, .35f, .25f, .3f, .3f, .4f],
+            [0, 1, 2, 2, 1, 0, 2]);
 
         AssertMetrics([0.714286, 0.836111, 0.733333, 0.7], evaluation.Metrics());
     }

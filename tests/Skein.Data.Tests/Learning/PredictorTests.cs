@@ -15,7 +15,8 @@ public sealed class PredictorTests : TableTest
     public void Rows_stay_in_input_order_on_several_workers()
     {
         File.WriteAllLines(Input, ["X,key", .. Enumerable.Range(0, 9000).Select(static row => $"{row},k{row}")]);
-        using var predictor = new TablePredictor(new(Columns, new("y")), static columns => [.. columns[0].Numbers.ToArray().Select(static x => (float)x + 0.5f)]);
+        using var predictor = new TablePredictor(
+            new(Columns, new("y")), static columns => [.. columns[0].Numbers.ToArray().Select(static x => (float)x + 0.5f)]);
 
         predictor.Predict(Input, Output, new PredictionOptions { Workers = 4, CopyColumns = ["key"] });
 

@@ -49,12 +49,14 @@ public sealed class PreprocessingTests : TableTest
         string[] rows = Rows(300);
         string parts = Directory.CreateDirectory(Path.Combine(Folder, "parts")).FullName;
         File.WriteAllLines(Path.Combine(parts, "a.csv"), [Header, .. rows[..7]]);
-        File.WriteAllLines(Path.Combine(parts, "b.csv"), rows[7..].Prepend(Header).Select(static row => string.Join(';', row.Split(',').Reverse())));
+        File.WriteAllLines(
+            Path.Combine(parts, "b.csv"), rows[7..].Prepend(Header).Select(static row => string.Join(';', row.Split(',').Reverse())));
 
         PreparedTable whole = Prepare([Header, .. rows]), split = new(Table.Open(parts), new TableTask("y"));
 
         Assert.Equal(whole.Preprocessor.ToJson().ToJsonString(), split.Preprocessor.ToJson().ToJsonString());
-        Assert.Equal(whole.Read().SelectMany(static batch => batch.Rows.Features), split.Read().SelectMany(static batch => batch.Rows.Features));
+        Assert.Equal(
+            whole.Read().SelectMany(static batch => batch.Rows.Features), split.Read().SelectMany(static batch => batch.Rows.Features));
         Assert.Equal(whole.Read().SelectMany(static batch => batch.IsHeldOut), split.Read().SelectMany(static batch => batch.IsHeldOut));
         Assert.Equal(["size", "color", "day", "note", "flag"], whole.Preprocessor.Columns.Select(static column => column.Name));
         Assert.Contains("'id'", Assert.Single(whole.Notices));
@@ -69,7 +71,7 @@ public sealed class PreprocessingTests : TableTest
         bool[] isHeldOut = [.. before.Read().SelectMany(static batch => batch.IsHeldOut)];
 
         PreparedTable after = Prepare(
-            [Header, .. rows.Select((row, at) => isHeldOut[at] ? $"{at},1e6,pink,2030-01-01,w{at} was never seen,,{row.Split(',')[^1]}" : row)]);
+            [Header, .. rows.Select((row, at) => isHeldOut[at] ? $"{at},1e6,pink,2030-01-01,w{at} is new,,{row.Split(',')[^1]}" : row)]);
 
         Assert.Equal(before.Preprocessor.ToJson().ToJsonString(), after.Preprocessor.ToJson().ToJsonString());
     }
@@ -80,7 +82,8 @@ public sealed class PreprocessingTests : TableTest
     [InlineData("1.5", "99.5")]
     public void A_column_that_gives_away_the_target_gets_a_warning(string ifNo, string ifYes)
     {
-        PreparedTable table = Prepare([$"status,{Header}", .. Rows(300).Select(row => $"{(row.EndsWith("yes", StringComparison.Ordinal) ? ifYes : ifNo)},{row}")]);
+        PreparedTable table = Prepare(
+            [$"status,{Header}", .. Rows(300).Select(row => $"{(row[^1] == 's' ? ifYes : ifNo)},{row}")]);
 
         Assert.Contains("'status'", Assert.Single(table.Warnings));
     }
@@ -119,7 +122,8 @@ public sealed class PreprocessingTests : TableTest
             [Header, "500,oops,red,2024-01-01,a b c,true,no", .. rows[..50], "501,1,red,2024-01-01,a b c,true,", "short", .. rows[50..]],
             new TableOptions { SkipBadRows = true });
 
-        Assert.Equal(clean.Read().SelectMany(static batch => batch.Rows.Features), skipping.Read().SelectMany(static batch => batch.Rows.Features));
+        Assert.Equal(
+            clean.Read().SelectMany(static batch => batch.Rows.Features), skipping.Read().SelectMany(static batch => batch.Rows.Features));
     }
 
     private static string[] Rows(int count)

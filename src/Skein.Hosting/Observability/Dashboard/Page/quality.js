@@ -6,7 +6,9 @@
  */
 
 /** @type {Record<string, string>} */
-const metricTitles = { accuracy: 'Accuracy', auc: 'AUC', average_precision: 'Average precision', f1: 'F1', rmse: 'RMSE', mae: 'MAE', r2: 'R²' };
+const metricTitles = {
+  accuracy: 'Accuracy', auc: 'AUC', average_precision: 'Average precision', f1: 'F1', rmse: 'RMSE', mae: 'MAE', r2: 'R²',
+};
 
 // The plotting area of a curve within its view box.
 const plotSide = 240, plotLeft = 44, plotTop = 8;
@@ -39,7 +41,8 @@ function metricsCard(model, baseline) {
   const cell = value => htmlNode('td', 'number', value == null ? '–' : String(Number(value.toPrecision(4))));
   return htmlNode('section', 'card', htmlNode('h2', '', 'Metrics on held-out data'), htmlNode('table', '',
     htmlNode('tr', '', htmlNode('td', ''), htmlNode('th', 'number', 'Model'), htmlNode('th', 'number', 'Baseline')),
-    ...Object.keys(model).map(name => htmlNode('tr', '', htmlNode('td', '', metricTitles[name] ?? name), cell(model[name]), cell(baseline[name])))),
+    ...Object.keys(model).map(name =>
+      htmlNode('tr', '', htmlNode('td', '', metricTitles[name] ?? name), cell(model[name]), cell(baseline[name])))),
   htmlNode('p', 'hint', `The baseline always predicts the ${'rmse' in model ? 'mean' : 'most frequent class'} of the training data.`));
 }
 
