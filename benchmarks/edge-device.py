@@ -21,7 +21,8 @@ def publish(runtime: str, folder: Path) -> None:
     subprocess.run(
         ["dotnet", "publish", str(ROOT / "samples/EdgeDevice"), "-c", "Release", "-r", runtime, "--self-contained", "false",
          "-o", str(folder / runtime), "-v", "q", "-p:RunAnalyzers=false", f"-p:ArtifactsPath={folder / 'build'}",
-         "-p:NuGetLockFilePath=" + str(folder / "build" / "unused.lock.json")],
+         # A restore for one runtime must not change the committed lock files.
+         "-p:RestorePackagesWithLockFile=false", f"-p:NuGetLockFilePath={folder / 'none.json'}"],
         check=True)
 
 

@@ -57,6 +57,7 @@
     - href: reference/support-matrix.md
     - href: reference/benchmarks.md
     - href: reference/data-benchmarks.md
+    - href: reference/export-benchmarks.md
     - href: reference/glossary.md
 - name: Explanation
   items:

@@ -31,7 +31,8 @@ try
     Console.WriteLine($"client {device.Client} took part in {rounds} rounds; the model is {device.ModelPath}");
     Console.WriteLine($"inputs: {string.Join(", ", predictor.Inputs.Select(input => input.Name))}");
     using var process = Process.GetCurrentProcess();
-    Console.WriteLine($"peak memory {process.PeakWorkingSet64 / 1e6:0} MB, processor time {process.TotalProcessorTime.TotalSeconds:0.00} s");
+    Console.WriteLine(
+        $"peak memory {process.PeakWorkingSet64 / 1e6:0} MB, processor time {process.TotalProcessorTime.TotalSeconds:0.00} s");
     return 0;
 }
 catch (Exception error) when (error is FederatedException or InvalidDataException or IOException)

@@ -21,13 +21,15 @@ using var predictor = EdgePredictor.Open(path, threads: 1);
 builder.WebHost.UseUrls(builder.Configuration["urls"] ?? "http://127.0.0.1:5080").UseKestrelHttpsConfiguration();
 builder.WebHost.ConfigureKestrel(kestrel => kestrel.Limits.MaxRequestBodySize = MostBytes);
 builder.Services.AddRateLimiter(limits => limits.AddConcurrencyLimiter("model", limit =>
-    (limit.PermitLimit, limit.QueueLimit, limit.QueueProcessingOrder) = (Environment.ProcessorCount, 100, QueueProcessingOrder.OldestFirst)));
+    (limit.PermitLimit, limit.QueueLimit, limit.QueueProcessingOrder) =
+        (Environment.ProcessorCount, 100, QueueProcessingOrder.OldestFirst)));
 
 WebApplication app = builder.Build();
 byte[] expected = Encoding.UTF8.GetBytes($"Bearer {key}");
-app.Use((context, next) => CryptographicOperations.FixedTimeEquals(Encoding.UTF8.GetBytes($"{context.Request.Headers.Authorization}"), expected)
-    ? next(context)
-    : Results.Unauthorized().ExecuteAsync(context));
+app.Use((context, next) =>
+    CryptographicOperations.FixedTimeEquals(Encoding.UTF8.GetBytes($"{context.Request.Headers.Authorization}"), expected)
+        ? next(context)
+        : Results.Unauthorized().ExecuteAsync(context));
 app.UseRateLimiter();
 app.MapPost("/predict", Predict).RequireRateLimiting("model");
 await app.RunAsync();

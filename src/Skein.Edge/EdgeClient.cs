@@ -91,7 +91,9 @@ public sealed class EdgeClient : IDisposable
     /// <exception cref="FederatedException">
     /// The model cannot be trained without LibTorch or within the limits, or the coordinator refuses the device or stays unreachable.
     /// </exception>
-    /// <exception cref="InvalidDataException">A row of a data file does not fit the model; the message names its line and column.</exception>
+    /// <exception cref="InvalidDataException">
+    /// A row of a data file does not fit the model; the message names its line and column.
+    /// </exception>
     public async Task<int> RunAsync(CancellationToken cancellationToken = default)
     {
         var data = new LocalData(options.Data, records, connection.Logger);

@@ -16,12 +16,14 @@ public sealed record EdgeOptions
     public int Threads
     {
         get;
-        init => field = value >= 1 ? value : throw new ArgumentOutOfRangeException(nameof(value), $"the thread limit is {value}: use 1 or more");
+        init => field = value >= 1
+            ? value
+            : throw new ArgumentOutOfRangeException(nameof(value), $"the thread limit is {value}: use 1 or more");
     } = 1;
 
     /// <summary>
-    /// The bytes that training may use for the model's vectors and a batch's activations, in addition to the .NET and ONNX runtimes. Batches
-    /// are split to fit, which does not change the result; a model that cannot fit is refused. Default null: no model is refused.
+    /// The bytes that training may use for the model's vectors and a batch's activations, in addition to the .NET and ONNX runtimes.
+    /// Batches are split to fit, which changes only the rounding; a model that cannot fit is refused. Default null: no model is refused.
     /// </summary>
     public long? MemoryLimit
     {

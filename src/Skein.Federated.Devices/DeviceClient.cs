@@ -60,12 +60,15 @@ public sealed class DeviceClient : IDisposable
         await coordinator.EnrolAsync(cancellationToken).ConfigureAwait(false);
         while (true)
         {
-            if (await coordinator.DownloadPackageAsync(known, largest, cancellationToken).ConfigureAwait(false) is { } package) return package;
+            byte[]? package = await coordinator.DownloadPackageAsync(known, largest, cancellationToken).ConfigureAwait(false);
+            if (package is not null) return package;
             await ContributeAsync(columns(), cancellationToken).ConfigureAwait(false);
         }
     }
 
-    /// <summary>Proposes an order of the feature columns, and returns the federation's, which the first device to propose one has set.</summary>
+    /// <summary>
+    /// Proposes an order of the feature columns, and returns the federation's, which the first device to propose one has set.
+    /// </summary>
     /// <exception cref="FederatedException">The coordinator refuses the device or its model, or stays unreachable.</exception>
     public async Task<IReadOnlyList<string>> AgreeOnColumnsAsync(
         ModelSignature model, IEnumerable<string> columns, CancellationToken cancellationToken) =>

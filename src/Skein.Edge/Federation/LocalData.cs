@@ -1,4 +1,6 @@
 using Microsoft.Extensions.Logging;
+using Skein.Data;
+using Skein.Data.Csv;
 using Skein.Edge.Inputs;
 using Skein.Federated.Statistics;
 
@@ -19,7 +21,9 @@ internal sealed class LocalData(string? file, RecordLog records, ILogger logger)
     public IEnumerable<T> Read<T>(Func<Rows, T> convert, int batchSize) =>
         ReadFile(batchSize).Select(convert).Concat(ReadRecords(new Cursor(), convert, batchSize));
 
-    /// <summary>Converts the records after a cursor, and advances it. Those that fail with <see cref="InvalidDataException"/> are skipped.</summary>
+    /// <summary>
+    /// Converts the records after a cursor, and advances it. Those that fail with <see cref="InvalidDataException"/> are skipped.
+    /// </summary>
     public IEnumerable<T> ReadRecords<T>(Cursor cursor, Func<Rows, T> convert, int batchSize)
     {
         foreach ((Dictionary<string, string?>? Record, long Next)[] batch in records.ReadFrom(cursor.Offset).Chunk(batchSize))
@@ -59,11 +63,40 @@ internal sealed class LocalData(string? file, RecordLog records, ILogger logger)
     {
         int count = Math.Max(1, Read(static rows => rows.Count, StatisticsBatch).Sum());
         return new LocalColumns(
-            count, name => ValuesOf(rows => RawInputs.Numbers(rows, name), double.NaN), name => ValuesOf(rows => RawInputs.Texts(rows, name), ""));
+            count, name => ValuesOf(new NumberReader(name).Read, double.NaN), name => ValuesOf(rows => RawInputs.Texts(rows, name), ""));
 
         // Skipped records count as missing values.
         IEnumerable<T> ValuesOf<T>(Func<Rows, T[]> read, T missing) =>
             Read(read, StatisticsBatch).SelectMany(static values => values).Concat(Enumerable.Repeat(missing, count)).Take(count);
+    }
+
+    /// <summary>Reads the numbers that the statistics know by a name: a number or date column, or <c>name[i]</c> of a list.</summary>
+    private sealed class NumberReader(string name)
+    {
+        private bool? isDate;
+
+        public double[] Read(Rows rows)
+        {
+            int bracket = name.LastIndexOf('[');
+            if (rows.Find(name) is null && bracket > 0 && name[^1] == ']'
+                && uint.TryParse(name.AsSpan((bracket + 1)..^1), out uint element))
+            {
+                Cells lists = rows[name[..bracket]];
+                return [.. Enumerable.Range(0, rows.Count).Select(row => ElementOf(CellValues.ParseVector(lists.Text(row)), element))];
+            }
+
+            // The first value decides, so that a stray date in a number column is an error rather than an outlier.
+            Cells cells = rows[name];
+            for (int row = 0; isDate is null && row < rows.Count; row++)
+            {
+                if (DateText.Parse(cells.Text(row)) is not (double.NaN, double.NaN)) isDate = true;
+                else if (NumberParser.IsNumber(cells.Text(row)) && !CellText.IsMissingNumber(cells.Text(row))) isDate = false;
+            }
+
+            return isDate == true ? RawInputs.Dates(rows, name) : RawInputs.Numbers(rows, name);
+        }
+
+        private static double ElementOf(double[]? list, uint element) => element < list?.Length ? list[element] : double.NaN;
     }
 
     /// <summary>A position in the records.</summary>

@@ -34,7 +34,8 @@ internal sealed class LocalSamples(LocalData data, SampleEncoder encoder, string
         Test?.Dispose();
     }
 
-    private static void Fill(SampleCache cache, IEnumerable<(float[] Features, float[] Labels)> batches, CancellationToken cancellationToken)
+    private static void Fill(
+        SampleCache cache, IEnumerable<(float[] Features, float[] Labels)> batches, CancellationToken cancellationToken)
     {
         foreach ((float[] features, float[] labels) in batches)
         {

@@ -35,7 +35,8 @@ internal sealed class LossGraph : IDisposable
     /// <summary>Runs the graph on samples, in as many batches as its capacity requires.</summary>
     /// <returns>The sum of the samples' losses.</returns>
     /// <exception cref="InvalidDataException">An operator fails on these samples.</exception>
-    public double Run(float[] parameters, SampleCache data, ReadOnlySpan<int> samples, Consumer consume, CancellationToken cancellationToken)
+    public double Run(
+        float[] parameters, SampleCache data, ReadOnlySpan<int> samples, Consumer consume, CancellationToken cancellationToken)
     {
         double sum = 0;
         using var weights = OrtValue.CreateTensorValueFromMemory(parameters, [parameters.Length]);

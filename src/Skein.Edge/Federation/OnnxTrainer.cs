@@ -11,8 +11,8 @@ internal sealed class OnnxTrainer : ILocalTrainer, IDisposable
     // The vectors of the model's size that are alive at once: downloads, the optimizer's state, the graph's copies, and a masked update.
     private const int Vectors = 20;
 
-    // Larger batches are no faster, because their activations leave the processor's cache.
-    private const long UsefulBatchBytes = 16 << 20;
+    // Even without a limit, batches are split at this size of their activations, to keep a device's memory small.
+    private const long UsefulBatchBytes = 6 << 20;
     private const int LargestBatch = 1024;
 
     private readonly TrainingPackage package;
@@ -76,7 +76,8 @@ internal sealed class OnnxTrainer : ILocalTrainer, IDisposable
         var optimizer = new VectorOptimizer(plan, Length);
         SplitMix64 random = LocalRound.OrderOf(round.Seed, round.Round, round.Client);
         (double losses, int steps, int size) = (0, 0, 0);
-        LossGraph.Consumer accumulate = (part, labels) => TensorPrimitives.MultiplyAdd(part, (float)labels.Length / size, gradient, gradient);
+        LossGraph.Consumer accumulate = (part, labels) =>
+            TensorPrimitives.MultiplyAdd(part, (float)labels.Length / size, gradient, gradient);
         for (int epoch = 0; epoch < plan.Epochs; epoch++)
         {
             random.Shuffle<int>(order);

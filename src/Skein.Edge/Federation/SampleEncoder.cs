@@ -4,7 +4,9 @@ using Skein.Edge.Inputs;
 
 namespace Skein.Edge.Federation;
 
-/// <summary>Turns raw rows into features and labels with the coordinator's preprocessing graph. <see cref="Encode"/> is thread-safe.</summary>
+/// <summary>
+/// Turns raw rows into features and labels with the coordinator's preprocessing graph. <see cref="Encode"/> is thread-safe.
+/// </summary>
 internal sealed class SampleEncoder(TrainingPackage package, int threads) : IDisposable
 {
     private const string Height = "height", Width = "width", ImageLabel = "label";
@@ -22,6 +24,8 @@ internal sealed class SampleEncoder(TrainingPackage package, int threads) : IDis
     /// <summary>The number of rows to encode at once. Images may differ in size, so they go one by one.</summary>
     public int BatchSize => RawInputs.TakesImages(graph) ? 1 : Math.Clamp(BatchValues / package.Width, 1, 1024);
 
+    private string Target => RawInputs.TakesImages(graph) ? ImageLabel : manifest.Target;
+
     /// <summary>Returns the record that stores an image.</summary>
     /// <exception cref="ArgumentException">The bytes are not an image of this size.</exception>
     public static Dictionary<string, string?> ImageRecord(ReadOnlySpan<byte> pixels, int height, int width, string label)
@@ -37,12 +41,14 @@ internal sealed class SampleEncoder(TrainingPackage package, int threads) : IDis
         };
     }
 
-    /// <summary>Returns the columns that hold features by position, in the order of these rows; none if the model does not take them so.</summary>
+    /// <summary>
+    /// Returns the columns that hold features by position, in the order of these rows; none if the model does not take them so.
+    /// </summary>
     /// <exception cref="InvalidDataException">The rows do not fit the model, so their columns must not become the federation's.</exception>
     public IReadOnlyList<string> PositionalColumnsOf(Rows rows)
     {
         if (!manifest.IsPositional || rows.Find(graph.Inputs[0].Name) is not null) return [];
-        int target = new NameLookup(rows.Names).IndexOf(manifest.Target);
+        int target = new NameLookup(rows.Names).IndexOf(Target);
         string[] own = [.. rows.Names.Where((_, column) => column != target)];
         LabelsOf(rows);
         RawInputs.Positional(graph.Inputs[0], rows, own);
@@ -66,7 +72,8 @@ internal sealed class SampleEncoder(TrainingPackage package, int threads) : IDis
         int invalid = Array.FindIndex(features, static feature => !float.IsFinite(feature));
         return invalid < 0
             ? (features, targets)
-            : throw new InvalidDataException($"{rows.Place(invalid / package.Width)} has a missing or infinite value, which this model cannot use");
+            : throw new InvalidDataException(
+                $"{rows.Place(invalid / package.Width)} has a missing or infinite value, which this model cannot use");
     }
 
     public void Dispose() => graph.Dispose();
@@ -91,17 +98,17 @@ internal sealed class SampleEncoder(TrainingPackage package, int threads) : IDis
         {
             return
             [
-                .. RawInputs.Numbers(rows, manifest.Target).Select((value, row) => float.IsFinite((float)value)
+                .. RawInputs.Numbers(rows, Target).Select((value, row) => float.IsFinite((float)value)
                     ? (float)((value - manifest.Center) / manifest.Spread)
-                    : throw rows.Invalid(row, manifest.Target, "is missing or out of range, but every training row needs its target")),
+                    : throw rows.Invalid(row, Target, "is missing or out of range, but every training row needs its target")),
             ];
         }
 
         return
         [
-            .. RawInputs.Texts(rows, manifest.Target).Select((label, row) => ClassOf(label) is >= 0 and var index
+            .. RawInputs.Texts(rows, Target).Select((label, row) => ClassOf(label) is >= 0 and var index
                 ? index
-                : throw rows.Invalid(row, manifest.Target, $"is not one of the federation's classes: {NameLookup.List(manifest.Labels)}")),
+                : throw rows.Invalid(row, Target, $"is not one of the federation's classes: {NameLookup.List(manifest.Labels)}")),
         ];
     }
 

@@ -89,7 +89,8 @@ internal static class RawInputs
             + $"run the file with {nameof(OnnxModel)}"),
     };
 
-    private static double[] Dates(Rows rows, string column)
+    /// <summary>Reads a date column as seconds since 1970, in which NaN is missing.</summary>
+    public static double[] Dates(Rows rows, string column)
     {
         (Cells cells, var values) = (rows[column], new double[rows.Count]);
         for (int row = 0; row < values.Length; row++)
@@ -119,5 +120,6 @@ internal static class RawInputs
         return new OnnxTensor(values, [rows.Count, .. input.Shape.Skip(1)]);
     }
 
-    private static int WidthOf(OnnxValueInfo input) => checked((int)input.Shape.Skip(1).Aggregate(static (product, size) => product * size));
+    private static int WidthOf(OnnxValueInfo input) =>
+        checked((int)input.Shape.Skip(1).Aggregate(static (product, size) => product * size));
 }

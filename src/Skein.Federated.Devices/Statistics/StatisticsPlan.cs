@@ -27,7 +27,11 @@ public sealed record NumberPlan(string Name, double? Minimum = null, double? Max
 /// <summary>A category column of a <see cref="StatisticsPlan"/>.</summary>
 /// <param name="Name">The column's name.</param>
 /// <param name="Known">Public categories, which are in the vocabulary however often they occur.</param>
-public sealed record CategoryPlan(string Name, IReadOnlyList<string> Known);
+public sealed record CategoryPlan(string Name, IReadOnlyList<string> Known)
+{
+    /// <summary>Whether the categories are the tokens of a text or sequence, which edge devices cannot find. Default false.</summary>
+    public bool HasTokens { get; init; }
+}
 
 /// <summary>The statistics of all devices' rows together.</summary>
 /// <param name="Rows">The number of rows; null under differential privacy.</param>
