@@ -33,6 +33,13 @@ internal static class JobResolver
         StrategyKind strategy = StrategyTable.Find(spec.Strategy ?? (isAlone ? SingleTraining.Kind : DataParallelTraining.Kind).Name);
         ElasticSize? elastic = ElasticSettings.Read(spec, strategy, worldSize);
         int processes = Math.Max(worldSize, elastic?.Most ?? 1);
+        if (workload.InspectData is not null && defaults.Optimizer == "adamw")
+        {
+            // Parameter servers have no AdamW, and its decoupled weight decay would be far too strong as another optimizer's L2 penalty.
+            if (strategy.Name == "parameter-server") defaults = defaults with { Optimizer = "adam" };
+            if ((spec.Optimizer ?? defaults.Optimizer) != "adamw") defaults = defaults with { WeightDecay = 0 };
+        }
+
         string optimizer = Usage.OneOf("optimizer", spec.Optimizer ?? defaults.Optimizer, OptimizerChoice.Names);
         (double batchFactor, double rateFactor) = ElasticSettings.ReadGrowth(spec, elastic, worldSize);
         long batch = Usage.AtLeast("--batch-size", spec.BatchSize ?? defaults.BatchSize, 1);
