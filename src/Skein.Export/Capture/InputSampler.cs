@@ -9,12 +9,12 @@ namespace Skein.Export.Capture;
 internal sealed class InputSampler
 {
     private readonly Tensor[] examples;
-    private readonly Generator random = new(0);
+    private readonly Generator random;
     private readonly bool[] variesFreely;
 
-    public InputSampler(Tensor[] examples, ModuleRunner runner)
+    public InputSampler(Tensor[] examples, ModuleRunner runner, Generator random)
     {
-        this.examples = examples;
+        (this.examples, this.random) = (examples, random);
         // An example of zeros, or of one row, has too few values to draw from. It is varied freely if the module accepts that.
         variesFreely = new bool[examples.Length];
         for (int input = 0; input < examples.Length; input++)

@@ -20,12 +20,12 @@ internal sealed record CapturedModel(
     IReadOnlyList<OnnxValueInfo> Outputs, IReadOnlyList<string> Notices);
 
 /// <summary>The export's main path: find the dynamic axes, trace at several sizes, lower to ONNX, and verify on other inputs.</summary>
-internal sealed class ModelCapture(ModuleRunner runner, Tensor[] examples, OnnxExportOptions options)
+internal sealed class ModelCapture(ModuleRunner runner, Tensor[] examples, OnnxExportOptions options, Generator random)
 {
     // Inputs far from the example's range, which may take the other side of a branch.
     private static readonly Func<Tensor, Tensor>[] Distortions = [x => x.abs(), x => -x.abs(), x => x * 1000, x => x / 1000];
 
-    private readonly InputSampler sampler = new(examples, runner);
+    private readonly InputSampler sampler = new(examples, runner, random);
 
     /// <inheritdoc cref="OnnxExporter.Export(nn.Module, string, IReadOnlyList{Tensor}, OnnxExportOptions)" path="/exception"/>
     public static CapturedModel Run(nn.Module module, IReadOnlyList<Tensor> examples, OnnxExportOptions options)
@@ -43,6 +43,7 @@ internal sealed class ModelCapture(ModuleRunner runner, Tensor[] examples, OnnxE
         using var scope = NewDisposeScope();
         Tensor[] inputs = [.. examples.Select(static example => example.detach().contiguous())];
         foreach (Tensor input in inputs) OnnxFormat.ToRuntime(input);
+        using var random = new Generator(0);
         using var runner = new ModuleRunner(module, options.Forward ?? ForwardMethod.Of(module, inputs.Length));
         int outputs = runner.Run(inputs).Length;
         if (outputs == 0) throw new ExportException(ExportFailure.InvalidModel, "forward returns no tensor");
@@ -54,7 +55,7 @@ internal sealed class ModelCapture(ModuleRunner runner, Tensor[] examples, OnnxE
         string[] names = [.. options.InputNames, .. options.OutputNames];
         return names.Any(string.IsNullOrEmpty) || names.Distinct().Count() < names.Length
             ? throw new ArgumentException($"inputs and outputs need distinct names, but have {string.Join(", ", names)}", nameof(options))
-            : new ModelCapture(runner, inputs, options).Capture();
+            : new ModelCapture(runner, inputs, options, random).Capture();
     }
 
     private static IReadOnlyList<string> Names(IReadOnlyList<string>? given, string kind, int count) =>

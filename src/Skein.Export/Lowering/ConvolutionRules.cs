@@ -6,12 +6,14 @@ namespace Skein.Export.Lowering;
 /// <summary>Convolutions, padding and resampling.</summary>
 internal static class ConvolutionRules
 {
+    private static readonly string[] PaddingModes = ["reflect", "replicate", "circular", "constant"];
+
     public static void AddTo(OperatorTable table)
     {
         table.Add("_convolution convolution", Convolution);
         table.Add("_convolution_mode", NamedPadding);
         table.Add("pad", c => Pad(c, (string)c[2]!, c.Optional(3)));
-        table.Add("_pad_enum", c => Pad(c, new[] { "reflect", "replicate", "circular", "constant" }[c.Int(2)], c.Optional(3)));
+        table.Add("_pad_enum", c => Pad(c, PaddingModes[c.Int(2)], c.Optional(3)));
         table.Add("constant_pad_nd", c => Pad(c, "constant", c.Operand(2)));
         table.Add("reflection_pad1d reflection_pad2d reflection_pad3d", c => Pad(c, "reflect", null));
         table.Add("replication_pad1d replication_pad2d replication_pad3d", c => Pad(c, "replicate", null));
