@@ -4,6 +4,7 @@ using System.Text.Json.Nodes;
 using Skein.Cli.Checkpoints;
 using Skein.Data;
 using Skein.Data.Csv;
+using Skein.Data.Images;
 using Skein.Data.Schemas;
 
 namespace Skein.Cli.Data;
@@ -11,7 +12,7 @@ namespace Skein.Cli.Data;
 /// <summary><c>skein data</c>: shows and converts a table as Skein reads it, without loading LibTorch.</summary>
 internal static class DataCommand
 {
-    private static readonly Argument<string> Source = new("DATA") { Description = "A table file, folder, quoted glob or s3:// URL" };
+    private static readonly Argument<string> Source = new("DATA") { Description = "A table or images: file, folder, glob or s3:// URL" };
     private static readonly Argument<string> Output = new("OUTPUT") { Description = "A .parquet, .csv, .tsv or .jsonl file" };
     private static readonly Option<string?> Ignore = NewOption.Text("--ignore", "A,B", "Columns to leave out");
     private static readonly Option<string[]> Types = new("--column")
@@ -76,7 +77,8 @@ internal static class DataCommand
         IReadOnlyDictionary<string, ColumnType> types = ColumnTypes.ParseOverrides(parsed.GetValue(Types) ?? []);
         string[]? ignored = parsed.GetValue(Ignore)?.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries);
         S3Data.Register(parsed.GetValue(CheckpointPlace.Endpoint));
-        Table table = Table.Open(parsed.GetRequiredValue(Source), TableFlags.Read(parsed));
+        string source = parsed.GetRequiredValue(Source);
+        Table table = ImageSet.Holds(source) ? ImageSet.ToTable(source) : Table.Open(source, TableFlags.Read(parsed));
         TableProfile profile = TableProfile.Infer(table, types, ignored);
         foreach (string notice in profile.Notices) Console.Error.WriteLine($"note: {notice}");
         return (table, profile);

@@ -2,6 +2,7 @@ using System.CommandLine;
 using System.Diagnostics;
 using System.Text.Json;
 using Skein.Cli.Checkpoints;
+using Skein.Cli.Data;
 using Skein.Cli.LibTorch;
 using Skein.Data;
 using Skein.Data.Prediction;
@@ -29,13 +30,11 @@ internal static class PredictCommands
         "--workers", "N", $"Number of threads that run the model [default: the number of cores, at most {MostDefaultWorkers}]");
     private static readonly Option<string?> Copy = NewOption.Text(
         "--copy", "A,B", "Input columns to copy to the output, such as an identifier");
-    private static readonly Option<bool> SkipBadRows = NewOption.Flag(
-        "--skip-bad-rows", "Skip and count rows that cannot be read or have no target, instead of refusing the data");
 
     public static Command CreatePredict()
     {
         var command = new Command("predict", "Write a trained model's predictions for new data") { Model, Data, Output, Workers, Copy };
-        command.Add(CheckpointPlace.Endpoint);
+        foreach (Option option in TableFlags.Layout.Append(CheckpointPlace.Endpoint)) command.Add(option);
         command.SetAction(static (parsed, _) => RunAsync(parsed, (predictor, data, options) =>
         {
             string output = parsed.GetRequiredValue(Output);
@@ -49,12 +48,11 @@ internal static class PredictCommands
 
     public static Command CreateEvaluate()
     {
-        var command = new Command("evaluate", "Measure a trained model on labeled data") { Model, Data, Workers, SkipBadRows };
-        command.Add(CheckpointPlace.Endpoint);
+        var command = new Command("evaluate", "Measure a trained model on labeled data") { Model, Data, Workers };
+        foreach (Option option in TableFlags.All.Append(CheckpointPlace.Endpoint)) command.Add(option);
         command.SetAction(static (parsed, _) => RunAsync(parsed, (predictor, data, options) =>
         {
-            Evaluation result =
-                predictor.Evaluate(data, options with { Table = new TableOptions { SkipBadRows = parsed.GetValue(SkipBadRows) } });
+            Evaluation result = predictor.Evaluate(data, options);
             if (result.RowsWithUnknownLabel > 0)
             {
                 Console.Error.WriteLine($"warning: {result.RowsWithUnknownLabel} row(s) have unknown labels, which count as wrong");
@@ -85,6 +83,7 @@ internal static class PredictCommands
     {
         int workers = (int)Usage.AtLeast(
             Workers.Name, parsed.GetValue(Workers) ?? Math.Min(Environment.ProcessorCount, MostDefaultWorkers), 1);
+        TableOptions table = TableFlags.Read(parsed);
         try
         {
             S3Data.Register(parsed.GetValue(CheckpointPlace.Endpoint));
@@ -93,6 +92,7 @@ internal static class PredictCommands
             (object json, string text) = run(predictor, parsed.GetRequiredValue(Data), new PredictionOptions
             {
                 Workers = workers,
+                Table = table,
                 Progress = ProgressLines(),
                 Notice = static notice => Console.Error.WriteLine($"note: {notice.ReplaceLineEndings(" ")}"),
                 CancellationToken = interruption.Token,

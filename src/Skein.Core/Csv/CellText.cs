@@ -18,16 +18,15 @@ public static class CellText
         Span<char> lower = stackalloc char[7];
         return IsMissing(cell) || (cell.ToLowerInvariant(lower) is > 0 and var length
             && lower[..length] is "na" or "n/a" or "n.a." or "nan" or "-nan" or "nat" or "null" or "none" or "nil" or "missing" or "?"
-                or "-"
-                or "--" or "." or "\u2013" or "\u2014");
+                or "-" or "--" or "." or "\u2013" or "\u2014");
     }
 
     /// <summary>Parses true/false and yes/no in any letter case.</summary>
     public static bool? ParseBoolean(ReadOnlySpan<char> cell)
     {
         Span<char> lower = stackalloc char[5];
-        return lower[..Math.Max(0, cell.Trim().ToLowerInvariant(lower))] switch { "true" or "yes" => true, "false" or "no" => false, _ =>
-            null };
+        int length = Math.Max(0, cell.Trim().ToLowerInvariant(lower));
+        return lower[..length] switch { "true" or "yes" => true, "false" or "no" => false, _ => null };
     }
 
     /// <summary>Whether a spreadsheet would run the text as a formula, once the apostrophes that prevent this are removed.</summary>
@@ -41,5 +40,6 @@ public static class CellText
 
     internal static bool IsValue(ReadOnlySpan<char> cell) => NumberParser.IsNumber(cell);
 
-    internal static char Narrow(char c) => c is >= '\uFF01' and <= '\uFF5E' ? (char)(c - 0xFEE0) : c == '\u2212' ? '-' : c;
+    /// <summary>Converts a full-width character or the typographic minus sign to ASCII.</summary>
+    public static char Narrow(char c) => c is >= '\uFF01' and <= '\uFF5E' ? (char)(c - 0xFEE0) : c == '\u2212' ? '-' : c;
 }

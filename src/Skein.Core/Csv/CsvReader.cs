@@ -12,6 +12,7 @@ namespace Skein.Data.Csv;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class CsvReader : IDisposable
 {
+    private static readonly SearchValues<char> QuotesAndSpaces = SearchValues.Create('"', ' ', '\u00A0', TextBlocks.LiteralQuote);
     private readonly List<(int First, int Fields, int Filled, long Line)> records = [];
     private (int Start, int Length)[] cells = ArrayPool<(int, int)>.Shared.Rent(1024);
     private char[] text = ArrayPool<char>.Shared.Rent(1);
@@ -48,6 +49,10 @@ public sealed class CsvReader : IDisposable
     /// <summary>A record's number of fields (0 if it has an unclosed quote), and that number without empty fields at the end.</summary>
     public (int Fields, int Filled) WidthOf(int record) => (records[record].Fields, records[record].Filled);
 
+    /// <summary>A record's fields as strings.</summary>
+    public string[] FieldsOf(int record) =>
+        [.. Enumerable.Range(0, records[record].Fields).Select(field => this[record, field].ToString())];
+
     /// <summary>Whether a non-empty field was quoted.</summary>
     public bool IsQuoted(int record, int field) =>
         cells[records[record].First + field].Start is > 0 and var start && text[start - 1] == '"';
@@ -60,6 +65,7 @@ public sealed class CsvReader : IDisposable
         {
             (int start, int length) = cells[all[rows[row]].First + field];
             if (length == 0) values[row] = double.NaN;
+            else if (ShortDecimal.TryParse(text, start, length, parser.Mark, out double value)) values[row] = value;
             else if (!parser.TryParse(text.AsSpan(start, length), out values[row])) return false;
         }
 
@@ -83,7 +89,7 @@ public sealed class CsvReader : IDisposable
         {
             // Sep's fields tile the row, so their lengths locate them in this block's text, which outlives Sep's buffer.
             int fields = row.ColCount, filled = 0;
-            bool isPlain = !row.Span.ContainsAny('"', ' ', TextBlocks.LiteralQuote);
+            bool isPlain = !row.Span.ContainsAny(QuotesAndSpaces);
             Grow(ref cells, used + fields, used);
             for (int field = 0; field < fields; field++)
             {
@@ -123,9 +129,6 @@ public sealed class CsvReader : IDisposable
         (text, cells) = ([], []);
     }
 
-    internal string[] FieldsOf(int record) =>
-        [.. Enumerable.Range(0, records[record].Fields).Select(field => this[record, field].ToString())];
-
     private static void Grow<T>(ref T[] array, int size, int keep)
     {
         if (array.Length >= size) return;
@@ -160,8 +163,8 @@ public sealed class CsvReader : IDisposable
 
     private (int Start, int Length) Unquote(int start, int length)
     {
-        for (; length > 0 && text[start] == ' '; length--) start++;
-        while (length > 0 && text[start + length - 1] == ' ') length--;
+        for (; length > 0 && text[start] is ' ' or '\u00A0'; length--) start++;
+        while (length > 0 && text[start + length - 1] is ' ' or '\u00A0') length--;
         if (length > 1 && text[start] == '"') (start, length) = (start + 1, length - 2);
         Span<char> cell = text.AsSpan(start, length);
         if (!cell.ContainsAny('"', TextBlocks.LiteralQuote)) return (start, length);

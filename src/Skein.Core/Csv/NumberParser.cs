@@ -13,7 +13,8 @@ namespace Skein.Data.Csv;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class NumberParser(char mark = '\0', char fallback = '.')
 {
-    private static readonly double[] Powers = [1, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15];
+    /// <summary>The decimal mark, or 0 while it is unknown.</summary>
+    internal char Mark => mark;
 
     /// <summary>Creates each column's parser from sample cells. In CSV, a column without evidence follows the others.</summary>
     public static NumberParser[] Detect(int columns, int rows, Func<int, int, ReadOnlySpan<char>> cell, char? separator, char? decimalMark)
@@ -74,7 +75,7 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
         else if (count <= 15)
         {
             // Both operands are exact, so the quotient is correctly rounded.
-            value = digits / Powers[count - whole] * (1 - (2 * isNegative));
+            value = digits / ShortDecimal.Powers[count - whole] * (1 - (2 * isNegative));
             return true;
         }
 

@@ -34,11 +34,18 @@ public sealed class TableHeader
         else if (HasRowNames(head, rows, quotesFirstField)) head = ["", .. head];
 
         Records = top + (isNamed ? 1 : 0);
+        if (isNamed && hasHeader is null && StartsWithUnits(rows))
+        {
+            notices.Add($"skipped a row of units below the header of {file} (--header true reads it as data)");
+            (Records, rows) = (Records + 1, rows[1..]);
+        }
+
         var empty = new List<int>();
         for (int field = 0; field < head.Length; field++)
         {
             if (head[field] == "" && rows.All(row => At(row, field) == "")) empty.Add(field);
-            else if (isNamed && field == 0 && head.Length > 1 && head[0] is "" or "Unnamed: 0")
+            else if (isNamed && names.Count == 0 && head.Length > field + 1
+                && (head[field] == "Unnamed: 0" || (head[field] == "" && field == empty.Count)))
             {
                 notices.Add($"left out the unnamed first column of {file}, which is a row index");
             }
@@ -88,9 +95,8 @@ public sealed class TableHeader
         int first = Array.FindIndex(sample, static row => Filled(row) > 1 && !IsComment(row));
         if (wide is <= 0 or > 50 || first < 0 || first >= wide) return wide is <= 0 or > 50 || (first < 0 && full > 1) ? 0 : wide;
         string[][] below = sample[(wide + 1)..];
-        return !sample[wide].Any(static cell => CellText.IsValue(cell)) && Enumerable.Range(0, width).Any(at => IsNumeric(below, at))
-            ? wide
-            : first;
+        bool isNames = !sample[wide].Any(static cell => CellText.IsValue(cell) || cell == "NA");
+        return isNames && (sample[first].Length < width - 1 || Enumerable.Range(0, width).Any(at => IsNumeric(below, at))) ? wide : first;
 
         static bool IsComment(string[] row) => row is [['#', ' ', ..], ..];
     }
@@ -101,8 +107,33 @@ public sealed class TableHeader
         string[] above = [.. head.Where((_, field) => rows.Length == 0 ? CellText.IsValue(head[field]) : IsNumeric(rows, field))];
         string[] values = [.. above.Where(static cell => CellText.IsValue(cell))];
         if (values.Length == 0 || above.Any(static cell => !CellText.IsValue(cell) && cell is not ("" or "NA" or "?"))) return false;
+        if (HasIndex(head, rows) || NamesMeasurements(head, rows, values)) return false;
         int[] counted = [.. values.Select(static cell => int.TryParse(cell, CultureInfo.InvariantCulture, out int value) ? value : -1)];
         return !(counted is [0, _, _, ..] or [> 1900 and < 2100, _, ..] && counted.Index().All(at => at.Item == counted[0] + at.Index));
+    }
+
+    // pandas leaves the name of its index empty, and numbers columns that have no names.
+    private static bool HasIndex(string[] head, string[][] rows) =>
+        head is ["", "0", ..] && rows.Length > 0 && rows.Index().All(static row => row.Item[0] == $"{row.Index}");
+
+    // Wavelengths or years as names: they rise, and a repetitive text column, such as the label, never repeats its own name.
+    private static bool NamesMeasurements(string[] head, string[][] rows, string[] values)
+    {
+        double[] numbers = [.. values.Select(static cell => new NumberParser().TryParse(cell, out double value) ? value : double.NaN)];
+        int[] words = [.. Enumerable.Range(0, head.Length).Where(field => head[field] != "" && !CellText.IsValue(head[field]))];
+        return numbers.Length >= 3 && numbers.Zip(numbers.Skip(1)).All(static pair => pair.First < pair.Second)
+            && words.All(field => rows.All(row => At(row, field) != head[field]))
+            && words.Any(field => rows.DistinctBy(row => At(row, field)).Count() * 5 <= rows.Length);
+    }
+
+    // Units are words above the numbers, with no number beside them. Other text makes it a sample, unless there are several units.
+    private static bool StartsWithUnits(string[][] rows)
+    {
+        if (rows is not [[_, _, ..] first, _, _, ..] || first.Any(static cell => CellText.IsValue(cell))) return false;
+        string[][] below = rows[1..];
+        ILookup<bool, string> words = first.Index().Where(static cell => !CellText.IsMissingNumber(cell.Item))
+            .ToLookup(cell => IsNumeric(below, cell.Index), static cell => cell.Item);
+        return words[true].Distinct().Count() > (words[false].All(static cell => cell is ['(', .., ')'] or ['[', .., ']']) ? 0 : 1);
     }
 
     // R's write.table gives every row a unique name, and the header no field for it.
@@ -110,38 +141,4 @@ public sealed class TableHeader
         rows.Length > 0 && rows.All(row => row.Length == head.Length + 1) && rows.Any(static row => row[^1] != "")
         && rows.DistinctBy(static row => row[0]).Count() == rows.Length
         && (isQuoted || (rows.Length > 1 && head.Length > 1 && rows.Index().All(static row => row.Item[0] == $"{row.Index + 1}")));
-}
-
-/// <summary>Finds columns by name: exactly, or else ignoring letter case, spaces, hyphens and underscores if that leaves one.</summary>
-[EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class NameLookup
-{
-    private readonly Dictionary<string, int> exact = [], loose = [];
-
-    /// <summary>Indexes <paramref name="names"/>.</summary>
-    public NameLookup(IEnumerable<string> names)
-    {
-        foreach ((int index, string name) in names.Index())
-        {
-            exact[name] = index;
-            if (!loose.TryAdd(Simplify(name), index)) loose[Simplify(name)] = -1;
-        }
-    }
-
-    /// <summary>Returns the name's position, or -1.</summary>
-    public int IndexOf(string name) => exact.TryGetValue(name, out int index) ? index : loose.GetValueOrDefault(Simplify(name), -1);
-
-    /// <summary>Lists the first names for a message.</summary>
-    public static string List(IReadOnlyList<string> names) =>
-        string.Join(", ", names.Take(40).Select(static name => CellText.Quote(name))) + (names.Count > 40 ? ", ..." : "");
-
-    /// <summary>Throws <see cref="InvalidDataException"/> if a name occurs twice.</summary>
-    public static void CheckUnique(IEnumerable<string> names, string file)
-    {
-        if (names.CountBy(static name => name).FirstOrDefault(static name => name.Value > 1).Key is not { } twice) return;
-        throw new InvalidDataException($"{file} has two columns named {CellText.Quote(twice)}; rename or remove one");
-    }
-
-    private static string Simplify(string name) =>
-        string.Concat(name.Where(static c => !char.IsWhiteSpace(c) && c is not ('_' or '-')).Select(CellText.Narrow)).ToUpperInvariant();
 }

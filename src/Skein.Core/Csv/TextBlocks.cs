@@ -42,6 +42,23 @@ public sealed partial class TextBlocks : IDisposable
 
     private int Start => buffer.AsSpan(0, filled).StartsWith("\uFEFF"u8) ? 3 : 0;
 
+    /// <summary>Returns the encoding with a standard or Python name, such as <c>windows-1252</c> or <c>cp1252</c>; or null.</summary>
+    public static Encoding? FindEncoding(string name)
+    {
+        ArgumentNullException.ThrowIfNull(name);
+        name = name.ToLowerInvariant() switch { "utf8" or "utf-8-sig" => "utf-8", "latin-1" => "latin1", var other => other };
+        EncodingProvider pages = CodePagesEncodingProvider.Instance;
+        try
+        {
+            return (name is ['c', 'p', .. var digits] && ushort.TryParse(digits, out ushort page) ? pages.GetEncoding(page) : null)
+                ?? pages.GetEncoding(name) ?? Encoding.GetEncoding(name);
+        }
+        catch (Exception error) when (error is ArgumentException or NotSupportedException)
+        {
+            return null;
+        }
+    }
+
     /// <summary>Continues at a block whose <see cref="Offset"/> and <see cref="Line"/> were recorded earlier.</summary>
     public void Seek(long offset, long line) => (stream.Position, Offset, Line, filled, length) = (offset, offset, line, 0, 0);
 

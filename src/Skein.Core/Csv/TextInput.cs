@@ -20,6 +20,12 @@ internal static class TextInput
             head = Peek(ref stream);
         }
 
+        if (head is [0x28, 0xB5, 0x2F, 0xFD] or [0xFD, 0x37, 0x7A, 0x58] or [0x42, 0x5A, 0x68, >= 0x31 and <= 0x39])
+        {
+            stream.Dispose();
+            throw new InvalidDataException($"{name} is compressed with Zstandard, xz or bzip2; decompress it, or use gzip");
+        }
+
         Encoding? encoding = encodingName is not null ? Named(encodingName) : head switch
         {
             [0xFF, 0xFE, 0, 0, ..] => Encoding.UTF32,
@@ -30,7 +36,8 @@ internal static class TextInput
         return encoding is null ? stream : Encoding.CreateTranscodingStream(stream, encoding, Encoding.UTF8);
     }
 
-    private static Encoding Named(string name) => CodePagesEncodingProvider.Instance.GetEncoding(name) ?? Encoding.GetEncoding(name);
+    private static Encoding Named(string name) =>
+        TextBlocks.FindEncoding(name) ?? throw new ArgumentException($"'{name}' is not the name of an encoding");
 
     private static byte[] Peek(ref Stream stream)
     {

@@ -60,6 +60,18 @@ public static partial class ImageSet
         return images.Count > 0 ? images : throw new FileNotFoundException($"{path} has no PNG or JPEG images, and no shards of them", path);
     }
 
+    /// <summary>Lists images, as <see cref="Open"/> does, in a table with the columns <c>path</c> and <c>label</c>.</summary>
+    /// <exception cref="FileNotFoundException">The path matches no image.</exception>
+    /// <exception cref="InvalidDataException">A shard is truncated or damaged.</exception>
+    public static Table ToTable(string path)
+    {
+        IReadOnlyList<ImageEntry> images = Open(path);
+        return Table.FromTypedColumns(
+            path,
+            (Column.FromTexts("path", [.. images.Select(static image => image.Path)]), ColumnType.Identifier),
+            (Column.FromTexts("label", [.. images.Select(static image => image.Label)]), ColumnType.Category));
+    }
+
     /// <summary>
     /// Returns the subfolders of a folder that holds only <c>train</c> and perhaps <c>val</c> (<c>valid</c>, <c>validation</c>) and
     /// <c>test</c>; null for any other path, including one where these are the names of classes.

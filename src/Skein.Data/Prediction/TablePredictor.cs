@@ -69,6 +69,7 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
         int inputs = preprocessor.Inputs.Count;
         var unusual = new UnusualValues(preprocessor);
         long skipped = 0;
+        int announced = table.Notices.Count;
         ColumnSpec[] target = targets is null ? [] : [targets.Spec];
         foreach (TableBatch batch in table.Read([.. preprocessor.Inputs, .. copied, .. target]))
         {
@@ -84,6 +85,7 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
             }
         }
 
+        foreach (string line in table.Notices.Skip(announced)) notice?.Invoke(line);
         if (skipped > 0) notice?.Invoke($"skipped {skipped} bad row(s) of {table.Name}");
         foreach (string line in unusual.Describe()) notice?.Invoke(line);
     }

@@ -16,8 +16,10 @@ namespace Skein.Data;
 /// </example>
 public sealed class Table
 {
+    private const int MaxReadingNotices = 10;
     private readonly TableSchema schema;
     private readonly DateOrders dateOrders;
+    private readonly string[] openingNotices;
 
     private Table(string name, IReadOnlyList<FileReader> readers, TableOptions options, IEnumerable<string> notices)
     {
@@ -25,7 +27,7 @@ public sealed class Table
         schema = new TableSchema(readers);
         dateOrders = new DateOrders(this);
         Files = [.. readers.Select(static reader => reader.Name)];
-        Notices = [.. notices, .. readers[0].Notices, .. schema.Notices];
+        openingNotices = [.. notices, .. readers[0].Notices, .. schema.Notices];
     }
 
     /// <summary>The path or pattern that was opened.</summary>
@@ -40,8 +42,15 @@ public sealed class Table
     /// <summary>The columns as the first file spells and orders them, followed by the keys of <c>key=value</c> folders.</summary>
     public IReadOnlyList<string> ColumnNames => schema.Names;
 
-    /// <summary>Decisions that the user should be shown, such as skipped title rows or a dropped index column.</summary>
-    public IReadOnlyList<string> Notices { get; }
+    /// <summary>
+    /// Decisions that the user should be shown, such as skipped title rows or a dropped index column. Reading may append to them, for
+    /// example when it reaches a row of totals.
+    /// </summary>
+    public IReadOnlyList<string> Notices =>
+        [.. openingNotices, .. schema.Readers.SelectMany(static reader => reader.ReadingNotices).Take(MaxReadingNotices)];
+
+    /// <summary>The column types that need no inference, in the order of <see cref="ColumnNames"/>; empty for most tables.</summary>
+    internal ColumnType[] KnownTypes { get; private init; } = [];
 
     /// <summary>Opens CSV, TSV, Parquet, Arrow IPC, JSON Lines or xlsx data, and checks that all files have the same columns.</summary>
     /// <param name="path">
@@ -122,6 +131,15 @@ public sealed class Table
         return parts;
     }
 
+    internal static Table FromTypedColumns(string name, params (Column Cells, ColumnType Type)[] columns) =>
+        new(name, [new MemoryReader([.. columns.Select(static column => column.Cells)])], new(), [])
+        {
+            KnownTypes = [.. columns.Select(static column => column.Type)],
+        };
+
+    /// <summary>Whether a format with typed columns stores this one as strings.</summary>
+    internal bool IsStoredAsText(int column) => schema.StoredKinds.GetValueOrDefault(column, ColumnKind.Number) == ColumnKind.Text;
+
     internal int IndexOf(string name) => schema.Lookup.IndexOf(name) is >= 0 and var index
         ? index
         : throw new InvalidDataException($"{Name} has no column '{name}'; its columns are {NameLookup.List(ColumnNames)}");
@@ -146,8 +164,7 @@ public sealed class Table
         ArgumentNullException.ThrowIfNull(files);
         options ??= new();
         if (options.DecimalMark is not (null or '.' or ',')) throw new ArgumentException("the decimal mark must be '.' or ','");
-        // Spark writes an empty file for a partition without rows.
-        FileReader[] readers = [.. files.Where(static file => file.Length > 0).Select(file => FileFormats.Open(file, options))];
+        FileReader[] readers = [.. files.Where(static file => !FileFormats.IsEmpty(file)).Select(file => FileFormats.Open(file, options))];
         return readers.Length > 0 ? new(name, readers, options, notices) : throw new InvalidDataException($"{name} is empty");
     }
 }

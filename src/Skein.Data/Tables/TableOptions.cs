@@ -1,8 +1,14 @@
+using System.ComponentModel;
+
 namespace Skein.Data;
 
 /// <summary>Settings for files that detection cannot decide. The defaults suit nearly all files.</summary>
 public sealed record TableOptions
 {
+    /// <summary>The command-line options that <see cref="Parse"/> reads.</summary>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public static IReadOnlyList<string> Flags { get; } = ["--separator", "--decimal", "--date-order", "--header", "--encoding", "--sheet"];
+
     /// <summary>
     /// Whether to skip and count rows that have the wrong number of fields, or a requested cell that cannot be read. By default such a
     /// row is an error. A damaged file is always an error.
@@ -26,4 +32,39 @@ public sealed record TableOptions
 
     /// <summary>The worksheet of a workbook. Null selects the first visible one that holds a table.</summary>
     public string? Sheet { get; init; }
+
+    /// <summary>Parses the options as a command line or a job file spells them.</summary>
+    /// <param name="valueOf">Returns the text of one of <see cref="Flags"/>, or null if it is not set.</param>
+    /// <exception cref="FormatException">A value is invalid; the message names the option and the valid values.</exception>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public static TableOptions Parse(Func<string, string?> valueOf)
+    {
+        ArgumentNullException.ThrowIfNull(valueOf);
+        return new()
+        {
+            Separator = valueOf("--separator") switch
+            {
+                null => null,
+                "tab" or "\\t" or "\t" => '\t',
+                [>= ' ' and <= '~' and not '"' and var separator] => separator,
+                var other => throw new FormatException($"--separator must be one ASCII character or 'tab', but is '{other}'"),
+            },
+            DecimalMark = Choose("--decimal", ".", ",") is { } isPoint ? isPoint ? '.' : ',' : null,
+            DayFirst = Choose("--date-order", "dmy", "mdy"),
+            HasHeader = Choose("--header", "true", "false"),
+            Encoding = valueOf("--encoding") is { } name ? CheckEncoding(name) : null,
+            Sheet = valueOf("--sheet"),
+        };
+
+        bool? Choose(string option, string first, string second) => valueOf(option)?.ToLowerInvariant() switch
+        {
+            null => null,
+            var value when value == first || value == second => value == first,
+            var value => throw new FormatException($"{option} must be '{first}' or '{second}', but is '{value}'"),
+        };
+
+        static string CheckEncoding(string name) => Csv.TextBlocks.FindEncoding(name) is null
+            ? throw new FormatException($"--encoding must be a name such as utf-8, windows-1251, shift_jis or gbk, but is '{name}'")
+            : name;
+    }
 }

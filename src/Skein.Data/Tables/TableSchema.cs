@@ -21,7 +21,7 @@ internal sealed class TableSchema
                 .Where(pair => pair is [not "", _] && stored.IndexOf(pair[0]) < 0)];
             columns[index] = [.. reader.Names, .. pairs.Select(static pair => pair[0])];
             files[index] = (stored, new(pairs.Select(static pair => pair[0])),
-                [.. pairs.Select(static pair => pair[1] == "__HIVE_DEFAULT_PARTITION__" ? null : pair[1])]);
+                [.. pairs.Select(static pair => pair[1] is "__HIVE_DEFAULT_PARTITION__" or "NULL" ? null : pair[1])]);
         }
 
         // JSON writers leave out null values, so a JSON Lines file may lack some columns.
@@ -32,7 +32,6 @@ internal sealed class TableSchema
             throw new InvalidDataException($"{readers[0].Name} has {Names.Count} columns; a table has 1 to {TableHeader.MaxColumns}");
         }
 
-        var isText = new Dictionary<int, (bool IsText, string File)>();
         foreach ((int index, FileReader reader) in readers.Index())
         {
             string[] extra = [.. columns[index].Where(name => Lookup.IndexOf(name) < 0)];
@@ -46,17 +45,7 @@ internal sealed class TableSchema
             }
 
             if (absent.Length > 0 && Notices.Count == 0) Notices.Add($"{reader.Name}{difference}; those cells are missing");
-            foreach ((int at, ColumnKind? kind) in (reader.Kinds ?? []).Index().Where(static column => column.Item is not null))
-            {
-                int column = Lookup.IndexOf(reader.Names[at]);
-                if (isText.TryAdd(column, (kind == ColumnKind.Text, reader.Name)) || isText[column].IsText == (kind == ColumnKind.Text))
-                {
-                    continue;
-                }
-
-                throw new InvalidDataException(
-                    $"column '{Names[column]}' is text in only one of {reader.Name} and {isText[column].File}; use one schema");
-            }
+            CheckKinds(reader);
         }
     }
 
@@ -67,6 +56,9 @@ internal sealed class TableSchema
     public NameLookup Lookup { get; }
 
     public List<string> Notices { get; } = [];
+
+    /// <summary>The kind of each column that a typed format stores, with whole numbers counted as numbers.</summary>
+    public Dictionary<int, ColumnKind> StoredKinds { get; } = [];
 
     public IEnumerable<RawBatch> Read(int file, int[] columns, TablePart? part)
     {
@@ -79,5 +71,23 @@ internal sealed class TableSchema
                 ? batch.Columns[Array.BinarySearch(needed, at)]
                 : Cells.Constant(values.ElementAtOrDefault(keys.IndexOf(Names[columns[index]]))))],
         });
+    }
+
+    private void CheckKinds(FileReader reader)
+    {
+        foreach ((int at, ColumnKind? stored) in (reader.Kinds ?? []).Index())
+        {
+            if (stored is null) continue;
+            int column = Lookup.IndexOf(reader.Names[at]);
+            ColumnKind kind = stored == ColumnKind.WholeNumber ? ColumnKind.Number : stored.Value;
+            if (StoredKinds.TryAdd(column, kind) || StoredKinds[column] == kind) continue;
+            FileReader first = Readers.First(other => other.Kinds is [_, ..] kinds
+                && new NameLookup(other.Names).IndexOf(Names[column]) is >= 0 and var own && kinds[own] is not null);
+            throw new InvalidDataException(
+                $"column '{Names[column]}' is {Describe(kind)} in {reader.Name}, but {Describe(StoredKinds[column])} in {first.Name}; "
+                + "all files need the same schema");
+        }
+
+        static string Describe(ColumnKind kind) => (kind == ColumnKind.Text ? "" : "a ") + kind.ToString().ToLowerInvariant();
     }
 }

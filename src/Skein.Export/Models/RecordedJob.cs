@@ -2,6 +2,7 @@ using System.Text.Json;
 using System.Text.Json.Serialization;
 using Skein.Collectives.Files;
 using Skein.Core.Runs;
+using Skein.Data;
 
 namespace Skein.Export.Models;
 
@@ -26,6 +27,17 @@ internal sealed record RecordedJob
     public long Seed { get; init; }
 
     public bool SkipBadRows { get; init; }
+
+    [JsonExtensionData]
+    public Dictionary<string, JsonElement> Other { get; set; } = [];
+
+    /// <summary>The options that the job's tables were read with.</summary>
+    [JsonIgnore]
+    public TableOptions Reading =>
+        TableOptions.Parse(flag => Other.GetValueOrDefault(flag[2..].Replace('-', '_')) is { ValueKind: JsonValueKind.String } value
+            ? value.GetString()
+            : null) with
+        { SkipBadRows = SkipBadRows };
 
     /// <summary>The path of the training data; null for a named workload.</summary>
     [JsonIgnore]

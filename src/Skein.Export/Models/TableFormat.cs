@@ -54,7 +54,7 @@ internal sealed class TableFormat : InputFormat
 
     public override Task<List<Batch>> ReadHeldOutAsync(RecordedJob job, Workload? workload, int limit, CancellationToken cancellationToken)
     {
-        var options = new TableOptions { SkipBadRows = job.SkipBadRows };
+        TableOptions options = job.Reading;
         if (job.TestData is { } test) return Task.FromResult(Read(Table.Open(test, options), limit, static _ => true, cancellationToken));
         if (job.Data is null) return Task.FromResult<List<Batch>>([]);
 

@@ -16,7 +16,10 @@ internal static class DataChoice
 {
     /// <summary>The options that describe data, and so do not apply to a built-in or registered workload.</summary>
     public static IReadOnlyList<string> Options { get; } =
-        ["--task", "--target", "--test-data", "--validation-split", "--ignore", "--column", "--skip-bad-rows", "--image-size", "--augment"];
+    [
+        "--task", "--target", "--test-data", "--validation-split", "--ignore", "--column", "--skip-bad-rows", "--image-size", "--augment",
+        .. TableOptions.Flags,
+    ];
 
     /// <summary>Returns whether a job names data. A plain word that is neither a workload nor a file is a misspelt workload.</summary>
     public static bool NamesData(JobSpec spec) => spec.Workload is { } name && Workload.Find(name) is null
@@ -69,6 +72,7 @@ internal static class DataChoice
     {
         string? given = spec.Task == ModelTasks.Regression ? "--task regression" : ((string[])["--target", "--ignore", "--column"]).FirstOrDefault(spec.Has);
         if (given is not null) throw new UsageException($"{given} does not apply to {data}, whose images are labeled by their class folders or shards");
+        if (TableOptions.Flags.FirstOrDefault(spec.Has) is { } flag) throw new UsageException($"{flag} applies to tables, not to images");
         string augmentation = Usage.OneOf("augmentation", spec.Augment ?? "shift", ["shift", "flip", "none"]);
         var task = new ImageTask
         {
@@ -96,7 +100,8 @@ internal static class DataChoice
 
     private static Workload Table(JobSpec spec, string data)
     {
-        if (spec.Target is null) throw MissingTarget(data);
+        TableOptions options = ReadingOptions(spec);
+        if (spec.Target is null) throw MissingTarget(data, options);
         var task = new TableTask(spec.Target)
         {
             IsClassification = spec.Task is null ? null : spec.Task == ModelTasks.Classification,
@@ -106,7 +111,6 @@ internal static class DataChoice
         };
         return TableWorkload.Create(() =>
         {
-            var options = new TableOptions { SkipBadRows = spec.SkipBadRows };
             Table table = Data.Table.Open(data, options);
             return new PreparedTable(table, task with
             {
@@ -116,6 +120,18 @@ internal static class DataChoice
         }, Streaming(spec));
 
         static string[] Split(string names) => names.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries);
+    }
+
+    private static TableOptions ReadingOptions(JobSpec spec)
+    {
+        try
+        {
+            return TableOptions.Parse(flag => (string?)JobOption.Get(flag).ValueIn(spec)) with { SkipBadRows = spec.SkipBadRows };
+        }
+        catch (FormatException error)
+        {
+            throw new UsageException(error.Message);
+        }
     }
 
     private static TableStreaming Streaming(JobSpec spec)
@@ -134,13 +150,13 @@ internal static class DataChoice
         };
     }
 
-    private static UsageException MissingTarget(string data)
+    private static UsageException MissingTarget(string data, TableOptions options)
     {
         const int MostNames = 40;
         string text = Path.GetExtension(data) is ".txt" or ".md" ? $"; for plain text, pass --task {ModelTasks.LanguageModel}" : "";
         try
         {
-            IReadOnlyList<string> names = Data.Table.Open(data).ColumnNames;
+            IReadOnlyList<string> names = Data.Table.Open(data, options).ColumnNames;
             string listed = string.Join(", ", names.Take(MostNames).Select(static name => name[..Math.Min(name.Length, 40)]));
             return new($"pass --target with the column of {data} to predict: {listed}{(names.Count > MostNames ? ", …" : "")}{text}");
         }

@@ -95,7 +95,8 @@ internal sealed class JobFile(string source)
         }
 
         if (option.ValueIsOptional && node.Text is not null && JobOption.ParseFlag(node.Text) is { } isOn) return isOn ? "" : null;
-        bool isMistyped = node is { IsQuoted: false, Text: "true" or "false" } && option.ValueType == typeof(string);
+        bool isMistyped = node is { IsQuoted: false, Text: "true" or "false" } && option.ValueType == typeof(string)
+            && option.ValueName != JobOptionAttribute.TrueOrFalse;
         return (node.Text is null || isMistyped ? null : option.Parse(node.Text))
             ?? throw Error(node, $"'{name}' is {Describe(node)}: expected {option.Expected}");
     }

@@ -5,6 +5,9 @@ namespace Skein.Jobs;
 [AttributeUsage(AttributeTargets.Property)]
 internal sealed class JobOptionAttribute(string name, string? valueName, string description) : Attribute
 {
+    /// <summary>The value name of a string option whose values a file may write as booleans.</summary>
+    public const string TrueOrFalse = "true|false";
+
     /// <summary>Declares a flag that takes no value.</summary>
     public JobOptionAttribute(string name, string description) : this(name, null, description) { }
 

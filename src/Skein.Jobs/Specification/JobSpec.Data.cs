@@ -37,6 +37,30 @@ public sealed partial record JobSpec
     [JobOption("--skip-bad-rows", "Skip and count rows that cannot be read or have no target, instead of refusing the data")]
     public bool SkipBadRows { get; init; }
 
+    /// <summary>Field separator of CSV files: one character, or <c>tab</c>.</summary>
+    [JobOption("--separator", "CHAR", "CSV field separator, or 'tab' [default: detected]")]
+    public string? Separator { get; init; }
+
+    /// <summary>Decimal mark of numbers that are stored as text: <c>.</c> or <c>,</c>.</summary>
+    [JobOption("--decimal", "CHAR", "Decimal mark, '.' or ',' [default: detected]")]
+    public string? DecimalMark { get; init; }
+
+    /// <summary>Order of day and month in dates such as 01/02/2024: <c>dmy</c> or <c>mdy</c>.</summary>
+    [JobOption("--date-order", "dmy|mdy", "Order of day and month in 01/02/2024 [default: detected]")]
+    public string? DateOrder { get; init; }
+
+    /// <summary>Whether the first row names the columns: <c>true</c> or <c>false</c>.</summary>
+    [JobOption("--header", JobOptionAttribute.TrueOrFalse, "Whether row 1 names the columns [default: detected]")]
+    public string? Header { get; init; }
+
+    /// <summary>Encoding of CSV and JSON Lines files.</summary>
+    [JobOption("--encoding", "NAME", "Text encoding of a table, such as shift_jis [default: detected]")]
+    public string? TextEncoding { get; init; }
+
+    /// <summary>Worksheet of an xlsx file.</summary>
+    [JobOption("--sheet", "NAME", "Worksheet of an xlsx file [default: the first table]")]
+    public string? Sheet { get; init; }
+
     /// <summary>Longer side, in pixels, that images are resized to.</summary>
     [JobOption("--image-size", "PIXELS", "Longer side that images are resized to [default: their median size, at most 96]")]
     public int? ImageSize { get; init; }

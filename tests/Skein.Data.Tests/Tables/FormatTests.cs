@@ -1,5 +1,6 @@
 using Apache.Arrow;
 using Apache.Arrow.Ipc;
+using Apache.Arrow.Types;
 using Microsoft.ML;
 using Microsoft.ML.Data;
 
@@ -48,6 +49,7 @@ public sealed class FormatTests : TableTest
     public void A_Spark_folder_is_read_in_natural_order_with_its_partitions()
     {
         Write("", "_SUCCESS");
+        Write([0x1F, 0x8B, 8, 0, 0, 0, 0, 0, 0, 3, 3, 0, 0, 0, 0, 0, 0, 0, 0, 0], "k=a%20b/part-1.csv.gz");
         Write("junk", "k=a%20b/.part-2.csv.crc");
         Write("x,y\n1,2\n", "k=a%20b/part-2.csv");
         Write("Y;X\n4;3\n", "k=a%20b/part-10.csv");
@@ -100,9 +102,70 @@ public sealed class FormatTests : TableTest
     [Fact]
     public void A_broken_JSON_line_is_refused_or_skipped()
     {
-        string path = Write("{\"a\":1}\n{\"a\":\n\n{\"b\":\"x\",\"a\":3}\n", "t.jsonl");
+        string path = Write("{\"a\":1}\n{\"a\":\n\n{\"a\":3,\"b\":\"x\"}\n", "t.jsonl");
         AssertRefused(path, "line 2");
         Assert.Equal("a:number|b:category / 1| / 3|x", Dump(path, new() { SkipBadRows = true }));
+    }
+
+    [Fact]
+    public void Keys_that_Spark_left_out_keep_their_place() => Assert.Equal(
+        ["a", "b", "c", "d", "e"],
+        Table.Open(Write("{\"c\":1}\n{\"a\":1,\"b\":1,\"c\":1,\"e\":1}\n{\"d\":1,\"e\":1}\n", "t.jsonl")).ColumnNames);
+
+    [Fact]
+    public void A_decimal_comma_does_not_apply_to_JSON_numbers() => Assert.Equal(
+        "a:number / 1.234 / 2.5", Dump(Write("{\"a\":1.234}\n{\"a\":\"2,5\"}\n", "t.jsonl"), new() { DecimalMark = ',' }));
+
+    [Fact]
+    public void A_JSON_array_is_refused_with_the_remedy() => AssertRefused(Write("[{\"a\":1}]", "t.json"), "array", "lines=True");
+
+    [Fact]
+    public void Digits_stored_as_strings_keep_their_spelling()
+    {
+        string parquet = WriteParquet("t.parquet", Column.FromTexts("code", ["007", "1"]), Column.FromTexts("phone", ["+4930", "1020"]));
+        string json = Path.Join(Folder, "t.jsonl");
+        Table table = Table.Open(parquet);
+        TableWriter.Convert(table, TableProfile.Infer(table), json);
+        Assert.Equal(["""{"code":"007","phone":"+4930"}""", """{"code":"1","phone":"1020"}"""], File.ReadAllLines(json));
+    }
+
+    [Fact]
+    public void A_column_with_another_type_in_one_file_is_refused()
+    {
+        WriteParquet("part-0.parquet", Column.FromIntegers("a", [1]));
+        WriteParquet("part-1.parquet", Column.FromNumbers("a", [1.5]));
+        Assert.Equal("a:number / 1 / 1.5", Dump(Folder));
+        WriteParquet("part-2.parquet", Column.FromDateTimes("a", [DateTimeOffset.UnixEpoch]));
+        AssertRefused(Folder, "'a'", "datetime in", "part-2.parquet", "number in", "part-0.parquet");
+    }
+
+    [Fact]
+    public void A_timestamp_beyond_the_calendar_is_missing_with_a_notice()
+    {
+        ArrayData data = new Int64Array.Builder().Append(0).Append(long.MaxValue).Build().Data;
+        var times = new TimestampArray(new(new TimestampType(TimeUnit.Microsecond, "UTC"), 2, 0, 0, data.Buffers));
+        using RecordBatch batch = new RecordBatch.Builder().Append("at", true, times).Build();
+        using var memory = new MemoryStream();
+        using (var writer = new ArrowFileWriter(memory, batch.Schema))
+        {
+            writer.WriteRecordBatch(batch);
+            writer.WriteEnd();
+        }
+
+        Table table = Table.Open(Write(memory.ToArray(), "t.arrow"));
+        Assert.Equal("at:datetime / 1970-01-01 / ", Dump(table));
+        Assert.Contains("'at'", Assert.Single(table.Notices), StringComparison.Ordinal);
+    }
+
+    [Fact]
+    public void A_truncated_workbook_is_refused() => AssertRefused(
+        Write(File.ReadAllBytes(Path.Join(AppContext.BaseDirectory, "Tables", "report.xlsx"))[..^100], "t.xlsx"), "t.xlsx", "truncated");
+
+    [Fact]
+    public void Images_are_a_table_of_paths_and_labels()
+    {
+        string first = Write("", "0/a.png"), second = Write("", "1/b.png");
+        Assert.Equal($"path:identifier|label:category / {first}|0 / {second}|1", Dump(Data.Images.ImageSet.ToTable(Folder)));
     }
 
     [Theory]
@@ -120,6 +183,13 @@ public sealed class FormatTests : TableTest
 
     [Fact]
     public void A_data_view_is_a_table() => Assert.Equal("x:number / 0.5 / 1.5", Dump(Table.FromDataView(new Halves())));
+
+    private string WriteParquet(string name, params Column[] columns)
+    {
+        string path = Path.Join(Folder, name);
+        TableWriter.Write(path, [.. columns.Select(static column => new ColumnSpec(column.Name, column.Kind))], [columns]);
+        return path;
+    }
 
     private sealed class Halves : IDataView
     {

@@ -1,3 +1,5 @@
+using System.IO.Compression;
+
 namespace Skein.Data.Tests;
 
 /// <summary>A temporary folder, and a table's content as one comparable string.</summary>
@@ -25,6 +27,13 @@ public abstract class TableTest : IDisposable
     {
         string message = Assert.Throws<InvalidDataException>(() => Dump(path)).Message;
         Assert.All(parts, part => Assert.Contains(part, message, StringComparison.Ordinal));
+    }
+
+    protected static byte[] Compress(ReadOnlySpan<byte> content)
+    {
+        using var memory = new MemoryStream();
+        using (var gzip = new GZipStream(memory, CompressionLevel.Optimal)) gzip.Write(content);
+        return memory.ToArray();
     }
 
     protected string Write(string text, string name = "t.csv") => Write(System.Text.Encoding.UTF8.GetBytes(text), name);

@@ -1,5 +1,6 @@
 using System.Globalization;
 using System.Numerics;
+using System.Numerics.Tensors;
 using System.Text;
 using System.Text.Json;
 using Apache.Arrow;
@@ -24,8 +25,9 @@ internal static class ArrowColumns
         _ => ColumnKind.Text,
     };
 
-    /// <summary>Whether pandas stored an unnamed index in this column.</summary>
-    public static bool IsIndex(Field field) => field.Name.StartsWith("__index_level_", StringComparison.Ordinal);
+    /// <summary>Whether pandas or Dask stored an unnamed index in this column.</summary>
+    public static bool IsIndex(Field field) =>
+        field.Name is "Unnamed: 0" or "__null_dask_index__" || field.Name.StartsWith("__index_level_", StringComparison.Ordinal);
 
     /// <exception cref="NotSupportedException">The array has a type or value that a table cannot hold.</exception>
     public static Column ToColumn(string name, IArrowArray array) => array switch
@@ -43,7 +45,8 @@ internal static class ArrowColumns
         UInt8Array values => Integers(name, values),
         UInt64Array values => Column.FromTexts(name, Map(array, row => values.Values[row].ToString(CultureInfo.InvariantCulture))),
         BooleanArray values => Numbers(name, ColumnKind.Boolean, array, row => values.GetValue(row) == true ? 1 : 0),
-        TimestampArray values => Numbers(name, ColumnKind.DateTime, array, row => Instant(values, row)),
+        TimestampArray values =>
+            Numbers(name, ColumnKind.DateTime, array, row => Seconds(values.Values[row], ((TimestampType)array.Data.DataType).Unit)),
         Date32Array values => Numbers(name, ColumnKind.DateTime, array, row => values.Values[row] * 86400.0),
         Date64Array values => Numbers(name, ColumnKind.DateTime, array, row => values.Values[row] / 1e3),
         DurationArray values => Numbers(name, ColumnKind.Number, array, row => Seconds(values.Values[row], values.DataType.Unit)),
@@ -70,14 +73,13 @@ internal static class ArrowColumns
             $"column '{name}' has the unsupported type {array.Data.DataType.Name}; leave it out (--ignore)"),
     };
 
-    private static double Instant(TimestampArray array, int row) =>
-        Seconds(array.Values[row], ((TimestampType)array.Data.DataType).Unit) is >= DateText.Min and < DateText.Max and var seconds
-            ? seconds
-            : throw new NotSupportedException("a timestamp is outside the years 1 to 9999; correct it or leave the column out (--ignore)");
-
-    private static double Seconds(long value, TimeUnit unit) =>
-        unit switch { TimeUnit.Second => value, TimeUnit.Millisecond => value / 1e3, TimeUnit.Microsecond => value / 1e6, _ =>
-            value / 1000 / 1e6 };
+    private static double Seconds(long value, TimeUnit unit) => unit switch
+    {
+        TimeUnit.Second => value,
+        TimeUnit.Millisecond => value / 1e3,
+        TimeUnit.Microsecond => value / 1e6,
+        _ => value / 1000 / 1e6,
+    };
 
     private static string? Text(ReadOnlySpan<byte> bytes) =>
         bytes.Length > Csv.TextBlocks.MaxRowBytes
@@ -99,8 +101,7 @@ internal static class ArrowColumns
     {
         ReadOnlySpan<T> stored = array.Values;
         double[] values = GC.AllocateUninitializedArray<double>(stored.Length);
-        if (typeof(T) == typeof(double)) System.Runtime.InteropServices.MemoryMarshal.Cast<T, double>(stored).CopyTo(values);
-        else for (int row = 0; row < values.Length; row++) values[row] = double.CreateTruncating(stored[row]);
+        TensorPrimitives.ConvertTruncating(stored, values.AsSpan());
         for (int row = 0, end = array.NullCount == 0 ? 0 : values.Length; row < end; row++)
         {
             values[row] = array.IsNull(row) ? double.NaN : values[row];
@@ -113,10 +114,8 @@ internal static class ArrowColumns
     {
         ReadOnlySpan<T> stored = array.Values;
         // Below 1e15 a double holds an integer exactly and prints the same digits, in half the memory of a nullable long.
-        Column numbers = Floats(name, array);
-        bool isExact = true;
-        foreach (double number in numbers.Numbers) isExact &= !(Math.Abs(number) >= 1e15);
-        if (isExact) return numbers;
+        const long Largest = 999_999_999_999_999;
+        if (!stored.ContainsAnyExceptInRange(T.CreateSaturating(-Largest), T.CreateSaturating(Largest))) return Floats(name, array);
         var values = new long?[stored.Length];
         bool hasNulls = array.NullCount != 0;
         for (int row = 0; row < values.Length; row++)

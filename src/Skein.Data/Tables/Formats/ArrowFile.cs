@@ -35,6 +35,7 @@ internal sealed class ArrowFile : FileReader
         fields = [.. Enumerable.Range(0, all.Count).Where(at => !ArrowColumns.IsIndex(all[at]))];
         Names = [.. fields.Select(at => all[at].Name.Trim())];
         Kinds = [.. fields.Select(at => ArrowColumns.KindOf(all[at].DataType))];
+        if (fields.Length < all.Count) Notices = [$"left out the pandas index of {Name}"];
     }
 
     public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part)

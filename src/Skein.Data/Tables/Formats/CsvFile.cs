@@ -8,6 +8,7 @@ internal sealed class CsvFile : FileReader
 {
     private readonly DataFile file;
     private readonly CsvTable table;
+    private readonly TableFooter footer;
     private readonly char separator;
 
     public CsvFile(DataFile file, TableOptions options) : base(file.Name, options, file.Folder)
@@ -15,7 +16,8 @@ internal sealed class CsvFile : FileReader
         using Stream stream = file.Open();
         using var reader = new CsvReader(stream, Name, options.Separator, options.Encoding);
         (this.file, separator, table) = (file, reader.Separator, new CsvTable(reader, Name, options.HasHeader, options.DecimalMark));
-        (Names, Notices) = (table.Header.Names, table.Header.Notices);
+        (Names, Notices) = (table.Header.Names, table.Notices);
+        footer = new(ReadRecords, (line, what) => Notify($"skipped {what} at the end of {Name} (line {line})"));
     }
 
     public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part)
@@ -29,7 +31,8 @@ internal sealed class CsvFile : FileReader
         {
             int skipped = 0;
             rows.Clear();
-            for (int record = 0; record < reader.Count; record++)
+            long end = reader.Count == 0 ? 0 : footer.StartFor(reader.FieldsOf(reader.Count - 1));
+            for (int record = 0; record < reader.Count && reader.LineOf(record) < end; record++)
             {
                 if (!table.IsData(reader, record)) continue;
                 if (table.FindProblem(reader, record) is { } problem) Skip(problem, ref skipped);
@@ -49,5 +52,17 @@ internal sealed class CsvFile : FileReader
         {
             TryParseAll = values => reader.TryParseNumbers(CollectionsMarshal.AsSpan(rows), field, numbers, values),
         };
+    }
+
+    private IEnumerable<(long Line, string[] Fields)> ReadRecords()
+    {
+        using var reader = new CsvReader(file.Open(), Name, separator, Options.Encoding);
+        while (reader.ReadBlock())
+        {
+            for (int record = 0; record < reader.Count; record++)
+            {
+                if (table.IsData(reader, record)) yield return (reader.LineOf(record), reader.FieldsOf(record));
+            }
+        }
     }
 }

@@ -13,6 +13,7 @@ internal sealed class ExcelFile : FileReader
     private const long MaxBytes = 2L << 30, FreeBytes = 64 << 20, MaxRatio = 100;
     private readonly DataFile file;
     private readonly TableHeader header;
+    private readonly TableFooter footer;
     private readonly int sheet;
 
     static ExcelFile() => Encoding.RegisterProvider(CodePagesEncodingProvider.Instance);
@@ -48,16 +49,25 @@ internal sealed class ExcelFile : FileReader
         Notices = sheets.Count == 1 || options.Sheet is not null
             ? header.Notices
             : [$"reading the sheet '{sheets[sheet].Name}' of {Name}, which has {all} (--sheet selects another)", .. header.Notices];
+        footer = new(
+            () => DataRows().Select(static row => (row.Number, Array.ConvertAll(row.Cells, Spell))),
+            (row, what) => Notify($"skipped {what} at the end of {Name} (row {row})"));
+        string[][] sample = sheets[sheet].Sample[header.Records..];
+        string[] empty = [.. Names.Where((_, at) => sample.Length > 0 && sample.All(row => row[header.Fields[at]] == ""))];
+        if (empty.Length == 0) return;
+        // Libraries such as openpyxl write formulas without their results.
+        Notices = [.. Notices, $"the first rows of {Name} have no values for {NameLookup.List(empty)}; if those cells are formulas, "
+            + "save the workbook in a spreadsheet program to store their results"];
     }
 
     public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part)
     {
-        using IExcelDataReader reader = Open();
-        for (int skip = 0; skip < sheet; skip++) Guard(Format, reader.NextResult);
-        foreach ((long Number, object?[] Cells)[] chunk in Rows(reader).Skip(header.Records).Chunk(RowsFor(header.Width)))
+        foreach ((long Number, object?[] Cells)[] chunk in DataRows().Chunk(RowsFor(header.Width)))
         {
             int skipped = 0;
-            var rows = chunk.Where(row =>
+            long end = footer.StartFor(Array.ConvertAll(chunk[^1].Cells, Spell));
+            if (chunk[0].Number >= end) break;
+            var rows = chunk.TakeWhile(row => row.Number < end).Where(row =>
             {
                 // Cells left of the first column are a row index.
                 bool fits = row.Cells.Skip(header.Fields[0]).Count(static cell => cell is not null)
@@ -71,7 +81,7 @@ internal sealed class ExcelFile : FileReader
         }
     }
 
-    private static Column ToColumn(string name, object?[] cells)
+    private Column ToColumn(string name, object?[] cells)
     {
         if (cells.All(static cell => cell is null or double))
         {
@@ -79,8 +89,8 @@ internal sealed class ExcelFile : FileReader
         }
 
         // Beside text with decimal commas, stored numbers take that notation, so that 1.234 is not read as a thousand.
-        bool hasCommas = cells.Any(static cell => cell is string text && text.Contains(',') && !new NumberParser('.').TryParse(text, out _)
-            && NumberParser.IsNumber(text));
+        bool hasCommas = Options.DecimalMark is { } mark ? mark == ',' : cells.Any(static cell =>
+            cell is string text && text.Contains(',') && !new NumberParser('.').TryParse(text, out _) && NumberParser.IsNumber(text));
         return Column.FromTexts(name, [.. cells.Select(cell => Spell(cell) switch
         {
             var text when hasCommas && cell is double => text.Replace('.', ','),
@@ -95,6 +105,13 @@ internal sealed class ExcelFile : FileReader
         bool flag => flag ? "TRUE" : "FALSE",
         _ => Convert.ToString(cell, CultureInfo.InvariantCulture) ?? "",
     };
+
+    private IEnumerable<(long Number, object?[] Cells)> DataRows()
+    {
+        using IExcelDataReader reader = Open();
+        for (int skip = 0; skip < sheet; skip++) Guard(Format, reader.NextResult);
+        foreach ((long, object?[]) row in Rows(reader).Skip(header.Records)) yield return row;
+    }
 
     private IEnumerable<(long Number, object?[] Cells)> Rows(IExcelDataReader reader)
     {
@@ -119,6 +136,11 @@ internal sealed class ExcelFile : FileReader
         using Stream stream = file.Open();
         if (stream.ReadByte() != 'P') return file.Length;
         using var zip = new ZipArchive(stream);
+        if (!zip.Entries.Any(static entry => entry.FullName.StartsWith("xl", StringComparison.OrdinalIgnoreCase)))
+        {
+            throw new InvalidDataException($"{Name} is a zip archive, not {Format}; unpack it, or save it as xlsx or CSV");
+        }
+
         return zip.Entries.Sum(static entry => entry.Length);
     }
 }

@@ -15,6 +15,14 @@ internal static class FileFormats
         _ => Path.GetFileName(path).StartsWith("part-", StringComparison.Ordinal) ? 1 : 0,
     };
 
+    /// <summary>Whether a file has no content, even once decompressed. Spark writes such files for partitions without rows.</summary>
+    public static bool IsEmpty(DataFile file)
+    {
+        if (file.Length is < 20 or > 300 || !file.Name.EndsWith(".gz", StringComparison.OrdinalIgnoreCase)) return file.Length == 0;
+        using var blocks = new Csv.TextBlocks(file.Open(), file.Name, null);
+        return !blocks.MoveNext();
+    }
+
     public static FileReader Open(DataFile file, TableOptions options)
     {
         var head = new byte[8];

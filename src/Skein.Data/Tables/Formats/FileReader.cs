@@ -1,3 +1,4 @@
+using System.Collections.Concurrent;
 using Skein.Data.Csv;
 
 namespace Skein.Data;
@@ -6,7 +7,8 @@ namespace Skein.Data;
 internal abstract class FileReader(string name, TableOptions options, string folder = "")
 {
     protected const int BatchRows = 8192;
-    private readonly System.Collections.Concurrent.ConcurrentDictionary<int, NumberParser> parsers = [];
+    private readonly ConcurrentDictionary<int, NumberParser> parsers = [];
+    private readonly ConcurrentDictionary<string, bool> readingNotices = [];
 
     public string Name => name;
 
@@ -15,6 +17,9 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     public IReadOnlyList<string> Names { get; protected init; } = [];
 
     public IReadOnlyList<string> Notices { get; protected init; } = [];
+
+    /// <summary>The decisions that reading has taken so far.</summary>
+    public IEnumerable<string> ReadingNotices => readingNotices.Keys.Order(StringComparer.Ordinal);
 
     /// <summary>Each column's stored kind, or null where the format has none. Empty if rows may leave columns out.</summary>
     public IReadOnlyList<ColumnKind?>? Kinds { get; protected init; }
@@ -31,6 +36,7 @@ internal abstract class FileReader(string name, TableOptions options, string fol
 
     protected Cells CellsOf(int index, Column column)
     {
+        if (column.Kind == ColumnKind.DateTime) column = WithinCalendar(column);
         if (column.Kind != ColumnKind.Text) return new(column, null, null!);
         NumberParser parser = parsers.GetOrAdd(
             index, _ => NumberParser.Detect(1, column.Length, (row, _) => column.Texts[row], null, options.DecimalMark)[0]);
@@ -56,46 +62,22 @@ internal abstract class FileReader(string name, TableOptions options, string fol
         }
     }
 
+    protected void Notify(string notice) => readingNotices.TryAdd(notice, true);
+
     /// <summary>Counts a bad row, or throws unless such rows are to be skipped.</summary>
     protected void Skip(string problem, ref int skipped) => skipped += options.SkipBadRows ? 1 : throw BatchConverter.BadRow(problem);
-}
 
-/// <summary>A batch's cells in one column, as stored: either typed values, or text (empty if missing) with its number parser.</summary>
-internal sealed record Cells(Column? Typed, Func<int, ReadOnlySpan<char>>? Text, NumberParser Numbers)
-{
-    /// <summary>Parses all cells as numbers at once, and returns false if some need the general conversion.</summary>
-    public Func<double[], bool>? TryParseAll { get; init; }
-
-    public static Cells Constant(string? text) => new(null, _ => text, new NumberParser());
-
-    public ReadOnlySpan<char> TextOf(int row) => Text is null ? Typed!.Format(row) : Text(row);
-}
-
-/// <summary>Rows as stored, before conversion to the requested kinds.</summary>
-internal sealed record RawBatch(Cells[] Columns, int Count, RowPlaces Places, TablePart Part = default, int Skipped = 0);
-
-/// <summary>Columns in memory.</summary>
-internal sealed class MemoryReader : FileReader
-{
-    private readonly Column[] all;
-
-    public MemoryReader(IReadOnlyList<Column> columns) : base("the table", new())
+    // Databases store "infinity" and "never" as timestamps that no calendar has.
+    private Column WithinCalendar(Column times)
     {
-        all = [.. columns];
-        if (all.DistinctBy(static column => column.Length).Count() != 1)
+        double[]? kept = null;
+        for (int row = 0; row < times.Length; row++)
         {
-            throw new ArgumentException("a table needs one or more columns of equal length", nameof(columns));
+            if (times.Numbers[row] is < DateText.Min or >= DateText.Max) (kept ??= times.Numbers.ToArray())[row] = double.NaN;
         }
 
-        Names = [.. all.Select(static column => column.Name)];
-    }
-
-    public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part)
-    {
-        for (int start = 0; start < all[0].Length; start += BatchRows)
-        {
-            int count = Math.Min(BatchRows, all[0].Length - start);
-            yield return new([.. columns.Select(at => CellsOf(at, all[at].Slice(start, count)))], count, new(Name, "row", start + 1));
-        }
+        if (kept is null) return times;
+        Notify($"column '{times.Name}' of {name} has timestamps outside the years 1 to 9999, which are read as missing");
+        return new(times.Name, ColumnKind.DateTime, kept);
     }
 }

@@ -13,21 +13,17 @@ internal sealed class JsonLinesFile : FileReader
     private static readonly JsonReaderOptions Syntax =
         new() { MaxDepth = 32, AllowTrailingCommas = true, CommentHandling = JsonCommentHandling.Skip };
     private readonly DataFile file;
-    private readonly Dictionary<string, int> keys = [];
-    private readonly List<string> names = [];
-
-    // False during the first pass, which collects the keys.
-    private readonly bool isOpen;
+    private readonly JsonKeys keys = new();
 
     public JsonLinesFile(DataFile file, TableOptions options) : base(file.Name, options, file.Folder)
     {
-        (this.file, Names, Kinds) = (file, names, []);
+        (this.file, Kinds) = (file, []);
         foreach (RawBatch batch in Read([], null))
         {
-            if (names.Count > TableHeader.MaxColumns) break;
+            if (keys.Count > TableHeader.MaxColumns) break;
         }
 
-        isOpen = true;
+        Names = keys.Freeze();
     }
 
     public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part)
@@ -36,32 +32,45 @@ internal sealed class JsonLinesFile : FileReader
         if (blocks.CanSeek && part is { } start) blocks.Seek(start.Position, start.Line);
         while (blocks.MoveNext())
         {
-            yield return ReadBlock(blocks, columns);
+            ReadOnlyMemory<byte> text = blocks.Bytes;
+            if (!System.Text.Unicode.Utf8.IsValid(text.Span))
+            {
+                var decoded = new char[text.Length];
+                text = Encoding.UTF8.GetBytes(decoded, 0, blocks.Decode(decoded));
+            }
+
+            TablePart place = blocks.CanSeek ? new(0, blocks.Offset, blocks.Line, 0) : default;
+            for (long line = blocks.Line; !text.IsEmpty;)
+            {
+                RawBatch batch = ReadBatch(ref text, ref line, columns, place);
+                if (batch.Count + batch.Skipped > 0) yield return batch;
+            }
+
             if (blocks.CanSeek && part is not null) break;
         }
     }
 
-    private RawBatch ReadBlock(TextBlocks blocks, int[] columns)
+    // A block of short rows with many different keys has far more cells than bytes, so it may need several batches.
+    private RawBatch ReadBatch(ref ReadOnlyMemory<byte> text, ref long line, int[] columns, TablePart place)
     {
-        ReadOnlySpan<byte> text = blocks.Bytes.Span;
-        if (!System.Text.Unicode.Utf8.IsValid(text))
-        {
-            var decoded = new char[text.Length];
-            text = Encoding.UTF8.GetBytes(decoded, 0, blocks.Decode(decoded));
-        }
-
         var rows = new List<string?[]>();
         var lines = new List<long>();
         var seen = new HashSet<int>();
-        long line = blocks.Line - 1;
         int skipped = 0;
-        foreach (Range range in text.Split(text.Contains((byte)'\n') ? (byte)'\n' : (byte)'\r'))
+        byte lineEnd = text.Span.Contains((byte)'\n') ? (byte)'\n' : (byte)'\r';
+        for (; !text.IsEmpty && rows.Count < RowsFor(columns.Length); line++)
         {
-            line++;
-            if (text[range].Trim(" \t\r"u8).IsEmpty) continue;
+            ReadOnlySpan<byte> row = text.Span[..(text.Span.IndexOf(lineEnd) is >= 0 and var end ? end + 1 : text.Length)];
+            text = text[row.Length..];
+            if ((row = row.Trim(" \t\r\n"u8)).IsEmpty) continue;
+            if (line == 1 && row[0] == '[')
+            {
+                throw new InvalidDataException($"{Name} holds a JSON array; write one object per line (in pandas, lines=True)");
+            }
+
             try
             {
-                rows.Add(ReadRow(text[range], columns, seen));
+                rows.Add(ReadRow(row, columns, seen));
                 lines.Add(line);
             }
             catch (Exception error) when (error is JsonException or InvalidOperationException)
@@ -72,10 +81,8 @@ internal sealed class JsonLinesFile : FileReader
         }
 
         Cells[] cells =
-            [.. columns.Select((column, at) => CellsOf(column, Column.FromTexts(names[column], [.. rows.Select(row => row[at])])))];
-        return new(cells, rows.Count, new(Name, "line", 0, [.. lines]), blocks.CanSeek
-            ? new(0, blocks.Offset, blocks.Line, 0)
-            : default, skipped);
+            [.. columns.Select((column, at) => CellsOf(column, Column.FromTexts(Names[column], [.. rows.Select(row => row[at])])))];
+        return new(cells, rows.Count, new(Name, "line", 0, [.. lines]), place, skipped);
     }
 
     private string?[] ReadRow(ReadOnlySpan<byte> line, int[] columns, HashSet<int> seen)
@@ -103,13 +110,7 @@ internal sealed class JsonLinesFile : FileReader
         while (json.Read() && json.TokenType == JsonTokenType.PropertyName)
         {
             string key = json.GetString()!.Trim();
-            if (!keys.TryGetValue(key, out int column))
-            {
-                if (isOpen) throw new JsonException($"the key {CellText.Quote(key)} appeared after the file was opened");
-                keys[key] = column = names.Count;
-                names.Add(key);
-            }
-
+            int column = keys.IndexOf(key, startsRow: seen.Count == 0);
             if (!seen.Add(column)) throw new JsonException($"it has the key {CellText.Quote(key)} twice");
             json.Read();
             int start = (int)json.TokenStartIndex, at = Array.BinarySearch(columns, column);
@@ -118,6 +119,8 @@ internal sealed class JsonLinesFile : FileReader
             row[at] = json.TokenType == JsonTokenType.String
                 ? json.GetString()
                 : Encoding.UTF8.GetString(line[start..(int)json.BytesConsumed]);
+            // The option describes numbers in strings; a JSON number such as 1.234 must not become a thousand.
+            if (Options.DecimalMark == ',' && json.TokenType == JsonTokenType.Number) row[at] = row[at]!.Replace('.', ',');
         }
 
         return json.Read() ? throw new JsonException("it has text after the object") : row;

@@ -10,8 +10,9 @@ internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst
 
     // A sample of the distinct values by hash, which does not depend on their order: those whose top `level` bits are zero.
     private readonly HashSet<ulong> hashes = [];
+    private readonly int capacity = capacity;
     private int level, minLength = int.MaxValue, maxLength, minVector = int.MaxValue, maxVector;
-    private long placeholders, fractions, dayOnly, monthOnly, ambiguous, shortDates, bases, characters;
+    private long placeholders, leadingZeros, longIntegers, fractions, dayOnly, monthOnly, ambiguous, shortDates, bases, characters;
     private double compensation;
     private ulong lastRepeat = ulong.MaxValue;
 
@@ -24,11 +25,11 @@ internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst
     public long Dates { get; private set; }
     public long Vectors { get; private set; }
     public long Words { get; private set; }
-    public long LeadingZeros { get; private set; }
     public long OtherNotation { get; private set; }
     public double Min { get; private set; } = double.PositiveInfinity;
     public double Max { get; private set; } = double.NegativeInfinity;
     public double Sum { get; private set; }
+    public Spellings Spellings { get; } = new(capacity / 16);
 
     /// <summary>The place and text of the first cell that is not a number, date, boolean or vector, and the numbers before it.</summary>
     public (string Description, long NumbersBefore)? FirstOther { get; private set; }
@@ -37,6 +38,9 @@ internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst
     public long Known => Values - placeholders;
     public long Distinct => Math.Min(Values, (long)hashes.Count << level);
     public bool IsUnique => lastRepeat == ulong.MaxValue || !IsSampled(lastRepeat);
+
+    /// <summary>Whether numbers would lose part of the values: leading zeros, or digits of integers beyond int64.</summary>
+    public bool HasCodes => leadingZeros > 0 || (longIntegers > 0 && fractions == 0);
     public bool IsInteger => Numbers > 0 && Numbers == Known && fractions == 0 && Math.Max(-Min, Max) <= long.MaxValue;
     public bool HasUnclearShortDates => dayFirst is null && shortDates == Dates && ambiguous > 0 && dayOnly + monthOnly == 0;
     public bool IsSequence => minLength >= 8 && bases >= 0.98 * characters;
@@ -74,7 +78,7 @@ internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst
     public ColumnProfile Summarize(ColumnType type)
     {
         bool isText = type.ToKind() == ColumnKind.Text;
-        bool isNumeric = Numbers > Infinite && (type == ColumnType.Number || (isText && Numbers == Values && LeadingZeros == 0));
+        bool isNumeric = Numbers > Infinite && (type == ColumnType.Number || (isText && Numbers == Values && !HasCodes));
         return new(name, type)
         {
             Missing = Missing + (isText ? 0 : placeholders),
@@ -100,7 +104,8 @@ internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst
         Values++;
         if (parser.TryParse(text, out double number))
         {
-            if (text is ['0', >= '0' and <= '9', ..] && !text.ContainsAny('.', ',')) LeadingZeros++;
+            if (text is ['0', >= '0' and <= '9', ..] && !text.ContainsAny('.', ',')) leadingZeros++;
+            if (number >= long.MaxValue && !text.ContainsAnyExceptInRange('0', '9') && !long.TryParse(text, out _)) longIntegers++;
             AddNumber(number);
             return;
         }
@@ -120,9 +125,15 @@ internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst
         {
             ulong hash = 14695981039346656037;
             foreach (char next in text) hash = (hash ^ next) * 1099511628211;
+            int distinct = hashes.Count;
             Count(hash);
             if (CellText.IsMissingNumber(text)) placeholders++;
-            else FirstOther ??= ($"{places.Describe(row)} has {CellText.Quote(text)}", Numbers);
+            else
+            {
+                FirstOther ??= ($"{places.Describe(row)} has {CellText.Quote(text)}", Numbers);
+                if (hashes.Count > distinct) Spellings.Add(text);
+            }
+
             if (NumberParser.IsNumber(text)) OtherNotation++;
             // Scripts without spaces have about one word per two characters.
             Words += text.Count(' ') + 1 + (text[0] >= '\u3040' ? text.Length / 2 : 0);

@@ -18,6 +18,9 @@ public sealed class TableProfile
     /// <summary>Decisions that the user should be shown, including <see cref="Table.Notices"/>.</summary>
     public IReadOnlyList<string> Notices { get; }
 
+    /// <summary>Whether the type of each of <see cref="Columns"/> was given instead of inferred.</summary>
+    internal bool[] IsOverridden { get; private init; } = [];
+
     /// <summary>
     /// Infers the column types from all rows, with bounded memory. The result does not depend on the file format or on how the rows are
     /// split into files. This reads the table once, or twice if it has bad cells to skip.
@@ -33,11 +36,10 @@ public sealed class TableProfile
     {
         ArgumentNullException.ThrowIfNull(table);
         var types = new ColumnType?[table.ColumnNames.Count];
+        foreach ((int at, ColumnType type) in table.KnownTypes.Index()) types[at] = type;
         foreach ((string name, ColumnType type) in overrides ?? new Dictionary<string, ColumnType>()) types[table.IndexOf(name)] = type;
         int[] indices = [.. Enumerable.Range(0, types.Length).Except((ignore ?? []).Select(table.IndexOf))];
-        var totals = new TotalsRow();
-        (ColumnStatistics[] statistics, long rows, long skipped) = Scan(table, indices, null, totals);
-        totals.Check(statistics, rows);
+        (ColumnStatistics[] statistics, long rows, long skipped) = Scan(table, indices, null);
 
         var notices = new List<string>(table.Notices);
         ColumnType[] chosen = [.. statistics.Select((column, at) => types[indices[at]] ?? TypeRules.Choose(column, notices))];
@@ -45,20 +47,19 @@ public sealed class TableProfile
         if (statistics.Index().Any(column => !column.Item.Fits(chosen[column.Index])))
         {
             // The converter reports the first bad cell, or decides which rows to skip.
-            (statistics, rows, skipped) = Scan(table, indices, table.ConverterFor([.. columns.Select(static c => c.ToSpec())]), totals);
+            (statistics, rows, skipped) = Scan(table, indices, table.ConverterFor([.. columns.Select(static c => c.ToSpec())]));
             columns = Summarize();
         }
 
         notices.AddRange(statistics.Where((column, at) => column.Infinite > 0 && chosen[at] == ColumnType.Number)
             .Select(static column => $"column '{column.Name}' has {column.Infinite} infinite value(s), which its statistics leave out"));
         if (skipped > 0) notices.Add($"skipped {skipped} bad row(s) of {table.Name}");
-        return new(rows, skipped, columns, [.. notices]);
+        return new(rows, skipped, columns, [.. notices]) { IsOverridden = [.. indices.Select(at => types[at] is not null)] };
 
         ColumnProfile[] Summarize() => [.. statistics.Select((column, at) => column.Summarize(chosen[at]))];
     }
 
-    private static (ColumnStatistics[] Columns, long Rows, long Skipped) Scan(
-        Table table, int[] indices, BatchConverter? converter, TotalsRow totals)
+    private static (ColumnStatistics[] Columns, long Rows, long Skipped) Scan(Table table, int[] indices, BatchConverter? converter)
     {
         int capacity = Math.Clamp((4 << 20) / table.ColumnNames.Count, 64, 4096);
         ColumnStatistics[] columns =
@@ -69,7 +70,6 @@ public sealed class TableProfile
             bool[]? isBad = converter?.FindBadRows(batch);
             int bad = isBad.AsSpan().Count(true);
             for (int column = 0; column < columns.Length; column++) columns[column].Add(batch.Columns[column], batch, isBad);
-            totals.Observe(batch);
             rows += batch.Count - bad;
             skipped += batch.Skipped + bad;
         }

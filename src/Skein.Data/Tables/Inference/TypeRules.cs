@@ -19,7 +19,7 @@ internal static partial class TypeRules
 
         if (column.Dates == known || IsMostly(column.Dates)) return ColumnType.DateTime;
         bool isNamedAsKey = KeyName().IsMatch(column.Name), isNearlyUnique = column.Distinct >= 0.9 * column.Values;
-        if (column.Numbers + column.OtherNotation == known && column.LeadingZeros == 0)
+        if (column.Numbers + column.OtherNotation == known && !column.HasCodes)
         {
             if (!column.IsInteger) return ColumnType.Number;
             if (isNamedAsKey) return isNearlyUnique ? ColumnType.Identifier : ColumnType.Category;
@@ -29,18 +29,19 @@ internal static partial class TypeRules
                 : ColumnType.Number;
         }
 
-        if (column.LeadingZeros == 0 && !isNamedAsKey)
+        if (!column.HasCodes && !isNamedAsKey && !CodeName().IsMatch(column.Name))
         {
             // Reading the column as numbers then reports, or skips, its other cells.
             if (IsMostly(column.Numbers) || (column.FirstOther?.NumbersBefore >= 1000 && column.Distinct > 20)) return ColumnType.Number;
         }
 
         ColumnType type = ChooseForText(column, isNamedAsKey, isNearlyUnique);
-        if (column.LeadingZeros == 0 && (column.Numbers + column.Dates) * 2 >= known && column.FirstOther is { } other)
+        if (!column.HasCodes && (column.Numbers + column.Dates) * 2 >= known && column.FirstOther is { } other)
         {
             notices.Add($"column '{column.Name}' is read as {type.ToName()}, although it has many numbers or dates: {other.Description}");
         }
 
+        if (column.Spellings.FindProblem(type) is { } problem) notices.Add($"column '{column.Name}' {problem}");
         return type;
 
         bool IsMostly(long count) => (known - count == 1 && count >= 4) || (count >= 0.95 * known && column.Distinct > 20);
@@ -58,37 +59,16 @@ internal static partial class TypeRules
             : ColumnType.Category;
     }
 
-    [GeneratedRegex(@"(^|[\W_])(?i:id|uuid|guid)$|[a-z](Id|ID)$")]
+    // Without a capital or a separator, only known words count, since "paid" and "valid" end in "id" too.
+    [GeneratedRegex(
+        @"(^|[\W_])(?i:id|uuid|guid)$|[a-z](Id|ID)$"
+        + "|(?i:(user|customer|client|patient|passenger|employee|member|account|order|product|item|movie|session|transaction|record)id)$")]
     private static partial Regex KeyName();
 
     [GeneratedRegex(@"(?i)(number|index|[\W_](no|nr|key))$")]
     private static partial Regex SerialName();
-}
 
-/// <summary>
-/// Refuses a last row that is labelled as a total and holds the sum of a column, which would otherwise be read as a sample.
-/// </summary>
-internal sealed class TotalsRow
-{
-    private (string Place, double[] Values)? last;
-
-    public void Observe(RawBatch batch)
-    {
-        if (batch.Count == 0) return;
-        int row = batch.Count - 1;
-        last = batch.Columns.Any(cells => cells.Text is not null && IsLabel(cells.Text(row)))
-            ? (batch.Places.Describe(row), [.. batch.Columns.Select(cells =>
-                (cells.Numbers ?? new('.')).TryParse(cells.TextOf(row), out double value) ? value : 0)])
-            : null;
-
-        static bool IsLabel(ReadOnlySpan<char> cell) =>
-            cell.TrimEnd(':') is "Total" or "TOTAL" or "Totals" or "Grand Total" or "Sum" or "Summe";
-    }
-
-    public void Check(ColumnStatistics[] columns, long rows)
-    {
-        if (last is not var (place, values) || rows < 3) return;
-        if (!values.Where((value, at) => value != 0 && Math.Abs(columns[at].Sum - (2 * value)) <= 1e-6 * Math.Abs(value)).Any()) return;
-        throw new InvalidDataException($"{place} is a row of totals, not a sample; delete it");
-    }
+    // Such columns mix digits with values like "C536379" or "12345-6789".
+    [GeneratedRegex(@"(?i:code|zip|sku|[\W_]no)$|[a-z]No$")]
+    private static partial Regex CodeName();
 }

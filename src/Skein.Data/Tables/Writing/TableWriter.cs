@@ -60,11 +60,16 @@ public static class TableWriter
     {
         ArgumentNullException.ThrowIfNull(table);
         ArgumentNullException.ThrowIfNull(profile);
-        ColumnSpec[] columns = [.. profile.Columns.Select(static column =>
-            column is { IsInteger: true, Type: ColumnType.Number or ColumnType.Identifier or ColumnType.Category }
-                ? new(column.Name, ColumnKind.WholeNumber)
-                : column.ToSpec())];
+        ColumnSpec[] columns = [.. profile.Columns.Select((column, at) => SpecOf(column, profile.IsOverridden[at]))];
         return Write(path, columns, table.Read(columns).Select(static batch => batch.Columns));
+
+        ColumnSpec SpecOf(ColumnProfile column, bool isOverridden)
+        {
+            if (!column.IsInteger || (isOverridden && column.Type != ColumnType.Number)) return column.ToSpec();
+            // Digits that were declared as strings are codes, such as postal codes and phone numbers, and keep their spelling.
+            bool isCode = !isOverridden && profile.SkippedRows == 0 && table.IsStoredAsText(table.IndexOf(column.Name));
+            return new(column.Name, isCode ? ColumnKind.Text : ColumnKind.WholeNumber);
+        }
     }
 
     private static bool IsCompressed(string path) => path.EndsWith(".gz", StringComparison.OrdinalIgnoreCase);

@@ -1,0 +1,37 @@
+using System.ComponentModel;
+
+namespace Skein.Data.Csv;
+
+/// <summary>Finds columns by name: exactly, or else ignoring letter case, spaces, hyphens and underscores if that leaves one.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
+public sealed class NameLookup
+{
+    private readonly Dictionary<string, int> exact = [], loose = [];
+
+    /// <summary>Indexes <paramref name="names"/>.</summary>
+    public NameLookup(IEnumerable<string> names)
+    {
+        foreach ((int index, string name) in names.Index())
+        {
+            exact[name] = index;
+            if (!loose.TryAdd(Simplify(name), index)) loose[Simplify(name)] = -1;
+        }
+    }
+
+    /// <summary>Returns the name's position, or -1.</summary>
+    public int IndexOf(string name) => exact.TryGetValue(name, out int index) ? index : loose.GetValueOrDefault(Simplify(name), -1);
+
+    /// <summary>Lists the first names for a message.</summary>
+    public static string List(IReadOnlyList<string> names) =>
+        string.Join(", ", names.Take(40).Select(static name => CellText.Quote(name))) + (names.Count > 40 ? ", ..." : "");
+
+    /// <summary>Throws <see cref="InvalidDataException"/> if a name occurs twice.</summary>
+    public static void CheckUnique(IEnumerable<string> names, string file)
+    {
+        if (names.CountBy(static name => name).FirstOrDefault(static name => name.Value > 1).Key is not { } twice) return;
+        throw new InvalidDataException($"{file} has two columns named {CellText.Quote(twice)}; rename or remove one");
+    }
+
+    private static string Simplify(string name) =>
+        string.Concat(name.Where(static c => !char.IsWhiteSpace(c) && c is not ('_' or '-')).Select(CellText.Narrow)).ToUpperInvariant();
+}

@@ -1,0 +1,27 @@
+namespace Skein.Data;
+
+/// <summary>Columns in memory.</summary>
+internal sealed class MemoryReader : FileReader
+{
+    private readonly Column[] all;
+
+    public MemoryReader(IReadOnlyList<Column> columns) : base("the table", new())
+    {
+        all = [.. columns];
+        if (all.DistinctBy(static column => column.Length).Count() != 1)
+        {
+            throw new ArgumentException("a table needs one or more columns of equal length", nameof(columns));
+        }
+
+        Names = [.. all.Select(static column => column.Name)];
+    }
+
+    public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part)
+    {
+        for (int start = 0; start < all[0].Length; start += BatchRows)
+        {
+            int count = Math.Min(BatchRows, all[0].Length - start);
+            yield return new([.. columns.Select(at => CellsOf(at, all[at].Slice(start, count)))], count, new(Name, "row", start + 1));
+        }
+    }
+}

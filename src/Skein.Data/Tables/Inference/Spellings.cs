@@ -1,0 +1,46 @@
+using System.Text.RegularExpressions;
+using Skein.Data.Csv;
+
+namespace Skein.Data;
+
+/// <summary>Keeps a column's first distinct words, to point out values that are kept as written but probably should not be.</summary>
+internal sealed partial class Spellings(int capacity)
+{
+    private const int MaxLength = 60, MinQuantities = 10;
+    private readonly List<string> values = [];
+
+    /// <summary>Adds a value that has not been seen before.</summary>
+    public void Add(ReadOnlySpan<char> text)
+    {
+        if (values.Count < capacity && text.Length <= MaxLength) values.Add(text.ToString());
+    }
+
+    /// <summary>Returns the rest of a notice that starts with the column's name, or null.</summary>
+    public string? FindProblem(ColumnType type)
+    {
+        if (values.Count >= MinQuantities && values.Select(UnitOf).Distinct().ToArray() is [not ""])
+        {
+            return $"is read as {type.ToName()}, since its numbers have a unit, as in {CellText.Quote(values[0])}; remove the unit";
+        }
+
+        if (type != ColumnType.Category) return null;
+        bool hasLooseAccents = values.Exists(static value => value.AsSpan().ContainsAnyInRange('\u0300', '\u036F'));
+        return values.GroupBy(value => Simplify(value, hasLooseAccents)).FirstOrDefault(static same => same.Count() > 1) is { } twins
+            ? $"has both {CellText.Quote(twins.First())} and {CellText.Quote(twins.Last())}, which differ only in letter case, spaces, a "
+                + "period or Unicode form, but are different categories"
+            : null;
+    }
+
+    private static string UnitOf(string value) => Quantity().Match(value).Groups[1].Value;
+
+    // Unicode normalization is not available without ICU, so an accented letter in either form becomes one placeholder.
+    private static string Simplify(string value, bool hidesAccents) =>
+        string.Concat((hidesAccents ? AccentedLetter().Replace(value, "?") : value).Where(static c => !char.IsWhiteSpace(c))
+            .Select(CellText.Narrow)).TrimEnd('.').ToUpperInvariant();
+
+    [GeneratedRegex(@"^[-+]?\d[\d.,]*\s?([^\d\s.,]{1,8})$")]
+    private static partial Regex Quantity();
+
+    [GeneratedRegex(@".[\u0300-\u036F]+|[\u00C0-\u024F\u1E00-\u1EFF]")]
+    private static partial Regex AccentedLetter();
+}

@@ -1,0 +1,77 @@
+using System.IO.Compression;
+
+namespace Skein.Data.Tests;
+
+/// <summary>The limits that docs/reference/data-formats.md states.</summary>
+public sealed class TableLimitTests : TableTest
+{
+    private static readonly string LargeCell = new('x', 9 << 20);
+
+    [Theory]
+    [InlineData("t.csv", "a\n1\n")]
+    [InlineData("t.jsonl", "{\"a\":1}\n\n{\"a\":\"")]
+    public void A_long_line_is_refused(string name, string start) => AssertRefused(Write(start + LargeCell, name), "line 3", "limit");
+
+    [Theory]
+    [InlineData(1, "row 1")]
+    [InlineData(3, "'a'")]
+    public void A_large_Parquet_cell_is_refused(int rows, string place)
+    {
+        string path = Path.Join(Folder, "t.parquet");
+        TableWriter.Write(path, [new("a", ColumnKind.Text)], [[Column.FromTexts("a", [LargeCell, .. Enumerable.Repeat("y", rows - 1)])]]);
+        AssertRefused(path, place, "limit");
+    }
+
+    [Fact]
+    public void Too_many_columns_are_refused()
+    {
+        IEnumerable<int> columns = Enumerable.Range(0, 100_001);
+        AssertRefused(Write(string.Join(',', columns.Select(static at => $"c{at}"))), "100001 columns", "100000");
+        AssertRefused(Write($"{{{string.Join(',', columns.Select(static at => $"\"c{at}\":1"))}}}", "t.jsonl"), "100001 columns", "100000");
+    }
+
+    [Fact]
+    public void Deep_JSON_is_refused() =>
+        AssertRefused(Write($"{{\"a\":{new string('[', 32)}{new string(']', 32)}}}", "t.jsonl"), "line 1", "32");
+
+    [Fact]
+    public void Deep_folders_are_refused()
+    {
+        Write("a\n1\n", string.Concat(Enumerable.Repeat("d/", 33)) + "t.csv");
+        AssertRefused(Folder, "32 folders");
+    }
+
+    [Fact]
+    public void Sparse_JSON_is_read_in_batches_of_bounded_size()
+    {
+        Table table = Table.Open(Write(string.Concat(Enumerable.Range(0, 1500).Select(static at => $"{{\"k{at}\":1}}\n")), "t.jsonl"));
+        int[] rows = [.. table.Read([.. table.ColumnNames.Select(static name => new ColumnSpec(name, ColumnKind.Text))])
+            .Select(static batch => batch.RowCount)];
+        Assert.Equal(1500, rows.Sum());
+        Assert.InRange(rows.Max() * 1500, 1, 1 << 20);
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public void Gzip_that_expands_too_much_is_refused()
+    {
+        byte[] lines = [.. Enumerable.Repeat((byte)' ', 1 << 20)];
+        lines[^1] = (byte)'\n';
+        byte[] member = Compress(lines);
+        byte[] file = [.. Compress("a\n1\n"u8), .. Enumerable.Repeat(member, 300).SelectMany(static bytes => bytes)];
+        AssertRefused(Write(file, "t.csv.gz"), "500 times");
+    }
+
+    [Fact]
+    public void A_workbook_that_expands_too_much_is_refused()
+    {
+        string path = Path.Join(Folder, "t.xlsx");
+        using (ZipArchive zip = ZipFile.Open(path, ZipArchiveMode.Create))
+        {
+            using Stream sheet = zip.CreateEntry("xl/sharedStrings.xml").Open();
+            sheet.Write(new byte[65 << 20]);
+        }
+
+        AssertRefused(path, "expands", "100 times");
+    }
+}
