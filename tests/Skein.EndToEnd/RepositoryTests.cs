@@ -49,6 +49,15 @@ public sealed class RepositoryTests
     }
 
     [Fact]
+    public void Edge_devices_need_neither_LibTorch_nor_Redis_nor_the_table_readers()
+    {
+        string packages = File.ReadAllText(Repository.PathOf("src/Skein.Edge/packages.lock.json"));
+        Assert.Contains("Microsoft.ML.OnnxRuntime", packages);
+        Assert.All(
+            (string[])["torch", "redis", "skein.data"], name => Assert.DoesNotContain(name, packages, StringComparison.OrdinalIgnoreCase));
+    }
+
+    [Fact]
     public void No_project_of_src_sees_the_internals_of_another()
     {
         IEnumerable<string> friends =

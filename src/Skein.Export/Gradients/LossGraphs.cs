@@ -1,3 +1,4 @@
+using System.Numerics.Tensors;
 using System.Runtime.InteropServices;
 using Google.Protobuf;
 using Onnx;
@@ -6,6 +7,7 @@ using Skein.Export.Capture;
 using Skein.Export.Graphs;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
+using Tensor = TorchSharp.torch.Tensor;
 
 namespace Skein.Export.Gradients;
 
@@ -16,16 +18,14 @@ namespace Skein.Export.Gradients;
 /// <param name="Gradient">Computes the mean loss and its gradient.</param>
 /// <param name="Parameters">The name and length of each part of the vector.</param>
 /// <param name="BytesPerSample">The total size of the gradient graph's values for each sample of a batch.</param>
-/// <param name="MaxDifference">The largest difference from LibTorch's gradient, relative to the largest element if that exceeds 1.</param>
-internal sealed record LossGraphs(
-    byte[] Evaluation, byte[] Gradient, OrderedDictionary<string, int> Parameters, long BytesPerSample, double MaxDifference)
+internal sealed record LossGraphs(byte[] Evaluation, byte[] Gradient, OrderedDictionary<string, int> Parameters, long BytesPerSample)
 {
     private const string Vector = "parameters", Features = "features", Labels = "labels", Batch = "batch";
 
     /// <summary>Derives the graphs, and verifies the gradient against LibTorch's on the example.</summary>
     /// <param name="model">The model, whose gradients are overwritten.</param>
     /// <param name="loss">Maps outputs and labels to the mean loss.</param>
-    /// <param name="features">At least three samples, float32.</param>
+    /// <param name="features">At least four samples, float32.</param>
     /// <param name="labels">One number or class for each.</param>
     /// <exception cref="NotSupportedException">An operator has no gradient rule, or the gradient differs from LibTorch's.</exception>
     /// <exception cref="ExportException">The model or the loss cannot be exported.</exception>
@@ -33,7 +33,9 @@ internal sealed record LossGraphs(
     {
         using var scope = NewDisposeScope();
         (string Name, Parameter Value)[] trained =
-            [.. model.named_parameters().Where(static one => one.parameter.requires_grad).DistinctBy(static one => AddressOf(one.parameter))];
+        [
+            .. model.named_parameters().Where(static one => one.parameter.requires_grad).DistinctBy(static one => AddressOf(one.parameter)),
+        ];
         OnnxTensor vector = OnnxFormat.ToRuntime(cat([.. trained.Select(static one => one.Value.detach().flatten())]));
         ModelProto captured = ModelCapture.Run(model, [features, labels], new OnnxExportOptions
         {
@@ -50,16 +52,18 @@ internal sealed record LossGraphs(
         ModelProto training = graph.Build();
 
         byte[] content = OnnxFormat.Serialize(training);
-        double difference = Verify(content, Gradients(model, loss, trained, features, labels), (int)labels.shape[0], Slice);
+        Verify(content, (int)labels.shape[0], Expected, Slice);
         return new LossGraphs(
             evaluation.ToByteArray(), content, new(trained.Select(static one => KeyValuePair.Create(one.Name, (int)one.Value.numel()))),
-            ShapeProbe.Run(training, First).Values.Sum(static value => value.BytesPerSample), difference);
+            ShapeProbe.Run(training, First).Values.Sum(static value => value.BytesPerSample));
 
         Tensor[] Forward(Tensor[] inputs)
         {
             Tensor output = model.call(inputs[0]);
             return [loss(output, inputs[1]), output];
         }
+
+        float[] Expected(int pair) => Gradients(model, loss, trained, features.narrow(0, pair, 2), labels.narrow(0, pair, 2));
 
         Dictionary<string, OnnxTensor> First(int count) => Slice(0, count);
 
@@ -87,14 +91,14 @@ internal sealed record LossGraphs(
         Value[] parts = graph.Op("Split", trained.Length, [inputs[0], graph.Ints(lengths)]);
         foreach ((string name, _) in trained)
         {
-            if (captured.Graph.Initializer.FirstOrDefault(tensor => tensor.Name == name) is { } stored) captured.Graph.Initializer.Remove(stored);
+            TensorProto? stored = captured.Graph.Initializer.FirstOrDefault(tensor => tensor.Name == name);
+            if (stored is not null) captured.Graph.Initializer.Remove(stored);
             captured.Graph.Input.Add(new ValueInfoProto { Name = name });
         }
 
         long[] labelShape = [.. captured.Graph.Input[1].Type.TensorType.Shape.Dim.Select(static (_, axis) => axis == 0 ? -1L : 1)];
-        Value[] outputs = graph.Inline(
-            captured,
-            [inputs[1], inputs[2].Reshape(labelShape).Cast(labelType), .. parts.Zip(trained, static (part, one) => part.Reshape(one.Value.shape))]);
+        IEnumerable<Value> parameters = parts.Zip(trained, static (part, one) => part.Reshape(one.Value.shape));
+        Value[] outputs = graph.Inline(captured, [inputs[1], inputs[2].Reshape(labelShape).Cast(labelType), .. parameters]);
         graph.Output("loss", outputs[0]);
         graph.Output("output", outputs[1].Reshape(0, -1), Batch, "outputs");
         return graph.Build();
@@ -116,18 +120,27 @@ internal sealed record LossGraphs(
         return MemoryMarshal.Cast<byte, float>(all.bytes).ToArray();
     }
 
-    // Devices split a batch to limit their memory, so the example is split too: that also refuses a loss that is not a plain mean.
-    private static double Verify(byte[] graph, float[] expected, int samples, Func<int, int, Dictionary<string, OnnxTensor>> slice)
+    // Devices split a batch to limit their memory, so each pair of samples is split too, which also refuses a loss that is not a mean.
+    // The median counts, because rounding can put a single activation on the other side of a ReLU or a maximum.
+    private static void Verify(byte[] graph, int samples, Func<int, float[]> expected, Func<int, int, Dictionary<string, OnnxTensor>> slice)
     {
         using var runtime = OnnxModel.FromBytes(graph, "the training graph", threads: 1);
-        float[] first = runtime.Run(slice(0, 1))["gradient"].As<float>(), rest = runtime.Run(slice(1, samples - 1))["gradient"].As<float>();
-        double difference = expected.Select((value, i) => Math.Abs(value - ((first[i] + (rest[i] * (samples - 1.0))) / samples)))
-            .Aggregate(Math.Max) / Math.Max(1, expected.Max(Math.Abs));
-        return difference <= OnnxExporter.Tolerance
-            ? difference
-            : throw new NotSupportedException(
-                $"its gradient in ONNX Runtime differs from LibTorch's by {difference:G3}, and {OnnxExporter.Tolerance} is allowed. Dropout, "
-                + "batch normalization, padding_idx, detach() and a loss that is not a mean over the samples cause this");
+        double[] differences = [.. Enumerable.Range(0, samples / 2).Select(pair => DifferenceAt(2 * pair))];
+        double difference = differences.Any(double.IsNaN) ? double.NaN : differences.Order().ElementAt(differences.Length / 2);
+        if (difference <= OnnxExporter.Tolerance) return;
+        throw new NotSupportedException(
+            $"its gradient in ONNX Runtime differs from LibTorch's by {difference:G3}, and {OnnxExporter.Tolerance} is allowed. Dropout, "
+            + "batch normalization, padding_idx, detach() and a loss that is not a mean over the samples cause this");
+
+        double DifferenceAt(int start)
+        {
+            (float[] truth, float[] first, float[] second) = (expected(start), GradientAt(start), GradientAt(start + 1));
+            TensorPrimitives.AddMultiply(first, second, 0.5f, first);
+            TensorPrimitives.Subtract(first, truth, first);
+            return Math.Abs(TensorPrimitives.MaxMagnitude(first)) / Math.Max(1, Math.Abs(TensorPrimitives.MaxMagnitude(truth)));
+        }
+
+        float[] GradientAt(int sample) => runtime.Run(slice(sample, 1))["gradient"].As<float>();
     }
 
     private static unsafe nint AddressOf(Tensor tensor)

@@ -27,6 +27,11 @@ internal sealed class PackageSource(ModelSlot model, FederatedServerOptions opti
             throw Refusal("edge devices do not support sample-level privacy: use a LibTorch client, or --privacy clients or updates");
         }
 
+        if (model.Plan?.Categories.FirstOrDefault(static column => column.HasTokens) is { } text)
+        {
+            throw Refusal($"edge devices cannot tokenize the column '{text.Name}': use a LibTorch client, or remove it from the schema");
+        }
+
         if (!model.Filled.IsCompleted)
         {
             await parts.WriteAsync(new PackagePart { NeedsStatistics = true }, cancellationToken).ConfigureAwait(false);

@@ -85,7 +85,8 @@ public sealed class EdgeClientTests : IDisposable
             Directory.CreateDirectory(connection.StateDirectory);
             while (true)
             {
-                string state = string.Concat(Directory.GetFiles(connection.StateDirectory).Where(static path => !path.EndsWith(".tmp", StringComparison.Ordinal))
+                string state = string.Concat(Directory.GetFiles(connection.StateDirectory)
+                    .Where(static path => !path.EndsWith(".tmp", StringComparison.Ordinal))
                     .Order().Select(static path => path + Convert.ToHexString(SHA256.HashData(File.ReadAllBytes(path)))));
                 int left = visits[state] = visits.GetValueOrDefault(state, -1) + 1;
                 DeviceFiles.Observer.Value = path =>
@@ -122,7 +123,8 @@ public sealed class EdgeClientTests : IDisposable
             File.WriteAllBytes(path, [.. whole[..length], .. new byte[length % 2 * 5000]]);
             using var log = new RecordLog(path);
             log.Append(records[2..]);
-            Assert.Equal([.. records[..whole.AsSpan(0, length).Count((byte)'\n')], records[2]], log.ReadFrom(0).Select(static line => line.Record));
+            Assert.Equal(
+                [.. records[..whole.AsSpan(0, length).Count((byte)'\n')], records[2]], log.ReadFrom(0).Select(static line => line.Record));
         }
     }
 
@@ -162,16 +164,11 @@ public sealed class EdgeClientTests : IDisposable
         using var device = new EdgeClient(federation.Connection(server, 0) with { Policy = new() { MaximumEpsilon = 100 } });
         device.Add([.. EdgeFederation.RecordsOf(0), With("age", "old")]);
 
-        RoundRecord[] rounds = (await Task.WhenAll(server.RoundsAsync().ToArrayAsync().AsTask(), RunAsync()).WaitAsync(EdgeFederation.Timeout))[0];
+        await device.RunAsync().WaitAsync(EdgeFederation.Timeout);
+        RoundRecord[] rounds = await server.RoundsAsync().ToArrayAsync().AsTask().WaitAsync(EdgeFederation.Timeout);
 
         Assert.Equal(rounds[^1].Round.Privacy!.Epsilon, device.Epsilon!.Value, 1e-9);
         Assert.Contains("line 11, column 'age'", Assert.Single(warnings));
-
-        async Task<RoundRecord[]> RunAsync()
-        {
-            await device.RunAsync();
-            return [];
-        }
     }
 
     [Fact]
@@ -180,13 +177,15 @@ public sealed class EdgeClientTests : IDisposable
         await using FederatedServer server = await federation.StartAsync(
             clients: 1, static options => options with { CreateTrainingPackage = static _ => throw new NotSupportedException("CumSum") });
 
-        FederatedException error = await Assert.ThrowsAsync<FederatedException>(() => federation.RunEdgeAsync(federation.Connection(server, 1)));
+        FederatedException error =
+            await Assert.ThrowsAsync<FederatedException>(() => federation.RunEdgeAsync(federation.Connection(server, 1)));
 
         Assert.Contains("CumSum", error.Message);
         await FinishAsync(server, federation.RunLibTorchAsync(server, 0));
     }
 
-    private static Dictionary<string, object?> With(string column, object value) => new(EdgeFederation.RecordsOf(0)[1]) { [column] = value };
+    private static Dictionary<string, object?> With(string column, object value) =>
+        new(EdgeFederation.RecordsOf(0)[1]) { [column] = value };
 
     private static void AssertClose(float[] expected, float[] actual) =>
         Assert.Equal(expected, actual, static (a, b) => Math.Abs(a - b) < 1e-4);

@@ -132,7 +132,8 @@ internal sealed class EdgeFederation : ILogger, IDisposable
         return await device.RunAsync().WaitAsync(Timeout);
     }
 
-    public void Log<TState>(LogLevel logLevel, EventId eventId, TState state, Exception? exception, Func<TState, Exception?, string> formatter)
+    public void Log<TState>(
+        LogLevel logLevel, EventId eventId, TState state, Exception? exception, Func<TState, Exception?, string> formatter)
     {
         if (logLevel == LogLevel.Warning) Warned?.Invoke(formatter(state, exception));
     }
@@ -147,6 +148,7 @@ internal sealed class EdgeFederation : ILogger, IDisposable
     {
         EncodedRows rows = Preprocessor.Read(Table.Open(FileOf(client))).Single();
         return new InMemoryDataset(
-            tensor(rows.Features, [rows.Targets.Length, Preprocessor.Width]), tensor(Array.ConvertAll(rows.Targets, static one => (long)one)));
+            tensor(rows.Features, [rows.Targets.Length, Preprocessor.Width]),
+            tensor(Array.ConvertAll(rows.Targets, static one => (long)one)));
     }
 }

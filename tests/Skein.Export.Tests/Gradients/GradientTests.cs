@@ -39,7 +39,8 @@ public sealed class GradientTests
     {
         ["label smoothing"] = static (output, labels) => cross_entropy(output, labels, label_smoothing: 0.1),
         ["nll"] = static (output, labels) => nll_loss(output.log_softmax(1), labels),
-        ["mse and l1"] = static (output, labels) => mse_loss(output.sum(1), labels.to(float32)) + l1_loss(output.sum(1), labels.to(float32)),
+        ["mse and l1"] = static (output, labels) =>
+            mse_loss(output.sum(1), labels.to(float32)) + l1_loss(output.sum(1), labels.to(float32)),
         ["smooth l1"] = static (output, labels) => smooth_l1_loss(output.sum(1), labels.to(float32), beta: 0.7),
         ["binary"] = static (output, labels) => binary_cross_entropy_with_logits(output.sum(1), labels.gt(0).to(float32)),
     };
@@ -69,7 +70,8 @@ public sealed class GradientTests
     {
         Assert.Throws<NotSupportedException>(() => Compare(static () => Sequential(Linear(4, 3), Dropout(0.5)), [4], CrossEntropy));
         Assert.Throws<NotSupportedException>(
-            () => Compare(static () => Linear(4, 3), [4], static (output, labels) => cross_entropy(output, labels, reduction: Reduction.Sum)));
+            () => Compare(static () => Linear(4, 3), [4],
+                static (output, labels) => cross_entropy(output, labels, reduction: Reduction.Sum)));
     }
 
     private static Tensor CrossEntropy(Tensor output, Tensor labels) => cross_entropy(output, labels);

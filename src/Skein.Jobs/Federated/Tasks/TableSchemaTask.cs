@@ -29,7 +29,7 @@ internal sealed class TableSchemaTask(DataSchema schema, string? model) : Schema
         ],
         [
             .. Schema.Inputs.Where(static column => column.Type is ColumnType.Category or ColumnType.Text or ColumnType.Sequence)
-                .Select(static column => new CategoryPlan(column.Name, column.Values)),
+                .Select(static column => new CategoryPlan(column.Name, column.Values) { HasTokens = column.Type != ColumnType.Category }),
         ])
     {
         MinimumCount = Schema.MinimumCount,
