@@ -265,7 +265,8 @@ public sealed class DeviceClient : IDisposable
         string optimizer = task.Optimizer.Length > 0 ? task.Optimizer : LocalTraining.Sgd;
         if (!LocalTraining.Optimizers.Contains(optimizer))
         {
-            throw new FederatedException($"the coordinator at {options.Server} asks for the unknown optimizer '{optimizer}': upgrade Skein");
+            throw new FederatedException(
+                $"the coordinator at {options.Server} asks for the unknown optimizer '{optimizer}': upgrade Skein");
         }
 
         CompressionSpec? compression = task.HasModelCompression ? CompressionSpec.Parse(task.ModelCompression) : null;

@@ -30,7 +30,9 @@ internal static class StartChecks
     public static FederatedException CannotListen(IPEndPoint address, Exception error) =>
         new($"cannot listen at {address} ({error.GetBaseException().Message}): choose an address of this host and a free port", error);
 
-    /// <summary>Checks that the state has the same column statistics as this run, or none like it, and records them in a new state.</summary>
+    /// <summary>
+    /// Checks that the state has the same column statistics as this run, or none like it, and records them in a new state.
+    /// </summary>
     /// <param name="store">The state.</param>
     /// <param name="origin">The settings of the statistics; null if the run has none.</param>
     /// <exception cref="FederatedException">The state belongs to another run.</exception>

@@ -50,7 +50,8 @@ public sealed class FederatedJobTests : IDisposable
     {
         SimulationJob job = Simulation with { Strategy = "fedper" };
         string run = (await job.RunAsync()).Summary.RunDirectory;
-        Assert.Equal(4, ((string[])["", "clients/0", "clients/1", "clients/2"]).DistinctBy(one => JobFederation.ChecksumOf($"{run}/{one}")).Count());
+        Assert.Equal(
+            4, ((string[])["", "clients/0", "clients/1", "clients/2"]).DistinctBy(one => JobFederation.ChecksumOf($"{run}/{one}")).Count());
         Assert.Equal("standardize", ModelFolder.Describe(run).PreprocessingKind);
 
         await (job with { Privacy = new() { Scope = PrivacyScope.Samples, NoiseMultiplier = 1 } }).RunAsync();
@@ -84,7 +85,8 @@ public sealed class FederatedJobTests : IDisposable
         Assert.Equal(summary.ClientLosses![0], summary.ClientLosses[1]);
         Assert.All(
             devices.Select(static device => device.RunDirectory).Append(summary.RunDirectory),
-            run => Assert.Equal((summary.ParameterChecksum, null), (JobFederation.ChecksumOf(run), ModelFolder.Describe(run).Preprocessing)));
+            run =>
+                Assert.Equal((summary.ParameterChecksum, null), (JobFederation.ChecksumOf(run), ModelFolder.Describe(run).Preprocessing)));
 
         string before = federation.Snapshot();
         job = federation.Placed(job);

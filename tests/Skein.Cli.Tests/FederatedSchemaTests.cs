@@ -76,7 +76,8 @@ public sealed class FederatedSchemaTests : IDisposable
         ];
         await File.WriteAllLinesAsync(
             files[2],
-            ["SICK;Ward;extra;Blood_Sugar", .. Rows(150, 50, "east").Select(static row => row.Split(',')).Select(static c => $"{c[3]};{c[2]};x;{c[1]},0")],
+            ["SICK;Ward;extra;Blood_Sugar",
+                .. Rows(150, 50, "east").Select(static row => row.Split(',')).Select(static c => $"{c[3]};{c[2]};x;{c[1]},0")],
             Encoding.Unicode);
 
         Write("bad.csv", [.. Rows(0, 3, "north"), "3,120,north,maybe"]);
@@ -87,12 +88,15 @@ public sealed class FederatedSchemaTests : IDisposable
 
         DeviceResult[] devices = await Task.WhenAll(files.Select((file, index) => federation.Device($"d{index}", file).RunAsync()))
             .WaitAsync(JobFederation.Timeout);
-        string run = (await server).Summary.RunDirectory, description = await File.ReadAllTextAsync(Path.Combine(run, "model", "model.json"));
+        string run = (await server).Summary.RunDirectory;
+        string description = await File.ReadAllTextAsync(Path.Combine(run, "model", "model.json"));
         Assert.All(devices, device => Assert.Equal(description, File.ReadAllText(Path.Combine(device.ModelDirectory, "model.json"))));
 
         // The values 100 … 149 occur four times each.
         var preprocessor = TablePreprocessor.FromJson(ModelFolder.Describe(run).Preprocessing!);
-        Assert.Equal((124.5f, (float)Math.Sqrt((2500 - 1) / 12.0)), preprocessor.Columns[0] is NumberEncoder sugar ? (sugar.Center, sugar.Spread) : default);
+        Assert.Equal((124.5f, (float)Math.Sqrt((2500 - 1) / 12.0)), preprocessor.Columns[0] is NumberEncoder sugar
+            ? (sugar.Center, sugar.Spread)
+            : default);
         Assert.Equal(["east", "north", "south"], ((CategoryEncoder)preprocessor.Columns[1]).Values);
         (int code, string[] output, _) = await InProcess.RunAsync("evaluate", devices[2].RunDirectory, files[2], "--json");
         Assert.Equal(0, code);
@@ -107,8 +111,8 @@ public sealed class FederatedSchemaTests : IDisposable
     {
         string data = Write("all.csv", [.. Rows(0, 100, "north"), .. Rows(100, 50, "south")]), run = federation.PathOf("run");
         (int code, _, string[] errors) = await InProcess.RunAsync(
-            "federated", "simulate", data, "--target", "blood sugar", "--task", "regression", "--ignore", "id", "--partition", "column:ward",
-            "--rounds", "2", "--workers", "1", "--run-dir", run);
+            "federated", "simulate", data, "--target", "blood sugar", "--task", "regression", "--ignore", "id", "--partition",
+            "column:ward", "--rounds", "2", "--workers", "1", "--run-dir", run);
         Assert.True(code == 0, string.Join('\n', errors));
         TrainSummary summary = TrainSummary.Read(run)!;
         Assert.Equal((2, 30, "regression"), (summary.Clients, summary.TestRows, summary.Task));
@@ -139,9 +143,11 @@ public sealed class FederatedSchemaTests : IDisposable
         Assert.False(Directory.Exists(job.RunDirectory));
 
         Assert.InRange((await job.RunAsync()).Summary.Epsilon!.Value, 2.99, 3);
-        Assert.NotNull(JsonNode.Parse(File.ReadLines(federation.PathOf("run/ledger.jsonl")).First())!["privacy"]!["statistics_noise_multiplier"]);
+        Assert.NotNull(
+            JsonNode.Parse(File.ReadLines(federation.PathOf("run/ledger.jsonl")).First())!["privacy"]!["statistics_noise_multiplier"]);
         Assert.Equal(0, (await InProcess.RunAsync("federated", "audit", job.RunDirectory)).ExitCode);
-        Assert.NotEqual(124.5f, ((NumberEncoder)TablePreprocessor.FromJson(ModelFolder.Describe(job.RunDirectory).Preprocessing!).Columns[0]).Center);
+        Assert.NotEqual(
+            124.5f, ((NumberEncoder)TablePreprocessor.FromJson(ModelFolder.Describe(job.RunDirectory).Preprocessing!).Columns[0]).Center);
     }
 
     // Blood sugar cycles through 100 … 149, and the upper half is sick.

@@ -54,7 +54,8 @@ internal sealed class JobFederation : IDisposable
     public string Snapshot() => string.Join(
         '\n',
         new DirectoryInfo(folder).GetFileSystemInfos("*", SearchOption.AllDirectories)
-            .Select(static entry => entry is FileInfo file ? $"{file} {file.Length} {file.LastWriteTimeUtc.Ticks}" : entry.FullName).Order());
+            .Select(
+                static entry => entry is FileInfo file ? $"{file} {file.Length} {file.LastWriteTimeUtc.Ticks}" : entry.FullName).Order());
 
     public void Dispose()
     {

@@ -22,7 +22,8 @@ internal static class SchemaSyntax
     public static IReadOnlyList<Option> InferenceOptions { get; } = [Target, Task, ImageSize];
 
     /// <summary>Returns the schema that <c>--schema</c> names; null if it is not given.</summary>
-    public static DataSchema? Read(ParseResult parsed) => parsed.GetValue(Schema) is { } path ? Refusing(() => DataSchema.Load(path)) : null;
+    public static DataSchema? Read(ParseResult parsed) =>
+        parsed.GetValue(Schema) is { } path ? Refusing(() => DataSchema.Load(path)) : null;
 
     /// <summary>Drafts the schema of a table or of images.</summary>
     /// <param name="parsed">Has <see cref="InferenceOptions"/> and the <see cref="TableFlags"/>.</param>
@@ -30,7 +31,7 @@ internal static class SchemaSyntax
     /// <param name="ignored">The columns to leave out; an entry may list several, separated by commas.</param>
     /// <param name="types">The values of <c>--column</c>.</param>
     /// <exception cref="UsageException">The data is bad, or an option does not suit it.</exception>
-    public static DataSchema Infer(ParseResult parsed, string data, IEnumerable<string> ignored, IEnumerable<string> types) => Refusing(() =>
+    public static DataSchema Infer(ParseResult parsed, string data, string[] ignored, string[] types) => Refusing(() =>
     {
         TableOptions options = TableFlags.Read(parsed);
         if (ImageSet.Holds(data))
@@ -40,7 +41,8 @@ internal static class SchemaSyntax
 
         Table table = Table.Open(data, options);
         string target = parsed.GetValue(Target)
-            ?? throw new UsageException($"pass --target with the column of {data} to predict: {string.Join(", ", table.ColumnNames.Take(40))}");
+            ?? throw new UsageException(
+                $"pass --target with the column of {data} to predict: {string.Join(", ", table.ColumnNames.Take(40))}");
         return DataSchema.Infer(table, new TableTask(target)
         {
             IsClassification = parsed.GetValue(Task) is { } task
@@ -68,10 +70,12 @@ internal static class SchemaSyntax
             schema.Save(path);
             return path;
         });
-        Console.Error.WriteLine($"wrote {path}; review it before you share it, since no privacy guarantee covers it. It discloses " + (schema.Image is null
+        string disclosed = schema.Image is null
             ? "the columns' names and types, all labels, a rounded range of each number and date column, and every category and word that "
-                + $"occurs in {schema.MinimumCount} or more rows."
-            : "the classes, the size of the images and whether they are gray."));
+                + $"occurs in {schema.MinimumCount} or more rows"
+            : "the classes, the size of the images and whether they are gray";
+        Console.Error.WriteLine(
+            $"wrote {path}, which discloses {disclosed}. No privacy guarantee covers it: review it before you share it.");
     }
 
     private static T Refusing<T>(Func<T> work)

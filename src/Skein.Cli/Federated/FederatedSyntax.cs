@@ -54,10 +54,12 @@ internal static class FederatedSyntax
 
     /// <summary>All options of every <see cref="FederatedJob"/>.</summary>
     public static IReadOnlyList<Option> JobOptions { get; } =
-        [WorkloadName, TrainSyntax.Model, Strategy, BatchSize, Optimizer, LearningRate, Compression, .. RoundOptions, .. TelemetrySyntax.All];
+        [WorkloadName, TrainSyntax.Model, Strategy, BatchSize, Optimizer, LearningRate, Compression, .. RoundOptions,
+            .. TelemetrySyntax.All];
 
     /// <summary>Returns the workload that <c>--workload</c> names; null if it is not given.</summary>
-    public static Workload? ReadWorkload(ParseResult parsed) => parsed.GetValue(WorkloadName) is { } name ? WorkloadChoice.Find(name) : null;
+    public static Workload? ReadWorkload(ParseResult parsed) =>
+        parsed.GetValue(WorkloadName) is { } name ? WorkloadChoice.Find(name) : null;
 
     /// <summary>Returns the job with the values of <see cref="JobOptions"/>.</summary>
     public static T Read<T>(ParseResult parsed, T job) where T : FederatedJob => (T)((FederatedJob)job with

@@ -25,7 +25,8 @@ internal static class PartitionCommand
     {
         Workload workload = FederatedSyntax.ReadWorkload(parsed) ?? WorkloadChoice.Find(WorkloadChoice.Default);
         long seed = parsed.GetValue(CommonOptions.Seed);
-        var split = ClientSplit.Of(workload, parsed.GetRequiredValue(FederatedSyntax.Partition), parsed.GetValue(FederatedSyntax.Clients), seed);
+        var split =
+            ClientSplit.Of(workload, parsed.GetRequiredValue(FederatedSyntax.Partition), parsed.GetValue(FederatedSyntax.Clients), seed);
         return new Asked(workload, split, seed, parsed.GetValue(CommonOptions.Json), ReadPlot(parsed));
     }
 

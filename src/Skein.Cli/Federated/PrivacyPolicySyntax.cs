@@ -19,7 +19,8 @@ internal static class PrivacyPolicySyntax
     private static readonly Option<double?> Delta = NewOption.Number<double?>(
         "--delta", "D", "Delta at which --max-epsilon applies [default: the stored one, or 1e-5]");
 
-    public static IReadOnlyList<Option> Options { get; } = [Secure, SumClients, PrivacySyntax.ThreatModelOption, Scope, Noise, Epsilon, Delta];
+    public static IReadOnlyList<Option> Options { get; } =
+        [Secure, SumClients, PrivacySyntax.ThreatModelOption, Scope, Noise, Epsilon, Delta];
 
     /// <exception cref="ArgumentException">A number is out of range.</exception>
     public static DevicePolicy Read(ParseResult parsed) => new()

@@ -38,7 +38,8 @@ internal static class ServerCommand
     public static Command Create()
     {
         var command = new Command("server", "Run the coordinator that trains a model on remote devices");
-        Option[] own = [MinimumClients, Clients, RoundTime, ChangeBudget, State, Updates, CheckpointPlace.Endpoint, Listen, SiloPort, SiloAddress];
+        Option[] own =
+            [MinimumClients, Clients, RoundTime, ChangeBudget, State, Updates, CheckpointPlace.Endpoint, Listen, SiloPort, SiloAddress];
         foreach (Option option in FederatedSyntax.JobOptions.Concat(own)) command.Add(option);
         command.SetAction(Read, static (asked, _) => RunAsync(asked.Job, asked.Telemetry, asked.Json));
         return command;

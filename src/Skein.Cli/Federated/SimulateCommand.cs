@@ -107,7 +107,8 @@ internal static class SimulateCommand
                 "epsilon would not cover a schema drafted from the private data: pass a public one as --schema (see skein data inspect)");
         }
 
-        string[] ignored = [.. parsed.GetValue(Ignore) ?? [], .. ClientSplit.ColumnOf(job.Partition) is { } column ? [column] : (string[])[]];
+        string[] ignored =
+            [.. parsed.GetValue(Ignore) ?? [], .. ClientSplit.ColumnOf(job.Partition) is { } column ? [column] : (string[])[]];
         return job with { Schema = SchemaSyntax.Infer(parsed, OwnFiles.Find(job.Data, null).Train, ignored, parsed.GetValue(Types) ?? []) };
     }
 

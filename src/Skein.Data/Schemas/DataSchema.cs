@@ -48,7 +48,9 @@ public sealed record DataSchema
         return SchemaInference.OfTable(table, task);
     }
 
-    /// <summary>Drafts a schema from one partner's images. It discloses the classes, the input size, and whether the images are gray.</summary>
+    /// <summary>
+    /// Drafts a schema from one partner's images. It discloses the classes, the input size, and whether the images are gray.
+    /// </summary>
     /// <exception cref="InvalidDataException">An image is bad, or there are too few images or classes.</exception>
     public static DataSchema Infer(string images, ImageTask? task = null)
     {
@@ -57,12 +59,16 @@ public sealed record DataSchema
     }
 
     /// <summary>Reads a schema file: JSON in UTF-8, UTF-16 or Windows-1252, which may have comments and trailing commas.</summary>
-    /// <exception cref="InvalidDataException">The file is invalid or from a newer version of Skein; the message names the field.</exception>
+    /// <exception cref="InvalidDataException">
+    /// The file is invalid or from a newer version of Skein; the message names the field.
+    /// </exception>
     /// <exception cref="IOException">The file cannot be read.</exception>
     public static DataSchema Load(string path)
     {
         byte[] content = BoundedFile.ReadAllBytes(path, SizeLimit);
-        Encoding fallback = System.Text.Unicode.Utf8.IsValid(content) ? Encoding.UTF8 : CodePagesEncodingProvider.Instance.GetEncoding(1252)!;
+        Encoding fallback = System.Text.Unicode.Utf8.IsValid(content)
+            ? Encoding.UTF8
+            : CodePagesEncodingProvider.Instance.GetEncoding(1252)!;
         using var reader = new StreamReader(new MemoryStream(content), fallback, detectEncodingFromByteOrderMarks: true);
         return Parse(reader.ReadToEnd(), path);
     }
@@ -70,7 +76,9 @@ public sealed record DataSchema
     /// <summary>Parses the text of a schema file.</summary>
     /// <param name="json">The text.</param>
     /// <param name="source">The file's name, for error messages.</param>
-    /// <exception cref="InvalidDataException">The text is invalid or from a newer version of Skein; the message names the field.</exception>
+    /// <exception cref="InvalidDataException">
+    /// The text is invalid or from a newer version of Skein; the message names the field.
+    /// </exception>
     public static DataSchema Parse(string json, string source) => new SchemaReader(source).Read(json);
 
     /// <summary>Returns the text of the schema file, with one line for each column.</summary>

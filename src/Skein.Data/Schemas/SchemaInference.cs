@@ -80,11 +80,13 @@ internal static class SchemaInference
 
         public SchemaColumn ToColumn()
         {
-            SchemaColumn plain = column with { Length = 0, Values = [.. counts.MostFrequent(MostValues, MinimumCount).Order(StringComparer.Ordinal)] };
+            SchemaColumn plain =
+                column with { Length = 0, Values = [.. counts.MostFrequent(MostValues, MinimumCount).Order(StringComparer.Ordinal)] };
             if (profile.Type is ColumnType.Text or ColumnType.Sequence)
             {
                 int usual = sketch.Count == 0 ? 1 : (int)sketch.Quantiles(1 - Tail)[0];
-                return plain with { Length = Math.Clamp(usual, 1, profile.Type == ColumnType.Text ? LongestText : TokenEncoder.LongestInput) };
+                int limit = profile.Type == ColumnType.Text ? LongestText : TokenEncoder.LongestInput;
+                return plain with { Length = Math.Clamp(usual, 1, limit) };
             }
 
             if (profile.Type == ColumnType.Vector) plain = plain with { Length = profile.MaxLength };
@@ -98,13 +100,15 @@ internal static class SchemaInference
         {
             float[] ends = sketch.Quantiles(Tail, 1 - Tail);
             (double low, double high) = ends[0] < ends[1] ? (ends[0], ends[1]) : (sketch.Minimum, sketch.Maximum);
-            double unit = profile.Type == ColumnType.DateTime ? Day : 1, width = (low < high ? high - low : Math.Max(1, Math.Abs(low))) / unit;
+            double unit = profile.Type == ColumnType.DateTime ? Day : 1;
+            double width = (low < high ? high - low : Math.Max(1, Math.Abs(low))) / unit;
             double step = unit * Math.Pow(10, Math.Max(unit == 1 ? -45 : 0, Math.Floor(Math.Log10(width))));
             double first = Math.Floor((low / step) + 1e-6), last = Math.Max(first + 1, Math.Ceiling((high / step) - 1e-6));
             return (Tidy(first * step), Tidy(last * step));
 
             static double Tidy(double value) => Math.Clamp(
-                double.Parse(value.ToString("G12", CultureInfo.InvariantCulture), CultureInfo.InvariantCulture), float.MinValue, float.MaxValue);
+                double.Parse(value.ToString("G12", CultureInfo.InvariantCulture), CultureInfo.InvariantCulture), float.MinValue,
+                float.MaxValue);
         }
 
         private int CountTokens(string? text)

@@ -7,7 +7,9 @@ using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Schemas;
 
-/// <summary>Parses and validates a schema that a person may have edited. An unknown field is an error, since it is usually a typo.</summary>
+/// <summary>
+/// Parses and validates a schema that a person may have edited. An unknown field is an error, since it is usually a typo.
+/// </summary>
 /// <param name="source">The file's name, for error messages.</param>
 internal sealed class SchemaReader(string source)
 {
@@ -43,15 +45,24 @@ internal sealed class SchemaReader(string source)
         Format.Check(source, root.Integer("version", 1, int.MaxValue) ?? 1);
         var target = new Fields(this, root.Take("target") ?? throw Invalid("it has no 'target'"), "the target");
         (string? task, string[]? labels, string? positive) = (root.Text("task"), target.Texts("labels"), target.Text("positive"));
-        if (task is not (null or "classification" or "regression")) throw Invalid($"the task is '{task}': use classification or regression");
+        if (task is not (null or "classification" or "regression"))
+        {
+            throw Invalid($"the task is '{task}': use classification or regression");
+        }
+
         bool isClassification = task is null ? labels is not null : task == "classification";
         if (isClassification ? labels is not { Length: >= 2 } : labels is not null)
         {
             throw Invalid(isClassification ? "the target needs 'labels': list all classes, two or more" : "a regression has no 'labels'");
         }
 
-        if (positive is not null && labels?.Contains(positive) != true) throw Invalid($"the positive label '{positive}' is not in 'labels'");
-        var column = new SchemaColumn(target.Text("name") ?? throw Invalid("the target has no 'name'"), ColumnType.Category) { Values = labels ?? [] };
+        if (positive is not null && labels?.Contains(positive) != true)
+        {
+            throw Invalid($"the positive label '{positive}' is not in 'labels'");
+        }
+
+        string name = target.Text("name") ?? throw Invalid("the target has no 'name'");
+        var column = new SchemaColumn(name, ColumnType.Category) { Values = labels ?? [] };
         var schema = new DataSchema
         {
             Target = isClassification ? column : WithRange(column with { Type = ColumnType.Number }, target),
@@ -74,7 +85,8 @@ internal sealed class SchemaReader(string source)
         }
 
         if (schema.Columns.Count > MostColumns) throw Invalid($"it has {schema.Columns.Count} columns, and the limit is {MostColumns}");
-        if (schema.Columns.Append(schema.Target).CountBy(static column => column.Name).FirstOrDefault(static one => one.Value > 1).Key is { } twice)
+        IEnumerable<string> names = schema.Columns.Append(schema.Target).Select(static column => column.Name);
+        if (names.CountBy(static name => name).FirstOrDefault(static one => one.Value > 1).Key is { } twice)
         {
             throw Invalid($"the column '{twice}' appears twice; the target must not be among the columns");
         }
@@ -96,7 +108,10 @@ internal sealed class SchemaReader(string source)
         string? typeName = fields.Text("type")?.Trim();
         ColumnType[] types = Enum.GetValues<ColumnType>();
         int found = Array.FindIndex(types, type => type.ToName().Equals(typeName, StringComparison.OrdinalIgnoreCase));
-        if (found < 0) throw Invalid($"column '{name}' has the type '{typeName}': use one of {string.Join(", ", types.Select(ColumnTypes.ToName))}");
+        if (found < 0)
+        {
+            throw Invalid($"column '{name}' has the type '{typeName}': use one of {string.Join(", ", types.Select(ColumnTypes.ToName))}");
+        }
 
         // Fields of another type are accepted, so that changing a type is a one-word edit.
         var column = new SchemaColumn(name, types[found]) { Values = fields.Texts("values") ?? [], HasTime = fields.Flag("has_time") };
@@ -104,7 +119,8 @@ internal sealed class SchemaReader(string source)
         column = column.Type switch
         {
             ColumnType.Number or ColumnType.DateTime => WithRange(column, fields),
-            ColumnType.Vector => WithRange(column, fields) with { Length = length ?? throw Invalid($"the vector '{name}' has no 'length'") },
+            ColumnType.Vector =>
+                WithRange(column, fields) with { Length = length ?? throw Invalid($"the vector '{name}' has no 'length'") },
             ColumnType.Text or ColumnType.Sequence => column with { Length = length ?? DefaultTokens },
             _ => column,
         };
@@ -126,10 +142,13 @@ internal sealed class SchemaReader(string source)
             if (column.Type == ColumnType.DateTime)
             {
                 (double dayFirst, double monthFirst) = DateText.Parse(text);
-                return dayFirst == monthFirst ? dayFirst : throw Invalid($"'{name}' of {fields.Owner} is '{text}': write a date like 2024-01-31");
+                return dayFirst == monthFirst
+                    ? dayFirst
+                    : throw Invalid($"'{name}' of {fields.Owner} is '{text}': write a date like 2024-01-31");
             }
 
-            return double.TryParse(text, NumberStyles.Float, CultureInfo.InvariantCulture, out double value) && Math.Abs(value) <= float.MaxValue
+            return double.TryParse(text, NumberStyles.Float, CultureInfo.InvariantCulture, out double value)
+                && Math.Abs(value) <= float.MaxValue
                 ? value
                 : throw Invalid($"'{name}' of {fields.Owner} is '{text}': write a number like 1234.5, within the range of float32");
         }
@@ -164,7 +183,8 @@ internal sealed class SchemaReader(string source)
 
         public string? Text(string name) => Take(name) is { } value ? TextOf(value, name) : null;
 
-        public bool Flag(string name) => Text(name) is { } text && (bool.TryParse(text, out bool flag) ? flag : throw Wrong(name, "true or false"));
+        public bool Flag(string name) =>
+            Text(name) is { } text && (bool.TryParse(text, out bool flag) ? flag : throw Wrong(name, "true or false"));
 
         public int? Integer(string name, int least, int most) => Text(name) is not { } text ? null
             : decimal.TryParse(text, NumberStyles.Float, CultureInfo.InvariantCulture, out decimal value) && decimal.IsInteger(value)

@@ -43,13 +43,17 @@ internal static class SchemaWriter
             ("values", column.Type is ColumnType.Category or ColumnType.Text or ColumnType.Sequence ? ListOf(column.Values) : null),
         ];
 
-        JsonNode? Bound(double? value) => value is not { } bound ? null : column.Type == ColumnType.DateTime ? (JsonNode)DateText.Format(bound) : bound;
+        JsonNode? Bound(double? value) =>
+            value is not { } bound ? null : column.Type == ColumnType.DateTime ? (JsonNode)DateText.Format(bound) : bound;
     }
 
     private static JsonArray ListOf(IEnumerable<string> values) => [.. values.Select(static value => (JsonNode)value)];
 
-    private static string Line(IEnumerable<(string Name, JsonNode? Value)> fields) =>
-        $"{{ {string.Join(", ", fields.Where(static field => field.Value is not null).Select(static field => $"\"{field.Name}\": {Text(field.Value!)}"))} }}";
+    private static string Line(IEnumerable<(string Name, JsonNode? Value)> fields)
+    {
+        IEnumerable<string> written = from one in fields where one.Value is not null select $"\"{one.Name}\": {Text(one.Value!)}";
+        return $"{{ {string.Join(", ", written)} }}";
+    }
 
     private static string Text(JsonNode value) =>
         value is JsonArray list ? $"[{string.Join(", ", list.Select(static item => Text(item!)))}]" : value.ToJsonString(Readable);

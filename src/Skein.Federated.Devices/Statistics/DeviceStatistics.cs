@@ -12,8 +12,12 @@ public static class DeviceStatistics
     /// <param name="options">The device's settings.</param>
     /// <param name="columns">The device's training rows.</param>
     /// <param name="cancellationToken">Stops waiting.</param>
-    /// <returns>The preprocessing that the coordinator derived from the statistics; for a table, the content of <c>model.json</c>.</returns>
-    /// <exception cref="FederatedException">The coordinator or the device's policy refuses, or the coordinator stays unreachable.</exception>
+    /// <returns>
+    /// The preprocessing that the coordinator derived from the statistics; for a table, the content of <c>model.json</c>.
+    /// </returns>
+    /// <exception cref="FederatedException">
+    /// The coordinator or the device's policy refuses, or the coordinator stays unreachable.
+    /// </exception>
     public static async Task<string> ContributeAsync(
         FederatedClientOptions options, LocalColumns columns, CancellationToken cancellationToken = default)
     {

@@ -27,7 +27,8 @@ public sealed class StatisticsQuery
         long length = sums.Sum(static sum => sum.Length);
         if (length is < 1 or > LargestLength)
         {
-            throw new ArgumentException($"the column statistics need {length} numbers, and the limit is {LargestLength}: use fewer columns");
+            throw new ArgumentException(
+                $"the column statistics need {length} numbers, and the limit is {LargestLength}: use fewer columns");
         }
 
         if (noise is { Multiplier: not (>= SampledGaussian.LeastNoise and <= StatisticsNoise.LargestMultiplier) })

@@ -68,7 +68,8 @@ public sealed class StatisticsSurvey
 
     /// <summary>The statistics, which are complete once <see cref="Query"/> is null.</summary>
     public PooledStatistics Result => new(
-        rows, numbers.ToDictionary(), vocabularies.ToDictionary(static one => one.Key, static one => (IReadOnlyList<string>)[.. one.Value]));
+        rows, numbers.ToDictionary(),
+        vocabularies.ToDictionary(static one => one.Key, static one => (IReadOnlyList<string>)[.. one.Value]));
 
     /// <summary>Runs all queries on clients in this process. Their noise is drawn as one sum, which has the same distribution.</summary>
     /// <param name="clients">Each client's values.</param>
@@ -161,7 +162,9 @@ public sealed class StatisticsSurvey
         foreach (long[] some in prefixes.Chunk(PrefixesPerSum).Take(noise is null ? int.MaxValue : 1))
         {
             pending.Enqueue(
-                isLast ? new SpellingVotes(level.Column, level.Known, depth, some) : new HashCounts(level.Column, level.Known, depth, some));
+                isLast
+                    ? new SpellingVotes(level.Column, level.Known, depth, some)
+                    : new HashCounts(level.Column, level.Known, depth, some));
         }
     }
 

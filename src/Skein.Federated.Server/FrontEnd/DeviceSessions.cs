@@ -111,7 +111,7 @@ internal sealed class DeviceSessions(
             ? new Status(StatusCode.Unavailable, "the coordinator is starting")
             : new Status(
                 StatusCode.FailedPrecondition,
-                "this run builds its model from a schema and the devices' column statistics: join with --data and a current version of Skein"));
+                "this run builds its model from a schema and the devices' column statistics: join with a current Skein and --data"));
     }
 
     private async Task<RpcException> RefusalAsync(int client, string problem)

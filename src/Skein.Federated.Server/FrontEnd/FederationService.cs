@@ -42,9 +42,10 @@ internal sealed class FederationService(
         .NextQueryAsync(await sessions.AuthenticateAsync(context).ConfigureAwait(false), request.LeftRound, context.CancellationToken)
         .ConfigureAwait(false);
 
-    public override async Task<UpdateReply> Answer(IAsyncStreamReader<AnswerPart> requestStream, ServerCallContext context) => await preparation
-        .ReceiveAsync(await sessions.AuthenticateAsync(context).ConfigureAwait(false), requestStream, context.CancellationToken)
-        .ConfigureAwait(false);
+    public override async Task<UpdateReply> Answer(IAsyncStreamReader<AnswerPart> requestStream, ServerCallContext context) =>
+        await preparation
+            .ReceiveAsync(await sessions.AuthenticateAsync(context).ConfigureAwait(false), requestStream, context.CancellationToken)
+            .ConfigureAwait(false);
 
     public override async Task<EnrolReply> Enrol(EnrolRequest request, ServerCallContext context)
     {
@@ -251,7 +252,8 @@ internal sealed class FederationService(
     private async Task<(int Client, IRoundsGrain Rounds)> IdentifyInPhaseAsync(ServerCallContext context)
     {
         IRoundsGrain rounds = model.CurrentGrain(grains);
-        return (await (rounds is ITrainingGrain ? IdentifyAsync(context) : sessions.AuthenticateAsync(context)).ConfigureAwait(false), rounds);
+        Task<int> client = rounds is ITrainingGrain ? IdentifyAsync(context) : sessions.AuthenticateAsync(context);
+        return (await client.ConfigureAwait(false), rounds);
     }
 
     private Task<int> IdentifyAsync(ServerCallContext context) => sessions.IdentifyAsync(context);

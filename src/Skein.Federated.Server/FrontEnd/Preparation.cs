@@ -88,7 +88,11 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
 
         string name = StatisticsGrain.AnswerName(client, round);
         await store.WriteAsync(name, answer.GetBuffer().AsMemory(0, expected)).ConfigureAwait(false);
-        if (await Statistics.ArriveAsync(client, round).ConfigureAwait(false)) return new() { Outcome = UpdateReply.Types.Outcome.Accepted };
+        if (await Statistics.ArriveAsync(client, round).ConfigureAwait(false))
+        {
+            return new() { Outcome = UpdateReply.Types.Outcome.Accepted };
+        }
+
         await store.DeleteAsync(name).ConfigureAwait(false);
         return late;
     }

@@ -172,7 +172,8 @@ internal sealed class StatisticsGrain(
         int least = Math.Max(options.MinimumClients, ProtectedSum.MinimumUpdates(null, options.SecureAggregation, 0));
         int[] clients;
         attendance.BeginWait();
-        while ((clients = attendance.Available([])).Length < least || !attendance.IsComplete(clients.Length, state.Expected, options.Clients))
+        while ((clients = attendance.Available([])).Length < least
+            || !attendance.IsComplete(clients.Length, state.Expected, options.Clients))
         {
             await arrival.WaitAsync(Pause, end.Token);
         }
@@ -207,7 +208,8 @@ internal sealed class StatisticsGrain(
             {
                 sum = await SumExchange.OpenAsync(round, survey.Query!.Length, store, options);
                 await sum.RunAsync(
-                    deadline, arrived.Contains, () => arrived.ToDictionary(static client => client, client => AnswerName(client, round.Number)),
+                    deadline, arrived.Contains,
+                    () => arrived.ToDictionary(static client => client, client => AnswerName(client, round.Number)),
                     arrival, end.Token);
             }
             catch (Exception error) when (error is InvalidOperationException or InvalidDataException)

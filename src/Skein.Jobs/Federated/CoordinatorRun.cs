@@ -23,7 +23,8 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
             try
             {
                 return await (task.Plan is { } plan
-                    ? FederatedServer.StartWithStatisticsAsync(new(plan, pooled => Prepare(own, pooled)), task.Loss, options, cancellationToken)
+                    ? FederatedServer.StartWithStatisticsAsync(
+                        new(plan, pooled => Prepare(own, pooled)), task.Loss, options, cancellationToken)
                     : FederatedServer.StartAsync(Prepare(own, null).Model, task.Loss, options, cancellationToken));
             }
             catch (ArgumentException error)

@@ -34,7 +34,9 @@ public sealed record DeviceJob
     /// <summary>The workload's model. Default null: the one that the coordinator names, or the first of <see cref="Workload"/>.</summary>
     public string? Model { get; init; }
 
-    /// <summary>Without <see cref="Data"/>, the number of partitions. The device has <see cref="FederatedClientOptions.Client"/>'s.</summary>
+    /// <summary>
+    /// Without <see cref="Data"/>, the number of partitions. The device has <see cref="FederatedClientOptions.Client"/>'s.
+    /// </summary>
     public int Partitions { get; init; } = 1;
 
     /// <inheritdoc cref="SimulationJob.Partition"/>

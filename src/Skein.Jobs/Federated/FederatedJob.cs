@@ -66,7 +66,9 @@ public abstract record FederatedJob
     /// <summary>The compression of updates, such as <c>int8</c> or <c>topk:0.1</c>. Default null: none.</summary>
     public string? Compression { get; init; }
 
-    /// <summary>The compression of the model sent to clients: <c>fp16</c>, <c>bf16</c>, <c>int8</c> or <c>qsgd:BITS</c>. Default null.</summary>
+    /// <summary>
+    /// The compression of the model sent to clients: <c>fp16</c>, <c>bf16</c>, <c>int8</c> or <c>qsgd:BITS</c>. Default null.
+    /// </summary>
     public string? ModelCompression { get; init; }
 
     /// <summary>The seed of the initial model, the sampling of clients and the order of samples, 0 or more. Default 0.</summary>

@@ -59,7 +59,8 @@ public sealed record PrivacySettings
                 "--clip adaptive works only with --privacy clients and without --secure-aggregation: pass a number",
             { DeviceSamples: < 1 } => $"--device-samples is {DeviceSamples}: it must be at least 1",
             { DeviceSamples: not null, Scope: not PrivacyScope.Samples } => "--device-samples requires --privacy samples",
-            _ when (SecureAggregation || Scope is PrivacyScope.Clients or PrivacyScope.Updates) && strategy.NeedsSingleUpdates is { } reason =>
+            _ when (SecureAggregation || Scope is PrivacyScope.Clients or PrivacyScope.Updates)
+                && strategy.NeedsSingleUpdates is { } reason =>
                 $"--strategy {name} cannot be used with --secure-aggregation or with noise on updates, because {reason}: use fedavg, for "
                 + "example",
             _ => null,

@@ -38,7 +38,9 @@ public sealed record SimulationJob : FederatedJob
     /// <summary>The probability that a sampled client sends no update, from 0 to 1. Default 0.</summary>
     public double Dropout { get; init; }
 
-    /// <summary>The sampling of clients: <c>uniform</c> (the default), <c>capability</c> (by speed) or <c>importance</c> (by size).</summary>
+    /// <summary>
+    /// The sampling of clients: <c>uniform</c> (the default), <c>capability</c> (by speed) or <c>importance</c> (by size).
+    /// </summary>
     public string Selection { get; init; } = "uniform";
 
     /// <summary>The ratio of the slowest client's simulated training time to the fastest one's, 1 or more. Default 1.</summary>
@@ -50,7 +52,9 @@ public sealed record SimulationJob : FederatedJob
     /// <summary>The fraction of its steps that the least active client completes, in (0, 1]. Default 1.</summary>
     public double LocalWork { get; init; } = 1;
 
-    /// <summary>Whether to also train each of at most 100 clients alone, and one model on the pooled data, and compare accuracies.</summary>
+    /// <summary>
+    /// Whether to also train each of at most 100 clients alone, and one model on the pooled data, and compare accuracies.
+    /// </summary>
     public bool Compare { get; init; }
 
     /// <summary>The number of clients that train at once, which does not affect the result. Default: the number of processors.</summary>

@@ -24,7 +24,8 @@ public sealed class DeviceStatisticsTests : IDisposable
     [InlineData(true)]
     public async Task Statistics_equal_the_pooled_ones_across_a_restart_and_reach_a_late_device(bool isSecure)
     {
-        FederatedServerOptions options = federation.Options(rounds: 1, clients: 3) with { SecureAggregation = isSecure, MinimumClients = 3 };
+        FederatedServerOptions options =
+            federation.Options(rounds: 1, clients: 3) with { SecureAggregation = isSecure, MinimumClients = 3 };
         Task<string>[] devices;
         await using (FederatedServer first = await FederatedServer.StartWithStatisticsAsync(Preparation, SquaredError, options))
         {
@@ -45,7 +46,8 @@ public sealed class DeviceStatisticsTests : IDisposable
         Assert.Equal(["Oslo"], pooled.Categories["city"]);
         Assert.Equal(agreed, await ContributeAsync(federation.DeviceOptions(server, 3), 100));
 
-        Task<float[]> weights = Task.WhenAll(Enumerable.Range(0, 3).Select(client => TrainAsync(federation.DeviceOptions(server, client), 4, 1)));
+        Task<float[]> weights =
+            Task.WhenAll(Enumerable.Range(0, 3).Select(client => TrainAsync(federation.DeviceOptions(server, client), 4, 1)));
         await RoundsOfAsync(server);
         Assert.All(await weights, static weight => Assert.Equal(0.2f, weight, 1e-6));
     }
@@ -57,7 +59,8 @@ public sealed class DeviceStatisticsTests : IDisposable
         var policy = new DevicePolicy { MaximumEpsilon = 1 };
         await using (FederatedServer exact = await FederatedServer.StartWithStatisticsAsync(Preparation, SquaredError, options))
         {
-            await Assert.ThrowsAsync<FederatedException>(() => ContributeAsync(federation.DeviceOptions(exact, 0) with { Policy = policy }, 1));
+            await Assert.ThrowsAsync<FederatedException>(
+                () => ContributeAsync(federation.DeviceOptions(exact, 0) with { Policy = policy }, 1));
             Assert.Empty(Directory.GetFiles(Path.Combine(options.State, "statistics"), "sum-*"));
         }
 
@@ -75,6 +78,7 @@ public sealed class DeviceStatisticsTests : IDisposable
     }
 
     private static Task<string> ContributeAsync(FederatedClientOptions options, double value) => DeviceStatistics
-        .ContributeAsync(options, SurveyTests.Columns([value, value, value, value], ["Oslo", "Oslo", "Oslo", value == 1 ? "Oslo" : "Bergen"]))
+        .ContributeAsync(
+            options, SurveyTests.Columns([value, value, value, value], ["Oslo", "Oslo", "Oslo", value == 1 ? "Oslo" : "Bergen"]))
         .WaitAsync(LocalFederation.Timeout);
 }

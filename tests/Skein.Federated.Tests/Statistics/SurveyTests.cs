@@ -138,7 +138,8 @@ public sealed class SurveyTests
     public void A_device_refuses_a_query_that_its_protection_would_not_cover(string sum, bool hasNoise)
     {
         string noise = hasNoise ? """{"scope":"samples","multiplier":5,"is_secure":false}""" : "null";
-        Assert.Throws<FederatedException>(() => StatisticsQuery.Parse(Encoding.UTF8.GetBytes($$"""{"sums":[{{sum}}],"noise":{{noise}}}""")));
+        byte[] query = Encoding.UTF8.GetBytes($$"""{"sums":[{{sum}}],"noise":{{noise}}}""");
+        Assert.Throws<FederatedException>(() => StatisticsQuery.Parse(query));
     }
 
     internal static LocalColumns Columns(double[] numbers, string?[] cities)

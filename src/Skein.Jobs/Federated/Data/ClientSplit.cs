@@ -45,9 +45,10 @@ public sealed class ClientSplit
         Usage.AtLeast("--seed", seed, 0);
         if (ColumnOf(partition) is not null)
         {
-            return workload is not null ? throw new UsageException($"--partition {partition} needs a table, and {workload.Name} is a workload")
-                : clients is not null ? throw new UsageException($"--partition {partition} takes the number of clients from the data: omit --clients")
-                : new ClientSplit(null, partition, null, seed);
+            if (workload is not null) throw new UsageException($"--partition {partition} needs a table, and {workload.Name} is a workload");
+            return clients is null
+                ? new ClientSplit(null, partition, null, seed)
+                : throw new UsageException($"--partition {partition} takes the number of clients from the data: omit --clients");
         }
 
         if (partition != Natural)
@@ -58,7 +59,8 @@ public sealed class ClientSplit
             }
             catch (FormatException error)
             {
-                throw new UsageException($"{error.Message}; federated runs also accept natural, column:NAME, or drawn:K with K a positive integer");
+                throw new UsageException(
+                    $"{error.Message}; federated runs also accept natural, column:NAME, or drawn:K with K a positive integer");
             }
 
             return new ClientSplit(workload, partition, (int)Usage.AtLeast("--clients", clients ?? UsualClients, 1), seed);

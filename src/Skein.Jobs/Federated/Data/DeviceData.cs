@@ -13,7 +13,8 @@ namespace Skein.Jobs;
 /// <param name="Description">The content of <c>model.json</c>.</param>
 /// <param name="Train">The training samples, which in an experiment include other clients'.</param>
 /// <param name="Test">The held-out samples; null for none.</param>
-internal sealed record DeviceData(nn.Module<Tensor, Tensor> Model, ModelDescription Description, InMemoryDataset Train, InMemoryDataset? Test)
+internal sealed record DeviceData(
+    nn.Module<Tensor, Tensor> Model, ModelDescription Description, InMemoryDataset Train, InMemoryDataset? Test)
     : IDisposable
 {
     /// <summary>The indices of the device's partition of <see cref="Train"/>; null if all of it is the device's own.</summary>
@@ -70,7 +71,8 @@ internal sealed record DeviceData(nn.Module<Tensor, Tensor> Model, ModelDescript
             Encoding.UTF8.GetBytes(await DeviceStatistics.ContributeAsync(job.Options, train.ColumnsOf(train.All), cancellationToken)),
             "the coordinator's model description");
         return new DeviceData(
-            task.CreateModel(description, job.Seed), description, train.Encode(description, train.All), test?.Encode(description, test.All));
+            task.CreateModel(description, job.Seed), description, train.Encode(description, train.All),
+            test?.Encode(description, test.All));
     }
 
     /// <summary>Has the coordinator check the credentials and the model, and returns the federation's order of the features.</summary>
@@ -85,7 +87,8 @@ internal sealed record DeviceData(nn.Module<Tensor, Tensor> Model, ModelDescript
 
     private static DeviceData PartOf(DeviceJob job, WorkloadTask task, nn.Module<Tensor, Tensor> model, WorkloadData data)
     {
-        ClientSplit split = ClientSplit.Of(task.Workload, job.Partition, job.Partition == ClientSplit.Natural ? null : job.Partitions, job.Seed);
+        ClientSplit split =
+            ClientSplit.Of(task.Workload, job.Partition, job.Partition == ClientSplit.Natural ? null : job.Partitions, job.Seed);
         IReadOnlyList<IReadOnlyList<int>> parts = split.Divide(data);
         int client = job.Options.Client ?? 0;
         if (parts.Count != job.Partitions || client >= parts.Count)

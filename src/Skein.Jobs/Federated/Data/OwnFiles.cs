@@ -8,7 +8,9 @@ namespace Skein.Jobs;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record OwnFiles(string Train, string? Test)
 {
-    /// <summary>Finds the data. In a folder with an entry named <c>train</c>, with any extension, that and <c>test</c> are the data.</summary>
+    /// <summary>
+    /// Finds the data. In a folder with an entry named <c>train</c>, with any extension, that and <c>test</c> are the data.
+    /// </summary>
     /// <exception cref="UsageException">The path does not exist, or several entries have the same name.</exception>
     public static OwnFiles Find(string data, string? test)
     {

@@ -7,7 +7,9 @@ using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
-/// <summary>A user's table or images, split across simulated clients. The preprocessing comes from the clients' column statistics.</summary>
+/// <summary>
+/// A user's table or images, split across simulated clients. The preprocessing comes from the clients' column statistics.
+/// </summary>
 internal sealed class OwnSimulationData(SchemaTask task, Selection train, Selection test, IReadOnlyList<string>? names) : SimulationData
 {
     private const double DefaultSplit = 0.2;
@@ -37,7 +39,8 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
         if (split.Column is null)
         {
             long[] classes = [.. train.Rows.Select(row => all.Classes[row])];
-            return new(task, train, test, null) { Clients = split.Divide(classes, task.Schema.ToTarget().IsClassification), TestClients = null };
+            bool areClasses = task.Schema.ToTarget().IsClassification;
+            return new(task, train, test, null) { Clients = split.Divide(classes, areClasses), TestClients = null };
         }
 
         ILookup<string, int> trained = train.BySource();
@@ -53,7 +56,8 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
     public override void Prepare(DifferentialPrivacy? privacy, bool secureAggregation)
     {
         PooledStatistics? statistics = task.Plan is not { } plan ? null : Usage.Of(() => SimulatedStatistics.Compute(
-            plan, [.. Clients.Select(own => train.Samples.ColumnsOf([.. own.Select(place => train.Rows[place])]))], privacy, secureAggregation));
+            plan, [.. Clients.Select(own => train.Samples.ColumnsOf([.. own.Select(place => train.Rows[place])]))], privacy,
+            secureAggregation));
         (description, isPrivate) = (Usage.Of(() => task.Describe(statistics)), privacy is not null);
         samples = new WorkloadData(train.Samples.Encode(description, train.Rows), test.Samples.Encode(description, test.Rows));
     }

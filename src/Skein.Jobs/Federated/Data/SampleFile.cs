@@ -49,7 +49,8 @@ internal sealed class SampleFile(Workload workload, nn.Module<Tensor, Tensor> mo
                 if (FindProblem(values, labels, first, count) is null) continue;
                 for (int row = 0; row < count; row++)
                 {
-                    if (FindProblem(values, labels, first + row, 1) is { } problem) throw new UsageException($"{batch.Locate(start + row)}: {problem}");
+                    if (FindProblem(values, labels, first + row, 1) is not { } problem) continue;
+                    throw new UsageException($"{batch.Locate(start + row)}: {problem}");
                 }
             }
         }

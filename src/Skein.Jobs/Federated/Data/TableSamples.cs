@@ -23,7 +23,8 @@ internal sealed class TableSamples : OwnSamples
     /// <exception cref="InvalidDataException">A column is missing, a label is unknown, or a row is bad.</exception>
     public TableSamples(DataSchema schema, Table table, string? source, Func<string, string> unknownLabel)
     {
-        (this.schema, inputs, sources) = (schema, [.. schema.Inputs.Select(static column => new Cells(column))], source is null ? null : []);
+        (this.schema, inputs, sources) =
+            (schema, [.. schema.Inputs.Select(static column => new Cells(column))], source is null ? null : []);
         var reader = new TargetReader(schema.ToTarget());
         List<ColumnSpec> specs = [.. schema.Inputs.Select(static column => new ColumnSpec(column.Name, column.Type.ToKind())), reader.Spec];
         if (source is not null) specs.Add(new ColumnSpec(source, ColumnKind.Text));
@@ -87,7 +88,8 @@ internal sealed class TableSamples : OwnSamples
     public override InMemoryDataset Encode(ModelDescription description, IReadOnlyList<int> samples)
     {
         var preprocessor = TablePreprocessor.FromJson(description.Preprocessing!);
-        if (!preprocessor.Columns.Select(static one => (one.Name, one.Type)).SequenceEqual(schema.Inputs.Select(static one => (one.Name, one.Type))))
+        if (!preprocessor.Columns.Select(static one => (one.Name, one.Type))
+            .SequenceEqual(schema.Inputs.Select(static one => (one.Name, one.Type))))
         {
             throw new InvalidDataException("the coordinator's preprocessing does not match its schema: restart this device");
         }
@@ -97,7 +99,8 @@ internal sealed class TableSamples : OwnSamples
         int start = 0;
         foreach (int[] rows in samples.Chunk(Math.Max(1, (1 << 20) / preprocessor.Width)))
         {
-            using Tensor block = tensor(preprocessor.Encode([.. inputs.Select(cells => cells.Take(rows))]), [rows.Length, preprocessor.Width]);
+            using Tensor block =
+                tensor(preprocessor.Encode([.. inputs.Select(cells => cells.Take(rows))]), [rows.Length, preprocessor.Width]);
             features.narrow(0, start, rows.Length).copy_(block);
             start += rows.Length;
         }

@@ -44,14 +44,16 @@ internal sealed class PublishedResults(RunDirectory directory, RunEnvironment? c
         string root = Path.Combine(run, ClientFolder);
         foreach (string client in Directory.Exists(root) ? Directory.GetDirectories(root) : [])
         {
-            string[] files = [.. ((string[])[RunFiles.ModelDescription, RunFiles.ModelWeights]).Select(file => Path.Combine(client, ModelFolder.Name, file))];
+            string[] files = [.. ((string[])[RunFiles.ModelDescription, RunFiles.ModelWeights]).Select(
+                file => Path.Combine(client, ModelFolder.Name, file))];
             if (files.All(File.Exists)) Array.ForEach(files, File.Delete);
         }
     }
 
     /// <summary>Adds a round to <c>metrics.jsonl</c> and to TensorBoard.</summary>
     /// <inheritdoc cref="FederatedSummary.MetricsOf" path="/param"/>
-    public void AddRound(FederatedRound round, EvaluationReport? evaluation, TimeSpan elapsed, ClientEvaluation? before, ClientEvaluation? after)
+    public void AddRound(
+        FederatedRound round, EvaluationReport? evaluation, TimeSpan elapsed, ClientEvaluation? before, ClientEvaluation? after)
     {
         if (round.Privacy?.Scope != PrivacyScope.Clients)
         {
@@ -89,7 +91,8 @@ internal sealed class PublishedResults(RunDirectory directory, RunEnvironment? c
 
         directory.Write(RunFiles.Summary, result);
         return new FederatedResult(
-            summary, JsonSerializer.Serialize(result, TrainSummary.Json), privacy is null ? summary.ForPeople() : Describe(summary, privacy));
+            summary, JsonSerializer.Serialize(result, TrainSummary.Json),
+            privacy is null ? summary.ForPeople() : Describe(summary, privacy));
     }
 
     public void Dispose() => events.Dispose();

@@ -6,7 +6,9 @@ using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
-/// <summary>What a federation trains: a workload, or a model of the partners' own data. A coordinator publishes it to its devices.</summary>
+/// <summary>
+/// What a federation trains: a workload, or a model of the partners' own data. A coordinator publishes it to its devices.
+/// </summary>
 internal abstract class FederatedTask
 {
     /// <summary>The name in results and in the default run directory.</summary>

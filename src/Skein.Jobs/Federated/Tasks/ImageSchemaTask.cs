@@ -84,7 +84,8 @@ internal sealed class ImageSchemaTask(DataSchema schema, string? model) : Schema
             }
 
             return new InMemoryDataset(
-                bytes, tensor(samples.Select(sample => classes[sample]).ToArray()), batch => ImageWorkload.Standardize(batch, preprocessing));
+                bytes, tensor(samples.Select(sample => classes[sample]).ToArray()),
+                batch => ImageWorkload.Standardize(batch, preprocessing));
         }
     }
 }

@@ -17,7 +17,8 @@ internal abstract class SchemaTask(DataSchema schema) : FederatedTask
 
     public DataSchema Schema => schema;
 
-    public override string Description => JsonSerializer.Serialize(new PublishedTask(null, Model, schema.ToJson()), JsonSerializerOptions.Web);
+    public override string Description =>
+        JsonSerializer.Serialize(new PublishedTask(null, Model, schema.ToJson()), JsonSerializerOptions.Web);
 
     /// <summary>Returns the task of a schema.</summary>
     /// <exception cref="UsageException">The schema is invalid, or the model is unknown.</exception>
@@ -40,7 +41,9 @@ internal abstract class SchemaTask(DataSchema schema) : FederatedTask
     /// <exception cref="UsageException">A column is missing, a label is unknown, or a row is bad; names the file.</exception>
     public abstract OwnSamples Read(string path, TableOptions options, string? source = null);
 
-    /// <summary>Returns the content of <c>model.json</c>, given the statistics of <see cref="FederatedTask.Plan"/> if there is one.</summary>
+    /// <summary>
+    /// Returns the content of <c>model.json</c>, given the statistics of <see cref="FederatedTask.Plan"/> if there is one.
+    /// </summary>
     public abstract ModelDescription Describe(PooledStatistics? statistics);
 
     /// <summary>Builds the model, with parameters that depend only on the seed.</summary>
@@ -60,8 +63,8 @@ internal abstract class SchemaTask(DataSchema schema) : FederatedTask
     protected abstract nn.Module<Tensor, Tensor> CreateModel(ModelDescription description);
 
     protected string UnknownLabel(string label) =>
-        $"'{label[..Math.Min(label.Length, 60)]}', which is not among the schema's labels ({string.Join(", ", schema.Target.Values.Take(20))}): "
-        + "correct it, or have it added to the schema";
+        $"'{label[..Math.Min(label.Length, 60)]}', which is not among the schema's labels "
+        + $"({string.Join(", ", schema.Target.Values.Take(20))}): correct it, or have it added to the schema";
 }
 
 /// <summary>One party's labeled rows or images, checked against a schema but not yet preprocessed.</summary>

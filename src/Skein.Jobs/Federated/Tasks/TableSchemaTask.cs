@@ -63,7 +63,8 @@ internal sealed class TableSchemaTask(DataSchema schema, string? model) : Schema
             target = target with { Center = (float)values.Mean, Spread = SpreadOf(values) };
         }
 
-        return TableModels.Describe(new TablePreprocessor([.. Schema.Inputs.Select(column => EncoderOf(column, statistics!))], target), Model);
+        return TableModels.Describe(
+            new TablePreprocessor([.. Schema.Inputs.Select(column => EncoderOf(column, statistics!))], target), Model);
     }
 
     protected override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) => TableModels.Create(description);
@@ -99,7 +100,8 @@ internal sealed class TableSchemaTask(DataSchema schema, string? model) : Schema
     private static DateTimeEncoder DatesOf(SchemaColumn column, NumberStatistics dates)
     {
         double radius = Math.Max(1, Math.Sqrt(3) * dates.Deviation);
-        double[] periods = [.. ((double[])[Day, Week, Year]).Where(period => 2 * radius >= 1.5 * period && (column.HasTime || period > Day))];
+        double[] periods =
+            [.. ((double[])[Day, Week, Year]).Where(period => 2 * radius >= 1.5 * period && (column.HasTime || period > Day))];
         return new DateTimeEncoder
         {
             Name = column.Name,
