@@ -218,9 +218,12 @@ public sealed class FederatedServer : IAsyncDisposable
             }
 
             await store.MarkFormatAsync().ConfigureAwait(false);
+            // Scripts wait for one of the three files and then use the others, so the token is created before any is written.
+            IPopulationGrain population = host.Grains.GetGrain<IPopulationGrain>(0);
+            await population.TokenAsync().ConfigureAwait(false);
             ServerCertificate.Publish(store, certificate);
             host.Announce();
-            await WriteTokenAsync(store, host.Grains.GetGrain<IPopulationGrain>(0)).ConfigureAwait(false);
+            await WriteTokenAsync(store, population).ConfigureAwait(false);
             return server;
         }
         catch
