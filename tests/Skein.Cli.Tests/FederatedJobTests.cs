@@ -1,6 +1,7 @@
 using System.Net;
 using System.Net.Sockets;
 using Skein.Federated;
+using Skein.Federated.Devices;
 using Skein.Federated.Privacy;
 using Skein.Hosting;
 using Skein.Workloads;
@@ -66,6 +67,7 @@ public sealed class FederatedJobTests : IDisposable
         var job = new CoordinatorJob { Workload = Hospitals, Rounds = 2, MinimumClients = 2, Optimizer = "momentum" };
         Task<FederatedResult> server = await federation.StartAsync(job);
         int[] order = [.. Enumerable.Range(0, 30)];
+        await AssertOneOrderWinsAsync([.. order.Select(static column => $"m{column}")]);
         Task<DeviceResult> first = federation.Device("a", WriteTables("a", order)).RunAsync();
         using var timeout = new CancellationTokenSource(JobFederation.Timeout);
         while (!File.Exists(federation.PathOf("a-state/member")) && !first.IsCompleted) await Task.Delay(20, timeout.Token);
@@ -101,6 +103,17 @@ public sealed class FederatedJobTests : IDisposable
         }
 
         Assert.Equal(before, federation.Snapshot());
+    }
+
+    // Devices that connect at the same moment each propose their own order.
+    private async Task AssertOneOrderWinsAsync(string[] names)
+    {
+        using var model = Hospitals.CreateModel("mlp", seed: 0);
+        ModelSignature signature = ModuleSignature.Of(model);
+        FederatedClientOptions options = federation.Device("probe", "").Options;
+        FederationInfo[] replies = await Task.WhenAll(Enumerable.Range(0, 8).Select(
+            shift => FederationInfo.FetchAsync(options, signature, names.Skip(shift).Concat(names.Take(shift)))));
+        Assert.Single(replies.DistinctBy(static reply => reply.Columns[0]));
     }
 
     private string WriteTables(string name, int[] columns)

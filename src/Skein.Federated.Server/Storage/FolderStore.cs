@@ -6,6 +6,7 @@ namespace Skein.Federated.Server.Storage;
 internal sealed class FolderStore : CoordinatorStore
 {
     private readonly FileStream held;
+    private readonly SemaphoreSlim adding = new(1);
 
     /// <exception cref="FederatedException">Another coordinator has the folder, or it cannot be written to.</exception>
     public FolderStore(string folder)
@@ -44,9 +45,18 @@ internal sealed class FolderStore : CoordinatorStore
 
     public override async Task<byte[]> AddAsync(string name, byte[] content)
     {
-        if (await ReadAsync(name).ConfigureAwait(false) is { } there) return there;
-        await WriteAsync(name, content).ConfigureAwait(false);
-        return content;
+        // Of two concurrent calls, both must return the first one's content.
+        await adding.WaitAsync().ConfigureAwait(false);
+        try
+        {
+            if (await ReadAsync(name).ConfigureAwait(false) is { } there) return there;
+            await WriteAsync(name, content).ConfigureAwait(false);
+            return content;
+        }
+        finally
+        {
+            adding.Release();
+        }
     }
 
     public override Task DeleteAsync(string name)
@@ -57,5 +67,9 @@ internal sealed class FolderStore : CoordinatorStore
 
     public override void Configure(ISiloBuilder silo, SiloEndpoint endpoint) => ConfigureAlone(silo, endpoint);
 
-    public override void Dispose() => held.Dispose();
+    public override void Dispose()
+    {
+        held.Dispose();
+        adding.Dispose();
+    }
 }
