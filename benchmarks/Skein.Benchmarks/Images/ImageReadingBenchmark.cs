@@ -40,7 +40,8 @@ internal static class ImageReadingBenchmark
             double[] ratios = [.. rounds.Select(static round => round.Skein / round.Peer)];
             Console.WriteLine(
                 $"{shape}: Skein {Statistics.Median(rounds.Select(static round => round.Skein)):0} images/s, PyTorch "
-                + $"{Statistics.Median(rounds.Select(static round => round.Peer)):0}; ratio {Statistics.Median(ratios):0.00}, worst {ratios.Min():0.00}");
+                + $"{Statistics.Median(rounds.Select(static round => round.Peer)):0}; "
+                + $"ratio {Statistics.Median(ratios):0.00}, worst {ratios.Min():0.00}");
         });
         return command;
     }

@@ -52,7 +52,11 @@ public sealed class ImageEntry
     /// <summary>Returns a function that reads an image's bytes from a range of a file.</summary>
     internal static Func<byte[]> Reader(Func<Stream> open, long offset, long length) => () =>
     {
-        if (length > ImageDecoder.MaxBytes) throw new InvalidDataException($"it has {length} bytes, and the limit is {ImageDecoder.MaxBytes}");
+        if (length > ImageDecoder.MaxBytes)
+        {
+            throw new InvalidDataException($"it has {length} bytes, and the limit is {ImageDecoder.MaxBytes}");
+        }
+
         using Stream file = open();
         file.Position = offset;
         var bytes = new byte[length];

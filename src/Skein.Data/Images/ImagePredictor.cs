@@ -46,7 +46,8 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
         TargetReader? labels = withTarget ? new(target) : null;
         return new(
             [.. images.Select(static image => image.File).Distinct()], [new("path", ColumnKind.Text)],
-            images.Chunk(Math.Clamp(ChunkBytes / shape.Length, 1, MostChunkImages)).Select(chunk => (Func<PredictedRows>)(() => Run(chunk, labels))));
+            images.Chunk(Math.Clamp(ChunkBytes / shape.Length, 1, MostChunkImages))
+                .Select(chunk => (Func<PredictedRows>)(() => Run(chunk, labels))));
     }
 
     /// <inheritdoc/>

@@ -24,7 +24,8 @@ public sealed record ImagePreprocessing(ImageShape Shape, IReadOnlyList<double> 
         return shape is { Height: > 0 and <= MaxSide, Width: > 0 and <= MaxSide, Channels: 1 or 3 }
             && mean.Length == shape.Channels && deviation.Length == shape.Channels && deviation.All(static value => value > 0)
             ? new ImagePreprocessing(shape, mean, deviation)
-            : throw new InvalidDataException("the image preprocessing needs a valid size, 1 or 3 channels, and a 'mean' and 'std' for each");
+            : throw new InvalidDataException(
+                "the image preprocessing needs a valid size, 1 or 3 channels, and a 'mean' and 'std' for each");
 
         T Read<T>(string name)
         {

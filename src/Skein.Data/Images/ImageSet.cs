@@ -57,7 +57,9 @@ public static partial class ImageSet
             }
         }
 
-        return images.Count > 0 ? images : throw new FileNotFoundException($"{path} has no PNG or JPEG images, and no shards of them", path);
+        return images.Count > 0
+            ? images
+            : throw new FileNotFoundException($"{path} has no PNG or JPEG images, and no shards of them", path);
     }
 
     /// <summary>Lists images, as <see cref="Open"/> does, in a table with the columns <c>path</c> and <c>label</c>.</summary>
@@ -80,7 +82,9 @@ public static partial class ImageSet
     {
         if (ObjectStore.Of(path) is not null)
         {
-            return path.AsSpan().ContainsAny('*', '?') || TarShard.IsShard(path) || IsImage(path) ? null : FindSplits(RemoteFiles.Of(path)!);
+            return path.AsSpan().ContainsAny('*', '?') || TarShard.IsShard(path) || IsImage(path)
+                ? null
+                : FindSplits(RemoteFiles.Of(path)!);
         }
 
         return Directory.Exists(path)

@@ -28,7 +28,8 @@ public sealed class PreparedImages
 
         (Name, string? validationPath, string? testPath) = ImageSet.FindSplits(path) ?? (path, null, null);
         (validationPath, testPath) = (task.ValidationSplit is null ? validationPath : null, task.TestData ?? testPath);
-        IReadOnlyList<ImageEntry>[] listed = [.. new[] { Name, validationPath, testPath }.Select(static p => p is null ? [] : ImageSet.Open(p))];
+        IReadOnlyList<ImageEntry>[] listed =
+            [.. new[] { Name, validationPath, testPath }.Select(static p => p is null ? [] : ImageSet.Open(p))];
         ImageShape shape = ChooseShape(listed[0], task.Size);
         bool keep = listed.Sum(static images => (long)images.Count) * shape.Length <= task.CacheBytes;
         ScannedImage[] all = Scan(listed[0], shape, keep, task.SkipBadImages);
@@ -51,7 +52,8 @@ public sealed class PreparedImages
         Training = new(training, Preprocessing.Shape, classOf);
         Validation = new(validation, Preprocessing.Shape, classOf);
         Test = testPath is null ? null : new(HeldOut(listed[2], testPath), Preprocessing.Shape, classOf);
-        Target = target with { Shares = [.. Training.Classes.CountBy(static c => c).Select(count => (double)count.Value / training.Length)] };
+        IEnumerable<int> counts = Training.Classes.CountBy(static label => label).Select(static count => count.Value);
+        Target = target with { Shares = [.. counts.Select(count => (double)count / training.Length)] };
 
         ScannedImage[] HeldOut(IReadOnlyList<ImageEntry> images, string name)
         {
@@ -97,7 +99,11 @@ public sealed class PreparedImages
     private (ScannedImage[], ScannedImage[]) Split(ScannedImage[] byClass, (string, long Rows)[] classes, double fraction, long seed)
     {
         var split = new ValidationSplit([.. classes.Select(static entry => entry.Rows)], fraction, seed);
-        if (split.ValidationRows == 0) throw new InvalidDataException($"{Name} has one image per class, too few to hold any out: add images");
+        if (split.ValidationRows == 0)
+        {
+            throw new InvalidDataException($"{Name} has one image per class, too few to hold any out: add images");
+        }
+
         ILookup<bool, ScannedImage> parts = classes
             .SelectMany((entry, label) => Enumerable.Range(0, (int)entry.Rows).Select(earlier => split.IsHeldOut(label, earlier)))
             .Zip(byClass).ToLookup(static pair => pair.First, static pair => pair.Second);
@@ -119,7 +125,8 @@ public sealed class PreparedImages
             }
         }
 
-        (int height, int width) = sizes.Count == 0 ? (1, 1) : sizes.OrderBy(static size => (double)size.Width / size.Height).ToArray()[sizes.Count / 2];
+        (int height, int width) =
+            sizes.Count == 0 ? (1, 1) : sizes.OrderBy(static size => (double)size.Width / size.Height).ToArray()[sizes.Count / 2];
         int median = sizes.Select(static size => Math.Max(size.Height, size.Width)).Order().ElementAtOrDefault(sizes.Count / 2);
         double scale = (double)(side ?? Math.Clamp(median, 1, UsualSide)) / Math.Max(height, width);
         var shape = new ImageShape(Math.Max(1, (int)Math.Round(height * scale)), Math.Max(1, (int)Math.Round(width * scale)), 3);

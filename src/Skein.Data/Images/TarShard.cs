@@ -32,7 +32,8 @@ internal static class TarShard
             {
                 if (!stream.CanSeek && (unpacked += entry.Length + Block) > MaxUnpackedBytes)
                 {
-                    throw new InvalidDataException($"compressed shards may unpack to {MaxUnpackedBytes} bytes in all; use plain .tar files");
+                    throw new InvalidDataException(
+                        $"compressed shards may unpack to {MaxUnpackedBytes} bytes in all; use plain .tar files");
                 }
 
                 name = entry.Name.StartsWith("./", StringComparison.Ordinal) ? entry.Name[2..] : entry.Name;

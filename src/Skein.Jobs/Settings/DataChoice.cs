@@ -70,8 +70,14 @@ internal static class DataChoice
 
     private static Workload Images(JobSpec spec, string data)
     {
-        string? given = spec.Task == ModelTasks.Regression ? "--task regression" : ((string[])["--target", "--ignore", "--column"]).FirstOrDefault(spec.Has);
-        if (given is not null) throw new UsageException($"{given} does not apply to {data}, whose images are labeled by their class folders or shards");
+        string? given = spec.Task == ModelTasks.Regression
+            ? "--task regression"
+            : ((string[])["--target", "--ignore", "--column"]).FirstOrDefault(spec.Has);
+        if (given is not null)
+        {
+            throw new UsageException($"{given} does not apply to {data}, whose images are labeled by their class folders or shards");
+        }
+
         if (TableOptions.Flags.FirstOrDefault(spec.Has) is { } flag) throw new UsageException($"{flag} applies to tables, not to images");
         string augmentation = Usage.OneOf("augmentation", spec.Augment ?? "shift", ["shift", "flip", "none"]);
         var task = new ImageTask

@@ -13,7 +13,8 @@ public sealed class ImageSetTests : IDisposable
     [Fact]
     public void Class_folders_label_their_images_and_clutter_is_ignored()
     {
-        Save("dog/10.png", "dog/2.PNG", "dog/old/1.png", "_other/1.png", "dog/._2.png", "__MACOSX/dog/1.png", "dog/Thumbs.db", "labels.csv");
+        Save("dog/10.png", "dog/2.PNG", "dog/old/1.png", "_other/1.png", "dog/._2.png", "__MACOSX/dog/1.png", "dog/Thumbs.db",
+            "labels.csv");
         Assert.True(ImageSet.Holds(root));
         Assert.Equal(
             [("_other/1.png", "_other"), ("dog/2.PNG", "dog"), ("dog/10.png", "dog"), ("dog/old/1.png", "dog")],
@@ -41,11 +42,13 @@ public sealed class ImageSetTests : IDisposable
     [InlineData("tar.gz")]
     public void Shards_give_each_image_the_label_with_its_key(string extension)
     {
-        WriteShard($"s-08.{extension}", ("a.cls", "3\n"u8.ToArray()), ("a.png", Image(10)), ("b.png", Image(20)), ("b.cls", "01"u8.ToArray()));
+        WriteShard(
+            $"s-08.{extension}", ("a.cls", "3\n"u8.ToArray()), ("a.png", Image(10)), ("b.png", Image(20)), ("b.cls", "01"u8.ToArray()));
         WriteShard($"s-09.{extension}", ("x/c.png", Image(30)), ("x/c.json", """{"label": "cat"}"""u8.ToArray()), ("d.png", Image(40)));
         foreach (string path in (string[])[root, $"{root}/s-*.{extension}", $"{root}/s-{{08..09}}.{extension}"])
         {
-            Assert.Equal([("3", 10), ("01", 20), ("cat", 30), (null, 40)], ImageSet.Open(path).Select(static image => (image.Label, Shade(image))));
+            Assert.Equal(
+                [("3", 10), ("01", 20), ("cat", 30), (null, 40)], ImageSet.Open(path).Select(static image => (image.Label, Shade(image))));
         }
     }
 
@@ -86,7 +89,8 @@ public sealed class ImageSetTests : IDisposable
     {
         string path = Path.Combine(root, name);
         using FileStream file = File.Create(path);
-        using var tar = new TarWriter(name.EndsWith(".gz", StringComparison.Ordinal) ? new GZipStream(file, CompressionLevel.Optimal) : file);
+        using var tar =
+            new TarWriter(name.EndsWith(".gz", StringComparison.Ordinal) ? new GZipStream(file, CompressionLevel.Optimal) : file);
         foreach ((string member, byte[] content) in members)
         {
             tar.WriteEntry(new UstarTarEntry(TarEntryType.RegularFile, member) { DataStream = new MemoryStream(content) });

@@ -39,14 +39,16 @@ public sealed class ImageWorkloadTests : IDisposable
         await using (var tar = new TarWriter(File.Create(shard)))
         {
             // The classes alternate, unlike in the folders.
-            foreach (ImageEntry image in ImageSet.Open(folder).OrderBy(static image => Path.GetFileName(image.Path), StringComparer.Ordinal))
+            foreach (ImageEntry image in ImageSet.Open(folder)
+                .OrderBy(static image => Path.GetFileName(image.Path), StringComparer.Ordinal))
             {
                 tar.WriteEntry(image.Path, Path.GetRelativePath(folder, image.Path));
             }
         }
 
         using var kept = await TrainAsync(ImageWorkload.Create(new PreparedImages(folder), ImageAugmentation.Flip), 5);
-        using var read = await TrainAsync(ImageWorkload.Create(new PreparedImages(shard, new() { CacheBytes = 0 }), ImageAugmentation.Flip), 5);
+        using var read =
+            await TrainAsync(ImageWorkload.Create(new PreparedImages(shard, new() { CacheBytes = 0 }), ImageAugmentation.Flip), 5);
         using var split = await TrainAsync(ImageWorkload.Create(new PreparedImages(folder), ImageAugmentation.Flip), 5, microBatches: 3);
         using var plain = await TrainAsync(ImageWorkload.Create(new PreparedImages(folder), ImageAugmentation.None), 5);
         Assert.Equal(ParameterChecksum.Of(kept), ParameterChecksum.Of(read));
@@ -59,7 +61,8 @@ public sealed class ImageWorkloadTests : IDisposable
     {
         foreach ((string name, int shade) in new[] { ("train/a/1", 51), ("train/b/1", 153), ("val/a/1", 255) })
         {
-            TestImages.Save($"{root}/{name}.png", TestImages.Encode(12, 24, (_, x) => TestImages.Gray(name[0] == 'v' && x == 0 ? 0 : shade)));
+            TestImages.Save(
+                $"{root}/{name}.png", TestImages.Encode(12, 24, (_, x) => TestImages.Gray(name[0] == 'v' && x == 0 ? 0 : shade)));
         }
 
         var images = new PreparedImages(root);
@@ -68,7 +71,8 @@ public sealed class ImageWorkloadTests : IDisposable
         Assert.Equal(0.2, Assert.Single(images.Preprocessing.Deviation), 1e-9);
         using TrainingData data = await ImageWorkload.Create(images).LoadAsync(TestContext.Current.CancellationToken);
         using var scope = NewDisposeScope();
-        Assert.Equal([-2, 3, 3], data.Test.Gather([0], CPU).Features[0, 0, 5].contiguous().data<float>().Take(3).Select(static v => MathF.Round(v, 4)));
+        Assert.Equal([-2, 3, 3],
+            data.Test.Gather([0], CPU).Features[0, 0, 5].contiguous().data<float>().Take(3).Select(static v => MathF.Round(v, 4)));
     }
 
     [Theory]
@@ -107,7 +111,8 @@ public sealed class ImageWorkloadTests : IDisposable
         using TrainingData data = await workload.LoadAsync();
         nn.Module<Tensor, Tensor> model = workload.CreateModel("cnn", seed: 1);
         using var optimizer = optim.SGD(model.parameters(), 0.05);
-        var trainer = new Trainer(model, optimizer, workload.Loss) { BatchSize = 12, MaxSteps = steps, GradientAccumulation = microBatches };
+        var trainer =
+            new Trainer(model, optimizer, workload.Loss) { BatchSize = 12, MaxSteps = steps, GradientAccumulation = microBatches };
         await trainer.FitAsync(data.Train, epochs: 100);
         return model;
     }
