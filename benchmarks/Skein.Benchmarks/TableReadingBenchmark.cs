@@ -7,7 +7,8 @@ namespace Skein.Benchmarks;
 /// <summary>Reads a numeric table into float32 columns, and prints the CPU seconds of each round. See benchmarks/read_table.py.</summary>
 internal static class TableReadingBenchmark
 {
-    private const int WarmUpRounds = 3, Rounds = 7;
+    // The process's CPU time includes background compilation, which starts after a method's 30th call.
+    private const int WarmUpRounds = 40, Rounds = 7;
 
     public static Command Command()
     {

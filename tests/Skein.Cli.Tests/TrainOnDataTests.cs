@@ -67,6 +67,21 @@ public sealed class TrainOnDataTests : IDisposable
         Assert.False(Directory.Exists(Run));
     }
 
+    [Fact]
+    public async Task Reading_options_apply_to_train_evaluate_and_predict()
+    {
+        string data = Path.Combine(folder, "days.csv"), output = Path.Combine(folder, "out.csv");
+        await File.WriteAllLinesAsync(data, ["day,y", .. Enumerable.Range(0, 40).Select(static n => $"{(n % 9) + 1}/11/2024,{n % 2}")]);
+        string[] train = ["train", data, "--target", "y", "--max-steps", "2", "--run-dir", Run];
+
+        await InProcess.RefusesAsync("…--date-order…", train);
+        await JsonAsync([.. train, "--date-order", "dmy"]);
+        await JsonAsync("predict", Run, data, "--output", output, "--separator", ",");
+
+        Assert.Equal(40, (await JsonAsync("evaluate", Run, data, "--header", "true")).GetProperty("rows").GetInt32());
+        await InProcess.RefusesAsync("…column_1…", ["predict", Run, data, "--output", output, "--header", "false"]);
+    }
+
     private static async Task<JsonElement> JsonAsync(params string[] arguments)
     {
         (int code, string[] output, string[] errors) = await InProcess.RunAsync([.. arguments, "--json"]);

@@ -32,6 +32,7 @@ public sealed class NameLookup
         throw new InvalidDataException($"{file} has two columns named {CellText.Quote(twice)}; rename or remove one");
     }
 
-    private static string Simplify(string name) =>
+    /// <summary>Returns the form of a name that all of its spellings share.</summary>
+    public static string Simplify(string name) =>
         string.Concat(name.Where(static c => !char.IsWhiteSpace(c) && c is not ('_' or '-')).Select(CellText.Narrow)).ToUpperInvariant();
 }

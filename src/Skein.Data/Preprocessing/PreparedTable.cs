@@ -30,7 +30,10 @@ public sealed class PreparedTable
         string name = table.GetColumn(task.Target);
         Profile = Infer(table, task, name);
         notices.AddRange(Profile.Notices);
-        ColumnProfile[] inputs = [.. Profile.Columns.Where(column => column.Name != name && column.Type != ColumnType.Identifier)];
+        // Sorted, so that the order of a file's columns, or a column that moved into folder names, does not change the model.
+        ColumnProfile[] inputs = [.. Profile.Columns.Where(column => column.Name != name && column.Type != ColumnType.Identifier)
+            .OrderBy(static column => LocalFiles.NaturalKey(Csv.NameLookup.Simplify(column.Name)), StringComparer.Ordinal)
+            .ThenBy(static column => column.Name, StringComparer.Ordinal)];
         bool isClassification = task.IsClassification
             ?? TargetFit.IsClassification(Profile.Columns.First(column => column.Name == name), Profile.Rows, notices);
         var targetSpec = new ColumnSpec(name, isClassification ? ColumnKind.Text : ColumnKind.Number);

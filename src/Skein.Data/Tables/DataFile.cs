@@ -58,8 +58,9 @@ internal static partial class LocalFiles
     }
 
     public static string[] InNaturalOrder(IEnumerable<string> names) =>
-        [.. names.OrderBy(static name => Digits().Replace(name, static run => run.Value.PadLeft(20, '0')), StringComparer.Ordinal)
-            .ThenBy(static name => name, StringComparer.Ordinal)];
+        [.. names.OrderBy(NaturalKey, StringComparer.Ordinal).ThenBy(static name => name, StringComparer.Ordinal)];
+
+    public static string NaturalKey(string name) => Digits().Replace(name, static run => run.Value.PadLeft(20, '0'));
 
     private static bool IsHidden(string name) => name is ['.', ..] or ['~', '$', ..] || (name[0] == '_' && !name.Contains('='));
 

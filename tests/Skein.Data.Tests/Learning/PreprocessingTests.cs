@@ -48,9 +48,9 @@ public sealed class PreprocessingTests : TableTest
     {
         string[] rows = Rows(300);
         string parts = Directory.CreateDirectory(Path.Combine(Folder, "parts")).FullName;
-        File.WriteAllLines(Path.Combine(parts, "a.csv"), [Header, .. rows[..7]]);
         File.WriteAllLines(
-            Path.Combine(parts, "b.csv"), rows[7..].Prepend(Header).Select(static row => string.Join(';', row.Split(',').Reverse())));
+            Path.Combine(parts, "a.csv"), rows[..7].Prepend(Header).Select(static row => string.Join(';', row.Split(',').Reverse())));
+        File.WriteAllLines(Path.Combine(parts, "b.csv"), [Header, .. rows[7..]]);
 
         PreparedTable whole = Prepare([Header, .. rows]), split = new(Table.Open(parts), new TableTask("y"));
 
@@ -58,7 +58,7 @@ public sealed class PreprocessingTests : TableTest
         Assert.Equal(
             whole.Read().SelectMany(static batch => batch.Rows.Features), split.Read().SelectMany(static batch => batch.Rows.Features));
         Assert.Equal(whole.Read().SelectMany(static batch => batch.IsHeldOut), split.Read().SelectMany(static batch => batch.IsHeldOut));
-        Assert.Equal(["size", "color", "day", "note", "flag"], whole.Preprocessor.Columns.Select(static column => column.Name));
+        Assert.Equal(["color", "day", "flag", "note", "size"], whole.Preprocessor.Columns.Select(static column => column.Name));
         Assert.Contains("'id'", Assert.Single(whole.Notices));
         Assert.Empty(whole.Warnings);
     }

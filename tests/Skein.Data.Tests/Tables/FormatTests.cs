@@ -182,6 +182,11 @@ public sealed class FormatTests : TableTest
         Dump(Path.Join(AppContext.BaseDirectory, "Tables", "report.xlsx")));
 
     [Fact]
+    public void A_workbook_applies_one_notation_to_its_text_and_skips_its_totals() => Assert.Equal(
+        "city:category|cost:number|count:number|rate:number / Bern|2.5|3350|1.234 / Rome|1234.5|12|0.5",
+        Dump(Path.Join(AppContext.BaseDirectory, "Tables", "german.xlsx")));
+
+    [Fact]
     public void A_data_view_is_a_table() => Assert.Equal("x:number / 0.5 / 1.5", Dump(Table.FromDataView(new Halves())));
 
     private string WriteParquet(string name, params Column[] columns)

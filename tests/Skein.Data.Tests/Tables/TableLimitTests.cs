@@ -1,4 +1,7 @@
 using System.IO.Compression;
+using Apache.Arrow;
+using Apache.Arrow.Compression;
+using Apache.Arrow.Ipc;
 
 namespace Skein.Data.Tests;
 
@@ -73,5 +76,29 @@ public sealed class TableLimitTests : TableTest
         }
 
         AssertRefused(path, "expands", "100 times");
+    }
+
+    [Fact]
+    public void An_Arrow_buffer_that_claims_to_expand_too_much_is_refused()
+    {
+        const int Rows = 16_384;
+        using var memory = new MemoryStream();
+        using RecordBatch batch =
+            new RecordBatch.Builder().Append("n", false, new Int64Array.Builder().Append(new long[Rows]).Build()).Build();
+        var options = new IpcOptions
+        {
+            CompressionCodec = CompressionCodecType.Zstd,
+            CompressionCodecFactory = new CompressionCodecFactory(),
+        };
+        using (var writer = new ArrowStreamWriter(memory, batch.Schema, leaveOpen: true, options))
+        {
+            writer.WriteRecordBatch(batch);
+            writer.WriteEnd();
+        }
+
+        // A compressed buffer starts with its expanded size.
+        byte[] bytes = memory.ToArray();
+        BitConverter.GetBytes(1L << 30).CopyTo(bytes, bytes.AsSpan().LastIndexOf(BitConverter.GetBytes(8L * Rows)));
+        AssertRefused(Write(bytes, "t.arrow"), "1,000 times");
     }
 }

@@ -1,6 +1,7 @@
 using System.Globalization;
 using System.Numerics;
-using System.Numerics.Tensors;
+using System.Runtime.CompilerServices;
+using System.Runtime.InteropServices;
 using System.Text;
 using System.Text.Json;
 using Apache.Arrow;
@@ -97,11 +98,14 @@ internal static class ArrowColumns
     private static Column Numbers(string name, ColumnKind kind, IArrowArray array, Func<int, double> value) =>
         new(name, kind, System.Array.ConvertAll(Map<double?>(array, row => value(row)), static known => known ?? double.NaN));
 
+    // A file is often read before tiered compilation would reach these loops.
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private static Column Floats<T>(string name, PrimitiveArray<T> array) where T : struct, INumber<T>
     {
         ReadOnlySpan<T> stored = array.Values;
         double[] values = GC.AllocateUninitializedArray<double>(stored.Length);
-        TensorPrimitives.ConvertTruncating(stored, values.AsSpan());
+        if (typeof(T) == typeof(double)) MemoryMarshal.Cast<T, double>(stored).CopyTo(values);
+        else for (int row = 0; row < values.Length; row++) values[row] = double.CreateTruncating(stored[row]);
         for (int row = 0, end = array.NullCount == 0 ? 0 : values.Length; row < end; row++)
         {
             values[row] = array.IsNull(row) ? double.NaN : values[row];
@@ -110,12 +114,15 @@ internal static class ArrowColumns
         return Column.FromNumbers(name, values);
     }
 
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private static Column Integers<T>(string name, PrimitiveArray<T> array) where T : struct, INumber<T>
     {
         ReadOnlySpan<T> stored = array.Values;
         // Below 1e15 a double holds an integer exactly and prints the same digits, in half the memory of a nullable long.
         const long Largest = 999_999_999_999_999;
-        if (!stored.ContainsAnyExceptInRange(T.CreateSaturating(-Largest), T.CreateSaturating(Largest))) return Floats(name, array);
+        bool isExact = true;
+        foreach (T value in stored) isExact &= (ulong)(long.CreateTruncating(value) + Largest) <= 2 * Largest;
+        if (isExact) return Floats(name, array);
         var values = new long?[stored.Length];
         bool hasNulls = array.NullCount != 0;
         for (int row = 0; row < values.Length; row++)

@@ -14,6 +14,7 @@ internal sealed class ExcelFile : FileReader
     private readonly DataFile file;
     private readonly TableHeader header;
     private readonly TableFooter footer;
+    private readonly char?[] marks;
     private readonly int sheet;
 
     static ExcelFile() => Encoding.RegisterProvider(CodePagesEncodingProvider.Instance);
@@ -53,6 +54,7 @@ internal sealed class ExcelFile : FileReader
             () => DataRows().Select(static row => (row.Number, Array.ConvertAll(row.Cells, Spell))),
             (row, what) => Notify($"skipped {what} at the end of {Name} (row {row})"));
         string[][] sample = sheets[sheet].Sample[header.Records..];
+        marks = DetectMarks(sample);
         string[] empty = [.. Names.Where((_, at) => sample.Length > 0 && sample.All(row => row[header.Fields[at]] == ""))];
         if (empty.Length == 0) return;
         // Libraries such as openpyxl write formulas without their results.
@@ -76,20 +78,34 @@ internal sealed class ExcelFile : FileReader
                 return fits;
             }).ToArray();
             Cells[] cells = [.. columns.Select(column =>
-                CellsOf(column, ToColumn(Names[column], [.. rows.Select(row => row.Cells[header.Fields[column]])])))];
+                CellsOf(column, ToColumn(column, [.. rows.Select(row => row.Cells[header.Fields[column]])])))];
             yield return new(cells, rows.Length, new(Name, "row", 0, [.. rows.Select(static row => row.Number)]), default, skipped);
         }
     }
 
-    private Column ToColumn(string name, object?[] cells)
+    protected override char? DecimalMarkOf(int column) => Options.DecimalMark ?? marks[column];
+
+    // Only text has commas, so "2,5" or "1,234.5" anywhere shows how to read "1.234" in every column that fits that notation.
+    private char?[] DetectMarks(string[][] sample)
     {
+        string[] evidence = [.. sample.SelectMany(static row => row).Where(static cell => cell.Contains(','))];
+        char[] shown = [.. ".,".Where(mark => evidence.Any(cell => Fits(cell, mark) && !Fits(cell, mark == '.' ? ',' : '.')))];
+        return [.. header.Fields.Select(field =>
+            shown is [var only] && sample.All(row => Fits(row[field], only) || !NumberParser.IsNumber(row[field])) ? only : (char?)null)];
+
+        static bool Fits(string cell, char mark) => new NumberParser(mark).TryParse(cell, out _);
+    }
+
+    private Column ToColumn(int column, object?[] cells)
+    {
+        string name = Names[column];
         if (cells.All(static cell => cell is null or double))
         {
             return Column.FromNumbers(name, [.. cells.Select(static cell => cell as double? ?? double.NaN)]);
         }
 
         // Beside text with decimal commas, stored numbers take that notation, so that 1.234 is not read as a thousand.
-        bool hasCommas = Options.DecimalMark is { } mark ? mark == ',' : cells.Any(static cell =>
+        bool hasCommas = DecimalMarkOf(column) is { } mark ? mark == ',' : cells.Any(static cell =>
             cell is string text && text.Contains(',') && !new NumberParser('.').TryParse(text, out _) && NumberParser.IsNumber(text));
         return Column.FromTexts(name, [.. cells.Select(cell => Spell(cell) switch
         {

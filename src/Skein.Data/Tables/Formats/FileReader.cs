@@ -34,12 +34,15 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     /// <summary>Keeps a batch of a wide table at about a million cells.</summary>
     protected static int RowsFor(int columns) => Math.Clamp((1 << 20) / Math.Max(1, columns), 16, BatchRows);
 
+    /// <summary>The decimal mark of a column's text; null to detect it from the column's first cells.</summary>
+    protected virtual char? DecimalMarkOf(int column) => options.DecimalMark;
+
     protected Cells CellsOf(int index, Column column)
     {
         if (column.Kind == ColumnKind.DateTime) column = WithinCalendar(column);
         if (column.Kind != ColumnKind.Text) return new(column, null, null!);
         NumberParser parser = parsers.GetOrAdd(
-            index, _ => NumberParser.Detect(1, column.Length, (row, _) => column.Texts[row], null, options.DecimalMark)[0]);
+            index, _ => NumberParser.Detect(1, column.Length, (row, _) => column.Texts[row], null, DecimalMarkOf(index))[0]);
         return new(null, row => column.Texts[row], parser);
     }
 
