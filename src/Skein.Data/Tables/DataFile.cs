@@ -47,7 +47,7 @@ internal static partial class LocalFiles
         return [.. isTable[true].Select(name => remote?.Describe(name) ?? Describe(Path.Join(root, name), Path.GetDirectoryName(name)!))];
     }
 
-    /// <summary>Lists the files below a folder, or those that match a pattern, relative to the folder that the pattern starts with.</summary>
+    /// <summary>Lists the files below a folder, or those that match a pattern, relative to the folder that it starts with.</summary>
     public static (string Root, string[] Names) List(string path, Func<string, bool> isHidden)
     {
         int wildcard = Directory.Exists(path) ? -1 : path.AsSpan().IndexOfAny('*', '?');
