@@ -28,6 +28,7 @@
     - href: how-to/train-on-images.md
     - href: how-to/save-a-model.md
     - href: how-to/export-a-model.md
+    - href: how-to/shrink-a-model.md
     - href: how-to/train-a-language-model.md
     - href: how-to/choose-a-strategy.md
     - href: how-to/run-on-a-cluster.md

@@ -12,6 +12,7 @@ using Skein.Benchmarks.ModelParallel;
 using Skein.Benchmarks.Network;
 using Skein.Benchmarks.ParameterServers;
 using Skein.Benchmarks.Redundant;
+using Skein.Benchmarks.Shrinking;
 
 // Whole-process benchmarks: dotnet run -c Release --project benchmarks/Skein.Benchmarks --
 // allreduce PEERS | checkpoint PEERS | ddp | loss --plot SVG -- TRAIN… | parameter-server MODE | compression MODE | model-parallel MODE |
@@ -35,6 +36,7 @@ return await new RootCommand("Benchmarks of whole processes")
     FaultyRank.Command(),
     TelemetryOverhead.WorkerCommand(),
     SecureSumBenchmark.Command(),
+    ShrinkBenchmark.Command(),
     FederatedCommand.Create(),
     CheckpointBenchmark.Command(),
     ImageReadingBenchmark.Command(),

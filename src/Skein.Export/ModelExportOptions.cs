@@ -7,9 +7,22 @@ public sealed record ModelExportOptions
 {
     /// <summary>
     /// A table, an image folder or a text file like the training data, on which the export is verified and measured. Default null: the
-    /// run's held-out data if it can still be read, and otherwise synthetic rows, which give no metrics.
+    /// run's held-out data if it can still be read, and otherwise synthetic rows, which give no metrics. Static int8 is calibrated on it
+    /// too, by default on the run's training data.
     /// </summary>
     public string? CalibrationData { get; init; }
+
+    /// <summary>The file's number format. A language model gets dynamic int8 for int8, unless it was trained quantization-aware.</summary>
+    public Quantization Quantization { get; init; }
+
+    /// <summary>
+    /// The share of channels and neurons to remove (<see cref="ChannelPruner"/>): at least 0 and below 1. The result is fine-tuned on the
+    /// run's training data, or else on <see cref="CalibrationData"/>. The model itself is left as it was.
+    /// </summary>
+    public double Prune { get; init; }
+
+    /// <inheritdoc cref="PruningOptions.FineTuningSteps"/>
+    public int? FineTuningSteps { get; init; }
 
     /// <summary>
     /// The workload whose test split is the held-out data. Default null: the one that the model names, if Skein knows it.
@@ -29,8 +42,19 @@ public sealed record ModelExportResult
     /// <summary>The size of the original's weights file.</summary>
     public required long OriginalBytes { get; init; }
 
-    /// <summary>The largest difference found in verification; see <see cref="OnnxExporter.Tolerance"/>.</summary>
+    /// <summary>The file's largest difference from the model. Only quantization and pruning let it exceed the tolerance.</summary>
     public required double MaxDifference { get; init; }
+
+    /// <summary>
+    /// The largest difference between the float32 graph and its module, after any pruning; at most <see cref="OnnxExporter.Tolerance"/>.
+    /// </summary>
+    public double VerifiedDifference { get; init; }
+
+    /// <summary>The file's number format.</summary>
+    public Quantization Quantization { get; init; }
+
+    /// <summary>What was pruned; null if no pruning was requested.</summary>
+    public PruningResult? Pruning { get; init; }
 
     /// <summary>Metrics by name, such as <c>accuracy</c>, on the same <see cref="Rows"/>. Empty without labeled data.</summary>
     public required OriginalAndExport<IReadOnlyDictionary<string, double>> Metrics { get; init; }

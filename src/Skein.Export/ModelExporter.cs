@@ -4,6 +4,7 @@ using Skein.Edge;
 using Skein.Export.Capture;
 using Skein.Export.Graphs;
 using Skein.Export.Models;
+using Skein.Export.Pruning;
 using Skein.Export.Verification;
 using Skein.Workloads;
 using static TorchSharp.torch;
@@ -22,7 +23,7 @@ public static class ModelExporter
     /// <param name="options">Null for the defaults.</param>
     /// <exception cref="FileNotFoundException">There is no model, or no calibration data.</exception>
     /// <exception cref="InvalidDataException">The model is damaged, or the calibration data is empty or does not fit it.</exception>
-    /// <exception cref="ArgumentException">The path does not name an <c>.onnx</c> file.</exception>
+    /// <exception cref="ArgumentException">The path does not name an <c>.onnx</c> file, or an option is out of range.</exception>
     /// <exception cref="ExportException">The model cannot be exported, or the export differs from it.</exception>
     /// <exception cref="IOException">The file cannot be written.</exception>
     public static async Task<ModelExportResult> ExportAsync(string model, string path, ModelExportOptions? options = null)
@@ -40,9 +41,16 @@ public static class ModelExporter
         CheckPath(path);
         JitTracer.EnsureAvailable();
         options ??= new();
+        ChannelPruner.Check(options.Prune, options.FineTuningSteps);
+        // The name of the model's own workload stands for the default data.
+        if (options.CalibrationData is { } name && name == model.Description.Architecture.Workload && Workload.Find(name) is not null)
+        {
+            options = options with { CalibrationData = null };
+        }
+
         InputFormat format = InputFormat.Of(model.Description);
         ExportData data = await ExportData.LoadAsync(model, format, options).ConfigureAwait(false);
-        return Export(model, format, data, path, options.CancellationToken);
+        return Export(model, format, data, path, options);
     }
 
     /// <summary>Checks an output path without loading anything.</summary>
@@ -56,21 +64,39 @@ public static class ModelExporter
         }
     }
 
-    private static ModelExportResult Export(TrainedModel model, InputFormat format, ExportData data, string path, CancellationToken token)
+    private static ModelExportResult Export(
+        TrainedModel model, InputFormat format, ExportData data, string path, ModelExportOptions options)
     {
         using var scope = NewDisposeScope();
-        CapturedModel network = ModelCapture.Run(
-            model.Module, [format.Example(data.Synthetic)], new() { DynamicAxes = format.DynamicAxes });
-        token.ThrowIfCancellationRequested();
+        CancellationToken token = options.CancellationToken;
+        bool isExact = options is { Prune: 0, Quantization: Quantization.None };
+        var shrinking = new ModelShrinking(model, format, data, options);
+        CapturedModel network;
+        ModelGraph graph;
+        double verified = 0;
+        ModuleSurgery? unpruned = options.Prune > 0 ? new(model.Module) : null;
+        try
+        {
+            shrinking.Prune();
+            network = ModelCapture.Run(model.Module, [format.Example(data.Synthetic)], new() { DynamicAxes = format.DynamicAxes });
+            token.ThrowIfCancellationRequested();
+            graph = new ModelGraph(model.Description, format, network.Outputs[0].Shape);
+            if (!isExact) verified = VerifyFloat(model, graph, network.Model, data, token);
+        }
+        finally
+        {
+            unpruned?.Undo();
+        }
 
-        var graph = new ModelGraph(model.Description, format, network.Outputs[0].Shape);
-        ModelProto whole = graph.Around(network.Model);
-        byte[] content = OnnxFormat.Serialize(whole);
+        byte[] content = OnnxFormat.Serialize(graph.Around(shrinking.Quantize(network.Model)));
         using OnnxModel runtime = Verifier.Open(content);
         var comparison = new ModelComparison(model.Module, runtime, graph, token);
-        comparison.Run(data);
-        comparison.RequireEqual();
+        // The extreme values of synthetic rows say little about an approximation.
+        comparison.Run(isExact || data.Real.Count == 0 ? data.Real.Append(data.Synthetic) : data.Real);
+        if (isExact || !double.IsFinite(comparison.MaxDifference)) comparison.RequireEqual();
+        if (isExact) verified = comparison.MaxDifference;
         OriginalAndExport<double> latency = comparison.Time(data.Timed);
+        string[] slower = options.Quantization == Quantization.None ? [] : CompareSpeed(graph.Around(network.Model), runtime, data.Timed);
         token.ThrowIfCancellationRequested();
 
         // The model comes last, so that it never appears without its tokenizer.
@@ -82,6 +108,9 @@ public static class ModelExporter
             Bytes = content.Length,
             OriginalBytes = new FileInfo(Path.Combine(model.Folder, ModelFolder.WeightsFile)).Length,
             MaxDifference = Math.Max(network.MaxDifference, comparison.MaxDifference),
+            VerifiedDifference = Math.Max(network.MaxDifference, verified),
+            Quantization = shrinking.Quantization,
+            Pruning = shrinking.Pruning,
             Metrics = comparison.Metrics,
             LatencySeconds = latency,
             LatencyBatchSize = data.Timed.Rows,
@@ -92,8 +121,28 @@ public static class ModelExporter
             Notices =
             [
                 .. format.Notices, .. sidecars.Select(sidecar => $"{sidecar.Reason}; see {sidecar.PathBeside(path)}"), .. data.Notices,
-                .. ModelComparison.Regressions(comparison.Metrics, latency),
+                .. shrinking.Notices, .. slower, .. ModelComparison.Regressions(comparison.Metrics, latency),
             ],
         };
+    }
+
+    // The float32 graph with its preprocessing must equal the module before it is approximated.
+    private static double VerifyFloat(TrainedModel model, ModelGraph graph, ModelProto network, ExportData data, CancellationToken token)
+    {
+        using OnnxModel runtime = Verifier.Open(OnnxFormat.Serialize(graph.Around(network)));
+        var comparison = new ModelComparison(model.Module, runtime, graph, token);
+        comparison.Run(data.Real.Take(1).Append(data.Synthetic));
+        comparison.RequireEqual();
+        return comparison.MaxDifference;
+    }
+
+    private static string[] CompareSpeed(ModelProto unquantized, OnnxModel quantized, Batch batch)
+    {
+        const double Noticeable = 1.15;
+        using OnnxModel runtime = Verifier.Open(OnnxFormat.Serialize(unquantized));
+        (double before, double after) = ModelComparison.Time(() => runtime.Run(batch.Inputs), () => quantized.Run(batch.Inputs));
+        return after > Noticeable * before
+            ? [$"quantization makes the export slower on this machine: it takes {after / before:F2} times as long as in float32"]
+            : [];
     }
 }

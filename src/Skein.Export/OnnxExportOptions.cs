@@ -1,3 +1,4 @@
+using Skein.Training;
 using static TorchSharp.torch;
 
 namespace Skein.Export;
@@ -22,6 +23,18 @@ public sealed record OnnxExportOptions
     /// null: every axis for which the module accepts other sizes and the graph can follow them.
     /// </summary>
     public IReadOnlyList<DynamicAxis>? DynamicAxes { get; init; }
+
+    /// <summary>The file's number format. The float32 graph is verified first, and then converted.</summary>
+    public Quantization Quantization { get; init; }
+
+    /// <summary>
+    /// Batches of typical inputs for static int8, each with one tensor for each input; a few hundred rows are enough. Default null: the
+    /// examples.
+    /// </summary>
+    public IEnumerable<Tensor[]>? CalibrationData { get; init; }
+
+    /// <summary>For static int8, the <see cref="QuantizationAwareTraining.Ranges"/>. Other ranges are calibrated.</summary>
+    public IReadOnlyDictionary<string, ActivationRange>? ActivationRanges { get; init; }
 
     /// <summary>Entries for the file's metadata properties.</summary>
     public IReadOnlyDictionary<string, string>? Metadata { get; init; }

@@ -2,6 +2,8 @@ using Skein.Collectives.Files;
 using Skein.Edge;
 using Skein.Export.Capture;
 using Skein.Export.Graphs;
+using Skein.Export.Quantizing;
+using Skein.Export.Verification;
 using static TorchSharp.torch;
 
 namespace Skein.Export;
@@ -30,15 +32,36 @@ public static class OnnxExporter
     /// <param name="options">The settings.</param>
     /// <exception cref="ExportException">The module cannot be exported, or the export differs from it.</exception>
     /// <exception cref="ArgumentException">The examples or the options do not fit the module.</exception>
+    /// <exception cref="InvalidDataException">The calibration data is empty, or has NaN or infinite values.</exception>
     /// <exception cref="PlatformNotSupportedException">The loaded LibTorch has no tracer that Skein can drive.</exception>
     /// <exception cref="IOException">The file cannot be written.</exception>
     public static OnnxExportResult Export(nn.Module module, string path, IReadOnlyList<Tensor> examples, OnnxExportOptions options)
     {
         ArgumentException.ThrowIfNullOrEmpty(path);
         CapturedModel captured = ModelCapture.Run(module, examples, options);
-        byte[] content = OnnxFormat.Serialize(captured.Model);
+        List<string> notices = [.. captured.Notices];
+        IEnumerable<OnnxTensor[]> batches = (options.CalibrationData ?? [[.. examples]])
+            .Select(static batch => Array.ConvertAll(batch, OnnxFormat.ToRuntime));
+        byte[] content = OnnxFormat.Serialize(
+            Quantizer.Apply(captured.Model, options.Quantization, new(batches, options.ActivationRanges), notices));
+        double? loss = options.Quantization == Quantization.None ? null : Compare(OnnxFormat.Serialize(captured.Model), content, examples);
         DurableFile.Write(path, file => file.Write(content));
-        return new OnnxExportResult(content.Length, captured.MaxDifference, captured.Inputs, captured.Outputs, captured.Notices);
+        return new OnnxExportResult(content.Length, captured.MaxDifference, captured.Inputs, captured.Outputs, notices)
+        {
+            QuantizedDifference = loss,
+        };
+    }
+
+    private static double Compare(byte[] unquantized, byte[] quantized, IReadOnlyList<Tensor> examples)
+    {
+        using OnnxModel before = Verifier.Open(unquantized), after = Verifier.Open(quantized);
+        var inputs = before.Inputs.Zip(examples)
+            .ToDictionary(static pair => pair.First.Name, static pair => OnnxFormat.ToRuntime(pair.Second));
+        IReadOnlyDictionary<string, OnnxTensor> results = after.Run(inputs);
+        double difference = before.Run(inputs).Max(output => Difference.Between(output.Value, results[output.Key]));
+        return double.IsFinite(difference)
+            ? difference
+            : throw new ExportException(ExportFailure.Mismatch, "quantization changes the shape of an output, or makes it NaN or infinite");
     }
 }
 
@@ -50,4 +73,8 @@ public static class OnnxExporter
 /// <param name="Notices">Limits of the file that its user should know, such as an axis that had to stay fixed.</param>
 public sealed record OnnxExportResult(
     long Bytes, double MaxDifference, IReadOnlyList<OnnxValueInfo> Inputs, IReadOnlyList<OnnxValueInfo> Outputs,
-    IReadOnlyList<string> Notices);
+    IReadOnlyList<string> Notices)
+{
+    /// <summary>The largest difference that quantization causes on the examples, measured like the tolerance; null without it.</summary>
+    public double? QuantizedDifference { get; init; }
+}

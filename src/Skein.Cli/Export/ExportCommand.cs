@@ -19,13 +19,32 @@ internal static class ExportCommand
     private static readonly Option<string> Output =
         new("--output") { HelpName = "FILE", Description = "The .onnx file to write", Required = true };
     private static readonly Option<string?> CalibrationData = NewOption.Text(
-        "--calibration-data", "DATA", "Data on which to verify and measure the export [default: the run's held-out data]");
+        "--calibration-data", "DATA", "Data on which to calibrate, verify and measure the export [default: the run's own data]");
+    private static readonly Option<string?> Quantize = NewOption.Text(
+        "--quantize", "FORMAT", "Make the file smaller: int8, int8-dynamic (needs no calibration) or fp16");
+    private static readonly Option<double> Prune = new("--prune")
+    {
+        HelpName = "FRACTION",
+        Description = "Remove this share of the channels and neurons, then fine-tune",
+    };
+    private static readonly Option<int?> FineTuneSteps = new("--fine-tune-steps")
+    {
+        HelpName = "N",
+        Description = "Steps of fine-tuning after --prune, or 0 for none [default: 100 to 1500, fewer for larger models]",
+    };
+
+    private static readonly Dictionary<string, Quantization> Formats = new()
+    {
+        ["int8"] = Quantization.Int8,
+        ["int8-dynamic"] = Quantization.DynamicInt8,
+        ["fp16"] = Quantization.Float16,
+    };
 
     public static Command Create()
     {
         var command = new Command("export", "Write a trained model, with its preprocessing, as one ONNX file")
         {
-            Model, Output, CalibrationData,
+            Model, Output, Quantize, Prune, FineTuneSteps, CalibrationData,
         };
         command.SetAction(static (parsed, _) => RunAsync(parsed));
         return command;
@@ -34,6 +53,11 @@ internal static class ExportCommand
     private static async Task<int> RunAsync(ParseResult parsed)
     {
         (string model, string output) = (parsed.GetRequiredValue(Model), parsed.GetRequiredValue(Output));
+        Quantization format = parsed.GetValue(Quantize) is { } name ? Formats[Usage.OneOf("quantization", name, Formats.Keys)] : default;
+        (double prune, int? steps) = (parsed.GetValue(Prune), parsed.GetValue(FineTuneSteps));
+        if (prune is not (>= 0 and < 1)) throw new UsageException($"--prune is {prune}, but must be at least 0 and below 1, such as 0.5");
+        if (steps is not null && prune == 0) throw new UsageException("--fine-tune-steps needs --prune FRACTION");
+        Usage.AtLeast("--fine-tune-steps", steps ?? 0, 0);
         ModelExportResult result;
         try
         {
@@ -45,6 +69,9 @@ internal static class ExportCommand
             result = await ModelExporter.ExportAsync(model, output, new ModelExportOptions
             {
                 CalibrationData = parsed.GetValue(CalibrationData),
+                Quantization = format,
+                Prune = prune,
+                FineTuningSteps = steps,
                 CancellationToken = interruption.Token,
             });
         }
@@ -66,6 +93,10 @@ internal static class ExportCommand
             result.Bytes,
             result.OriginalBytes,
             result.MaxDifference,
+            result.VerifiedDifference,
+            Quantization = NameOf(result.Quantization),
+            Pruning = result.Pruning is { } pruning
+                ? new { pruning.OriginalParameters, pruning.Parameters, pruning.FineTuningSteps } : null,
             result.Metrics,
             result.LatencySeconds,
             result.LatencyBatchSize,
@@ -81,10 +112,21 @@ internal static class ExportCommand
     {
         var text = new StringBuilder();
         Line($"wrote {result.Files[0]}; its largest difference from the model is {result.MaxDifference:0.0e0}");
+        if (result.Pruning is { Layers.Count: > 0 } pruning)
+        {
+            Line($"pruned {pruning.Layers.Count} layer(s), then fine-tuned for {pruning.FineTuningSteps} steps");
+        }
+
+        if (NameOf(result.Quantization) is { } format)
+        {
+            Line($"quantized to {format}; in float32 it differed by {result.VerifiedDifference:0.0e0}");
+        }
+
         Line($"inputs:  {List(result.Inputs)}");
         Line($"outputs: {List(result.Outputs)}\n");
         Row(result.Rows > 0 ? $"{result.Rows:N0} rows" : "", "original", "export");
         Row("bytes", $"{result.OriginalBytes:N0}", $"{result.Bytes:N0}");
+        if (result.Pruning is { } counts) Row("parameters", $"{counts.OriginalParameters:N0}", $"{counts.Parameters:N0}");
         Row($"ms per batch of {result.LatencyBatchSize}", $"{1000 * result.LatencySeconds.Original:F3}",
             $"{1000 * result.LatencySeconds.Export:F3}");
         foreach ((string name, double original) in result.Metrics.Original)
@@ -98,6 +140,8 @@ internal static class ExportCommand
 
         void Row(string name, string original, string export) => Line($"{name,-20}{original,14}{export,14}");
     }
+
+    private static string? NameOf(Quantization format) => Formats.FirstOrDefault(known => known.Value == format).Key;
 
     private static string List(IReadOnlyList<OnnxValueInfo> values) =>
         string.Join(", ", values.Take(MostListedInputs).Select(static value =>

@@ -9,13 +9,16 @@ namespace Skein.Export.Models;
 /// <param name="Notices">Says so if there are no labeled rows.</param>
 internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IReadOnlyList<string> Notices)
 {
-    private const int SyntheticRows = 32, FewestRows = 4, MostRows = 100_000;
+    private const int SyntheticRows = 32, FewestRows = 4, MostRows = 100_000, CalibrationRows = 512;
 
     // Bounds on the memory (input values) and the time (rows times parameters) that real rows may take.
     private const long MostValues = 1 << 26, MostWork = 20_000_000_000;
 
     /// <summary>The batch whose latency is measured.</summary>
     public Batch Timed => Synthetic;
+
+    /// <summary>Rows that the run trained on, for calibration and fine-tuning; empty if they are not needed or not available.</summary>
+    public IReadOnlyList<Batch> Training { get; init; } = [];
 
     /// <exception cref="InvalidDataException">The calibration data is empty, or does not fit the model.</exception>
     public static async Task<ExportData> LoadAsync(TrainedModel model, InputFormat format, ModelExportOptions options)
@@ -24,6 +27,35 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
         // A lookup in a large table of embeddings costs nothing.
         long work = format is ImageFormat or TokenFormat ? Math.Max(1, parameters * passes) : 1;
         int limit = (int)Math.Clamp(Math.Min(MostValues / format.Width, MostWork / work), FewestRows, MostRows);
+        ExportData data = await LoadMeasuredAsync(model, format, options, limit).ConfigureAwait(false);
+        bool fineTunes = options is { Prune: > 0, FineTuningSteps: not 0 };
+        if (!fineTunes && options is not { Quantization: Quantization.Int8, CalibrationData: null }) return data;
+
+        // Fine-tuning holds several copies of its rows.
+        limit = (int)Math.Clamp(fineTunes || work == 1 ? MostValues / 4 / format.Width : CalibrationRows, FewestRows, limit);
+        try
+        {
+            RecordedJob job = RecordedJob.Beside(model.Folder) with { SelectsTrainingRows = true };
+            return data with
+            {
+                Training = await format.ReadHeldOutAsync(job, WorkloadOf(model, options), limit, options.CancellationToken)
+                    .ConfigureAwait(false),
+            };
+        }
+        catch (Exception error) when (IsUnreadable(error))
+        {
+            return data with { Notices = [.. data.Notices, $"the run's training data is not available ({error.Message})"] };
+        }
+    }
+
+    private static Workload? WorkloadOf(TrainedModel model, ModelExportOptions options) =>
+        options.Workload ?? Workload.Find(model.Description.Architecture.Workload);
+
+    private static bool IsUnreadable(Exception error) =>
+        error is IOException or InvalidDataException or UnauthorizedAccessException or JsonException or ArgumentException;
+
+    private static async Task<ExportData> LoadMeasuredAsync(TrainedModel model, InputFormat format, ModelExportOptions options, int limit)
+    {
         Batch synthetic = format.Synthesize((int)Math.Clamp(MostValues / 64 / format.Width, 2, SyntheticRows));
         if (options.CalibrationData is { } data)
         {
@@ -36,14 +68,13 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
         string reason = "";
         try
         {
-            Workload? workload = options.Workload ?? Workload.Find(model.Description.Architecture.Workload);
+            Workload? workload = WorkloadOf(model, options);
             List<Batch> heldOut = await format.ReadHeldOutAsync(
                 RecordedJob.Beside(model.Folder), workload, limit, options.CancellationToken)
                 .ConfigureAwait(false);
             if (heldOut.Count > 0) return new(heldOut, synthetic, []);
         }
-        catch (Exception error) when (
-            error is IOException or InvalidDataException or UnauthorizedAccessException or JsonException or ArgumentException)
+        catch (Exception error) when (IsUnreadable(error))
         {
             reason = $" ({error.Message})";
         }

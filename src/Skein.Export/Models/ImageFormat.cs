@@ -24,8 +24,13 @@ internal sealed class ImageFormat(ModelDescription description) : TensorFormat(d
     public override Value Preprocess(GraphBuilder graph)
     {
         Value pixels = graph.Input(Names[0], DataType.Uint8, [ModelGraph.BatchAxis, .. Pixels.Cast<object>()]).Cast(DataType.Float);
-        Value planes = ((pixels - graph.Floats(Mean)) * graph.Floats(Scale)).Transpose(0, 3, 1, 2);
+        // Planes come first, because ONNX Runtime broadcasts slowly along a short last axis.
+        Value planes = (pixels.Transpose(0, 3, 1, 2) - PerPlane(Mean)) * PerPlane(Scale);
         return Shape.Length == 3 ? planes : planes.Reshape([0, .. Shape]);
+
+        Value PerPlane(float[] values) => values is [var only]
+            ? pixels.Like(only)
+            : graph.Constant(OnnxFormat.ToProto<float>(DataType.Float, values, values.Length, 1, 1));
     }
 
     // Verification goes to several times the example's size, which is slow for images.

@@ -43,9 +43,9 @@ internal sealed class ModelComparison(nn.Module<Tensor, Tensor> module, OnnxMode
     }
 
     /// <summary>Compares all rows.</summary>
-    public void Run(ExportData data)
+    public void Run(IEnumerable<Batch> batches)
     {
-        foreach (Batch batch in data.Real.Append(data.Synthetic))
+        foreach (Batch batch in batches)
         {
             token.ThrowIfCancellationRequested();
             (float[] expected, float[] actual) = (Original(batch), Exported(batch));
@@ -68,15 +68,18 @@ internal sealed class ModelComparison(nn.Module<Tensor, Tensor> module, OnnxMode
             $"the export differs from the model by {MaxDifference:G3} (limit {OnnxExporter.Tolerance}), so it was not written");
     }
 
-    /// <summary>Returns the median seconds for a batch. The two alternate, so that other load on the machine affects both alike.</summary>
-    public OriginalAndExport<double> Time(Batch batch)
+    /// <summary>Returns the median seconds for a batch.</summary>
+    public OriginalAndExport<double> Time(Batch batch) => Time(() => Original(batch), () => export.Run(batch.Inputs));
+
+    /// <summary>Returns the median seconds of two actions. They alternate, so that other load on the machine affects both alike.</summary>
+    public static OriginalAndExport<double> Time(Action runOriginal, Action runExport)
     {
         List<double> original = [], exported = [];
         for (long start = Stopwatch.GetTimestamp();
             original.Count < FewestTimings || (original.Count < MostTimings && Stopwatch.GetElapsedTime(start) < TimingBudget);)
         {
-            original.Add(Seconds(() => Original(batch)));
-            exported.Add(Seconds(() => export.Run(batch.Inputs)));
+            original.Add(Seconds(runOriginal));
+            exported.Add(Seconds(runExport));
         }
 
         return new(original.Order().ElementAt(original.Count / 2), exported.Order().ElementAt(exported.Count / 2));

@@ -39,6 +39,10 @@ internal sealed record RecordedJob
             : null) with
         { SkipBadRows = SkipBadRows };
 
+    /// <summary>Whether <see cref="InputFormat.ReadHeldOutAsync"/> returns the other rows instead: those that the run trained on.</summary>
+    [JsonIgnore]
+    public bool SelectsTrainingRows { get; init; }
+
     /// <summary>The path of the training data; null for a named workload.</summary>
     [JsonIgnore]
     public string? Data =>

@@ -55,7 +55,8 @@ internal sealed class TableFormat : InputFormat
     public override Task<List<Batch>> ReadHeldOutAsync(RecordedJob job, Workload? workload, int limit, CancellationToken cancellationToken)
     {
         TableOptions options = job.Reading;
-        if (job.TestData is { } test) return Task.FromResult(Read(Table.Open(test, options), limit, static _ => true, cancellationToken));
+        string? whole = job.TestData is not null && job.SelectsTrainingRows ? job.Data : job.TestData;
+        if (whole is not null) return Task.FromResult(Read(Table.Open(whole, options), limit, static _ => true, cancellationToken));
         if (job.Data is null) return Task.FromResult<List<Batch>>([]);
 
         // The split follows from the seed and the number of rows of each class, as it did in training.
@@ -69,7 +70,9 @@ internal sealed class TableFormat : InputFormat
         }
 
         var split = new ValidationSplit(counts, job.ValidationSplit ?? PreparedTable.DefaultSplit, job.Seed);
-        return Task.FromResult(Read(table, limit, truth => split.IsHeldOut(ClassOf(truth), seen[ClassOf(truth)]++), cancellationToken));
+        return Task.FromResult(Read(table, limit, IsSelected, cancellationToken));
+
+        bool IsSelected(double truth) => split.IsHeldOut(ClassOf(truth), seen[ClassOf(truth)]++) != job.SelectsTrainingRows;
 
         int ClassOf(double truth) => !preprocessor.Target.IsClassification ? 0
             : truth >= 0 ? (int)truth

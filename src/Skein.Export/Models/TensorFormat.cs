@@ -65,10 +65,11 @@ internal class TensorFormat : InputFormat
         if (workload is null || (workload.External is { } external && external.Find() is null)) return [];
         using TrainingData data = await workload.LoadAsync(cancellationToken).ConfigureAwait(false);
         List<Batch> batches = [];
-        foreach (long[] samples in Spread(data.Test.Count, limit).Chunk(BatchRows))
+        var split = job.SelectsTrainingRows ? data.Train : data.Test;
+        foreach (long[] samples in Spread(split.Count, limit).Chunk(BatchRows))
         {
             using var scope = NewDisposeScope();
-            (Tensor features, Tensor labels) = data.Test.Gather(samples, CPU);
+            (Tensor features, Tensor labels) = split.Gather(samples, CPU);
             // A further column, such as a federated client's number, is not an input.
             if (Shape is [var width] && features.dim() == 2 && features.shape[1] > width) features = features.narrow(1, 0, width);
             Tensor truth = labels.to(float64);

@@ -48,6 +48,7 @@ internal static class JobResolver
         Usage.AtLeast("--verify-replicas", spec.VerifyReplicas ?? 1, 1);
         Usage.AtLeast("--evaluate-every", spec.EvaluateEvery ?? 1, 1);
         Usage.Within("--planned-step", spec.PlannedStep ?? 1, 1e-6, 1e9);
+        CheckSparsity(spec, strategy);
         var asked = new TrainOptions
         {
             Spec = spec,
@@ -82,6 +83,19 @@ internal static class JobResolver
         StrategyTable.Check(spec, asked, strategy);
         return ElasticSettings.Checked(spec, CheckpointSettings.Checked(strategy.Read(spec, asked).Checked()));
     });
+
+    private static void CheckSparsity(JobSpec spec, StrategyKind strategy)
+    {
+        if (spec.Sparsity is not { } sparsity) return;
+        if (sparsity is not (> 0 and < 1)) throw new UsageException($"--sparsity is {sparsity}, but must be above 0 and below 1");
+        StrategyKind[] inLockstep = [SingleTraining.Kind, DataParallelTraining.Kind, .. MeshTraining.Kinds];
+        if (!inLockstep.Contains(strategy) || spec.BackupWorkers > 0)
+        {
+            throw new UsageException(
+                "--sparsity needs workers that have the same weights in every step: use one worker, or the strategy ddp or a "
+                + "model-parallel one, without backup workers");
+        }
+    }
 
     private static int WorldSizeOf(JobSpec spec)
     {

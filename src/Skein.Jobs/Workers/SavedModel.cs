@@ -14,12 +14,14 @@ internal sealed record SavedModel(string Folder, string Task, Evaluation? Evalua
 {
     /// <summary>Gathers the trained model, and writes its folder on the rank that has a run directory. All workers call it.</summary>
     /// <returns>Null on the other ranks.</returns>
-    public static SavedModel? Write(string? directory, Worker worker, Strategy strategy, TrainingData data)
+    public static SavedModel? Write(
+        string? directory, Worker worker, Strategy strategy, TrainingData data, QuantizationAwareTraining? quantization)
     {
         TrainOptions options = worker.Options;
         string? folder = directory is null ? null : Path.Combine(directory, ModelFolder.Name);
         using InMemoryDataset sample = DataSample.Of(data.Train, 1);
         var description = ModelDescription.Of(options.Workload, options.Model, new WorkloadData(sample, sample));
+        if (quantization is not null) description = description with { ActivationRanges = quantization.Ranges };
         if (folder is null || data.Target is null)
         {
             ModelFolder.Write(folder, description, worker.Model, strategy);

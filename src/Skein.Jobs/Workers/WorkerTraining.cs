@@ -18,6 +18,8 @@ internal sealed class WorkerTraining : IAsyncDisposable
     private readonly StepAccount? account;
     private readonly TrainProgress? progress;
     private readonly DivergenceGuard? guard;
+    private readonly QuantizationAwareTraining? quantization;
+    private readonly GradualPruning? pruning;
     private readonly long parameterCount;
     private readonly long bytesBefore;
 
@@ -42,6 +44,8 @@ internal sealed class WorkerTraining : IAsyncDisposable
             : new DivergenceGuard(
                 options.Strategy.SharesLosses ? group : null, rank, options.LearningRate, options.Strategy.LeavesOutNonFinite)
             { Diverging = recording.AddUnfinished };
+        quantization = spec.QuantizationAware ? new() : null;
+        pruning = spec.Sparsity is { } sparsity ? new(sparsity) : null;
         Objective objective = options.Workload.Objective;
         // Anomaly detection must be the first to see a non-finite loss, to find its origin.
         if (guard is not null && !spec.DetectAnomaly) objective = objective.Watched(guard.Watch);
@@ -62,7 +66,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
             Validation = ValidationOf(options, data),
             StepCompleted = account is null ? null : account.Add,
             // The guard is last, so that the step that ends the run is recorded.
-            Callbacks = [.. new ITrainerCallback?[] { recording, progress, guard }.OfType<ITrainerCallback>()],
+            Callbacks = [.. new ITrainerCallback?[] { quantization, pruning, recording, progress, guard }.OfType<ITrainerCallback>()],
         };
         bytesBefore = job.BytesSent();
     }
@@ -132,7 +136,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         int restarts = elastic is null ? 0 : worker.Group!.GatherObjects(worker.Place.Restarts).Sum();
         // The last moment at which all ranks can still save after a SIGTERM.
         await Trainer.ThrowIfCanceledAsync(cancellationToken);
-        SavedModel? saved = SavedModel.Write(directory, worker, job.Strategy, data);
+        SavedModel? saved = SavedModel.Write(directory, worker, job.Strategy, data, quantization);
         if (directory is null) return null;
 
         var summary = TrainSummary.Of(options, worker.Group, parameterCount, report, evaluation, metrics, usage, checksum, directory);
@@ -151,6 +155,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
     {
         if (progress is not null) await progress.DisposeAsync();
         Trainer.Optimizer?.Dispose();
+        pruning?.Dispose();
         recording.Dispose();
         await job.DisposeAsync();
         worker.Model.Dispose();
@@ -168,6 +173,8 @@ internal sealed class WorkerTraining : IAsyncDisposable
     {
         Validation<(Tensor Features, Tensor Labels)>? validation = options.Strategy.CanValidate ? data.Validation : null;
         if (validation is not null && options.Strategy is ServerTraining) validation = validation with { KeepBest = false };
+        // An earlier model has not reached the final sparsity.
+        if (validation is not null && options.Spec.Sparsity is not null) validation = validation with { Patience = null, KeepBest = false };
         return options.Spec.EvaluateEvery is { } every ? (validation ?? new(data.Test)) with { EverySteps = every } : validation;
     }
 

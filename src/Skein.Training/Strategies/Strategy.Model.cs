@@ -23,6 +23,10 @@ public abstract partial class Strategy
     /// </summary>
     internal bool DividesParameters => this is IModelLayout;
 
+    /// <summary>Whether all ranks finish each step together, with the same model.</summary>
+    internal bool StepsInLockstep =>
+        this is SingleProcess or ModelParallelStrategy or (GroupStrategy and not BackupWorkers) && !AveragesParameters;
+
     /// <summary>The others of the job; none by default.</summary>
     internal IOtherRanks Others { get; private protected init; } = new RanksOfGroups([]);
 

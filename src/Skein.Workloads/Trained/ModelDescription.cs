@@ -3,6 +3,7 @@ using System.Text.Json.Nodes;
 using System.Text.Json.Serialization;
 using Skein.Collectives.Files;
 using Skein.Data.Prediction;
+using Skein.Training;
 using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 
@@ -41,6 +42,10 @@ public sealed record ModelDescription
 
     /// <summary>The network's input after preprocessing, or null if it is unknown.</summary>
     public ModelInput? Input { get; init; }
+
+    /// <summary>The input range of each layer that quantization-aware training learned; null for other models.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public IReadOnlyDictionary<string, ActivationRange>? ActivationRanges { get; init; }
 
     /// <summary>The <c>kind</c> of <see cref="Preprocessing"/>, or null.</summary>
     [JsonIgnore]

@@ -8,7 +8,7 @@ namespace Skein.Training;
 /// Stands in for a linear layer, with its parameters: a backward pass through it gives the input's gradient only, and leaves what
 /// the weights' gradients need to <see cref="DeferredGradients"/>.
 /// </summary>
-internal sealed class DeferredLinear : nn.Module<Tensor, Tensor>
+internal sealed class DeferredLinear : nn.Module<Tensor, Tensor>, IQuantizableLinear
 {
     private readonly Parameter weight;
     private readonly Parameter? bias;
@@ -24,8 +24,11 @@ internal sealed class DeferredLinear : nn.Module<Tensor, Tensor>
         train(linear.training);
     }
 
-    public override Tensor forward(Tensor input) => is_grad_enabled() && weight.requires_grad
-        ? Function.apply(input, gradients.Anchor.Input, this)
+    /// <summary>A rounded weight gets its gradient with the input's, not later.</summary>
+    public bool QuantizesWeight { get; set; }
+
+    public override Tensor forward(Tensor input) => QuantizesWeight ? nn.functional.linear(input, FakeQuantization.Weight(weight), bias)
+        : is_grad_enabled() && weight.requires_grad ? Function.apply(input, gradients.Anchor.Input, this)
         : nn.functional.linear(input, weight, bias);
 
     protected override void Dispose(bool disposing)

@@ -12,6 +12,13 @@ public sealed partial class PipelineParallel : IModelLayout
     // What the chunks here were given in a pass, while somebody asks.
     private List<(int Chunk, Tensor Input)>? given;
 
+    /// <summary>Returns the modules that this stage runs, by their names in the whole model.</summary>
+    internal IEnumerable<(string Name, nn.Module Module)> ModulesOfStage(nn.Module model)
+    {
+        string first = ModuleTree.LayersOf(model)[0].Name, list = first[..(first.LastIndexOf('.') + 1)];
+        return Stage.Module.named_modules().Select(entry => (list + entry.name, entry.module));
+    }
+
     // Stages need each other, whatever the inner strategy does.
     bool IModelLayout.ForwardIsCollective => true;
 

@@ -7,7 +7,7 @@ namespace Skein.Training;
 /// A linear layer whose output features the ranks divide: Y_i = X A_i (Shoeybi et al. 2019, section 3). From […, inputs] to
 /// […, this rank's part of the outputs].
 /// </summary>
-internal sealed class ColumnParallelLinear : nn.Module<Tensor, Tensor>
+internal sealed class ColumnParallelLinear : nn.Module<Tensor, Tensor>, IQuantizableLinear
 {
     private readonly ParallelRegion region;
     private readonly Parameter weight;
@@ -34,10 +34,14 @@ internal sealed class ColumnParallelLinear : nn.Module<Tensor, Tensor>
     }
 
     /// <inheritdoc/>
+    public bool QuantizesWeight { get; set; }
+
+    /// <inheritdoc/>
     public override Tensor forward(Tensor input)
     {
         using var scope = NewDisposeScope();
-        Tensor output = nn.functional.linear(entersRegion ? region.Enter(input) : input, weight, bias);
+        Tensor matrix = QuantizesWeight ? FakeQuantization.Weight(weight) : weight;
+        Tensor output = nn.functional.linear(entersRegion ? region.Enter(input) : input, matrix, bias);
         if (gathered is { } features) output = region.GatherFeatures(output, features);
         return output.MoveToOuterDisposeScope();
     }

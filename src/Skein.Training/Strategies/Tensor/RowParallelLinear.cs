@@ -1,3 +1,4 @@
+using Skein.Collectives;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -7,7 +8,7 @@ namespace Skein.Training;
 /// A linear layer whose input features the ranks divide: Y = Σ X_i A_i (Shoeybi et al. 2019, section 3). From […, this rank's part of the
 /// inputs] to […, outputs].
 /// </summary>
-internal sealed class RowParallelLinear : nn.Module<Tensor, Tensor>
+internal sealed class RowParallelLinear : nn.Module<Tensor, Tensor>, IQuantizableLinear
 {
     private readonly ParallelRegion region;
     private readonly Parameter weight;
@@ -26,10 +27,16 @@ internal sealed class RowParallelLinear : nn.Module<Tensor, Tensor>
     }
 
     /// <inheritdoc/>
+    public bool QuantizesWeight { get; set; }
+
+    /// <inheritdoc/>
     public override Tensor forward(Tensor input)
     {
         using var scope = NewDisposeScope();
-        Tensor output = region.Leave(nn.functional.linear(input, weight));
+        Tensor matrix = QuantizesWeight
+            ? FakeQuantization.Weight(weight, largest => region.Collectives.AllReduceInPlace(largest, ReduceOperation.Max))
+            : weight;
+        Tensor output = region.Leave(nn.functional.linear(input, matrix));
         return (bias is null ? output : output + bias).MoveToOuterDisposeScope();
     }
 }
