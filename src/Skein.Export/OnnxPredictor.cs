@@ -17,7 +17,25 @@ public static class OnnxPredictor
     /// <exception cref="InvalidDataException">
     /// The file is truncated, has NaN weights or external data outside its folder, or is not such a model.
     /// </exception>
-    public static Predictor Open(string path)
+    public static Predictor Open(string path) => Open(path, (model, description) =>
+        InputFormat.Of(description).CreatePredictor(model) ?? throw new InvalidDataException(
+            $"{path} holds a model of the workload '{description.Architecture.Workload}', which reads neither tables nor images: "
+            + "pass that name as DATA for its test split, or run it with Skein.Edge.OnnxModel"));
+
+    /// <summary>Opens a model to predict or evaluate the test split of its workload, which needs LibTorch.</summary>
+    /// <param name="path">A file that <see cref="ModelExporter"/> wrote.</param>
+    /// <param name="workload">The workload that was trained. Pass its name as the predictor's data.</param>
+    /// <returns>The caller disposes it.</returns>
+    /// <inheritdoc cref="Open(string)" path="/exception"/>
+    public static Predictor Open(string path, Workload workload) => Open(path, (model, description) =>
+    {
+        InputFormat format = InputFormat.Of(description);
+        return new TestSplitPredictor(
+            description, workload,
+            (features, target) => ModelGraph.Predict(model, ((TensorFormat)format).ToInputs(features), target), model);
+    });
+
+    private static Predictor Open(string path, Func<OnnxModel, ModelDescription, Predictor> create)
     {
         if (!Path.Exists(path)) throw new FileNotFoundException($"{path} does not exist: create it with skein export", path);
         // A predictor's workers are the parallelism.
@@ -30,10 +48,7 @@ public static class OnnxPredictor
                     $"{path} was not written by skein export, so its columns and labels are unknown: run it with Skein.Edge.OnnxModel");
             }
 
-            var description = ModelDescription.Parse(Encoding.UTF8.GetBytes(json), $"the metadata of {path}");
-            return InputFormat.Of(description).CreatePredictor(model) ?? throw new InvalidDataException(
-                $"{path} holds a model of the workload '{description.Architecture.Workload}', which reads neither tables nor images: "
-                + "run it with Skein.Edge.OnnxModel");
+            return create(model, ModelDescription.Parse(Encoding.UTF8.GetBytes(json), $"the metadata of {path}"));
         }
         catch
         {

@@ -51,6 +51,27 @@ public sealed class TrainOnDataTests : IDisposable
     }
 
     [Theory]
+    [Trait("Tier", "Full")]
+    [InlineData("digits", 360)]
+    [InlineData("hospitals", 285)]
+    public async Task Workload_name_selects_its_test_split_for_a_model_and_its_export(string workload, int rows)
+    {
+        string onnx = Path.Combine(folder, "model.onnx"), output = Path.Combine(folder, "out.csv");
+        JsonElement summary = await JsonAsync("train", workload, "--epochs", "1", "--run-dir", Run);
+        await JsonAsync("export", Run, "--output", onnx);
+
+        foreach (string model in (string[])[Run, onnx])
+        {
+            JsonElement metrics = (await JsonAsync("evaluate", model, workload)).GetProperty("metrics");
+            await JsonAsync("predict", model, workload, "--output", output);
+
+            Assert.Equal(summary.GetProperty("test_accuracy").GetDouble(), metrics.GetProperty("accuracy").GetDouble(), 1e-6);
+            Assert.Equal(rows + 1, File.ReadLines(output).Count());
+            await InProcess.RefusesAsync("'fashion-mnist' names a workload…", ["evaluate", model, "fashion-mnist"]);
+        }
+    }
+
+    [Theory]
     [InlineData("pass --target …size, color…", "")]
     [InlineData("…has no column 'lable'…", "--target lable")]
     [InlineData("…has no column 'sise'…", "--target label --ignore color,sise")]

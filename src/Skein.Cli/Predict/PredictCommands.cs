@@ -18,7 +18,7 @@ internal static class PredictCommands
     private static readonly TimeSpan ProgressInterval = TimeSpan.FromSeconds(2), InterruptGrace = TimeSpan.FromSeconds(10);
 
     private static readonly Argument<string> Model = new("MODEL") { Description = "Run directory, model folder or exported .onnx file" };
-    private static readonly Argument<string> Data = new("DATA") { Description = "Data file, folder, glob or s3:// URL" };
+    private static readonly Argument<string> Data = new("DATA") { Description = "Data file, folder, glob, s3:// URL or workload name" };
     private static readonly Option<string> Output = new("--output")
     {
         HelpName = "FILE",
@@ -66,17 +66,20 @@ internal static class PredictCommands
         return command;
     }
 
-    private static async Task<Predictor> OpenAsync(string model)
+    private static async Task<Predictor> OpenAsync(string model, Workload? workload)
     {
-        if (OnnxPredictor.IsOnnx(model) && !Directory.Exists(model)) return OnnxPredictor.Open(model);
+        bool isOnnx = OnnxPredictor.IsOnnx(model) && !Directory.Exists(model);
+        if (isOnnx && (workload is null || !File.Exists(model))) return OnnxPredictor.Open(model);
 
         // A wrong path is reported before LibTorch is downloaded or loaded.
-        ModelFolder.Describe(model);
+        if (!isOnnx) ModelFolder.Describe(model);
         await LibTorchFetch.EnsureLoadedAsync();
 
         // The workers are the parallelism, and one thread each keeps the results independent of their number.
         TorchSharp.torch.set_num_threads(1);
-        return TrainedModel.LoadPredictor(model);
+        return workload is null ? TrainedModel.LoadPredictor(model)
+            : isOnnx ? OnnxPredictor.Open(model, workload)
+            : TrainedModel.LoadPredictor(model, workload);
     }
 
     private static async Task<int> RunAsync(ParseResult parsed, Func<Predictor, string, PredictionOptions, (object Json, string Text)> run)
@@ -87,8 +90,10 @@ internal static class PredictCommands
         try
         {
             S3Data.Register(parsed.GetValue(CheckpointPlace.Endpoint));
-            using Predictor predictor = await OpenAsync(parsed.GetRequiredValue(Model));
+            Workload? workload = Workload.Find(parsed.GetRequiredValue(Data));
+            using Predictor predictor = await OpenAsync(parsed.GetRequiredValue(Model), workload);
             using var interruption = new Interruption(InterruptGrace);
+            if (workload is not null) await Skein.Jobs.ExternalFiles.FetchAsync(workload, interruption.Token);
             (object json, string text) = run(predictor, parsed.GetRequiredValue(Data), new PredictionOptions
             {
                 Workers = workers,

@@ -8,7 +8,7 @@ namespace Skein.Data.Preprocessing;
 /// <param name="columns">The number of input columns.</param>
 internal sealed class LeakageCheck(long trainingRows, int columns)
 {
-    private const double LargestErrorRatio = 0.03, FewestDisagreements = 10;
+    private const double LeakErrorRatio = 0.03, EpisodeErrorRatio = 0.1, FewestDisagreements = 10;
 
     private readonly ulong interval = (ulong)(1 + (trainingRows / Math.Clamp(1_000_000 / columns, 200, 5000)));
     private readonly List<double>[] keys = [.. Enumerable.Range(0, columns).Select(static _ => new List<double>())];
@@ -27,7 +27,14 @@ internal sealed class LeakageCheck(long trainingRows, int columns)
     }
 
     /// <summary>Returns whether a column alone predicts the target almost without error.</summary>
-    public bool GivesAway(int column, ColumnEncoder encoder, bool isClassification)
+    public bool GivesAway(int column, ColumnEncoder encoder, bool isClassification) =>
+        NeighborsAgree(column, encoder, isClassification, LeakErrorRatio);
+
+    /// <summary>Returns whether the class changes rarely over time: at most a tenth as often as in shuffled rows.</summary>
+    public bool HasEpisodes(int column, DateTimeEncoder encoder) =>
+        NeighborsAgree(column, encoder, isClassification: true, EpisodeErrorRatio);
+
+    private bool NeighborsAgree(int column, ColumnEncoder encoder, bool isClassification, double errorRatio)
     {
         if (encoder is VectorEncoder || targets.Count < 2) return false;
         List<double> key = keys[column];
@@ -46,14 +53,14 @@ internal sealed class LeakageCheck(long trainingRows, int columns)
         if (!isClassification)
         {
             double mean = targets.Average();
-            return errors < LargestErrorRatio / 3 * pairs * 2 * targets.Average(target => Math.Pow(target - mean, 2));
+            return errors < errorRatio / 3 * pairs * 2 * targets.Average(target => Math.Pow(target - mean, 2));
         }
 
         double[] shares = [.. targets.CountBy(static label => label).Select(entry => (double)entry.Value / targets.Count)];
         double byChance = pairs * (1 - shares.Sum(static share => share * share));
 
         // Sorted by a perfect predictor, neighbors still differ once between any two classes.
-        return byChance >= FewestDisagreements && errors - (isOrdered ? shares.Length - 1 : 0) < LargestErrorRatio * byChance;
+        return byChance >= FewestDisagreements && errors - (isOrdered ? shares.Length - 1 : 0) < errorRatio * byChance;
     }
 
     private static double KeyOf(Column column, int row)

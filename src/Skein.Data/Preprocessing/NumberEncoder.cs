@@ -114,8 +114,26 @@ public sealed class DateTimeEncoder : ColumnEncoder
     /// <summary>Whether the training data wrote 01/02/2024 for 1 February; null if it had no such dates.</summary>
     public bool? DayFirst { get; init; }
 
+    /// <summary>
+    /// Whether the training rows, in order of time, form long episodes of one class. They are then far fewer independent samples than
+    /// rows, and a model needs more regularization. It does not change the features.
+    /// </summary>
+    public bool HasEpisodes { get; init; }
+
     /// <inheritdoc/>
     public override ColumnSpec ToSpec() => base.ToSpec() with { DayFirst = DayFirst };
+
+    internal DateTimeEncoder WithEpisodes() => new()
+    {
+        Name = Name,
+        Start = Start,
+        End = End,
+        HasTrend = HasTrend,
+        Periods = Periods,
+        FlagsMissing = FlagsMissing,
+        DayFirst = DayFirst,
+        HasEpisodes = true,
+    };
 
     internal override void Encode(Column column, Span<float> features, int stride)
     {

@@ -141,13 +141,20 @@ public sealed class PreparedTable
         }
 
         ColumnEncoder?[] encoders = statistics.Fit(notices);
+        for (int i = 0; i < encoders.Length && target.IsClassification; i++)
+        {
+            if (encoders[i] is not DateTimeEncoder { FlagsMissing: false } time || !leakage.HasEpisodes(i, time)) continue;
+            encoders[i] = time.WithEpisodes();
+            notices.Add($"'{target.Name}' changes rarely along '{time.Name}', so the default model is regularized more strongly");
+        }
+
         warnings.AddRange(
             from column in encoders.Index()
             where column.Item is not null && leakage.GivesAway(column.Index, column.Item, target.IsClassification)
             where column.Item is not DateTimeEncoder { FlagsMissing: false } || TestData is null
             select column.Item is DateTimeEncoder { FlagsMissing: false }
-                ? $"rows that are close in '{column.Item.Name}' nearly always share their '{target.Name}', so metrics on a random split are "
-                    + "too good: pass later rows as --test-data"
+                ? $"rows that are close in '{column.Item.Name}' nearly always share their '{target.Name}', so metrics on a random split "
+                    + "are too good: pass later rows as --test-data"
                 : $"column '{column.Item!.Name}' alone predicts '{target.Name}' almost perfectly, which suggests target leakage; if it is "
                     + $"not known at prediction time, pass --ignore {column.Item.Name}");
         float deviation = (float)Math.Sqrt(squares / count);

@@ -144,8 +144,16 @@ public sealed class Table
         ? index
         : throw new InvalidDataException($"{Name} has no column '{name}'; its columns are {NameLookup.List(ColumnNames)}");
 
-    internal IEnumerable<RawBatch> ReadRaw(int[] columns) =>
-        Enumerable.Range(0, Files.Count).SelectMany(file => schema.Read(file, columns, null));
+    internal IEnumerable<RawBatch> ReadRaw(int[] columns)
+    {
+        long rows = 0;
+        foreach (RawBatch batch in Enumerable.Range(0, Files.Count).SelectMany(file => schema.Read(file, columns, null)))
+        {
+            rows += batch.Count;
+            yield return batch;
+            Options.Progress?.Invoke(rows);
+        }
+    }
 
     internal BatchConverter ConverterFor(IReadOnlyList<ColumnSpec> columns)
     {

@@ -33,6 +33,9 @@ public sealed record TableOptions
     /// <summary>The worksheet of a workbook. Null selects the first visible one that holds a table.</summary>
     public string? Sheet { get; init; }
 
+    /// <summary>Called on the reading thread after each batch of a pass over the table, with the pass's rows so far. May be null.</summary>
+    public Action<long>? Progress { get; init; }
+
     /// <summary>Parses the options as a command line or a job file spells them.</summary>
     /// <param name="valueOf">Returns the text of one of <see cref="Flags"/>, or null if it is not set.</param>
     /// <exception cref="FormatException">A value is invalid; the message names the option and the valid values.</exception>

@@ -80,6 +80,9 @@ internal class TensorFormat : InputFormat
         return batches;
     }
 
+    /// <summary>Returns the file's inputs that give the network these features, in the caller's dispose scope.</summary>
+    public Dictionary<string, OnnxTensor> ToInputs(Tensor features) => new() { [Names[0]] = OnnxFormat.ToRuntime(ToRaw(features)) };
+
     /// <summary>Returns at most <paramref name="limit"/> evenly spaced indices, since data is often sorted by class.</summary>
     protected static IEnumerable<long> Spread(int count, int limit) =>
         Enumerable.Range(0, Math.Min(count, limit)).Select(index => (long)index * count / Math.Min(count, limit));
@@ -99,7 +102,7 @@ internal class TensorFormat : InputFormat
     protected Batch ToBatch(Tensor features, double[]? truth)
     {
         (byte[] bytes, long[] shape, ScalarType type) = (features.contiguous().bytes.ToArray(), features.shape, features.dtype);
-        return new Batch(new Dictionary<string, OnnxTensor> { [Names[0]] = OnnxFormat.ToRuntime(ToRaw(features)) }, Restore, truth);
+        return new Batch(ToInputs(features), Restore, truth);
 
         Tensor Restore()
         {

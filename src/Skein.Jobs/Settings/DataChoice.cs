@@ -117,7 +117,7 @@ internal static class DataChoice
         };
         return TableWorkload.Create(() =>
         {
-            Table table = Data.Table.Open(data, options);
+            Table table = Data.Table.Open(data, options with { Progress = new ReadingLines(data).Report });
             return new PreparedTable(table, task with
             {
                 TestData = spec.TestData is null ? null : Data.Table.Open(spec.TestData, options),

@@ -30,11 +30,12 @@ internal sealed class ColumnEmbeddings : nn.Module<Tensor, Tensor>
         : base(nameof(ColumnEmbeddings))
     {
         layout = new FeatureLayout(preprocessor);
-        bool isNarrow = preprocessor.Columns.OfType<NumberEncoder>().Count() <= MostEncodedNumbers;
+        bool usesPieces =
+            preprocessor.Columns.OfType<NumberEncoder>().Count() <= MostEncodedNumbers && !TableModels.HasEpisodes(preprocessor);
         (long Source, float Slope, float Intercept)[] pieces =
         [
             .. from number in preprocessor.Columns.OfType<NumberEncoder>()
-               where isNarrow
+               where usesPieces
                from piece in number.Knots.Zip(number.Knots.Skip(1))
                let rise = 1 / (piece.Second - piece.First)
                select ((long)preprocessor.OffsetOf(number), rise, -piece.First * rise),

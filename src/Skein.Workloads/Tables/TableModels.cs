@@ -72,6 +72,13 @@ public static class TableModels
     /// <summary>Returns whether all inputs are text or sequences, whose convolutions overfit under further hidden layers.</summary>
     internal static bool HasOnlyTokens(TablePreprocessor preprocessor) => preprocessor.Columns.All(static column => column is TokenEncoder);
 
+    /// <summary>
+    /// Returns whether the rows are a few long episodes. A flexible model recognizes each by its slowly drifting values, and a random
+    /// validation split cannot notice, because it has rows of the same episodes.
+    /// </summary>
+    internal static bool HasEpisodes(TablePreprocessor preprocessor) =>
+        preprocessor.Columns.Any(static column => column is DateTimeEncoder { HasEpisodes: true });
+
     /// <summary>Starts the output bias at the class frequencies, so that the first steps need not learn how rare a class is.</summary>
     internal static void SetPriors(Tensor bias, Target target)
     {

@@ -7,7 +7,7 @@ namespace Skein.Workloads.Tables;
 public static class TableWorkload
 {
     private const int SmallestBatch = 96, UsualSteps = 2000, TokenSteps = 600, FewestEpochs = 10, MostEpochs = 200;
-    private const double FinalRate = 0.01;
+    private const double FinalRate = 0.01, EpisodeWeightDecay = 3;
 
     private static readonly Hyperparameters Unfitted = new(FewestEpochs, SmallestBatch, "adamw", 6e-3, WarmupSteps: 50, WeightDecay: 0.3);
 
@@ -73,6 +73,7 @@ public static class TableWorkload
         bool hasOnlyTokens = TableModels.HasOnlyTokens(table.Preprocessor);
         int epochs = (int)Math.Clamp((hasOnlyTokens ? TokenSteps : UsualSteps) / stepsPerEpoch, FewestEpochs, MostEpochs);
         Hyperparameters defaults = Unfitted with { BatchSize = batch, Epochs = epochs };
+        if (TableModels.HasEpisodes(table.Preprocessor)) return defaults with { WeightDecay = EpisodeWeightDecay };
         return hasOnlyTokens ? defaults with { LearningRate = 1e-2, WeightDecay = 0.2 } : defaults;
     }
 

@@ -89,8 +89,32 @@ public sealed class TrainedModel : IDisposable
         if (description.PreprocessingKind == ImagePreprocessing.Kind) return Load(path).ToImagePredictor();
         throw new InvalidDataException(description.Task == ModelTasks.LanguageModel
             ? $"{path} holds a language model: use skein generate"
-            : $"{path} holds a model of the workload '{description.Architecture.Workload}', which names no input columns: train on your "
-                + "own file with skein train DATA --target COLUMN, or run this model with TrainedModel.Load or skein export");
+            : $"{path} holds a model of the workload '{description.Architecture.Workload}', which names no input columns: pass that "
+                + "name as DATA for its test split, or train on your own file with skein train DATA --target COLUMN");
+    }
+
+    /// <summary>Loads a model to predict or evaluate the test split of its workload.</summary>
+    /// <param name="path">A run directory, or its <c>model</c> folder.</param>
+    /// <param name="workload">The workload that was trained. Pass its name as the predictor's data.</param>
+    /// <returns>The caller disposes it.</returns>
+    /// <exception cref="FileNotFoundException">There is no model; the message says why.</exception>
+    /// <exception cref="InvalidDataException">The folder cannot be loaded, or does not hold a classifier or regressor of it.</exception>
+    public static Predictor LoadPredictor(string path, Workload workload)
+    {
+        ArgumentNullException.ThrowIfNull(workload);
+        TrainedModel model = ModelFolder.Describe(path).Architecture.Workload == workload.Name && workload.Language is null
+            ? Load(path, workload)
+            : Load(path);
+        try
+        {
+            return new TestSplitPredictor(
+                model.Description, workload, (features, target) => ModelScoring.Predict(model.Module, features, target), model);
+        }
+        catch
+        {
+            model.Dispose();
+            throw;
+        }
     }
 
     /// <summary>Returns a predictor for a table model. Disposing it disposes this model.</summary>

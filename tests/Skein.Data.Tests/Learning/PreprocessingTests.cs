@@ -126,6 +126,32 @@ public sealed class PreprocessingTests : TableTest
             clean.Read().SelectMany(static batch => batch.Rows.Features), skipping.Read().SelectMany(static batch => batch.Rows.Features));
     }
 
+    [Theory]
+    [InlineData(100, true)]
+    [InlineData(3, false)]
+    public void Long_episodes_of_one_class_are_recognized_in_any_row_order(int episodeRows, bool expected)
+    {
+        string[] rows =
+        [
+            .. Enumerable.Range(0, 1000).Select(row => $"{DateTime.UnixEpoch.AddHours(row):s},{row % 7},{row / episodeRows % 2}"),
+        ];
+        new Random(1).Shuffle(rows);
+
+        var stored = TablePreprocessor.FromJson(Prepare(["time,x,y", .. rows]).Preprocessor.ToJson());
+
+        Assert.Equal(expected, stored.Columns.OfType<DateTimeEncoder>().Single().HasEpisodes);
+    }
+
+    [Fact]
+    public void Every_pass_reports_its_rows()
+    {
+        List<long> reported = [];
+
+        Prepare([Header, .. Rows(100)], new TableOptions { Progress = reported.Add });
+
+        Assert.InRange(reported.Count(static rows => rows == 100), 3, 5);
+    }
+
     private static string[] Rows(int count)
     {
         var random = new Random(3);

@@ -1,0 +1,24 @@
+using System.Diagnostics;
+using Skein.Collectives.Files;
+
+namespace Skein.Jobs;
+
+/// <summary>Prints progress to stderr while a large table is prepared, which takes several passes over it.</summary>
+internal sealed class ReadingLines(string data)
+{
+    private const long FewestRows = 100_000;
+    private static readonly TimeSpan Interval = TimeSpan.FromSeconds(3);
+
+    private long printedAt = Stopwatch.GetTimestamp(), previousRows;
+    private int pass = 1;
+
+    /// <summary>Takes the number of rows that the current pass has read.</summary>
+    public void Report(long rows)
+    {
+        if (rows < previousRows) pass++;
+        previousRows = rows;
+        if (rows < FewestRows || Stopwatch.GetElapsedTime(printedAt) < Interval) return;
+        printedAt = Stopwatch.GetTimestamp();
+        Console.Error.WriteLine($"reading {LocalPath.HidePasswords(data)}: pass {pass}, {rows:N0} rows");
+    }
+}
