@@ -20,9 +20,9 @@ public static class OnnxPredictor
     public static Predictor Open(string path) => Open(path, (model, description) =>
         InputFormat.Of(description).CreatePredictor(model) ?? throw new InvalidDataException(
             $"{path} holds a model of the workload '{description.Architecture.Workload}', which reads neither tables nor images: "
-            + "pass that name as DATA for its test split, or run it with Skein.Edge.OnnxModel"));
+            + "pass that name as DATA to test a classifier, or run it with Skein.Edge.OnnxModel"));
 
-    /// <summary>Opens a model to predict or evaluate the test split of its workload, which needs LibTorch.</summary>
+    /// <summary>Opens a classifier to predict or evaluate the test split of its workload, which needs LibTorch.</summary>
     /// <param name="path">A file that <see cref="ModelExporter"/> wrote.</param>
     /// <param name="workload">The workload that was trained. Pass its name as the predictor's data.</param>
     /// <returns>The caller disposes it.</returns>

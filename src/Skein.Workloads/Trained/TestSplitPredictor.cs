@@ -5,14 +5,13 @@ using static TorchSharp.torch;
 
 namespace Skein.Workloads;
 
-/// <summary>Applies a model to the test split of the workload that trained it. The data is named by the workload's name.</summary>
+/// <summary>Applies a classifier to the test split of the workload that trained it. The data is named by the workload's name.</summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class TestSplitPredictor : Predictor
 {
     private const int BatchSize = 256;
 
     private readonly Workload workload;
-    private readonly IReadOnlyList<long> shape;
     private readonly Func<Tensor, Target, float[]> predict;
     private readonly IDisposable model;
     private readonly Lock gathering = new();
@@ -21,9 +20,9 @@ public sealed class TestSplitPredictor : Predictor
     /// <summary>Checks that the model fits the workload, without loading any data.</summary>
     /// <param name="description">The model's description.</param>
     /// <param name="workload">Supplies the test split.</param>
-    /// <param name="predict">Maps the network's input to probabilities or numbers. It is called from several threads at once.</param>
+    /// <param name="predict">Maps the network's input to probabilities. It is called from several threads at once.</param>
     /// <param name="model">Disposed with this predictor.</param>
-    /// <exception cref="InvalidDataException">The model is of another workload, or predicts neither classes nor numbers.</exception>
+    /// <exception cref="InvalidDataException">The model is of another workload, or is not a classifier.</exception>
     public TestSplitPredictor(ModelDescription description, Workload workload, Func<Tensor, Target, float[]> predict, IDisposable model)
     {
         ArgumentNullException.ThrowIfNull(description);
@@ -35,14 +34,14 @@ public sealed class TestSplitPredictor : Predictor
                 + $"training data, or ./{workload.Name} for a file or folder of that name");
         }
 
-        if (description is not ({ Task: ModelTasks.Classification, Labels.Count: > 1 } or { Task: ModelTasks.Regression }))
+        if (description is not { Task: ModelTasks.Classification, Labels.Count: > 1 })
         {
-            throw new InvalidDataException($"a '{workload.Name}' model predicts neither labels nor numbers"
+            throw new InvalidDataException($"only classifiers can be applied to a test split, and '{workload.Name}' trains none"
                 + (description.Task == ModelTasks.LanguageModel ? ": use skein generate" : ": run it with TrainedModel.Load"));
         }
 
         (this.workload, this.predict, this.model) = (workload, predict, model);
-        (Target, shape) = (description.ReadTarget(), description.Input?.Shape ?? []);
+        Target = description.ReadTarget();
     }
 
     /// <inheritdoc/>
@@ -76,9 +75,6 @@ public sealed class TestSplitPredictor : Predictor
         using var scope = NewDisposeScope();
         Tensor features, labels;
         lock (gathering) (features, labels) = splits!.Test.Gather(samples, CPU);
-
-        // A further column, such as a federated client's number, is not an input.
-        if (shape is [var width] && features.dim() == 2 && features.shape[1] > width) features = features.narrow(1, 0, width);
         return new(predict(features, Target), labels.to(float64).contiguous().data<double>().ToArray(), []);
     }
 }

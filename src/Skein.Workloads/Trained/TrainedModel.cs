@@ -90,15 +90,15 @@ public sealed class TrainedModel : IDisposable
         throw new InvalidDataException(description.Task == ModelTasks.LanguageModel
             ? $"{path} holds a language model: use skein generate"
             : $"{path} holds a model of the workload '{description.Architecture.Workload}', which names no input columns: pass that "
-                + "name as DATA for its test split, or train on your own file with skein train DATA --target COLUMN");
+                + "name as DATA to test a classifier, or train on your own file with skein train DATA --target COLUMN");
     }
 
-    /// <summary>Loads a model to predict or evaluate the test split of its workload.</summary>
+    /// <summary>Loads a classifier to predict or evaluate the test split of its workload.</summary>
     /// <param name="path">A run directory, or its <c>model</c> folder.</param>
     /// <param name="workload">The workload that was trained. Pass its name as the predictor's data.</param>
     /// <returns>The caller disposes it.</returns>
     /// <exception cref="FileNotFoundException">There is no model; the message says why.</exception>
-    /// <exception cref="InvalidDataException">The folder cannot be loaded, or does not hold a classifier or regressor of it.</exception>
+    /// <exception cref="InvalidDataException">The folder cannot be loaded, or does not hold a classifier of it.</exception>
     public static Predictor LoadPredictor(string path, Workload workload)
     {
         ArgumentNullException.ThrowIfNull(workload);
