@@ -13,11 +13,12 @@ using Skein.Benchmarks.Network;
 using Skein.Benchmarks.ParameterServers;
 using Skein.Benchmarks.Redundant;
 using Skein.Benchmarks.Shrinking;
+using Skein.Benchmarks.Streaming;
 
 // Whole-process benchmarks: dotnet run -c Release --project benchmarks/Skein.Benchmarks --
 // allreduce PEERS | checkpoint PEERS | ddp | loss --plot SVG -- TRAIN… | parameter-server MODE | compression MODE | model-parallel MODE |
 // redundancy MODE | chaos MODE | diagnose MODE | federated MODE | secure-sum | dashboard |
-// read-table FILE | network PEERS | plain-loop
+// read-table FILE | stream MODE | network PEERS | plain-loop
 return await new RootCommand("Benchmarks of whole processes")
 {
     AllReduceBenchmark.Command(),
@@ -43,6 +44,7 @@ return await new RootCommand("Benchmarks of whole processes")
     DashboardBenchmark.Command(),
     NetworkBenchmark.Command(),
     TableReadingBenchmark.Command(),
+    StreamingBenchmark.Create(),
     AllReduceWorker.Command(),
     CheckpointWorker.Command(),
     MirrorWorker.Command(),

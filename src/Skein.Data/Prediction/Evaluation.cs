@@ -18,7 +18,7 @@ public sealed class Evaluation
         Target = target;
         int classes = target.Labels.Count;
         IEnumerable<int> scored = classes == 2 ? [target.PositiveClass] : Enumerable.Range(0, classes);
-        curves = scored.ToDictionary(static label => label, _ => new ScoreCurve(Math.Max(1 << 10, (1 << 21) / classes)));
+        curves = scored.ToDictionary(static label => label, _ => new ScoreCurve(Math.Clamp((1 << 21) / classes, 1 << 10, 1 << 18)));
     }
 
     /// <summary>What the model predicts.</summary>
@@ -95,9 +95,9 @@ public sealed class Evaluation
     public IReadOnlyList<CurvePoint> Curve(int label)
     {
         if (!curves.TryGetValue(label, out ScoreCurve? curve) || !curve.IsDefined) return [];
-        IEnumerable<IGrouping<int, CurvePoint>> stretches =
-            curve.Points().GroupBy(static point => (int)((point.FalsePositiveRate + point.Recall) * CurvePoints / 2));
-        return [.. stretches.Select(static stretch => stretch.Last())];
+        var lastPoints = new OrderedDictionary<int, CurvePoint>();
+        foreach (CurvePoint point in curve.Points()) lastPoints[(int)((point.FalsePositiveRate + point.Recall) * CurvePoints / 2)] = point;
+        return [.. lastPoints.Values];
     }
 
     /// <summary>

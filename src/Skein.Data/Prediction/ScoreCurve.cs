@@ -48,8 +48,12 @@ internal sealed class ScoreCurve(int capacity)
     public IEnumerable<CurvePoint> Points()
     {
         double found = 0, wrong = 0;
-        foreach ((uint key, (long own, long others)) in counts.OrderByDescending(static entry => entry.Key))
+        uint[] keys = [.. counts.Keys];
+        Array.Sort(keys);
+        Array.Reverse(keys);
+        foreach (uint key in keys)
         {
+            (long own, long others) = counts[key];
             (found, wrong) = (found + own, wrong + others);
             yield return new(NumberSketch.FromOrderedBits(key << shift), wrong / negatives, found / positives, found / (found + wrong));
         }

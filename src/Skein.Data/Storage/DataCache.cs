@@ -9,7 +9,8 @@ namespace Skein.Data;
 
 /// <summary>
 /// A size-limited folder of immutable files, such as downloads and encoded tables, that processes share. An entry appears by rename, so a
-/// kill leaves only a temporary file, which the next writer removes. The least recently used entries make room; open ones stay. Thread-safe.
+/// kill leaves only a temporary file, which the next writer removes. The least recently used entries make room; open ones stay.
+/// Thread-safe.
 /// </summary>
 /// <param name="folder">The folder, which is created on the first write and which only its owner can read.</param>
 /// <param name="limit">The most bytes; null for half of the disk space that would be free without the cache.</param>

@@ -63,7 +63,8 @@ internal sealed class ObjectStream(ObjectStore store, StoredObject source) : Str
         bool isSequential = piece is FileStream && wanted == index + 1;
         piece?.Dispose();
         (piece, index) = (null, -1);
-        for (long next = Math.Max(wanted, prefetched) + 1; isSequential && next <= wanted + PiecesAhead && next * PieceBytes < Length; next++)
+        long last = isSequential ? Math.Min(wanted + PiecesAhead, (Length - 1) / PieceBytes) : wanted;
+        for (long next = Math.Max(wanted, prefetched) + 1; next <= last; next++)
         {
             // A failure is reported when the piece is needed.
             long ahead = prefetched = next;

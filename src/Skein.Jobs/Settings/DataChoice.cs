@@ -98,6 +98,7 @@ internal static class DataChoice
             throw new UsageException($"{given} does not apply to --task {ModelTasks.LanguageModel} on {file}: remove it");
         }
 
+        Usage.Of(() => LocalPath.Checked(file, "the text of a language model"));
         Workload workload = Workload.Find(ModelTasks.LanguageModel)!;
         return workload.WithLanguage(
             WorkloadChoice.ModelOf(workload, spec.Model),

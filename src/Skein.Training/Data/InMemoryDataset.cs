@@ -47,7 +47,7 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
     /// <summary>The labels: [n, …].</summary>
     public Tensor Labels { get; }
 
-    /// <summary>Maps a seed and an epoch to the result of <see cref="Shuffle"/>, for example to match a copy on disk. Default: none.</summary>
+    /// <summary>Maps a seed and an epoch to the result of <see cref="Shuffle"/>, for example to match a copy on disk.</summary>
     public Func<long, int, EpochOrder?>? Order { get; init; }
 
     /// <summary>The samples at <paramref name="indices"/> (int64, [k]), as new tensors on <paramref name="device"/>.</summary>

@@ -77,7 +77,8 @@ internal sealed class BlockShuffle
 
     private (int First, int Count) BlockOf(int window, int stratum)
     {
-        long first = Math.Min(count, (((long)stratum * windows.Length) + ((windows[window] + rotations[stratum]) % windows.Length)) * blockRows);
+        long block = ((long)stratum * windows.Length) + ((windows[window] + rotations[stratum]) % windows.Length);
+        long first = Math.Min(count, block * blockRows);
         return ((int)first, (int)Math.Min(blockRows, count - first));
     }
 }

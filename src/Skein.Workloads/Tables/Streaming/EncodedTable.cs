@@ -77,7 +77,7 @@ internal sealed class EncodedTable
         {
             return direct.Bytes <= budget
                 ? direct
-                : throw new IOException($"{table.Table.Name} is too large for memory, and cannot be cached on disk: {error.Message}", error);
+                : throw new IOException($"{table.Table.Name} is too large for memory, and cannot be cached: {error.Message}", error);
         }
 
         void Verify()

@@ -65,7 +65,8 @@ internal sealed class RowFile
             uint checksum = TableDatasets.Encode(table, [.. writers.Select(static writer => (RowSink)writer.Add)], CancellationToken.None);
             foreach (SplitWriter writer in writers) writer.Flush();
             verify();
-            byte[] json = JsonSerializer.SerializeToUtf8Bytes(new Footer(table.Preprocessor.ToJson(), counts, checksum, DataReport.Of(table)));
+            var footer = new Footer(table.Preprocessor.ToJson(), counts, checksum, DataReport.Of(table));
+            byte[] json = JsonSerializer.SerializeToUtf8Bytes(footer);
             file.Position = OffsetOf(counts, counts.Length, width);
             file.Write(json);
             file.Write(BitConverter.GetBytes(json.Length));

@@ -23,7 +23,7 @@ public sealed record TableStreaming
     /// </summary>
     public Func<string>? Identify { get; init; }
 
-    /// <summary>Whether to cache a table that fits into memory too, because other processes need it. Needs <see cref="Identify"/>.</summary>
+    /// <summary>Whether to cache a table that fits into memory too, for other processes. Needs <see cref="Identify"/>.</summary>
     public bool IsShared { get; init; }
 
     /// <summary>The cache; null for the user's.</summary>
