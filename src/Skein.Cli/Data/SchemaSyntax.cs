@@ -1,5 +1,4 @@
 using System.CommandLine;
-using Skein.Cli.Train;
 using Skein.Data;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;

@@ -140,7 +140,7 @@ public abstract class Predictor : IDisposable
         return double.Parse(digits[..length], CultureInfo.InvariantCulture);
     }
 
-    private IReadOnlyList<Column> ColumnsOf(PredictedRows rows, ColumnSpec[] specs)
+    private List<Column> ColumnsOf(PredictedRows rows, ColumnSpec[] specs)
     {
         int width = Target.Width, count = rows.Predictions.Length / width;
         List<Column> columns = [.. rows.Columns];

@@ -1,7 +1,6 @@
 using System.Globalization;
 using System.Text.Json;
 using Skein.Collectives.Files;
-using Skein.Data.Csv;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
 

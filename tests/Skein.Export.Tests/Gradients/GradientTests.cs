@@ -2,7 +2,6 @@ using Skein.Edge;
 using Skein.Export.Gradients;
 using Skein.Export.Graphs;
 using Skein.Workloads;
-using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 using static TorchSharp.torch.nn;

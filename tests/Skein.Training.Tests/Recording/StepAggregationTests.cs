@@ -1,7 +1,6 @@
 using System.Text.Json;
 using Skein.Hosting.Observability;
 using Skein.Training.Recording;
-using Skein.Training.Telemetry;
 
 namespace Skein.Training.Tests;
 
