@@ -16,7 +16,7 @@ import numpy as np
 import onnxruntime
 from onnxruntime import quantization
 
-BATCH, CALIBRATION_IMAGES, ROUNDS, ROUND_SECONDS = 32, 512, 9, 0.05
+BATCH, CALIBRATION_IMAGES, ROUNDS, ROUND_SECONDS = 32, 512, 9, 0.1
 
 
 def read(path: Path, header: int) -> np.ndarray:

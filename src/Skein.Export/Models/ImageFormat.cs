@@ -24,8 +24,10 @@ internal sealed class ImageFormat(ModelDescription description) : TensorFormat(d
     public override Value Preprocess(GraphBuilder graph)
     {
         Value pixels = graph.Input(Names[0], DataType.Uint8, [ModelGraph.BatchAxis, .. Pixels.Cast<object>()]).Cast(DataType.Float);
-        // Planes come first, because ONNX Runtime broadcasts slowly along a short last axis.
-        Value planes = (pixels.Transpose(0, 3, 1, 2) - PerPlane(Mean)) * PerPlane(Scale);
+        // Planes come first, because ONNX Runtime broadcasts slowly along a short last axis. In an int8 graph it would move a Transpose
+        // past the arithmetic, which a Reshape prevents.
+        Value planes = Pixels is [var height, var width, 1] ? pixels.Reshape(0, 1, height, width) : pixels.Transpose(0, 3, 1, 2);
+        planes = (planes - PerPlane(Mean)) * PerPlane(Scale);
         return Shape.Length == 3 ? planes : planes.Reshape([0, .. Shape]);
 
         Value PerPlane(float[] values) => values is [var only]
