@@ -19,7 +19,7 @@ internal static class ShrinkBenchmark
         var model = new Argument<string>("MODEL") { Description = "A run of the workload fashion-mnist" };
         var images = new Option<int>("--images") { DefaultValueFactory = static _ => 10_000, Description = "Test images to evaluate" };
         var python = new Option<string>("--python")
-            { DefaultValueFactory = static _ => "python3", Description = "Needs onnx, onnxruntime and sympy" };
+        { DefaultValueFactory = static _ => "python3", Description = "Needs onnx, onnxruntime and sympy" };
         var command = new Command("shrink", "Size, accuracy and speed of int8 and pruned exports") { model, images, python };
         command.SetAction(async (parsed, cancellationToken) =>
         {

@@ -123,8 +123,13 @@ internal static class DataCommand
 
     private static JsonNode ToJson(ColumnProfile column)
     {
-        var json = new JsonObject { ["name"] = column.Name, ["type"] = column.Type.ToName(), ["missing"] = column.Missing,
-            ["distinct"] = column.Distinct };
+        var json = new JsonObject
+        {
+            ["name"] = column.Name,
+            ["type"] = column.Type.ToName(),
+            ["missing"] = column.Missing,
+            ["distinct"] = column.Distinct
+        };
         if (column.Type == ColumnType.Number || column.Min is not null)
         {
             (json["min"], json["max"], json["mean"]) = (column.Min, column.Max, column.Mean);

@@ -78,7 +78,8 @@ internal static class TableGraph
         string[] keys = [.. column.Values.DefaultIfEmpty("")];
         float[] ids = Array.ConvertAll(keys, key => (float)column.IdOf(key));
         return input.With(
-            "LabelEncoder", ("keys_strings", keys), ("values_floats", ids), ("default_float", 0.0)) with { Type = DataType.Float };
+            "LabelEncoder", ("keys_strings", keys), ("values_floats", ids), ("default_float", 0.0)) with
+        { Type = DataType.Float };
     }
 
     // Seconds since 1970 need float64 until they are reduced to a fraction.

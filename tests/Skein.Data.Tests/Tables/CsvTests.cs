@@ -131,7 +131,11 @@ public sealed class CsvTests : TableTest
     {
         var flags = new Dictionary<string, string>
         {
-            ["--separator"] = ":", ["--decimal"] = ",", ["--date-order"] = "dmy", ["--header"] = "false", ["--encoding"] = "cp1251",
+            ["--separator"] = ":",
+            ["--decimal"] = ",",
+            ["--date-order"] = "dmy",
+            ["--header"] = "false",
+            ["--encoding"] = "cp1251",
         };
         string path = Write([0xCC, 0xEE, 0xF1, 0xEA, 0xE2, 0xE0, .. ":1.234:01/02/2024\n"u8]);
         AssertRefused(path, "line 1", "--encoding");
