@@ -1,11 +1,7 @@
-using System.Diagnostics;
 using System.Runtime.InteropServices;
-using System.Security.Authentication;
 using System.Security.Cryptography;
-using System.Security.Cryptography.X509Certificates;
 using Google.Protobuf;
 using Grpc.Core;
-using Grpc.Net.Client;
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy.SecureAggregation;
@@ -14,34 +10,21 @@ using static Skein.Federated.Devices.Protocol.JoinRequest.Types;
 
 namespace Skein.Federated.Devices;
 
-/// <summary>
-/// A device's calls to its coordinator. Each is retried until it is answered, with exponential backoff and jitter, so that many devices do
-/// not reconnect at once.
-/// </summary>
+/// <summary>A device's calls to its coordinator.</summary>
 internal sealed class CoordinatorConnection : IDisposable
 {
     private const int PartBytes = 64 << 10;
 
-    // gRPC's default of 4 MB holds the keys of only 30,000 members of a secure sum.
-    private const int LargestMessageBytes = 64 << 20;
-
     private static readonly TimeSpan WithdrawalTimeout = TimeSpan.FromSeconds(5);
-    private static readonly TimeSpan FirstPause = TimeSpan.FromMilliseconds(100);
-    private static readonly TimeSpan LongestPause = TimeSpan.FromSeconds(30);
 
     // Far below the time after which a round goes on without a device.
     private static readonly TimeSpan AttendancePause = TimeSpan.FromSeconds(2);
 
-    // A line may be silent for half a minute and come back.
-    private static readonly TimeSpan Silence = TimeSpan.FromMinutes(1);
-
     private readonly FederatedClientOptions options;
     private readonly DeviceState? state;
     private readonly DeviceIdentity? known;
-    private readonly TrafficBudget? budget;
-    private readonly GrpcChannel channel;
+    private readonly CoordinatorChannel channel;
     private readonly Federation.FederationClient calls;
-    private readonly Stopwatch sinceAnswer = Stopwatch.StartNew();
     private readonly string session = Guid.NewGuid().ToString("N");
 
     public CoordinatorConnection(FederatedClientOptions options, DeviceState state)
@@ -50,47 +33,20 @@ internal sealed class CoordinatorConnection : IDisposable
     /// <summary>Creates a connection that cannot enrol, for a device whose state is not open.</summary>
     public CoordinatorConnection(FederatedClientOptions options, DeviceIdentity? known)
     {
-        if (options.Server.Scheme != Uri.UriSchemeHttps)
-        {
-            throw new FederatedException($"the coordinator's address is {options.Server}: give it as https://HOST:PORT");
-        }
-
         (this.options, this.known) = (options, known);
-        var handler = new SocketsHttpHandler
-        {
-            ConnectTimeout = Silence,
-            KeepAlivePingDelay = Silence,
-            KeepAlivePingTimeout = Silence,
-            EnableMultipleHttp2Connections = true,
-        };
-        if (options.ServerCertificate is { } path)
-        {
-            byte[] expected = ReadCertificate(path);
-            handler.SslOptions.RemoteCertificateValidationCallback =
-                (_, presented, _, _) => presented is not null && presented.GetRawCertData().AsSpan().SequenceEqual(expected);
-        }
-
-        if (options.MaxBytesPerDay is { } limit)
-        {
-            budget = new TrafficBudget(options, limit);
-            handler.ConnectCallback = budget.ConnectAsync;
-        }
-
-        channel = GrpcChannel.ForAddress(
-            options.Server,
-            new GrpcChannelOptions { HttpHandler = handler, DisposeHttpClient = true, MaxReceiveMessageSize = LargestMessageBytes });
-        calls = new Federation.FederationClient(channel);
+        channel = new CoordinatorChannel(options);
+        calls = new Federation.FederationClient(channel.Grpc);
     }
 
     /// <inheritdoc cref="FederationInfo.FetchAsync"/>
     public async Task<DescribeReply> DescribeAsync(ModelSignature? model, IEnumerable<string> columns, CancellationToken cancellationToken)
     {
         var request = new DescribeRequest { Columns = { columns }, Name = options.Name ?? Environment.MachineName };
-        if (Identity?.Client is null) request.EnrolmentToken = ReadFile(options.TokenFile, "enrolment token").Trim();
+        if (Identity?.Client is null) request.EnrolmentToken = CoordinatorChannel.ReadFile(options.TokenFile, "enrolment token").Trim();
         if (model is not null) request.Model = model.Digest;
         try
         {
-            DescribeReply reply = await AskAsync(
+            DescribeReply reply = await channel.AskAsync(
                 limit => calls.DescribeAsync(request, Headers, Deadline, limit).ResponseAsync, cancellationToken).ConfigureAwait(false);
             return model is not null && reply.Expected is { } expected ? throw Differs(model, expected) : reply;
         }
@@ -107,13 +63,13 @@ internal sealed class CoordinatorConnection : IDisposable
         ClientIdentity signer = state.Identity.ToSigner();
         var request = new EnrolRequest
         {
-            EnrolmentToken = ReadFile(options.TokenFile, "enrolment token").Trim(),
+            EnrolmentToken = CoordinatorChannel.ReadFile(options.TokenFile, "enrolment token").Trim(),
             Secret = state.Identity.Secret,
             Name = options.Name ?? Environment.MachineName,
             SigningKey = ByteString.CopyFrom(signer.PublicKey.Span),
         };
         if (options.Client is { } client) request.Client = client;
-        EnrolReply reply = await AskAsync(
+        EnrolReply reply = await channel.AskAsync(
             limit => calls.EnrolAsync(request, Headers, Deadline, limit).ResponseAsync, cancellationToken)
             .ConfigureAwait(false);
         state.Publish(reply.Client, signer);
@@ -129,7 +85,8 @@ internal sealed class CoordinatorConnection : IDisposable
         if (options.Name is { } name) request.Name = name;
         try
         {
-            JoinReply reply = await AskAsync(limit => calls.JoinAsync(request, Headers, Deadline, limit).ResponseAsync, cancellationToken)
+            JoinReply reply =
+                await channel.AskAsync(limit => calls.JoinAsync(request, Headers, Deadline, limit).ResponseAsync, cancellationToken)
                 .ConfigureAwait(false);
             if (reply.Expected is { } expected) throw Differs(model, expected);
         }
@@ -155,7 +112,7 @@ internal sealed class CoordinatorConnection : IDisposable
     {
         // The reserve lets the device announce its next pause.
         bytes += (bytes / 64) + (2 * TrafficBudget.OverheadBytes);
-        if (budget is null || budget.Allows(bytes)) return false;
+        if (channel.Budget is not { } budget || budget.Allows(bytes)) return false;
         await WithdrawAsync(isPause: true).ConfigureAwait(false);
         await budget.WaitAsync(bytes, cancellationToken).ConfigureAwait(false);
         return true;
@@ -170,7 +127,7 @@ internal sealed class CoordinatorConnection : IDisposable
     public async Task<byte[]?> DownloadPackageAsync(byte[] known, long largest, CancellationToken cancellationToken)
     {
         (byte[] content, string hash, int received) = (known, HashOf(known), known.Length);
-        bool exists = await AskAsync(
+        bool exists = await channel.AskAsync(
             async limit =>
             {
                 using var call = calls.DownloadPackage(new() { Hash = hash, Offset = received }, Headers, cancellationToken: limit);
@@ -181,7 +138,7 @@ internal sealed class CoordinatorConnection : IDisposable
                     if (part.Content.Length > content.Length - received) break;
                     part.Content.Span.CopyTo(content.AsSpan(received));
                     received += part.Content.Length;
-                    sinceAnswer.Restart();
+                    channel.NoteProgress();
                 }
 
                 return true;
@@ -205,14 +162,14 @@ internal sealed class CoordinatorConnection : IDisposable
         var request = new NextQueryRequest { LeftRound = left };
         while (true)
         {
-            QueryReply reply = await AskAsync(
+            QueryReply reply = await channel.AskAsync(
                 limit => calls.NextQueryAsync(request, Headers, Deadline, limit).ResponseAsync, cancellationToken).ConfigureAwait(false);
             if (reply.HasPreprocessing || reply.Task is not null) return reply;
         }
     }
 
     /// <summary>Delivers the answer to a query, and returns false if the query is closed.</summary>
-    public Task<bool> AnswerAsync(int round, byte[] answer, CancellationToken cancellationToken) => AskAsync(
+    public Task<bool> AnswerAsync(int round, byte[] answer, CancellationToken cancellationToken) => channel.AskAsync(
         async limit =>
         {
             using AsyncClientStreamingCall<AnswerPart, UpdateReply> call = calls.Answer(Headers, cancellationToken: limit);
@@ -231,7 +188,7 @@ internal sealed class CoordinatorConnection : IDisposable
         var request = new NextTaskRequest { LeftRound = left };
         while (true)
         {
-            TaskReply reply = await AskAsync(
+            TaskReply reply = await channel.AskAsync(
                 limit => calls.NextTaskAsync(request, Headers, Deadline, limit).ResponseAsync, cancellationToken)
                 .ConfigureAwait(false);
             if (reply.ContentCase != TaskReply.ContentOneofCase.Nothing) return reply;
@@ -245,7 +202,7 @@ internal sealed class CoordinatorConnection : IDisposable
     {
         while (!work.IsCompleted)
         {
-            if (budget?.Allows(TrafficBudget.OverheadBytes) == false)
+            if (channel.Budget?.Allows(TrafficBudget.OverheadBytes) == false)
             {
                 await Task.WhenAny(work, PauseAfterAsync(Task.CompletedTask)).ConfigureAwait(false);
                 continue;
@@ -282,7 +239,7 @@ internal sealed class CoordinatorConnection : IDisposable
     {
         var content = new byte[compression is null ? sizeof(float) * length : CompressedVector.LargestLength(compression, length)];
         int received = 0;
-        bool isThere = await AskAsync(
+        bool isThere = await channel.AskAsync(
             async limit =>
             {
                 var request = new DownloadRequest { Hash = hash, Offset = received };
@@ -294,7 +251,7 @@ internal sealed class CoordinatorConnection : IDisposable
                         if (part.Content.Length > content.Length - received) break;
                         part.Content.Span.CopyTo(content.AsSpan(received));
                         received += part.Content.Length;
-                        sinceAnswer.Restart();
+                        channel.NoteProgress();
                     }
 
                     return true;
@@ -322,7 +279,7 @@ internal sealed class CoordinatorConnection : IDisposable
     public async Task<bool> DeliverAsync(Update update, FileStream change, CancellationToken cancellationToken)
     {
         long start = change.Position;
-        UpdateReply reply = await AskAsync(
+        UpdateReply reply = await channel.AskAsync(
             async limit =>
             {
                 UpdateReply announced = await calls.AnnounceAsync(update, Headers, Deadline, limit).ResponseAsync.ConfigureAwait(false);
@@ -340,7 +297,7 @@ internal sealed class CoordinatorConnection : IDisposable
     {
         while (true)
         {
-            SumReply reply = await AskAsync(
+            SumReply reply = await channel.AskAsync(
                 limit => calls.ExchangeAsync(message, Headers, Deadline, limit).ResponseAsync, cancellationToken).ConfigureAwait(false);
             if (reply.Outcome == SumReply.Types.Outcome.Waiting) continue;
             return reply.Outcome == SumReply.Types.Outcome.Done ? reply.Parts : null;
@@ -351,19 +308,15 @@ internal sealed class CoordinatorConnection : IDisposable
     public Task LeaveAsync(Evaluation? evaluation, CancellationToken cancellationToken)
     {
         var farewell = new Farewell { Evaluation = evaluation };
-        return AskAsync(limit => calls.LeaveAsync(farewell, Headers, Deadline, limit).ResponseAsync, cancellationToken);
+        return channel.AskAsync(limit => calls.LeaveAsync(farewell, Headers, Deadline, limit).ResponseAsync, cancellationToken);
     }
 
-    public void Dispose()
-    {
-        channel.Dispose();
-        budget?.Dispose();
-    }
+    public void Dispose() => channel.Dispose();
 
     /// <summary>Returns the SHA-256 of what is sent, in lower-case hexadecimal.</summary>
     public static string HashOf(ReadOnlySpan<byte> content) => Convert.ToHexStringLower(SHA256.HashData(content));
 
-    private static DateTime Deadline => TimeProvider.System.GetUtcNow().UtcDateTime + Silence;
+    private static DateTime Deadline => TimeProvider.System.GetUtcNow().UtcDateTime + CoordinatorChannel.Silence;
 
     private DeviceIdentity? Identity => state?.Identity ?? known;
 
@@ -397,7 +350,7 @@ internal sealed class CoordinatorConnection : IDisposable
             foreach (T part in parts)
             {
                 await call.RequestStream.WriteAsync(part, cancellationToken).ConfigureAwait(false);
-                sinceAnswer.Restart();
+                channel.NoteProgress();
             }
 
             await call.RequestStream.CompleteAsync().ConfigureAwait(false);
@@ -411,92 +364,4 @@ internal sealed class CoordinatorConnection : IDisposable
     private FederatedException Differs(ModelSignature model, ModelTensors expected) => new(
         $"this device's model differs from that of the coordinator at {options.Server}: {model.DifferenceFrom(expected)}; "
         + "use the same architecture and the same frozen weights on both");
-
-    private async Task<T> AskAsync<T>(Func<CancellationToken, Task<T>> ask, CancellationToken cancellationToken)
-    {
-        sinceAnswer.Restart();
-        for (TimeSpan pause = FirstPause; ; pause = pause * 2 < LongestPause ? pause * 2 : LongestPause)
-        {
-            if (budget?.Allows(TrafficBudget.OverheadBytes) == false)
-            {
-                await budget.WaitAsync(TrafficBudget.OverheadBytes, cancellationToken).ConfigureAwait(false);
-                sinceAnswer.Restart();
-            }
-
-            try
-            {
-                return await ask(cancellationToken).ConfigureAwait(false);
-            }
-            catch (RpcException error)
-            {
-                cancellationToken.ThrowIfCancellationRequested();
-                if (Refusal(error) is { } refusal) throw new FederatedException(refusal, error);
-                if (sinceAnswer.Elapsed > options.Patience)
-                {
-                    throw new FederatedException(
-                        $"the coordinator at {options.Server} has not answered for {sinceAnswer.Elapsed.TotalSeconds:0} s: "
-                        + ReasonOf(error), error);
-                }
-
-                if (pause == FirstPause)
-                {
-                    options.Logger.LogWarning(
-                        "the coordinator at {Server} is unreachable ({Reason}); retrying", options.Server,
-                        ReasonOf(error));
-                }
-
-                await Task.Delay(pause * (0.5 + Random.Shared.NextDouble()), cancellationToken).ConfigureAwait(false);
-            }
-        }
-    }
-
-    private static string ReasonOf(RpcException error) => error.Status.DebugException?.GetBaseException().Message ?? error.Status.Detail;
-
-    /// <summary>Why it is of no use to ask again; null if it is.</summary>
-    private string? Refusal(RpcException error)
-    {
-        for (Exception? cause = error.Status.DebugException; cause is not null; cause = cause.InnerException)
-        {
-            if (cause is not AuthenticationException) continue;
-            return options.ServerCertificate is { } path
-                ? $"{options.Server} presented a certificate other than {path}: check the address, or copy server.crt again"
-                : $"the certificate of {options.Server} is not trusted ({cause.Message}): pass the coordinator's server.crt";
-        }
-
-        // Proxies use the same status for rate limits, which do pass.
-        if (error.StatusCode == StatusCode.ResourceExhausted && error.Status.Detail.Contains("message size", StringComparison.Ordinal))
-        {
-            return $"a message to or from {options.Server} exceeds gRPC's size limit: use fewer clients per round";
-        }
-
-        return error.StatusCode is StatusCode.InvalidArgument or StatusCode.FailedPrecondition or StatusCode.Unauthenticated
-            or StatusCode.Unimplemented
-            ? $"the coordinator at {options.Server} refused the request: {error.Status.Detail}"
-            : null;
-    }
-
-    private static byte[] ReadCertificate(string path)
-    {
-        try
-        {
-            using X509Certificate2 certificate = X509Certificate2.CreateFromPem(ReadFile(path, "coordinator's certificate"));
-            return certificate.RawData;
-        }
-        catch (CryptographicException error)
-        {
-            throw new FederatedException($"{path} holds no certificate: {error.Message}", error);
-        }
-    }
-
-    private static string ReadFile(string path, string what)
-    {
-        try
-        {
-            return File.ReadAllText(path);
-        }
-        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
-        {
-            throw new FederatedException($"the {what} cannot be read: {error.Message}", error);
-        }
-    }
 }

@@ -22,7 +22,8 @@ def run(folder: Path, case: dict[str, Any]) -> dict[str, list[Any]]:
         name: numpy.array(tensor["values"], dtype=object if tensor["type"] == "string" else tensor["type"]).reshape(tensor["shape"])
         for name, tensor in case["inputs"].items()
     }
-    return {output.name: values.ravel().tolist() for output, values in zip(session.get_outputs(), session.run(None, inputs))}
+    results = zip(session.get_outputs(), session.run(None, inputs), strict=True)
+    return {output.name: values.ravel().tolist() for output, values in results}
 
 
 def main(folder: Path) -> None:
