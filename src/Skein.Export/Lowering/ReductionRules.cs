@@ -30,7 +30,7 @@ internal static class ReductionRules
         table.AddMany("var_mean", c => [Moments(c).Variance, Moments(c).Mean]);
         table.AddMany("std_mean", c => [Moments(c).Variance.Op("Sqrt"), Moments(c).Mean]);
 
-        table.Add("norm linalg_vector_norm", c => Norm(c.Promoted, c.Number(1, 2), c[2] is object[]? c.Axes(2) : [], c.Flag(3)));
+        table.Add("norm linalg_vector_norm", c => Norm(c.Promoted, c.Number(1, 2), (c[2] is object[]) ? c.Axes(2) : [], c.Flag(3)));
         table.Add("linalg_norm", c => c[1] is null or "fro" || c.Axes(2).Length == 1 || c.X.Rank == 1
             ? Norm(c.Promoted, c[1] is string ? 2 : c.Number(1, 2), c.Axes(2), c.Flag(3))
             : throw c.Unsupported("of the matrix norms, only the Frobenius norm has a translation"));

@@ -34,7 +34,8 @@ internal static class ShapeRules
         table.AddView("diagonal", Diagonal);
         table.AddViews("unbind", c => [.. c.Shapes.Select((_, index) => c.X.Gather(index, c.Axis(1)))]);
         table.AddViews("chunk unsafe_chunk", c => Split(c, () => (c.X.Size(c.Axis(2)).Unsqueeze(0) + (c.Int(1) - 1)) / c.Int(1)));
-        table.AddViews("split unsafe_split split_with_sizes unsafe_split_with_sizes", c => c[1] is object[]? c.Graph.Op("Split", c.Shapes.Length, [c.X, c.Vector(1)], ("axis", c.Axis(2)))
+        table.AddViews("split unsafe_split split_with_sizes unsafe_split_with_sizes", c => (c[1] is object[])
+            ? c.Graph.Op("Split", c.Shapes.Length, [c.X, c.Vector(1)], ("axis", c.Axis(2)))
             : Split(c, () => c.Vector(1)));
         table.AddViews("tensor_split", c => Split(c, () => c.Graph.Ints(c.Fixed(-1))));
 
