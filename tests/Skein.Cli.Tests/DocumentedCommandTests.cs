@@ -96,8 +96,16 @@ public sealed class DocumentedCommandTests
         switch (parsed.CommandResult.Command.Name)
         {
             case "train" when parsed.CommandResult.Parent is CommandResult { Command: RootCommand }:
-                if (ranks is { } known) JobResolver.Resolve(TrainSyntax.Read(parsed), known);
-                else TrainSyntax.Read(parsed).Validate();
+                try
+                {
+                    if (ranks is { } known) JobResolver.Resolve(TrainSyntax.Read(parsed), known);
+                    else TrainSyntax.Read(parsed).Validate();
+                }
+                catch (UsageException error) when (arguments.Any(file => error.Message.Contains($"{file} does not exist")))
+                {
+                    // The command names a file of the reader's, or one that an earlier command writes.
+                }
+
                 break;
             case "plan":
                 PlanSyntax.Read(parsed);

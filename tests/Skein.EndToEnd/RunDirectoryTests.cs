@@ -17,14 +17,14 @@ public sealed class RunDirectoryTests : IDisposable
     public async Task What_an_earlier_run_has_left_is_gone_when_the_next_begins(string workers)
     {
         string[] gone = ["model.safetensors", "rank-2.metrics.jsonl", "rank-2.recorder", "events.out.tfevents.1"];
-        foreach (string name in Results.Concat(gone).Append("rank-7.log")) await File.WriteAllTextAsync(Path.Combine(run, name), "old");
+        foreach (string name in Results.Concat(gone).Append("rank-7.log")) await File.WriteAllTextAsync(Path.Combine(run, name), "#left");
         await File.WriteAllTextAsync(Path.Combine(run, "notes.txt"), "the user's");
         (int code, _, string[] errors) = await SkeinProcess.RunAsync([.. OneStep, "--workers", workers, "--run-dir", run]);
         Assert.True(code == 0, string.Join('\n', errors));
         Assert.DoesNotContain(gone, name => File.Exists(Path.Combine(run, name)));
         foreach (string name in Results)
         {
-            Assert.DoesNotContain("old", await File.ReadAllTextAsync(Path.Combine(run, name)), StringComparison.Ordinal);
+            Assert.DoesNotContain("#left", await File.ReadAllTextAsync(Path.Combine(run, name)), StringComparison.Ordinal);
         }
 
         Assert.Equal(workers == "1", File.Exists(Path.Combine(run, "rank-7.log")));
