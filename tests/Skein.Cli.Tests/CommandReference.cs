@@ -13,7 +13,7 @@ internal static partial class CommandReference
     public const string UpdateVariable = "UPDATE_CLI_REFERENCE";
 
     /// <summary>Returns the page of every visible command, depth first.</summary>
-    public static IEnumerable<HelpPage> Pages() => Pages([SkeinCommand.Create()]);
+    public static IEnumerable<HelpPage> Pages() => Pages([InProcess.Root]);
 
     public static string Generate()
     {

@@ -71,7 +71,7 @@ public sealed class DocumentedCommandTests
     [MemberData(nameof(Mentions))]
     public void A_command_that_a_text_mentions_exists_and_has_the_options(string page, string mention)
     {
-        Command command = SkeinCommand.Create();
+        Command command = InProcess.Root;
         var known = new HashSet<string>(NamesOf(command));
         foreach (string word in mention.Split(' ').Skip(1).Select(static word => word.Trim('[', ']')))
         {
@@ -91,7 +91,7 @@ public sealed class DocumentedCommandTests
     /// <returns>The number of ranks that the command starts programs of others as; null for none.</returns>
     private static int? Check(string what, string[] arguments, int? ranks)
     {
-        ParseResult parsed = SkeinCommand.Create().Parse(arguments);
+        ParseResult parsed = InProcess.Root.Parse(arguments);
         Assert.True(parsed.Errors.Count == 0, $"{what}: {string.Join("; ", parsed.Errors)}");
         switch (parsed.CommandResult.Command.Name)
         {

@@ -106,7 +106,7 @@ public sealed class FederatedUsageTests
             "--seed", "2",
             "--json",
         ];
-        IEnumerable<string> words = FederatedTraining.Translate(TrainSyntax.Read(SkeinCommand.Create().Parse(typed)));
+        IEnumerable<string> words = FederatedTraining.Translate(TrainSyntax.Read(InProcess.Root.Parse(typed)));
         Assert.Equal(
             "federated simulate --workload hospitals --strategy fedprox:0.1 --rounds 3 --seed 2 --partition natural --compare",
             string.Join(' ', words));

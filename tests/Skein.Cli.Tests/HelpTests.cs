@@ -37,7 +37,7 @@ public sealed class HelpTests
         Assert.Equal(10, Section("Common options:").Count());
         string[] examples = [.. Section("Examples:").Where(static line => !line.StartsWith("  #", StringComparison.Ordinal))];
         Assert.Equal(2, examples.Length);
-        Assert.All(examples, static line => Assert.Equal(2, TrainSyntax.Read(SkeinCommand.Create().Parse(line.Trim()[6..])).Workers));
+        Assert.All(examples, static line => Assert.Equal(2, TrainSyntax.Read(InProcess.Root.Parse(line.Trim()[6..])).Workers));
 
         IEnumerable<string> Section(string title) =>
             lines.SkipWhile(line => line != title).Skip(1).TakeWhile(static line => line.Length > 0);
@@ -46,7 +46,7 @@ public sealed class HelpTests
     [Fact]
     public void Train_help_shows_every_option_once_even_if_no_group_lists_it()
     {
-        RootCommand root = SkeinCommand.Create();
+        RootCommand root = InProcess.Root;
         Command train = root.Subcommands.Single(static command => command.Name == "train");
         train.Add(NewOption.WithDefault("--brand-new", "N", "Not in any group", 0.5));
 

@@ -1,3 +1,4 @@
+using System.CommandLine;
 using System.Text.RegularExpressions;
 using Skein.Collectives.Rendezvous;
 using Xunit.Sdk;
@@ -21,6 +22,9 @@ internal static class InProcess
         }
     }
 
+    /// <summary>The command. Its options are static and remember every command that they were added to, so tests share one.</summary>
+    public static RootCommand Root { get; } = SkeinCommand.Create();
+
     /// <summary>Runs to the end.</summary>
     public static async Task<(int ExitCode, string[] Output, string[] Errors)> RunAsync(params string[] arguments)
     {
@@ -32,7 +36,7 @@ internal static class InProcess
         Console.SetError(errors);
         try
         {
-            int code = await CommandLine.RunAsync(SkeinCommand.Create(), arguments);
+            int code = await CommandLine.RunAsync(Root, arguments);
             return (code, Lines(output), Lines(errors));
         }
         finally

@@ -94,7 +94,7 @@ public sealed class JobSpecTests : IDisposable
     public void Help_names_every_strategy() => Assert.All(
         StrategyTable.All, static kind => Assert.Contains(kind.Name, JobOption.Get("strategy").Description, StringComparison.Ordinal));
 
-    private static JobSpec Read(params string[] arguments) => TrainSyntax.Read(SkeinCommand.Create().Parse(["train", .. arguments]));
+    private static JobSpec Read(params string[] arguments) => TrainSyntax.Read(InProcess.Root.Parse(["train", .. arguments]));
 
     private string Write(string name, string text)
     {

@@ -58,7 +58,7 @@ public sealed class ParameterServerUsageTests
     [InlineData("--port is 70000: give a number from 0 to 65535", "coordinate", "--port", "70000")]
     [InlineData("--listen is 'here': give an IP address of this host", "serve", "--coordinator", "127.0.0.1:1", "--listen", "here")]
     [InlineData(
-        "unknown workload 'mnist'; choose one of: digits, fashion-mnist, hospitals, lecture-ratings, synthetic-ratings, language-model",
+        "unknown workload 'mnist'; choose one of: digits, fashion-mnist, hospitals, lecture-ratings, synthetic-ratings, language-model…",
         "placement", "mnist")]
     [InlineData("unknown model of digits 'vast'; choose one of: mlp", "placement", "digits", "--model", "vast")]
     [InlineData(

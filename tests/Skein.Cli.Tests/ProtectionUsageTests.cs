@@ -30,7 +30,7 @@ public sealed class ProtectionUsageTests
     [Fact]
     public void A_device_reads_its_policy_from_its_options()
     {
-        ParseResult parsed = SkeinCommand.Create().Parse(
+        ParseResult parsed = InProcess.Root.Parse(
             "federated client --require-secure-aggregation --min-sum-clients 7 --threat-model honest-but-curious --privacy samples "
             + "--min-noise-multiplier 2 --max-epsilon 3 --delta 1e-6");
         var expected = new DevicePolicy

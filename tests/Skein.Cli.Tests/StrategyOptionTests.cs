@@ -37,7 +37,7 @@ public sealed partial class StrategyOptionTests
         foreach (Option option in strange.Where(static option => !Accepted.Contains(option.Name)))
         {
             string[] value = option is Option<bool> ? [] : [Values.GetValueOrDefault(option.Name, "3")];
-            ParseResult parsed = SkeinCommand.Create().Parse(["train", "--strategy", strategy, option.Name, .. value]);
+            ParseResult parsed = InProcess.Root.Parse(["train", "--strategy", strategy, option.Name, .. value]);
             string message = Assert.Throws<UsageException>(() => Resolve(parsed, 1)).Message;
             Assert.Matches($"^{option.Name} .*(needs|--strategy)", message);
         }
@@ -51,7 +51,7 @@ public sealed partial class StrategyOptionTests
     [InlineData("--algorithm", "ring")]
     [InlineData("--bucket-mib", "1")]
     public void An_option_that_asks_for_nothing_goes_with_one_process(string option, string value) =>
-        Assert.Equal("single", Resolve(SkeinCommand.Create().Parse(["train", option, value]), worldSize: 1).Strategy.Name);
+        Assert.Equal("single", Resolve(InProcess.Root.Parse(["train", option, value]), worldSize: 1).Strategy.Name);
 
     [Theory]
     [InlineData("--optimizer adam", 0.001)]
@@ -60,7 +60,7 @@ public sealed partial class StrategyOptionTests
     [InlineData("--seed 1", 0.05)]
     public void The_workloads_learning_rate_is_for_its_own_kind_of_optimizer(string options, double expected)
     {
-        ParseResult parsed = SkeinCommand.Create().Parse(["train", "digits", .. options.Split(' ')]);
+        ParseResult parsed = InProcess.Root.Parse(["train", "digits", .. options.Split(' ')]);
         Assert.Equal(expected, Resolve(parsed, worldSize: 1).LearningRate);
     }
 
@@ -69,7 +69,7 @@ public sealed partial class StrategyOptionTests
     [InlineData(2)]
     public void A_model_that_no_ranks_can_divide_is_refused_for_one_too(int workers)
     {
-        ParseResult parsed = SkeinCommand.Create().Parse(["train", "lecture-ratings", "--strategy", "tensor"]);
+        ParseResult parsed = InProcess.Root.Parse(["train", "lecture-ratings", "--strategy", "tensor"]);
         Assert.Equal(
             "the model mf has no plan for tensor parallelism",
             Assert.Throws<UsageException>(() => Resolve(parsed, workers)).Message);
@@ -101,7 +101,7 @@ public sealed partial class StrategyOptionTests
     private static string Help(params string[] arguments)
     {
         using var output = new StringWriter();
-        Assert.Equal(0, SkeinCommand.Create().Parse(arguments).Invoke(new InvocationConfiguration { Output = output }));
+        Assert.Equal(0, InProcess.Root.Parse(arguments).Invoke(new InvocationConfiguration { Output = output }));
         return output.ToString();
     }
 

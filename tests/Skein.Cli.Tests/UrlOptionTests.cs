@@ -83,7 +83,7 @@ public sealed class UrlOptionTests
     public void Only_options_that_serve_URLs_are_exempt(string path, string name, bool isLocal)
     {
         Command command = path.Split(' ')
-            .Aggregate((Command)SkeinCommand.Create(), static (parent, child) => parent.Subcommands.Single(one => one.Name == child));
+            .Aggregate((Command)InProcess.Root, static (parent, child) => parent.Subcommands.Single(one => one.Name == child));
         Assert.Equal(isLocal, PathOptions.TakesLocalPath(command.Children.Single(symbol => symbol.Name == name)));
     }
 }

@@ -43,12 +43,13 @@ public sealed class FigureTests
     public async Task A_trainer_does_not_report_the_share_of_label_0_as_the_accuracy_of_one_output()
     {
         using var data = new InMemoryDataset(ones(4, 1), tensor([0L, 1, 1, 1]));
-        using nn.Module<Tensor, Tensor> model = LocalFederation.Line();
+        using var model = nn.Linear(1, 1, hasBias: false);
+        nn.init.ones_(model.weight);
         var trainer = new Trainer(model, static parameters => optim.SGD(parameters, 0.1), static (output, labels) =>
             nn.functional.binary_cross_entropy_with_logits(output.flatten(), labels.to(float32)));
         EvaluationReport report = await trainer.EvaluateAsync(data);
-        Assert.Equal(Math.Log(2), report.Loss, 1e-6);
-        Assert.Null(report.Accuracy);
+        Assert.Equal(Math.Log(1 + Math.E) - 0.75, report.Loss, 1e-6);
+        Assert.Equal(0.75, report.Accuracy);
     }
 
     [Fact]

@@ -13,7 +13,7 @@ public sealed class ReleasedFlagTests
     [MemberData(nameof(Releases))]
     public void Released_command_lines_are_still_accepted(string release)
     {
-        Symbol[] now = [.. Describe(SkeinCommand.Create(), "skein")];
+        Symbol[] now = [.. Describe(InProcess.Root, "skein")];
         // The next release is frozen from this file.
         File.WriteAllLines(Path.Combine(AppContext.BaseDirectory, "commands.tsv"), now.Select(static symbol => symbol.ToString()));
         Symbol[] then = [.. File.ReadLines(Path.Combine(ReleaseScenario.Root, release, "commands.tsv")).Select(Symbol.Parse)];

@@ -59,7 +59,8 @@ public sealed class PackageTests(PackageFeed feed)
     public void The_tool_is_small_and_names_what_it_carries_of_others()
     {
         string path = Directory.GetFiles(feed.Folder, "Skein.Cli.*.nupkg").Single();
-        Assert.InRange(new FileInfo(path).Length, 1_000_000, 25_000_000);
+        // About half is the native code of ONNX Runtime and of the Parquet reader.
+        Assert.InRange(new FileInfo(path).Length, 1_000_000, 55_000_000);
         using ZipArchive package = ZipFile.OpenRead(path);
         Assert.DoesNotContain(package.Entries, entry => entry.Name.Contains("torch_cpu", StringComparison.Ordinal));
         using var reader = new StreamReader(package.GetEntry("THIRD-PARTY-NOTICES.txt")!.Open());
