@@ -74,6 +74,12 @@ internal static class TextWindows
             throw new InvalidDataException($"the text {file} is not UTF-8: it starts with a UTF-16 byte order mark; save it as UTF-8");
         }
 
+        // UTF-16 and UTF-32 without a mark can be valid UTF-8. A few stray zeros are not a reason to refuse a text.
+        if (bytes.Count((byte)0) > bytes.Length / 100)
+        {
+            throw new InvalidDataException($"the text {file} is not UTF-8: it has many zero bytes, as UTF-16 does; save it as UTF-8");
+        }
+
         try
         {
             return Strict.GetString(bytes);

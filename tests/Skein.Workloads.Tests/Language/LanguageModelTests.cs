@@ -93,6 +93,9 @@ public sealed class LanguageModelTests : IDisposable
         Assert.Contains(
             "not UTF-8", (await Assert.ThrowsAsync<InvalidDataException>(() => Load(new LanguageOptions { TextFile = file }))).Message,
             StringComparison.Ordinal);
+        await File.WriteAllBytesAsync(file, Encoding.Unicode.GetBytes(new string('a', 5000)));
+        MessageAssert.Names(
+            "UTF-16", (await Assert.ThrowsAsync<InvalidDataException>(() => Load(new LanguageOptions { TextFile = file }))).Message);
         await File.WriteAllTextAsync(file, "short");
         Assert.Contains(
             "5 tokens", (await Assert.ThrowsAsync<InvalidDataException>(() => Load(new LanguageOptions { TextFile = file }))).Message,
