@@ -46,7 +46,8 @@ public sealed class HelpTests
     [Fact]
     public void Train_help_shows_every_option_once_even_if_no_group_lists_it()
     {
-        RootCommand root = InProcess.Root;
+        // A tree of its own, since this test changes it.
+        RootCommand root = SkeinCommand.Create();
         Command train = root.Subcommands.Single(static command => command.Name == "train");
         train.Add(NewOption.WithDefault("--brand-new", "N", "Not in any group", 0.5));
 

@@ -25,8 +25,15 @@ internal static class TrainHelp
             "--workers", "--strategy", "--epochs", "--batch-size", "--learning-rate", "--optimizer", "--model", "--run-dir",
             "--checkpoint-every", "--resume",
         ]),
+        ("Your own data",
+        [
+            "--target", "--task", "--test-data", "--validation-split", "--ignore", "--column", "--skip-bad-rows", "--image-size",
+            "--augment",
+        ]),
+        ("Table format", ["--separator", "--decimal", "--date-order", "--header", "--encoding", "--sheet"]),
         ("Training",
             ["--max-steps", "--gradient-accumulation", "--precision", "--device", "--seed", "--evaluate-every", "--allow-non-finite"]),
+        ("Smaller models", ["--quantization-aware", "--sparsity"]),
         ("Job files and custom workloads", ["--config", "--workloads"]),
         ("Language models", ["--text", "--tokenizer", "--context"]),
         ("Checkpoints", ["--checkpoint-dir", "--resume-from", "--keep", "--keep-every", "--checkpoint-sync", "--grace", "--s3-endpoint"]),
@@ -51,9 +58,13 @@ internal static class TrainHelp
         ("Federated learning",
         [
             "--clients", "--fraction", "--rounds", "--local-epochs", "--dropout", "--selection", "--over-selection", "--speeds",
-            "--availability", "--local-work", "--model-compression", "--compare",
+            "--availability", "--local-work", "--model-compression", "--compare", "--schema", "--max-client-weight",
         ]),
-        ("Federated privacy", ["--noise-multiplier", "--target-epsilon", "--delta", "--clip", "--privacy", "--secure-aggregation"]),
+        ("Federated privacy",
+        [
+            "--noise-multiplier", "--target-epsilon", "--delta", "--clip", "--privacy", "--secure-aggregation", "--threat-model",
+            "--device-samples", "--statistics-noise",
+        ]),
         ("Monitoring and debugging",
         [
             "--where", "--trace", "--detect-anomaly", "--verify-replicas", "--hang-after", "--on-hang", "--metrics-port", "--otlp",
