@@ -22,6 +22,7 @@ public sealed class RepositoryTests
         ["Skein.Federated"] = ["Skein.Federated.Devices", "Skein.Training"],
         ["Skein.Federated.Server"] = ["Skein.Federated"],
         ["Skein.Hosting"] = ["Skein.Collectives", "Skein.ParameterServer"],
+        ["Skein.Kubernetes"] = ["Skein.Hosting"],
         ["Skein.Workloads"] = ["Skein.Data", "Skein.Training"],
         ["Skein.Export"] = ["Skein.Edge", "Skein.Federated", "Skein.Workloads"],
         ["Skein.Jobs"] = ["Skein.Federated.Server", "Skein.Hosting", "Skein.Training.S3", "Skein.Workloads"],
@@ -31,6 +32,7 @@ public sealed class RepositoryTests
         [
             "Skein.Collectives", "Skein.ParameterServer", "Skein.Training", "Skein.Training.S3", "Skein.Federated",
             "Skein.Federated.Server", "Skein.Hosting", "Skein.Workloads", "Skein.Workloads.LectureRatings", "Skein.Export", "Skein.Jobs",
+            "Skein.Kubernetes",
         ],
     };
 

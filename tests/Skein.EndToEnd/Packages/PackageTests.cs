@@ -28,6 +28,7 @@ public sealed class PackageTests(PackageFeed feed)
             ["Skein.Edge"] = "MIT",
             ["Skein.Export"] = "MIT",
             ["Skein.Jobs"] = "MIT",
+            ["Skein.Kubernetes"] = "MIT",
             ["Skein.Workloads"] = "MIT AND CC-BY-4.0",
             ["Skein.Workloads.LectureRatings"] = "GPL-2.0-or-later",
         };
