@@ -2,6 +2,7 @@ using System.CommandLine;
 using System.CommandLine.Invocation;
 using System.CommandLine.Parsing;
 using Skein.Collectives.Files;
+using Skein.Hosting.Clusters;
 
 namespace Skein.Cli;
 
@@ -49,7 +50,7 @@ internal static class CommandLine
         {
             Report(Describe(error));
             if (parsed.GetValue(CommonOptions.Verbose)) Console.Error.WriteLine(LocalPath.HidePasswords(error.ToString()));
-            return error is UsageException ? BadUsage : Failed;
+            return error is UsageException or ClusterException { IsBadRequest: true } ? BadUsage : Failed;
         }
     }
 

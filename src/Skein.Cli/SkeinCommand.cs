@@ -2,6 +2,7 @@ using System.CommandLine;
 using System.CommandLine.Help;
 using Skein.Cli.Bench;
 using Skein.Cli.Checkpoints;
+using Skein.Cli.Clusters;
 using Skein.Cli.Data;
 using Skein.Cli.Doctor;
 using Skein.Cli.Export;
@@ -33,6 +34,7 @@ internal static class SkeinCommand
             ReplayCommand.Create(),
             GenerateCommand.Create(),
             LaunchCommand.Create(),
+            SubmitCommand.Create(),
             ParameterServerCommand.Create(),
             FederatedCommand.Create(),
             DataCommand.Create(),

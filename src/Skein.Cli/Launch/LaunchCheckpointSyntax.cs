@@ -18,7 +18,10 @@ internal static class LaunchCheckpointSyntax
 
     private static readonly Option<bool> Resume = NewOption.Flag("--resume", "Resume from the latest checkpoint, if there is one");
 
-    public static IReadOnlyList<Option> All { get; } = [Every, Directory, Keep, Resume];
+    private static readonly Option<bool> OnExit = NewOption.Flag(
+        "--checkpoint-on-exit", "Make the program's Trainer save on SIGTERM, which the other checkpoint options imply");
+
+    public static IReadOnlyList<Option> All { get; } = [Every, OnExit, Directory, Keep, Resume];
 
     /// <summary>Returns the variables for the ranks; none without these options. Changes no file.</summary>
     /// <param name="parsed">The command line.</param>

@@ -61,6 +61,9 @@ internal static class LaunchCommand
         HelpName = "N",
     };
 
+    private static readonly Option<string> Show = NewOption.WithDefault(
+        "--show", "RANKS", "Output to print: all, with each line prefixed by its rank, or rank-0, unchanged", "all");
+
     private static readonly Argument<string[]> Program = new("PROGRAM")
     {
         Description = "Program to run and its arguments, after --",
@@ -75,7 +78,7 @@ internal static class LaunchCommand
         var command = new Command("launch", "Run a program as N ranks, like torchrun; by default, all ranks stop when one fails")
         {
             Processes, Nodes, NodeRank, Rendezvous, TolerateLosses, Restarts, EmulateBandwidth,
-            EmulateLatency, Program,
+            EmulateLatency, Show, Program,
         };
         Option[] shared =
             [.. JobFlags.Named("--elastic", "--grace"), .. LaunchCheckpointSyntax.All, .. ServerSyntax.All, .. JobFlags.Named(Watching)];
@@ -171,6 +174,9 @@ internal static class LaunchCommand
             Secret = settings.Secret,
             Timeout = timeout,
             RunDirectory = directory,
+            Output = Usage.OneOf(Show.Name, parsed.GetRequiredValue(Show), ["all", "rank-0"]) == "all"
+                ? LaunchOutput.Prefixed
+                : LaunchOutput.RankZero,
             Faults = faults,
             Trace = trace,
             Hangs = hangs,

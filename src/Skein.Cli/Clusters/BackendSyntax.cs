@@ -1,0 +1,23 @@
+using System.CommandLine;
+using Skein.Hosting.Clusters;
+
+namespace Skein.Cli.Clusters;
+
+/// <summary>Connects a back end to <c>skein submit</c> and <c>skein jobs</c>.</summary>
+/// <param name="Name">The subcommand, equal to <see cref="SubmittedJob.Backend"/>.</param>
+/// <param name="Description">The subcommand's help.</param>
+/// <param name="Options">Its options beyond the shared ones.</param>
+/// <param name="Create">Creates the back end from the command line, and adjusts the job's defaults to it.</param>
+/// <param name="Open">Creates the back end of a job that was submitted earlier.</param>
+internal sealed record BackendSyntax(
+    string Name, string Description, IReadOnlyList<Option> Options,
+    Func<ParseResult, ClusterJob, (IClusterBackend Backend, ClusterJob Job)> Create, Func<SubmittedJob, IClusterBackend> Open)
+{
+    /// <summary>Every back end.</summary>
+    public static IReadOnlyList<BackendSyntax> All { get; } =
+    [
+    ];
+
+    /// <summary>Returns the user's default cluster, to list jobs submitted from elsewhere; null if none is configured.</summary>
+    public Func<IClusterBackend?> Discover { get; init; } = static () => null;
+}

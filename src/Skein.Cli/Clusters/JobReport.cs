@@ -1,0 +1,31 @@
+using System.Text.Json.Nodes;
+using Skein.Hosting.Clusters;
+
+namespace Skein.Cli.Clusters;
+
+/// <summary>Formats submitted jobs for <c>skein submit</c> and <c>skein jobs</c>.</summary>
+internal static class JobReport
+{
+    public static JsonObject Of(SubmittedJob job, JobStatus status) => new()
+    {
+        ["name"] = job.Name,
+        ["backend"] = job.Backend,
+        ["id"] = job.Id,
+        ["state"] = status.State.ToString().ToLowerInvariant(),
+        ["exit_code"] = status.ExitCode,
+        ["restarts"] = status.Restarts,
+        ["reason"] = status.Reason,
+        ["submitted_at"] = job.SubmittedAt,
+    };
+
+    public static string DryRun(ClusterJob job, string description) =>
+        new JsonObject { ["name"] = job.Name, ["dry_run"] = description }.ToJsonString();
+
+    /// <summary>Returns the status as the predicate of a sentence about the job.</summary>
+    public static string Ending(JobStatus status) => status.State switch
+    {
+        JobState.Cancelled => $"was {status}",
+        JobState.Pending or JobState.Running => $"is {status}",
+        _ => $"{status}",
+    };
+}

@@ -1,0 +1,119 @@
+using System.CommandLine;
+using Skein.Collectives;
+using Skein.Hosting.Clusters;
+
+namespace Skein.Cli.Clusters;
+
+/// <summary><c>skein submit</c>: runs a program on a cluster and follows it.</summary>
+internal static class SubmitCommand
+{
+    /// <summary>The number of nodes; a back end may have another default than 1.</summary>
+    public static readonly Option<int?> Nodes = NewOption.Number<int?>("--nodes", "M", "Number of nodes [default: 1, or all of --hosts]");
+
+    private static readonly Option<int> Workers = new("-n", "--workers-per-node")
+    {
+        Description = "Number of ranks on each node",
+        HelpName = "N",
+        DefaultValueFactory = static _ => 1,
+    };
+
+    private static readonly Option<string?> Elastic = NewOption.Text(
+        "--elastic", "MIN:MAX", "Continue with MIN to MAX workers while failed ones are replaced");
+
+    private static readonly Option<string?> Name = NewOption.Text("--name", "NAME", "Job name for skein jobs [default: skein-<random>]");
+
+    private static readonly Option<int?> CheckpointEvery = NewOption.Number<int?>(
+        "--checkpoint-every", "K", "Save every K steps, as well as on SIGTERM");
+
+    private static readonly Option<bool> Resume = NewOption.Flag("--resume", "Resume from the run directory's latest checkpoint");
+
+    private static readonly Option<double> Grace = NewOption.WithDefault("--grace", "SECONDS", "Time to save after SIGTERM", 30.0);
+
+    private static readonly Option<string[]> Variables = new("--env")
+    {
+        Description = "Set an environment variable on every node; repeatable, and not for secrets",
+        HelpName = "NAME=VALUE",
+    };
+
+    private static readonly Option<bool> DryRun = NewOption.Flag("--dry-run", "Print the script or manifests, and submit nothing");
+
+    private static readonly Option<bool> Detach = NewOption.Flag("--detach", "Return after submitting, and leave the job running");
+
+    private static readonly Argument<string[]> Program = new("PROGRAM")
+    {
+        Description = "Program to run and its arguments, after --",
+        Arity = ArgumentArity.OneOrMore,
+        CaptureRemainingTokens = true,
+    };
+
+    public static Command Create()
+    {
+        var submit = new Command("submit", "Run a program on a cluster, follow its output and exit with its code");
+        foreach (BackendSyntax syntax in BackendSyntax.All)
+        {
+            var command = new Command(syntax.Name, syntax.Description) { Program };
+            Option[] shared = [Nodes, Workers, Elastic, Name, CheckpointEvery, Resume, Grace, Variables, DryRun, Detach];
+            foreach (Option option in syntax.Options.Concat(shared)) command.Add(option);
+            command.SetAction(
+                parsed => (Parsed: parsed, Made: syntax.Create(parsed, ReadJob(parsed))),
+                static (asked, cancellationToken) => RunAsync(asked.Parsed, asked.Made.Backend, asked.Made.Job, cancellationToken));
+            submit.Add(command);
+        }
+
+        return submit;
+    }
+
+    private static async Task<int> RunAsync(ParseResult parsed, IClusterBackend backend, ClusterJob job, CancellationToken cancellation)
+    {
+        using var owned = backend as IDisposable;
+        bool json = parsed.GetValue(CommonOptions.Json);
+        job.Validate();
+        if (parsed.GetValue(DryRun))
+        {
+            string description = backend.Describe(job);
+            Console.WriteLine(json ? JobReport.DryRun(job, description) : description.TrimEnd('\n'));
+            return 0;
+        }
+
+        using var interruption = new Interruption(cancellationToken: cancellation);
+        var runner = new ClusterRunner(backend) { Output = json ? Console.Error.WriteLine : Console.WriteLine };
+        JobRecord record = await runner.RunAsync(job, interruption.Token);
+        if (record.Result is { State: not JobState.Succeeded } result) CommandLine.Report($"job {job.Name} {JobReport.Ending(result)}");
+        if (json) Console.WriteLine(JobReport.Of(record.Job, record.Result ?? new JobStatus(JobState.Pending)).ToJsonString());
+        else if (job.Detach) Console.WriteLine(job.Name);
+        return interruption.Token.IsCancellationRequested ? interruption.ExitCode : record.Result?.ExitCode ?? 0;
+    }
+
+    private static ClusterJob ReadJob(ParseResult parsed)
+    {
+        string[] program = parsed.GetRequiredValue(Program);
+        if (program[0].StartsWith('-')) throw new UsageException($"unknown option '{program[0]}'; see skein submit --help");
+        var job = new ClusterJob
+        {
+            Program = program[0],
+            Arguments = program[1..],
+            Nodes = parsed.GetValue(Nodes) ?? 1,
+            WorkersPerNode = parsed.GetValue(Workers),
+            Elastic = parsed.GetValue(Elastic) is { } size ? ElasticSize.Parse(size) : null,
+            RunDirectory = parsed.GetValue(CommonOptions.RunDirectory),
+            CheckpointEvery = parsed.GetValue(CheckpointEvery),
+            Resume = parsed.GetValue(Resume),
+            Grace = TimeSpan.FromSeconds(Usage.Within(Grace.Name, parsed.GetValue(Grace), 1, 86_400)),
+            Environment = ReadVariables(parsed.GetValue(Variables) ?? []),
+            Detach = parsed.GetValue(Detach),
+        };
+        return parsed.GetValue(Name) is { } name ? job with { Name = name } : job;
+    }
+
+    private static Dictionary<string, string> ReadVariables(string[] assignments)
+    {
+        var variables = new Dictionary<string, string>();
+        foreach (string assignment in assignments)
+        {
+            if (assignment.Split('=', 2) is not [var name, var value]) throw new UsageException($"--env is '{assignment}': expected NAME=VALUE");
+            variables[name] = value;
+        }
+
+        return variables;
+    }
+}

@@ -1,0 +1,95 @@
+using System.Security.Cryptography;
+using System.Text.RegularExpressions;
+using Skein.Collectives;
+
+namespace Skein.Hosting.Clusters;
+
+/// <summary>A program to run as the ranks of one job on a cluster, with one launcher per node. Immutable.</summary>
+public sealed partial record ClusterJob
+{
+    /// <summary>The longest name. It leaves room for the suffixes of Kubernetes pod names.</summary>
+    public const int MaxNameLength = 40;
+
+    /// <summary>The program of every rank. <c>skein</c> stands for <see cref="Launcher"/>.</summary>
+    public required string Program { get; init; }
+
+    /// <summary>The program's arguments. No shell interprets them.</summary>
+    public IReadOnlyList<string> Arguments { get; init; } = [];
+
+    /// <summary>
+    /// The job's name: lower-case letters, digits and dashes, starting with a letter. Default: <c>skein-</c> and a random suffix.
+    /// </summary>
+    public string Name { get; init; } = $"skein-{RandomNumberGenerator.GetHexString(6, lowercase: true)}";
+
+    /// <summary>The number of nodes, at least 1. Default: 1.</summary>
+    public int Nodes { get; init; } = 1;
+
+    /// <summary>The number of ranks on each node, at least 1. Default: 1.</summary>
+    public int WorkersPerNode { get; init; } = 1;
+
+    /// <summary>The range of world sizes in which the job continues when workers fail; null for a fixed size.</summary>
+    public ElasticSize? Elastic { get; init; }
+
+    /// <summary>
+    /// The run directory as the nodes see it: a path, or <c>s3://BUCKET/PREFIX</c>. Null uses the <c>--run-dir</c> of <c>skein train</c>.
+    /// Without one, the job has no checkpoints and a restart begins at step 0.
+    /// </summary>
+    public string? RunDirectory { get; init; }
+
+    /// <summary>The number of steps between checkpoints, at least 1. Null saves only on SIGTERM.</summary>
+    public int? CheckpointEvery { get; init; }
+
+    /// <summary>Whether the first attempt resumes from the run directory's latest checkpoint. Restarts always do.</summary>
+    public bool Resume { get; init; }
+
+    /// <summary>The time that ranks have to save after SIGTERM, from 1 second to 1 day. Default: 30 seconds.</summary>
+    public TimeSpan Grace { get; init; } = TimeSpan.FromSeconds(30);
+
+    /// <summary>Variables for the launchers and ranks. They appear in scripts and manifests, so they must not hold secrets.</summary>
+    public IReadOnlyDictionary<string, string> Environment { get; init; } = new Dictionary<string, string>();
+
+    /// <summary>The program and leading arguments that start <c>skein</c>. Default: <c>skein</c> on the PATH.</summary>
+    public IReadOnlyList<string> Launcher { get; init; } = ["skein"];
+
+    /// <summary>Whether the job is meant to outlive the submitting process.</summary>
+    public bool Detach { get; init; }
+
+    /// <summary>Returns whether a text is a valid <see cref="Name"/>.</summary>
+    public static bool IsValidName(string name) => name is { Length: <= MaxNameLength } && NamePattern().IsMatch(name);
+
+    /// <summary>Checks the values. Back ends call this before they describe or submit a job.</summary>
+    /// <exception cref="ClusterException">A value is invalid.</exception>
+    public void Validate()
+    {
+        Require(
+            IsValidName(Name),
+            $"the job name '{Name}' is invalid: use up to {MaxNameLength} lower-case letters, digits and dashes, starting with a letter "
+            + "and not ending with a dash");
+        Require(Program.Length > 0 && Launcher.Count > 0, "the program's name is empty");
+        Require(Nodes >= 1, $"--nodes is {Nodes}: it must be at least 1");
+        Require(WorkersPerNode >= 1, $"-n is {WorkersPerNode}: it must be at least 1");
+        Require(CheckpointEvery is not < 1, $"--checkpoint-every is {CheckpointEvery}: it must be at least 1");
+        Require(Grace.TotalSeconds is >= 1 and <= 86_400, $"--grace is {Grace.TotalSeconds}: it must be between 1 and 86400");
+        Require(!Arguments.Append(Program).Concat(Environment.Values).Any(static text => text.Contains('\0')), "an argument contains NUL");
+        foreach (string name in Environment.Keys)
+        {
+            Require(VariablePattern().IsMatch(name), $"'{name}' is not a valid name for an environment variable");
+            Require(
+                name is not ("SKEIN_JOB_SECRET" or "SKEIN_JOB_SECRET_FILE"),
+                $"{name} cannot be set for a submitted job: its secret is generated, and kept out of scripts and manifests");
+        }
+
+        NodeCommand.Validate(this);
+    }
+
+    internal static void Require(bool condition, string message)
+    {
+        if (!condition) throw new ClusterException(message) { IsBadRequest = true };
+    }
+
+    [GeneratedRegex(@"^[a-z]([a-z0-9-]*[a-z0-9])?\z")]
+    private static partial Regex NamePattern();
+
+    [GeneratedRegex(@"^[A-Za-z_][A-Za-z0-9_]*\z")]
+    private static partial Regex VariablePattern();
+}
