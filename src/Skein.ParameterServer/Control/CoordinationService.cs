@@ -16,6 +16,8 @@ internal sealed class CoordinationService(CoordinatorState state) : Protocol.Coo
     // A connected process may take this long to say who it is.
     private static readonly TimeSpan RegistrationTimeout = TimeSpan.FromSeconds(10);
 
+    private static readonly TimeSpan AcknowledgementTimeout = TimeSpan.FromSeconds(2);
+
     public override async Task Join(
         IAsyncStreamReader<Protocol.MemberMessage> requestStream, IServerStreamWriter<Protocol.JobView> responseStream,
         ServerCallContext context)
@@ -23,13 +25,17 @@ internal sealed class CoordinationService(CoordinatorState state) : Protocol.Coo
         Registration registration = await ReadRegistrationAsync(requestStream, context.CancellationToken).ConfigureAwait(false);
         (Member member, ChannelReader<JobView> views) = await GuardAsync(() => state.RegisterAsync(registration)).ConfigureAwait(false);
         using var end = CancellationTokenSource.CreateLinkedTokenSource(context.CancellationToken);
-        Task listening = ListenAsync(member, requestStream, end.Token);
+        var endReceived = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
+        Task listening = ListenAsync(member, requestStream, endReceived, end.Token);
         try
         {
             await foreach (JobView view in views.ReadAllAsync(end.Token).ConfigureAwait(false))
             {
                 await responseStream.WriteAsync(Messages.ToMessage(view, member), end.Token).ConfigureAwait(false);
             }
+
+            // Closing the connection can discard a view that the member has not read yet, and the last one says how the job ended.
+            await Task.WhenAny(listening, endReceived.Task, Task.Delay(AcknowledgementTimeout, end.Token)).ConfigureAwait(false);
         }
         catch (ParameterServerException lost)
         {
@@ -112,7 +118,9 @@ internal sealed class CoordinationService(CoordinatorState state) : Protocol.Coo
     }
 
     /// <summary>Hears a member until it leaves, is gone, or <paramref name="cancellationToken"/> ends it.</summary>
-    private async Task ListenAsync(Member member, IAsyncStreamReader<Protocol.MemberMessage> messages, CancellationToken cancellationToken)
+    private async Task ListenAsync(
+        Member member, IAsyncStreamReader<Protocol.MemberMessage> messages, TaskCompletionSource endReceived,
+        CancellationToken cancellationToken)
     {
         try
         {
@@ -124,6 +132,9 @@ internal sealed class CoordinationService(CoordinatorState state) : Protocol.Coo
                     case Protocol.MemberMessage.ContentOneofCase.Leave:
                         state.Leave(member);
                         return;
+                    case Protocol.MemberMessage.ContentOneofCase.EndReceived:
+                        endReceived.TrySetResult();
+                        break;
                     case Protocol.MemberMessage.ContentOneofCase.Failed:
                         state.Fail(member, messages.Current.Failed.Message);
                         break;

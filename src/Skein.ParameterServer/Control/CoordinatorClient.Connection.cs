@@ -13,13 +13,14 @@ public sealed partial class CoordinatorClient
             while (await stream.ResponseStream.MoveNext(CancellationToken.None).ConfigureAwait(false))
             {
                 Show(Messages.FromMessage(stream.ResponseStream.Current));
+                if (view.HasEnded) await SayAsync(new Protocol.MemberMessage { EndReceived = new() }).ConfigureAwait(false);
             }
         }
         catch (RpcException error) when (error.StatusCode == StatusCode.FailedPrecondition)
         {
             lost = error.Status.Detail;
         }
-        catch (Exception error) when (error is RpcException or ObjectDisposedException)
+        catch (Exception error) when (error is RpcException or ObjectDisposedException or OperationCanceledException)
         {
             // The words above say it; the details of HTTP/2 would not help.
         }
@@ -53,8 +54,9 @@ public sealed partial class CoordinatorClient
             await stream.RequestStream.WriteAsync(message, lifetime.Token).ConfigureAwait(false);
             return true;
         }
-        catch (Exception error) when (error is RpcException or InvalidOperationException)
+        catch (Exception error) when (error is RpcException or InvalidOperationException or IOException or HttpRequestException)
         {
+            // gRPC does not wrap the error of a connection that closes during a write.
             return false;
         }
         finally

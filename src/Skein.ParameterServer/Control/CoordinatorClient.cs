@@ -110,7 +110,7 @@ public sealed partial class CoordinatorClient : IAsyncDisposable
                     var register = new Protocol.MemberMessage { Register = Messages.ToMessage(registration) };
                     await stream.RequestStream.WriteAsync(register, CancellationToken.None).ConfigureAwait(false);
                 }
-                catch (RpcException)
+                catch (Exception error) when (error is RpcException or IOException or HttpRequestException)
                 {
                     // The read that follows says why.
                 }

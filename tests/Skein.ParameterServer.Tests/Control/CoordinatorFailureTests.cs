@@ -117,15 +117,15 @@ public class CoordinatorFailureTests
         Assert.Equal($"the coordinator at 127.0.0.1:{relay.Port} was lost", await MessageOf(worker.SumAsync("loss", new double[] { 1 })));
     }
 
+    // Many jobs at once, so that some workers read the reason only while their connection is being closed.
     [Fact]
-    public async Task A_coordinator_that_stops_early_says_so()
+    public Task A_coordinator_that_stops_early_says_so() => Parallel.ForAsync(0, 16, async (_, _) =>
     {
-        Members job = await Members.StartAsync(options => options);
+        await using Members job = await Members.StartAsync(options => options);
         CoordinatorClient worker = await job.WorkerAsync(0);
         await job.Coordinator.DisposeAsync();
         MessageAssert.Names("coordinator…stopped", await MessageOf(worker.WaitForAsync(_ => false, "", Members.Limit)));
-        await job.DisposeAsync();
-    }
+    });
 
     private static async Task<string> MessageOf(Task wait) =>
         (await Assert.ThrowsAsync<ParameterServerException>(() => wait.WaitAsync(Members.Limit))).Message;
