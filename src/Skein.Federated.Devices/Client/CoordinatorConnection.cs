@@ -345,19 +345,26 @@ internal sealed class CoordinatorConnection : IDisposable
     private async Task WriteAsync<T>(
         AsyncClientStreamingCall<T, UpdateReply> call, IEnumerable<T> parts, CancellationToken cancellationToken)
     {
-        try
+        foreach (T part in parts)
         {
-            foreach (T part in parts)
-            {
-                await call.RequestStream.WriteAsync(part, cancellationToken).ConfigureAwait(false);
-                channel.NoteProgress();
-            }
-
-            await call.RequestStream.CompleteAsync().ConfigureAwait(false);
+            if (!await TryAsync(() => call.RequestStream.WriteAsync(part, cancellationToken)).ConfigureAwait(false)) return;
+            channel.NoteProgress();
         }
-        catch (InvalidOperationException)
+
+        await TryAsync(call.RequestStream.CompleteAsync).ConfigureAwait(false);
+
+        static async Task<bool> TryAsync(Func<Task> write)
         {
-            // The coordinator replied before the last part, and its reply gives the reason.
+            try
+            {
+                await write().ConfigureAwait(false);
+                return true;
+            }
+            catch (Exception error) when (error is InvalidOperationException or IOException or HttpRequestException)
+            {
+                // The coordinator replied before the last part, or the connection closed. The call's response gives the reason.
+                return false;
+            }
         }
     }
 
