@@ -90,6 +90,16 @@ public class Trainer<TBatch>
     /// <summary>The absolute value to clip each gradient element to, before norm clipping. Null disables clipping.</summary>
     public double? MaxGradientValue { get; init; }
 
+    /// <summary>Trains in mixed precision. Must be the same on every rank. Null (the default) computes in the parameters' type.</summary>
+    public MixedPrecision? MixedPrecision
+    {
+        get;
+        init => (field, Core.Scaler) = (value, value?.Type == ScalarType.Float16 ? new LossScaler(value) : null);
+    }
+
+    /// <summary>The number of steps that float16 loss scaling has skipped because gradients overflowed; the same on all ranks.</summary>
+    public long OverflowSteps => Core.Scaler?.SkippedSteps ?? 0;
+
     /// <summary>The maximum number of optimizer steps per fit, 1 or more. Null means no limit.</summary>
     public long? MaxSteps { get; init; }
 

@@ -52,6 +52,11 @@ public sealed record Workload
     /// </summary>
     public Func<long, long, double>? LearningRateSchedule { get; init; }
 
+    /// <summary>
+    /// Completes the user's LoRA options for this workload's models: default targets, or a head that stays trainable. Null keeps them.
+    /// </summary>
+    public Func<LoraOptions, LoraOptions>? ConfigureLora { get; init; }
+
     /// <summary>The shape of one sample's features; empty for a vector.</summary>
     public IReadOnlyList<long> SampleShape { get; init; } = [];
 

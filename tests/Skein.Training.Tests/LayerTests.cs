@@ -9,6 +9,7 @@ public sealed class LayerTests
         typeof(Trainer).Assembly,
         "LibTorch Reports",
         "Models Losses",
+        "Adapters",
         "State Telemetry",
         "Optimizers Compression",
         "Replicas",

@@ -33,6 +33,8 @@ internal static class TrainHelp
         ("Table format", ["--separator", "--decimal", "--date-order", "--header", "--encoding", "--sheet"]),
         ("Training",
             ["--max-steps", "--gradient-accumulation", "--precision", "--device", "--seed", "--evaluate-every", "--allow-non-finite"]),
+        ("Learning-rate schedule", ["--lr-schedule", "--warmup-steps", "--decay-steps"]),
+        ("LoRA", ["--lora", "--lora-alpha", "--lora-dropout", "--lora-targets", "--lora-trainable"]),
         ("Smaller models", ["--quantization-aware", "--sparsity"]),
         ("Job files and custom workloads", ["--config", "--workloads"]),
         ("Language models", ["--text", "--tokenizer", "--context"]),

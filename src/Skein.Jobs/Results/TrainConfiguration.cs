@@ -21,6 +21,8 @@ internal sealed record TrainConfiguration : RunEnvironment
     public required string Optimizer { get; init; }
     public required double LearningRate { get; init; }
     public required int WarmupSteps { get; init; }
+    public string? LrSchedule { get; init; }
+    public LoraOptions? Lora { get; init; }
     public required double? WeightDecay { get; init; }
     public required string Precision { get; init; }
     public required int GradientAccumulation { get; init; }
@@ -64,6 +66,8 @@ internal sealed record TrainConfiguration : RunEnvironment
         Optimizer = asked.Optimizer,
         LearningRate = asked.LearningRate,
         WarmupSteps = asked.Defaults.WarmupSteps,
+        LrSchedule = asked.Spec.LrSchedule,
+        Lora = asked.Lora,
         WeightDecay = asked.Defaults.WeightDecay,
         Precision = asked.Precision,
         GradientAccumulation = asked.GradientAccumulation,

@@ -127,6 +127,9 @@ public sealed record TrainSummary
     /// <summary>The number of steps skipped for non-finite gradients.</summary>
     public long? SkippedSteps { get; init; }
 
+    /// <summary>The number of parameters that a LoRA run trained, sent and checkpointed.</summary>
+    public long? TrainableParameters { get; init; }
+
     /// <summary>The device mesh.</summary>
     public string? Mesh { get; init; }
 

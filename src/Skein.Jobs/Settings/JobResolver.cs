@@ -28,7 +28,7 @@ internal static class JobResolver
         if (spec.RunDirectory is "") throw new UsageException("--run-dir is empty: pass a directory");
         workload ??= WorkloadChoice.Of(spec);
         string model = WorkloadChoice.ModelOf(workload, spec.Model);
-        Hyperparameters defaults = workload.DefaultsOf(model);
+        Hyperparameters defaults = ScheduleSettings.Read(spec, workload.DefaultsOf(model));
         bool isAlone = worldSize == 1 && LaunchSettings.ReadElastic(spec, null) is null;
         StrategyKind strategy = StrategyTable.Find(spec.Strategy ?? (isAlone ? SingleTraining.Kind : DataParallelTraining.Kind).Name);
         ElasticSize? elastic = ElasticSettings.Read(spec, strategy, worldSize);
@@ -64,7 +64,8 @@ internal static class JobResolver
             LearningRate = rateFactor * (spec.LearningRate is { } rate
                 ? Usage.Within("--learning-rate", rate, 0, LargestLearningRate)
                 : OptimizerChoice.LearningRateOf(optimizer, defaults)),
-            Precision = Usage.OneOf("precision", spec.Precision ?? "fp32", ["fp32", "bf16"]),
+            Precision = PrecisionSettings.Read(spec),
+            Lora = LoraSettings.Read(spec, workload),
             GradientAccumulation = (int)Usage.AtLeast("--gradient-accumulation", spec.GradientAccumulation ?? 1, 1),
             Device = Usage.OneOf("device", spec.Device ?? "cpu", ["cpu", "cuda"]),
             Transport = spec.Transport is { } transport ? OptionNames.ParseTransport(transport) : null,
@@ -81,6 +82,12 @@ internal static class JobResolver
             RunDirectory = spec.RunDirectory,
         };
         StrategyTable.Check(spec, asked, strategy);
+        PrecisionSettings.Check(asked, IsInLockstep(spec, strategy));
+        if (asked.Lora is not null && strategy == ServerTraining.Kind)
+        {
+            throw new UsageException($"--lora does not work with --strategy {strategy.Name}: use ddp, a sharded strategy or a pipeline");
+        }
+
         return ElasticSettings.Checked(spec, CheckpointSettings.Checked(strategy.Read(spec, asked).Checked()));
     });
 
@@ -88,14 +95,16 @@ internal static class JobResolver
     {
         if (spec.Sparsity is not { } sparsity) return;
         if (sparsity is not (> 0 and < 1)) throw new UsageException($"--sparsity is {sparsity}, but must be above 0 and below 1");
-        StrategyKind[] inLockstep = [SingleTraining.Kind, DataParallelTraining.Kind, .. MeshTraining.Kinds];
-        if (!inLockstep.Contains(strategy) || spec.BackupWorkers > 0)
+        if (!IsInLockstep(spec, strategy))
         {
             throw new UsageException(
                 "--sparsity needs workers that have the same weights in every step: use one worker, or the strategy ddp or a "
                 + "model-parallel one, without backup workers");
         }
     }
+
+    private static bool IsInLockstep(JobSpec spec, StrategyKind strategy) => spec.BackupWorkers is null or <= 0
+        && (strategy == SingleTraining.Kind || strategy == DataParallelTraining.Kind || MeshTraining.Kinds.Contains(strategy));
 
     private static int WorldSizeOf(JobSpec spec)
     {

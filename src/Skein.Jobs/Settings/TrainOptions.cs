@@ -2,6 +2,7 @@ using Skein.Collectives;
 using Skein.Collectives.Chaos;
 using Skein.Collectives.Recording;
 using Skein.Hosting;
+using Skein.Training;
 using Skein.Training.Compression;
 using Skein.Training.Elastic;
 using Skein.Workloads;
@@ -48,8 +49,11 @@ internal sealed record TrainOptions
     /// <summary>The learning rate after the workload's warm-up, above 0.</summary>
     public required double LearningRate { get; init; }
 
-    /// <summary>The precision: <c>fp32</c> or <c>bf16</c>.</summary>
+    /// <summary>The precision: <c>fp32</c>, <c>bf16</c>, <c>bf16-mixed</c> or <c>fp16-mixed</c>.</summary>
     public required string Precision { get; init; }
+
+    /// <summary>The adapters to train. Null: the whole model is trained.</summary>
+    public required LoraOptions? Lora { get; init; }
 
     /// <summary>The number of micro-batches per worker and step, 1 or more.</summary>
     public required int GradientAccumulation { get; init; }

@@ -47,6 +47,20 @@ public sealed partial record JobSpec
         + "otherwise]")]
     public double? LearningRate { get; init; }
 
+    /// <summary>The learning rate after the warm-up: <c>constant</c>, <c>linear</c> or <c>cosine</c>.</summary>
+    [JobOption(
+        "--lr-schedule", "NAME",
+        "Learning rate after warm-up: constant, or linear or cosine decay to 0, as in transformers [default: set by the workload]")]
+    public string? LrSchedule { get; init; }
+
+    /// <summary>The number of steps of linear warm-up, 0 or more.</summary>
+    [JobOption("--warmup-steps", "N", "Number of steps over which the learning rate rises linearly [default: set by the workload]")]
+    public int? WarmupSteps { get; init; }
+
+    /// <summary>The step at which a decaying learning rate reaches 0.</summary>
+    [JobOption("--decay-steps", "N", "Step at which --lr-schedule reaches 0 [default: the end of the last epoch, whatever --max-steps is]")]
+    public long? DecaySteps { get; init; }
+
     /// <summary>Number of micro-batches that each worker accumulates per optimizer step.</summary>
     [JobOption("--gradient-accumulation", "G", "Number of micro-batches that each worker accumulates per optimizer step [default: 1]")]
     public int? GradientAccumulation { get; init; }

@@ -3,8 +3,11 @@ namespace Skein.Jobs;
 // Options that only some strategies accept. A strategy lists its options in its StrategyKind.
 public sealed partial record JobSpec
 {
-    /// <summary>Compute precision: fp32, or bf16 with fp32 master weights.</summary>
-    [JobOption("--precision", "P", "Compute precision: fp32, or bf16 with fp32 master weights [default: fp32]")]
+    /// <summary>Compute precision: fp32, bf16-mixed, fp16-mixed, or bf16 with fp32 master weights.</summary>
+    [JobOption(
+        "--precision", "P",
+        "Compute precision: fp32; bf16-mixed or fp16-mixed, by autocast on fp32 weights; or bf16, with bf16 weights and fp32 master "
+        + "weights [default: fp32]")]
     public string? Precision { get; init; }
 
     /// <summary>Transport between ranks: auto, tcp, shm (shared memory) or mpi.</summary>

@@ -30,7 +30,7 @@ internal sealed class DataParallelTraining(TrainOptions asked, int backups) : Tr
 
     /// <summary>Tells whether gradients are compressed.</summary>
     /// <exception cref="UsageException">They are to be, and cannot.</exception>
-    public static bool Compresses(TrainOptions asked) => asked is { Compression.Rules: var rules, Precision: not "fp32" }
+    public static bool Compresses(TrainOptions asked) => asked is { Compression.Rules: var rules, Precision: "bf16" }
         ? throw new UsageException(
             $"--compression is {rules}, which requires fp32 gradients, but --precision is {asked.Precision}: remove one of the two options")
         : asked.Compression is not null;

@@ -168,6 +168,11 @@ internal sealed class MeshTraining : TrainStrategy
                 + $"to replace failed workers, or --strategy {Mesh} to vary the number of data-parallel replicas");
         }
 
+        if (DividesLayers && asked.Lora is not null)
+        {
+            throw new UsageException("--lora does not work with tensor parallelism: use --strategy sharded, or a pipeline");
+        }
+
         if (DividesLayers && asked.Workload.Choice(asked.Model).TensorPlan is null)
         {
             string[] divisible =

@@ -31,7 +31,7 @@ internal sealed record SavedModel(string Folder, string Task, Evaluation? Evalua
         // A whole float32 copy is what skein predict will run, and needs no other rank, whatever the strategy.
         using nn.Module<Tensor, Tensor> whole = options.Workload.CreateModel(options.Model, options.Seed);
         Dictionary<string, Tensor> state = whole.state_dict();
-        foreach ((string name, Tensor value) in strategy.FullState(worker.Model))
+        foreach ((string name, Tensor value) in Lora.MergedState(worker.Model, strategy.FullState(worker.Model)))
         {
             using var noGradient = no_grad();
             state[name].copy_(value);

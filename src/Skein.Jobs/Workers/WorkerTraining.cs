@@ -21,6 +21,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
     private readonly QuantizationAwareTraining? quantization;
     private readonly GradualPruning? pruning;
     private readonly long parameterCount;
+    private readonly long? trainableCount;
     private readonly long bytesBefore;
 
     private WorkerTraining(Worker worker, TrainingData data, JoinedStrategy job, bool isSuccessor)
@@ -31,6 +32,13 @@ internal sealed class WorkerTraining : IAsyncDisposable
         if (rank == 0 && !isSuccessor && job.Notice is { } notice) Console.Error.WriteLine(notice);
 
         parameterCount = worker.Model.parameters().Sum(static parameter => parameter.numel());
+        if (options.Lora is not null)
+        {
+            trainableCount = worker.Model.parameters().Where(static one => one.requires_grad).Sum(static one => one.numel());
+            string share = $"{trainableCount:N0} of {parameterCount:N0} parameters";
+            if (rank == 0 && !isSuccessor) Console.Error.WriteLine($"LoRA: {Lora.Adapters(worker.Model).Count} adapters; training {share}");
+        }
+
         string? run = options.RunDirectory ?? RunFiles.LauncherDirectory;
         if (rank == 0) run = Path.GetFullPath(run ?? RunWriter.CreateDefaultDirectory(options.Workload.Name));
         // Launchers such as srun name no directory, so all ranks use rank 0's.
@@ -62,7 +70,8 @@ internal sealed class WorkerTraining : IAsyncDisposable
             VerifyReplicas = spec.VerifyReplicas,
             DetectAnomaly = spec.DetectAnomaly,
             PlannedStep = spec.PlannedStep is { } planned ? TimeSpan.FromSeconds(planned) : null,
-            LearningRate = ScheduleOf(options, data),
+            LearningRate = ScheduleSettings.Of(options, data.Train.Count),
+            MixedPrecision = PrecisionSettings.MixedOf(options.Precision),
             Validation = ValidationOf(options, data),
             StepCompleted = account is null ? null : account.Add,
             // The guard is last, so that the step that ends the run is recorded.
@@ -92,6 +101,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         try
         {
             if (options.Precision == "bf16") model.to(ScalarType.BFloat16);
+            LoraSettings.Apply(options.Lora, model);
             CompressionSettings.CheckRules(options, model);
             var worker = new Worker(options, place, group, device, model, data.Train);
             job = await options.Strategy.JoinAsync(worker, cancellationToken);
@@ -141,6 +151,8 @@ internal sealed class WorkerTraining : IAsyncDisposable
 
         var summary = TrainSummary.Of(options, worker.Group, parameterCount, report, evaluation, metrics, usage, checksum, directory);
         summary = saved!.AddTo(summary.WithCheckpoints(Trainer));
+        summary = summary with { TrainableParameters = trainableCount };
+        if (Trainer.MixedPrecision == MixedPrecision.Float16) summary = summary with { SkippedSteps = Trainer.OverflowSteps };
         if (elastic is not null) summary = summary.WithGenerations(elastic) with { Restarts = restarts };
         summary = LanguageUsage.Add(await job.ReportAsync(summary, usage, cancellationToken), options.Workload, peak);
         recording.Finish(usage, summary);
@@ -159,14 +171,6 @@ internal sealed class WorkerTraining : IAsyncDisposable
         recording.Dispose();
         await job.DisposeAsync();
         worker.Model.Dispose();
-    }
-
-    private static Func<long, double> ScheduleOf(TrainOptions options, TrainingData data)
-    {
-        // Not limited by --max-steps, so that a run that is stopped and resumed has the rates of an uninterrupted one.
-        long steps = options.Epochs * ((data.Train.Count + (long)options.BatchSize - 1) / options.BatchSize);
-        Func<long, long, double>? factor = options.Workload.LearningRateSchedule;
-        return step => options.Defaults.LearningRateAt(step, options.LearningRate) * (factor?.Invoke(step, steps) ?? 1);
     }
 
     private static Validation<(Tensor Features, Tensor Labels)>? ValidationOf(TrainOptions options, TrainingData data)

@@ -19,11 +19,12 @@ internal static class LearnedState
     public static IReadOnlyList<StateTensor> Of(
         Strategy strategy, nn.Module model, optim.Optimizer optimizer, TrainingState? saved = null)
     {
-        IReadOnlyList<ParameterHolder> holders = strategy.Layout.Holders(model);
+        IReadOnlyList<ParameterHolder> holders = strategy.LearnedHolders(model);
         return
         [
             .. holders.SelectMany(static holder => holder.Parts("model", holder.Parameter)),
             .. strategy.State(model),
+            .. strategy.FrozenBase is { } frozen ? [frozen.State()] : (StateTensor[])[],
             .. strategy is not IServedModel served ? OptimizerState.Of(optimizer, holders, saved?.OptimizerFields)
                 // Its names are known once it is read.
                 : saved is not null ? [] : served.PullState(),
@@ -42,6 +43,11 @@ internal static class LearnedState
         TrainingState saved, IReadOnlyList<StateTensor> parts, Strategy strategy, nn.Module model, Action? fits = null)
     {
         saved = saved.WithTiedNames(model);
+        if (strategy.FrozenBase?.DifferenceFrom(saved) is { } difference)
+        {
+            throw new InvalidDataException($"the saved state does not match this model: {difference}");
+        }
+
         string[] differences =
         [
             .. parts.Where(static part => part.Kind == "model").Select(saved.DifferenceFrom).OfType<string>(),
@@ -50,6 +56,7 @@ internal static class LearnedState
         if (differences.Length > 0)
         {
             string more = differences.Length > MostDifferences ? $", and {differences.Length - MostDifferences} more" : "";
+            if (strategy.FrozenBase is null && saved.Numbers(StateKinds.FrozenBase).Length > 0) more += "; it holds only LoRA adapters";
             throw new InvalidDataException(
                 $"the saved state does not match this model: {string.Join("; ", differences.Take(MostDifferences))}{more}");
         }

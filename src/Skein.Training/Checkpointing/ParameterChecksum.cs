@@ -22,7 +22,7 @@ public static class ParameterChecksum
     /// <summary>Returns the model's checksum after verifying that it is the same on all ranks. All ranks must call it together.</summary>
     /// <param name="strategy">The strategy that trained the model, attached; its ranks have the model, or parts of it.</param>
     /// <param name="model">The trained model, the same module on every rank.</param>
-    /// <param name="file">A safetensors file to which this rank also writes the parameters and buffers, or null.</param>
+    /// <param name="file">A safetensors file to which this rank also writes the model, with any LoRA adapters merged; or null.</param>
     /// <returns>64 lower-case hexadecimal digits.</returns>
     /// <exception cref="InvalidOperationException">The ranks' parameters differ; names the ranks.</exception>
     public static string Agree(Strategy strategy, nn.Module model, string? file = null)
@@ -33,7 +33,7 @@ public static class ParameterChecksum
         HashSet<string> hashed = [.. model.named_parameters().Select(static entry => entry.name)];
         IEnumerable<(string Name, Tensor Value)> state = Read(strategy.FullState(model), hashed, hash);
         if (file is null) foreach (var _ in state) { }
-        else SafeTensors.Write(file, state);
+        else SafeTensors.Write(file, Lora.MergedState(model, state));
 
         byte[] mine = hash.GetHashAndReset();
         double[] numbers = [.. mine.Select(static value => (double)value)];

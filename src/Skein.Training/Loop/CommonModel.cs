@@ -104,7 +104,7 @@ internal sealed class CommonModel : IDisposable
 
     private StateTensor[] Parts() =>
     [
-        .. strategy.Layout.Holders(model).SelectMany(static holder => holder.Parts(Kind, holder.Parameter)),
+        .. strategy.LearnedHolders(model).SelectMany(static holder => holder.Parts(Kind, holder.Parameter)),
         .. strategy.State(model).Where(static part => part.Kind == "buffer").Select(static part => part with { Kind = Kind }),
     ];
 

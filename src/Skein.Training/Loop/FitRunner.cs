@@ -16,9 +16,12 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
     public FitResult Run(bool mayResize, CancellationToken cancellationToken)
     {
         source.Open();
+        CheckPrecision();
         state.Attach();
         using TrainingCheckpoints? storage = state.Checkpoints.Open();
-        source.CheckAgreement(("the number of epochs", epochs), ("the validation", trainer.Validation is null ? null : "given"));
+        source.CheckAgreement(
+            ("the number of epochs", epochs), ("the validation", trainer.Validation is null ? null : "given"),
+            ("the mixed precision", trainer.MixedPrecision));
         using var modes = TrainingModes.Train(state.Model);
         // Other ranks' shards lay between this rank's, so later allocations do not fit into the gaps.
         if (state.Strategy.DividesParameters) NativePages.TrimHeap();
@@ -29,7 +32,13 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
 
         using ModuleSpans? modules = ModuleSpans.Of(state.Model);
         var clock = new StepClock(state.Strategy, modules);
-        var batch = new StepBatch<TBatch>(trainer.Objective) { Trained = state.Optimizer.WithGradients, Clock = clock };
+        var batch = new StepBatch<TBatch>(trainer.Objective)
+        {
+            Trained = state.Optimizer.WithGradients,
+            Clock = clock,
+            Precision = trainer.MixedPrecision is { } mixed ? (mixed.Type, state.Device.type) : null,
+            Scaler = state.Scaler,
+        };
         using AnomalyWatch? anomalies = trainer.DetectAnomaly ? AnomalyWatch.Of(state.Model, batch, state.Strategy.Rank) : null;
         batch.Anomalies = anomalies;
         ValidationCallback<TBatch>? validation = trainer.Validation is { } settings ? new(settings, trainer.Evaluator, state) : null;
@@ -53,6 +62,15 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         ];
         fit.Callbacks = [.. callbacks.OfType<ITrainerCallback>()];
         return Train(fit, CreateStep(batch), validation);
+    }
+
+    private void CheckPrecision()
+    {
+        if (state.Scaler is null) return;
+        LossScaler.CheckSupport(state.Strategy);
+        if (!trainer.DetectAnomaly) return;
+        throw new NotSupportedException(
+            $"{nameof(trainer.DetectAnomaly)} would report the overflows that float16 loss scaling expects: use bfloat16 or float32");
     }
 
     private FitResult Train(FitState fit, OptimizerStep<TBatch> step, ValidationCallback<TBatch>? validation)

@@ -32,6 +32,9 @@ internal sealed class TrainerState
 
     public Schedules Schedules { get; } = new(null, null);
 
+    /// <summary>The loss scale; null unless training in float16.</summary>
+    public LossScaler? Scaler { get; set; }
+
     public ExtraState Extra { get; } = new();
 
     public LoggedMetrics Metrics { get; } = new();
@@ -131,8 +134,10 @@ internal sealed class TrainerState
     public long LargestOfRanks(long own) => (long)Strategy.Gather([own]).Max(static rank => rank[0]);
 
     private IReadOnlyList<StateTensor> Parts(TrainingState? saved = null) => isPrepared
-        ? [.. LearnedState.Of(Strategy, Model, Optimizer.Current!, saved), PositionTensor(), .. Extra.State()]
+        ? [.. LearnedState.Of(Strategy, Model, Optimizer.Current!, saved), PositionTensor(), .. Extra.State(), .. ScalerState()]
         : throw new InvalidOperationException("the trainer has no state yet: call FitAsync first");
+
+    private StateTensor[] ScalerState() => Scaler is null ? [] : [Scaler.State()];
 
     private StateTensor PositionTensor()
     {

@@ -91,6 +91,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
             OwnSamples = step.Batch.LocalSize,
         });
         state.Metrics.SetAll(info.Metrics);
+        if (state.Scaler is { } scaler) state.Metrics.Set("loss_scale", scaler.Scale);
         return info;
     }
 }

@@ -131,7 +131,7 @@ internal sealed class RecomputedLayer(string layerName, nn.Module<Tensor, Tensor
 
     private sealed class Recomputation : autograd.SingleTensorFunction<Recomputation>
     {
-        private const string Layer = "layer", NeedsGradient = "needs gradient", Generator = "generator";
+        private const string Layer = "layer", NeedsGradient = "needs gradient", Generator = "generator", Precision = "precision";
 
         public override string Name => nameof(Recomputation);
 
@@ -143,6 +143,7 @@ internal sealed class RecomputedLayer(string layerName, nn.Module<Tensor, Tensor
             if (wrapper.Trains) ctx.save_data(Generator, GeneratorState());
             ctx.save_for_backward([input]);
             ctx.save_data(Layer, wrapper);
+            if (Autocast.Current is { } cast) ctx.save_data(Precision, cast);
             ctx.save_data(NeedsGradient, input.requires_grad);
             Tensor output = wrapper.Layer.call(input);
             return ReferenceEquals(output, input) ? output.alias() : output;
@@ -164,6 +165,7 @@ internal sealed class RecomputedLayer(string layerName, nn.Module<Tensor, Tensor
                 Tensor output;
                 try
                 {
+                    using Autocast? cast = ctx.get_data(Precision) is Autocast first ? new(first.Type, first.Device) : null;
                     output = Again(wrapper, input, (byte[]?)ctx.get_data(Generator));
                 }
                 catch (ExternalException error) when (error.Message.Contains("in-place", StringComparison.Ordinal))

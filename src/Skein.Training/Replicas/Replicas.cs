@@ -24,7 +24,22 @@ internal static class Replicas
     {
         ParameterData.CheckPresent(model);
         Check(group, model);
-        Unify(group, [.. model.parameters(), .. model.buffers()], root);
+        if (Lora.IsApplied(model)) CheckBase(group, model);
+        Unify(group, [.. Sent(model), .. model.buffers()], root);
+    }
+
+    /// <summary>Returns the parameters that ranks send to each other: all but the frozen base of a model with LoRA adapters.</summary>
+    public static IEnumerable<Tensor> Sent(nn.Module model)
+    {
+        IReadOnlySet<string> frozen = Lora.BaseNames(model);
+        return model.named_parameters().Where(entry => !frozen.Contains(entry.name)).Select(static entry => entry.parameter);
+    }
+
+    /// <summary>Returns a line with the name and hash of each parameter that is not <see cref="Sent"/>.</summary>
+    public static string[] DescribeBase(nn.Module model)
+    {
+        IReadOnlySet<string> frozen = Lora.BaseNames(model);
+        return [.. model.named_parameters().Where(one => frozen.Contains(one.name)).Select(one => $"{one.name}\t{Hash(one.parameter):x16}")];
     }
 
     /// <summary>The same for tensors that are alike on all ranks.</summary>
@@ -118,6 +133,14 @@ internal static class Replicas
         (Tensor flat, bool isView) = Flatten(tensor);
         foreach (Tensor piece in Pieces(flat)) exchange(piece);
         if (!isView) RepeatedElements.Overwrite(tensor, flat.view(tensor.shape));
+    }
+
+    private static void CheckBase(ProcessGroup group, nn.Module model)
+    {
+        if (Difference(group, DescribeBase(model)) is not { } difference) return;
+        throw new InvalidOperationException(
+            $"the ranks hold different base models, which LoRA does not broadcast: the hash of {difference}; load the same weights on "
+            + "every rank");
     }
 
     private static (int Index, string Sides)? FirstDifference(ProcessGroup group, string[] lines, Func<string[], string> describe) =>

@@ -12,8 +12,10 @@ internal static class StateKinds
     public const string Stream = "stream";
     public const string Stopped = "stopped";
     public const string Extra = "extra";
+    public const string FrozenBase = "frozen-base";
+    public const string LossScale = "loss-scale";
 
     /// <summary>Returns whether <paramref name="kind"/> is one of these.</summary>
     public static bool IsOfTrainer(string kind) =>
-        kind is Losses or EpochLoss or Evaluations or Fits or Best or Schedule or Stream or Stopped or Extra;
+        kind is Losses or EpochLoss or Evaluations or Fits or Best or Schedule or Stream or Stopped or Extra or FrozenBase;
 }

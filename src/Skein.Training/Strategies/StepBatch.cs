@@ -47,6 +47,12 @@ public abstract class StepBatch
     /// <summary>The clock on which the time of the passes is booked; null: it is not booked.</summary>
     internal StepClock? Clock { get; init; }
 
+    /// <summary>The type and device of autocast in the forward passes; null without mixed precision.</summary>
+    internal (ScalarType Type, DeviceType Device)? Precision { get; init; }
+
+    /// <summary>Scales the loss before each backward pass; null unless training in float16.</summary>
+    internal LossScaler? Scaler { get; init; }
+
     /// <summary>True if this rank wants the training to end after this step.</summary>
     public bool StopRequested => Requests != ControlRequests.None;
 
@@ -119,8 +125,12 @@ public abstract class StepBatch
         OwnLossIsFinite &= double.IsFinite(value);
         ownLosses += term.Weight is null ? value * counts : value;
         ownWeight += counts;
-        return (factor == 1 ? term.Loss : term.Loss * factor, factor * value);
+        double scaled = factor * (Scaler?.Scale ?? 1);
+        return (scaled == 1 ? term.Loss : term.Loss * scaled, factor * value);
     }
+
+    /// <summary>Opens the scope of a forward pass and its loss; null without mixed precision.</summary>
+    internal Autocast? BeginForward() => Precision is var (type, device) ? new Autocast(type, device) : null;
 
     /// <summary>Returns what this rank has found in a step, for all to agree on.</summary>
     internal StepOutcome Outcome(float loss) => new(loss, StopRequested, (float)Weight);
@@ -144,7 +154,9 @@ public abstract class StepBatch
             using DisposeScope scope = NewDisposeScope();
             AtWork = i;
             Clock?.Enter(StepPhase.Forward);
-            (Tensor part, double value) = Part(Run(i), i, scale);
+            LossTerm term;
+            using (BeginForward()) term = Run(i);
+            (Tensor part, double value) = Part(term, i, scale);
             Clock?.Enter(StepPhase.Backward);
             backward(part, i == passes - 1);
             total += value;

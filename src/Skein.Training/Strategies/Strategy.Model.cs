@@ -69,6 +69,14 @@ public abstract partial class Strategy
     /// <summary>The parameters that require a gradient, of the attached model, each once.</summary>
     internal IReadOnlyList<Parameter> Trained { get; private set; } = [];
 
+    /// <summary>The frozen base of an attached model with LoRA adapters; null for other models.</summary>
+    internal FrozenBase? FrozenBase { get; private set; }
+
+    /// <summary>Returns this rank's parameter holders that belong to the training state: all but those of a frozen LoRA base.</summary>
+    internal IReadOnlyList<ParameterHolder> LearnedHolders(nn.Module model) => FrozenBase is { } frozen
+        ? [.. Layout.Holders(model).Where(holder => !holder.Pieces.Any(piece => frozen.Contains(piece.Name)))]
+        : Layout.Holders(model);
+
     /// <summary>The copy in single precision that an optimizer updates in place of a parameter, or that itself.</summary>
     private protected Parameter OptimizedOf(Parameter parameter) => masters?.Of(parameter) ?? parameter;
 

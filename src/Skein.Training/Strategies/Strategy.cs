@@ -23,6 +23,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     private OptimizedParameters? offered;
     private ProcessGroup? joined;
     private ModuleSpans? modules;
+    private AdapterProbe? probe;
 
     /// <summary>
     /// Joins the job started by the launcher and creates a strategy that owns the process group and disposes it. Without a launcher, the
@@ -107,11 +108,16 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
             throw new InvalidOperationException($"another model is already attached; use one {GetType().Name} for each model");
         }
 
+        CheckAdapters(model);
         Parameter[] trained = ModelParameters.Trainable(model);
         masters?.Of(trained);
         Prepare(model, this.model is null || !trained.SequenceEqual(Trained, ModelParameters.Identity));
         Trained = ModelParameters.Trainable(model);
         this.model = model;
+        // An inner strategy has only a part of the model.
+        if (CompleteGradients is not null) return;
+        FrozenBase = FrozenBase.Of(model, () => Layout.Holders(model), Others.Groups);
+        probe = FrozenBase is null ? null : new AdapterProbe(model);
     }
 
     /// <summary>
@@ -201,6 +207,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
                 + $"strategy.{nameof(OptimizedParameters)}(model)");
         }
 
+        if (weight > 0) probe?.CheckAnyCalled();
         DenseGradients.Make(Trained);
         long began = Stopwatch.GetTimestamp();
         modules?.EndBackward(began);
@@ -226,6 +233,9 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     internal StepOutcome Run(TrainingStep step)
     {
         step.Owner = this;
+        // The passes of a custom training loop have already run.
+        step.Probe = step.Batch is null ? null : probe;
+        step.Probe?.Begin();
         try
         {
             return Step(step);
@@ -235,6 +245,16 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
             IsConsistent &= !step.HasChanged;
             throw;
         }
+        finally
+        {
+            step.Probe?.End();
+        }
+    }
+
+    private void CheckAdapters(nn.Module model)
+    {
+        if (this is TensorParallel or IServedModel) Lora.Refuse(model, GetType().Name);
+        (this as ModelParallelStrategy)?.Inner.CheckAdapters(model);
     }
 
     /// <summary>Leaves the job cleanly and frees the strategy's memory. A process group supplied by the caller stays open.</summary>

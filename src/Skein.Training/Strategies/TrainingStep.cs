@@ -63,6 +63,9 @@ public class TrainingStep
     /// <summary>Looks at what the ranks have agreed on, before anything is updated.</summary>
     internal Action<StepOutcome>? Agreed { get; init; }
 
+    /// <summary>Finds layers that bypass their LoRA adapters; null without adapters.</summary>
+    internal AdapterProbe? Probe { get; set; }
+
     /// <summary>Changes the normalized gradients before they are clipped.</summary>
     internal Action? AdjustGradients { get; init; }
 
@@ -172,27 +175,40 @@ public class TrainingStep
     /// <summary>Updates what the optimizer has, once its gradients are there.</summary>
     internal virtual StepOutcome Apply(StepOutcome agreed)
     {
+        Probe?.Check();
         Agreed?.Invoke(agreed);
         StepPhase before = batch?.Clock?.Enter(StepPhase.Optimizer) ?? default;
-        if (IsSum) Divide(agreed.Weight);
+        if (Normalize(agreed)) Optimize();
+        batch?.Clock?.Enter(before);
+        return agreed;
+    }
+
+    /// <summary>Divides the gradients by the loss's weight and scale. Returns false on all ranks if they have overflowed.</summary>
+    private bool Normalize(StepOutcome agreed)
+    {
+        LossScaler? scaler = batch?.Scaler;
+        Divide((IsSum ? agreed.Weight : 1) * (scaler?.Scale ?? 1));
+        return scaler is null || scaler.Update(double.IsFinite(Owner.Layout.SquaredGradientNorm(static _ => 1)));
+    }
+
+    private void Optimize()
+    {
         AdjustGradients?.Invoke();
         if (MaxValue is { } value) nn.utils.clip_grad_value_(updated, value);
         if (MaxNorm is { } norm) GradientNorm = Clip(norm);
         else if (MeasuresNorm) GradientNorm = Math.Sqrt(Owner.Layout.SquaredGradientNorm(static _ => 1));
         HasChanged = true;
         Optimizer.step();
-        batch?.Clock?.Enter(before);
-        return agreed;
     }
 
-    private void Divide(float by)
+    private void Divide(double by)
     {
         if (by == 1) return;
         using var noGradient = no_grad();
         foreach (Parameter parameter in updated)
         {
             using Tensor? gradient = parameter.grad;
-            if (by > 0) gradient?.mul_(1 / (double)by);
+            if (by > 0) gradient?.mul_(1 / by);
             else parameter.grad = null;
         }
     }

@@ -25,12 +25,12 @@ public static class ModelFolder
     // Larger embedding tables are on parameter servers because no worker can hold them.
     private const long LargestRemoteTable = 64 << 20;
 
-    /// <summary>Writes the folder for a model that this process holds completely.</summary>
+    /// <summary>Writes the folder for a model that this process holds completely. LoRA adapters are saved merged.</summary>
     /// <inheritdoc cref="Write(string, ModelDescription, IEnumerable{ValueTuple{string, Tensor}})"/>
     public static void Write(string folder, ModelDescription description, nn.Module model)
     {
         ArgumentNullException.ThrowIfNull(model);
-        Write(folder, description, model.state_dict().Select(static entry => (entry.Key, entry.Value)));
+        Write(folder, description, Lora.MergedState(model, model.state_dict().Select(static entry => (entry.Key, entry.Value))));
     }
 
     /// <summary>
@@ -47,7 +47,7 @@ public static class ModelFolder
         ArgumentNullException.ThrowIfNull(model);
         ArgumentNullException.ThrowIfNull(strategy);
         if (folder is null) foreach (var _ in strategy.FullState(model)) { }
-        else Write(folder, description, strategy.FullState(model).Concat(RemoteTables(model)));
+        else Write(folder, description, Lora.MergedState(model, strategy.FullState(model)).Concat(RemoteTables(model)));
     }
 
     /// <summary>

@@ -82,7 +82,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         if (state.Membership is not null && fit.Strategy.DividesParameters)
         {
             string[] own =
-                [.. fit.Strategy.Layout.Holders(fit.Model).SelectMany(static holder => holder.Pieces).Select(static piece => piece.Name)];
+                [.. fit.Strategy.LearnedHolders(fit.Model).SelectMany(static holder => holder.Pieces).Select(static piece => piece.Name)];
             sharded.UnionWith(Agreement.Gather(fit.Strategy.Others.Groups, own).All.SelectMany(static names => names));
         }
 

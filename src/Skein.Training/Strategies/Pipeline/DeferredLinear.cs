@@ -28,7 +28,7 @@ internal sealed class DeferredLinear : nn.Module<Tensor, Tensor>, IQuantizableLi
     public bool QuantizesWeight { get; set; }
 
     public override Tensor forward(Tensor input) => QuantizesWeight ? nn.functional.linear(input, FakeQuantization.Weight(weight), bias)
-        : is_grad_enabled() && weight.requires_grad ? Function.apply(input, gradients.Anchor.Input, this)
+        : is_grad_enabled() && weight.requires_grad ? Function.apply(Cast(input), gradients.Anchor.Input, this)
         : nn.functional.linear(input, weight, bias);
 
     protected override void Dispose(bool disposing)
@@ -44,17 +44,21 @@ internal sealed class DeferredLinear : nn.Module<Tensor, Tensor>, IQuantizableLi
         Tensor rows = input.reshape(-1, input.shape[^1]), gradient = outputGradient.reshape(-1, outputGradient.shape[^1]);
         using (Tensor? present = weight.grad)
         {
-            if (present is null) weight.grad = gradient.t().mm(rows);
-            else present.addmm_(gradient.t(), rows);
+            if (present is null) weight.grad = gradient.t().mm(rows).to(weight.dtype);
+            else if (present.dtype == rows.dtype) present.addmm_(gradient.t(), rows);
+            else present.add_(gradient.t().mm(rows));
         }
 
         if (bias is not { requires_grad: true }) return;
         using (Tensor? present = bias.grad)
         {
-            if (present is null) bias.grad = gradient.sum(dim: 0);
+            if (present is null) bias.grad = gradient.sum(dim: 0).to(bias.dtype);
             else present.add_(gradient.sum(dim: 0));
         }
     }
+
+    // The backward pass runs outside autocast, so it needs the input in the type that the forward pass computed in.
+    private static Tensor Cast(Tensor input) => Autocast.Current is { } cast && input.dtype == float32 ? input.to(cast.Type) : input;
 
     private sealed class Function : autograd.SingleTensorFunction<Function>
     {
@@ -78,7 +82,7 @@ internal sealed class DeferredLinear : nn.Module<Tensor, Tensor>, IQuantizableLi
             {
                 using var noGradient = no_grad();
                 input = ctx.get_saved_variables()[0];
-                if ((bool)ctx.get_data("input needs it")) inputGradient = grad_output.matmul(layer.weight);
+                if ((bool)ctx.get_data("input needs it")) inputGradient = grad_output.matmul(layer.weight.to(grad_output.dtype));
                 layer.gradients.Add(layer, input, grad_output);
             });
             // Where nobody asks for the gradient, or it is missing after an error, anything of its shape will do.
@@ -107,7 +111,7 @@ internal sealed class DeferredGradients
     {
         foreach ((string name, nn.Module module) in root.named_modules().ToArray())
         {
-            if (module is Linear linear && ModuleTree.CanReplace(root, name))
+            if (module is Linear linear && !Lora.IsApplied(linear) && ModuleTree.CanReplace(root, name))
             {
                 ModuleTree.Replace(root, name, new DeferredLinear(linear, this));
             }

@@ -10,8 +10,10 @@ internal static class LayerPartition
     /// <param name="chunks">How many chunks, each of at least one layer.</param>
     /// <param name="bytes">Of each layer.</param>
     /// <param name="limit">The most bytes of a chunk.</param>
+    /// <param name="isTrained">Which layers are trainable, if every chunk needs such a layer; else null.</param>
     /// <exception cref="ArgumentException">There are more chunks than layers, or no partition keeps the limit.</exception>
-    public static int[] Balance(IReadOnlyList<double> costs, int chunks, IReadOnlyList<long> bytes, long limit = long.MaxValue)
+    public static int[] Balance(
+        IReadOnlyList<double> costs, int chunks, IReadOnlyList<long> bytes, long limit = long.MaxValue, bool[]? isTrained = null)
     {
         int layers = costs.Count;
         // [chunks used, layers used]: the smallest possible largest cost, and where the last of these chunks begins.
@@ -28,11 +30,14 @@ internal static class LayerPartition
             {
                 double cost = 0;
                 long held = 0;
+                bool trains = isTrained is null;
                 for (int first = end - 1; first >= used - 1; first--)
                 {
                     cost += costs[first];
                     held += bytes[first];
                     if (held > limit) break;
+                    trains = trains || isTrained![first];
+                    if (!trains) continue;
                     double largest = Math.Max(best[used - 1, first], cost);
                     if (largest >= best[used, end]) continue;
                     best[used, end] = largest;

@@ -188,7 +188,11 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
             costs = AverageOverRanks(Group.Rank == 0 ? LayerCosts.Measure(layers, options.Sample!) : new double[layers.Length]);
         }
 
-        return LayerPartition.Balance(costs, chunks, bytes, (options.StageMemoryBytes ?? long.MaxValue) / options.Schedule.Chunks);
+        // LoRA freezes whole layers, such as embeddings and the head, and a stage must have something to train.
+        bool[] trained = [.. layers.Select(static layer => layer.parameters().Any(static parameter => parameter.requires_grad))];
+        bool spreads = Lora.IsApplied(model) && trained.Count(true) >= chunks;
+        long limit = (options.StageMemoryBytes ?? long.MaxValue) / options.Schedule.Chunks;
+        return LayerPartition.Balance(costs, chunks, bytes, limit, spreads ? trained : null);
     }
 
     private void TakeChanges()

@@ -122,6 +122,7 @@ internal sealed class StageRun(
             if (input.is_floating_point()) input.requires_grad_(true);
         }
 
+        using Autocast? precision = batch.BeginForward();
         // A layer may change its input in place, which a leaf of the graph does not allow.
         Tensor output = stage.Forward(chunk, input.requires_grad ? BackwardNotice.At(input, static () => { }) : input);
         double loss = 0;

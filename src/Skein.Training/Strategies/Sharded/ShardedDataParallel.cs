@@ -194,7 +194,9 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
     protected internal override void OnRestored(nn.Module model, IReadOnlySet<string> names)
     {
         using var noGradient = no_grad();
-        foreach (ShardedUnit unit in units) unit.TakeShards();
+        // A frozen LoRA base is never restored.
+        bool hasBase = Lora.IsApplied(model);
+        foreach (ShardedUnit unit in units.Where(unit => unit.IsTrained || !hasBase)) unit.TakeShards();
     }
 
     double IModelLayout.SquaredGradientNorm(Func<Parameter, double> weight)

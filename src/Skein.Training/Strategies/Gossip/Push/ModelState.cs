@@ -19,8 +19,8 @@ internal static class ModelState
     private const byte Different = 1;
     private const byte Ended = 2;
 
-    /// <summary>The parameters and buffers.</summary>
-    public static Tensor[] Of(nn.Module model) => [.. model.parameters().Cast<Tensor>().Concat(model.buffers())];
+    /// <summary>The parameters and buffers that peers send to each other.</summary>
+    public static Tensor[] Of(nn.Module model) => [.. Replicas.Sent(model).Concat(model.buffers())];
 
     /// <summary>The most bytes of an answer to who comes.</summary>
     public static int MaximumLength(nn.Module model) => checked(1 + Unsafe.SizeOf<Admission>() + TensorBytes.Length(Of(model)));
@@ -75,5 +75,5 @@ internal static class ModelState
     ];
 
     private static byte[] Fingerprint(nn.Module model) =>
-        SHA256.HashData(Encoding.UTF8.GetBytes(string.Join('\n', Replicas.Describe(model))));
+        SHA256.HashData(Encoding.UTF8.GetBytes(string.Join('\n', Replicas.Describe(model).Concat(Replicas.DescribeBase(model)))));
 }

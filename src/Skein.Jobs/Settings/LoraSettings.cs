@@ -1,0 +1,67 @@
+using Skein.Training;
+using Skein.Workloads;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>Reads <c>--lora</c> and its options, and applies them to a model.</summary>
+internal static class LoraSettings
+{
+    /// <summary>The options that need <c>--lora</c>.</summary>
+    public static IReadOnlyList<string> Details { get; } = ["--lora-alpha", "--lora-dropout", "--lora-targets", "--lora-trainable"];
+
+    /// <summary>Returns the job's adapter settings, with the workload's defaults; null without <c>--lora</c>.</summary>
+    /// <exception cref="UsageException">A value is out of range, or an option needs <c>--lora</c>.</exception>
+    public static LoraOptions? Read(JobSpec spec, Workload? workload)
+    {
+        if (spec.Lora is not { } rank)
+        {
+            return Details.FirstOrDefault(spec.Has) is { } option ? throw new UsageException($"{option} needs --lora RANK") : null;
+        }
+
+        if (spec.Sparsity is not null || spec.QuantizationAware)
+        {
+            throw new UsageException(
+                $"{(spec.QuantizationAware ? "--quantization-aware" : "--sparsity")} does not work with --lora, because merging the "
+                + "adapters changes every weight: remove one of the two options, or shrink the model in skein export");
+        }
+
+        if (spec.LoraDropout is not (null or (>= 0 and < 1)))
+        {
+            throw new UsageException($"--lora-dropout is {spec.LoraDropout}, but must be at least 0 and below 1");
+        }
+
+        var options = new LoraOptions
+        {
+            Rank = (int)Usage.Within("--lora", rank, 1, 4096),
+            Alpha = spec.LoraAlpha is { } alpha ? Usage.Within("--lora-alpha", alpha, 1e-6, 1e6) : null,
+            Dropout = spec.LoraDropout ?? 0,
+            Targets = Patterns("--lora-targets", spec.LoraTargets),
+            Trainable = Patterns("--lora-trainable", spec.LoraTrainable),
+            Seed = spec.Seed ?? 0,
+        };
+        return workload?.ConfigureLora?.Invoke(options) ?? options;
+    }
+
+    /// <summary>Adds the adapters to a model, unless <paramref name="options"/> is null.</summary>
+    /// <exception cref="UsageException">A pattern matches nothing, or the model has no linear layer.</exception>
+    public static void Apply(LoraOptions? options, nn.Module model)
+    {
+        try
+        {
+            if (options is not null) Lora.Apply(model, options);
+        }
+        catch (ArgumentException error)
+        {
+            throw new UsageException($"--lora: {error.Message}");
+        }
+    }
+
+    private static string[] Patterns(string option, string? text) =>
+        text?.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries) switch
+        {
+            null => [],
+            [] => throw new UsageException($"{option} is empty: pass names separated by commas, such as query,value"),
+            var patterns => patterns,
+        };
+}

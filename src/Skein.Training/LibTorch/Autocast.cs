@@ -1,0 +1,95 @@
+using System.Runtime.InteropServices;
+using Skein.Training.LibTorch;
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// A scope in which this thread runs matrix products and convolutions in half precision, like <c>torch.autocast</c>. Parameters keep their
+/// type. Run the forward pass and the loss inside it, and the backward pass outside. A <see cref="Trainer{TBatch}"/> does this itself; see
+/// <see cref="Trainer{TBatch}.MixedPrecision"/>.
+/// </summary>
+public sealed unsafe class Autocast : IDisposable
+{
+    [ThreadStatic]
+    private static Autocast? current;
+
+    private readonly Autocast? outer = current;
+    private readonly (bool IsEnabled, ScalarType Type, bool Caches) before;
+    private bool isDisposed;
+
+    /// <summary>Enables autocast on this thread until the scope is disposed.</summary>
+    /// <param name="type">BFloat16 or Float16.</param>
+    /// <param name="device">The kind of device whose operators are cast.</param>
+    /// <exception cref="NotSupportedException">This build of LibTorch does not export autocast.</exception>
+    public Autocast(ScalarType type, DeviceType device = DeviceType.CPU)
+    {
+        if (type is not (ScalarType.BFloat16 or ScalarType.Float16))
+        {
+            throw new ArgumentOutOfRangeException(nameof(type), type, "autocast computes in BFloat16 or Float16");
+        }
+
+        (Type, Device) = (type, device);
+        Exports native = Exports.Instance.Value;
+        before = (native.IsEnabled((int)device) != 0, (ScalarType)native.TypeOf((int)device), native.IsCaching() != 0);
+        // A cached copy of a weight would outlive its ZeRO shard, and would have no graph if it was first made without gradients.
+        Set(true, type, caches: false);
+        current = this;
+    }
+
+    /// <summary>The innermost open scope of this thread; null if there is none.</summary>
+    internal static Autocast? Current => current;
+
+    internal static bool IsOn => current is not null;
+
+    internal ScalarType Type { get; }
+
+    internal DeviceType Device { get; }
+
+    /// <summary>Restores the thread's previous setting.</summary>
+    public void Dispose()
+    {
+        if (isDisposed) return;
+        (isDisposed, current) = (true, outer);
+        Set(before.IsEnabled, before.Type, before.Caches);
+    }
+
+    private void Set(bool isEnabled, ScalarType type, bool caches)
+    {
+        Exports.Instance.Value.SetCaching(caches ? 1 : 0);
+        Exports.Instance.Value.SetType((int)Device, (int)type);
+        Exports.Instance.Value.SetEnabled((int)Device, isEnabled ? 1 : 0);
+    }
+
+    /// <summary>The functions of <c>at::autocast</c>, which TorchSharp does not wrap, by their Itanium ABI names.</summary>
+    private sealed class Exports
+    {
+        public static readonly Lazy<Exports> Instance = new(static () => new Exports());
+
+        public readonly delegate* unmanaged<int, byte> IsEnabled =
+            (delegate* unmanaged<int, byte>)Find("19is_autocast_enabledEN3c1010DeviceTypeE");
+
+        public readonly delegate* unmanaged<int, int, void> SetEnabled =
+            (delegate* unmanaged<int, int, void>)Find("20set_autocast_enabledEN3c1010DeviceTypeEb");
+
+        public readonly delegate* unmanaged<int, sbyte> TypeOf =
+            (delegate* unmanaged<int, sbyte>)Find("18get_autocast_dtypeEN3c1010DeviceTypeE");
+
+        public readonly delegate* unmanaged<int, int, void> SetType =
+            (delegate* unmanaged<int, int, void>)Find("18set_autocast_dtypeEN3c1010DeviceTypeENS1_10ScalarTypeE");
+
+        public readonly delegate* unmanaged<byte> IsCaching = (delegate* unmanaged<byte>)Find("25is_autocast_cache_enabledEv");
+
+        public readonly delegate* unmanaged<int, void> SetCaching = (delegate* unmanaged<int, void>)Find("26set_autocast_cache_enabledEb");
+
+        private static nint Find(string name)
+        {
+            NativeLibTorch.Load();
+            const string File = "libtorch_cpu.so";
+            return NativeLibrary.TryLoad(File, out nint library) && NativeLibrary.TryGetExport(library, $"_ZN2at8autocast{name}", out nint f)
+                ? f
+                : throw new NotSupportedException($"mixed precision needs autocast from {File}, which is not available: train in float32");
+        }
+    }
+}
