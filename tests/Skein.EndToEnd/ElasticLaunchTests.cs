@@ -1,4 +1,5 @@
 using Skein.Collectives.Tests.Rendezvous;
+using Skein.TestKit;
 
 namespace Skein.EndToEnd;
 
@@ -7,7 +8,7 @@ public sealed class ElasticLaunchTests(RedisServer redis) : IClassFixture<RedisS
 {
     private static readonly TimeSpan Soon = TimeSpan.FromSeconds(60);
 
-    private readonly int port = SkeinProcess.FreePort();
+    private readonly int port = LoopbackPorts.Free();
     private readonly string name = Guid.NewGuid().ToString("N");
 
     [Fact]

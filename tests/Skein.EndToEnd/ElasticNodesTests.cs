@@ -1,6 +1,7 @@
 using System.Globalization;
 using System.Text.Json;
 using Skein.Collectives.Tests.Rendezvous;
+using Skein.TestKit;
 
 namespace Skein.EndToEnd;
 
@@ -16,7 +17,7 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
 
     private readonly string folder = Directory.CreateTempSubdirectory("skein-elastic-").FullName;
     private readonly string name = Guid.NewGuid().ToString("N");
-    private readonly int port = SkeinProcess.FreePort();
+    private readonly int port = LoopbackPorts.Free();
     private readonly List<SkeinProcess> started = [];
     private NetworkOfHosts? network;
     // At a tenth of a second each, long enough for what is to happen; who is alone needs no network, and is done at once.

@@ -1,9 +1,11 @@
+using Skein.TestKit;
+
 namespace Skein.EndToEnd;
 
 /// <summary>Whole jobs over encrypted connections: every kind of connection that a job has.</summary>
 public sealed class EncryptionTests : IDisposable
 {
-    private readonly int port = SkeinProcess.FreePort();
+    private readonly int port = LoopbackPorts.Free();
     private readonly string directory = Directory.CreateTempSubdirectory("skein-encryption-").FullName;
 
     public void Dispose() => Directory.Delete(directory, recursive: true);

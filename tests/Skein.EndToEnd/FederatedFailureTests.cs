@@ -1,4 +1,5 @@
 using Skein.Federated;
+using Skein.TestKit;
 
 namespace Skein.EndToEnd;
 
@@ -50,7 +51,7 @@ public sealed class FederatedFailureTests(TrainingRuns runs) : IDisposable
             "unshare", [],
             [
                 "--mount", "sh", "-c", "mount -t tmpfs -o size=2m tmpfs \"$0\" && exec \"$@\"", State, "dotnet", SkeinProcess.Program,
-                .. Server("127.0.0.1:0", Rounds),
+                .. Server($"127.0.0.1:{LoopbackPorts.Free()}", Rounds),
             ]);
         string address = await server.AddressAsync(), seen = $"/proc/{server.Id}/root{State}", ballast = Path.Combine(seen, "ballast");
         await using SkeinProcess device = SkeinProcess.Start(Device(address, seen));

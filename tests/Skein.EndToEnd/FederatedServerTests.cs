@@ -21,7 +21,7 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
     {
         string[] fewer = ["--compression", "topk:0.1", "--model-compression", "fp16"];
         JsonElement simulated = await SimulateAsync("scaffold", 2, fewer);
-        await using SkeinProcess server = StartServer("127.0.0.1:0", "scaffold", 2, options: fewer);
+        await using SkeinProcess server = StartServer($"127.0.0.1:{LoopbackPorts.Free()}", "scaffold", 2, options: fewer);
         string address = await server.AddressAsync();
         SkeinProcess[] clients = [.. Enumerable.Range(0, Clients).Select(client => StartClient(client, address))];
         try
@@ -73,7 +73,7 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
     {
         const int Rounds = 20, Kills = 4;
         JsonElement undisturbed = await SimulateAsync("fedavgm:0.5", Rounds);
-        string address = $"127.0.0.1:{SkeinProcess.FreePort()}";
+        string address = $"127.0.0.1:{LoopbackPorts.Free()}";
         var random = new Random(6);
         var processes = new List<SkeinProcess>();
         try

@@ -3,6 +3,7 @@ using System.Net;
 using System.Net.Sockets;
 using Skein.Collectives.Recording;
 using Skein.Collectives.Rendezvous;
+using Skein.TestKit;
 
 namespace Skein.EndToEnd;
 
@@ -17,7 +18,7 @@ public sealed class LauncherEdgeTests : IDisposable
     private static readonly string Worker = Path.Combine(AppContext.BaseDirectory, "Skein.TestWorker.dll");
 
     private readonly string directory = Directory.CreateTempSubdirectory("skein-edges-").FullName;
-    private readonly int port = SkeinProcess.FreePort();
+    private readonly int port = LoopbackPorts.Free();
 
     public void Dispose() => Directory.Delete(directory, recursive: true);
 

@@ -1,6 +1,4 @@
 using System.Globalization;
-using System.Net;
-using System.Net.Sockets;
 using System.Text.Json;
 using System.Text.RegularExpressions;
 using Skein.TestKit;
@@ -36,7 +34,7 @@ public sealed partial class ParameterServerLaunchTests : IDisposable
         Result alone = Assert.Single(await ResultsAsync(SkeinProcess.StartProgram("dotnet", [], Sample)));
 
         // An address of this host that is not the default one: all have to listen there.
-        string rendezvous = $"127.0.0.2:{FreePort()}";
+        string rendezvous = $"127.0.0.2:{LoopbackPorts.Free()}";
         SkeinProcess first = Node(0), second = Node(1);
         Result[] workers = [.. await ResultsAsync(first), .. await ResultsAsync(second)];
         AssertTrainedAlike(alone, workers);
@@ -186,13 +184,6 @@ public sealed partial class ParameterServerLaunchTests : IDisposable
             int.Parse(match.Groups["workers"].Value, CultureInfo.InvariantCulture),
             double.Parse(match.Groups["loss"].Value, CultureInfo.InvariantCulture),
             double.Parse(match.Groups["accuracy"].Value, CultureInfo.InvariantCulture));
-    }
-
-    private static int FreePort()
-    {
-        using var listener = new TcpListener(IPAddress.Loopback, 0);
-        listener.Start();
-        return ((IPEndPoint)listener.LocalEndpoint).Port;
     }
 
     [GeneratedRegex(@"worker (?<worker>\d+) of (?<workers>\d+): loss (?<loss>[0-9.]+), accuracy (?<accuracy>[0-9.]+)$")]

@@ -1,6 +1,5 @@
 using System.Diagnostics;
-using System.Net;
-using System.Net.Sockets;
+using Skein.TestKit;
 
 namespace Skein.EndToEnd;
 
@@ -54,10 +53,7 @@ internal sealed class PostgresServer : IAsyncDisposable
         // Debian keeps it out of the path, so that several versions can be there.
         const string Versions = "/usr/lib/postgresql";
         if (!Directory.Exists(Versions) || Directory.GetDirectories(Versions).Max() is not { } newest) return null;
-        using var probe = new TcpListener(IPAddress.Loopback, 0);
-        probe.Start();
-        int port = ((IPEndPoint)probe.LocalEndpoint).Port;
-        probe.Stop();
+        int port = LoopbackPorts.Free();
         var server = new PostgresServer(Path.Combine(newest, "bin"), port, tls);
         using var limit = new CancellationTokenSource(TimeSpan.FromSeconds(60));
         var said = new List<string>();

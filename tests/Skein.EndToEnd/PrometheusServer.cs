@@ -2,6 +2,7 @@ using System.ComponentModel;
 using System.Diagnostics;
 using System.Globalization;
 using System.Text.Json;
+using Skein.TestKit;
 
 namespace Skein.EndToEnd;
 
@@ -32,7 +33,7 @@ internal sealed class PrometheusServer : IDisposable
               - job_name: skein
                 static_configs: [ { targets: [ {{string.Join(", ", ports.Select(static port => $"'localhost:{port}'"))}} ] } ]
             """);
-        int port = SkeinProcess.FreePort();
+        int port = LoopbackPorts.Free();
         try
         {
             Process process = Process.Start(new ProcessStartInfo(

@@ -1,5 +1,6 @@
 using System.Net;
 using System.Net.Sockets;
+using Skein.TestKit;
 
 namespace Skein.EndToEnd;
 
@@ -9,7 +10,7 @@ public sealed class SeveralNodesTests
     private static readonly (string, string?)[] Secret = [("SKEIN_JOB_SECRET", SkeinProcess.Secret(1)), ("SKEIN_TIMEOUT_SECONDS", "30")];
     private static readonly TimeSpan Soon = TimeSpan.FromSeconds(30);
 
-    private readonly int port = SkeinProcess.FreePort();
+    private readonly int port = LoopbackPorts.Free();
 
     [Fact]
     public async Task Ranks_are_numbered_across_nodes_and_share_the_jobs_name()

@@ -1,7 +1,5 @@
 using System.Collections.Concurrent;
 using System.Diagnostics;
-using System.Net;
-using System.Net.Sockets;
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 
@@ -92,13 +90,7 @@ internal sealed class SkeinProcess : IAsyncDisposable
     /// <summary>A job's secret that is the same in every run.</summary>
     public static string Secret(int number) => Convert.ToHexStringLower(SHA256.HashData(BitConverter.GetBytes(number)));
 
-    /// <summary>A port that was free a moment ago.</summary>
-    public static int FreePort()
-    {
-        using var listener = new TcpListener(IPAddress.Loopback, 0);
-        listener.Start();
-        return ((IPEndPoint)listener.LocalEndpoint).Port;
-    }
+    public static int FreePort() => TestKit.LoopbackPorts.Free();
 
     public static string[] Environ(int id) => Read($"/proc/{id}/environ");
 

@@ -2,10 +2,10 @@ using System.Collections.Concurrent;
 using System.Diagnostics;
 using System.Globalization;
 using System.Net;
-using System.Net.Sockets;
 using System.Text;
 using System.Text.Json;
 using System.Text.RegularExpressions;
+using Skein.TestKit;
 
 namespace Skein.EndToEnd;
 
@@ -19,7 +19,7 @@ public sealed class TelemetryTests : IDisposable
     [Fact]
     public async Task Prometheus_reads_every_rank_and_server_and_a_collector_gets_metrics_and_traces()
     {
-        (int metrics, int otlp) = (FreePorts(3), FreePorts(1));
+        (int metrics, int otlp) = (LoopbackPorts.Free(3)[0], LoopbackPorts.Free());
         var received = new ConcurrentDictionary<string, string>();
         using var collector = new HttpListener { Prefixes = { $"http://127.0.0.1:{otlp}/" } };
         collector.Start();
@@ -72,7 +72,7 @@ public sealed class TelemetryTests : IDisposable
     [Fact]
     public async Task An_elastic_job_counts_who_went_and_came_what_it_saved_and_what_went_to_each_rank()
     {
-        int port = FreePorts(3);
+        int port = LoopbackPorts.Free(3)[0];
         await using var job = SkeinProcess.Start(
             [], "train", "digits", "--elastic", "2:2", "--chaos", "kill:rank=1,step=25", "--checkpoint-every", "10", "--keep", "1",
             "--transport", "tcp", "--epochs", "1000000", "--metrics-port", $"{port}", "--run-dir", directory);
@@ -90,7 +90,7 @@ public sealed class TelemetryTests : IDisposable
     [Fact]
     public async Task A_federation_counts_its_rounds_clients_and_budget()
     {
-        int port = FreePorts(1);
+        int port = LoopbackPorts.Free();
         await using var job = SkeinProcess.Start(
             [], "federated", "simulate", "--clients", "4", "--rounds", "100000", "--local-epochs", "1", "--noise-multiplier", "2",
             "--privacy", "updates", "--clip", "0.01", "--metrics-port", $"{port}", "--run-dir", directory);
@@ -197,33 +197,6 @@ public sealed class TelemetryTests : IDisposable
             catch (Exception error) when (error is HttpListenerException or ObjectDisposedException)
             {
                 return;
-            }
-        }
-    }
-
-    // The first of so many that follow each other.
-    private static int FreePorts(int count)
-    {
-        while (true)
-        {
-            var taken = new List<TcpListener>();
-            try
-            {
-                for (int i = 0; i < count; i++)
-                {
-                    taken.Add(new TcpListener(IPAddress.Loopback, i == 0 ? 0 : ((IPEndPoint)taken[0].LocalEndpoint).Port + i));
-                    taken[^1].Start();
-                }
-
-                return ((IPEndPoint)taken[0].LocalEndpoint).Port;
-            }
-            catch (SocketException)
-            {
-                // The next one is another's.
-            }
-            finally
-            {
-                taken.ForEach(static listener => listener.Stop());
             }
         }
     }

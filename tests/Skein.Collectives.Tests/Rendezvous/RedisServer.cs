@@ -1,7 +1,6 @@
 using System.Diagnostics;
 using System.Globalization;
-using System.Net;
-using System.Net.Sockets;
+using Skein.TestKit;
 
 namespace Skein.Collectives.Tests.Rendezvous;
 
@@ -27,7 +26,7 @@ public sealed class RedisServer : IAsyncLifetime
         // redis-server cannot choose its port: take one that is free now, and another one if it was taken meanwhile.
         for (int attempt = 1; attempt <= 5; attempt++)
         {
-            int port = FreePort();
+            int port = LoopbackPorts.Free();
             var start = new ProcessStartInfo("redis-server") { RedirectStandardOutput = true, RedirectStandardInput = true };
             start.ArgumentList.Add("-"); // The configuration comes through standard input, so that the password is in no process list.
             try
@@ -69,12 +68,5 @@ public sealed class RedisServer : IAsyncLifetime
         // Another test may have had the folder of temporary files for itself when this one was made in it.
         if (Directory.Exists(folder)) Directory.Delete(folder, recursive: true);
         return ValueTask.CompletedTask;
-    }
-
-    private static int FreePort()
-    {
-        using var probe = new TcpListener(IPAddress.Loopback, 0);
-        probe.Start();
-        return ((IPEndPoint)probe.LocalEndpoint).Port;
     }
 }

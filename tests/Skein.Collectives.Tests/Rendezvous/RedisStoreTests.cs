@@ -1,7 +1,6 @@
 using System.Diagnostics;
-using System.Net;
-using System.Net.Sockets;
 using Skein.Collectives.Rendezvous;
+using Skein.TestKit;
 using StackExchange.Redis;
 
 namespace Skein.Collectives.Tests.Rendezvous;
@@ -146,10 +145,7 @@ public sealed class RedisStoreTests(RedisServer server) : StoreContract, IClassF
     [Fact]
     public async Task A_server_that_is_not_there_is_named_within_the_timeout()
     {
-        using var unused = new TcpListener(IPAddress.Loopback, 0);
-        unused.Start();
-        int port = ((IPEndPoint)unused.LocalEndpoint).Port;
-        unused.Stop();
+        int port = LoopbackPorts.Free();
         long start = Stopwatch.GetTimestamp();
         var error = await Assert.ThrowsAsync<RendezvousException>(
             () => RedisStore.ConnectAsync($"127.0.0.1:{port}", job, TimeSpan.FromSeconds(1)));

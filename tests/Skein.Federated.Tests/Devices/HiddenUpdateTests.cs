@@ -3,6 +3,7 @@ using Skein.Federated.Devices;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server;
+using Skein.TestKit;
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads;
@@ -203,7 +204,7 @@ public sealed class HiddenUpdateTests : IDisposable
         MinimumClients = 3,
         Seed = 1,
         State = State,
-        Listen = new IPEndPoint(IPAddress.Loopback, 0),
+        Listen = new IPEndPoint(IPAddress.Loopback, LoopbackPorts.Free()),
     };
 
     private FederatedClientOptions OptionsOf(IPEndPoint server, int client) => new()

@@ -2,6 +2,7 @@ using System.Net;
 using System.Threading.Channels;
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Server;
+using Skein.TestKit;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
@@ -42,7 +43,7 @@ internal sealed class LocalFederation : ILogger, IDisposable
         Clients = clients,
         Local = new LocalTraining(Epochs: 1, BatchSize: 1000, LearningRate: 0.1),
         State = Path.Combine(Folder, "state"),
-        Listen = new IPEndPoint(IPAddress.Loopback, 0),
+        Listen = new IPEndPoint(IPAddress.Loopback, LoopbackPorts.Free()),
         Logger = this,
     };
 

@@ -72,7 +72,7 @@ public sealed class TelemetryExportTests : IDisposable
     {
         Environment.SetEnvironmentVariable(Protocol, "http/protobuf");
         Environment.SetEnvironmentVariable("OTEL_SERVICE_NAME", "fraud-model");
-        var address = new Uri($"http://127.0.0.1:{LoopbackPorts.Free(1)[0]}/");
+        var address = new Uri($"http://127.0.0.1:{LoopbackPorts.Free()}/");
         using var collector = new HttpListener { Prefixes = { address.AbsoluteUri } };
         collector.Start();
         var bodies = new ConcurrentQueue<string>();
@@ -122,7 +122,7 @@ public sealed class TelemetryExportTests : IDisposable
 
     private static async Task<string> ScrapeAsync(string host = "127.0.0.1")
     {
-        int port = LoopbackPorts.Free(1)[0];
+        int port = LoopbackPorts.Free();
         using TelemetryExport? export = TelemetryExport.Start(3, port, null);
         using var client = new HttpClient(new SocketsHttpHandler { UseProxy = false });
         return await client.GetStringAsync($"http://{host}:{port}/metrics");

@@ -70,7 +70,7 @@ public class ControlHostTests
     public async Task A_coordinator_that_does_not_exist_is_named_after_the_timeout()
     {
         RendezvousException error = await Assert.ThrowsAsync<RendezvousException>(() => CoordinatorClient.JoinAsync(
-            "127.0.0.1", Relay.UnusedPort(), JobSecret.Generate(), new WorkerRegistration(0), TimeSpan.FromMilliseconds(300)));
+            "127.0.0.1", LoopbackPorts.Free(), JobSecret.Generate(), new WorkerRegistration(0), TimeSpan.FromMilliseconds(300)));
         Assert.Contains("could not reach 127.0.0.1:", error.Message);
     }
 

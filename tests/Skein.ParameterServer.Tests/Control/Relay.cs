@@ -18,13 +18,6 @@ internal sealed class Relay : IDisposable
 
     public int Port { get; }
 
-    public static int UnusedPort()
-    {
-        using var listener = new TcpListener(IPAddress.Loopback, 0);
-        listener.Start();
-        return ((IPEndPoint)listener.LocalEndpoint).Port;
-    }
-
     public void Dispose()
     {
         cut.Cancel();
