@@ -47,6 +47,15 @@ public static class SafeTensors
         writer.WriteShards(index, writer.Stage(tensors), maxShardBytes);
     }
 
+    /// <summary>Lists the tensors in storage order from the headers alone, without reading values or loading LibTorch.</summary>
+    /// <inheritdoc cref="Read(string)"/>
+    public static IReadOnlyList<SafeTensorsEntry> List(string path)
+    {
+        ArgumentException.ThrowIfNullOrEmpty(path);
+        using SafeTensorsReader reader = SafeTensorsReader.Open(LocalPath.Checked(path));
+        return reader.Entries;
+    }
+
     /// <summary>Enumerates the tensors in storage order. Each is read on demand into CPU memory and belongs to the caller.</summary>
     /// <param name="path">A safetensors file, a shard index (<c>*.json</c>), or a directory with either under its standard name.</param>
     /// <exception cref="InvalidDataException">A file is damaged or has an unsupported dtype; the message names the file.</exception>

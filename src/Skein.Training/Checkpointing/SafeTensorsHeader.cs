@@ -134,10 +134,22 @@ internal static class SafeTensorsHeader
             : throw new InvalidDataException($"{entry.Name} of shape [{string.Join(", ", shape)}] does not take {end - begin} bytes");
     }
 
+    /// <summary>The bytes of one element. TorchSharp's <c>ElementSize</c> would load LibTorch, which reading a header must not.</summary>
+    internal static int SizeOf(ScalarType type) => type switch
+    {
+        ScalarType.Float64 or ScalarType.Int64 => 8,
+        ScalarType.Float32 or ScalarType.Int32 => 4,
+        ScalarType.Float16 or ScalarType.BFloat16 or ScalarType.Int16 => 2,
+        ScalarType.Int8 or ScalarType.Byte or ScalarType.Bool => 1,
+        _ => ElementSizeOf(type),
+    };
+
+    private static int ElementSizeOf(ScalarType type) => (int)type.ElementSize();
+
     // Null when no file is as long.
     internal static long? Bytes(IReadOnlyList<long> shape, ScalarType type)
     {
-        Int128 bytes = type.ElementSize();
+        Int128 bytes = SizeOf(type);
         // LibTorch multiplies the lengths of an empty tensor too.
         foreach (long length in shape.Where(static length => length > 0))
         {

@@ -24,6 +24,9 @@ internal sealed class SafeTensorsReader : IDisposable
     /// <summary>The tensors in storage order; readable until this is disposed.</summary>
     public IReadOnlyList<StoredTensor> Tensors { get; private set; } = [];
 
+    /// <summary>The places of the same tensors in their files.</summary>
+    public List<SafeTensorsEntry> Entries { get; } = [];
+
     /// <summary>Returns the path of the model file or shard index in a directory; null if it has neither.</summary>
     public static string? ModelIn(string directory) =>
         Array.Find([Path.Combine(directory, "model.safetensors"), Path.Combine(directory, IndexName)], File.Exists);
@@ -63,7 +66,14 @@ internal sealed class SafeTensorsReader : IDisposable
             }
 
             HashSet<string> wanted = [.. shard];
-            tensors.AddRange(OpenFile(path).Where(tensor => wanted.Remove(tensor.Name)));
+            int before = Entries.Count;
+            List<StoredTensor> held = OpenFile(path);
+            for (int i = Entries.Count - 1; i >= before; i--)
+            {
+                if (!wanted.Contains(Entries[i].Name)) Entries.RemoveAt(i);
+            }
+
+            tensors.AddRange(held.Where(tensor => wanted.Remove(tensor.Name)));
             if (wanted.Count > 0) throw new InvalidDataException($"{index} lists '{wanted.First()}' in {shard.Key}, which lacks it");
         }
 
@@ -97,6 +107,7 @@ internal sealed class SafeTensorsReader : IDisposable
         files.Add(file);
         IReadOnlyList<SafeTensor> tensors = Naming(path, () => ReadHeader(file));
         long origin = file.Position;
+        Entries.AddRange(tensors.Select(tensor => new SafeTensorsEntry(path, origin, tensor)));
         return
         [
             .. tensors.Select(tensor => new StoredTensor(tensor.Name, tensor.Shape, () => Naming(path, () =>
@@ -111,6 +122,7 @@ internal sealed class SafeTensorsReader : IDisposable
     {
         Span<byte> prefix = stackalloc byte[sizeof(ulong)];
         file.ReadExactly(prefix);
+        if (prefix.SequenceEqual("version "u8)) throw new InvalidDataException("it is a Git LFS pointer; run 'git lfs pull' in its folder");
         long rest = file.Length - prefix.Length;
         byte[] header = SafeTensorsHeader.Allocate(BinaryPrimitives.ReadUInt64LittleEndian(prefix), rest);
         file.ReadExactly(header);

@@ -44,6 +44,7 @@ internal static class ParameterData
         {
             bool isOneElement = parameter.numel() > 1 && parameter.stride().All(static stride => stride == 0);
             if (!isOneElement || parameter.device_type != DeviceType.CPU || !IsUntouched(parameter)) continue;
+            if (DeferredWeights.IsDeferred(parameter)) continue;
             throw new InvalidOperationException(
                 $"the parameter '{name}' has no values, because it was still sharded (ZeRO stage 3) when its strategy was disposed; call "
                 + $"{nameof(ShardedDataParallel)}.{nameof(Strategy.FullState)} before disposing, and load the result into a new model");

@@ -25,7 +25,7 @@ internal static class Replicas
         ParameterData.CheckPresent(model);
         Check(group, model);
         if (Lora.IsApplied(model)) CheckBase(group, model);
-        Unify(group, [.. Sent(model), .. model.buffers()], root);
+        Unify(group, [.. Sent(model).Where(static parameter => !DeferredWeights.IsDeferred(parameter)), .. model.buffers()], root);
     }
 
     /// <summary>Returns the parameters that ranks send to each other: all but the frozen base of a model with LoRA adapters.</summary>
@@ -39,7 +39,11 @@ internal static class Replicas
     public static string[] DescribeBase(nn.Module model)
     {
         IReadOnlySet<string> frozen = Lora.BaseNames(model);
-        return [.. model.named_parameters().Where(one => frozen.Contains(one.name)).Select(one => $"{one.name}\t{Hash(one.parameter):x16}")];
+        return
+        [
+            .. model.named_parameters().Where(one => frozen.Contains(one.name))
+                .Select(static one => $"{one.name}\t{DeferredWeights.Hash(one.parameter):x16}"),
+        ];
     }
 
     /// <summary>The same for tensors that are alike on all ranks.</summary>
@@ -102,7 +106,8 @@ internal static class Replicas
     /// <summary>A line for each parameter and buffer, in order: its name, its type and shape, and whether it is frozen.</summary>
     public static string[] Describe(nn.Module model) =>
     [
-        .. model.named_parameters().Select(static entry => Line(entry.name, entry.parameter, isFrozen: !entry.parameter.requires_grad)),
+        .. model.named_parameters().Select(static entry => Line(entry.name, entry.parameter, isFrozen: !entry.parameter.requires_grad)
+            + (DeferredWeights.IsDeferred(entry.parameter) ? ", deferred" : "")),
         .. model.named_buffers().Select(static entry => Line(entry.name, entry.buffer)),
     ];
 

@@ -23,6 +23,9 @@ public abstract partial class Strategy
     /// </summary>
     internal bool DividesParameters => this is IModelLayout;
 
+    /// <summary>Whether the strategy reads <see cref="DeferredWeights"/> itself, so that attaching must not load them whole.</summary>
+    private protected virtual bool ReadsDeferredWeights => false;
+
     /// <summary>Whether all ranks finish each step together, with the same model.</summary>
     internal bool StepsInLockstep =>
         this is SingleProcess or ModelParallelStrategy or (GroupStrategy and not BackupWorkers) && !AveragesParameters;

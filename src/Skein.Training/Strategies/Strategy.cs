@@ -109,6 +109,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         }
 
         CheckAdapters(model);
+        if (!ReadsDeferredWeights) DeferredWeights.Load(model);
         Parameter[] trained = ModelParameters.Trainable(model);
         masters?.Of(trained);
         Prepare(model, this.model is null || !trained.SequenceEqual(Trained, ModelParameters.Identity));

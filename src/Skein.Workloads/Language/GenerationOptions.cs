@@ -24,6 +24,15 @@ public sealed record GenerationOptions
     /// <summary>The sampling seed, 0 or more. The same seed, model and prompt give the same text.</summary>
     public long Seed { get; init; }
 
+    /// <summary>
+    /// Divides the positive logits of tokens that the text already has, and multiplies their negative ones (Keskar et al. 2019, "CTRL").
+    /// Greater than 0; the default, 1, changes nothing.
+    /// </summary>
+    public double RepetitionPenalty { get; init; } = 1;
+
+    /// <summary>The end-of-sequence tokens: a text ends before the first of them. Default: none.</summary>
+    public IReadOnlyList<int> StopTokens { get; init; } = [];
+
     /// <exception cref="ArgumentException">Something is out of range.</exception>
     public void Validate()
     {
@@ -41,6 +50,11 @@ public sealed record GenerationOptions
         if (TopP is { } part && !(part is > 0 and <= 1))
         {
             throw new ArgumentException($"top-p is {part}: it must be greater than 0 and at most 1");
+        }
+
+        if (!(RepetitionPenalty > 0) || !double.IsFinite(RepetitionPenalty))
+        {
+            throw new ArgumentException($"the repetition penalty is {RepetitionPenalty}: it must be greater than 0");
         }
 
         if (Seed < 0) throw new ArgumentException($"the seed is {Seed}: it must be at least 0");

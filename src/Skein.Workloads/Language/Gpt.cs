@@ -6,7 +6,8 @@ namespace Skein.Workloads.Language;
 
 /// <summary>
 /// A decoder-only transformer: token ids (int64, [n, t]) to the logits of each position's next token ([n, t, vocabulary]), as Radford et
-/// al. 2019 arrange its layers, with their initialization. No longer input than the context, where positions are learned.
+/// al. 2019 arrange its layers, with their initialization. No longer input than the context, where positions are learned. With
+/// <see cref="GptConfiguration.Encoder"/> it is a BERT classifier instead (<see cref="EncoderInput"/>, <see cref="ClassifierLayer"/>).
 /// </summary>
 internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
 {
@@ -19,13 +20,13 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
         : base(nameof(Gpt))
     {
         shape.Validate();
-        rotary = shape.Positions == PositionEncoding.Rotary ? new RotaryPositions(shape.HeadWidth) : null;
-        Embedding tokens = Embedding(shape.Vocabulary, shape.Width);
+        rotary = shape.Positions == PositionEncoding.Rotary ? new RotaryPositions(shape.HeadWidth, shape.Rotary) : null;
+        Embedding tokens = Embedding(shape, shape.Vocabulary);
         layers = nn.ModuleList<nn.Module<Tensor, Tensor>>(
         [
-            new InputLayer(shape, tokens),
-            .. Enumerable.Range(0, shape.Layers).Select(_ => new Block(shape, rotary)),
-            new OutputLayer(shape, tokens),
+            shape.Encoder is null ? new InputLayer(shape, tokens) : new EncoderInput(shape, tokens),
+            .. Enumerable.Range(0, shape.Layers).Select(layer => new Block(shape, rotary, shape.Windows.ElementAtOrDefault(layer))),
+            shape.Encoder is null ? new OutputLayer(shape, tokens) : new ClassifierLayer(shape),
         ]);
         RegisterComponents();
     }
@@ -61,27 +62,49 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
     }
 
     internal static nn.Module<Tensor, Tensor> Norm(GptConfiguration shape) => shape.Normalization == Normalization.Layer
-        ? nn.LayerNorm(shape.Width, bias: shape.HasBias)
-        : new RmsNorm(shape.Width);
+        ? nn.LayerNorm(shape.Width, eps: shape.NormEpsilon, bias: shape.HasBias)
+        : new RmsNorm(shape.Width, shape.NormEpsilon);
 
-    internal static Linear Linear(GptConfiguration shape, int inputs, int outputs) => Linear(shape, inputs, outputs, InitialDeviation);
+    internal static Linear Linear(GptConfiguration shape, int inputs, int outputs, bool hasBias) =>
+        Linear(shape, inputs, outputs, hasBias, InitialDeviation);
 
     /// <summary>
     /// A layer whose output is added to the residual stream: the sum of all of them keeps its size however many there are.
     /// </summary>
-    internal static Linear ResidualLinear(GptConfiguration shape, int inputs, int outputs) =>
-        Linear(shape, inputs, outputs, InitialDeviation / Math.Sqrt(2 * shape.Layers));
+    internal static Linear ResidualLinear(GptConfiguration shape, int inputs, int outputs, bool hasBias) =>
+        Linear(shape, inputs, outputs, hasBias, InitialDeviation / Math.Sqrt(2 * shape.Layers));
 
-    internal static Embedding Embedding(int rows, int width)
+    internal static Embedding Embedding(GptConfiguration shape, int rows)
     {
-        Embedding table = nn.Embedding(rows, width);
-        nn.init.normal_(table.weight!, 0, InitialDeviation);
+        Embedding table = nn.Embedding(shape.IsPretrained ? 0 : rows, shape.Width);
+        if (shape.IsPretrained)
+        {
+            using var noGradient = no_grad();
+            using Tensor placeholder = Placeholder(rows, shape.Width);
+            table.parameters().Single().set_(placeholder);
+        }
+        else
+        {
+            nn.init.normal_(table.weight!, 0, InitialDeviation);
+        }
+
         return table;
     }
 
-    private static Linear Linear(GptConfiguration shape, int inputs, int outputs, double deviation)
+    private static Tensor Placeholder(params long[] shape)
     {
-        Linear linear = nn.Linear(inputs, outputs, shape.HasBias);
+        using Tensor element = zeros(1);
+        return element.expand(shape);
+    }
+
+    private static Linear Linear(GptConfiguration shape, int inputs, int outputs, bool hasBias, double deviation)
+    {
+        if (shape.IsPretrained)
+        {
+            return nn.Linear(nn.Parameter(Placeholder(outputs, inputs)), hasBias ? nn.Parameter(Placeholder(outputs)) : null);
+        }
+
+        Linear linear = nn.Linear(inputs, outputs, hasBias);
         nn.init.normal_(linear.weight, 0, deviation);
         if (linear.bias is { } bias) nn.init.zeros_(bias);
         return linear;
@@ -100,8 +123,8 @@ internal sealed class InputLayer : nn.Module<Tensor, Tensor>
         : base(nameof(InputLayer))
     {
         this.tokens = tokens;
-        if (shape.Positions == PositionEncoding.Learned) positions = Gpt.Embedding(shape.Context, shape.Width);
-        dropout = nn.Dropout(shape.Dropout);
+        if (shape.Positions == PositionEncoding.Learned) positions = Gpt.Embedding(shape, shape.Context);
+        dropout = nn.Dropout(shape.EmbeddingDropout);
         context = shape.Context;
         RegisterComponents();
     }
@@ -138,7 +161,7 @@ internal sealed class OutputLayer : nn.Module<Tensor, Tensor>
         // Not tokens.weight: TorchSharp makes a new object for each call, and optimizers tell parameters apart by object.
         projection = shape.TiesEmbeddings
             ? nn.Linear(tokens.parameters().Single())
-            : Gpt.Linear(shape with { HasBias = false }, shape.Width, shape.Vocabulary);
+            : Gpt.Linear(shape, shape.Width, shape.Vocabulary, hasBias: false);
         RegisterComponents();
     }
 

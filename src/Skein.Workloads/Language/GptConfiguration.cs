@@ -20,9 +20,29 @@ internal enum Normalization
     RootMeanSquare,
 }
 
+/// <summary>The activation functions of the feed-forward layers.</summary>
+internal enum Activation
+{
+    /// <summary>The exact GELU.</summary>
+    Gelu,
+
+    /// <summary>GELU approximated with tanh, as in OpenAI's GPT-2.</summary>
+    GeluTanh,
+
+    /// <summary>x · sigmoid(x).</summary>
+    Silu,
+
+    /// <summary>max(x, 0).</summary>
+    Relu,
+}
+
 /// <summary>The shape of a <see cref="Gpt"/>. Immutable.</summary>
 internal sealed record GptConfiguration
 {
+    private readonly int? headWidth;
+    private readonly bool? hasQueryBias, hasOutputBias;
+    private readonly double? attentionDropout, embeddingDropout;
+
     /// <summary>The number of different tokens, 1 or more.</summary>
     public required int Vocabulary { get; init; }
 
@@ -32,7 +52,7 @@ internal sealed record GptConfiguration
     /// <summary>The number of blocks, 1 or more.</summary>
     public required int Layers { get; init; }
 
-    /// <summary>The length of the vector that stands for a token; a multiple of <see cref="Heads"/>.</summary>
+    /// <summary>The hidden size; a multiple of <see cref="Heads"/> unless <see cref="HeadWidth"/> is set.</summary>
     public required int Width { get; init; }
 
     /// <summary>Attention heads in each block, 1 or more.</summary>
@@ -57,7 +77,49 @@ internal sealed record GptConfiguration
     public double Dropout { get; init; }
 
     /// <summary>The length of a head's query; even where positions are rotary.</summary>
-    public int HeadWidth => Width / Heads;
+    public int HeadWidth { get => headWidth ?? Width / Heads; init => headWidth = value; }
+
+    /// <summary>Key and value heads, which divide <see cref="Heads"/> (Ainslie et al. 2023, "GQA"). Default: as many.</summary>
+    public int KeyValueHeads { get => field == 0 ? Heads : field; init; }
+
+    /// <summary>The width inside the feed-forward layers. Default: four times <see cref="Width"/>.</summary>
+    public int InnerWidth { get => field == 0 ? 4 * Width : field; init; }
+
+    /// <summary>The activation function of the feed-forward layers.</summary>
+    public Activation Activation { get; init; }
+
+    /// <summary>True when the activated projection gates a second one (Shazeer 2020, "GLU variants improve transformer").</summary>
+    public bool IsGated { get; init; }
+
+    /// <summary>True when the query, key and value projections have a bias. Default: <see cref="HasBias"/>.</summary>
+    public bool HasQueryBias { get => hasQueryBias ?? HasBias; init => hasQueryBias = value; }
+
+    /// <summary>True when attention's output projection has a bias. Default: <see cref="HasBias"/>.</summary>
+    public bool HasOutputBias { get => hasOutputBias ?? HasBias; init => hasOutputBias = value; }
+
+    /// <summary>True when each head's query and key are normalized, as in Qwen3.</summary>
+    public bool NormalizesQueries { get; init; }
+
+    /// <summary>The ε of the norms.</summary>
+    public double NormEpsilon { get; init; } = 1e-5;
+
+    /// <summary>The rotary embeddings of a Hugging Face model; null for those of the built-in models.</summary>
+    public RotaryScheme? Rotary { get; init; }
+
+    /// <summary>The sliding attention window of each block, in tokens including the query's own; null or missing for none.</summary>
+    public IReadOnlyList<int?> Windows { get; init; } = [];
+
+    /// <summary>The dropout rate of the attention weights. Default: <see cref="Dropout"/>.</summary>
+    public double AttentionDropout { get => attentionDropout ?? Dropout; init => attentionDropout = value; }
+
+    /// <summary>The dropout rate of the embeddings. Default: <see cref="Dropout"/>.</summary>
+    public double EmbeddingDropout { get => embeddingDropout ?? Dropout; init => embeddingDropout = value; }
+
+    /// <summary>Makes the model a BERT classifier; null for a causal language model.</summary>
+    public EncoderSettings? Encoder { get; init; }
+
+    /// <summary>True when weights will be loaded, so that the matrices are created as placeholders without memory.</summary>
+    public bool IsPretrained { get; init; }
 
     /// <summary>
     /// The floating-point operations that training takes for one token, forward and backward: 6·N + 12·L·w·t (Chowdhery et al. 2022,
@@ -67,8 +129,9 @@ internal sealed record GptConfiguration
     {
         get
         {
-            double weights = (12.0 * Layers * Width * Width) + ((double)Vocabulary * Width);
-            return (6 * weights) + (12.0 * Layers * Width * Context);
+            double block = Width * ((2.0 * (Heads + KeyValueHeads) * HeadWidth) + ((IsGated ? 3.0 : 2.0) * InnerWidth));
+            double weights = (Layers * block) + (Encoder is null ? (double)Vocabulary * Width : 0);
+            return (6 * weights) + (12.0 * Layers * Heads * HeadWidth * Context);
         }
     }
 
@@ -109,7 +172,16 @@ internal sealed record GptConfiguration
             ArgumentOutOfRangeException.ThrowIfLessThan(value, 1, name);
         }
 
-        if (Width % Heads != 0) throw new ArgumentException($"the model width {Width} is not divisible by {Heads} heads");
+        if (headWidth is null && Width % Heads != 0)
+        {
+            throw new ArgumentException($"the model width {Width} is not divisible by {Heads} heads");
+        }
+
+        if (Heads % KeyValueHeads != 0)
+        {
+            throw new ArgumentException($"the {Heads} attention heads are not divisible by {KeyValueHeads} key-value heads");
+        }
+
         if (Positions == PositionEncoding.Rotary && HeadWidth % 2 != 0)
         {
             throw new ArgumentException($"rotary position embeddings need an even head width, but it is {HeadWidth} ({Width} / {Heads})");

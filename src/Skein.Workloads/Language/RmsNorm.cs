@@ -9,12 +9,13 @@ namespace Skein.Workloads.Language;
 /// </summary>
 internal sealed class RmsNorm : nn.Module<Tensor, Tensor>
 {
-    private const double Epsilon = 1e-5;
     private readonly Parameter weight;
+    private readonly double epsilon;
 
-    internal RmsNorm(int width)
+    internal RmsNorm(int width, double epsilon = 1e-5)
         : base(nameof(RmsNorm))
     {
+        this.epsilon = epsilon;
         weight = nn.Parameter(ones(width));
         RegisterComponents();
     }
@@ -24,7 +25,7 @@ internal sealed class RmsNorm : nn.Module<Tensor, Tensor>
     {
         using var scope = NewDisposeScope();
         Tensor single = input.to(float32);
-        Tensor scale = single.square().mean([-1], keepdim: true).add(Epsilon).rsqrt();
+        Tensor scale = single.square().mean([-1], keepdim: true).add(epsilon).rsqrt();
         return (single * scale * weight).to(input.dtype).MoveToOuterDisposeScope();
     }
 }

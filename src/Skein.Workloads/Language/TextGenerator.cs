@@ -14,6 +14,9 @@ namespace Skein.Workloads.Language;
 /// </param>
 public sealed class TextGenerator(nn.Module<Tensor, Tensor> model, TextTokenizer tokenizer, int context)
 {
+    /// <summary>The number of tokens that this generator has produced, in all texts, including end-of-sequence tokens.</summary>
+    public long GeneratedTokens { get; private set; }
+
     /// <summary>Generates a continuation of <paramref name="prompt"/>, and returns only the new text.</summary>
     /// <exception cref="ArgumentException">The prompt is empty, or an option out of range.</exception>
     public string Generate(string prompt, GenerationOptions options) => Generate(prompt, options, 1)[0];
@@ -31,22 +34,30 @@ public sealed class TextGenerator(nn.Module<Tensor, Tensor> model, TextTokenizer
         options.Validate();
         SplitMix64[] random = [.. Enumerable.Range(0, count).Select(text => new SplitMix64(options.Seed, text))];
         IReadOnlyList<int> start = tokenizer.Encode(prompt);
+        if (start.Count == 0) throw new ArgumentException("the prompt has no tokens: pass the text to continue");
+        int?[] ends = new int?[count];
         List<int>[] texts = [.. random.Select(_ => (List<int>)[.. start])];
         using var modes = TrainingModes.Evaluate(model);
         using var noGradient = no_grad();
-        using var cache = new KeyValueCache(context);
-        for (int token = 0; token < options.Tokens; token++)
+        using var cache = new KeyValueCache(Math.Min(context, start.Count + options.Tokens));
+        for (int token = 0; token < options.Tokens && ends.Contains(null); token++)
         {
             using var scope = NewDisposeScope();
             float[] logits = Read(texts, cache).to(float32).cpu().data<float>().ToArray();
             int vocabulary = logits.Length / count;
             for (int text = 0; text < count; text++)
             {
-                texts[text].Add(Choose(logits.AsSpan(text * vocabulary, vocabulary), options, random[text].NextDouble()));
+                Span<float> own = logits.AsSpan(text * vocabulary, vocabulary);
+                if (options.RepetitionPenalty != 1) Penalize(own, texts[text], (float)options.RepetitionPenalty);
+                // A finished text stays in the batch, and its further tokens are dropped.
+                texts[text].Add(Choose(own, options, random[text].NextDouble()));
+                if (ends[text] is not null) continue;
+                GeneratedTokens++;
+                if (options.StopTokens.Contains(texts[text][^1])) ends[text] = texts[text].Count - 1;
             }
         }
 
-        return [.. texts.Select(text => tokenizer.Decode(text[start.Count..]))];
+        return [.. texts.Zip(ends, (text, end) => tokenizer.Continuation(text[..(end ?? text.Count)], start.Count))];
     }
 
     /// <summary>
@@ -55,21 +66,35 @@ public sealed class TextGenerator(nn.Module<Tensor, Tensor> model, TextTokenizer
     /// </summary>
     internal static int Choose(ReadOnlySpan<float> logits, GenerationOptions options, double point)
     {
+        if (options.Temperature == 0) return IndexOfLargest(logits);
         int[] candidates = [.. Enumerable.Range(0, logits.Length)];
         float[] ascending = logits.ToArray();
         Array.Sort(ascending, candidates);
-        int kept = options.Temperature == 0 ? 1 : Math.Min(options.TopK ?? candidates.Length, candidates.Length);
+        int kept = Math.Min(options.TopK ?? candidates.Length, candidates.Length);
         float largest = ascending[^1];
-        double[] weights =
-        [
-            .. ascending[^kept..].Select(
-                logit => options.Temperature == 0 ? 1 : Math.Exp((logit - largest) / options.Temperature)),
-        ];
+        double[] weights = [.. ascending[^kept..].Select(logit => Math.Exp((logit - largest) / options.Temperature))];
         int first = options.TopP is { } part ? FirstOf(weights, part * weights.Sum()) : 0;
         double left = point * weights[first..].Sum();
         int chosen = weights.Length - 1;
         for (; chosen > first && left >= weights[chosen]; chosen--) left -= weights[chosen];
         return candidates[^(kept - chosen)];
+    }
+
+    // The first of equal ones, like torch.argmax.
+    private static int IndexOfLargest(ReadOnlySpan<float> logits)
+    {
+        int best = 0;
+        for (int token = 1; token < logits.Length; token++)
+        {
+            if (logits[token] > logits[best]) best = token;
+        }
+
+        return best;
+    }
+
+    private static void Penalize(Span<float> logits, List<int> text, float penalty)
+    {
+        foreach (int token in text.Distinct()) logits[token] = logits[token] < 0 ? logits[token] * penalty : logits[token] / penalty;
     }
 
     // From where on the weights add up to that much.

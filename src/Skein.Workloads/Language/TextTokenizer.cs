@@ -48,6 +48,9 @@ public abstract class TextTokenizer
         return Join(tokens);
     }
 
+    /// <summary>Decodes the tokens that follow a prompt of <paramref name="promptLength"/> tokens.</summary>
+    internal virtual string Continuation(List<int> tokens, int promptLength) => Decode(tokens[promptLength..]);
+
     private protected abstract string Join(IReadOnlyList<int> tokens);
 
     private sealed class ByteTokenizer : TextTokenizer

@@ -59,6 +59,8 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
             .Select(static holder => holder.Parameter)];
     }
 
+    private protected override bool ReadsDeferredWeights => FreesParameters;
+
     private bool FreesParameters => options.Stage == ZeroStage.Parameters;
 
     /// <summary>Shards the model on the first call; later calls pick up changes to it.</summary>

@@ -47,16 +47,19 @@ internal sealed class ShardedUnit : IDisposable
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
         memory = new UnitMemory(Length, first.dtype, first.device);
-        memory.Flat.zero_();
+        bool readsShard = FreesParameters && Parameters.Any(static entry => DeferredWeights.IsDeferred(entry.Parameter));
+        if (!readsShard) memory.Flat.zero_();
         ownPart = memory.Flat.narrow(0, group.Rank * ShardLength, ShardLength).DetachFromDisposeScope();
         isUsed = new bool[Parameters.Count];
         parameters = [.. Parameters.Select(static entry => entry.Parameter)];
         values = [.. parameters.Select((parameter, index) =>
             memory.Flat.narrow(0, layout.OffsetOf(index), parameter.numel()).view(parameter.shape).DetachFromDisposeScope())];
         withheld = FreesParameters ? [.. parameters.Select(static parameter => ParameterData.Withheld(parameter))] : [];
-        foreach ((Tensor parameter, Tensor value) in parameters.Zip(values))
+        if (readsShard) ReadOwnPart();
+        foreach (((_, Parameter parameter), Tensor value) in Parameters.Zip(values))
         {
-            value.copy_(parameter);
+            if (!readsShard) DeferredWeights.Copy(parameter, 0, value);
+            DeferredWeights.Forget(parameter);
             parameter.set_(value);
         }
 
@@ -265,6 +268,16 @@ internal sealed class ShardedUnit : IDisposable
         ownPart.Dispose();
         foreach (Tensor tensor in values.Concat(withheld)) tensor.Dispose();
         memory.Dispose();
+    }
+
+    // The other ranks' pages of the unit's memory stay untouched, and so take no memory.
+    private void ReadOwnPart()
+    {
+        ownPart.zero_();
+        foreach (UnitPart part in layout.OwnParts)
+        {
+            DeferredWeights.Copy(Parameters[part.Parameter].Parameter, part.From, ownPart.narrow(0, part.Start, part.Count));
+        }
     }
 
     private void Exchange()

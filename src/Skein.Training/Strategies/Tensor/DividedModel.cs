@@ -61,7 +61,7 @@ internal sealed class DividedModel
     /// <summary>Tells whether each rank has a part of it.</summary>
     public bool IsDivided(Parameter parameter) => divided.Contains(parameter);
 
-    /// <summary>Tells whether a rank's gradient is that of its slice of the sequence only.</summary>
+    /// <summary>Tells whether a rank's gradient is that of its slice of the sequence, or of its heads, only.</summary>
     public bool IsSliced(Parameter parameter) => sliced.Contains(parameter);
 
     private (string, nn.Module, TensorParallelRule)[] Match()
@@ -193,6 +193,9 @@ internal sealed class DividedModel
             case TensorParallelKind.Positions when region.SequenceParallel:
                 sliced.UnionWith(module.parameters());
                 ((nn.Module<Tensor, Tensor>)module).register_forward_pre_hook((_, input) => region.SliceSequence(input, input.dim() - 1));
+                break;
+            case TensorParallelKind.PerHead:
+                sliced.UnionWith(module.parameters());
                 break;
             default:
                 break;

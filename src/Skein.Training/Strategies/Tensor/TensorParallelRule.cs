@@ -41,6 +41,12 @@ public enum TensorParallelKind
     /// A replicated position embedding, indexed by all positions in order. With sequence parallelism each rank looks up only its slice.
     /// </summary>
     Positions,
+
+    /// <summary>
+    /// A replicated module that each rank applies to its own attention heads, such as a query norm. Its parameter gradients are summed
+    /// across ranks.
+    /// </summary>
+    PerHead,
 }
 
 /// <summary>Assigns a tensor-parallel sharding style to the modules whose names match a pattern. Immutable.</summary>

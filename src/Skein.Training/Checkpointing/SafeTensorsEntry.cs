@@ -1,0 +1,50 @@
+using static TorchSharp.torch;
+
+namespace Skein.Training.Checkpointing;
+
+/// <summary>A tensor in a safetensors file, any range of which can be read. It keeps no file open. Immutable and thread-safe.</summary>
+public sealed class SafeTensorsEntry
+{
+    private readonly long offset;
+
+    internal SafeTensorsEntry(string file, long origin, SafeTensor tensor)
+    {
+        (File, offset) = (file, origin + tensor.Begin);
+        (Name, Type, Shape) = (tensor.Name, tensor.Type, tensor.Shape);
+        Count = (tensor.End - tensor.Begin) / SafeTensorsHeader.SizeOf(Type);
+    }
+
+    /// <summary>The path of the file or shard that holds the tensor.</summary>
+    public string File { get; }
+
+    /// <summary>The tensor's name.</summary>
+    public string Name { get; }
+
+    /// <summary>The stored dtype.</summary>
+    public ScalarType Type { get; }
+
+    /// <summary>The tensor's shape.</summary>
+    public IReadOnlyList<long> Shape { get; }
+
+    /// <summary>The number of elements.</summary>
+    public long Count { get; }
+
+    /// <summary>Reads a range of the elements in row-major order, as a one-dimensional CPU tensor that the caller owns.</summary>
+    /// <exception cref="InvalidDataException">The file has been truncated since it was listed.</exception>
+    public Tensor Read(long start, long count)
+    {
+        ArgumentOutOfRangeException.ThrowIfNegative(start);
+        ArgumentOutOfRangeException.ThrowIfNegative(count);
+        ArgumentOutOfRangeException.ThrowIfGreaterThan(count, Count - start);
+        using FileStream file = System.IO.File.OpenRead(File);
+        file.Position = offset + (start * SafeTensorsHeader.SizeOf(Type));
+        try
+        {
+            return TensorStream.Read(file, Name, [count], Type);
+        }
+        catch (EndOfStreamException error)
+        {
+            throw new InvalidDataException($"{File} ends inside '{Name}': it has changed since it was opened", error);
+        }
+    }
+}

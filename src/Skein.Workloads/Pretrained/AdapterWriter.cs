@@ -1,0 +1,111 @@
+using System.Text.Json.Nodes;
+using Skein.Training;
+using Skein.Training.Checkpointing;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Pretrained;
+
+/// <summary>Writes a model's LoRA adapters, and the modules that differ from the base model as a whole, in peft's format.</summary>
+internal sealed class AdapterWriter
+{
+    private const string Prefix = "base_model.model.";
+
+    private readonly PretrainedModel source;
+    private readonly ModelWriter writer;
+    private readonly Dictionary<string, LoraAdapter> adapters;
+
+    // peft's modules_to_save and target_modules, by stored name. A module cannot be both, so a saved one is merged.
+    private readonly MappedModule[] saved;
+    private readonly IGrouping<string, MappedModule>[] targets;
+
+    /// <exception cref="ArgumentException">The model has no adapters.</exception>
+    public AdapterWriter(PretrainedModel source, ModelWriter writer)
+    {
+        (this.source, this.writer) = (source, writer);
+        adapters = Lora.Adapters(writer.Model).ToDictionary();
+        HashSet<string> trained =
+            [.. writer.Model.named_parameters().Where(static entry => entry.parameter.requires_grad).Select(static entry => entry.name)];
+        // peft expects a classifier's head in any case.
+        HashSet<string> changed =
+        [
+            .. writer.Modules.Where(module => module.Stored == ModuleMap.Classifier || !source.Weights.Has(module)
+                || module.Parameters.Any(parameter => trained.Contains($"{module.Own}.{parameter}"))).Select(static module => module.Stored),
+        ];
+        saved = [.. writer.Modules.Where(module => changed.Contains(module.Stored))];
+        targets =
+        [
+            .. writer.Modules.Where(module => adapters.ContainsKey(module.Own) && !changed.Contains(module.Stored))
+                .GroupBy(static module => module.Stored),
+        ];
+        if (targets.Length == 0) throw new ArgumentException("the model has no LoRA adapters: save it as a whole model instead");
+    }
+
+    public void Write(string folder) => ExportFolder.Write(folder, source.Folder, staged =>
+    {
+        using var scope = NewDisposeScope();
+        SafeTensors.Write(Path.Combine(staged, "adapter_model.safetensors"), Tensors());
+        ModelWriter.WriteJson(Path.Combine(staged, "adapter_config.json"), Config());
+        if (writer.IsClassifier) ModelWriter.WriteJson(Path.Combine(staged, "labels.json"), writer.LabelFields());
+        writer.CopyTokenizer(staged);
+    });
+
+    private IEnumerable<(string Name, Tensor Value)> Tensors()
+    {
+        var factors = new Dictionary<string, Tensor>();
+        foreach ((string name, Tensor value) in writer.ToStored(Lora.MergedState(writer.Model, KeepingFactors()), saved))
+        {
+            yield return (Prefix + name, value);
+        }
+
+        // GPT-2 fuses query, key and value. Their adapters become one of the summed rank, whose B is block-diagonal.
+        foreach (IGrouping<string, MappedModule> parts in targets)
+        {
+            (long outputs, int rank) = (parts.First().Shape[0], adapters[parts.First().Own].Rank);
+            Tensor down = cat([.. parts.Select(part => factors[$"{part.Own}.lora.A"])]);
+            Tensor up = zeros(parts.First().Parts * outputs, down.shape[0]);
+            foreach ((int index, MappedModule part) in parts.Index())
+            {
+                up.narrow(0, part.Part * outputs, outputs).narrow(1, index * rank, rank).copy_(factors[$"{part.Own}.lora.B"]);
+            }
+
+            yield return ($"{Prefix}{parts.Key}.lora_A.weight", writer.Convert(parts.Key, down));
+            yield return ($"{Prefix}{parts.Key}.lora_B.weight", writer.Convert(parts.Key, up));
+        }
+
+        // A sharded model's state can be enumerated only once.
+        IEnumerable<(string, Tensor)> KeepingFactors()
+        {
+            foreach ((string name, Tensor value) in writer.State())
+            {
+                if (name.Split('.') is [.., "lora", _]) factors[name] = value.clone();
+                yield return (name, value);
+            }
+        }
+    }
+
+    private JsonObject Config()
+    {
+        LoraAdapter adapter = adapters[targets[0].First().Own];
+        IGrouping<string, MappedModule>[] fused = [.. targets.Where(static parts => parts.Count() > 1)];
+        return new JsonObject
+        {
+            ["peft_type"] = "LORA",
+            ["task_type"] = writer.IsClassifier ? "SEQ_CLS" : "CAUSAL_LM",
+            ["base_model_name_or_path"] = source.Folder,
+            ["r"] = adapter.Rank,
+            ["lora_alpha"] = adapter.Alpha,
+            ["lora_dropout"] = adapter.Dropout,
+            ["bias"] = "none",
+            ["fan_in_fan_out"] = source.Family == ModelFamily.Gpt2,
+            ["inference_mode"] = true,
+            ["target_modules"] = Names(targets.Select(static parts => parts.Key)),
+            ["modules_to_save"] = saved.Length == 0 ? null : Names(saved.Select(static module => module.Stored).Distinct()),
+            ["rank_pattern"] = Scaled(adapter.Rank),
+            ["alpha_pattern"] = Scaled(adapter.Alpha),
+        };
+
+        static JsonArray Names(IEnumerable<string> names) => [.. names.Select(static name => (JsonNode)name)];
+
+        JsonObject Scaled(double value) => new(fused.Select(parts => KeyValuePair.Create(parts.Key, (JsonNode?)(value * parts.Count()))));
+    }
+}

@@ -1,0 +1,183 @@
+using Skein.Collectives.Files;
+using Skein.Training;
+using Skein.Workloads.Language;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Pretrained;
+
+/// <summary>
+/// A local Hugging Face folder with a model of the Llama family, GPT-2 or BERT: <c>config.json</c>, single or sharded safetensors in fp32,
+/// fp16 or bf16, and <c>tokenizer.json</c>. It creates TorchSharp modules and keeps no file open. Immutable and thread-safe.
+/// </summary>
+public sealed class PretrainedModel
+{
+    internal const string ConfigFile = "config.json";
+
+    private readonly SettingsFile file;
+    private readonly Lazy<PretrainedTokenizer> tokenizer;
+
+    private PretrainedModel(string folder)
+    {
+        Folder = folder;
+        file = SettingsFile.Read(Path.Combine(folder, ConfigFile));
+        Config = ModelConfig.Of(file);
+        Weights = new StoredWeights(folder, Config);
+        string[] names = Weights.Labels == 0 ? [] : ModelConfig.LabelsOf(file);
+        Labels = names.Length == Weights.Labels ? names : [.. Enumerable.Range(0, Weights.Labels).Select(static id => $"LABEL_{id}")];
+        tokenizer = new(() => new PretrainedTokenizer(folder, file, Vocabulary));
+    }
+
+    /// <summary>The folder's absolute path.</summary>
+    public string Folder { get; }
+
+    /// <summary>The family, which decides whether the model is a language model or a classifier.</summary>
+    public ModelFamily Family => Config.Family;
+
+    /// <summary>The <c>model_type</c>: <c>llama</c>, <c>mistral</c>, <c>qwen2</c>, <c>qwen3</c>, <c>gpt2</c> or <c>bert</c>.</summary>
+    public string ModelType => Config.Type;
+
+    /// <summary>The number of token embeddings, which may exceed the tokenizer's vocabulary.</summary>
+    public int Vocabulary => Config.Shape.Vocabulary;
+
+    /// <summary>The longest sequence that the model was made for, in tokens.</summary>
+    public int Context => Config.Shape.Context;
+
+    /// <summary>The token that a classifier takes for padding; null for a language model.</summary>
+    public int? PaddingToken => Config.Shape.Encoder?.PaddingToken;
+
+    /// <summary>The classes of the folder's own classifier head, in the order of its logits; empty if it has none.</summary>
+    public IReadOnlyList<string> Labels { get; }
+
+    /// <summary>The paths of the safetensors files.</summary>
+    public IReadOnlyList<string> WeightFiles => [.. Weights.Files];
+
+    /// <summary>The tokenizer, loaded on first use.</summary>
+    /// <exception cref="InvalidDataException">The folder has no tokenizer, or a damaged one.</exception>
+    public PretrainedTokenizer Tokenizer => tokenizer.Value;
+
+    internal ModelConfig Config { get; }
+
+    internal SettingsFile ConfigJson => file;
+
+    internal StoredWeights Weights { get; }
+
+    /// <summary>Returns whether <paramref name="path"/> is a folder whose <c>config.json</c> describes a Hugging Face model.</summary>
+    /// <exception cref="InvalidDataException">Its <c>config.json</c> is not valid JSON.</exception>
+    public static bool IsFolder(string path) =>
+        SettingsFile.Read(Path.Combine(path, ConfigFile)).Fields.Any(static field => field.Key is "model_type" or "architectures");
+
+    /// <summary>Reads the configuration and checks the weights' headers against it, without reading values or loading LibTorch.</summary>
+    /// <exception cref="FileNotFoundException">The path is not a folder with a <c>config.json</c>.</exception>
+    /// <exception cref="InvalidDataException">
+    /// The architecture or a setting is not implemented, or a file or tensor is missing or damaged; the message names it.
+    /// </exception>
+    public static PretrainedModel Open(string folder)
+    {
+        ArgumentException.ThrowIfNullOrEmpty(folder);
+        if (File.Exists(Path.Combine(LocalPath.Checked(folder), ConfigFile)))
+        {
+            return new PretrainedModel(Path.TrimEndingDirectorySeparator(Path.GetFullPath(folder)));
+        }
+
+        string problem = File.Exists(folder) ? "is a file: pass the model's folder"
+            : !Directory.Exists(folder) ? "does not exist: Skein loads local folders only, so download the model first"
+            : File.Exists(Path.Combine(folder, "adapter_config.json")) ? "holds an adapter only: pass the merged or the base model"
+            : Directory.Exists(Path.Combine(folder, "snapshots")) ? "is a hub cache entry: pass one of the folders in its snapshots/"
+            : $"is not a Hugging Face model folder: it has no {ConfigFile}";
+        throw new FileNotFoundException($"{folder} {problem}");
+    }
+
+    /// <summary>
+    /// Creates the causal language model in float32 and evaluation mode. It maps token ids (int64, [n, t]) to the logits of each next token,
+    /// [n, t, <see cref="Vocabulary"/>]. Pad on the right. The caller disposes it.
+    /// </summary>
+    /// <param name="deferWeights">Whether to leave the weights in their files as <see cref="DeferredWeights"/>.</param>
+    /// <exception cref="InvalidDataException">The model is BERT, or a weight is NaN or infinite.</exception>
+    public nn.Module<Tensor, Tensor> CreateLanguageModel(bool deferWeights = false) => Family != ModelFamily.Bert
+        ? Create(Config.Shape, deferWeights)
+        : throw new InvalidDataException($"{Folder} holds a BERT encoder, which classifies text but cannot generate it");
+
+    /// <summary>
+    /// Creates a BERT classifier in float32 and evaluation mode. It maps token ids (int64, [n, t]), padded with <see cref="PaddingToken"/>,
+    /// or ids, token types and attention mask stacked as [n, 3, t], to logits [n, labels]. The caller disposes it.
+    /// </summary>
+    /// <param name="labels">
+    /// The number of classes, 1 or more. The folder's head is kept if it has as many; the <see cref="NewModules"/> are initialized from
+    /// LibTorch's generator.
+    /// </param>
+    /// <param name="deferWeights">Whether to leave the weights in their files as <see cref="DeferredWeights"/>.</param>
+    /// <exception cref="InvalidDataException">The model is not BERT, or a weight is NaN or infinite.</exception>
+    public nn.Module<Tensor, Tensor> CreateClassifier(int labels, bool deferWeights = false) => Create(ShapeFor(labels), deferWeights);
+
+    /// <summary>Returns the names of the modules of <see cref="CreateClassifier"/> that the folder has no weights for.</summary>
+    public IReadOnlyList<string> NewModules(int labels) =>
+        [.. ModuleMap.Of(Family, ShapeFor(labels)).Where(module => !Weights.Has(module)).Select(static module => module.Own)];
+
+    /// <summary>Returns the plan that shards the model for <see cref="TensorParallel"/>. The ranks must divide the key-value heads.</summary>
+    public TensorParallelPlan CreateTensorParallelPlan()
+    {
+        GptConfiguration shape = Config.Shape;
+        TensorParallelRule[] own =
+        [
+            new("attention.key", TensorParallelKind.Column) { Heads = shape.KeyValueHeads },
+            new("attention.value", TensorParallelKind.Column) { Heads = shape.KeyValueHeads },
+            new("attention.*Norm", TensorParallelKind.PerHead),
+            new("mlp.gate", TensorParallelKind.Column),
+        ];
+        return new([.. own.Select(static rule => rule with { Optional = true }), .. TensorParallelPlan.Transformer(shape.Heads).Rules]);
+    }
+
+    /// <summary>Returns the floating-point operations per token of a forward and backward pass over sequences of a length.</summary>
+    public double FlopsPerToken(int context) => (Config.Shape with { Context = context }).FlopsPerToken;
+
+    /// <summary>Reads the end-of-sequence tokens, repetition penalty and sampling settings of <c>generation_config.json</c>.</summary>
+    /// <exception cref="InvalidDataException">The file has a setting that would change the text and is not implemented.</exception>
+    public GenerationOptions ReadGenerationOptions() => GenerationConfig.Read(Folder, file);
+
+    /// <summary>
+    /// Writes a folder that <c>from_pretrained</c> loads: the weights with any LoRA adapters merged, the configuration and the tokenizer.
+    /// The folder appears atomically.
+    /// </summary>
+    /// <param name="folder">A new or empty folder, or one that holds nothing but an earlier export.</param>
+    /// <param name="model">A model that this object created. It is unchanged.</param>
+    /// <param name="options">The labels and the dtype, and the gathered state of a sharded model.</param>
+    /// <exception cref="ArgumentException">The model is of another architecture, or a weight does not fit the dtype.</exception>
+    /// <exception cref="IOException">The folder holds other files, or cannot be written; it is unchanged.</exception>
+    public void Save(string folder, nn.Module model, PretrainedSaveOptions? options = null) =>
+        new ModelWriter(this, model, options ?? new()).Write(folder);
+
+    /// <summary>
+    /// Writes the LoRA adapters as a folder that <c>PeftModel.from_pretrained</c> loads onto this model, together with the tokenizer, a
+    /// classifier's head and all other trainable modules. The folder appears atomically.
+    /// </summary>
+    /// <inheritdoc cref="Save" path="/param"/>
+    /// <exception cref="ArgumentException">The model has no adapters, or is of another architecture.</exception>
+    /// <exception cref="IOException">The folder holds other files, or cannot be written; it is unchanged.</exception>
+    public void SaveAdapter(string folder, nn.Module model, PretrainedSaveOptions? options = null) =>
+        new AdapterWriter(this, new ModelWriter(this, model, options ?? new())).Write(folder);
+
+    internal GptConfiguration ShapeFor(int labels)
+    {
+        ArgumentOutOfRangeException.ThrowIfLessThan(labels, 1);
+        return Config.Shape.Encoder is { } encoder
+            ? Config.Shape with { Encoder = encoder with { Labels = labels } }
+            : throw new InvalidDataException($"{Folder} holds a {ModelType} language model, but text classification needs a BERT model");
+    }
+
+    private Gpt Create(GptConfiguration shape, bool deferWeights)
+    {
+        var model = new Gpt(shape);
+        try
+        {
+            Weights.DeferInto(model, ModuleMap.Of(Family, shape));
+            if (!deferWeights) DeferredWeights.Load(model);
+            model.eval();
+            return model;
+        }
+        catch
+        {
+            model.Dispose();
+            throw;
+        }
+    }
+}

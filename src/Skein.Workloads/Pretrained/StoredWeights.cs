@@ -1,0 +1,179 @@
+using System.Text.RegularExpressions;
+using Skein.Training;
+using Skein.Training.Checkpointing;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Pretrained;
+
+/// <summary>The tensors of a Hugging Face folder, checked against its configuration from the headers alone.</summary>
+internal sealed partial class StoredWeights
+{
+    private const int MostListed = 5;
+    private const long ComparedAtOnce = 1 << 20;
+    private const string HeadWeight = $"{ModuleMap.LanguageHead}.weight";
+
+    // By their names in the transformers model with a head.
+    private readonly Dictionary<string, SafeTensorsEntry> entries = [];
+    private readonly string folder;
+    private readonly ModelConfig config;
+    private readonly string embedding;
+
+    /// <exception cref="InvalidDataException">The files are missing or damaged, or a name, shape or dtype does not fit.</exception>
+    public StoredWeights(string folder, ModelConfig config)
+    {
+        (this.folder, this.config) = (folder, config);
+        var problems = new List<string>();
+        foreach (SafeTensorsEntry entry in List(folder))
+        {
+            string name = StandardName(entry.Name);
+            if (!Unused().IsMatch(name) && !entries.TryAdd(name, entry)) problems.Add($"they hold {name} under two names");
+        }
+
+        if (config.Shape.Encoder is { } encoder && entries.GetValueOrDefault($"{ModuleMap.Classifier}.weight")?.Shape is [> 0 and var rows, _])
+        {
+            Labels = (int)Math.Min(rows, int.MaxValue);
+            config = config with { Shape = config.Shape with { Encoder = encoder with { Labels = Labels } } };
+        }
+
+        IReadOnlyList<MappedModule> modules = ModuleMap.Of(config.Family, config.Shape);
+        embedding = $"{modules[0].Stored}.weight";
+        // A tied weight is stored under either name or both.
+        if (config.Shape.TiesEmbeddings && (entries.GetValueOrDefault(embedding) ?? entries.GetValueOrDefault(HeadWeight)) is { } tied)
+        {
+            entries.TryAdd(embedding, tied);
+            entries.TryAdd(HeadWeight, tied);
+        }
+
+        problems.AddRange(Compare(modules));
+        if (problems.Count == 0) return;
+        string more = problems.Count > MostListed ? $"; and {problems.Count - MostListed} more" : "";
+        throw new InvalidDataException(
+            $"the weights in {folder} do not match its config.json: {string.Join("; ", problems.Take(MostListed))}{more}");
+    }
+
+    /// <summary>The number of outputs of the stored classifier; 0 if there is none.</summary>
+    public int Labels { get; }
+
+    /// <summary>The files that hold the weights.</summary>
+    public IEnumerable<string> Files => entries.Values.Select(static entry => entry.File).Distinct().Order(StringComparer.Ordinal);
+
+    /// <summary>Returns whether the folder has a module's weights. Only BERT's pooler and classifier can be missing.</summary>
+    public bool Has(MappedModule module) =>
+        entries.TryGetValue($"{module.Stored}.weight", out SafeTensorsEntry? entry) && entry.Shape.SequenceEqual(module.StoredShape("weight"));
+
+    /// <summary>Makes the stored tensors the <see cref="DeferredWeights"/> of a new model.</summary>
+    /// <exception cref="InvalidDataException">Tied weights are stored with different values.</exception>
+    public void DeferInto(nn.Module model, IReadOnlyList<MappedModule> modules)
+    {
+        if (config.Shape.TiesEmbeddings && !AreEqual(entries[embedding], entries[HeadWeight]))
+        {
+            throw new InvalidDataException(
+                $"{HeadWeight} differs from {embedding} in {folder}, but its config.json ties them: set 'tie_word_embeddings' to false");
+        }
+
+        Dictionary<string, nn.Module> owners = model.named_modules().ToDictionary();
+        foreach (MappedModule module in modules.Where(Has))
+        {
+            foreach ((string name, Parameter parameter) in owners[module.Own].named_parameters())
+            {
+                SafeTensorsEntry entry = entries[$"{module.Stored}.{name}"];
+                DeferredWeights.Defer(parameter, (start, count) => Read(module, entry, start, count));
+            }
+        }
+    }
+
+    private static IReadOnlyList<SafeTensorsEntry> List(string folder)
+    {
+        try
+        {
+            return SafeTensors.List(folder);
+        }
+        catch (FileNotFoundException error)
+        {
+            string? pickled = Directory.EnumerateFiles(folder, "pytorch_model*.bin").Select(Path.GetFileName).Min();
+            throw new InvalidDataException(
+                pickled is null
+                    ? error.Message
+                    : $"{folder} has its weights only as {pickled}, but Skein needs model.safetensors: download that file, or load the "
+                        + "model with transformers and call save_pretrained",
+                error);
+        }
+    }
+
+    // A range of the parameter as the Gpt has it.
+    private static Tensor Read(MappedModule module, SafeTensorsEntry entry, long start, long count)
+    {
+        using var scope = NewDisposeScope();
+        long outputs = module.Shape[0];
+        Tensor values = module.IsTransposed && entry.Shape.Count == 2
+            ? entry.Read(0, entry.Count).view([.. entry.Shape]).narrow(1, module.Part * outputs, outputs).t().reshape(-1)
+                .narrow(0, start, count)
+            : entry.Read((module.Part * outputs) + start, count);
+        // One pass without a temporary; NaN propagates through both.
+        (Tensor least, Tensor most) = values.aminmax();
+        return double.IsFinite(least.to(float64).item<double>() + most.to(float64).item<double>())
+            ? values.MoveToOuterDisposeScope()
+            : throw new InvalidDataException($"{entry.File} has NaN or infinite values in {entry.Name}: the file is damaged");
+    }
+
+    private static bool AreEqual(SafeTensorsEntry first, SafeTensorsEntry second)
+    {
+        for (long start = 0; first != second && start < first.Count; start += ComparedAtOnce)
+        {
+            using var scope = NewDisposeScope();
+            long count = Math.Min(ComparedAtOnce, first.Count - start);
+            if (!first.Read(start, count).eq(second.Read(start, count)).all().item<bool>()) return false;
+        }
+
+        return true;
+    }
+
+    private IEnumerable<string> Compare(IReadOnlyList<MappedModule> modules)
+    {
+        HashSet<string> unexpected = [.. entries.Keys];
+        foreach (MappedModule module in modules.Where(static module => module.Part == 0))
+        {
+            bool isOptional = module.Stored is ModuleMap.Pooler or ModuleMap.Classifier;
+            if (isOptional && !module.Parameters.Any(parameter => entries.ContainsKey($"{module.Stored}.{parameter}"))) continue;
+            foreach (string parameter in module.Parameters)
+            {
+                string name = $"{module.Stored}.{parameter}";
+                long[] shape = module.StoredShape(parameter);
+                unexpected.Remove(name);
+                if (!entries.TryGetValue(name, out SafeTensorsEntry? entry))
+                {
+                    yield return $"they lack {name}";
+                }
+                else if (!entry.Shape.SequenceEqual(shape))
+                {
+                    yield return $"{entry.Name} has shape [{string.Join(", ", entry.Shape)}] instead of [{string.Join(", ", shape)}]";
+                }
+                else if (entry.Type is not (ScalarType.Float32 or ScalarType.Float16 or ScalarType.BFloat16))
+                {
+                    yield return $"{entry.Name} is {entry.Type} instead of fp32, fp16 or bf16";
+                }
+            }
+        }
+
+        foreach (string name in unexpected) yield return $"they hold {entries[name].Name}, which {config.Architecture} does not have";
+    }
+
+    // Base models omit the prefix, and early BERT checkpoints have TensorFlow's names for a norm's parameters.
+    private string StandardName(string name)
+    {
+        string prefix = ModuleMap.PrefixOf(config.Family);
+        if (name.Split('.')[0] is not (ModuleMap.LanguageHead or ModuleMap.Classifier or "cls")
+            && !name.StartsWith(prefix, StringComparison.Ordinal))
+        {
+            name = prefix + name;
+        }
+
+        return name.Replace("LayerNorm.gamma", "LayerNorm.weight", StringComparison.Ordinal)
+            .Replace("LayerNorm.beta", "LayerNorm.bias", StringComparison.Ordinal);
+    }
+
+    // Constant buffers that older versions of transformers saved, and BERT's pretraining heads.
+    [GeneratedRegex(@"\.rotary_emb\.inv_freq$|^transformer\.h\.\d+\.attn\.(masked_)?bias$|^bert\.embeddings\.(position|token_type)_ids$|^cls\.")]
+    private static partial Regex Unused();
+}
