@@ -48,14 +48,18 @@ internal static class FederatedSyntax
     private static readonly Option<string?> ModelCompression = NewOption.Text(
         "--model-compression", "C", "Compression of the model sent to clients: fp16, bf16, int8 or qsgd:BITS [default: none]");
 
+    private static readonly IReadOnlyList<Option> LoraFlags = JobFlags.Named("--lora", "--lora-alpha", "--lora-targets", "--lora-trainable");
+
     /// <summary>The options of every <see cref="FederatedJob"/> that <c>skein train</c> does not have itself.</summary>
     public static IReadOnlyList<Option> RoundOptions { get; } =
         [SchemaSyntax.Schema, Fraction, Rounds, LocalEpochs, .. PrivacySyntax.Options, OverSelection, ModelCompression, WeightCap];
 
     /// <summary>All options of every <see cref="FederatedJob"/>.</summary>
     public static IReadOnlyList<Option> JobOptions { get; } =
-        [WorkloadName, TrainSyntax.Model, Strategy, BatchSize, Optimizer, LearningRate, Compression, .. RoundOptions,
-            .. TelemetrySyntax.All];
+    [
+        WorkloadName, TrainSyntax.Model, Strategy, BatchSize, Optimizer, LearningRate, Compression, .. RoundOptions, .. LoraFlags,
+        .. TelemetrySyntax.All,
+    ];
 
     /// <summary>Returns the workload that <c>--workload</c> names; null if it is not given.</summary>
     public static Workload? ReadWorkload(ParseResult parsed) =>
@@ -66,6 +70,7 @@ internal static class FederatedSyntax
     {
         Schema = SchemaSyntax.Read(parsed),
         Model = parsed.GetValue(TrainSyntax.Model),
+        Lora = LoraSettings.Read(JobFlags.Read(parsed)),
         Strategy = parsed.GetRequiredValue(Strategy),
         Rounds = parsed.GetValue(Rounds),
         Fraction = parsed.GetValue(Fraction),

@@ -36,7 +36,7 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
         var workload = (WorkloadTask)task;
         data = await workload.LoadDataAsync(cancellationToken);
         return await FederatedServer.StartAsync(
-            workload.Workload.CreateModel(task.Model, job.Seed), task.Loss, options with { TestData = data.Test }, cancellationToken);
+            workload.CreateModel(job.Seed), task.Loss, options with { TestData = data.Test }, cancellationToken);
     }
 
     public async Task<FederatedResult> CoordinateAsync(
@@ -102,7 +102,7 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
     {
         using nn.Module<Tensor, Tensor> model = task is SchemaTask own
             ? own.CreateModel(agreed!, job.Seed)
-            : ((WorkloadTask)task).Workload.CreateModel(task.Model, job.Seed);
+            : ((WorkloadTask)task).CreateModel(job.Seed);
         return job.CreateTrainingPackage!(
             model, task.Loss, agreed ?? ((WorkloadTask)task).Describe(data!, hasOwnData: true, isPrivate: false));
     }

@@ -28,7 +28,7 @@ public sealed record DeviceJob
     /// <inheritdoc cref="SimulationJob.TableOptions"/>
     public TableOptions TableOptions { get; init; } = new();
 
-    /// <summary>The workload. Default null: the one that the coordinator names.</summary>
+    /// <summary>The workload. Default null: the one that the coordinator names, with its LoRA settings.</summary>
     public Workload? Workload { get; init; }
 
     /// <summary>The workload's model. Default null: the one that the coordinator names, or the first of <see cref="Workload"/>.</summary>
@@ -89,7 +89,7 @@ public sealed record DeviceJob
         return FederatedTask.Parse(info.Description) switch
         {
             null => new WorkloadTask(null, Model),
-            WorkloadTask named when Model is not null => new WorkloadTask(named.Workload, Model),
+            WorkloadTask named when Model is not null => new WorkloadTask(named.Workload, Model).With(named.Lora),
             SchemaTask when Data is null => throw new UsageException("the coordinator trains on its partners' own data: pass --data"),
             SchemaTask own when Model is not null && Model != own.Model =>
                 throw new UsageException($"the coordinator trains the model {own.Model}: omit --model"),

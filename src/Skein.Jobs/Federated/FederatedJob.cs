@@ -1,6 +1,7 @@
 using System.ComponentModel;
 using Skein.Data.Schemas;
 using Skein.Federated;
+using Skein.Training;
 using Skein.Training.Compression;
 using Skein.Workloads;
 
@@ -29,6 +30,12 @@ public abstract record FederatedJob
 
     /// <summary>The name of the model. Default null: the first of the workload, or the default for the data.</summary>
     public string? Model { get; init; }
+
+    /// <summary>
+    /// Freezes the model, so that clients train and exchange only LoRA adapters. They are seeded by <see cref="Seed"/>, and saved merged.
+    /// Default null: the whole model is trained.
+    /// </summary>
+    public LoraOptions? Lora { get; init; }
 
     /// <summary>The algorithm, such as <c>fedprox:0.1</c>. Default: <c>fedavg</c>.</summary>
     public string Strategy { get; init; } = "fedavg";
@@ -91,9 +98,13 @@ public abstract record FederatedJob
     public abstract Task<FederatedResult> RunAsync(CancellationToken cancellationToken = default);
 
     /// <summary>Returns what the job trains.</summary>
-    private protected FederatedTask CreateTask() => Schema is null ? new WorkloadTask(Workload, Model)
-        : Workload is null ? SchemaTask.Of(Schema, Model)
-        : throw new UsageException("--schema describes your own data, so it cannot be used with --workload");
+    private protected FederatedTask CreateTask()
+    {
+        FederatedTask task = Schema is null ? new WorkloadTask(Workload, Model)
+            : Workload is null ? SchemaTask.Of(Schema, Model)
+            : throw new UsageException("--schema describes your own data, so it cannot be used with --workload");
+        return task.With(Lora is null ? null : task.Configure(Lora with { Seed = Seed }));
+    }
 
     /// <summary>Checks the shared settings, and returns the local training with the defaults filled in.</summary>
     private protected LocalTraining Resolve(FederatedTask task)

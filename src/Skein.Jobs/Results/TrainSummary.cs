@@ -232,6 +232,11 @@ public sealed record TrainSummary
     /// <summary>The bytes that clients downloaded.</summary>
     public long? BytesDown { get; init; }
 
+    /// <summary>
+    /// How many more bytes clients would have uploaded and downloaded without LoRA, estimated at the same bytes per parameter.
+    /// </summary>
+    public long? BytesSavedByLora => (long?)((BytesUp + BytesDown) * (((double)ParameterCount / TrainableParameters) - 1));
+
     /// <summary>The privacy budget spent.</summary>
     public double? Epsilon { get; init; }
 
@@ -404,6 +409,9 @@ public sealed record TrainSummary
         : $"\n{Rounds} rounds with {ClientsPerRound} of {Clients} clients, {BytesUp / 1e6:0.0} MB up, {BytesDown / 1e6:0.0} MB down"
             + (WorstDecileAccuracy is { } worst
                 ? $"; client accuracy {ClientAccuracies!.Average():0.0000} on average, {worst:0.0000} for the worst 10%"
+                : "")
+            + (BytesSavedByLora is { } saved
+                ? $"\nLoRA exchanged {TrainableParameters:N0} of {ParameterCount:N0} parameters, which saved {saved / 1e6:N1} MB"
                 : "")
             + (Epsilon is { } spent ? $"\nepsilon {spent:0.####} at delta {Delta}, noise multiplier {NoiseMultiplier:0.#####}" : "");
 

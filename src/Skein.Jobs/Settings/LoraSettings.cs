@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using Skein.Training;
 using Skein.Workloads;
 using static TorchSharp.torch;
@@ -5,15 +6,17 @@ using static TorchSharp.torch;
 namespace Skein.Jobs;
 
 /// <summary>Reads <c>--lora</c> and its options, and applies them to a model.</summary>
-internal static class LoraSettings
+[EditorBrowsable(EditorBrowsableState.Never)]
+public static class LoraSettings
 {
     /// <summary>The options that need <c>--lora</c>.</summary>
-    public static IReadOnlyList<string> Details { get; } = ["--lora-alpha", "--lora-dropout", "--lora-targets", "--lora-trainable"];
+    private static IReadOnlyList<string> Details { get; } = ["--lora-alpha", "--lora-dropout", "--lora-targets", "--lora-trainable"];
 
     /// <summary>Returns the job's adapter settings, with the workload's defaults; null without <c>--lora</c>.</summary>
     /// <exception cref="UsageException">A value is out of range, or an option needs <c>--lora</c>.</exception>
-    public static LoraOptions? Read(JobSpec spec, Workload? workload)
+    public static LoraOptions? Read(JobSpec spec, Workload? workload = null)
     {
+        ArgumentNullException.ThrowIfNull(spec);
         if (spec.Lora is not { } rank)
         {
             return Details.FirstOrDefault(spec.Has) is { } option ? throw new UsageException($"{option} needs --lora RANK") : null;
@@ -45,7 +48,7 @@ internal static class LoraSettings
 
     /// <summary>Adds the adapters to a model, unless <paramref name="options"/> is null.</summary>
     /// <exception cref="UsageException">A pattern matches nothing, or the model has no linear layer.</exception>
-    public static void Apply(LoraOptions? options, nn.Module model)
+    internal static void Apply(LoraOptions? options, nn.Module model)
     {
         try
         {
@@ -56,6 +59,10 @@ internal static class LoraSettings
             throw new UsageException($"--lora: {error.Message}");
         }
     }
+
+    /// <summary>Returns the number of trainable parameters of a whole model with adapters; null if it has none.</summary>
+    internal static long? CountTrainable(nn.Module model) =>
+        Lora.IsApplied(model) ? model.parameters().Where(static one => one.requires_grad).Sum(static one => one.numel()) : null;
 
     private static string[] Patterns(string option, string? text) =>
         text?.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries) switch

@@ -32,11 +32,11 @@ internal sealed class WorkerTraining : IAsyncDisposable
         if (rank == 0 && !isSuccessor && job.Notice is { } notice) Console.Error.WriteLine(notice);
 
         parameterCount = worker.Model.parameters().Sum(static parameter => parameter.numel());
-        if (options.Lora is not null)
+        trainableCount = LoraSettings.CountTrainable(worker.Model);
+        if (trainableCount is not null && rank == 0 && !isSuccessor)
         {
-            trainableCount = worker.Model.parameters().Where(static one => one.requires_grad).Sum(static one => one.numel());
-            string share = $"{trainableCount:N0} of {parameterCount:N0} parameters";
-            if (rank == 0 && !isSuccessor) Console.Error.WriteLine($"LoRA: {Lora.Adapters(worker.Model).Count} adapters; training {share}");
+            Console.Error.WriteLine(
+                $"LoRA: {Lora.Adapters(worker.Model).Count} adapters; training {trainableCount:N0} of {parameterCount:N0} parameters");
         }
 
         string? run = options.RunDirectory ?? RunFiles.LauncherDirectory;

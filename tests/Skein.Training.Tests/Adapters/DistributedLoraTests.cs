@@ -1,6 +1,7 @@
 using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.Elastic;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;
@@ -97,6 +98,45 @@ public sealed class DistributedLoraTests : IDisposable
         Assert.All(sent, static bytes => Assert.InRange(bytes, 1, 512 * 512 * sizeof(float) / 10));
     }
 
+    [Theory]
+    [Trait("Tier", "Full")]
+    [InlineData("ddp")]
+    [InlineData("zero3")]
+    public async Task An_elastic_job_recovers_its_adapters(string kind)
+    {
+        Outcome expected = await TrainAsync(null, "single", steps: 12);
+        await using var job = new ThreadJob(2, new ElasticSize(1, 2));
+        TrainingReport[] reports = await job.RunAsync(
+            async place =>
+            {
+                await using var elastic = new ElasticTrainer<(Tensor, Tensor)>(group => Create(group, place.Rank == 1), place)
+                {
+                    Redundancy = kind == "ddp" ? null : new Redundancy(1) { EverySteps = 1 },
+                };
+                TrainingReport report = await elastic.FitAsync(data, 3);
+                Assert.DoesNotContain(elastic.Trainer!.State(), static part => part.Parameter == "0.weight");
+                return report;
+            },
+            restarts: false);
+        Models.AssertClose(expected.Losses, Assert.Single(reports).LossHistory, 1e-5);
+
+        Trainer Create(ProcessGroup group, bool dies)
+        {
+            nn.Module<Tensor, Tensor> model = Models.Mlp();
+            Lora.Apply(model, Options);
+            return new Trainer(model, Optimizer, Models.CrossEntropy)
+            {
+                Strategy = Strategies.Create(kind, group),
+                BatchSize = 24,
+                MaxGradientNorm = 0.5,
+                StepCompleted = step =>
+                {
+                    if (dies && step.Step == 6) throw new ThreadJob.Death();
+                },
+            };
+        }
+    }
+
     [Fact]
     public async Task Tensor_parallelism_is_refused() =>
         await RankThreads.Run(2, group => Assert.ThrowsAsync<NotSupportedException>(() => TrainAsync(group, "tensor", 1)));
@@ -115,6 +155,8 @@ public sealed class DistributedLoraTests : IDisposable
         Assert.Equal([1, 2], splits[0]);
     }
 
+    private static optim.Optimizer Optimizer(OptimizedParameters parameters) => optim.SGD(parameters, 0.1, 0.5, weight_decay: 0.01);
+
     private async Task<Outcome> TrainAsync(
         ProcessGroup? group, string kind, int steps, bool saves = false, bool changesBase = false, LoraOptions? options = null)
     {
@@ -129,7 +171,7 @@ public sealed class DistributedLoraTests : IDisposable
             "tensor" => new TensorParallel(group!, new TensorParallelPlan([])),
             _ => Strategies.Create(kind == "recomputed" ? "zero3" : kind, group!),
         };
-        var trainer = new Trainer(model, static parameters => optim.SGD(parameters, 0.1, 0.5, weight_decay: 0.01), Models.CrossEntropy)
+        var trainer = new Trainer(model, Optimizer, Models.CrossEntropy)
         {
             Strategy = strategy,
             BatchSize = 24,

@@ -30,7 +30,7 @@ internal sealed record DeviceData(
     {
         if (task is SchemaTask schema) return await PrepareAsync(job, schema, files!, cancellationToken);
         var workload = (WorkloadTask)task;
-        nn.Module<Tensor, Tensor> model = workload.Workload.CreateModel(task.Model, job.Seed);
+        nn.Module<Tensor, Tensor> model = workload.CreateModel(job.Seed);
         if (files is null)
         {
             DeviceData part = PartOf(job, workload, model, await workload.LoadDataAsync(cancellationToken));

@@ -45,7 +45,7 @@ internal abstract class SimulationData : IDisposable
 
         public override WorkloadData Samples => samples;
 
-        public override nn.Module<Tensor, Tensor> CreateModel(long seed) => task.Workload.CreateModel(task.Model, seed);
+        public override nn.Module<Tensor, Tensor> CreateModel(long seed) => task.CreateModel(seed);
 
         public override ModelDescription Describe(bool isPrivate) => task.Describe(samples, hasOwnData: false, isPrivate);
 

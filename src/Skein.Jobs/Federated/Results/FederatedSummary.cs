@@ -27,6 +27,7 @@ internal static class FederatedSummary
             Steps = rounds.Sum(static round => round.Steps),
             GlobalBatchSize = local.BatchSize,
             ParameterCount = model.parameters().Sum(static parameter => parameter.numel()),
+            TrainableParameters = LoraSettings.CountTrainable(model),
             TrainLoss = rounds[^1].Loss ?? double.NaN,
             TestLoss = evaluations[^1]?.Loss ?? double.NaN,
             TestAccuracy = evaluations[^1]?.Accuracy,

@@ -26,7 +26,7 @@ internal sealed class PublishedResults(RunDirectory directory, RunEnvironment? c
         "clients", "round", "rounds", "is_applied", "epsilon", "delta", "noise_multiplier", "clip", "parameter_checksum", "run_directory",
         "test_loss", "test_accuracy", "test_rmse", "accuracy_history", "elapsed_seconds", "wall_seconds", "compute_seconds",
         "communication_seconds", "bytes_sent_per_worker", "peak_rss_bytes", "test_data", "model_directory", "task", "test_metrics",
-        "test_rows", "test_charts",
+        "test_rows", "test_charts", "trainable_parameters",
     ];
 
     // Public unless the noise is to hide who participated.

@@ -1,4 +1,5 @@
 using Skein.Federated;
+using Skein.Training;
 
 namespace Skein.Jobs;
 
@@ -20,6 +21,8 @@ internal sealed record SimulateConfiguration(
 
     public required string Optimizer { get; init; }
 
+    public LoraOptions? Lora { get; init; }
+
     public static SimulateConfiguration Of(SimulationJob job, FederatedTask task, LocalTraining local, SimulationData data) => new(
         task.Name, task.Model, job.Strategy, job.Partition, data.Clients.Count, job.Fraction, job.Rounds, local.Epochs, local.BatchSize,
         local.LearningRate, job.Dropout, job.Selection, job.Speeds, job.Availability, job.LocalWork, job.OverSelection,
@@ -28,6 +31,7 @@ internal sealed record SimulateConfiguration(
         Protection = job.Privacy,
         MaxClientWeight = job.MaxClientWeight,
         Optimizer = local.Optimizer,
+        Lora = task.Lora,
         ClientLabels = data.Clients.Count <= MostClientsShown && job.Privacy.Scope is null
             ? ClientSplit.CountLabels(data.Samples, data.Clients)
             : null,

@@ -1,6 +1,8 @@
 using System.Text.Json;
+using System.Text.Json.Serialization;
 using Skein.Federated;
 using Skein.Federated.Statistics;
+using Skein.Training;
 using Skein.Workloads;
 using static TorchSharp.torch;
 
@@ -17,7 +19,10 @@ internal abstract class FederatedTask
     public abstract string Model { get; }
 
     /// <summary>The text from which <see cref="Parse"/> recreates the task on a device.</summary>
-    public abstract string Description { get; }
+    public string Description => JsonSerializer.Serialize(Published with { Lora = Lora }, JsonSerializerOptions.Web);
+
+    /// <summary>The adapters that clients train and exchange; null if they train the whole model.</summary>
+    public LoraOptions? Lora { get; private set; }
 
     /// <summary>The column statistics that the model depends on; null for none.</summary>
     public virtual StatisticsPlan? Plan => null;
@@ -28,12 +33,14 @@ internal abstract class FederatedTask
     /// <summary>Maps outputs and labels to the mean loss over the batch.</summary>
     public abstract Func<Tensor, Tensor, Tensor> Loss { get; }
 
+    protected abstract PublishedTask Published { get; }
+
     /// <summary>Recreates the task that a coordinator has published; null if the text is another program's.</summary>
     /// <exception cref="UsageException">This process does not know the workload.</exception>
     public static FederatedTask? Parse(string? description) => Read(description) switch
     {
-        { Schema: { } schema } published => SchemaTask.Of(schema, published.Model),
-        { Workload: { } name } published => new WorkloadTask(WorkloadChoice.Find(name), published.Model),
+        { Schema: { } schema } published => SchemaTask.Of(schema, published.Model).With(published.Lora),
+        { Workload: { } name } published => new WorkloadTask(WorkloadChoice.Find(name), published.Model).With(published.Lora),
         _ => null,
     };
 
@@ -42,6 +49,25 @@ internal abstract class FederatedTask
 
     /// <summary>Returns the default settings of local training with an optimizer.</summary>
     public abstract LocalTraining LocalDefaults(string optimizer);
+
+    /// <summary>Sets the adapters, before any model is created.</summary>
+    public FederatedTask With(LoraOptions? lora)
+    {
+        Lora = lora;
+        return this;
+    }
+
+    /// <summary>Completes the user's LoRA options with this task's defaults.</summary>
+    public virtual LoraOptions Configure(LoraOptions lora) => lora;
+
+    /// <summary>Creates a model and adds the adapters. A frozen base must be the coordinator's, so it takes their seed.</summary>
+    /// <exception cref="UsageException">The adapters do not fit the model.</exception>
+    protected nn.Module<Tensor, Tensor> CreateAdapted(Func<long, nn.Module<Tensor, Tensor>> create, long seed)
+    {
+        nn.Module<Tensor, Tensor> model = create(Lora?.Seed ?? seed);
+        LoraSettings.Apply(Lora, model);
+        return model;
+    }
 
     private static PublishedTask? Read(string? description)
     {
@@ -55,7 +81,11 @@ internal abstract class FederatedTask
         }
     }
 
-    protected sealed record PublishedTask(string? Workload, string? Model, string? Schema = null);
+    protected sealed record PublishedTask(string? Workload, string? Model, string? Schema = null)
+    {
+        [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+        public LoraOptions? Lora { get; init; }
+    }
 }
 
 /// <summary>One model of a built-in or registered workload.</summary>
@@ -67,9 +97,13 @@ internal sealed class WorkloadTask(Workload? workload, string? model) : Federate
 
     public override string Model { get; } = WorkloadChoice.ModelOf(workload, model);
 
-    public override string Description => JsonSerializer.Serialize(new PublishedTask(Name, Model), JsonSerializerOptions.Web);
-
     public override Func<Tensor, Tensor, Tensor> Loss => Workload.Loss;
+
+    protected override PublishedTask Published => new(Name, Model);
+
+    public override LoraOptions Configure(LoraOptions lora) => Workload.ConfigureLora?.Invoke(lora) ?? lora;
+
+    public nn.Module<Tensor, Tensor> CreateModel(long seed) => CreateAdapted(chosen => Workload.CreateModel(Model, chosen), seed);
 
     public override LocalTraining LocalDefaults(string optimizer) =>
         new(Epochs: 5, BatchSize: 16, OptimizerChoice.LearningRateOf(optimizer, Workload.DefaultsOf(Model)));

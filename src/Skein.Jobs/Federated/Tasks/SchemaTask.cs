@@ -1,5 +1,4 @@
 using System.Text;
-using System.Text.Json;
 using Skein.Data;
 using Skein.Data.Schemas;
 using Skein.Federated;
@@ -17,8 +16,7 @@ internal abstract class SchemaTask(DataSchema schema) : FederatedTask
 
     public DataSchema Schema => schema;
 
-    public override string Description =>
-        JsonSerializer.Serialize(new PublishedTask(null, Model, schema.ToJson()), JsonSerializerOptions.Web);
+    protected override PublishedTask Published => new(null, Model, schema.ToJson());
 
     /// <summary>Returns the task of a schema.</summary>
     /// <exception cref="UsageException">The schema is invalid, or the model is unknown.</exception>
@@ -47,11 +45,13 @@ internal abstract class SchemaTask(DataSchema schema) : FederatedTask
     public abstract ModelDescription Describe(PooledStatistics? statistics);
 
     /// <summary>Builds the model, with parameters that depend only on the seed.</summary>
-    public nn.Module<Tensor, Tensor> CreateModel(ModelDescription description, long seed)
-    {
-        random.manual_seed(seed);
-        return CreateModel(description);
-    }
+    public nn.Module<Tensor, Tensor> CreateModel(ModelDescription description, long seed) => CreateAdapted(
+        chosen =>
+        {
+            random.manual_seed(chosen);
+            return CreateModel(description);
+        },
+        seed);
 
     public override LocalTraining LocalDefaults(string optimizer) =>
         new(Epochs: 2, BatchSize: 32, optimizer switch { LocalTraining.Sgd => SgdRate, "momentum" => SgdRate / 5, _ => AdamRate });
