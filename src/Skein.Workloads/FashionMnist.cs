@@ -24,7 +24,7 @@ internal static class FashionMnist
         [
             new("cnn", _ => Cnn.Create()),
             new("mlp", _ => nn.Sequential([nn.Flatten(), .. Mlp.Layers(784, 512, 512, 10)]), TensorPlan: TensorParallelPlan.Mlp),
-            new("resnet18", _ => new ResNet18(channels: 1, classes: 10)),
+            new("resnet18", _ => new ResNet(ResNetLayout.Depth18, channels: 1, classes: 10)),
         ],
         LoadDataAsync = LoadAsync,
         SampleShape = [1, 28, 28],

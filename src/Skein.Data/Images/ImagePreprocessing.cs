@@ -15,6 +15,11 @@ public sealed record ImagePreprocessing(ImageShape Shape, IReadOnlyList<double> 
     /// <summary>The largest height or width of a model's input.</summary>
     public const int MaxSide = 4096;
 
+    private static readonly double[] ImageNetMean = [0.485, 0.456, 0.406], ImageNetDeviation = [0.229, 0.224, 0.225];
+
+    /// <summary>Whether the statistics are those that networks pretrained on ImageNet expect.</summary>
+    public bool MatchesImageNet => Mean.SequenceEqual(ImageNetMean) && Deviation.SequenceEqual(ImageNetDeviation);
+
     /// <summary>Reads the <c>preprocessing</c> object of <c>model.json</c>.</summary>
     /// <exception cref="InvalidDataException">A field is missing or out of range.</exception>
     public static ImagePreprocessing FromJson(JsonObject? json)
@@ -50,4 +55,6 @@ public sealed record ImagePreprocessing(ImageShape Shape, IReadOnlyList<double> 
         ["mean"] = JsonSerializer.SerializeToNode(Mean),
         ["std"] = JsonSerializer.SerializeToNode(Deviation),
     };
+
+    internal static ImagePreprocessing ForImageNet(ImageShape shape) => new(shape, [.. ImageNetMean], [.. ImageNetDeviation]);
 }

@@ -15,6 +15,12 @@ public sealed record ImageTask
     /// </summary>
     public int? Size { get; init; }
 
+    /// <summary>
+    /// Whether to prepare the images for a network that was pretrained on ImageNet: in RGB, with its channel statistics, and by default
+    /// at their median size within 64 to 224 pixels.
+    /// </summary>
+    public bool MatchesImageNet { get; init; }
+
     /// <summary>Whether to skip and count images that cannot be decoded or have no label. By default they are errors.</summary>
     public bool SkipBadImages { get; init; }
 

@@ -9,7 +9,7 @@ namespace Skein.Data.Images;
 /// </summary>
 public sealed class PreparedImages
 {
-    private const int UsualSide = 96, MeasuredImages = 201;
+    private const int UsualSide = 96, SmallestImageNetSide = 64, ImageNetSide = 224, MeasuredImages = 201;
 
     private readonly List<string> notices = [];
 
@@ -30,7 +30,7 @@ public sealed class PreparedImages
         (validationPath, testPath) = (task.ValidationSplit is null ? validationPath : null, task.TestData ?? testPath);
         IReadOnlyList<ImageEntry>[] listed =
             [.. new[] { Name, validationPath, testPath }.Select(static p => p is null ? [] : ImageSet.Open(p))];
-        ImageShape shape = ChooseShape(listed[0], task.Size);
+        ImageShape shape = ChooseShape(listed[0], task.Size, task.MatchesImageNet);
         bool keep = listed.Sum(static images => (long)images.Count) * shape.Length <= task.CacheBytes;
         ScannedImage[] all = Scan(listed[0], shape, keep, task.SkipBadImages);
 
@@ -48,7 +48,7 @@ public sealed class PreparedImages
             ? Split(all, classes, task.ValidationSplit ?? (testPath is null ? 0.2 : 0.1), task.Seed)
             : (all, HeldOut(listed[1], validationPath));
 
-        Preprocessing = Fit(training, shape);
+        Preprocessing = task.MatchesImageNet ? ImagePreprocessing.ForImageNet(shape) : Fit(training, shape);
         Training = new(training, Preprocessing.Shape, classOf);
         Validation = new(validation, Preprocessing.Shape, classOf);
         Test = testPath is null ? null : new(HeldOut(listed[2], testPath), Preprocessing.Shape, classOf);
@@ -110,7 +110,7 @@ public sealed class PreparedImages
         return ([.. parts[false]], [.. parts[true]]);
     }
 
-    private ImageShape ChooseShape(IReadOnlyList<ImageEntry> images, int? side)
+    private ImageShape ChooseShape(IReadOnlyList<ImageEntry> images, int? side, bool matchesImageNet)
     {
         var sizes = new List<(int Height, int Width)>();
         for (int i = 0; i < images.Count; i += Math.Max(1, images.Count / MeasuredImages))
@@ -128,7 +128,8 @@ public sealed class PreparedImages
         (int height, int width) =
             sizes.Count == 0 ? (1, 1) : sizes.OrderBy(static size => (double)size.Width / size.Height).ToArray()[sizes.Count / 2];
         int median = sizes.Select(static size => Math.Max(size.Height, size.Width)).Order().ElementAtOrDefault(sizes.Count / 2);
-        double scale = (double)(side ?? Math.Clamp(median, 1, UsualSide)) / Math.Max(height, width);
+        int usual = matchesImageNet ? Math.Clamp(median, SmallestImageNetSide, ImageNetSide) : Math.Clamp(median, 1, UsualSide);
+        double scale = (double)(side ?? usual) / Math.Max(height, width);
         var shape = new ImageShape(Math.Max(1, (int)Math.Round(height * scale)), Math.Max(1, (int)Math.Round(width * scale)), 3);
         if (sizes.Any(size => size != (shape.Height, shape.Width)))
         {

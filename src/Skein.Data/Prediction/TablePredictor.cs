@@ -41,27 +41,32 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
         base.Dispose(disposing);
     }
 
-    private PredictionInput Open(Table table, PredictionOptions options, bool withTarget)
+    /// <summary>Checks that a table has a model's inputs and any target, shows its notices, and returns the columns to copy.</summary>
+    internal static ColumnSpec[] CheckColumns(Table table, IEnumerable<string> inputs, Target? target, PredictionOptions options)
     {
-        string[] absent = [.. preprocessor.Inputs.Select(static column => column.Name).Where(name => table.FindColumn(name) is null)];
+        string[] absent = [.. inputs.Where(name => table.FindColumn(name) is null)];
         if (absent.Length > 0)
         {
             throw new InvalidDataException($"{table.Name} lacks {Some(absent)}, which the model needs; it has {Some(table.ColumnNames)}");
         }
 
-        if (withTarget && table.FindColumn(Target.Name) is null)
+        if (target is not null && table.FindColumn(target.Name) is null)
         {
-            throw new InvalidDataException($"{table.Name} lacks the target '{Target.Name}', so it can be predicted but not evaluated");
+            throw new InvalidDataException($"{table.Name} lacks the target '{target.Name}', so it can be predicted but not evaluated");
         }
 
         foreach (string notice in table.Notices) options.Notice?.Invoke(notice);
-        ColumnSpec[] copied =
-            [.. options.CopyColumns.Select(table.GetColumn).Distinct().Select(name => new ColumnSpec(name, ColumnKind.Text))];
-        return new(table.Files, copied, Chunks(table, copied, withTarget ? new TargetReader(Target) : null, options.Notice));
+        return [.. options.CopyColumns.Select(table.GetColumn).Distinct().Select(name => new ColumnSpec(name, ColumnKind.Text))];
 
         static string Some(IReadOnlyList<string> names) => (names.Count == 1 ? "the column " : "the columns ")
             + string.Join(", ", names.Take(12).Select(static name => $"'{name}'"))
             + (names.Count > 12 ? $" and {names.Count - 12} more" : "");
+    }
+
+    private PredictionInput Open(Table table, PredictionOptions options, bool withTarget)
+    {
+        ColumnSpec[] copied = CheckColumns(table, preprocessor.Inputs.Select(static c => c.Name), withTarget ? Target : null, options);
+        return new(table.Files, copied, Chunks(table, copied, withTarget ? new TargetReader(Target) : null, options.Notice));
     }
 
     private IEnumerable<Func<PredictedRows>> Chunks(Table table, ColumnSpec[] copied, TargetReader? targets, Action<string>? notice)

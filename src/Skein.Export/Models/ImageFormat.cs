@@ -66,6 +66,7 @@ internal sealed class ImageFormat(ModelDescription description) : TensorFormat(d
             TestData = job.TestData,
             ValidationSplit = job.ValidationSplit,
             Size = job.ImageSize,
+            MatchesImageNet = preprocessing.MatchesImageNet,
             SkipBadImages = job.SkipBadRows,
             Seed = job.Seed,
             CacheBytes = 0,

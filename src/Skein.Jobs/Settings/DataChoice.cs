@@ -88,7 +88,10 @@ internal static class DataChoice
             SkipBadImages = spec.SkipBadRows,
             Seed = spec.Seed ?? 0,
         };
-        return ImageWorkload.Create(() => new PreparedImages(data, task), Enum.Parse<ImageAugmentation>(augmentation, ignoreCase: true));
+        var changes = Enum.Parse<ImageAugmentation>(augmentation, ignoreCase: true);
+        if (PretrainedChoice.PathOf(spec) is not { } weights) return ImageWorkload.Create(() => new PreparedImages(data, task), changes);
+        ResNetWeights start = PretrainedChoice.Opening(() => ResNetWeights.Open(weights));
+        return ImageWorkload.FineTune(start, () => new PreparedImages(data, task with { MatchesImageNet = true }), changes);
     }
 
     private static Workload LanguageModel(JobSpec spec, string file)

@@ -27,7 +27,7 @@ internal static class JobResolver
         if (spec.RunDirectory is { } run) LocalPath.Checked(run, "--run-dir");
         if (spec.RunDirectory is "") throw new UsageException("--run-dir is empty: pass a directory");
         workload ??= WorkloadChoice.Of(spec);
-        string model = WorkloadChoice.ModelOf(workload, spec.Model);
+        string model = WorkloadChoice.ModelOf(workload, spec);
         Hyperparameters defaults = ScheduleSettings.Read(spec, workload.DefaultsOf(model));
         bool isAlone = worldSize == 1 && LaunchSettings.ReadElastic(spec, null) is null;
         StrategyKind strategy = StrategyTable.Find(spec.Strategy ?? (isAlone ? SingleTraining.Kind : DataParallelTraining.Kind).Name);

@@ -21,6 +21,9 @@ public static class WorkloadChoice
     public static string ModelOf(Workload workload, string? name) =>
         Usage.OneOf($"model of {workload.Name}", name ?? workload.Models[0].Name, workload.Models.Select(static known => known.Name));
 
+    /// <summary>Returns the name of a job's model. A pretrained model's name is its absolute path.</summary>
+    internal static string ModelOf(Workload workload, JobSpec spec) => ModelOf(workload, PretrainedChoice.PathOf(spec) ?? spec.Model);
+
     /// <summary>Returns a job's workload, configured by the job's options. Loads no data.</summary>
     internal static Workload Of(JobSpec spec)
     {
@@ -32,7 +35,12 @@ public static class WorkloadChoice
                 $"{option} applies only to your own data, and {workload.Name} is a workload: name a file, such as ./data.csv");
         }
 
-        string model = ModelOf(workload, spec.Model);
+        if (!namesData && Directory.Exists(spec.Model) && workload.Models.All(known => known.Name != spec.Model))
+        {
+            throw new UsageException($"--model {spec.Model} is fine-tuned on your own data, and {workload.Name} is a workload: name a file");
+        }
+
+        string model = ModelOf(workload, spec);
         if (workload.Language is not null)
         {
             return namesData ? workload : workload.WithLanguage(

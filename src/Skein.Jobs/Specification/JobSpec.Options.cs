@@ -7,8 +7,11 @@ public sealed partial record JobSpec
     [JobOption("--workload", "WORKLOAD", "Data to train on, or the name of a workload [default: digits]")]
     public string? Workload { get; init; }
 
-    /// <summary>Model to use, from those the workload offers.</summary>
-    [JobOption("--model", "NAME", "Model to use: mlp or linear for a table, or one that the workload offers [default: the first]")]
+    /// <summary>Model to use, from those the workload offers, or the path of pretrained weights to fine-tune.</summary>
+    [JobOption(
+        "--model", "NAME|PATH",
+        "Model: mlp or linear for a table, one that the workload offers, a Hugging Face folder, or torchvision's ResNet weights "
+        + "[default: the first]")]
     public string? Model { get; init; }
 
     /// <summary>

@@ -79,7 +79,7 @@ public sealed partial record JobSpec
     public JobSpec ToRepeatable()
     {
         bool readsUrl = DataChoice.IsRemote(this) || LocalPath.SchemeOf(ResumeFrom ?? "") is not null;
-        JobSpec copy = this with { S3Endpoint = readsUrl ? S3Endpoint : null };
+        JobSpec copy = this with { S3Endpoint = readsUrl ? S3Endpoint : null, Model = PretrainedChoice.PathOf(this) ?? Model };
         foreach (JobOption option in JobOption.All)
         {
             if (!option.IsRecorded) option.SetValue(copy, null);

@@ -32,6 +32,16 @@ public static class PyTorchFile
         return Enumerate(LocalPath.Checked(path), key);
     }
 
+    /// <summary>Returns the shapes of the tensors that <see cref="Read(string)"/> enumerates, without loading LibTorch.</summary>
+    /// <inheritdoc cref="Read(string)" path="/exception"/>
+    public static IReadOnlyDictionary<string, long[]> ReadShapes(string path)
+    {
+        using FileStream file = File.OpenRead(LocalPath.Checked(path));
+        using ZipArchive zip = Naming(path, () => new ZipArchive(file));
+        return Naming(path, () => StateDictPickle.Read(new Archive(zip, file.Length).ReadPickle(), null)
+            .ToDictionary(static entry => entry.Item1, static entry => entry.Item2.Shape));
+    }
+
     private static IEnumerable<(string Name, Tensor Value)> Enumerate(string path, string? key)
     {
         using FileStream file = File.OpenRead(path);

@@ -16,7 +16,9 @@ internal static class ImageModels
     public static nn.Module<Tensor, Tensor> Create(string model, ImageShape shape, int classes) => model switch
     {
         Cnn => CreateCnn(shape, classes),
-        ResNet => new ResNet18(shape.Channels, classes, downsamples: Math.Max(shape.Height, shape.Width) > LargestSmallSide),
+        ResNet => new ResNet(ResNetLayout.Depth18, shape.Channels, classes, Math.Max(shape.Height, shape.Width) > LargestSmallSide),
+        _ when Array.Find(ResNetWeights.Layouts, known => ResNetWeights.Prefix + known.Name == model) is { } layout =>
+            new ResNet(layout, shape.Channels, classes, downsamples: true),
         _ => throw new ArgumentException($"there is no image model '{model}', only {Cnn} and {ResNet}"),
     };
 

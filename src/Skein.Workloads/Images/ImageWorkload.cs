@@ -11,21 +11,29 @@ public static class ImageWorkload
     /// <summary>The name of the workload, and of the architecture in <c>model.json</c>.</summary>
     public const string Name = "images";
 
-    private const int Batch = 48, UsualSteps = 1000, FewestEpochs = 8, MostEpochs = 60;
+    private const int Batch = 48, UsualSteps = 1000, FewestEpochs = 8, MostEpochs = 60, FineTuningSpeedup = 3;
+    private const double FineTuningRate = 3e-4;
 
     private static readonly Hyperparameters Unfitted = new(FewestEpochs, Batch, "adamw", 2e-3, WarmupSteps: 20, WeightDecay: 0.05);
 
     /// <summary>Returns a workload that reads no image until it is inspected or loaded.</summary>
     /// <param name="prepare">Reads the images; called at most once.</param>
     /// <param name="augmentation">The random changes to training images.</param>
-    public static Workload Create(Func<PreparedImages> prepare, ImageAugmentation augmentation = ImageAugmentation.Shift)
+    public static Workload Create(Func<PreparedImages> prepare, ImageAugmentation augmentation = ImageAugmentation.Shift) =>
+        Deferred(new(() => Create(prepare(), augmentation)), start: null);
+
+    /// <summary>
+    /// Returns a workload that fine-tunes a ResNet, and reads no image until it is inspected or loaded. Its one model is named
+    /// <see cref="ResNetWeights.Path"/>.
+    /// </summary>
+    /// <param name="start">The pretrained weights.</param>
+    /// <param name="prepare">Reads the images, with <see cref="ImageTask.MatchesImageNet"/>; called at most once.</param>
+    /// <param name="augmentation">The random changes to training images.</param>
+    public static Workload FineTune(
+        ResNetWeights start, Func<PreparedImages> prepare, ImageAugmentation augmentation = ImageAugmentation.Shift)
     {
-        var fitted = new Lazy<Workload>(() => Create(prepare(), augmentation));
-        return Outline(static _ => throw new InvalidOperationException("an image model depends on its data: use the fitted workload")) with
-        {
-            InspectData = () => fitted.Value.InspectData!(),
-            PrepareAsync = cancellationToken => fitted.Value.PrepareAsync!(cancellationToken),
-        };
+        ArgumentNullException.ThrowIfNull(start);
+        return Deferred(new(() => Fit(prepare(), augmentation, start)), start);
     }
 
     /// <summary>Returns the workload for prepared images, with defaults that suit their number.</summary>
@@ -34,28 +42,7 @@ public static class ImageWorkload
     public static Workload Create(PreparedImages images, ImageAugmentation augmentation = ImageAugmentation.Shift)
     {
         ArgumentNullException.ThrowIfNull(images);
-        (ImagePreprocessing preprocessing, Target target) = (images.Preprocessing, images.Target);
-        ImageShape shape = preprocessing.Shape;
-        int epochs = Math.Clamp(UsualSteps / ((images.Training.Classes.Count + Batch - 1) / Batch), FewestEpochs, MostEpochs);
-        Workload? workload = null;
-        return workload = Outline(model => ImageModels.Create(model, shape, target.Labels.Count)) with
-        {
-            Defaults = Unfitted with { Epochs = epochs },
-            SampleShape = [shape.Channels, shape.Height, shape.Width],
-            DescribeModel = model => Describe(preprocessing, target, model),
-            InspectData = () => new DataInspection(workload!, DataReport.Of(images)),
-            PrepareAsync = _ =>
-            {
-                var validation = new ImageDataset(images.Validation, preprocessing, ImageAugmentation.None);
-                ImageDataset test = images.Test is null ? validation : new(images.Test, preprocessing, ImageAugmentation.None);
-                return Task.FromResult(new TrainingData(new ImageDataset(images.Training, preprocessing, augmentation), test)
-                {
-                    Validation = new(validation) { Patience = 3 + (epochs / 3), KeepBest = true },
-                    Target = target,
-                    Fitted = workload,
-                });
-            },
-        };
+        return Fit(images, augmentation, start: null);
     }
 
     /// <summary>Returns the content of an image classifier's <c>model.json</c>.</summary>
@@ -85,12 +72,54 @@ public static class ImageWorkload
     /// <summary>Turns bytes [n, height, width, channels] into the model's input [n, channels, height, width].</summary>
     public static Tensor Standardize(Tensor pixels, ImagePreprocessing preprocessing) => ImageDataset.Standardize(pixels, preprocessing);
 
-    private static Workload Outline(Func<string, nn.Module<Tensor, Tensor>> create) => new()
+    private static Workload Deferred(Lazy<Workload> fitted, ResNetWeights? start) =>
+        Outline(static _ => throw new InvalidOperationException("an image model depends on its data: use the fitted workload"), start) with
+        {
+            InspectData = () => fitted.Value.InspectData!(),
+            PrepareAsync = cancellationToken => fitted.Value.PrepareAsync!(cancellationToken),
+        };
+
+    private static Workload Fit(PreparedImages images, ImageAugmentation augmentation, ResNetWeights? start)
+    {
+        (ImagePreprocessing preprocessing, Target target) = (images.Preprocessing, images.Target);
+        ImageShape shape = preprocessing.Shape;
+        int epochs = Math.Clamp(UsualSteps / ((images.Training.Classes.Count + Batch - 1) / Batch), FewestEpochs, MostEpochs);
+        if (start is not null) epochs = (epochs + FineTuningSpeedup - 1) / FineTuningSpeedup;
+        if (start is not null && !preprocessing.MatchesImageNet)
+        {
+            throw new ArgumentException($"pretrained weights need images that were prepared with {nameof(ImageTask.MatchesImageNet)}");
+        }
+
+        int classes = target.Labels.Count;
+        Workload workload = Outline(model => start?.CreateModel(classes) ?? ImageModels.Create(model, shape, classes), start);
+        return workload = workload with
+        {
+            Defaults = workload.Defaults with { Epochs = epochs },
+            SampleShape = [shape.Channels, shape.Height, shape.Width],
+            DescribeModel = model => Describe(preprocessing, target, start?.Architecture ?? model),
+            InspectData = () => new DataInspection(workload, DataReport.Of(images)),
+            PrepareAsync = _ =>
+            {
+                var validation = new ImageDataset(images.Validation, preprocessing, ImageAugmentation.None);
+                ImageDataset test = images.Test is null ? validation : new(images.Test, preprocessing, ImageAugmentation.None);
+                return Task.FromResult(new TrainingData(new ImageDataset(images.Training, preprocessing, augmentation), test)
+                {
+                    Validation = new(validation) { Patience = 3 + (epochs / 3), KeepBest = true },
+                    Target = target,
+                    Fitted = workload,
+                });
+            },
+        };
+    }
+
+    private static Workload Outline(Func<string, nn.Module<Tensor, Tensor>> create, ResNetWeights? start) => new()
     {
         Name = Name,
         Description = "classifies images",
-        Models = [new(ImageModels.Cnn, _ => create(ImageModels.Cnn)), new(ImageModels.ResNet, _ => create(ImageModels.ResNet))],
-        Defaults = Unfitted,
+        Models = start is null
+            ? [new(ImageModels.Cnn, _ => create(ImageModels.Cnn)), new(ImageModels.ResNet, _ => create(ImageModels.ResNet))]
+            : [new(start.Path, _ => create(start.Path))],
+        Defaults = start is null ? Unfitted : Unfitted with { LearningRate = FineTuningRate },
         LearningRateSchedule = TableWorkload.CosineDecay,
     };
 }

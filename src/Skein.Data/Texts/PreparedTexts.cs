@@ -1,0 +1,129 @@
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+
+namespace Skein.Data.Texts;
+
+/// <summary>A text and what a model is to predict for it.</summary>
+/// <param name="Text">The text; empty if the cell is.</param>
+/// <param name="Target">The index of its class, or its number.</param>
+public readonly record struct LabeledText(string Text, double Target);
+
+/// <summary>One text column of a table with its target, checked, split and held in memory. Immutable.</summary>
+public sealed class PreparedTexts
+{
+    private const double DefaultSplitBesideTestData = 0.1;
+
+    private readonly List<string> notices = [];
+
+    /// <summary>
+    /// Reads the table. The text column is the one that <see cref="TableTask.ColumnTypes"/> declares as text, or else the only column
+    /// beside the target, or else the only one that holds text.
+    /// </summary>
+    /// <exception cref="InvalidDataException">The text column is not clear, a target is missing or constant, or a row is bad.</exception>
+    /// <exception cref="ArgumentException">The validation split is out of range, or the target is ignored.</exception>
+    public PreparedTexts(Table table, TableTask task)
+    {
+        ArgumentNullException.ThrowIfNull(table);
+        ArgumentNullException.ThrowIfNull(task);
+        string name = table.GetColumn(task.Target);
+        (Name, Column) = (table.Name, FindText(table, task, name));
+        TableProfile profile = PreparedTable.Infer(table, task with { Ignore = [.. table.ColumnNames.Where(c => c != name)] }, name);
+        notices.AddRange(profile.Notices);
+        bool isClassification = task.IsClassification ?? TargetFit.IsClassification(profile.Columns[0], profile.Rows, notices);
+        var spec = new ColumnSpec(name, isClassification ? ColumnKind.Text : ColumnKind.Number);
+        (Target target, long[] classRows) = TargetFit.Count(spec, table.Read(spec), table, notices);
+        if (profile.Rows > classRows.Sum()) notices.Add($"skipped {profile.Rows - classRows.Sum()} row(s) without a value in '{name}'");
+
+        double fraction = task.ValidationSplit ?? (task.TestData is null ? PreparedTable.DefaultSplit : DefaultSplitBesideTestData);
+        var split = new ValidationSplit(classRows, fraction, task.Seed);
+        var seen = new long[classRows.Length];
+        ILookup<bool, LabeledText> parts = Read(table, target).ToLookup(row =>
+        {
+            int label = isClassification ? (int)row.Target : 0;
+            return label >= 0 && seen[label] < classRows[label]
+                ? split.IsHeldOut(label, seen[label]++)
+                : throw new InvalidDataException($"{Name} changed while it was being read: wait until it is complete");
+        });
+        (Training, Validation) = ([.. parts[false]], [.. parts[true]]);
+        Target = Fit(target, split);
+        int empty = Training.Concat(Validation).Count(static row => row.Text.Length == 0);
+        if (empty == classRows.Sum()) throw new InvalidDataException($"the column '{Column}' of {Name} is empty in every row");
+        if (empty > 0) notices.Add($"{empty} row(s) have no text in '{Column}'");
+        if (task.TestData is { } test) Test = ReadTest(test);
+    }
+
+    /// <summary>The name of the table.</summary>
+    public string Name { get; }
+
+    /// <summary>The text column.</summary>
+    public string Column { get; }
+
+    /// <summary>The classes with their shares, or the scale of the numbers, in the training split.</summary>
+    public Target Target { get; }
+
+    /// <summary>The training split, in row order.</summary>
+    public IReadOnlyList<LabeledText> Training { get; }
+
+    /// <summary>The validation split.</summary>
+    public IReadOnlyList<LabeledText> Validation { get; }
+
+    /// <summary>The rows of the test data whose label occurs in training, or null.</summary>
+    public IReadOnlyList<LabeledText>? Test { get; }
+
+    /// <summary>Decisions that the user should be shown, such as skipped rows.</summary>
+    public IReadOnlyList<string> Notices => notices;
+
+    private string FindText(Table table, TableTask task, string target)
+    {
+        string[] ignored = [.. task.Ignore.Select(table.GetColumn)];
+        if (ignored.Contains(target)) throw new ArgumentException($"the target '{target}' is among the ignored columns");
+        string[] others = [.. table.ColumnNames.Except([target, .. ignored])];
+        if (others.Length == 0) throw new InvalidDataException($"{table.Name} has no text column beside the target '{target}'");
+        string[] texts = [.. task.ColumnTypes.Where(static c => c.Value == ColumnType.Text).Select(c => table.GetColumn(c.Key)).Intersect(others)];
+        if (texts.Length == 0)
+        {
+            texts = others.Length == 1 ? others :
+            [
+                .. PreparedTable.Infer(table, task, target).Columns.Where(c => c.Type == ColumnType.Text && c.Name != target)
+                    .Select(static column => column.Name),
+            ];
+        }
+
+        if (texts is not [var only])
+        {
+            throw new InvalidDataException(
+                $"the model reads one text column, and {table.Name} has {texts.Length}: pass --column NAME:text for one of "
+                + Csv.NameLookup.List(texts.Length > 0 ? texts : others));
+        }
+
+        if (others.Length > 1) notices.Add($"the model reads only '{only}'; --column NAME:text chooses another column");
+        return only;
+    }
+
+    private IEnumerable<LabeledText> Read(Table table, Target target)
+    {
+        var targets = new TargetReader(target);
+        return table.Read(new(Column, ColumnKind.Text), targets.Spec).Select(batch => LabeledRows.Of(batch, targets, table.Options))
+            .SelectMany(static rows => rows.Targets.Select((value, row) => new LabeledText(rows.Columns[0].Texts[row] ?? "", value)));
+    }
+
+    private Target Fit(Target target, ValidationSplit split)
+    {
+        if (target.IsClassification)
+        {
+            return target with { Shares = [.. target.Labels.Select((_, label) => (double)split.TrainingRowsOf(label) / Training.Count)] };
+        }
+
+        double mean = Training.Average(static row => row.Target);
+        float deviation = (float)Math.Sqrt(Training.Average(row => Math.Pow(row.Target - mean, 2)));
+        return target with { Center = (float)mean, Spread = deviation > 0 ? deviation : 1 };
+    }
+
+    private List<LabeledText> ReadTest(Table test)
+    {
+        List<LabeledText> rows = [.. Read(test, Target)];
+        int unknown = rows.RemoveAll(row => Target.IsClassification && row.Target < 0);
+        if (unknown > 0) notices.Add($"the test metrics leave out {unknown} row(s) of {test.Name} with labels unseen in training");
+        return rows.Count > 0 ? rows : throw new InvalidDataException($"{test.Name} has no row with a label that the model could predict");
+    }
+}

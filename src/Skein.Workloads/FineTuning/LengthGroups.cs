@@ -1,0 +1,37 @@
+using Skein.Training;
+using Skein.Training.Data;
+
+namespace Skein.Workloads.FineTuning;
+
+/// <summary>
+/// A random order in which neighbors have similar lengths, so that batches need little padding. It does not depend on the batch size or
+/// the number of ranks.
+/// </summary>
+internal static class LengthGroups
+{
+    private const int GroupSize = 32, GroupsPerPool = 32;
+
+    public static EpochOrder Shuffle(IReadOnlyList<int[]> sequences, long seed, int epoch)
+    {
+        var random = new SplitMix64(seed, epoch);
+        long[] samples = [.. Enumerable.Range(0, sequences.Count).Select(static index => (long)index)];
+        random.Shuffle<long>(samples);
+
+        // The remainder comes last, so that batches stay aligned with the groups.
+        int whole = samples.Length - (samples.Length % GroupSize);
+        long[][] groups =
+        [
+            .. samples.Take(whole).Chunk(GroupSize * GroupsPerPool)
+                .SelectMany(pool => pool.OrderBy(sample => sequences[(int)sample].Length).Chunk(GroupSize)),
+        ];
+        random.Shuffle<long[]>(groups);
+        foreach ((int index, long[] group) in groups.Index())
+        {
+            // Otherwise the same rank would always get the longer half.
+            random.Shuffle<long>(group);
+            group.CopyTo(samples, index * GroupSize);
+        }
+
+        return (start, order) => samples.AsSpan((int)start, order.Length).CopyTo(order);
+    }
+}
