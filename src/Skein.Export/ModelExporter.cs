@@ -48,7 +48,7 @@ public static class ModelExporter
             options = options with { CalibrationData = null };
         }
 
-        InputFormat format = InputFormat.Of(model.Description);
+        InputFormat format = InputFormat.Of(model.Description, model.Folder);
         ExportData data = await ExportData.LoadAsync(model, format, options).ConfigureAwait(false);
         return Export(model, format, data, path, options);
     }

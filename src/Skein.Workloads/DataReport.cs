@@ -2,6 +2,8 @@ using Skein.Data;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Data.Texts;
+using Skein.Workloads.Pretrained;
 
 namespace Skein.Workloads;
 
@@ -38,6 +40,21 @@ internal static class DataReport
         ]);
     }
 
+    public static IReadOnlyList<string> Of(PreparedTexts texts, PretrainedModel model, double meanTokens, int truncated, int context)
+    {
+        string test = texts.Test is null ? "" : $"; {texts.Test.Count:N0} test rows";
+        string cut = $"warning: {truncated:N0} text(s) are truncated to {context:N0} tokens; --context allows up to {model.Context:N0}";
+        return Printable(
+        [
+            $"{texts.Name}: {texts.Training.Count:N0} training and {texts.Validation.Count:N0} validation rows{test}",
+            $"  {"model",-11} {model.Folder} ({model.ModelType})",
+            $"  {"target",-11} {texts.Target.Name} ({TaskOf(texts.Target)})",
+            $"  {"text",-11} {texts.Column} ({meanTokens:N0} tokens on average)",
+            .. texts.Notices.Select(static notice => $"note: {notice}"),
+            .. truncated > 0 ? [cut] : (string[])[],
+        ]);
+    }
+
     private static string TaskOf(Target target) => target.IsClassification
         ? $"classification, {target.Labels.Count} classes: {Some([.. target.Labels.Zip(target.Shares, ShareOf)], MostLabels)}"
         : $"regression, mean {target.Center:G5}, standard deviation {target.Spread:G5}";
@@ -45,7 +62,7 @@ internal static class DataReport
     private static string ShareOf(string label, double share) => $"{label} {100 * share:0.#}%";
 
     // Names and labels come from files, and must not control the terminal.
-    private static string[] Printable(string[] lines) =>
+    public static string[] Printable(string[] lines) =>
         [.. lines.Select(static line => string.Concat(line.Select(static letter => char.IsControl(letter) ? ' ' : letter)))];
 
     private static string Some(string[] names, int most) =>

@@ -57,6 +57,12 @@ public sealed record Workload
     /// </summary>
     public Func<LoraOptions, LoraOptions>? ConfigureLora { get; init; }
 
+    /// <summary>
+    /// The mean number of tokens in a training sample of a language model without <see cref="Language"/>. With it, a run reports its
+    /// perplexity and tokens per second.
+    /// </summary>
+    public double? TokensPerSample { get; init; }
+
     /// <summary>The shape of one sample's features; empty for a vector.</summary>
     public IReadOnlyList<long> SampleShape { get; init; } = [];
 
@@ -198,6 +204,9 @@ public sealed record ModelChoice(
 public sealed record Hyperparameters(
     int Epochs, int BatchSize, string Optimizer, double LearningRate, int WarmupSteps = 0, double? WeightDecay = null)
 {
+    /// <summary>The norm to which gradients are clipped, except with parameter servers. Null (the default): no clipping.</summary>
+    public double? MaxGradientNorm { get; init; }
+
     /// <summary>
     /// Returns the learning rate at the zero-based <paramref name="step"/> of a linear warm-up to <paramref name="learningRate"/>.
     /// </summary>

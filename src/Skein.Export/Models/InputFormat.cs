@@ -4,6 +4,7 @@ using Skein.Data.Preprocessing;
 using Skein.Edge;
 using Skein.Export.Graphs;
 using Skein.Workloads;
+using Skein.Workloads.FineTuning;
 using static TorchSharp.torch;
 using Predictor = Skein.Data.Prediction.Predictor;
 
@@ -41,7 +42,7 @@ internal abstract class InputFormat
     public virtual IEnumerable<string> Notices => [];
 
     /// <exception cref="InvalidDataException">The description is damaged, or does not state the model's input.</exception>
-    public static InputFormat Of(ModelDescription description)
+    public static InputFormat Of(ModelDescription description, string? folder = null)
     {
         try
         {
@@ -51,6 +52,9 @@ internal abstract class InputFormat
                 _ when description.Input is null => throw new InvalidDataException(
                     $"the model's {ModelFolder.DescriptionFile} does not state its input: use {nameof(OnnxExporter)} with an example"),
                 ImagePreprocessing.Kind => new ImageFormat(description),
+                TextPreprocessing.Kind => new TextFormat(description, folder),
+                FineTuningWorkload.Name => throw new InvalidDataException(
+                    "a fine-tuned language model is not exported to ONNX: pass --format huggingface or --format peft"),
                 "tokens" => new TokenFormat(description),
                 "standardize" or null => new TensorFormat(description),
                 var other => throw new InvalidDataException($"the model's preprocessing '{other}' is unknown: upgrade Skein"),

@@ -84,7 +84,7 @@ internal class TensorFormat : InputFormat
     public Dictionary<string, OnnxTensor> ToInputs(Tensor features) => new() { [Names[0]] = OnnxFormat.ToRuntime(ToRaw(features)) };
 
     /// <summary>Returns at most <paramref name="limit"/> evenly spaced indices, since data is often sorted by class.</summary>
-    protected static IEnumerable<long> Spread(int count, int limit) =>
+    public static IEnumerable<long> Spread(int count, int limit) =>
         Enumerable.Range(0, Math.Min(count, limit)).Select(index => (long)index * count / Math.Min(count, limit));
 
     protected T Field<T>(string name) =>

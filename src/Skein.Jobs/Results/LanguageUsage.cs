@@ -19,8 +19,8 @@ internal static class LanguageUsage
     /// <summary>Adds the fields of a language model, if the workload is one.</summary>
     public static TrainSummary Add(TrainSummary summary, Workload workload, double peak)
     {
-        if (workload.Language is not { } language) return summary;
-        double tokensPerSecond = summary.SamplesPerSecond * language.Context!.Value;
+        if ((workload.Language?.Context ?? workload.TokensPerSample) is not { } tokens) return summary;
+        double tokensPerSecond = summary.SamplesPerSecond * tokens;
         double? flops = workload.Models.First(model => model.Name == summary.Model).FlopsPerToken;
         return summary with
         {

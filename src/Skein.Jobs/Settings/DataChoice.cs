@@ -36,7 +36,8 @@ internal static class DataChoice
         string data = spec.Workload!;
         string[] tasks = [ModelTasks.Classification, ModelTasks.Regression, ModelTasks.LanguageModel];
         if (spec.Task is not null) Usage.OneOf("task", spec.Task, tasks);
-        if (spec.Task == ModelTasks.LanguageModel) return LanguageModel(spec, data);
+        string? pretrained = PretrainedChoice.PathOf(spec);
+        if (spec.Task == ModelTasks.LanguageModel && pretrained is null) return LanguageModel(spec, data);
         if (spec.ValidationSplit is { } split and not (> 0 and < 1))
         {
             throw new UsageException($"--validation-split is {split}: it must be above 0 and below 1, such as 0.2");
@@ -53,7 +54,7 @@ internal static class DataChoice
         if ((spec.Target is null || LocalPath.SchemeOf(data) is null) && HoldsImages(data)) return Images(spec, data);
         return ((string[])["--image-size", "--augment"]).FirstOrDefault(spec.Has) is { } given
             ? throw new UsageException($"{given} applies only to images, and {data} holds none")
-            : Table(spec, data);
+            : pretrained is null ? Table(spec) : PretrainedChoice.Of(spec, pretrained);
     }
 
     private static bool HoldsImages(string data)
@@ -108,31 +109,35 @@ internal static class DataChoice
             new LanguageOptions { TextFile = file, Tokenizer = spec.Tokenizer, Context = spec.Context });
     }
 
-    private static Workload Table(JobSpec spec, string data)
+    private static Workload Table(JobSpec spec) =>
+        TableWorkload.Create(Preparing(spec, static (table, task) => new PreparedTable(table, task)), Streaming(spec));
+
+    /// <summary>Checks the options of a table with a target, and returns the function that opens and prepares it.</summary>
+    public static Func<T> Preparing<T>(JobSpec spec, Func<Table, TableTask, T> prepare)
     {
+        string data = spec.Workload!;
         TableOptions options = ReadingOptions(spec);
-        if (spec.Target is null) throw MissingTarget(data, options);
-        var task = new TableTask(spec.Target)
+        var task = new TableTask(spec.Target ?? throw MissingTarget(data, options))
         {
             IsClassification = spec.Task is null ? null : spec.Task == ModelTasks.Classification,
             ValidationSplit = spec.ValidationSplit,
             ColumnTypes = ColumnTypes.ParseOverrides(spec.Columns ?? []),
             Seed = spec.Seed ?? 0,
         };
-        return TableWorkload.Create(() =>
+        return () =>
         {
             Table table = Data.Table.Open(data, options with { Progress = new ReadingLines(data).Report });
-            return new PreparedTable(table, task with
+            return prepare(table, task with
             {
                 TestData = spec.TestData is null ? null : Data.Table.Open(spec.TestData, options),
                 Ignore = [.. (spec.Ignore ?? []).SelectMany(names => table.FindColumn(names) is null ? Split(names) : [names])],
             });
-        }, Streaming(spec));
+        };
 
         static string[] Split(string names) => names.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries);
     }
 
-    private static TableOptions ReadingOptions(JobSpec spec)
+    public static TableOptions ReadingOptions(JobSpec spec)
     {
         try
         {

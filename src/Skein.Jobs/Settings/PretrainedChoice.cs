@@ -1,8 +1,12 @@
 using Skein.Collectives.Files;
+using Skein.Data.Texts;
+using Skein.Workloads;
+using Skein.Workloads.FineTuning;
+using Skein.Workloads.Pretrained;
 
 namespace Skein.Jobs;
 
-/// <summary>Recognizes a <c>--model</c> that names pretrained weights.</summary>
+/// <summary>Recognizes a <c>--model</c> that names pretrained weights, and creates the workload that fine-tunes a transformer.</summary>
 internal static class PretrainedChoice
 {
     /// <summary>Returns the absolute path that <c>--model</c> names, or null if it is the name of a built-in model.</summary>
@@ -13,7 +17,55 @@ internal static class PretrainedChoice
         // A folder named like a built-in model, such as gpt2, counts only if it has a model in it.
         bool isPath = model.AsSpan().ContainsAny("./\\") || File.Exists(Path.Combine(model, "config.json"))
             || (Directory.Exists(model) && Directory.EnumerateFiles(model).Any(static file => Path.GetExtension(file) is ".pth" or ".safetensors"));
-        return isPath ? Usage.Of(() => Path.TrimEndingDirectorySeparator(Path.GetFullPath(LocalPath.Checked(model, "--model")))) : null;
+        if (!isPath) return null;
+        string path = Usage.Of(() => Absolute(LocalPath.Checked(model, "--model"))), ofRun = Path.Combine(path, ModelFolder.Name);
+        return File.Exists(Path.Combine(ofRun, ModelFolder.DescriptionFile)) ? ofRun : path;
+    }
+
+    /// <summary>Checks the model and the options, and returns a workload that has not read its data yet.</summary>
+    /// <exception cref="UsageException">The model cannot be loaded, or an option does not apply to it.</exception>
+    public static Workload Of(JobSpec spec, string folder)
+    {
+        if (spec.RunDirectory is [_, ..] run && Absolute(Path.Combine(run, ModelFolder.Name)) == folder)
+        {
+            throw new UsageException($"the run would overwrite {folder}, the model that it starts from: choose another --run-dir");
+        }
+
+        PretrainedModel model = Opening(() => PretrainedModel.Open(folder));
+        bool isClassifier = model.Family == ModelFamily.Bert;
+        string[] refused = isClassifier ? ["--text", "--tokenizer"] : ["--text", "--tokenizer", "--target", "--ignore", "--column"];
+        string? given = refused.FirstOrDefault(spec.Has)
+            ?? (spec.Task is { } task && (task == ModelTasks.LanguageModel) == isClassifier ? $"--task {task}" : null);
+        if (given is not null)
+        {
+            throw new UsageException($"{given} does not apply to {folder}: " + (isClassifier
+                ? "BERT learns to predict the --target of a text column, with its own tokenizer"
+                : $"a {model.ModelType} model learns from text, prompts and completions, or messages; to classify text, use a BERT model"));
+        }
+
+        var options = new FineTuningOptions
+        {
+            Context = spec.Context,
+            ForLora = spec.Lora is not null,
+            HasFixedLength = spec.SequenceParallel || spec.Strategy == MeshTraining.Pipeline
+                || (spec.Mesh is { } mesh && Training.MeshShape.Parse(mesh)[Training.MeshShape.Pipeline] > 1),
+            // Moving or casting a model needs its weights.
+            DefersWeights = spec is { Strategy: MeshTraining.Sharded, Zero: null or 3, Device: null or "cpu", Precision: not "bf16" },
+        };
+        if (isClassifier)
+        {
+            return FineTuningWorkload.ForClassifier(
+                model, DataChoice.Preparing(spec, static (table, task) => new PreparedTexts(table, task)), options);
+        }
+
+        var data = new LanguageData(spec.Workload!)
+        {
+            TestData = spec.TestData,
+            ValidationSplit = spec.ValidationSplit,
+            Seed = spec.Seed ?? 0,
+            Table = DataChoice.ReadingOptions(spec),
+        };
+        return FineTuningWorkload.ForLanguageModel(model, data, options);
     }
 
     /// <summary>Runs <paramref name="open"/>, and reports a missing or bad model as bad usage.</summary>
@@ -28,4 +80,6 @@ internal static class PretrainedChoice
             throw new UsageException(error.Message);
         }
     }
+
+    private static string Absolute(string path) => Path.TrimEndingDirectorySeparator(Path.GetFullPath(path));
 }

@@ -1,5 +1,6 @@
 using System.ComponentModel;
 using Skein.Workloads;
+using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
 
 namespace Skein.Jobs;
@@ -41,6 +42,7 @@ public static class WorkloadChoice
         }
 
         string model = ModelOf(workload, spec);
+        if (namesData && workload.Name == FineTuningWorkload.Name) return workload;
         if (workload.Language is not null)
         {
             return namesData ? workload : workload.WithLanguage(

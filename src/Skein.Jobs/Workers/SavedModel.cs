@@ -22,16 +22,24 @@ internal sealed record SavedModel(string Folder, string Task, Evaluation? Evalua
         using InMemoryDataset sample = DataSample.Of(data.Train, 1);
         var description = ModelDescription.Of(options.Workload, options.Model, new WorkloadData(sample, sample));
         if (quantization is not null) description = description with { ActivationRanges = quantization.Ranges };
-        if (folder is null || data.Target is null)
+        if (data.Target is null)
         {
             ModelFolder.Write(folder, description, worker.Model, strategy);
             return folder is null ? null : new(folder, description.Task, null);
         }
 
+        if (folder is null)
+        {
+            foreach (var _ in strategy.FullState(worker.Model)) { }
+            return null;
+        }
+
         // A whole float32 copy is what skein predict will run, and needs no other rank, whatever the strategy.
         using nn.Module<Tensor, Tensor> whole = options.Workload.CreateModel(options.Model, options.Seed);
+        DeferredWeights.Load(whole);
+        LoraSettings.Apply(options.Lora, whole);
         Dictionary<string, Tensor> state = whole.state_dict();
-        foreach ((string name, Tensor value) in Lora.MergedState(worker.Model, strategy.FullState(worker.Model)))
+        foreach ((string name, Tensor value) in strategy.FullState(worker.Model))
         {
             using var noGradient = no_grad();
             state[name].copy_(value);

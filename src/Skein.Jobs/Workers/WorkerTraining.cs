@@ -64,6 +64,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
             BatchSize = options.BatchSize,
             GradientAccumulation = options.GradientAccumulation,
             MaxSteps = spec.MaxSteps,
+            MaxGradientNorm = options.Strategy is ServerTraining ? null : options.Defaults.MaxGradientNorm,
             Seed = options.Seed,
             Partition = options.Strategy.Partition,
             Slowdown = options.Straggler is { } straggler && straggler.Rank == rank ? straggler.Factor : 1,

@@ -77,14 +77,6 @@ public static class SafeTensors
         }
     }
 
-    /// <summary>Returns the shapes of the tensors by name, without loading LibTorch.</summary>
-    /// <inheritdoc cref="Read(string)"/>
-    public static IReadOnlyDictionary<string, long[]> ReadShapes(string path)
-    {
-        using SafeTensorsReader reader = SafeTensorsReader.Open(LocalPath.Checked(path));
-        return reader.Tensors.ToDictionary(static stored => stored.Name, static stored => stored.Shape);
-    }
-
     /// <summary>
     /// Copies a file into the parameters and buffers of <paramref name="model"/>, converting to their device and dtype. A tied parameter
     /// may be stored under any or all of its names. A file without any buffers, as from <see cref="Strategy.FullParameters"/>, leaves

@@ -1,6 +1,5 @@
-using System.Text.Json;
-using Skein.Collectives.Files;
 using Skein.Workloads.FineTuning.Jinja;
+using Skein.Workloads.Pretrained;
 
 namespace Skein.Workloads.FineTuning;
 
@@ -17,38 +16,35 @@ public sealed class ChatTemplate
 {
     internal const string Assistant = "assistant", User = "user";
 
-    private const int LargestTemplate = 1 << 20, LargestConfiguration = 64 << 20;
+    private const int LongestTemplate = 1 << 20;
 
     // Private-use characters, which templates leave alone.
     private const string Marker = "\uE000\uE001\uE000";
 
     private readonly JinjaTemplate template;
-    private readonly string source;
+    private readonly string folder;
     private readonly Dictionary<string, object?> specialTokens;
 
-    private ChatTemplate(string text, string source, Dictionary<string, object?> specialTokens)
+    internal ChatTemplate(string text, string folder, params (string Name, string? Text)[] specialTokens)
     {
-        (this.source, this.specialTokens) = (source, specialTokens);
-        template = Refusing(() => new JinjaTemplate(text));
+        this.folder = folder;
+        this.specialTokens = specialTokens.Where(static token => token.Text is not null)
+            .ToDictionary(static token => token.Name, static object? (token) => token.Text);
+        template = Refusing(() => new JinjaTemplate(text.Length <= LongestTemplate ? text : throw new NotSupportedException("it is over 1 MiB")));
     }
 
-    /// <summary>Reads <c>chat_template.jinja</c>, or else the field <c>chat_template</c> of <c>tokenizer_config.json</c>.</summary>
-    /// <returns>Null if the folder has no template.</returns>
-    /// <exception cref="InvalidDataException">A file is damaged, or the template is not supported; the message names the construct.</exception>
-    public static ChatTemplate? Find(string folder)
+    /// <summary>Returns the default template of a model.</summary>
+    /// <exception cref="InvalidDataException">The model has none, or it is not supported; the message names the construct.</exception>
+    public static ChatTemplate Of(PretrainedModel model)
     {
-        string file = Path.Combine(folder, "chat_template.jinja"), configuration = Path.Combine(folder, "tokenizer_config.json");
-        Dictionary<string, JsonElement> fields = ReadFields(configuration);
-        Dictionary<string, object?> tokens = ReadSpecialTokens(folder);
-        if (File.Exists(file)) return new(System.Text.Encoding.UTF8.GetString(BoundedFile.ReadAllBytes(file, LargestTemplate)), file, tokens);
-        JsonElement field = fields.GetValueOrDefault("chat_template");
-        if (field.ValueKind is JsonValueKind.Undefined or JsonValueKind.Null) return null;
-        string? text = field.ValueKind == JsonValueKind.Array
-            ? StringOf(field.EnumerateArray().FirstOrDefault(static named => StringOf(named, "name") == "default"), "template")
-            : StringOf(field, "");
-        return text is { Length: <= LargestTemplate }
-            ? new(text, configuration, tokens)
-            : throw new InvalidDataException($"'chat_template' in {configuration} has no default template of at most 1 MiB");
+        ArgumentNullException.ThrowIfNull(model);
+        PretrainedTokenizer tokenizer = model.Tokenizer;
+        return new(
+            tokenizer.ChatTemplate ?? throw new InvalidDataException(
+                $"{model.Folder} has no chat template, so the format of a conversation is unknown: use an instruction-tuned model, add a "
+                + "chat_template.jinja to the folder, or train on 'prompt' and 'completion'"),
+            model.Folder, ("bos_token", tokenizer.BosToken?.Text), ("eos_token", tokenizer.EosToken?.Text),
+            ("pad_token", tokenizer.PadToken?.Text));
     }
 
     /// <summary>Returns a conversation as text, with its special tokens spelled out. Encode it without adding any.</summary>
@@ -65,21 +61,6 @@ public sealed class ChatTemplate
         ["documents"] = null,
         [JinjaFunctions.Today] = true,
     }));
-
-    /// <summary>Returns <c>bos_token</c>, <c>eos_token</c> and the like, as the folder's tokenizer spells them.</summary>
-    internal static Dictionary<string, object?> ReadSpecialTokens(string folder)
-    {
-        Dictionary<string, object?> tokens = [];
-        foreach (string file in (string[])["special_tokens_map.json", "tokenizer_config.json"])
-        {
-            foreach ((string name, JsonElement value) in ReadFields(Path.Combine(folder, file)))
-            {
-                if (name.EndsWith("_token", StringComparison.Ordinal) && StringOf(value, "content") is { } token) tokens[name] = token;
-            }
-        }
-
-        return tokens;
-    }
 
     /// <summary>
     /// Renders a conversation, and finds what a model generates in it: each answer from the end of the generation prompt to the end of
@@ -105,27 +86,6 @@ public sealed class ChatTemplate
         return (text, answers);
     }
 
-    private static Dictionary<string, JsonElement> ReadFields(string file)
-    {
-        try
-        {
-            return File.Exists(file)
-                ? JsonSerializer.Deserialize<Dictionary<string, JsonElement>>(BoundedFile.ReadAllBytes(file, LargestConfiguration)) ?? []
-                : [];
-        }
-        catch (JsonException error)
-        {
-            throw new InvalidDataException($"{file} is damaged: {error.Message}", error);
-        }
-    }
-
-    // A string, or an object with the string in a field.
-    private static string? StringOf(JsonElement value, string field)
-    {
-        if (value.ValueKind == JsonValueKind.Object && value.TryGetProperty(field, out JsonElement inner)) value = inner;
-        return value.ValueKind == JsonValueKind.String ? value.GetString() : null;
-    }
-
     private (string Before, string After) Around(ChatMessage[] messages, int answer) =>
         Render([.. messages[..answer], new(Assistant, Marker), .. messages[(answer + 1)..]]).Split(Marker) is [var before, var after]
             ? (before, after)
@@ -144,5 +104,5 @@ public sealed class ChatTemplate
     }
 
     private InvalidDataException Unsupported(string reason) => new(
-        $"the chat template in {source} is not supported: {reason}. Format the conversations yourself, as 'prompt' and 'completion'");
+        $"the chat template of {folder} is not supported: {reason}. Format the conversations yourself, as 'prompt' and 'completion'");
 }

@@ -11,10 +11,10 @@ internal static class LengthGroups
 {
     private const int GroupSize = 32, GroupsPerPool = 32;
 
-    public static EpochOrder Shuffle(IReadOnlyList<int[]> sequences, long seed, int epoch)
+    public static EpochOrder Shuffle(int count, Func<int, int> lengthOf, long seed, int epoch)
     {
         var random = new SplitMix64(seed, epoch);
-        long[] samples = [.. Enumerable.Range(0, sequences.Count).Select(static index => (long)index)];
+        long[] samples = [.. Enumerable.Range(0, count).Select(static index => (long)index)];
         random.Shuffle<long>(samples);
 
         // The remainder comes last, so that batches stay aligned with the groups.
@@ -22,7 +22,7 @@ internal static class LengthGroups
         long[][] groups =
         [
             .. samples.Take(whole).Chunk(GroupSize * GroupsPerPool)
-                .SelectMany(pool => pool.OrderBy(sample => sequences[(int)sample].Length).Chunk(GroupSize)),
+                .SelectMany(pool => pool.OrderBy(sample => lengthOf((int)sample)).Chunk(GroupSize)),
         ];
         random.Shuffle<long[]>(groups);
         foreach ((int index, long[] group) in groups.Index())

@@ -39,7 +39,9 @@ public sealed class ResNetWeights
     {
         path = System.IO.Path.TrimEndingDirectorySeparator(System.IO.Path.GetFullPath(path));
         string file = Find(path);
-        IReadOnlyDictionary<string, long[]> stored = IsSafeTensors(file) ? SafeTensors.ReadShapes(file) : PyTorchFile.ReadShapes(file);
+        IReadOnlyDictionary<string, long[]> stored = IsSafeTensors(file)
+            ? SafeTensors.List(file).ToDictionary(static entry => entry.Name, static entry => entry.Shape.ToArray())
+            : PyTorchFile.ReadShapes(file);
         // DistributedDataParallel, torch.compile and Lightning put a prefix before every name.
         const string First = "layer1.0.conv1.weight";
         string prefix = stored.Keys.FirstOrDefault(static name => name.EndsWith(First, StringComparison.Ordinal))?[..^First.Length] ?? "";

@@ -64,7 +64,7 @@ internal static class TextWindows
         }
     }
 
-    private static string Read(string file)
+    internal static string Read(string file)
     {
         // Read as bytes: ReadAllText would follow the byte order mark of another encoding.
         ReadOnlySpan<byte> bytes = BoundedFile.ReadAllBytes(file, MaxTextBytes);

@@ -45,18 +45,29 @@ internal sealed class ModelWriter
 
     private string DtypeName { get; }
 
+    private MappedModule[] Untied =>
+        [.. Modules.Where(module => module.Stored != ModuleMap.LanguageHead || !source.Config.Shape.TiesEmbeddings)];
+
     /// <summary>Writes the merged model.</summary>
     public void Write(string folder) => ExportFolder.Write(folder, source.Folder, staged =>
     {
-        MappedModule[] stored = [.. Modules.Where(module => module.Stored != ModuleMap.LanguageHead || !source.Config.Shape.TiesEmbeddings)];
-        IEnumerable<(string, Tensor)> tensors = ToStored(Lora.MergedState(Model, State()), stored);
-        long bytes = stored.Sum(static module => module.Shape.Aggregate(static (a, b) => a * b)) * options.Dtype.ElementSize();
+        IEnumerable<(string, Tensor)> tensors = Tensors();
+        long bytes = Untied.Sum(static module => module.Shape.Aggregate(static (a, b) => a * b)) * options.Dtype.ElementSize();
         if (bytes > LargestShard) SafeTensors.WriteSharded(staged, tensors, LargestShard);
         else SafeTensors.Write(Path.Combine(staged, ModelFolder.WeightsFile), tensors);
+        WriteSettings(staged);
+    });
+
+    /// <summary>Enumerates the merged weights as the file has them. Each is valid until the next.</summary>
+    public IEnumerable<(string Name, Tensor Value)> Tensors() => ToStored(Lora.MergedState(Model, State()), Untied);
+
+    /// <summary>Writes the configuration and the tokenizer.</summary>
+    public void WriteSettings(string staged)
+    {
         WriteJson(Path.Combine(staged, PretrainedModel.ConfigFile), Config());
         if (!IsClassifier) Copy(GenerationConfig.Name, staged);
         CopyTokenizer(staged);
-    });
+    }
 
     /// <summary>Enumerates the model's state in float32, so that merging does not round. Each tensor is valid until the next.</summary>
     public IEnumerable<(string Name, Tensor Value)> State()

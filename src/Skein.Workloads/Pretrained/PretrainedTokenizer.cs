@@ -84,7 +84,7 @@ public sealed class PretrainedTokenizer : TextTokenizer
     public IReadOnlyList<int> Encode(string text, bool addSpecialTokens)
     {
         ArgumentNullException.ThrowIfNull(text);
-        int[] tokens = file.Call(() => native.Encode(text, addSpecialTokens).First().Ids.Select(static id => (int)id).ToArray());
+        int[] tokens = file.Encode(native, text, addSpecialTokens);
         int beyond = Array.FindIndex(tokens, id => id < 0 || id >= modelVocabulary);
         return beyond < 0 ? tokens : throw new InvalidDataException(
             $"{file.Path} encodes '{file.TextOf(tokens[beyond])}' as token {tokens[beyond]}, but the model's vocab_size is "

@@ -14,7 +14,7 @@ internal sealed class TokenizerFile
 {
     public const string Name = "tokenizer.json";
 
-    private const int SizeLimit = 256 << 20;
+    public const int SizeLimit = 256 << 20;
 
     private readonly Dictionary<string, int> ids = [];
 
@@ -27,9 +27,11 @@ internal sealed class TokenizerFile
     public int Vocabulary { get; private set; }
 
     /// <exception cref="InvalidDataException">The folder has no tokenizer, or a damaged one.</exception>
-    public static (TokenizerFile File, Tokenizer Native) Load(string folder)
+    public static (TokenizerFile File, Tokenizer Native) Load(string folder) => Load(Read(folder));
+
+    /// <exception cref="InvalidDataException">The tokenizer is damaged.</exception>
+    public static (TokenizerFile File, Tokenizer Native) Load(SettingsFile content)
     {
-        SettingsFile content = Read(folder);
         var file = new TokenizerFile(content.Path);
         file.Check(content);
         content.Fields["truncation"] = null;
@@ -48,6 +50,9 @@ internal sealed class TokenizerFile
             temporary.Delete(recursive: true);
         }
     }
+
+    public int[] Encode(Tokenizer native, string text, bool addSpecialTokens) =>
+        Call(() => native.Encode(text, addSpecialTokens).First().Ids.Select(static id => (int)id).ToArray());
 
     public int? IdOf(string token) => ids.TryGetValue(token, out int id) ? id : null;
 

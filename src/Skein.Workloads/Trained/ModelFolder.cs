@@ -2,6 +2,7 @@ using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Training;
 using Skein.Training.Checkpointing;
+using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
 using static TorchSharp.torch;
 
@@ -30,7 +31,11 @@ public static class ModelFolder
     public static void Write(string folder, ModelDescription description, nn.Module model)
     {
         ArgumentNullException.ThrowIfNull(model);
-        Write(folder, description, Lora.MergedState(model, model.state_dict().Select(static entry => (entry.Key, entry.Value))));
+        ArgumentNullException.ThrowIfNull(description);
+        if (FineTunedModel.Is(description)) FineTunedModel.Write(folder, description, model, State);
+        else Write(folder, description, Lora.MergedState(model, State()));
+
+        IEnumerable<(string, Tensor)> State() => model.state_dict().Select(static entry => (entry.Key, entry.Value));
     }
 
     /// <summary>
@@ -46,7 +51,15 @@ public static class ModelFolder
     {
         ArgumentNullException.ThrowIfNull(model);
         ArgumentNullException.ThrowIfNull(strategy);
-        if (folder is null) foreach (var _ in strategy.FullState(model)) { }
+        ArgumentNullException.ThrowIfNull(description);
+        bool isFineTuned = FineTunedModel.Is(description);
+        if (folder is null)
+        {
+            // A fine-tuned model's adapters are gathered in a second pass.
+            int passes = isFineTuned && Lora.IsApplied(model) ? 2 : 1;
+            foreach (var _ in Enumerable.Range(0, passes).SelectMany(_ => strategy.FullState(model))) { }
+        }
+        else if (isFineTuned) FineTunedModel.Write(folder, description, model, () => strategy.FullState(model));
         else Write(folder, description, Lora.MergedState(model, strategy.FullState(model)).Concat(RemoteTables(model)));
     }
 
@@ -61,7 +74,15 @@ public static class ModelFolder
     public static void Write(string folder, ModelDescription description, IEnumerable<(string Name, Tensor Value)> state)
     {
         ArgumentNullException.ThrowIfNull(description);
-        ModelFiles.Write(folder, description.ToFields(), state, AddTokenizer, LanguageModel.TokenizerFile);
+        if (FineTunedModel.Is(description))
+        {
+            using nn.Module withoutAdapters = nn.Identity();
+            FineTunedModel.Write(folder, description, withoutAdapters, () => state);
+            return;
+        }
+
+        string[] obsolete = [LanguageModel.TokenizerFile, .. FineTunedModel.FilesIn(folder)];
+        ModelFiles.Write(folder, description.ToFields(), state, AddTokenizer, obsolete);
 
         void AddTokenizer(string staged)
         {

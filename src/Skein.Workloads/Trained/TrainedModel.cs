@@ -2,7 +2,9 @@ using System.Text.Json;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Data.Texts;
 using Skein.Training.Checkpointing;
+using Skein.Workloads.FineTuning;
 using Skein.Workloads.Images;
 using Skein.Workloads.Language;
 using Skein.Workloads.Tables;
@@ -54,9 +56,10 @@ public sealed class TrainedModel : IDisposable
         ModelDescription description = ModelFolder.Describe(folder);
         if (!File.Exists(weights)) throw new InvalidDataException($"{folder} is incomplete: {ModelFolder.WeightsFile} is missing");
         nn.Module<Tensor, Tensor> module;
+        bool isFineTuned = FineTunedModel.Is(description);
         try
         {
-            module = create(description);
+            module = isFineTuned ? KeepingGenerator(() => FineTunedModel.Load(folder, description)) : create(description);
         }
         catch (Exception error) when (error is ArgumentException or JsonException)
         {
@@ -65,7 +68,7 @@ public sealed class TrainedModel : IDisposable
 
         try
         {
-            SafeTensors.Load(weights, module);
+            if (!isFineTuned) SafeTensors.Load(weights, module);
             Verify(weights, description, module);
             module.eval();
             return new TrainedModel(folder, description, module);
@@ -79,7 +82,7 @@ public sealed class TrainedModel : IDisposable
 
     /// <summary>Loads a model that was trained on your own data, with its preprocessing, to predict or evaluate more of it.</summary>
     /// <param name="path">A run directory, or its <c>model</c> folder.</param>
-    /// <returns>A <see cref="TablePredictor"/> or an <see cref="ImagePredictor"/>. The caller disposes it.</returns>
+    /// <returns>A predictor for tables, images or texts. The caller disposes it.</returns>
     /// <exception cref="FileNotFoundException">There is no model; the message says why.</exception>
     /// <exception cref="InvalidDataException">The folder cannot be loaded, or its model does not read data files.</exception>
     public static Predictor LoadPredictor(string path)
@@ -87,6 +90,7 @@ public sealed class TrainedModel : IDisposable
         ModelDescription description = ModelFolder.Describe(path);
         if (description.PreprocessingKind == TablePreprocessor.Kind) return Load(path).ToTablePredictor();
         if (description.PreprocessingKind == ImagePreprocessing.Kind) return Load(path).ToImagePredictor();
+        if (description.PreprocessingKind == TextPreprocessing.Kind) return Load(path).ToTextPredictor();
         throw new InvalidDataException(description.Task == ModelTasks.LanguageModel
             ? $"{path} holds a language model: use skein generate"
             : $"{path} holds a model of the workload '{description.Architecture.Workload}', which names no input columns: pass that "
@@ -145,6 +149,22 @@ public sealed class TrainedModel : IDisposable
             using var scope = NewDisposeScope();
             Tensor images = tensor(pixels, [pixels.Length / shape.Length, shape.Height, shape.Width, shape.Channels]);
             return ModelScoring.Predict(Module, ImageDataset.Standardize(images, preprocessing), target);
+        }
+    }
+
+    /// <summary>Returns a predictor for a fine-tuned BERT model. Disposing it disposes this model.</summary>
+    /// <exception cref="InvalidDataException">The model is of another kind, or its tokenizer is missing or has changed.</exception>
+    public TextPredictor ToTextPredictor()
+    {
+        (TextPreprocessing preprocessing, Target target) = (TextPreprocessing.Of(Description), Description.ReadTarget());
+        var encoder = FineTuning.TextEncoder.Open(Path.Combine(Folder, Pretrained.TokenizerFile.Name), preprocessing);
+        return new TextPredictor(preprocessing.Column, target, Predict, this);
+
+        float[] Predict(IReadOnlyList<string> texts)
+        {
+            (long[] values, int length) = encoder.Encode(texts);
+            using Tensor features = tensor(values, [texts.Count, 3, length]);
+            return ModelScoring.Predict(Module, features, target);
         }
     }
 

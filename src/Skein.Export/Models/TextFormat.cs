@@ -1,0 +1,119 @@
+using Skein.Data;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using Skein.Data.Texts;
+using Skein.Edge;
+using Skein.Export.Graphs;
+using Skein.Workloads;
+using Skein.Workloads.FineTuning;
+using static TorchSharp.torch;
+using Predictor = Skein.Data.Prediction.Predictor;
+using TextEncoder = Skein.Workloads.FineTuning.TextEncoder;
+
+namespace Skein.Export.Models;
+
+/// <summary>A BERT classifier's inputs as a Hugging Face tokenizer returns them: three int64 tensors [batch, length].</summary>
+/// <param name="description">The model.</param>
+/// <param name="folder">The model folder; null for an exported file, whose tokenizer is beside it.</param>
+internal sealed class TextFormat(ModelDescription description, string? folder) : InputFormat
+{
+    private const string LengthAxis = "length", TokenizerFile = "tokenizer.json";
+    private const int BatchRows = 16, TracedLength = 7, UsualTokens = 32;
+
+    private readonly TextPreprocessing preprocessing = TextPreprocessing.Of(description);
+    private readonly Target target = description.ReadTarget();
+
+    public override IReadOnlyList<string> Names => ["input_ids", "token_type_ids", "attention_mask"];
+
+    public override long Width => UsualTokens;
+
+    public override IReadOnlyList<DynamicAxis> DynamicAxes =>
+        [.. base.DynamicAxes, new(0, 2, LengthAxis, Math.Max(preprocessing.Context, TracedLength))];
+
+    private TextEncoder Encoder => field ??= TextEncoder.Open(Path.Combine(folder!, TokenizerFile), preprocessing);
+
+    public override Value Preprocess(GraphBuilder graph) =>
+        graph.Concat(1, [.. Names.Select(name => graph.Input(name, DataType.Int64, ModelGraph.BatchAxis, LengthAxis).Unsqueeze(1))]);
+
+    // Texts of different lengths, from the empty one on, so that padding is verified.
+    public override Batch Synthesize(int rows)
+    {
+        string[] words = ["the", "card", "42", "naïve", "why", "not", "?", "東京", "was", "a"];
+        return ToBatch([.. Enumerable.Range(0, Math.Min(rows, BatchRows)).Select(count =>
+            string.Join(' ', Enumerable.Range(count, count).Select(at => words[at % words.Length])))], truth: null);
+    }
+
+    // Without padding, because the tracer shuffles positions and could otherwise mask a whole row.
+    public override Tensor Example(Batch synthetic)
+    {
+        Tensor ids = synthetic.Features().select(1, 0).flatten();
+        ids = ids.index_select(0, ids.numel() - 1 - (arange(2 * TracedLength) % ids.numel())).view(2, TracedLength);
+        return stack([ids, zeros_like(ids), ones_like(ids)], 1);
+    }
+
+    public override Task<List<Batch>> ReadAsync(string data, int limit, CancellationToken cancellationToken)
+    {
+        Table table = Table.Open(data);
+        TargetReader? targets = table.FindColumn(target.Name) is null ? null : new(target);
+        List<LabeledText> rows = [];
+        foreach (TableBatch batch in table.Read([new(preprocessing.Column, ColumnKind.Text), .. targets is null ? [] : new[] { targets.Spec }]))
+        {
+            cancellationToken.ThrowIfCancellationRequested();
+            double[] truth = targets?.Read(batch[1]) ?? new double[batch.RowCount];
+            rows.AddRange(truth.Select((value, row) => new LabeledText(batch[0].Texts[row] ?? "", value)).Where(static r => !double.IsNaN(r.Target)));
+        }
+
+        return Task.FromResult(ToBatches(rows, limit, hasTruth: targets is not null));
+    }
+
+    public override Task<List<Batch>> ReadHeldOutAsync(RecordedJob job, Workload? workload, int limit, CancellationToken cancellationToken)
+    {
+        if (job.Data is null) return Task.FromResult<List<Batch>>([]);
+        var texts = new PreparedTexts(Table.Open(job.Data, job.Reading), new TableTask(target.Name)
+        {
+            IsClassification = target.IsClassification,
+            ColumnTypes = new Dictionary<string, ColumnType> { [preprocessing.Column] = ColumnType.Text },
+            TestData = job.TestData is null ? null : Table.Open(job.TestData, job.Reading),
+            ValidationSplit = job.ValidationSplit,
+            Seed = job.Seed,
+        });
+        return texts.Target.Labels.SequenceEqual(target.Labels)
+            ? Task.FromResult(ToBatches(job.SelectsTrainingRows ? texts.Training : texts.Test ?? texts.Validation, limit, hasTruth: true))
+            : throw new InvalidDataException($"{job.Data} has changed since the training");
+    }
+
+    public override IEnumerable<Sidecar> Sidecars(string modelFolder) =>
+    [
+        new(
+            TokenizerFile, File.ReadAllBytes(Path.Combine(modelFolder, TokenizerFile)),
+            $"standard ONNX operators cannot tokenize, so the file takes a Hugging Face tokenizer's output of up to {preprocessing.Context} "
+            + "tokens (skein predict tokenizes for you)"),
+    ];
+
+    public override Predictor CreatePredictor(OnnxModel model)
+    {
+        var encoder = TextEncoder.Open(Path.ChangeExtension(model.Name, TokenizerFile), preprocessing);
+        return new TextPredictor(preprocessing.Column, target, texts => ModelGraph.Predict(model, Feed(encoder.Encode(texts)), target), model);
+    }
+
+    private Dictionary<string, OnnxTensor> Feed((long[] Values, int Length) encoded)
+    {
+        long[][] rows = [.. encoded.Values.Chunk(encoded.Length)];
+        return Names.Index().ToDictionary(static name => name.Item, name => new OnnxTensor(
+            rows.Where((_, row) => row % Names.Count == name.Index).SelectMany(static row => row).ToArray(),
+            rows.Length / Names.Count, encoded.Length));
+    }
+
+    // Evenly spaced rows, since data is often sorted by class.
+    private List<Batch> ToBatches(IReadOnlyList<LabeledText> rows, int limit, bool hasTruth) =>
+    [
+        .. TensorFormat.Spread(rows.Count, limit).Select(index => rows[(int)index]).Chunk(BatchRows).Select(chunk =>
+            ToBatch([.. chunk.Select(static row => row.Text)], hasTruth ? [.. chunk.Select(static row => row.Target)] : null)),
+    ];
+
+    private Batch ToBatch(string[] texts, double[]? truth)
+    {
+        (long[] values, int length) = Encoder.Encode(texts);
+        return new(Feed((values, length)), () => tensor(values, [texts.Length, Names.Count, length]), truth);
+    }
+}

@@ -1,0 +1,42 @@
+using Skein.Data;
+
+namespace Skein.Workloads.FineTuning;
+
+/// <summary>Settings for fine-tuning a pretrained transformer. Immutable.</summary>
+public sealed record FineTuningOptions
+{
+    /// <summary>
+    /// The most tokens that the model reads at once, from 2 to its own context length. Longer examples are truncated and counted; plain
+    /// text is cut into windows. Null: 512, or the model's context length if that is less.
+    /// </summary>
+    public int? Context { get; init; }
+
+    /// <summary>Whether the default learning rate is to suit LoRA adapters. It does not add them.</summary>
+    public bool ForLora { get; init; }
+
+    /// <summary>Whether to pad every batch to the same length, as pipelines need. By default a batch is as long as its longest sample.</summary>
+    public bool HasFixedLength { get; init; }
+
+    /// <summary>Whether models leave their weights in the files, so that ZeRO stage 3 reads only each rank's shard.</summary>
+    public bool DefersWeights { get; init; }
+}
+
+/// <summary>The data on which a language model is fine-tuned. Immutable.</summary>
+/// <param name="Path">
+/// A UTF-8 text file of at most 64 MiB, or a table in any format with the column <c>messages</c>, the columns <c>prompt</c> and
+/// <c>completion</c>, or the column <c>text</c>.
+/// </param>
+public sealed record LanguageData(string Path)
+{
+    /// <summary>Separate data of the same kind for the final loss. Null holds out part of <see cref="Path"/>.</summary>
+    public string? TestData { get; init; }
+
+    /// <summary>The share to hold out if there is no test data, above 0 and below 1: random rows, or the end of a text. Default 0.1.</summary>
+    public double? ValidationSplit { get; init; }
+
+    /// <summary>Selects the held-out rows.</summary>
+    public long Seed { get; init; }
+
+    /// <summary>Settings for reading tables.</summary>
+    public TableOptions Table { get; init; } = new();
+}

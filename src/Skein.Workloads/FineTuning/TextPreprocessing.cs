@@ -1,0 +1,38 @@
+using System.Text.Json;
+using System.Text.Json.Nodes;
+
+namespace Skein.Workloads.FineTuning;
+
+/// <summary>How a row becomes a BERT classifier's input, as <c>model.json</c> records it. Immutable.</summary>
+/// <param name="Column">The text column.</param>
+/// <param name="Context">The most tokens of a text with the special ones, 2 or more. Longer texts are truncated.</param>
+/// <param name="TokenizerSha256">The checksum of the model's <c>tokenizer.json</c>.</param>
+public sealed record TextPreprocessing(string Column, int Context, string TokenizerSha256)
+{
+    /// <summary>The <c>kind</c> of this preprocessing in <c>model.json</c>.</summary>
+    public const string Kind = "text";
+
+    /// <summary>Reads the preprocessing of a model.</summary>
+    /// <exception cref="InvalidDataException">The model is no text classifier, or a field is missing or out of range.</exception>
+    public static TextPreprocessing Of(ModelDescription description)
+    {
+        ArgumentNullException.ThrowIfNull(description);
+        try
+        {
+            return description.Preprocessing.Deserialize<TextPreprocessing>(ModelDescription.Json) is { Context: >= 2 } found
+                ? found
+                : throw new JsonException("its 'context' is not 2 or more");
+        }
+        catch (JsonException error)
+        {
+            throw new InvalidDataException($"{ModelFolder.DescriptionFile} has no valid text preprocessing: {error.Message}", error);
+        }
+    }
+
+    internal JsonObject ToJson()
+    {
+        JsonObject fields = JsonSerializer.SerializeToNode(this, ModelDescription.Json)!.AsObject();
+        fields.Insert(0, "kind", Kind);
+        return fields;
+    }
+}
