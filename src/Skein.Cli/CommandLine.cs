@@ -56,7 +56,8 @@ internal static class CommandLine
 
     public static string Describe(Exception error) => Messages.Describe(error);
 
-    private static string Describe(ParseResult parsed)
+    /// <summary>Returns the first error of a command line that did not parse.</summary>
+    public static string Describe(ParseResult parsed)
     {
         if (parsed.UnmatchedTokens is [var unmatched, ..])
         {

@@ -35,6 +35,7 @@ internal static class SkeinCommand
             GenerateCommand.Create(),
             LaunchCommand.Create(),
             SubmitCommand.Create(),
+            JobsCommand.Create(),
             ParameterServerCommand.Create(),
             FederatedCommand.Create(),
             DataCommand.Create(),

@@ -16,6 +16,8 @@ internal sealed record BackendSyntax(
     /// <summary>Every back end.</summary>
     public static IReadOnlyList<BackendSyntax> All { get; } =
     [
+        SlurmSyntax.Backend,
+        SshSyntax.Backend,
     ];
 
     /// <summary>Returns the user's default cluster, to list jobs submitted from elsewhere; null if none is configured.</summary>

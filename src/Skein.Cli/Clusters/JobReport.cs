@@ -6,15 +6,16 @@ namespace Skein.Cli.Clusters;
 /// <summary>Formats submitted jobs for <c>skein submit</c> and <c>skein jobs</c>.</summary>
 internal static class JobReport
 {
-    public static JsonObject Of(SubmittedJob job, JobStatus status) => new()
+    /// <summary>Returns the JSON of a job; a null status is the state <c>unknown</c>.</summary>
+    public static JsonObject Of(SubmittedJob job, JobStatus? status) => new()
     {
         ["name"] = job.Name,
         ["backend"] = job.Backend,
         ["id"] = job.Id,
-        ["state"] = status.State.ToString().ToLowerInvariant(),
-        ["exit_code"] = status.ExitCode,
-        ["restarts"] = status.Restarts,
-        ["reason"] = status.Reason,
+        ["state"] = status?.State.ToString().ToLowerInvariant() ?? "unknown",
+        ["exit_code"] = status?.ExitCode,
+        ["restarts"] = status?.Restarts,
+        ["reason"] = status?.Reason,
         ["submitted_at"] = job.SubmittedAt,
     };
 

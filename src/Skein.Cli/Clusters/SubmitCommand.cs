@@ -35,6 +35,12 @@ internal static class SubmitCommand
         HelpName = "NAME=VALUE",
     };
 
+    private static readonly Option<string[]> LaunchOptions = new("--launch")
+    {
+        Description = "An option for each node's skein launch, as in --launch=--servers=2; repeatable",
+        HelpName = "OPTION",
+    };
+
     private static readonly Option<bool> DryRun = NewOption.Flag("--dry-run", "Print the script or manifests, and submit nothing");
 
     private static readonly Option<bool> Detach = NewOption.Flag("--detach", "Return after submitting, and leave the job running");
@@ -52,7 +58,7 @@ internal static class SubmitCommand
         foreach (BackendSyntax syntax in BackendSyntax.All)
         {
             var command = new Command(syntax.Name, syntax.Description) { Program };
-            Option[] shared = [Nodes, Workers, Elastic, Name, CheckpointEvery, Resume, Grace, Variables, DryRun, Detach];
+            Option[] shared = [Nodes, Workers, Elastic, Name, CheckpointEvery, Resume, Grace, Variables, LaunchOptions, DryRun, Detach];
             foreach (Option option in syntax.Options.Concat(shared)) command.Add(option);
             command.SetAction(
                 parsed => (Parsed: parsed, Made: syntax.Create(parsed, ReadJob(parsed))),
@@ -76,6 +82,7 @@ internal static class SubmitCommand
         }
 
         using var interruption = new Interruption(cancellationToken: cancellation);
+        using (var known = new KnownJobs()) await known.CheckUnusedAsync(job.Name, interruption.Token);
         var runner = new ClusterRunner(backend) { Output = json ? Console.Error.WriteLine : Console.WriteLine };
         JobRecord record = await runner.RunAsync(job, interruption.Token);
         if (record.Result is { State: not JobState.Succeeded } result) CommandLine.Report($"job {job.Name} {JobReport.Ending(result)}");
@@ -100,6 +107,7 @@ internal static class SubmitCommand
             Resume = parsed.GetValue(Resume),
             Grace = TimeSpan.FromSeconds(Usage.Within(Grace.Name, parsed.GetValue(Grace), 1, 86_400)),
             Environment = ReadVariables(parsed.GetValue(Variables) ?? []),
+            LaunchOptions = parsed.GetValue(LaunchOptions) ?? [],
             Detach = parsed.GetValue(Detach),
         };
         return parsed.GetValue(Name) is { } name ? job with { Name = name } : job;
@@ -110,8 +118,8 @@ internal static class SubmitCommand
         var variables = new Dictionary<string, string>();
         foreach (string assignment in assignments)
         {
-            if (assignment.Split('=', 2) is not [var name, var value]) throw new UsageException($"--env is '{assignment}': expected NAME=VALUE");
-            variables[name] = value;
+            string[] parts = assignment.Split('=', 2);
+            variables[parts[0]] = parts is [_, var value] ? value : throw new UsageException($"--env is '{assignment}': expected NAME=VALUE");
         }
 
         return variables;

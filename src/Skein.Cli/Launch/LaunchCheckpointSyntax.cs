@@ -53,8 +53,11 @@ internal static class LaunchCheckpointSyntax
         return variables;
     }
 
-    // The trainers would refuse this too, but only after the launcher has cleared the earlier run's files.
-    private static void Check(CheckpointOptions options)
+    /// <summary>
+    /// Refuses a directory that does not fit <c>--resume</c>. The trainers would too, but only after the launcher has cleared the earlier
+    /// run's files.
+    /// </summary>
+    public static void Check(CheckpointOptions options)
     {
         try
         {

@@ -10,6 +10,8 @@ public sealed partial record ClusterJob
     /// <summary>The longest name. It leaves room for the suffixes of Kubernetes pod names.</summary>
     public const int MaxNameLength = 40;
 
+    internal static readonly TimeSpan DefaultGrace = TimeSpan.FromSeconds(30);
+
     /// <summary>The program of every rank. <c>skein</c> stands for <see cref="Launcher"/>.</summary>
     public required string Program { get; init; }
 
@@ -43,13 +45,16 @@ public sealed partial record ClusterJob
     public bool Resume { get; init; }
 
     /// <summary>The time that ranks have to save after SIGTERM, from 1 second to 1 day. Default: 30 seconds.</summary>
-    public TimeSpan Grace { get; init; } = TimeSpan.FromSeconds(30);
+    public TimeSpan Grace { get; init; } = DefaultGrace;
 
     /// <summary>Variables for the launchers and ranks. They appear in scripts and manifests, so they must not hold secrets.</summary>
     public IReadOnlyDictionary<string, string> Environment { get; init; } = new Dictionary<string, string>();
 
     /// <summary>The program and leading arguments that start <c>skein</c>. Default: <c>skein</c> on the PATH.</summary>
     public IReadOnlyList<string> Launcher { get; init; } = ["skein"];
+
+    /// <summary>Further arguments for each node's <c>skein launch</c>, such as <c>--servers=2</c>.</summary>
+    public IReadOnlyList<string> LaunchOptions { get; init; } = [];
 
     /// <summary>Whether the job is meant to outlive the submitting process.</summary>
     public bool Detach { get; init; }
@@ -70,7 +75,8 @@ public sealed partial record ClusterJob
         Require(WorkersPerNode >= 1, $"-n is {WorkersPerNode}: it must be at least 1");
         Require(CheckpointEvery is not < 1, $"--checkpoint-every is {CheckpointEvery}: it must be at least 1");
         Require(Grace.TotalSeconds is >= 1 and <= 86_400, $"--grace is {Grace.TotalSeconds}: it must be between 1 and 86400");
-        Require(!Arguments.Append(Program).Concat(Environment.Values).Any(static text => text.Contains('\0')), "an argument contains NUL");
+        string?[] texts = [Program, RunDirectory, .. Arguments, .. Launcher, .. LaunchOptions, .. Environment.Values];
+        Require(!texts.Any(static text => text?.Contains('\0') == true), "an argument contains a NUL character");
         foreach (string name in Environment.Keys)
         {
             Require(VariablePattern().IsMatch(name), $"'{name}' is not a valid name for an environment variable");

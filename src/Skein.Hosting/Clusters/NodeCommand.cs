@@ -33,9 +33,9 @@ public static class NodeCommand
         string? directory = RunDirectoryOf(job);
         bool resumes = (isRestart || job.Resume) && directory is not null;
 
-        List<string> options = ["-n", Text(job.WorkersPerNode), "--grace", train?.Value("--grace") ?? Text(job.Grace.TotalSeconds)];
+        List<string> options = ["-n", Text(job.WorkersPerNode), "--grace", Text(GraceOf(job).TotalSeconds), .. job.LaunchOptions];
         if (directory is not null) options.AddRange("--run-dir", directory);
-        if ((job.Elastic?.ToString() ?? train?.Value("--elastic")) is { } size) options.AddRange("--elastic", size);
+        if (ElasticOf(job) is { } size) options.AddRange("--elastic", size);
 
         List<string> program = [.. job.Program == "skein" ? job.Launcher : [job.Program], .. job.Arguments];
         if (train is not null)
@@ -45,6 +45,8 @@ public static class NodeCommand
             if (directory is not null && !train.Has("--run-dir")) program.AddRange("--run-dir", directory);
             if (job.CheckpointEvery is { } every && !train.Has("--checkpoint-every")) program.AddRange("--checkpoint-every", Text(every));
             if (resumes && !train.Has("--resume")) program.Add("--resume");
+            if (job.Grace != ClusterJob.DefaultGrace && !train.Has("--grace")) program.AddRange("--grace", Text(job.Grace.TotalSeconds));
+            options.AddRange(train.ForLauncher());
         }
         else if (directory is not null)
         {
@@ -76,6 +78,24 @@ public static class NodeCommand
         return job.RunDirectory ?? TrainArguments.Of(job)?.Value("--run-dir");
     }
 
+    /// <summary>Returns the arguments after <c>skein</c>, <c>dotnet skein</c> or its assembly; null if the job runs another program.</summary>
+    public static IReadOnlyList<string>? SkeinArgumentsOf(ClusterJob job)
+    {
+        ArgumentNullException.ThrowIfNull(job);
+        if (IsSkein(job.Program)) return job.Arguments;
+        bool isHosted = Path.GetFileName(job.Program) == "dotnet" && job.Arguments is [var first, ..] && IsSkein(first);
+        return isHosted ? [.. job.Arguments.Skip(1)] : null;
+
+        static bool IsSkein(string path) => Path.GetFileName(path) is "skein" or "Skein.Cli" or "Skein.Cli.dll";
+    }
+
+    internal static TimeSpan GraceOf(ClusterJob job) =>
+        double.TryParse(TrainArguments.Of(job)?.Value("--grace"), CultureInfo.InvariantCulture, out double seconds) && seconds is > 0 and < 1e6
+            ? TimeSpan.FromSeconds(seconds)
+            : job.Grace;
+
+    internal static string? ElasticOf(ClusterJob job) => job.Elastic?.ToString() ?? TrainArguments.Of(job)?.Value("--elastic");
+
     internal static void Validate(ClusterJob job)
     {
         long workers = (long)job.Nodes * job.WorkersPerNode;
@@ -95,6 +115,11 @@ public static class NodeCommand
         ClusterJob.Require(
             train.Value("--workers") is not { } asked || asked == Text(workers),
             $"skein train has --workers {train.Value("--workers")}, but {product}: remove --workers");
+        ClusterJob.Require(
+            train.Value("--strategy") != "parameter-server" || train.Has("--coordinator")
+            || job.LaunchOptions.Any(static option => option.StartsWith("--servers", StringComparison.Ordinal)),
+            "the launchers start the parameter servers: pass their options to them, as in --launch=--servers=2 "
+            + "--launch=--server-optimizer=adam");
     }
 
     private static string Text(double number) => number.ToString(CultureInfo.InvariantCulture);

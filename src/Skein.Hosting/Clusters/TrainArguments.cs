@@ -5,16 +5,18 @@ internal sealed class TrainArguments(IReadOnlyList<string> words)
 {
     /// <summary>Returns null if the job runs any other program.</summary>
     public static TrainArguments? Of(ClusterJob job) =>
-        SkeinArguments(job) is { } words && words.Contains("train") ? new TrainArguments(words) : null;
+        NodeCommand.SkeinArgumentsOf(job) is { } words && words.Contains("train") ? new TrainArguments(words) : null;
 
-    /// <summary>Returns the arguments after <c>skein</c>, <c>dotnet skein</c> or <c>dotnet skein.dll</c>; null for other programs.</summary>
-    public static IReadOnlyList<string>? SkeinArguments(ClusterJob job)
+    /// <summary>Returns the options that only a launcher can carry out.</summary>
+    public IEnumerable<string> ForLauncher()
     {
-        if (IsSkein(job.Program)) return job.Arguments;
-        bool isHosted = Path.GetFileName(job.Program) == "dotnet" && job.Arguments is [var first, ..] && IsSkein(first);
-        return isHosted ? [.. job.Arguments.Skip(1)] : null;
+        foreach (string option in (string[])["--chaos", "--chaos-seed", "--seed", "--hang-after", "--on-hang"])
+        {
+            // The seed is the default of the faults' seed.
+            if (Value(option) is { } value && (option != "--seed" || Has("--chaos"))) yield return $"{option}={value}";
+        }
 
-        static bool IsSkein(string path) => Path.GetFileName(path) is "skein" or "skein.dll" or "Skein.Cli" or "Skein.Cli.dll";
+        if (Has("--trace")) yield return Value("--trace") is [>= '0' and <= '9', ..] steps ? $"--trace={steps}" : "--trace";
     }
 
     public bool Has(string option) => words.Contains(option) || Value(option) is not null;

@@ -19,9 +19,12 @@ internal static class ProgramPath
             return Path.GetFullPath(program);
         }
 
-        var path = Environment.GetEnvironmentVariable("PATH") is { Length: > 0 } set ? set : DefaultPath;
-        return Search(path, program) ?? throw new LaunchException($"no program '{program}' on PATH; give its path, as in ./{program}");
+        return TryFind(program) ?? throw new LaunchException($"no program '{program}' on PATH; give its path, as in ./{program}");
     }
+
+    /// <summary>Returns the path of a program on the PATH, or null.</summary>
+    public static string? TryFind(string name) =>
+        Search(Environment.GetEnvironmentVariable("PATH") is { Length: > 0 } set ? set : DefaultPath, name);
 
     /// <summary>Finds <c>setsid</c>, which the launcher itself needs, wherever the user's PATH leads.</summary>
     /// <exception cref="LaunchException">There is none.</exception>

@@ -1,0 +1,98 @@
+using System.CommandLine;
+using System.Globalization;
+using System.Text.Json.Nodes;
+using Skein.Hosting.Clusters;
+
+namespace Skein.Cli.Clusters;
+
+/// <summary><c>skein jobs</c>: lists, inspects and cancels submitted jobs.</summary>
+internal static class JobsCommand
+{
+    private static readonly Argument<string?> Name = new("NAME")
+    {
+        Description = "Job name [default: the latest job; for cancel, the only one that has not ended]",
+        Arity = ArgumentArity.ZeroOrOne,
+    };
+
+    private static readonly Option<bool> Follow = new("--follow", "-f") { Description = "Keep printing until the job ends" };
+
+    public static Command Create() => new("jobs", "List, inspect and cancel the jobs of skein submit")
+    {
+        Subcommand(new("list", "List submitted jobs with their states") { Name }, ListAsync),
+        Subcommand(new("status", "Print a job's state, and why it is pending or has failed") { Name }, StatusAsync),
+        Subcommand(new("logs", "Print a job's output") { Name, Follow }, LogsAsync),
+        Subcommand(new("cancel", "Stop a job with SIGTERM, so that it saves, and clean up") { Name }, CancelAsync),
+    };
+
+    private static Command Subcommand(Command command, Func<ParseResult, KnownJobs, CancellationToken, Task> run)
+    {
+        command.SetAction(async (parsed, cancellationToken) =>
+        {
+            using var interruption = new Interruption(cancellationToken: cancellationToken);
+            using var jobs = new KnownJobs();
+            await run(parsed, jobs, interruption.Token);
+            return 0;
+        });
+        return command;
+    }
+
+    private static async Task ListAsync(ParseResult parsed, KnownJobs jobs, CancellationToken cancellationToken)
+    {
+        IReadOnlyList<JobRecord> records = parsed.GetValue(Name) is { } name
+            ? [await jobs.FindAsync(name, cancellationToken)]
+            : await jobs.ListAsync(cancellationToken);
+        JsonObject[] rows = await Task.WhenAll(records.Select(async record =>
+            JobReport.Of(record.Job, await jobs.TryGetStatusAsync(record, cancellationToken))));
+        if (parsed.GetValue(CommonOptions.Json)) Console.WriteLine(new JsonObject { ["jobs"] = new JsonArray(rows) }.ToJsonString());
+        else if (rows.Length == 0) Console.WriteLine("no jobs: start one with skein submit");
+        else PrintTable(records, rows);
+    }
+
+    private static async Task StatusAsync(ParseResult parsed, KnownJobs jobs, CancellationToken cancellationToken)
+    {
+        JobRecord record = await jobs.FindAsync(parsed.GetValue(Name), cancellationToken);
+        Print(parsed, record.Job, record.Result ?? await jobs.RunnerOf(record.Job).GetStatusAsync(record.Job, cancellationToken));
+    }
+
+    private static async Task LogsAsync(ParseResult parsed, KnownJobs jobs, CancellationToken cancellationToken)
+    {
+        SubmittedJob job = (await jobs.FindAsync(parsed.GetValue(Name), cancellationToken)).Job;
+        JsonArray? lines = parsed.GetValue(CommonOptions.Json) ? [] : null;
+        await foreach (string line in jobs.RunnerOf(job).Backend.ReadLogsAsync(job, parsed.GetValue(Follow), cancellationToken))
+        {
+            if (lines is null) Console.WriteLine(line);
+            else lines.Add((JsonNode)line);
+        }
+
+        if (lines is not null) Console.WriteLine(new JsonObject { ["name"] = job.Name, ["lines"] = lines }.ToJsonString());
+    }
+
+    private static async Task CancelAsync(ParseResult parsed, KnownJobs jobs, CancellationToken cancellationToken)
+    {
+        SubmittedJob job = parsed.GetValue(Name) is { } name
+            ? (await jobs.FindAsync(name, cancellationToken)).Job
+            : await jobs.FindOnlyActiveAsync(cancellationToken);
+        Print(parsed, job, await jobs.RunnerOf(job).CancelAsync(job, cancellationToken));
+    }
+
+    private static void Print(ParseResult parsed, SubmittedJob job, JobStatus status) => Console.WriteLine(
+        parsed.GetValue(CommonOptions.Json)
+            ? JobReport.Of(job, status).ToJsonString()
+            : $"job {job.Name} ({job.Backend} {job.Id}) {JobReport.Ending(status)}");
+
+    private static void PrintTable(IReadOnlyList<JobRecord> records, JsonObject[] rows)
+    {
+        string[][] table =
+        [
+            ["NAME", "BACKEND", "ID", "SUBMITTED", "STATE", "EXIT", "REASON"],
+            .. records.Zip(rows, static (record, row) => new[]
+            {
+                record.Job.Name, record.Job.Backend, record.Job.Id,
+                record.Job.SubmittedAt.ToLocalTime().ToString("yyyy-MM-dd HH:mm", CultureInfo.InvariantCulture),
+                $"{row["state"]}", $"{row["exit_code"]}", $"{row["reason"]}",
+            }),
+        ];
+        int[] widths = [.. table[0].Select((_, column) => table.Max(row => row[column].Length))];
+        foreach (string[] row in table) Console.WriteLine(string.Join("  ", row.Select((cell, i) => cell.PadRight(widths[i]))).TrimEnd());
+    }
+}

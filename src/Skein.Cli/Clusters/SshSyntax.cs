@@ -1,0 +1,46 @@
+using System.CommandLine;
+using Skein.Hosting.Clusters;
+using Skein.Training.LibTorch;
+
+namespace Skein.Cli.Clusters;
+
+/// <summary>The options of <c>skein submit ssh</c>.</summary>
+internal static class SshSyntax
+{
+    private static readonly Option<string> Hosts = new("--hosts")
+    {
+        Description = "File with one [USER@]HOST[:PORT] or ssh alias per line",
+        HelpName = "FILE",
+        Required = true,
+    };
+
+    private static readonly Option<string?> Configuration = NewOption.Text("--ssh-config", "FILE", "Use this instead of ~/.ssh/config");
+
+    private static readonly Option<double> ConnectionTimeout = NewOption.WithDefault(
+        "--connection-timeout", "SECONDS", "Time without a connection after which a host stops the job, unless it is detached",
+        new SshBackend().ConnectionTimeout.TotalSeconds);
+
+    public static BackendSyntax Backend { get; } = new(
+        SshBackend.Name, "Copy the program to hosts over SSH, and start one launcher on each", [Hosts, Configuration, ConnectionTimeout],
+        Create, static _ => new SshBackend());
+
+    private static (IClusterBackend, ClusterJob) Create(ParseResult parsed, ClusterJob job)
+    {
+        IReadOnlyList<SshHost> hosts = SshHost.ReadFile(parsed.GetRequiredValue(Hosts));
+        job = LocalProgram.Prepare(parsed, job with { Nodes = parsed.GetValue(SubmitCommand.Nodes) ?? hosts.Count }, null);
+        var backend = new SshBackend(hosts)
+        {
+            ConfigurationFile = parsed.GetValue(Configuration),
+            ConnectionTimeout = TimeSpan.FromSeconds(Usage.Within(ConnectionTimeout.Name, parsed.GetValue(ConnectionTimeout), 2, 86_400)),
+            LibTorchPackage = FindLibTorchPackage(),
+        };
+        // The tool's own executable is a shim outside its folder, so the hosts start the assembly.
+        return (backend, job with { Launcher = ["dotnet", typeof(SshSyntax).Assembly.Location] });
+    }
+
+    // The libraries are in PACKAGE/runtimes/RID/native.
+    private static string? FindLibTorchPackage() => NativeLibTorch.Folder is { } folder
+        && Path.GetFullPath(Path.Combine(folder, "..", "..", "..")) is var package && Path.GetFileName(package) == LibTorchPackage.Version
+            ? package
+            : null;
+}

@@ -1,0 +1,181 @@
+using System.Diagnostics;
+using System.Globalization;
+using System.Runtime.CompilerServices;
+using Skein.Collectives.Files;
+
+namespace Skein.Hosting.Clusters;
+
+/// <summary>
+/// Runs jobs on Slurm through <c>sbatch</c>, <c>squeue</c> and <c>scancel</c> on the PATH. The nodes must share the current directory, the
+/// program and the launcher with this machine. A job saves before its time limit, requeues itself and resumes. Thread-safe.
+/// </summary>
+/// <param name="options">The resources that jobs request; null for the cluster's defaults.</param>
+public sealed class SlurmBackend(SlurmOptions? options = null) : IClusterBackend
+{
+    /// <summary>The <see cref="SubmittedJob.Backend"/> of its jobs.</summary>
+    public const string Name = "slurm";
+
+    internal const string Log = "log";
+    private const string Configuration = "slurm_conf";
+
+    private static readonly TimeSpan ShortestPoll = TimeSpan.FromSeconds(0.25), LongestPoll = TimeSpan.FromSeconds(10);
+    private static readonly TimeSpan LongestOutage = TimeSpan.FromMinutes(10), LongestCancel = TimeSpan.FromMinutes(5);
+
+    /// <inheritdoc/>
+    public string Describe(ClusterJob job)
+    {
+        ArgumentNullException.ThrowIfNull(job);
+        return SlurmScript.Write(job, options ?? new SlurmOptions());
+    }
+
+    /// <inheritdoc/>
+    public async Task<SubmittedJob> SubmitAsync(ClusterJob job, CancellationToken cancellationToken = default)
+    {
+        string script = Describe(job);
+        // Slurm would accept the job, and then fail it without a word.
+        ClusterJob.Require(
+            UserCache.CanWrite(Environment.CurrentDirectory) && !Environment.CurrentDirectory.Contains('\\'),
+            $"Slurm cannot write the job's log into {Environment.CurrentDirectory}: submit from another directory that the nodes share");
+        var client = new SlurmClient(null);
+        if ((await QueueAsync(client, $"--name={job.Name}", cancellationToken).ConfigureAwait(false))
+            .Find(static entry => !entry.Status.IsFinal) is { } other)
+        {
+            throw new ClusterException($"Slurm job {other.Job.Id} is already named {job.Name}: cancel it, or choose another --name")
+            {
+                IsBadRequest = true,
+            };
+        }
+
+        // Not cancellable: a killed sbatch may have submitted a job whose ID nobody knows.
+        var (lines, error) = await client.RunAsync("sbatch", ["--parsable", "--ignore-pbs"], script, CancellationToken.None)
+            .ConfigureAwait(false);
+        if (error is not null) throw await RefusalAsync(client, error, cancellationToken).ConfigureAwait(false);
+        string id = lines.Select(static line => line.Split(';')[0]).LastOrDefault(static text => uint.TryParse(text, out _))
+            ?? throw new ClusterException($"sbatch printed no job ID: look for {job.Name} in squeue");
+        var details = new Dictionary<string, string> { [Log] = Path.GetFullPath(SlurmScript.LogName(job.Name, id)) };
+        if (Environment.GetEnvironmentVariable("SLURM_CONF") is { Length: > 0 } path) details[Configuration] = Path.GetFullPath(path);
+        var submitted = new SubmittedJob(Name, job.Name, id) { Details = details };
+        if (!cancellationToken.IsCancellationRequested) return submitted;
+        await CancelAsync(submitted, CancellationToken.None).ConfigureAwait(false);
+        throw new OperationCanceledException(cancellationToken);
+    }
+
+    /// <inheritdoc/>
+    public async IAsyncEnumerable<JobStatus> WatchAsync(
+        SubmittedJob job, [EnumeratorCancellation] CancellationToken cancellationToken = default)
+    {
+        ArgumentNullException.ThrowIfNull(job);
+        JobStatus status = await GetStatusAsync(job, cancellationToken).ConfigureAwait(false);
+        yield return status;
+        for (long changed = Stopwatch.GetTimestamp(), answered = changed; !status.IsFinal;)
+        {
+            // The controller is shared by all users, so a job that has not changed for long is asked about less often.
+            long pause = Math.Clamp(Stopwatch.GetElapsedTime(changed).Ticks / 10, ShortestPoll.Ticks, LongestPoll.Ticks);
+            await Task.Delay(TimeSpan.FromTicks(pause), cancellationToken).ConfigureAwait(false);
+            JobStatus next;
+            try
+            {
+                next = await GetStatusAsync(job, cancellationToken).ConfigureAwait(false);
+                answered = Stopwatch.GetTimestamp();
+            }
+            catch (ClusterException) when (Stopwatch.GetElapsedTime(answered) < LongestOutage)
+            {
+                // Jobs keep running while the controller restarts.
+                continue;
+            }
+
+            if (next == status) continue;
+            changed = answered;
+            yield return status = next;
+        }
+    }
+
+    /// <inheritdoc/>
+    public async IAsyncEnumerable<string> ReadLogsAsync(
+        SubmittedJob job, bool follow, [EnumeratorCancellation] CancellationToken cancellationToken = default)
+    {
+        ArgumentNullException.ThrowIfNull(job);
+        using var stop = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
+        Task ended = follow ? WatchAsync(job, stop.Token).LastAsync(stop.Token).AsTask() : Task.CompletedTask;
+        try
+        {
+            await foreach (string line in GrowingFile.ReadLinesAsync(job.Details[Log], ended, cancellationToken).ConfigureAwait(false))
+            {
+                if (!line.StartsWith(SlurmScript.ExitLine, StringComparison.Ordinal)) yield return line;
+            }
+
+            await ended.ConfigureAwait(false);
+        }
+        finally
+        {
+            await stop.CancelAsync().ConfigureAwait(false);
+        }
+    }
+
+    /// <inheritdoc/>
+    /// <remarks>The ranks have the cluster's <c>KillWait</c>, usually 30 seconds, to save.</remarks>
+    public async Task CancelAsync(SubmittedJob job, CancellationToken cancellationToken = default)
+    {
+        ArgumentNullException.ThrowIfNull(job);
+        bool cancelled = false;
+        for (long start = Stopwatch.GetTimestamp(); ; await Task.Delay(ShortestPoll * 2, cancellationToken).ConfigureAwait(false))
+        {
+            JobStatus status = await GetStatusAsync(job, cancellationToken).ConfigureAwait(false);
+            if (status.IsFinal) return;
+            if (Stopwatch.GetElapsedTime(start) > LongestCancel)
+            {
+                throw new ClusterException($"Slurm job {job.Id} was cancelled but has not ended: see scontrol show job {job.Id}");
+            }
+
+            // A job that was requeueing itself at that moment is pending again, and needs a second scancel.
+            if (cancelled && status.State is JobState.Running) continue;
+            var (_, error) = await ClientOf(job).RunAsync("scancel", ["--quiet", job.Id], "", cancellationToken).ConfigureAwait(false);
+            if (error is not null) throw new ClusterException($"cannot cancel Slurm job {job.Id}: {error}");
+            cancelled = true;
+        }
+    }
+
+    /// <inheritdoc/>
+    public async Task<IReadOnlyList<SubmittedJob>> ListAsync(CancellationToken cancellationToken = default) =>
+    [
+        .. (await QueueAsync(new SlurmClient(null), null, cancellationToken).ConfigureAwait(false))
+            .Where(static entry => entry.Comment == SlurmScript.Comment && ClusterJob.IsValidName(entry.Job.Name))
+            .Select(static entry => entry.Job),
+    ];
+
+    private static SlurmClient ClientOf(SubmittedJob job) => new(job.Details.GetValueOrDefault(Configuration));
+
+    // By name as well as ID, because Slurm reuses IDs.
+    private static async Task<JobStatus> GetStatusAsync(SubmittedJob job, CancellationToken cancellationToken)
+    {
+        List<SlurmQueue> queue = await QueueAsync(ClientOf(job), $"--name={job.Name}", cancellationToken).ConfigureAwait(false);
+        if (queue.Find(entry => entry.Job.Id == job.Id) is { } known) return known.Status;
+        string? last = await GrowingFile.ReadLinesAsync(job.Details[Log], Task.CompletedTask, cancellationToken)
+            .LastOrDefaultAsync(static line => line.StartsWith(SlurmScript.ExitLine, StringComparison.Ordinal), cancellationToken)
+            .ConfigureAwait(false);
+        return int.TryParse(last?[SlurmScript.ExitLine.Length..], CultureInfo.InvariantCulture, out int code)
+            ? new JobStatus(code == 0 ? JobState.Succeeded : JobState.Failed) { ExitCode = code }
+            : new JobStatus(JobState.Failed, $"it was cancelled or killed, and has left the queue; see sacct --jobs={job.Id}");
+    }
+
+    private static async Task<List<SlurmQueue>> QueueAsync(SlurmClient client, string? filter, CancellationToken cancellationToken)
+    {
+        string[] arguments = filter is null ? SlurmQueue.Arguments : [.. SlurmQueue.Arguments, filter];
+        var (lines, error) = await client.RunAsync("squeue", arguments, "", cancellationToken).ConfigureAwait(false);
+        return error is null
+            ? [.. lines.Select(SlurmQueue.Parse).OfType<SlurmQueue>()]
+            : throw new ClusterException($"cannot reach Slurm: {error}");
+    }
+
+    private async Task<ClusterException> RefusalAsync(SlurmClient client, string error, CancellationToken cancellationToken)
+    {
+        string message = $"Slurm refused the job: {error}";
+        if (options?.Partition is { } partition && error.Contains("invalid partition", StringComparison.OrdinalIgnoreCase))
+        {
+            var (names, _) = await client.RunAsync("sinfo", ["--noheader", "--format=%R"], "", cancellationToken).ConfigureAwait(false);
+            message = $"Slurm has no partition '{partition}': choose one of {string.Join(", ", names.Distinct())}";
+        }
+
+        return new ClusterException(message) { IsBadRequest = !error.Contains("contact slurm controller", StringComparison.Ordinal) };
+    }
+}

@@ -1,0 +1,77 @@
+using System.Text.RegularExpressions;
+
+namespace Skein.Hosting.Clusters;
+
+/// <summary>The resources that a job requests from Slurm. Null leaves a value to the cluster's defaults. Immutable.</summary>
+public sealed partial record SlurmOptions
+{
+    /// <summary>The partition, or several separated by commas.</summary>
+    public string? Partition { get; init; }
+
+    /// <summary>The time limit of one attempt in Slurm's notation: minutes, <c>HH:MM:SS</c> or <c>DAYS-HH:MM:SS</c>.</summary>
+    public string? Time { get; init; }
+
+    /// <summary>The account to charge.</summary>
+    public string? Account { get; init; }
+
+    /// <summary>The number of CPUs per node, at least 1. Default: one per worker.</summary>
+    public int? Cpus { get; init; }
+
+    /// <summary>The GPUs per node: a number, or <c>TYPE:NUMBER</c>.</summary>
+    public string? Gpus { get; init; }
+
+    /// <summary>The memory per node, such as <c>64G</c>.</summary>
+    public string? Memory { get; init; }
+
+    /// <summary>Further sbatch options in their long form, such as <c>--qos=high</c>.</summary>
+    public IReadOnlyList<string> SbatchOptions { get; init; } = [];
+
+    /// <summary>How often the job may requeue itself, at least 0. Default: 50.</summary>
+    public int MaxRequeues { get; init; } = 50;
+
+    /// <summary>Returns the options of the <c>#SBATCH</c> lines.</summary>
+    /// <exception cref="ClusterException">A value is invalid.</exception>
+    internal IEnumerable<string> ToDirectives(ClusterJob job)
+    {
+        ClusterJob.Require(
+            Time is null || TimePattern().IsMatch(Time), $"--time is '{Time}': expected minutes, HH:MM:SS or DAYS-HH:MM:SS, as in 4:00:00");
+        ClusterJob.Require(Cpus is not < 1, $"--cpu is {Cpus}: it must be at least 1");
+        ClusterJob.Require(MaxRequeues >= 0, $"--max-requeues is {MaxRequeues}: it must be at least 0");
+        (string Name, string? Value)[] values =
+        [
+            ("--partition", Partition), ("--time", Time), ("--account", Account), ("--cpus-per-task", $"{Cpus ?? job.WorkersPerNode}"),
+            ("--gpus-per-node", Gpus), ("--mem", Memory),
+        ];
+        return
+        [
+            .. values.Where(static option => option.Value is not null).Select(static option => Directive(option.Name, option.Value!)),
+            .. SbatchOptions.Select(Extra),
+        ];
+    }
+
+    private static string Extra(string option)
+    {
+        string[] parts = option.Split('=', 2);
+        ClusterJob.Require(NamePattern().IsMatch(parts[0]), $"--sbatch is '{option}': expected --OPTION or --OPTION=VALUE, as in --qos=high");
+        ClusterJob.Require(
+            parts[0] is not ("--job-name" or "--nodes" or "--ntasks" or "--ntasks-per-node" or "--output" or "--error" or "--open-mode"
+                or "--chdir" or "--signal" or "--array" or "--wrap" or "--wait" or "--clusters" or "--test-only"),
+            $"--sbatch {parts[0]} conflicts with how Skein starts and follows the job: remove it");
+        return parts is [var name, var value] ? Directive(name, value) : option;
+    }
+
+    /// <summary>Returns an option with its value, in quotes if sbatch would split it at a space or end it at a <c>#</c>.</summary>
+    internal static string Directive(string name, string value)
+    {
+        ClusterJob.Require(
+            value.Length > 0 && !value.Any(static letter => char.IsControl(letter) || letter is '"' or '\\'),
+            $"the value of {name} must not be empty or contain line breaks, double quotes or backslashes");
+        return value.All(static letter => letter is not (' ' or '#' or '\'')) ? $"{name}={value}" : $"{name}=\"{value}\"";
+    }
+
+    [GeneratedRegex(@"^([0-9]{1,5}-)?[0-9]{1,7}(:[0-9]{1,2}){0,2}\z")]
+    private static partial Regex TimePattern();
+
+    [GeneratedRegex(@"^--[a-z][a-z0-9-]*\z")]
+    private static partial Regex NamePattern();
+}

@@ -1,0 +1,59 @@
+using System.Globalization;
+
+namespace Skein.Hosting.Clusters;
+
+/// <summary>A job's line in the output of <c>squeue</c>.</summary>
+internal sealed record SlurmQueue(SubmittedJob Job, JobStatus Status, string Comment)
+{
+    /// <summary>The arguments that list the user's jobs. Fields that may contain the separator come last.</summary>
+    public static string[] Arguments { get; } =
+    [
+        "--noheader", "--me", "--all", "--states=all",
+        "--Format=JobID:|,State:|,exit_code:|,RestartCnt:|,SubmitTime:|,Name:|,Reason:|,Comment:|,WorkDir:|",
+    ];
+
+    /// <summary>Returns null for a line in another format.</summary>
+    public static SlurmQueue? Parse(string line)
+    {
+        if (line.Split('|', 9) is not [var id, var state, var wait, var restarts, var time, var name, var reason, var comment, var folder])
+        {
+            return null;
+        }
+
+        var job = new SubmittedJob(SlurmBackend.Name, name, id)
+        {
+            Details = new Dictionary<string, string> { [SlurmBackend.Log] = Path.Combine(folder.TrimEnd('|'), SlurmScript.LogName(name, id)) },
+            SubmittedAt = DateTimeOffset.TryParse(time, CultureInfo.InvariantCulture, out DateTimeOffset at) ? at : default,
+        };
+        return new SlurmQueue(job, StatusOf(state, reason, Number(wait)) with { Restarts = Number(restarts) }, comment);
+
+        static int Number(string text) => int.TryParse(text, CultureInfo.InvariantCulture, out int number) ? number : 0;
+    }
+
+    // The exit code is a status of wait(2): the code in the second byte, or a signal in the first.
+    private static JobStatus StatusOf(string state, string reason, int wait) => state switch
+    {
+        "COMPLETED" => new(JobState.Succeeded),
+        "CANCELLED" => new(JobState.Cancelled),
+        "FAILED" when reason is "JobLaunchFailure" => new(JobState.Failed, "it could not start; do the nodes share this directory?"),
+        "FAILED" when wait != 0 => new(JobState.Failed) { ExitCode = (wait & 0x7F) == 0 ? (wait >> 8) & 0xFF : 128 + (wait & 0x7F) },
+        "FAILED" => new(JobState.Failed, $"Slurm reports {reason}"),
+        "TIMEOUT" => new(JobState.Failed, "it reached its time limit; raise --time"),
+        "OUT_OF_MEMORY" => new(JobState.Failed, "it ran out of memory; raise --memory"),
+        "NODE_FAIL" or "BOOT_FAIL" or "DEADLINE" or "PREEMPTED" or "REVOKED" => new(JobState.Failed, $"Slurm reports {state}"),
+        "RUNNING" or "COMPLETING" or "SIGNALING" or "STAGE_OUT" or "RESIZING" => new(JobState.Running),
+        "PENDING" => new(JobState.Pending, Explain(reason)),
+        _ => new(JobState.Pending, $"Slurm reports {state}"),
+    };
+
+    private static string? Explain(string reason) => reason switch
+    {
+        "None" or "" => null,
+        "Resources" => "waiting for free nodes (Resources)",
+        "Priority" => "other jobs are ahead in the queue (Priority)",
+        "BeginTime" => "waiting for its start time, which Slurm delays after a requeue (BeginTime)",
+        "PartitionNodeLimit" or "PartitionConfig" => $"the partition cannot provide the nodes or resources that it requests ({reason})",
+        "PartitionTimeLimit" => "--time exceeds the partition's limit (PartitionTimeLimit)",
+        _ => reason,
+    };
+}

@@ -1,0 +1,228 @@
+using System.Collections.Concurrent;
+using System.Runtime.CompilerServices;
+using System.Security.Cryptography;
+using System.Text.Json;
+using System.Threading.Channels;
+
+namespace Skein.Hosting.Clusters;
+
+/// <summary>
+/// Runs jobs on Linux hosts through the <c>ssh</c> on the PATH: it copies the program and starts one launcher per host. A job without
+/// <see cref="ClusterJob.Detach"/> is stopped by its hosts when the connection drops or this is disposed. Thread-safe.
+/// </summary>
+/// <param name="hosts">The hosts, of which a job uses the first <see cref="ClusterJob.Nodes"/>. A submitted job knows its own.</param>
+public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBackend, IDisposable
+{
+    /// <summary>The <see cref="SubmittedJob.Backend"/> of its jobs.</summary>
+    public const string Name = "ssh";
+
+    private const string Hosts = "hosts", Configuration = "ssh_config", Detached = "detached", Elastic = "elastic";
+
+    // Launchers end a failed job themselves, except those that are still waiting for the failed one to join.
+    private static readonly TimeSpan ToEndAlone = TimeSpan.FromSeconds(5);
+
+    private readonly ConcurrentDictionary<string, ConcurrentBag<Tether>> tethers = new();
+
+    /// <summary>The file for <c>ssh -F</c>. Default: the user's own configuration.</summary>
+    public string? ConfigurationFile { get; init; }
+
+    /// <summary>
+    /// LibTorch's folder in this machine's NuGet package cache, for hosts that lack it. If null, <c>skein train</c> downloads it there.
+    /// </summary>
+    public string? LibTorchPackage { get; init; }
+
+    /// <summary>The time without heartbeats after which a host stops an attached job, at least 2 seconds. Default: 30 seconds.</summary>
+    public TimeSpan ConnectionTimeout { get; init; } = TimeSpan.FromSeconds(30);
+
+    /// <summary>Receives a line for each host that files are copied to. Default: standard error.</summary>
+    public Action<string> Progress { get; init; } = Console.Error.WriteLine;
+
+    /// <inheritdoc/>
+    public string Describe(ClusterJob job)
+    {
+        Deployment deployment = Plan(job);
+        string rendezvous = Bash.Quote($"{hosts[0].Address ?? "FIRST_HOST"}:FREE_PORT");
+        return string.Join('\n', (string[])
+        [
+            "# $cache is ~/.cache/skein on each host. The job's secret is sent over the connection.",
+            .. deployment.Programs.Select(static copy => $"# copy {Bash.Quote(copy.Source)} to $cache/{copy.Target}"),
+            .. deployment.LibTorch is { } package ? [$"# copy LibTorch to $cache/packages/{package}, unless the host has it"] : (string[])[],
+            $"cd {Bash.Quote(Environment.CurrentDirectory)} || cd",
+            Bash.Exports(job),
+            .. hosts.Take(job.Nodes).Select((host, node) => $"# on {host.Destination}\n"
+                + string.Join(' ', NodeCommand.Build(deployment.Job, new NodePlace($"{node}", rendezvous), false, Deployment.Quote))),
+        ]);
+    }
+
+    /// <inheritdoc/>
+    public async Task<SubmittedJob> SubmitAsync(ClusterJob job, CancellationToken cancellationToken = default)
+    {
+        Deployment deployment = Plan(job);
+        string? configuration = ConfigurationFile is null ? null : Path.GetFullPath(ConfigurationFile);
+        SshClient[] clients = [.. hosts.Take(job.Nodes).Select(host => new SshClient(host, configuration))];
+        var start = new SshStart(deployment, clients, ConnectionTimeout);
+        string rendezvous = await start.PrepareAsync(Progress, cancellationToken).ConfigureAwait(false);
+
+        var details = new Dictionary<string, string> { [Hosts] = string.Join(' ', clients.Select(static client => client.Host.Destination)) };
+        if (configuration is not null) details[Configuration] = configuration;
+        if (job.Detach) details[Detached] = "true";
+        if (NodeCommand.ElasticOf(job) is not null) details[Elastic] = "true";
+        var submitted = new SubmittedJob(Name, job.Name, RandomNumberGenerator.GetHexString(8, lowercase: true)) { Details = details };
+        try
+        {
+            await start.LaunchAsync(submitted, rendezvous, tether => tethers.GetOrAdd(submitted.Id, static _ => []).Add(tether))
+                .ConfigureAwait(false);
+            cancellationToken.ThrowIfCancellationRequested();
+            return submitted;
+        }
+        catch
+        {
+            await StopAsync(submitted, SshScripts.Aborted, removes: true, CancellationToken.None)
+                .ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+            throw;
+        }
+    }
+
+    /// <inheritdoc/>
+    public async IAsyncEnumerable<JobStatus> WatchAsync(
+        SubmittedJob job, [EnumeratorCancellation] CancellationToken cancellationToken = default)
+    {
+        SshNode[] nodes = NodesOf(job);
+        bool isElastic = job.Details.ContainsKey(Elastic);
+        NodeEnd?[] known = await Task.WhenAll(nodes.Select(node => node.GetEndAsync(cancellationToken))).ConfigureAwait(false);
+        if (known.Contains(null)) yield return new JobStatus(JobState.Running);
+
+        using var stop = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
+        Task<NodeEnd>[] ends = [.. nodes.Select((node, i) => known[i] is { } end ? Task.FromResult(end) : node.WaitAsync(stop.Token))];
+        Task<NodeEnd[]> all = Task.WhenAll(ends);
+        try
+        {
+            // An elastic job outlives any node but the first, which holds its store.
+            NodeEnd first = await (await Task.WhenAny(isElastic ? ends[..1] : ends).ConfigureAwait(false)).ConfigureAwait(false);
+            if (first.ExitCode != 0 && await Task.WhenAny(all, Task.Delay(ToEndAlone, stop.Token)).ConfigureAwait(false) != all)
+            {
+                await Task.WhenAll(nodes.Where((_, i) => !ends[i].IsCompleted)
+                    .Select(node => node.StopAsync(SshScripts.Aborted, removes: false, stop.Token)))
+                    .ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+            }
+
+            yield return NodeEnd.StatusOf(await all.ConfigureAwait(false), isElastic);
+        }
+        finally
+        {
+            await stop.CancelAsync().ConfigureAwait(false);
+        }
+    }
+
+    /// <inheritdoc/>
+    public async IAsyncEnumerable<string> ReadLogsAsync(
+        SubmittedJob job, bool follow, [EnumeratorCancellation] CancellationToken cancellationToken = default)
+    {
+        using var stop = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
+        var lines = Channel.CreateBounded<string>(1024);
+        Task reading = ReadAllAsync(NodesOf(job));
+        try
+        {
+            await foreach (string line in lines.Reader.ReadAllAsync(cancellationToken).ConfigureAwait(false)) yield return line;
+            await reading.ConfigureAwait(false);
+        }
+        finally
+        {
+            await stop.CancelAsync().ConfigureAwait(false);
+        }
+
+        async Task ReadAllAsync(SshNode[] nodes)
+        {
+            try
+            {
+                if (follow) await Task.WhenAll(nodes.Select(ReadAsync)).ConfigureAwait(false);
+                // Node 0 last, since its last line is the result.
+                else foreach (SshNode node in nodes[1..].Append(nodes[0])) await ReadAsync(node).ConfigureAwait(false);
+            }
+            finally
+            {
+                lines.Writer.Complete();
+            }
+        }
+
+        async Task ReadAsync(SshNode node)
+        {
+            await foreach (string line in node.ReadLogAsync(follow, stop.Token).ConfigureAwait(false))
+            {
+                await lines.Writer.WriteAsync(line, stop.Token).ConfigureAwait(false);
+            }
+        }
+    }
+
+    /// <inheritdoc/>
+    public async Task CancelAsync(SubmittedJob job, CancellationToken cancellationToken = default)
+    {
+        ArgumentNullException.ThrowIfNull(job);
+        try
+        {
+            await StopAsync(job, SshScripts.Cancelled, removes: false, cancellationToken).ConfigureAwait(false);
+        }
+        catch (ClusterException) when (!job.Details.ContainsKey(Detached))
+        {
+            // An unreachable host stops an attached job by itself.
+        }
+    }
+
+    /// <inheritdoc/>
+    public async Task<IReadOnlyList<SubmittedJob>> ListAsync(CancellationToken cancellationToken = default)
+    {
+        List<string>[] records = await Task.WhenAll(hosts.Select(host =>
+            new SshClient(Checked(host), ConfigurationFile).RunAsync(SshScripts.ListJobs, SshClient.Timeout, cancellationToken)))
+            .ConfigureAwait(false);
+        return [.. records.SelectMany(static lines => lines).Distinct().Select(static line => JsonSerializer.Deserialize<SubmittedJob>(line)!)];
+    }
+
+    /// <summary>Closes the connections of attached jobs, which makes their hosts stop them.</summary>
+    public void Dispose()
+    {
+        foreach (string id in tethers.Keys) Release(id);
+    }
+
+    private static SshHost Checked(SshHost host)
+    {
+        ClusterJob.Require(host.IsValid, $"'{host.Destination}' is not a host: expected [USER@]HOST[:PORT]");
+        return host;
+    }
+
+    private static SshNode[] NodesOf(SubmittedJob job)
+    {
+        ArgumentNullException.ThrowIfNull(job);
+        string? configuration = job.Details.GetValueOrDefault(Configuration);
+        return [.. job.Details[Hosts].Split(' ').Select((host, node) =>
+            new SshNode(new SshClient(Checked(new SshHost(host)), configuration), job, node, job.Details.ContainsKey(Detached)))];
+    }
+
+    private Deployment Plan(ClusterJob job)
+    {
+        ArgumentNullException.ThrowIfNull(job);
+        job.Validate();
+        ClusterJob.Require(job.Nodes <= hosts.Count, $"--nodes is {job.Nodes}, but only {hosts.Count} hosts are listed");
+        ClusterJob.Require(ConnectionTimeout.TotalSeconds >= 2, $"{nameof(ConnectionTimeout)} must be at least 2 seconds");
+        ClusterJob.Require(ConfigurationFile is null || File.Exists(ConfigurationFile), $"no such ssh configuration: {ConfigurationFile}");
+        foreach (SshHost host in hosts) Checked(host);
+        return new Deployment(job, LibTorchPackage);
+    }
+
+    private async Task StopAsync(SubmittedJob job, string reason, bool removes, CancellationToken cancellationToken)
+    {
+        try
+        {
+            await Task.WhenAll(NodesOf(job).Select(node => node.StopAsync(reason, removes, cancellationToken))).ConfigureAwait(false);
+        }
+        finally
+        {
+            Release(job.Id);
+        }
+    }
+
+    private void Release(string id)
+    {
+        if (!tethers.TryRemove(id, out ConcurrentBag<Tether>? connections)) return;
+        foreach (Tether tether in connections) tether.Dispose();
+    }
+}
