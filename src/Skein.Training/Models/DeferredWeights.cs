@@ -13,7 +13,8 @@ public delegate Tensor WeightReader(long start, long count);
 
 /// <summary>
 /// Leaves parameters in their files until a strategy is attached, like PyTorch's meta device. ZeRO stage 3 then reads only each rank's
-/// shard; every other strategy loads them whole. Until then they take no memory and read as NaN, and the model must not be moved or cast.
+/// shard, and a pipeline only each stage's layers; every other strategy loads them whole. Until then they take no memory and read as NaN,
+/// and the model must not be moved to another device or cast.
 /// </summary>
 public static class DeferredWeights
 {

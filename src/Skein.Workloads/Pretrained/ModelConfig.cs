@@ -167,9 +167,11 @@ internal sealed record ModelConfig(string Type, ModelFamily Family, string Archi
         file.Require("position_embedding_type", "\"absolute\"");
         file.Require("is_decoder", "false");
         double dropout = file.Rate("hidden_dropout_prob") ?? 0.1;
+        (int vocabulary, int padding) = (file.Count("vocab_size") ?? 30_522, file.Count("pad_token_id", 0) ?? 0);
+        if (padding >= vocabulary) throw file.Invalid("pad_token_id", $"it must be less than the vocab_size of {vocabulary}");
         return new GptConfiguration
         {
-            Vocabulary = file.Count("vocab_size") ?? 30_522,
+            Vocabulary = vocabulary,
             Context = file.Count("max_position_embeddings") ?? 512,
             Layers = LayersOf(file, "num_hidden_layers") ?? 12,
             Width = file.Count("hidden_size") ?? 768,
@@ -182,7 +184,7 @@ internal sealed record ModelConfig(string Type, ModelFamily Family, string Archi
             NormEpsilon = file.Positive("layer_norm_eps") ?? 1e-12,
             Dropout = dropout,
             AttentionDropout = file.Rate("attention_probs_dropout_prob") ?? 0.1,
-            Encoder = new(file.Count("type_vocab_size") ?? 2, file.Count("pad_token_id", 0) ?? 0, file.Rate("classifier_dropout") ?? dropout),
+            Encoder = new(file.Count("type_vocab_size") ?? 2, padding, file.Rate("classifier_dropout") ?? dropout),
         };
     }
 

@@ -19,6 +19,9 @@ public sealed partial class PipelineParallel : IModelLayout
         return Stage.Module.named_modules().Select(entry => (list + entry.name, entry.module));
     }
 
+    // The inner strategy reads those of this stage.
+    private protected override bool ReadsDeferredWeights => true;
+
     // Stages need each other, whatever the inner strategy does.
     bool IModelLayout.ForwardIsCollective => true;
 

@@ -126,6 +126,7 @@ internal sealed class PipelineStage
             {
                 if (!kept.Add(tensor)) continue;
                 using DisposeScope scope = NewDisposeScope();
+                DeferredWeights.Forget(tensor);
                 tensor.set_(empty(0, tensor.dtype, tensor.device));
             }
         }

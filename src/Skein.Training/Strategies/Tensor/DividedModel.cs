@@ -32,6 +32,7 @@ internal sealed class DividedModel
         (string Name, nn.Module Module, TensorParallelRule Rule)[] matches = Match();
         foreach ((string name, nn.Module module, TensorParallelRule rule) in matches) Check(name, module, rule);
         if (region.SequenceParallel) CheckCoverage(matches);
+        DeferredWeights.Load(model);
         // Before any of them changes: the address is gone afterwards.
         var wholes = new Dictionary<Parameter, nint>(ModelParameters.Identity);
         foreach ((_, nn.Module module, _) in matches)

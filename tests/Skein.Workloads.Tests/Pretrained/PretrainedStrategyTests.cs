@@ -1,0 +1,123 @@
+using Skein.Collectives;
+using Skein.TestKit;
+using Skein.Training;
+using Skein.Training.Data;
+using Skein.Workloads.Pretrained;
+using TorchSharp;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tests.Pretrained;
+
+public sealed class PretrainedStrategyTests : IDisposable
+{
+    private readonly Fixtures fixtures = new();
+
+    public void Dispose() => fixtures.Dispose();
+
+    [Theory]
+    [InlineData("llama3", "data", false)]
+    [InlineData("llama3", "zero3", false)]
+    [InlineData("llama3", "zero3", true)]
+    [InlineData("gpt2", "zero3", false)]
+    [InlineData("bert", "zero3", false)]
+    [InlineData("mistral", "zero2", false)]
+    [InlineData("llama3", "pipeline", false)]
+    [InlineData("bert", "pipeline", false)]
+    [InlineData("qwen3", "tensor", false)]
+    [InlineData("qwen3", "sequence", false)]
+    [InlineData("gpt2", "tensor", false)]
+    [InlineData("bert", "tensor", false)]
+    public void Deferred_model_on_two_ranks_trains_like_one_process(string name, string kind, bool withLora)
+    {
+        string folder = fixtures.Copy(name), saved = Path.Combine(fixtures.Scratch, "saved");
+        Fixtures.Edit(folder, "config.json", """
+            {"resid_pdrop": 0, "embd_pdrop": 0, "attn_pdrop": 0, "hidden_dropout_prob": 0, "attention_probs_dropout_prob": 0}
+            """);
+        var pretrained = PretrainedModel.Open(folder);
+        using nn.Module<Tensor, Tensor> whole = Fixtures.Create(pretrained);
+        Train(name, whole, new SingleProcess(), withLora);
+
+        Ranks.Run(2, TransportKind.Tcp, group =>
+        {
+            using nn.Module<Tensor, Tensor> model = Fixtures.Create(pretrained, deferWeights: true).to(CPU);
+            using Strategy strategy = Create(kind, group, pretrained);
+            Train(name, model, strategy, withLora);
+            if (group.Rank == 0) pretrained.Save(saved, model, new() { State = strategy.FullState(model) });
+            else foreach (var _ in strategy.FullState(model)) { }
+        });
+
+        using var scope = NewDisposeScope();
+        using nn.Module<Tensor, Tensor> loaded = Fixtures.Create(PretrainedModel.Open(saved));
+        Dictionary<string, Tensor> before = Fixtures.ExpectedTensors(name);
+        Tensor expected = whole.call(before["input_ids"]);
+        Fixtures.AssertClose(expected, loaded.call(before["input_ids"]));
+        Assert.True((expected - before["logits"]).abs().max().ToDouble() > 0.01);
+    }
+
+    [Theory]
+    [InlineData("zero3")]
+    [InlineData("pipeline")]
+    public void Each_element_is_read_by_exactly_one_rank(string kind)
+    {
+        const int Width = 32, Layers = 4;
+        long[] read = new long[2];
+        Ranks.Run(2, TransportKind.Tcp, group =>
+        {
+            using Sequential model = nn.Sequential(Enumerable.Range(0, Layers)
+                .Select(static nn.Module<Tensor, Tensor> (_) => nn.Linear(nn.Parameter(zeros(Width, Width)))));
+            foreach (Parameter parameter in model.parameters())
+            {
+                DeferredWeights.Defer(parameter, (start, count) =>
+                {
+                    read[group.Rank] += count;
+                    return arange(start, start + count, float32);
+                });
+            }
+
+            using Strategy strategy = Create(kind, group, null);
+            strategy.Attach(model);
+            strategy.Attach(model);
+
+            using Tensor expected = arange(Width * Width, float32).view(Width, Width);
+            Assert.Equal(Layers, strategy.FullParameters(model).Count(entry => entry.Value.Equals(expected)));
+        });
+
+        Assert.Equal([Layers * Width * Width / 2, Layers * Width * Width / 2], read);
+    }
+
+    [Fact]
+    public void Deferred_model_holds_one_element_for_each_parameter()
+    {
+        using nn.Module<Tensor, Tensor> model = Fixtures.Open("llama2").CreateLanguageModel(deferWeights: true);
+
+        Assert.All(model.parameters(), static parameter => Assert.All(parameter.stride(), static stride => Assert.Equal(0, stride)));
+    }
+
+    private static Strategy Create(string kind, ProcessGroup group, PretrainedModel? pretrained) => kind switch
+    {
+        "data" => new DataParallel(group),
+        "zero2" => new ShardedDataParallel(group, new() { Stage = ZeroStage.Gradients }),
+        "zero3" => new ShardedDataParallel(group),
+        "pipeline" => new PipelineParallel(group, new() { LayersPerChunk = [2, 2] }),
+        _ => new TensorParallel(group, pretrained!.CreateTensorParallelPlan() with { SequenceParallel = kind == "sequence" }),
+    };
+
+    private static void Train(string name, nn.Module<Tensor, Tensor> model, Strategy strategy, bool withLora)
+    {
+        if (withLora) Lora.Apply(model, new() { Rank = 2 });
+        Tensor tokens = arange(4 * 9).mul(7).remainder(96).view(4, 9);
+        using InMemoryDataset data = name == "bert"
+            ? new(Fixtures.ExpectedTensors(name)["pairs"], tensor((long[])[0, 1, 2, 0]))
+            : new(tokens.narrow(1, 0, 8), tokens.narrow(1, 1, 8));
+        var trainer = new Trainer(
+            model, static parameters => optim.SGD(parameters, 0.05),
+            static Tensor (logits, labels) => nn.functional.cross_entropy(logits.flatten(0, -2), labels.flatten()))
+        {
+            Strategy = strategy,
+            BatchSize = 4,
+        };
+        trainer.FitAsync(data, 3, TestContext.Current.CancellationToken).Wait();
+        model.eval();
+    }
+}
