@@ -2,6 +2,7 @@ using System.IO.Compression;
 using Apache.Arrow;
 using Apache.Arrow.Compression;
 using Apache.Arrow.Ipc;
+using Apache.Arrow.Types;
 
 namespace Skein.Data.Tests;
 
@@ -23,6 +24,24 @@ public sealed class TableLimitTests : TableTest
         string path = Path.Join(Folder, "t.parquet");
         TableWriter.Write(path, [new("a", ColumnKind.Text)], [[Column.FromTexts("a", [LargeCell, .. Enumerable.Repeat("y", rows - 1)])]]);
         AssertRefused(path, place, "limit");
+    }
+
+    [Fact]
+    public void A_large_dictionary_entry_is_refused_before_its_rows_are_expanded()
+    {
+        Table table = Table.Open(WriteRepeated(LargeCell, 3));
+        string message = Assert.Throws<InvalidDataException>(() => table.Read(new ColumnSpec("a", ColumnKind.Text)).Count()).Message;
+        Assert.Contains($"column 'a': a cell of {LargeCell.Length} bytes", message, StringComparison.Ordinal);
+        Assert.Equal(3, table.Read(new ColumnSpec("n", ColumnKind.Number)).Sum(static batch => batch.RowCount));
+    }
+
+    [Fact]
+    public void Long_repeated_Parquet_cells_are_read_in_batches_of_bounded_size()
+    {
+        const int Length = 512 << 10, Rows = 140;
+        TableBatch first = Table.Open(WriteRepeated(LargeCell[..Length], Rows)).Read(new ColumnSpec("a", ColumnKind.Text)).First();
+        Assert.InRange(first.RowCount * Length, 1, 64 << 20);
+        Assert.Equal(Length, first[0].Texts[^1]!.Length);
     }
 
     [Fact]
@@ -100,5 +119,19 @@ public sealed class TableLimitTests : TableTest
         byte[] bytes = memory.ToArray();
         BitConverter.GetBytes(1L << 30).CopyTo(bytes, bytes.AsSpan().LastIndexOf(BitConverter.GetBytes(8L * Rows)));
         AssertRefused(Write(bytes, "t.arrow"), "1,000 times");
+    }
+
+    private string WriteRepeated(string cell, int rows)
+    {
+        string path = Path.Join(Folder, "t.parquet");
+        using var batch = new RecordBatch.Builder()
+            .Append("a", false, new DictionaryArray(
+                new DictionaryType(Int32Type.Default, StringType.Default, false), new Int32Array.Builder().Append(new int[rows]).Build(),
+                new StringArray.Builder().Append(cell).Build()))
+            .Append("n", false, new Int32Array.Builder().Append(new int[rows]).Build()).Build();
+        using var writer = new ParquetSharp.Arrow.FileWriter(path, batch.Schema);
+        writer.WriteRecordBatch(batch);
+        writer.Close();
+        return path;
     }
 }
