@@ -12,6 +12,8 @@ namespace Skein.Jobs;
 /// <param name="Evaluation">The saved model's results on the test split; null if the data names no target.</param>
 internal sealed record SavedModel(string Folder, string Task, Evaluation? Evaluation)
 {
+    private const int RowsPerPull = 1 << 16;
+
     /// <summary>Gathers the trained model, and writes its folder on the rank that has a run directory. All workers call it.</summary>
     /// <returns>Null on the other ranks.</returns>
     public static SavedModel? Write(
@@ -43,6 +45,18 @@ internal sealed record SavedModel(string Folder, string Task, Evaluation? Evalua
         {
             using var noGradient = no_grad();
             state[name].copy_(value);
+        }
+
+        foreach ((string name, nn.Module module) in worker.Model.named_modules())
+        {
+            if (module is not RemoteEmbedding table) continue;
+            using var noGradient = no_grad();
+            for (long first = 0; first < table.Spec.Rows; first += RowsPerPull)
+            {
+                using var scope = NewDisposeScope();
+                Tensor ids = arange(first, Math.Min(table.Spec.Rows, first + RowsPerPull));
+                state[$"{name}.weight"].narrow(0, first, ids.numel()).copy_(table.forward(ids));
+            }
         }
 
         Evaluation evaluation = ModelScoring.Score(whole, data);

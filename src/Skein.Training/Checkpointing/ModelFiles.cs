@@ -4,6 +4,7 @@ using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Collectives.Files;
 using Skein.Core.Runs;
+using Skein.Core.Units;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
@@ -21,12 +22,13 @@ public static class ModelFiles
     /// <param name="folder">The model folder.</param>
     /// <param name="description">The fields of the description, to which the format and the weights' checksum are added.</param>
     /// <param name="state">The parameters and buffers by name, enumerated once.</param>
+    /// <param name="model">The model whose remote embedding tables are streamed into the file too; null for none.</param>
     /// <param name="addFiles">Writes further files into the folder that it receives.</param>
     /// <param name="obsolete">The names of further files that belong to an earlier model.</param>
     /// <exception cref="IOException">The folder cannot be written, or holds another program's model; it is unchanged.</exception>
     public static void Write(
-        string folder, JsonObject description, IEnumerable<(string Name, Tensor Value)> state, Action<string>? addFiles = null,
-        params string[] obsolete)
+        string folder, JsonObject description, IEnumerable<(string Name, Tensor Value)> state, nn.Module? model = null,
+        Action<string>? addFiles = null, params string[] obsolete)
     {
         ArgumentNullException.ThrowIfNull(description);
         CheckReplaceable(folder);
@@ -37,7 +39,7 @@ public static class ModelFiles
         {
             string weights = Path.Combine(staged, RunFiles.ModelWeights);
             Directory.CreateDirectory(staged);
-            SafeTensors.Write(weights, state);
+            WriteWeights(weights, state, model is null ? [] : RemoteEmbedding.In(model));
             addFiles?.Invoke(staged);
             description["weights_sha256"] = Sha256(weights);
             DurableFile.Write(Path.Combine(staged, RunFiles.ModelDescription), file => file.Write(Serialize(description)));
@@ -78,6 +80,28 @@ public static class ModelFiles
     {
         using FileStream file = File.OpenRead(path);
         return Convert.ToHexStringLower(SHA256.HashData(file));
+    }
+
+    private static void WriteWeights(
+        string path, IEnumerable<(string Name, Tensor Value)> state, (string Name, RemoteEmbedding Table)[] tables)
+    {
+        using var writer = new SafeTensorsWriter(path);
+        List<SafeTensor> tensors = writer.Stage(state);
+        foreach ((string name, RemoteEmbedding table) in tables)
+        {
+            tensors.Add(writer.Defer(name, [table.Spec.Rows, table.Spec.Dimension], table.WriteRows));
+        }
+
+        // Servers store only the rows that were trained, so a table may be larger than any disk.
+        long bytes = tensors.Sum(static tensor => tensor.End - tensor.Begin);
+        if (tables.Length > 0 && new DriveInfo(Path.GetDirectoryName(path)!).AvailableFreeSpace is > 0 and var free && free < bytes)
+        {
+            throw new IOException(
+                $"the model with its embedding tables takes {Quantity.FormatBytes(bytes)}, but its disk has {Quantity.FormatBytes(free)} "
+                + "free: choose a run directory on a larger disk");
+        }
+
+        writer.WriteFile(path, tensors);
     }
 
     private static void Replace(string folder, string staged, string[] obsolete)

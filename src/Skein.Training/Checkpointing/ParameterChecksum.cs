@@ -48,7 +48,8 @@ public static class ParameterChecksum
         return Convert.ToHexStringLower(mine);
     }
 
-    private static IEnumerable<(string Name, Tensor Value)> Read(
+    /// <summary>Passes a model's state through, and adds the tensors named in <paramref name="hashed"/> to the hash.</summary>
+    internal static IEnumerable<(string Name, Tensor Value)> Read(
         IEnumerable<(string Name, Tensor Value)> state, HashSet<string> hashed, IncrementalHash hash)
     {
         // TorchSharp lists parameters in the order of state_dict.

@@ -16,6 +16,7 @@ internal sealed class SafeTensorsWriter : IDisposable
     private const int CopyBytes = 1 << 20;
 
     private readonly FileStream staged;
+    private readonly Dictionary<string, Action<Stream>> deferred = [];
 
     /// <param name="beside">The path next to which the temporary file is created.</param>
     public SafeTensorsWriter(string beside)
@@ -42,7 +43,14 @@ internal sealed class SafeTensorsWriter : IDisposable
         return places;
     }
 
-    /// <summary>Writes staged tensors as one file.</summary>
+    /// <summary>Describes a float32 tensor that is never in memory: <see cref="WriteFile"/> calls a function for its bytes.</summary>
+    public SafeTensor Defer(string name, long[] shape, Action<Stream> write)
+    {
+        deferred.Add(name, write);
+        return new(name, ScalarType.Float32, shape, 0, shape.Aggregate((long)sizeof(float), static (bytes, size) => checked(bytes * size)));
+    }
+
+    /// <summary>Writes staged and deferred tensors as one file.</summary>
     public void WriteFile(string path, IEnumerable<SafeTensor> tensors)
     {
         // The format allows no gaps, so only descending element sizes keep every tensor aligned.
@@ -58,6 +66,12 @@ internal sealed class SafeTensorsWriter : IDisposable
             file.Write(header);
             foreach (SafeTensor tensor in ordered)
             {
+                if (deferred.TryGetValue(tensor.Name, out Action<Stream>? write))
+                {
+                    write(file);
+                    continue;
+                }
+
                 staged.Position = tensor.Begin;
                 for (long left = tensor.End - tensor.Begin; left > 0; left -= CopyBytes)
                 {

@@ -58,7 +58,10 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
             state.Membership, new FaultCallback(batch, trainer.Slowdown), state.Replicas, new TelemetryCallback(modules), validation,
             trainer.Logger is { } logger && state.Strategy.IsMain ? new LoggerCallback(logger) : null, .. trainer.Callbacks,
             new DelegateCallback(trainer.StepCompleted, trainer.EvaluationCompleted, trainer.EpochCompleted),
-            trainer.Callbacks.OfType<IRunRecorder>().Any() ? null : ProgramRecorder.For(fit), state.Checkpoints,
+            trainer.Callbacks.OfType<IRunRecorder>().Any()
+                ? null
+                : ProgramRecorder.For(fit) ?? (ITrainerCallback?)ShardedModelGather.For(fit),
+            state.Checkpoints,
         ];
         fit.Callbacks = [.. callbacks.OfType<ITrainerCallback>()];
         return Train(fit, CreateStep(batch), validation);

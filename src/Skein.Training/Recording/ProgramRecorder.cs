@@ -67,6 +67,7 @@ internal sealed class ProgramRecorder(string directory, ProcessGroupOptions plac
 
     public void OnFitEnd(FitContext fit, TrainingReport report)
     {
+        GatherModel(fit, report);
         bool isCancelled = report.End == FitEnd.Cancellation;
         Try(fit, report, static (self, fit, report) => self.recorder?.OnFitEnd(fit, report));
         if (isCancelled) Try(fit, 0, static (self, fit, _) => self.NoteCheckpoint(fit));
@@ -139,6 +140,25 @@ internal sealed class ProgramRecorder(string directory, ProcessGroupOptions plac
             foreach (ProcessGroup group in groups) bytes += group.BytesSent;
             return bytes;
         };
+    }
+
+    private void GatherModel(FitContext fit, TrainingReport report)
+    {
+        bool saves;
+        lock (gate) saves = current == fit && results is not null;
+        try
+        {
+            ShardedModelGather.Run(fit, report, saves ? Save : null);
+        }
+        catch (Exception error)
+        {
+            // An elastic job continues with another fit.
+            OnFitInterrupted(fit, error);
+            throw;
+        }
+
+        void Save(IEnumerable<(string Name, Tensor Value)> state) =>
+            Try(fit, state, static (self, fit, state) => self.results?.SaveGathered(fit.Model, state));
     }
 
     private void Begin(FitContext fit)

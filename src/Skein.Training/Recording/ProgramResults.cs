@@ -1,6 +1,7 @@
 using System.Diagnostics;
 using System.Reflection;
 using System.Runtime.InteropServices;
+using System.Security.Cryptography;
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Core.Runs;
@@ -25,6 +26,9 @@ internal sealed class ProgramResults(RunWriter run, int worldSize)
     private const double WritingShare = 0.05;
     private static readonly TimeSpan Allowance = TimeSpan.FromSeconds(1);
 
+    // A postponed model is a copy in memory, for which a rank of a sharded model may have no room.
+    private const long LargestPostponedShardedModel = 64 << 20;
+
     private static readonly string Program = Assembly.GetEntryAssembly()?.GetName().Name ?? "program";
 
     private readonly long start = Stopwatch.GetTimestamp();
@@ -36,6 +40,8 @@ internal sealed class ProgramResults(RunWriter run, int worldSize)
     private JsonObject? summary;
     private TimeSpan writing;
     private DateTime modelWritten;
+    private long modelBytes;
+    private (long Count, string Checksum)? gathered;
     private (long Samples, TimeSpan Wall, TimeSpan Communication) total;
 
     private bool IsDue => writing < Allowance + (WritingShare * Stopwatch.GetElapsedTime(start));
@@ -53,7 +59,7 @@ internal sealed class ProgramResults(RunWriter run, int worldSize)
     /// <returns>The settings.</returns>
     public JsonObject Describe(FitContext fit, long stepOffset)
     {
-        (summary, summarized) = (null, null);
+        (summary, summarized, gathered) = (null, null, null);
         pending.Remove(RunFiles.Summary);
         if (IsOurs(RunFiles.Summary)) File.Delete(run.PathOf(RunFiles.Summary));
         settings = new JsonObject
@@ -83,8 +89,7 @@ internal sealed class ProgramResults(RunWriter run, int worldSize)
     /// <summary>Writes the model and summary of a fit that has ended normally.</summary>
     public void Finish(FitContext fit, TrainingReport report, long stepOffset)
     {
-        // Gathering a sharded model would be a collective, which a rank without a run directory would never join.
-        bool isWhole = !fit.Strategy.DividesParameters && !fit.Model.modules().OfType<RemoteEmbedding>().Any();
+        bool isSharded = fit.Strategy.DividesParameters;
         total = (total.Samples + report.Samples, total.Wall + report.WallTime, total.Communication + report.CommunicationTime);
         losses.AddRange(report.LossHistory);
         losses.RemoveRange(0, Math.Max(0, losses.Count - TrainingReport.LossHistoryLimit));
@@ -94,19 +99,36 @@ internal sealed class ProgramResults(RunWriter run, int worldSize)
             fit.Seed,
             Steps = stepOffset + fit.Position.TotalSteps,
             GlobalBatchSize = fit.BatchSize,
-            ParameterCount = isWhole ? fit.Model.parameters().Sum(static parameter => parameter.numel()) : (long?)null,
+            ParameterCount = isSharded ? gathered?.Count : fit.Model.parameters().Sum(static parameter => parameter.numel()),
             report.TrainLoss,
             LossHistory = losses,
             SamplesPerSecond = total.Samples / total.Wall.TotalSeconds,
             WallSeconds = total.Wall.TotalSeconds,
             ComputeSeconds = (total.Wall - total.Communication).TotalSeconds,
             CommunicationSeconds = total.Communication.TotalSeconds,
-            ParameterChecksum = isWhole ? ParameterChecksum.Of(fit.Model) : null,
+            ParameterChecksum = isSharded ? gathered?.Checksum : ParameterChecksum.Of(fit.Model),
             Transport = fit.Strategy.Others.Groups is [var group, ..] ? group.TransportName : null,
         });
         summary["epochs"] = fit.Position.Epoch;
         Summarize(report.Evaluations.Count > 0 ? report.Evaluations[^1].Report : null);
-        if (isWhole) SaveModel(fit.Model);
+        if (!isSharded) SaveModel(fit.Model, fit.Model.state_dict().Select(static entry => (entry.Key, entry.Value)), mayPostpone: true);
+    }
+
+    /// <summary>Writes a sharded model as it is gathered, before <see cref="Finish"/>.</summary>
+    public void SaveGathered(nn.Module model, IEnumerable<(string Name, Tensor Value)> state)
+    {
+        using var hash = IncrementalHash.CreateHash(HashAlgorithmName.SHA256);
+        HashSet<string> parameters = [.. model.named_parameters().Select(static entry => entry.name)];
+        long count = 0;
+        IEnumerable<(string Name, Tensor Value)> measured = ParameterChecksum.Read(state, parameters, hash).Select(entry =>
+        {
+            if (parameters.Contains(entry.Name)) count += entry.Value.numel();
+            return entry;
+        });
+        SaveModel(model, measured, mayPostpone: modelBytes is > 0 and <= LargestPostponedShardedModel);
+        // Whatever was not written, because the program has saved its own model.
+        foreach (var _ in measured) { }
+        gathered = (count, Convert.ToHexStringLower(hash.GetHashAndReset()));
     }
 
     /// <summary>Adds an evaluation to the summary, if it measured the model that the summary describes.</summary>
@@ -122,7 +144,7 @@ internal sealed class ProgramResults(RunWriter run, int worldSize)
         try
         {
             foreach ((string name, JsonObject content) in pending.Where(file => IsOurs(file.Key))) run.Write(name, content);
-            if (pendingState.Length > 0) WriteModel(pendingState);
+            if (pendingState.Length > 0) WriteModel(pendingState, null);
         }
         finally
         {
@@ -166,21 +188,26 @@ internal sealed class ProgramResults(RunWriter run, int worldSize)
         if (IsDue) Flush();
     }
 
-    private void SaveModel(nn.Module model)
+    private void SaveModel(nn.Module model, IEnumerable<(string Name, Tensor Value)> state, bool mayPostpone)
     {
-        (string Name, Tensor Value)[] state = [.. model.state_dict().Select(static entry => (entry.Key, entry.Value))];
-        if (!IsDue)
+        // Parameter servers may be gone when the process exits.
+        if (!IsDue && mayPostpone && RemoteEmbedding.In(model).Length == 0)
         {
             // The program may change or dispose the model before it exits.
-            using var scope = NewDisposeScope();
-            KeepState([.. state.Select(static entry => (entry.Name, entry.Value.detach().to(CPU, copy: true).DetachFromDisposeScope()))]);
+            KeepState([.. state.Select(static entry => (entry.Name, CopyOf(entry.Value)))]);
             return;
         }
 
         long began = Stopwatch.GetTimestamp();
         KeepState([]);
-        WriteModel(state);
+        WriteModel(state, model);
         writing += Stopwatch.GetElapsedTime(began);
+
+        static Tensor CopyOf(Tensor value)
+        {
+            using var scope = NewDisposeScope();
+            return value.detach().to(CPU, copy: true).DetachFromDisposeScope();
+        }
     }
 
     private void KeepState((string Name, Tensor Value)[] state)
@@ -189,7 +216,7 @@ internal sealed class ProgramResults(RunWriter run, int worldSize)
         pendingState = state;
     }
 
-    private void WriteModel((string Name, Tensor Value)[] state)
+    private void WriteModel(IEnumerable<(string Name, Tensor Value)> state, nn.Module? model)
     {
         // A folder that the program has written during this run, with its real architecture, is better than this one.
         string description = run.PathOf(Path.Combine(RunFiles.ModelFolder, RunFiles.ModelDescription));
@@ -198,7 +225,8 @@ internal sealed class ProgramResults(RunWriter run, int worldSize)
                 && RunReader.ReadObject(Path.GetDirectoryName(description)!, RunFiles.ModelDescription).TryGetProperty("format", out _));
         if (isOwn) return;
         var architecture = new JsonObject { ["workload"] = "custom", ["model"] = settings["model"]?.DeepClone() };
-        ModelFiles.Write(run.PathOf(RunFiles.ModelFolder), new() { ["architecture"] = architecture, ["task"] = "custom" }, state);
+        ModelFiles.Write(run.PathOf(RunFiles.ModelFolder), new() { ["architecture"] = architecture, ["task"] = "custom" }, state, model);
+        modelBytes = new FileInfo(run.PathOf(Path.Combine(RunFiles.ModelFolder, RunFiles.ModelWeights))).Length;
         modelWritten = File.GetLastWriteTimeUtc(description);
     }
 }

@@ -23,9 +23,6 @@ public static class ModelFolder
     /// <summary>The name of the file with the <see cref="ModelDescription"/>.</summary>
     public const string DescriptionFile = RunFiles.ModelDescription;
 
-    // Larger embedding tables are on parameter servers because no worker can hold them.
-    private const long LargestRemoteTable = 64 << 20;
-
     /// <summary>Writes the folder for a model that this process holds completely. LoRA adapters are saved merged.</summary>
     /// <inheritdoc cref="Write(string, ModelDescription, IEnumerable{ValueTuple{string, Tensor}})"/>
     public static void Write(string folder, ModelDescription description, nn.Module model)
@@ -33,14 +30,14 @@ public static class ModelFolder
         ArgumentNullException.ThrowIfNull(model);
         ArgumentNullException.ThrowIfNull(description);
         if (FineTunedModel.Is(description)) FineTunedModel.Write(folder, description, model, State);
-        else Write(folder, description, Lora.MergedState(model, State()));
+        else WriteFiles(folder, description, Lora.MergedState(model, State()), model);
 
         IEnumerable<(string, Tensor)> State() => model.state_dict().Select(static entry => (entry.Key, entry.Value));
     }
 
     /// <summary>
-    /// Gathers a model from the ranks of any strategy and writes the folder. All ranks must call it. An embedding table of more than
-    /// 64 Mi values stays on its parameter servers, and the folder then cannot be loaded.
+    /// Gathers a model from the ranks of any strategy and writes the folder. All ranks must call it. Embedding tables on parameter
+    /// servers are streamed into the file, so they may be larger than this process's memory.
     /// </summary>
     /// <param name="folder">The folder on the one rank that writes it, and null on the others.</param>
     /// <param name="description">The content of <c>model.json</c>.</param>
@@ -60,7 +57,7 @@ public static class ModelFolder
             foreach (var _ in Enumerable.Range(0, passes).SelectMany(_ => strategy.FullState(model))) { }
         }
         else if (isFineTuned) FineTunedModel.Write(folder, description, model, () => strategy.FullState(model));
-        else Write(folder, description, Lora.MergedState(model, strategy.FullState(model)).Concat(RemoteTables(model)));
+        else WriteFiles(folder, description, Lora.MergedState(model, strategy.FullState(model)), model);
     }
 
     /// <summary>
@@ -81,13 +78,7 @@ public static class ModelFolder
             return;
         }
 
-        string[] obsolete = [LanguageModel.TokenizerFile, .. FineTunedModel.FilesIn(folder)];
-        ModelFiles.Write(folder, description.ToFields(), state, AddTokenizer, obsolete);
-
-        void AddTokenizer(string staged)
-        {
-            if (description.PreprocessingKind == LanguageModel.PreprocessingKind) LanguageModel.WriteTokenizer(description, staged);
-        }
+        WriteFiles(folder, description, state, null);
     }
 
     /// <summary>Throws if writing a model to <paramref name="folder"/> would overwrite something else. Call it before training.</summary>
@@ -126,21 +117,15 @@ public static class ModelFolder
         return ModelDescription.Parse(BoundedFile.ReadAllBytes(file, ModelDescription.SizeLimit), file);
     }
 
-    // Under the names that the same model has with local embedding tables.
-    private static IEnumerable<(string Name, Tensor Value)> RemoteTables(nn.Module model)
+    private static void WriteFiles(
+        string folder, ModelDescription description, IEnumerable<(string Name, Tensor Value)> state, nn.Module? model)
     {
-        foreach ((string name, nn.Module module) in model.named_modules())
-        {
-            if (module is not RemoteEmbedding table || table.Spec.Rows * table.Spec.Dimension > LargestRemoteTable) continue;
-            using Tensor rows = Pull(table);
-            yield return ($"{name}.weight", rows);
-        }
+        string[] obsolete = [LanguageModel.TokenizerFile, .. FineTunedModel.FilesIn(folder)];
+        ModelFiles.Write(folder, description.ToFields(), state, model, AddTokenizer, obsolete);
 
-        static Tensor Pull(RemoteEmbedding table)
+        void AddTokenizer(string staged)
         {
-            using var scope = NewDisposeScope();
-            using var modes = TrainingModes.Evaluate(table);
-            return cat([.. arange(table.Spec.Rows).split(1 << 16).Select(table.forward)]).MoveToOuterDisposeScope();
+            if (description.PreprocessingKind == LanguageModel.PreprocessingKind) LanguageModel.WriteTokenizer(description, staged);
         }
     }
 }

@@ -1,6 +1,7 @@
 using System.Text;
 using System.Text.Json;
 using Skein.Collectives;
+using Skein.ParameterServer;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Training.Recording;
@@ -120,6 +121,78 @@ public sealed class ProgramRecorderTests : IDisposable
         Assert.All(names, name => Assert.Equal("{\"mine\":1}", File.ReadAllText(PathOf(name))));
         Assert.Equal(Enumerable.Range(1, 5), Steps);
     }
+
+    [Theory]
+    [InlineData(2, 1, 1)]
+    [InlineData(1, 2, 1)]
+    [InlineData(1, 1, 2)]
+    [InlineData(2, 2, 1)]
+    public async Task A_sharded_model_is_gathered_and_saved(int replicas, int stages, int tensors)
+    {
+        string checksum = await TrainShardedAsync(new MeshShape(replicas, stages, tensors));
+
+        using nn.Module<Tensor, Tensor> loaded = Models.Mlp(seed: 9);
+        SafeTensors.Load(PathOf("model/model.safetensors"), loaded);
+        Assert.Equal(checksum, ParameterChecksum.Of(loaded));
+        Assert.Equal(checksum, Read("summary.json").GetProperty("parameter_checksum").GetString());
+        Assert.Equal((21 * 32) + (33 * 16) + (17 * 5), Read("summary.json").GetProperty("parameter_count").GetInt32());
+    }
+
+    [Fact]
+    public async Task Ranks_stay_in_step_if_a_sharded_model_cannot_be_written()
+    {
+        await File.WriteAllTextAsync(PathOf("model"), "mine", Token);
+        await TrainShardedAsync(new MeshShape(2));
+        Assert.Equal("mine", await File.ReadAllTextAsync(PathOf("model"), Token));
+    }
+
+    [Fact]
+    public async Task A_remote_embedding_table_is_saved_with_all_its_rows()
+    {
+        // Two full pulls and a partial one.
+        const int Rows = 5000, Dimension = 512;
+        await using TestServers servers = await TestServers.StartAsync(new JobSettings { Servers = 2, Workers = 1, TimeoutSeconds = 60 });
+        await using ParameterServerStrategy strategy = await ParameterServerStrategy.JoinAsync(servers.Options(0), Token);
+        using var table = new RemoteEmbedding(new EmbeddingSpec("users", Rows, Dimension, 1));
+        using var ranker = Models.Seeded(1, () => nn.Sequential(("users", table), ("head", nn.Linear(Dimension, 1))));
+        using var ratings = new InMemoryDataset(arange(0, Rows, 125), ones(40, 1));
+        using (ProgramRecorder recorder = Recorder())
+        {
+            await new Trainer(ranker, static parameters => optim.SGD(parameters, 0.001), static (a, b) => nn.functional.mse_loss(a, b))
+            {
+                Strategy = strategy,
+                BatchSize = 8,
+                Callbacks = [recorder],
+            }.FitAsync(ratings, 1, Token);
+        }
+
+        using var scope = NewDisposeScope();
+        table.eval();
+        Tensor saved = SafeTensors.Read(PathOf("model/model.safetensors"), static name => name == "users.weight").Single().Value;
+        Assert.True(saved.equal(table.call(arange(Rows))).all().item<bool>());
+    }
+
+    private async Task<string> TrainShardedAsync(MeshShape shape) => (await RankThreads.Run(shape.WorldSize, async group =>
+    {
+        await using DeviceMesh mesh = await DeviceMesh.CreateAsync(group, shape);
+        using nn.Module<Tensor, Tensor> mlp = Models.Mlp();
+        using InMemoryDataset samples = Models.Data();
+        using Strategy strategy = MeshStrategy.Create(mesh, mlp, new MeshOptions
+        {
+            Sharded = shape[MeshShape.Data] > 1 ? new() : null,
+            Tensor = shape[MeshShape.Tensor] > 1 ? TensorParallelPlan.Mlp(mlp) : null,
+        });
+        using var recorder = new ProgramRecorder(directory, new ProcessGroupOptions { Rank = group.Rank, WorldSize = group.WorldSize });
+        var trainer = new Trainer(mlp, static parameters => optim.SGD(parameters, 0.1), Models.CrossEntropy)
+        {
+            Strategy = strategy,
+            BatchSize = 48,
+            Callbacks = [recorder],
+        };
+        await trainer.FitAsync(samples, 1);
+        await trainer.FitAsync(samples, 1);
+        return ParameterChecksum.Agree(strategy, mlp);
+    }))[0];
 
     private ProgramRecorder Recorder() => new(directory, new ProcessGroupOptions { Rank = 0, WorldSize = 1 });
 

@@ -1,3 +1,4 @@
+using System.Runtime.InteropServices;
 using Skein.ParameterServer;
 using TorchSharp;
 using static TorchSharp.torch;
@@ -15,6 +16,8 @@ namespace Skein.Training;
 /// </remarks>
 public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
 {
+    private const int ValuesPerPull = 1 << 20;
+
     private readonly List<(long[] Ids, Tensor Rows)> pulled = [];
     private readonly List<BatchView> inputs = [];
     private ParameterServerClient? client;
@@ -35,6 +38,9 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
     /// <summary>The rows that come with the parameters of the step under way, each once, by ascending index; null for none.</summary>
     internal RowPull? Ahead { get; private set; }
 
+    private ParameterServerClient Servers => client ?? throw new InvalidOperationException(
+        $"the table '{Spec.Name}' is on parameter servers: attach a ParameterServerStrategy to the model first");
+
     /// <inheritdoc/>
     /// <param name="input">Integer indices of any type and shape.</param>
     /// <returns>Their rows: one dimension more.</returns>
@@ -42,8 +48,7 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
     public override Tensor forward(Tensor input)
     {
         ArgumentNullException.ThrowIfNull(input);
-        ParameterServerClient servers = client ?? throw new InvalidOperationException(
-            $"the table '{Spec.Name}' is on parameter servers: attach a ParameterServerStrategy to the model first");
+        ParameterServerClient servers = Servers;
         if (input.is_floating_point() || input.is_complex() || input.dtype == ScalarType.Bool)
         {
             throw new ArgumentException(
@@ -79,6 +84,27 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
     {
         type = dtype;
         return base._to(device, dtype, non_blocking);
+    }
+
+    /// <summary>Returns a model's remote tables, under the parameter names that they would have as local embeddings.</summary>
+    internal static (string Name, RemoteEmbedding Table)[] In(nn.Module model) => model is RemoteEmbedding root
+        ? [("weight", root)]
+        : [.. model.named_modules().Where(static entry => entry.module is RemoteEmbedding)
+            .Select(static entry => ($"{entry.name}.weight", (RemoteEmbedding)entry.module))];
+
+    /// <summary>Writes all rows as float32, pulling a few megabytes at a time.</summary>
+    internal void WriteRows(Stream destination)
+    {
+        var ids = new long[Math.Min(Spec.Rows, Math.Max(1, ValuesPerPull / Spec.Dimension))];
+        var values = new float[ids.Length * Spec.Dimension];
+        for (long first = 0; first < Spec.Rows; first += ids.Length)
+        {
+            int count = (int)Math.Min(ids.Length, Spec.Rows - first);
+            for (int i = 0; i < count; i++) ids[i] = first + i;
+            Span<float> rows = values.AsSpan(0, count * Spec.Dimension);
+            Servers.PullRows(table, ids.AsSpan(0, count), rows);
+            destination.Write(MemoryMarshal.AsBytes(rows));
+        }
     }
 
     internal void Bind(ParameterServerClient servers, int index)
