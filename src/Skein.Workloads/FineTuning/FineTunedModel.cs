@@ -76,7 +76,7 @@ internal static class FineTunedModel
         var source = PretrainedModel.Open(description.Architecture.Options![BaseModel]!.ToString());
         string[] labels = description.Task == ModelTasks.Regression ? [description.ReadTarget().Name] : [.. description.Labels];
         ModelWriter writer = Writer();
-        ModelFiles.Write(folder, description.ToFields(), writer.Tensors(), AddFiles, FilesIn(folder));
+        ModelFiles.Write(folder, description.ToFields(), writer.Tensors(), null, AddFiles, FilesIn(folder));
 
         ModelWriter Writer() => new(source, model, new() { Labels = labels, State = state() });
 

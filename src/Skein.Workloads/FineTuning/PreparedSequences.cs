@@ -84,7 +84,7 @@ internal sealed class PreparedSequences
         if (IsPlainText(path))
         {
             new LanguageOptions { TextFile = path }.Validate();
-            return (PlainText, [new(EncodeLong(TextWindows.Read(path)), null)]);
+            return (PlainText, [new(EncodeLong(TextFile.Read(path)), null)]);
         }
 
         var reader = new ExampleReader(Table.Open(path, options));

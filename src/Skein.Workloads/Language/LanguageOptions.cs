@@ -8,7 +8,7 @@ public sealed record LanguageOptions
 
     private const int LongestContext = 1 << 16;
 
-    /// <summary>The path of a UTF-8 text file. Null uses the bundled King James Bible.</summary>
+    /// <summary>The path of a text file in UTF-8, or in UTF-16 with a byte order mark. Null uses the bundled King James Bible.</summary>
     public string? TextFile { get; init; }
 
     /// <summary>The tokenizer: <c>bytes</c> or <c>gpt2</c> (<see cref="TextTokenizer.Create"/>). Null uses the model's default.</summary>

@@ -1,6 +1,5 @@
 using System.IO.Compression;
 using System.Text;
-using Skein.Collectives.Files;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
@@ -14,21 +13,17 @@ internal static class TextWindows
 {
     private const int TestEvery = 10;
 
-    // The text becomes one string, which holds at most 2^30 characters.
-    private const int MaxTextBytes = 1_000_000_000;
-    private static readonly UTF8Encoding Strict = new(encoderShouldEmitUTF8Identifier: false, throwOnInvalidBytes: true);
-
-    /// <exception cref="InvalidDataException">The file is no UTF-8, or too short.</exception>
+    /// <exception cref="InvalidDataException">The file is not Unicode text, or too short.</exception>
     internal static WorkloadData Load(string? file, TextTokenizer tokenizer, int context)
     {
-        string text = file is null ? ReadBible() : Read(file);
+        string text = file is null ? ReadBible() : TextFile.Read(file);
         return Split(TokenCache.Encode(text, tokenizer), context, file ?? "the Bible");
     }
 
     internal static string ReadBible()
     {
         using Stream resource = typeof(TextWindows).Assembly.GetManifestResourceStream("kjv.txt.gz")!;
-        using var reader = new StreamReader(new GZipStream(resource, CompressionMode.Decompress), Strict);
+        using var reader = new StreamReader(new GZipStream(resource, CompressionMode.Decompress), Encoding.UTF8);
         return reader.ReadToEnd();
     }
 
@@ -61,32 +56,6 @@ internal static class TextWindows
                     return range.view(count, context);
                 }
             }
-        }
-    }
-
-    internal static string Read(string file)
-    {
-        // Read as bytes: ReadAllText would follow the byte order mark of another encoding.
-        ReadOnlySpan<byte> bytes = BoundedFile.ReadAllBytes(file, MaxTextBytes);
-        if (bytes.StartsWith(Encoding.UTF8.Preamble)) bytes = bytes[Encoding.UTF8.Preamble.Length..];
-        if (bytes.StartsWith(Encoding.Unicode.Preamble) || bytes.StartsWith(Encoding.BigEndianUnicode.Preamble))
-        {
-            throw new InvalidDataException($"the text {file} is not UTF-8: it starts with a UTF-16 byte order mark; save it as UTF-8");
-        }
-
-        // UTF-16 and UTF-32 without a mark can be valid UTF-8. A few stray zeros are not a reason to refuse a text.
-        if (bytes.Count((byte)0) > bytes.Length / 100)
-        {
-            throw new InvalidDataException($"the text {file} is not UTF-8: it has many zero bytes, as UTF-16 does; save it as UTF-8");
-        }
-
-        try
-        {
-            return Strict.GetString(bytes);
-        }
-        catch (DecoderFallbackException error)
-        {
-            throw new InvalidDataException($"the text {file} is not UTF-8: {error.Message}", error);
         }
     }
 }

@@ -63,20 +63,20 @@ public sealed class TokenizerTests : IDisposable
     }
 
     [Fact]
-    public async Task A_text_with_the_mark_of_UTF_16_is_refused_and_that_of_UTF_8_left_out()
+    public async Task A_text_with_a_byte_order_mark_gives_the_tokens_of_its_UTF_8_form()
     {
         string file = Path.Combine(directory, "text");
         string text = string.Concat(Enumerable.Repeat("Über den Wolken. ", 100));
-        foreach (Encoding encoding in (Encoding[])[Encoding.Unicode, Encoding.BigEndianUnicode])
+        foreach (Encoding encoding in (Encoding[])[Encoding.Unicode, Encoding.BigEndianUnicode, Encoding.UTF32, Encoding.UTF8])
         {
             await File.WriteAllTextAsync(file, text, encoding);
-            var error = Assert.Throws<InvalidDataException>(() => TextWindows.Load(file, TextTokenizer.Create("bytes"), 10));
-            MessageAssert.Names("not UTF-8…UTF-16", error.Message);
+            using WorkloadData data = TextWindows.Load(file, TextTokenizer.Create("bytes"), 10);
+            Assert.Equal([0xC3L, 0x9C, 'b'], data.Train.Features[0, ..3].data<long>().ToArray());
         }
 
-        await File.WriteAllTextAsync(file, text, Encoding.UTF8);
-        using WorkloadData data = TextWindows.Load(file, TextTokenizer.Create("bytes"), 10);
-        Assert.Equal([0xC3L, 0x9C, 'b'], data.Train.Features[0, ..3].data<long>().ToArray());
+        await File.WriteAllTextAsync(file, $"one\ntwo\n{text}", Encoding.Latin1);
+        var error = Assert.Throws<InvalidDataException>(() => TextWindows.Load(file, TextTokenizer.Create("bytes"), 10));
+        MessageAssert.Names("not UTF-8…line 3…0xDC", error.Message);
     }
 
     [Theory]
