@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Diagnostics;
 using System.Text;
 using Skein.Collectives.Recording;
@@ -204,6 +205,10 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// null to clear it if the error was handled. Never blocks.
     /// </summary>
     public void ExplainLeaving(Exception? error) => job.ReportLeaving(error);
+
+    /// <summary>Replaces the previous run's flight recorder; see <see cref="ProcessGroupOptions.StagesFlightRecorder"/>.</summary>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public void PublishFlightRecorder() => job.Recorder.Publish();
 
     /// <summary>
     /// Leaves the group. For the world group this is a barrier, bounded by the timeout, so that a rank that finishes early is not mistaken

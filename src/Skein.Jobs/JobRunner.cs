@@ -2,7 +2,9 @@ using System.ComponentModel;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Runs;
+using Skein.Hosting;
 using Skein.Training;
+using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs;
 
@@ -56,7 +58,7 @@ public sealed record JobRunner
         }
 
         options = options.Inspected(DescribesData() ? Console.Error.WriteLine : null);
-        if (LauncherEnvironment.HasRank()) return await WorkAsync(options, cancellationToken);
+        if (LauncherEnvironment.HasRank()) return await WorkAsRankAsync(options, cancellationToken);
         CheckpointSettings.CheckUnused(options);
         // Faults, traces and hang detection all need a launcher process.
         bool isWatched = options.Faults is not null || options.Trace is not null || options.Hangs is not null;
@@ -98,6 +100,28 @@ public sealed record JobRunner
     // Once per job: in the launching process, or on rank 0 if a launcher such as srun started the workers.
     private static bool DescribesData() => !LauncherEnvironment.HasRank()
         || (LauncherEnvironment.Read().Rank == 0 && Environment.GetEnvironmentVariable(JobSpec.Variable) is null);
+
+    private static async Task<JobResult> WorkAsRankAsync(TrainOptions options, CancellationToken cancellationToken)
+    {
+        NewFolders? folders = null;
+        // The ranks of an elastic job outlive one that fails.
+        if ((options.RunDirectory ?? RunFiles.LauncherDirectory) is { } run && !RunDirectoryLock.IsKeptByLauncher(run)
+            && LauncherEnvironment.Read().Elastic is null && options.Strategy.HasGroup)
+        {
+            folders = new(Path.Combine(run, RunFiles.CheckpointFolder), (options.Checkpoints.Storage as FolderStorage)?.Name);
+        }
+
+        try
+        {
+            return await WorkAsync(options, cancellationToken);
+        }
+        catch
+        {
+            // Every rank tries, and the last one to leave a refused job finds the folders empty.
+            folders?.TryPrune();
+            throw;
+        }
+    }
 
     private static async Task<JobResult> WorkAsync(TrainOptions options, CancellationToken cancellationToken)
     {

@@ -58,6 +58,51 @@ public sealed class JobTests : IDisposable
         Assert.Equal(before, Snapshot());
     }
 
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public async Task A_refused_job_changes_no_file_under_a_scheduler_or_on_several_nodes(bool launches)
+    {
+        Assert.All(await RunRanksAsync("digits", "--max-steps", "2", "--checkpoint-every", "2"), static code => Assert.Equal(0, code));
+        string[] before = Snapshot();
+        Assert.Equal(2, before.Count(static entry => entry.EndsWith(".recorder", StringComparison.Ordinal)));
+
+        Assert.All(await RunRanksAsync("hospitals", "--resume"), static code => Assert.InRange(code, 1, 2));
+        Assert.Equal(before, Snapshot());
+
+        async Task<int[]> RunRanksAsync(params string[] job)
+        {
+            int port = SkeinProcess.FreePort();
+            await using SkeinProcess first = Start(0), second = Start(1);
+            return [await first.ExitAsync(), await second.ExitAsync()];
+
+            SkeinProcess Start(int rank) => launches
+                ? SkeinProcess.Start(
+                    [("SKEIN_JOB_SECRET", SkeinProcess.Secret(1))],
+                    [
+                        "launch", "-n", "1", "--nodes", "2", "--node-rank", $"{rank}", "--rendezvous", $"127.0.0.1:{port}", "--run-dir",
+                        Run, "--", "dotnet", SkeinProcess.Program, "train", .. job,
+                    ])
+                : SkeinProcess.Start(
+                    [
+                        ("SKEIN_JOB_SECRET", SkeinProcess.Secret(1)), ("RANK", $"{rank}"), ("WORLD_SIZE", "2"),
+                        ("MASTER_ADDR", "127.0.0.1"), ("MASTER_PORT", $"{port}"),
+                    ],
+                    ["train", .. job, "--run-dir", Run]);
+        }
+    }
+
+    [Fact]
+    public async Task A_text_that_is_not_Unicode_is_bad_input()
+    {
+        string text = Path.Combine(folder, "text.txt");
+        await File.WriteAllBytesAsync(text, [(byte)'a', 0xE9, (byte)'b'], TestContext.Current.CancellationToken);
+        (int code, _, string[] errors) = await SkeinProcess.RunAsync("train", text, "--task", "language-model", "--run-dir", Run);
+        Assert.Equal(2, code);
+        Assert.Contains("line 1", errors[^1], StringComparison.Ordinal);
+        Assert.False(Directory.Exists(Run));
+    }
+
     private static async Task<JsonElement> SucceedAsync(string[] arguments)
     {
         (int code, string[] output, string[] errors) = await SkeinProcess.RunAsync([.. arguments, "--json"]);

@@ -90,9 +90,7 @@ internal static class LaunchCommand
     private static async Task<int> RunAsync(LaunchOptions options, CancellationToken cancellationToken)
     {
         // Only skein train is known to write nothing before it accepts a job.
-        using var rollback = options is { RunDirectory: { } run, Nodes: 1 } && options.Arguments.Contains("train")
-            ? new StartRollback(run, "launch", options.ProcessesPerNode)
-            : null;
+        using var rollback = options.RunDirectory is not null && options.Arguments.Contains("train") ? new StartRollback(options) : null;
         var outcome = await (rollback?.LaunchAsync(options, cancellationToken) ?? Launcher.RunAsync(options, cancellationToken));
         rollback?.RestoreIfRefused(outcome);
         if (outcome.IsInterrupted || outcome.ExitCode == CommandLine.Saved || outcome.Failure is not { } failure) return outcome.ExitCode;

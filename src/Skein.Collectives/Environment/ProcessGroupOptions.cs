@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Text;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
@@ -101,6 +102,13 @@ public sealed record ProcessGroupOptions
         get;
         init => field = value is null ? null : LocalPath.Checked(value, nameof(FlightRecorderDirectory));
     }
+
+    /// <summary>
+    /// Whether the flight recorder has a temporary name until <see cref="ProcessGroup.PublishFlightRecorder"/>, so that a job that is
+    /// refused after the rendezvous leaves the previous run's file intact. Default false.
+    /// </summary>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public bool StagesFlightRecorder { get; init; }
 
     /// <summary>The logger for warnings and failures.</summary>
     public ILogger Logger { get; init; } = NullLogger.Instance;

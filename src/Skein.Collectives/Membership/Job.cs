@@ -35,7 +35,8 @@ internal sealed partial class Job : IAsyncDisposable
 
         // In an elastic job files, as logs, have the numbers that processes keep.
         Recorder = RecorderFile.Open(
-            Options.FlightRecorderDirectory, Processes[Rank], WorldSize, Environment.MachineName, Options.Restarts > 0, Options.Logger);
+            Options.FlightRecorderDirectory, Processes[Rank], WorldSize, Environment.MachineName, Options.Restarts > 0, Options.Logger,
+            Options.StagesFlightRecorder);
         AppDomain.CurrentDomain.UnhandledException += Record;
         member.QuitSignal.Serve(() =>
         {

@@ -40,6 +40,9 @@ internal sealed unsafe class RecorderFile
     private readonly int rank;
     private int opening;
 
+    // The file's temporary name, until it is published.
+    private volatile string? staged;
+
     private RecorderFile(object owner, byte* start, int rank, string? path)
     {
         this.start = start;
@@ -61,14 +64,16 @@ internal sealed unsafe class RecorderFile
     /// <param name="host">Where it runs.</param>
     /// <param name="isSuccessor">Whether it takes the place of a process of this job, whose records are kept.</param>
     /// <param name="logger">Gets the warning.</param>
-    public static RecorderFile Open(string? directory, int rank, int worldSize, string host, bool isSuccessor, ILogger logger)
+    /// <param name="stages">Whether a new file has a temporary name until <see cref="Publish"/>, and is deleted without it.</param>
+    public static RecorderFile Open(
+        string? directory, int rank, int worldSize, string host, bool isSuccessor, ILogger logger, bool stages = false)
     {
         RecorderFile? file = null;
         string path = Path.Combine(directory ?? "", RunFiles.RankRecorder(rank));
         byte[] description = RecordLayout.Describe(rank, worldSize, host, Started);
         try
         {
-            if (directory is not null) file = Map(path, rank, description, isSuccessor);
+            if (directory is not null) file = Map(path, rank, description, isSuccessor, stages);
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
@@ -143,6 +148,21 @@ internal sealed unsafe class RecorderFile
         if (Own->Openings == opening) Own->Ending = reason is null ? 0 : NameOf(reason);
     }
 
+    /// <summary>Gives a staged file its final name. The mapping survives the rename.</summary>
+    public void Publish()
+    {
+        if (staged is not { } name) return;
+        try
+        {
+            File.Move(name, path!, overwrite: true);
+            staged = null;
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+        {
+            // Recording never fails a job. Save still writes a copy.
+        }
+    }
+
     /// <summary>The rank has left the job.</summary>
     public void Leave()
     {
@@ -154,6 +174,7 @@ internal sealed unsafe class RecorderFile
 
         Own->Alive = Now;
         if (Own->Ending == 0) Explain("left the job");
+        if (staged is { } name && File.Exists(name)) File.Delete(name);
     }
 
     /// <summary>Returns where the file is; what is only in memory is written to the temporary folder, under a name that nobody can
@@ -162,7 +183,7 @@ internal sealed unsafe class RecorderFile
     /// <exception cref="UnauthorizedAccessException">The folder cannot be written to.</exception>
     public string Save()
     {
-        if (path is not null) return path;
+        if (path is not null && staged is null) return path;
         string name = $"skein-rank-{rank}-{Convert.ToHexStringLower(RandomNumberGenerator.GetBytes(8))}.recorder";
         string copy = Path.Combine(Path.GetTempPath(), name);
         DurableFile.Write(copy, file => file.Write(new ReadOnlySpan<byte>(start, RecordLayout.Length)), ownerOnly: true);
@@ -170,28 +191,29 @@ internal sealed unsafe class RecorderFile
         return copy;
     }
 
-    private static RecorderFile Map(string path, int rank, byte[] description, bool isSuccessor)
+    private static RecorderFile Map(string path, int rank, byte[] description, bool isSuccessor, bool stages)
     {
         Directory.CreateDirectory(Path.GetDirectoryName(Path.GetFullPath(path))!);
         (bool goesOn, long calls) = Find(path, isSuccessor);
+        string? staged = stages && !goesOn ? $"{path}.new" : null;
         if (!goesOn)
         {
             // Others may have the old file mapped, so that it is replaced rather than cut.
-            File.Delete(path);
+            File.Delete(staged ?? path);
             var options = new FileStreamOptions { Mode = FileMode.CreateNew, Access = FileAccess.Write };
             if (!OperatingSystem.IsWindows()) options.UnixCreateMode = UnixFileMode.UserRead | UnixFileMode.UserWrite;
-            using var made = new FileStream(path, options);
+            using var made = new FileStream(staged ?? path, options);
             // Written and not only made as long: who touches a page for which the disk has no space is killed.
             made.Write(new byte[RecordLayout.Length]);
         }
 
-        var file = new FileStream(path, FileMode.Open, FileAccess.ReadWrite, FileShare.ReadWrite | FileShare.Delete, 0);
+        var file = new FileStream(staged ?? path, FileMode.Open, FileAccess.ReadWrite, FileShare.ReadWrite | FileShare.Delete, 0);
         using var map = MemoryMappedFile.CreateFromFile(
             file, null, 0, MemoryMappedFileAccess.ReadWrite, HandleInheritability.None, leaveOpen: false);
         MemoryMappedViewAccessor view = map.CreateViewAccessor(0, RecordLayout.Length, MemoryMappedFileAccess.ReadWrite);
         byte* start = null;
         view.SafeMemoryMappedViewHandle.AcquirePointer(ref start);
-        var recorder = new RecorderFile(view, start, rank, path);
+        var recorder = new RecorderFile(view, start, rank, path) { staged = staged };
         var first = new Span<byte>(start, RecordLayout.RankOffset);
         first.Clear();
         description.CopyTo(first);

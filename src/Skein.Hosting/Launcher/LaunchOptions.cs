@@ -110,6 +110,9 @@ public sealed record LaunchOptions
     /// </summary>
     public Action<string> LossSurvived { get; init; } = static _ => { };
 
+    /// <summary>Called with each rank of this node before its first process in this job replaces the previous run's log.</summary>
+    public Action<int>? RankStarting { get; init; }
+
     /// <summary>Logs refused clients, and the failed members that a parameter-server job continues without.</summary>
     public ILogger Logger { get; init; } = NullLogger.Instance;
 

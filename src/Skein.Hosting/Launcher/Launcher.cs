@@ -98,6 +98,7 @@ public static partial class Launcher
 
         WorkerProcess Start(int rank, int restarts)
         {
+            if (restarts == 0) options.RankStarting?.Invoke(rank);
             var environment = WorkerEnvironment.Create(options, rank - first, restarts, nodes.Endpoint, secret, nodes.JobId);
             environment[Sweeper.Mark] = launchId;
             return WorkerProcess.Start(rank, restarts, options, environment);

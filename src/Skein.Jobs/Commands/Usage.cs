@@ -27,6 +27,20 @@ public static class Usage
         }
     }
 
+    /// <summary>Loads data, and turns the errors of missing, unreadable or bad files into a <see cref="UsageException"/>.</summary>
+    public static async Task<T> OfDataAsync<T>(Func<Task<T>> load)
+    {
+        ArgumentNullException.ThrowIfNull(load);
+        try
+        {
+            return await load();
+        }
+        catch (Exception error) when (IsBadData(error))
+        {
+            throw new UsageException(error.Message);
+        }
+    }
+
     /// <summary>Returns <paramref name="value"/> if it is one of <paramref name="known"/>.</summary>
     public static string OneOf(string what, string value, IEnumerable<string> known) =>
         known.Contains(value) ? value : throw new UsageException($"unknown {what} '{value}'; choose one of: {string.Join(", ", known)}");
@@ -60,4 +74,7 @@ public static class Usage
         if (typeof(T) == typeof(float) || typeof(T) == typeof(double)) style |= NumberStyles.AllowDecimalPoint | NumberStyles.AllowExponent;
         return T.TryParse(text, style, CultureInfo.InvariantCulture, out value) && T.IsFinite(value);
     }
+
+    internal static bool IsBadData(Exception error) =>
+        error is InvalidDataException or FileNotFoundException or DirectoryNotFoundException or UnauthorizedAccessException;
 }

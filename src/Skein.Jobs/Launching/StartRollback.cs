@@ -1,5 +1,4 @@
 using System.ComponentModel;
-using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Hosting;
 using Skein.Training.Checkpointing;
@@ -8,7 +7,8 @@ namespace Skein.Jobs;
 
 /// <summary>
 /// Restores a run directory if workers refuse a job. Workers write no result before their first step, but logs and flight recorders must
-/// exist earlier, so the previous run's are set aside until this is disposed. Renaming keeps their content and times.
+/// exist earlier, so the previous run's are set aside until this is disposed. Renaming keeps their content and times. On
+/// several nodes, which may share the directory, each launcher restores the files of its own ranks, and node 0 all others too.
 /// </summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class StartRollback : IDisposable
@@ -21,46 +21,55 @@ public sealed class StartRollback : IDisposable
     private readonly string directory, aside;
     private readonly HashSet<string> before;
     private readonly DateTime[] written;
-    private readonly List<string> missing = [];
+    private readonly NewFolders created;
+    private readonly LaunchOptions? node;
+    private bool hasStarted;
 
-    /// <summary>Records the state of a run directory before a job starts.</summary>
+    /// <summary>Records the state of a run directory before a job starts on this machine.</summary>
     /// <param name="directory">The run directory; null creates a new one under <c>runs</c>.</param>
     /// <param name="name">The name for a new directory.</param>
     /// <param name="ranks">The number of ranks whose logs and flight recorders the job will replace; 0 for none.</param>
     /// <param name="checkpoints">The checkpoints' folder, if it is not in the run directory.</param>
     /// <exception cref="LaunchException">Another job is using the directory, or it is not writable.</exception>
     public StartRollback(string? directory, string name, int ranks, string? checkpoints = null)
+        : this(directory, name, ranks, checkpoints, null) { }
+
+    /// <summary>Records the state of a launch's run directory, on any node.</summary>
+    /// <exception cref="LaunchException">Another job is using the directory, or it is not writable.</exception>
+    public StartRollback(LaunchOptions launch)
+        : this(launch.RunDirectory, "launch", launch.Nodes * launch.ProcessesPerNode, null, launch.Nodes > 1 ? launch : null) { }
+
+    private StartRollback(string? directory, string name, int ranks, string? checkpoints, LaunchOptions? node)
     {
-        NoteMissing(checkpoints);
-        NoteMissing(directory ?? "runs");
+        this.node = node;
+        created = new(checkpoints, directory ?? "runs");
         RunDirectory = directory ?? RunWriter.CreateDefaultDirectory(name);
         this.directory = Path.TrimEndingDirectorySeparator(Path.GetFullPath(RunDirectory));
-        if (directory is null) missing.Add(this.directory);
-        NoteMissing(Path.Combine(this.directory, RunFiles.CheckpointFolder));
-        aside = Path.Combine(this.directory, AsideName);
+        if (directory is null) created.Add(this.directory);
+        created.AddIfMissing(Path.Combine(this.directory, RunFiles.CheckpointFolder));
+        aside = Path.Combine(this.directory, IsFirstNode ? AsideName : $"{AsideName}-{node!.NodeRank}");
         before = directory is not null && Directory.Exists(directory) ? [.. Directory.GetFiles(this.directory)] : [];
         written = WriteTimes();
-        if (before.Count == 0) return;
+        if (before.Count == 0 || !IsFirstNode) return;
 
         using RunDirectoryLock held = RunDirectoryLock.Take(RunDirectory);
         // Left by a launcher that was killed.
         Dispose();
-        foreach (string path in before.Where(path => ranks > 0 && IsReplaced(path, ranks)))
-        {
-            Directory.CreateDirectory(aside);
-            File.Move(path, Path.Combine(aside, Path.GetFileName(path)));
-        }
+        SetAside(path => ranks > 0 && IsReplaced(path, ranks) && (node is null || !(RankOf(path) < ranks)));
     }
 
     /// <summary>The run directory, as it was given or created.</summary>
     public string RunDirectory { get; }
+
+    private bool IsFirstNode => node is null or { NodeRank: 0 };
 
     /// <summary>Launches the job, and restores the directory if the launcher itself refuses it.</summary>
     public async Task<LaunchOutcome> LaunchAsync(LaunchOptions launch, CancellationToken cancellationToken)
     {
         try
         {
-            return await Launcher.RunAsync(launch, cancellationToken);
+            // Only the rendezvous shows that the files are not those of a running job, or of this one before the node was restarted.
+            return await Launcher.RunAsync(node is null ? launch : launch with { RankStarting = SetAsideRank }, cancellationToken);
         }
         catch
         {
@@ -71,19 +80,21 @@ public sealed class StartRollback : IDisposable
 
     /// <summary>Restores the directory if a worker has refused the job. One that crashed without a message keeps its log.</summary>
     /// <returns>Whether the directory was restored.</returns>
-    public bool RestoreIfRefused(LaunchOutcome outcome) =>
-        outcome is { ExitCode: ExitCodes.Failed or ExitCodes.BadUsage, FailedRank: { } rank }
-        && Messages.LastIn(outcome.LastLines[rank]) is not null && TryRestore();
+    public bool RestoreIfRefused(LaunchOutcome outcome) => outcome.ExitCode is ExitCodes.Failed or ExitCodes.BadUsage
+        && (outcome.FailedRank is { } rank && outcome.LastLines.TryGetValue(rank, out IReadOnlyList<string>? lines)
+            ? Messages.LastIn(lines) is not null
+            : node is not null)
+        && TryRestore();
 
     /// <summary>Undoes the job's changes, unless it has begun to train. Call it once all its processes have ended.</summary>
     /// <returns>False if the job had begun, or another one has taken the directory.</returns>
     internal bool TryRestore()
     {
-        if (!WriteTimes().SequenceEqual(written)) return false;
+        if (!WriteTimes().SequenceEqual(written) || !(IsFirstNode || hasStarted)) return false;
         try
         {
             if (Directory.Exists(directory)) RestoreFiles();
-            foreach (string folder in missing.Where(Directory.Exists).OrderByDescending(static path => path.Length)) Prune(folder);
+            created.TryPrune();
             return true;
         }
         catch (Exception error) when (error is LaunchException or IOException or UnauthorizedAccessException)
@@ -102,17 +113,33 @@ public sealed class StartRollback : IDisposable
     internal static StartRollback For(TrainOptions options, string? directory, int ranks) =>
         new(directory, options.Workload.Name, ranks, (options.Checkpoints.Storage as FolderStorage)?.Name);
 
+    private void SetAsideRank(int rank)
+    {
+        if (!hasStarted && !IsFirstNode) Dispose();
+        hasStarted = true;
+        SetAside(path => RankOf(path) == rank && IsOfLaunch(path) && File.Exists(path));
+    }
+
+    private void SetAside(Func<string, bool> selects)
+    {
+        foreach (string path in before.Where(selects))
+        {
+            Directory.CreateDirectory(aside);
+            File.Move(path, Path.Combine(aside, Path.GetFileName(path)), overwrite: true);
+        }
+    }
+
     private void RestoreFiles()
     {
-        using RunDirectoryLock held = RunDirectoryLock.Take(directory);
-        foreach (string path in before.Where(static path => !File.Exists(path) && File.Exists(path + Earlier)))
+        using RunDirectoryLock? held = IsFirstNode ? RunDirectoryLock.Take(directory) : null;
+        foreach (string path in before.Where(path => Owns(path) && !File.Exists(path) && File.Exists(path + Earlier)))
         {
             if (!File.Exists(Path.Combine(aside, Path.GetFileName(path)))) File.Move(path + Earlier, path);
         }
 
-        foreach (string path in Directory.GetFiles(directory).Except(before).Where(static path => IsOfLaunch(path) || IsMarker(path)))
+        foreach (string path in Directory.GetFiles(directory).Except(before).Where(Owns))
         {
-            File.Delete(path);
+            if (IsOfLaunch(path) || NewFolders.IsMarker(path)) File.Delete(path);
         }
 
         foreach (string path in Directory.Exists(aside) ? Directory.GetFiles(aside) : [])
@@ -122,6 +149,10 @@ public sealed class StartRollback : IDisposable
 
         Dispose();
     }
+
+    private bool Owns(string path) => node is not null && RankOf(path) / node.ProcessesPerNode is { } owner && owner < node.Nodes
+        ? owner == node.NodeRank
+        : IsFirstNode;
 
     // The launcher renames the metrics and recorders of ranks that this job lacks, over any that it renamed before.
     private bool IsReplaced(string path, int ranks) => path.EndsWith(Earlier, StringComparison.Ordinal)
@@ -141,30 +172,13 @@ public sealed class StartRollback : IDisposable
             : name is RunFiles.Trace or RunFiles.Faults || name.Split('-', '.') is ["server", _, "log"];
     }
 
-    private static bool IsMarker(string path) => Path.GetFileName(path) is RunFiles.Lock or StoredFormat.MarkerName;
-
     private static int? RankOf(string path) =>
         Path.GetFileName(path).Split(['-', '.'], 3) is ["rank", var number, _] && int.TryParse(number, out int rank) ? rank : null;
 
-    /// <summary>Deletes a folder that the job created, if it holds nothing but a lock or a format marker.</summary>
-    private static void Prune(string folder)
-    {
-        string[] entries = Directory.GetFileSystemEntries(folder);
-        if (entries.All(static path => IsMarker(path) || Path.GetFileName(path).EndsWith("lock", StringComparison.Ordinal)))
-        {
-            foreach (string path in entries) File.Delete(path);
-            Directory.Delete(folder);
-        }
-    }
-
-    private void NoteMissing(string? folder)
-    {
-        folder = folder is null ? null : Path.TrimEndingDirectorySeparator(Path.GetFullPath(folder));
-        for (; folder is not null && !Path.Exists(folder) && !missing.Contains(folder); folder = Path.GetDirectoryName(folder))
-        {
-            missing.Add(folder);
-        }
-    }
-
-    private DateTime[] WriteTimes() => [.. Progress.Select(name => File.GetLastWriteTimeUtc(Path.Combine(directory, name)))];
+    // A node that does not share node 0's directory sees only the metrics of its own ranks.
+    private DateTime[] WriteTimes() =>
+    [
+        .. Progress.Concat(IsFirstNode ? [] : [RunFiles.RankMetrics(node!.NodeRank * node.ProcessesPerNode)])
+            .Select(name => File.GetLastWriteTimeUtc(Path.Combine(directory, name))),
+    ];
 }

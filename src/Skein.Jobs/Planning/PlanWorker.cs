@@ -19,7 +19,7 @@ internal static class PlanWorker
     public static async Task RunAsync(TrainOptions training, int workers)
     {
         NativeLibTorch.Load();
-        using TrainingData data = await training.Workload.LoadAsync(CancellationToken.None);
+        using TrainingData data = await Usage.OfDataAsync(() => training.Workload.LoadAsync(CancellationToken.None));
         if (data.Fitted is { } fitted) training = training with { Workload = fitted };
         using nn.Module<Tensor, Tensor> model = training.Workload.CreateModel(training.Model, training.Seed);
         await using ProcessGroup group = await ProcessGroup.InitializeAsync(LauncherEnvironment.Read());

@@ -114,8 +114,7 @@ internal sealed record TrainOptions
             foreach (string line in inspection.Report) show?.Invoke(line);
             return fitted;
         }
-        catch (Exception error) when (error is InvalidDataException or FileNotFoundException or DirectoryNotFoundException
-            or UnauthorizedAccessException or ArgumentException)
+        catch (Exception error) when (Usage.IsBadData(error) || error is ArgumentException)
         {
             throw new UsageException(Messages.Describe(error));
         }

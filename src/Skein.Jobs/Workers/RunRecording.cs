@@ -46,6 +46,7 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
         // Some checks run on rank 0 only, and no rank may write before they have passed.
         if (!isSuccessor) worker.Group?.GatherObjects(true);
         hasBegun = true;
+        worker.Group?.PublishFlightRecorder();
         TrainOptions options = worker.Options;
         bool appends = isSuccessor || options.Checkpoints.Continues(options.RunDirectory);
         if (OwnedDirectory is { } run)

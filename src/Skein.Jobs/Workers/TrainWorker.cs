@@ -2,6 +2,7 @@ using System.Runtime.InteropServices;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Runs;
+using Skein.Hosting;
 using Skein.Hosting.Observability;
 using Skein.Training;
 using Skein.Training.Data;
@@ -22,6 +23,10 @@ internal static class TrainWorker
     {
         ProcessGroupOptions place = LauncherEnvironment.Read();
         if (options.RunDirectory is { } run) place = place with { FlightRecorderDirectory = run };
+        // Skein's launcher restores the files of a refused job itself; srun, mpirun and torchrun do not.
+        bool isOnItsOwn = LauncherEnvironment.HasRank()
+            && place.FlightRecorderDirectory is { } folder && !RunDirectoryLock.IsKeptByLauncher(folder);
+        place = place with { StagesFlightRecorder = isOnItsOwn };
         place = place with { Transport = options.Transport ?? place.Transport, Algorithm = options.Algorithm ?? place.Algorithm };
         using TelemetryExport? export = options.Telemetry.Start(place);
         await options.Runner.InstallLibTorch();
@@ -30,7 +35,7 @@ internal static class TrainWorker
 
         // Before the rendezvous, so that every rank reports missing data at once.
         await ExternalFiles.FetchAsync(options.Workload, interruption.Token);
-        using TrainingData data = await options.Workload.LoadAsync(interruption.Token);
+        using TrainingData data = await Usage.OfDataAsync(() => options.Workload.LoadAsync(interruption.Token));
         if (data.Fitted is { } fitted) options = options.For(options.WorldSize, fitted);
         await CheckCustomWorkloadAsync(options, data);
         return await (place.Elastic is null

@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.Core.Runs;
+using Skein.Hosting;
 using Skein.Training;
 using Skein.Training.Elastic;
 using Skein.Workloads;
@@ -44,6 +45,8 @@ internal sealed class WorkerTraining : IAsyncDisposable
         // Launchers such as srun name no directory, so all ranks use rank 0's.
         if (group is not null) run = group.GatherObjects(run)[0];
         if (rank == 0) ModelFolder.CheckReplaceable(Path.Combine(run!, ModelFolder.Name));
+        // Now, because the other ranks start writing while rank 0 takes the lock.
+        if (rank == 0 && !isSuccessor && !RunDirectoryLock.IsKeptByLauncher(run!)) RunDirectoryLock.CheckAvailable(run!);
         recording = new RunRecording(worker, job, run, isSuccessor);
         progress = rank == 0 ? new TrainProgress(options.Runner, run!, job.Choice) : null;
         account = spec.Where ? new StepAccount() : null;

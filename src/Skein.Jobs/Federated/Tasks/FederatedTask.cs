@@ -111,7 +111,7 @@ internal sealed class WorkloadTask(Workload? workload, string? model) : Federate
     public async Task<WorkloadData> LoadDataAsync(CancellationToken cancellationToken)
     {
         await ExternalFiles.FetchAsync(Workload, cancellationToken);
-        return await Workload.LoadDataAsync(cancellationToken);
+        return await Usage.OfDataAsync(() => Workload.LoadDataAsync(cancellationToken));
     }
 
     /// <summary>Returns the content of <c>model.json</c>.</summary>
