@@ -57,7 +57,7 @@ public sealed record JobRunner
             throw new UsageException($"--strategy {spec.Strategy} runs only in the skein command: use {nameof(RunIsolatedAsync)}");
         }
 
-        options = options.Inspected(DescribesData() ? Console.Error.WriteLine : null);
+        if (!SharedReading.AppliesTo(options)) options = options.Inspected(DataDescriptions());
         if (LauncherEnvironment.HasRank()) return await WorkAsRankAsync(options, cancellationToken);
         CheckpointSettings.CheckUnused(options);
         // Faults, traces and hang detection all need a launcher process.
@@ -98,8 +98,10 @@ public sealed record JobRunner
         [.. Command, "train", .. Json ? ["--json"] : (string[])[], .. Verbose ? ["--verbose"] : (string[])[]];
 
     // Once per job: in the launching process, or on rank 0 if a launcher such as srun started the workers.
-    private static bool DescribesData() => !LauncherEnvironment.HasRank()
-        || (LauncherEnvironment.Read().Rank == 0 && Environment.GetEnvironmentVariable(JobSpec.Variable) is null);
+    internal static Action<string>? DataDescriptions() => !LauncherEnvironment.HasRank()
+        || (LauncherEnvironment.Read().Rank == 0 && Environment.GetEnvironmentVariable(JobSpec.Variable) is null)
+            ? Console.Error.WriteLine
+            : null;
 
     private static async Task<JobResult> WorkAsRankAsync(TrainOptions options, CancellationToken cancellationToken)
     {

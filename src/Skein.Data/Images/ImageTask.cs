@@ -1,3 +1,5 @@
+using System.ComponentModel;
+
 namespace Skein.Data.Images;
 
 /// <summary>Settings for learning the classes of images. Immutable.</summary>
@@ -29,4 +31,8 @@ public sealed record ImageTask
 
     /// <summary>The most bytes of decoded pixels to keep. Larger sets are decoded again for every batch. Default 512 MiB.</summary>
     public long CacheBytes { get; init; } = 512 << 20;
+
+    /// <summary>The processes that divide the first decoding of the images.</summary>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public ReadingGroup Group { get; init; } = ReadingGroup.Alone;
 }

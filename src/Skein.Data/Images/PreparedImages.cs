@@ -32,7 +32,10 @@ public sealed class PreparedImages
             [.. new[] { Name, validationPath, testPath }.Select(static p => p is null ? [] : ImageSet.Open(p))];
         ImageShape shape = ChooseShape(listed[0], task.Size, task.MatchesImageNet);
         bool keep = listed.Sum(static images => (long)images.Count) * shape.Length <= task.CacheBytes;
-        ScannedImage[] all = Scan(listed[0], shape, keep, task.SkipBadImages);
+        task.Group.CheckSame(
+            path, $"{string.Join(" + ", listed.Select(static images => images.Count).Where(static count => count > 0))} images of {shape}");
+        var scan = new ImageScan(shape, keep, task.SkipBadImages, task.Group);
+        ScannedImage[] all = scan.Run(listed[0], notices);
 
         (string Label, long Rows)[] classes = TargetFit.Classes(all.CountBy(static image => image.Entry.Label!).ToDictionary(
             static entry => entry.Key, static entry => (long)entry.Value));
@@ -57,7 +60,7 @@ public sealed class PreparedImages
 
         ScannedImage[] HeldOut(IReadOnlyList<ImageEntry> images, string name)
         {
-            ScannedImage[] scanned = Scan(images, shape, keep, task.SkipBadImages);
+            ScannedImage[] scanned = scan.Run(images, notices);
             return scanned.FirstOrDefault(image => classOf(image.Entry.Label!) < 0) is { Entry: var unknown }
                 ? throw new InvalidDataException($"{unknown.Path} has the class '{unknown.Label}', which {Name} lacks: rename or remove it")
                 : scanned.Length > 0 ? scanned : throw new InvalidDataException($"{name} has no labeled image that can be decoded");
@@ -137,30 +140,5 @@ public sealed class PreparedImages
         }
 
         return shape;
-    }
-
-    private ScannedImage[] Scan(IReadOnlyList<ImageEntry> images, ImageShape shape, bool keep, bool skipBad)
-    {
-        var scanned = new ScannedImage?[images.Count];
-        var errors = new InvalidDataException?[images.Count];
-        Parallel.For(0, images.Count, (i, loop) =>
-        {
-            try
-            {
-                scanned[i] = ScannedImage.Of(images[i], shape, keep);
-            }
-            catch (InvalidDataException error)
-            {
-                errors[i] = error;
-                if (!skipBad) loop.Break();
-            }
-        });
-        if (Array.FindIndex(errors, static error => error is not null) is >= 0 and var first)
-        {
-            if (!skipBad) throw errors[first]!;
-            notices.Add($"skipped {errors.Count(static error => error is not null)} bad image(s), such as {images[first].Path}");
-        }
-
-        return [.. scanned.OfType<ScannedImage>()];
     }
 }

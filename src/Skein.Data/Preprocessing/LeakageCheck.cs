@@ -5,12 +5,13 @@ namespace Skein.Data.Preprocessing;
 /// target with how often any two rows do.
 /// </summary>
 /// <param name="trainingRows">The number of rows that will be offered.</param>
-/// <param name="columns">The number of input columns.</param>
-internal sealed class LeakageCheck(long trainingRows, int columns)
+/// <param name="columns">The number of columns to check.</param>
+/// <param name="allColumns">The number of the table's input columns, which limits the sample.</param>
+internal sealed class LeakageCheck(long trainingRows, int columns, int allColumns)
 {
     private const double LeakErrorRatio = 0.03, EpisodeErrorRatio = 0.1, FewestDisagreements = 10;
 
-    private readonly ulong interval = (ulong)(1 + (trainingRows / Math.Clamp(1_000_000 / columns, 200, 5000)));
+    private readonly ulong interval = (ulong)(1 + (trainingRows / Math.Clamp(1_000_000 / allColumns, 200, 5000)));
     private readonly List<double>[] keys = [.. Enumerable.Range(0, columns).Select(static _ => new List<double>())];
     private readonly List<double> targets = [];
     private ulong offered;

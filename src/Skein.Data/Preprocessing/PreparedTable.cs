@@ -47,7 +47,7 @@ public sealed class PreparedTable
         if (Profile.Rows > classRows.Sum()) notices.Add($"skipped {Profile.Rows - classRows.Sum()} row(s) without a value in '{name}'");
         if (inputs.Length == 0) throw NoInputs();
 
-        Preprocessor = Fit(inputs, target, classRows.Length);
+        Preprocessor = Fit(inputs, target, classRows.Length, GroupOf(table, task));
         NoteUnusedColumns();
         WarnOfClasses(classRows);
         if (TestData is not null) TestRows = CountTestRows(TestData);
@@ -85,7 +85,7 @@ public sealed class PreparedTable
     {
         int[] used = [.. Preprocessor.Inputs.Select(input => Columns.Index().First(column => column.Item.Name == input.Name).Index)];
         var seen = new long[Preprocessor.Target.Width];
-        foreach (LabeledRows rows in ReadLabeled().SelectMany(batch => batch.Chunks(Preprocessor.Width)))
+        foreach (LabeledRows rows in ReadLabeled(Columns).SelectMany(batch => batch.Chunks(Preprocessor.Width)))
         {
             float[] features = Preprocessor.Encode(Array.ConvertAll(used, index => rows.Columns[index]));
             yield return (new EncodedRows(features, rows.Targets), HeldOut(rows, seen));
@@ -102,10 +102,16 @@ public sealed class PreparedTable
         Dictionary<string, ColumnType> types = [];
         foreach ((string column, ColumnType type) in task.ColumnTypes) types[table.GetColumn(column)] = type;
         if (task.IsClassification is { } isClassification) types[target] = isClassification ? ColumnType.Category : ColumnType.Number;
-        return TableProfile.Infer(table, types, task.Ignore);
+        return GroupOf(table, task) is { Size: > 1 } group
+            ? TableProfile.InferTogether(group, table, types, task.Ignore)
+            : TableProfile.Infer(table, types, task.Ignore);
     }
 
-    private IEnumerable<LabeledRows> ReadLabeled() => Table.Read(Columns).Select(batch => LabeledRows.Of(batch, targets, Table.Options));
+    // Whether a row is bad depends on all its columns.
+    private static ReadingGroup GroupOf(Table table, TableTask task) => table.Options.SkipBadRows ? ReadingGroup.Alone : task.Group;
+
+    private IEnumerable<LabeledRows> ReadLabeled(IReadOnlyList<ColumnSpec> columns) =>
+        Table.Read(columns).Select(batch => LabeledRows.Of(batch, targets, Table.Options));
 
     /// <param name="rows">The next rows of a pass.</param>
     /// <param name="seen">The number of earlier rows of each class, which is updated.</param>
@@ -117,10 +123,26 @@ public sealed class PreparedTable
             : throw new InvalidDataException($"{Table.Name} changed while it was being read: wait until it is complete");
     });
 
-    private TablePreprocessor Fit(ColumnProfile[] inputs, Target target, int classes)
+    private TablePreprocessor Fit(ColumnProfile[] inputs, Target target, int classes, ReadingGroup group)
+    {
+        FittedColumns[] shares = group.Run(() => FitShare(group.ShareOf(inputs), inputs.Length, target, classes));
+        notices.AddRange(shares.SelectMany(static share => share.Notices));
+        warnings.AddRange(shares.SelectMany(static share => share.Warnings));
+        (double count, double mean, double squares) = (shares[0].Count, shares[0].Mean, shares[0].Squares);
+        float deviation = (float)Math.Sqrt(squares / count);
+        target = target.IsClassification
+            ? target with { Shares = [.. Enumerable.Range(0, classes).Select(label => Split.TrainingRowsOf(label) / count)] }
+            : target with { Center = (float)mean, Spread = deviation > 0 ? deviation : 1 };
+        ColumnEncoder[] encoders = [.. shares.SelectMany(static share => share.Encoders)];
+        return encoders.Length > 0 ? new(encoders, target) : throw NoInputs();
+    }
+
+    // A column's encoder depends only on that column and the target, so processes can divide the columns.
+    private FittedColumns FitShare(ColumnProfile[] inputs, int allInputs, Target target, int classes)
     {
         var statistics = new TableStatistics(inputs);
-        var leakage = new LeakageCheck(Split.TrainingRows, inputs.Length);
+        var leakage = new LeakageCheck(Split.TrainingRows, inputs.Length, allInputs);
+        List<string> found = [];
         double count = 0, mean = 0, squares = 0;
         foreach ((LabeledRows rows, int[] training) in TrainingRows())
         {
@@ -140,15 +162,15 @@ public sealed class PreparedTable
             foreach ((LabeledRows rows, int[] training) in TrainingRows()) statistics.Add(rows.Columns, training);
         }
 
-        ColumnEncoder?[] encoders = statistics.Fit(notices);
+        ColumnEncoder?[] encoders = statistics.Fit(found);
         for (int i = 0; i < encoders.Length && target.IsClassification; i++)
         {
             if (encoders[i] is not DateTimeEncoder { FlagsMissing: false } time || !leakage.HasEpisodes(i, time)) continue;
             encoders[i] = time.WithEpisodes();
-            notices.Add($"'{target.Name}' changes rarely along '{time.Name}', so the default model is regularized more strongly");
+            found.Add($"'{target.Name}' changes rarely along '{time.Name}', so the default model is regularized more strongly");
         }
 
-        warnings.AddRange(
+        IEnumerable<string> leaks =
             from column in encoders.Index()
             where column.Item is not null && leakage.GivesAway(column.Index, column.Item, target.IsClassification)
             where column.Item is not DateTimeEncoder { FlagsMissing: false } || TestData is null
@@ -156,17 +178,13 @@ public sealed class PreparedTable
                 ? $"rows that are close in '{column.Item.Name}' nearly always share their '{target.Name}', so metrics on a random split "
                     + "are too good: pass later rows as --test-data"
                 : $"column '{column.Item!.Name}' alone predicts '{target.Name}' almost perfectly, which suggests target leakage; if it is "
-                    + $"not known at prediction time, pass --ignore {column.Item.Name}");
-        float deviation = (float)Math.Sqrt(squares / count);
-        target = target.IsClassification
-            ? target with { Shares = [.. Enumerable.Range(0, classes).Select(label => Split.TrainingRowsOf(label) / count)] }
-            : target with { Center = (float)mean, Spread = deviation > 0 ? deviation : 1 };
-        return encoders.Any(static encoder => encoder is not null) ? new([.. encoders.OfType<ColumnEncoder>()], target) : throw NoInputs();
+                    + $"not known at prediction time, pass --ignore {column.Item.Name}";
+        return new([.. encoders.OfType<ColumnEncoder>()], found, [.. leaks], count, mean, squares);
 
         IEnumerable<(LabeledRows Rows, int[] Training)> TrainingRows()
         {
             var seen = new long[classes];
-            return ReadLabeled()
+            return ReadLabeled([.. inputs.Select(static column => column.ToSpec()), Columns[^1]])
                 .Select(rows => (rows, HeldOut(rows, seen).Index().Where(row => !row.Item).Select(row => row.Index).ToArray()));
         }
     }
@@ -216,4 +234,8 @@ public sealed class PreparedTable
     private InvalidDataException NoInputs() => new(
         $"{Table.Name} has no column to learn from: all but the target are ignored, constant or identifiers; --column NAME:TYPE overrides "
         + "a type");
+
+    /// <summary>The encoders of some columns, with the target's count, mean and sum of squared deviations.</summary>
+    private sealed record FittedColumns(
+        ColumnEncoder[] Encoders, List<string> Notices, string[] Warnings, double Count, double Mean, double Squares);
 }

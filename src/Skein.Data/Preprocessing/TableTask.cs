@@ -1,3 +1,5 @@
+using System.ComponentModel;
+
 namespace Skein.Data.Preprocessing;
 
 /// <summary>Says what to learn from a table. Immutable.</summary>
@@ -23,4 +25,8 @@ public sealed record TableTask(string Target)
 
     /// <summary>Selects the validation rows.</summary>
     public long Seed { get; init; }
+
+    /// <summary>The processes that divide the columns for type inference and statistics, unless bad rows are skipped.</summary>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public ReadingGroup Group { get; init; } = ReadingGroup.Alone;
 }

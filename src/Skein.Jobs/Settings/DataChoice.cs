@@ -31,7 +31,7 @@ internal static class DataChoice
 
     /// <summary>Checks the data options, and returns a workload that has not read its data yet.</summary>
     /// <exception cref="UsageException">An option is invalid, or does not apply to the task.</exception>
-    public static Workload Of(JobSpec spec)
+    public static Workload Of(JobSpec spec, ReadingGroup group)
     {
         string data = spec.Workload!;
         string[] tasks = [ModelTasks.Classification, ModelTasks.Regression, ModelTasks.LanguageModel];
@@ -51,10 +51,10 @@ internal static class DataChoice
         if (IsRemote(spec)) S3Data.Register(spec.S3Endpoint);
 
         // A target implies a table, so that validating a job needs no request to its storage.
-        if ((spec.Target is null || LocalPath.SchemeOf(data) is null) && HoldsImages(data)) return Images(spec, data);
+        if ((spec.Target is null || LocalPath.SchemeOf(data) is null) && HoldsImages(data)) return Images(spec, data, group);
         return ((string[])["--image-size", "--augment"]).FirstOrDefault(spec.Has) is { } given
             ? throw new UsageException($"{given} applies only to images, and {data} holds none")
-            : pretrained is null ? Table(spec) : PretrainedChoice.Of(spec, pretrained);
+            : pretrained is null ? Table(spec, spec.SkipBadRows ? ReadingGroup.Alone : group) : PretrainedChoice.Of(spec, pretrained);
     }
 
     private static bool HoldsImages(string data)
@@ -69,7 +69,7 @@ internal static class DataChoice
         }
     }
 
-    private static Workload Images(JobSpec spec, string data)
+    private static Workload Images(JobSpec spec, string data, ReadingGroup group)
     {
         string? given = spec.Task == ModelTasks.Regression
             ? "--task regression"
@@ -85,6 +85,7 @@ internal static class DataChoice
         {
             TestData = spec.TestData,
             ValidationSplit = spec.ValidationSplit,
+            Group = group,
             Size = spec.ImageSize,
             SkipBadImages = spec.SkipBadRows,
             Seed = spec.Seed ?? 0,
@@ -109,8 +110,8 @@ internal static class DataChoice
             new LanguageOptions { TextFile = file, Tokenizer = spec.Tokenizer, Context = spec.Context });
     }
 
-    private static Workload Table(JobSpec spec) =>
-        TableWorkload.Create(Preparing(spec, static (table, task) => new PreparedTable(table, task)), Streaming(spec));
+    private static Workload Table(JobSpec spec, ReadingGroup group) => TableWorkload.Create(
+        Preparing(spec, (table, task) => new PreparedTable(table, task with { Group = group })), Streaming(spec) with { Group = group });
 
     /// <summary>Checks the options of a table with a target, and returns the function that opens and prepares it.</summary>
     public static Func<T> Preparing<T>(JobSpec spec, Func<Table, TableTask, T> prepare)

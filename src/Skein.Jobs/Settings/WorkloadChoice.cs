@@ -1,4 +1,5 @@
 using System.ComponentModel;
+using Skein.Data;
 using Skein.Workloads;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
@@ -26,10 +27,10 @@ public static class WorkloadChoice
     internal static string ModelOf(Workload workload, JobSpec spec) => ModelOf(workload, PretrainedChoice.PathOf(spec) ?? spec.Model);
 
     /// <summary>Returns a job's workload, configured by the job's options. Loads no data.</summary>
-    internal static Workload Of(JobSpec spec)
+    internal static Workload Of(JobSpec spec, ReadingGroup? group = null)
     {
         bool namesData = DataChoice.NamesData(spec);
-        Workload workload = namesData ? DataChoice.Of(spec) : Find(spec.Workload ?? Default);
+        Workload workload = namesData ? DataChoice.Of(spec, group ?? ReadingGroup.Alone) : Find(spec.Workload ?? Default);
         if (!namesData && DataChoice.Options.FirstOrDefault(spec.Has) is { } option)
         {
             throw new UsageException(

@@ -33,23 +33,27 @@ internal static class TrainWorker
         NativeLibTorch.Load();
         Device device = DeviceChoice.Find(options.Device, place.LocalRank);
 
-        // Before the rendezvous, so that every rank reports missing data at once.
-        await ExternalFiles.FetchAsync(options.Workload, interruption.Token);
-        using TrainingData data = await Usage.OfDataAsync(() => options.Workload.LoadAsync(interruption.Token));
-        if (data.Fitted is { } fitted) options = options.For(options.WorldSize, fitted);
-        await CheckCustomWorkloadAsync(options, data);
-        return await (place.Elastic is null
-            ? TrainAsync(options, place, device, data, interruption)
-            : TrainElasticAsync(options, place, device, data, interruption));
+        if (place.Elastic is null) return await TrainAsync(options, place, device, interruption);
+        using TrainingData data = await LoadAsync(options, interruption.Token);
+        return await TrainElasticAsync(await FitToAsync(options, data), place, device, data, interruption);
     }
 
     private static async Task<TrainSummary?> TrainAsync(
-        TrainOptions options, ProcessGroupOptions place, Device device, TrainingData data, Interruption interruption)
+        TrainOptions options, ProcessGroupOptions place, Device device, Interruption interruption)
     {
-        await using ProcessGroup? group =
-            options.Strategy.HasGroup ? await ProcessGroup.InitializeAsync(place, interruption.Token) : null;
+        ProcessGroup? group = null;
         try
         {
+            if (SharedReading.AppliesTo(options))
+            {
+                group = await ProcessGroup.InitializeAsync(place, interruption.Token);
+                options = SharedReading.Inspect(options, group, JobRunner.DataDescriptions());
+            }
+
+            // Otherwise before the rendezvous, so that every rank reports missing data at once.
+            using TrainingData data = await LoadAsync(options, interruption.Token);
+            options = await FitToAsync(options, data);
+            if (options.Strategy.HasGroup) group ??= await ProcessGroup.InitializeAsync(place, interruption.Token);
             await using WorkerTraining training =
                 await WorkerTraining.JoinAsync(options, place, group, device, data, isSuccessor: false, interruption.Token);
             using PosixSignalRegistration save = SaveOnSignal(training.Trainer.RequestCheckpoint, interruption);
@@ -60,6 +64,10 @@ internal static class TrainWorker
         {
             group?.ExplainLeaving(error);
             throw;
+        }
+        finally
+        {
+            if (group is not null) await group.DisposeAsync();
         }
     }
 
@@ -95,6 +103,19 @@ internal static class TrainWorker
             data.Train, options.Epochs, async report => summary = await training!.ReportAsync(report, trainer.Report, interruption.Token),
             interruption.Token);
         return summary;
+    }
+
+    private static async Task<TrainingData> LoadAsync(TrainOptions options, CancellationToken cancellationToken)
+    {
+        await ExternalFiles.FetchAsync(options.Workload, cancellationToken);
+        return await Usage.OfDataAsync(() => options.Workload.LoadAsync(cancellationToken));
+    }
+
+    private static async Task<TrainOptions> FitToAsync(TrainOptions options, TrainingData data)
+    {
+        if (data.Fitted is { } fitted) options = options.For(options.WorldSize, fitted);
+        await CheckCustomWorkloadAsync(options, data);
+        return options;
     }
 
     /// <summary>Evaluates a few samples, so that a model that does not fit its data or loss is refused before any file changes.</summary>

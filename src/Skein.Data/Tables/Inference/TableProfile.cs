@@ -59,6 +59,30 @@ public sealed class TableProfile
         ColumnProfile[] Summarize() => [.. statistics.Select((column, at) => column.Summarize(chosen[at]))];
     }
 
+    /// <summary>Infers the types like <see cref="Infer"/>, with each process of a group scanning a share of the columns.</summary>
+    /// <remarks>The table must not skip bad rows, which depend on all columns.</remarks>
+    internal static TableProfile InferTogether(
+        ReadingGroup group, Table table, IReadOnlyDictionary<string, ColumnType> overrides, IEnumerable<string> ignore)
+    {
+        group.CheckSame(table.Name, $"{table.ColumnNames.Count} columns");
+        string[] own = group.ShareOf([.. table.ColumnNames.Except(ignore.Select(table.GetColumn))]);
+        Share[] shares = [.. group.Run(InferShare).OfType<Share>()];
+        return shares.Any(share => share.Rows != shares[0].Rows)
+            ? throw new InvalidDataException(
+                $"{table.Name} has {string.Join(" or ", shares.Select(static share => share.Rows).Distinct())} rows, depending on the "
+                + "rank: give every host the same data")
+            : new(
+                shares[0].Rows, 0, [.. shares.SelectMany(static share => share.Columns)],
+                [.. shares.SelectMany(static share => share.Notices).Distinct()])
+            {
+                IsOverridden = [.. shares.SelectMany(static share => share.IsOverridden)],
+            };
+
+        Share? InferShare() => own.Length > 0 && Infer(table, overrides, table.ColumnNames.Except(own)) is var profile
+            ? new(profile.Rows, profile.Columns, profile.Notices, profile.IsOverridden)
+            : null;
+    }
+
     private static (ColumnStatistics[] Columns, long Rows, long Skipped) Scan(Table table, int[] indices, BatchConverter? converter)
     {
         int capacity = Math.Clamp((4 << 20) / table.ColumnNames.Count, 64, 4096);
@@ -76,4 +100,6 @@ public sealed class TableProfile
 
         return (columns, rows, skipped);
     }
+
+    private sealed record Share(long Rows, IReadOnlyList<ColumnProfile> Columns, IReadOnlyList<string> Notices, bool[] IsOverridden);
 }

@@ -8,7 +8,8 @@ namespace Skein.Workloads.Tables;
 
 /// <summary>
 /// A table as a workload needs it: its preprocessing, and the source of its encoded rows. Of the processes that share a cache, the first
-/// reads the table and writes a <see cref="RowFile"/>; the others, and later runs, read only that.
+/// reads the table and writes a <see cref="RowFile"/>; the others, and later runs, read only that. The processes of a
+/// <see cref="ReadingGroup"/> first fit the preprocessing together.
 /// </summary>
 internal sealed class EncodedTable
 {
@@ -53,14 +54,19 @@ internal sealed class EncodedTable
     {
         long budget = streaming.Budget();
         string? identity = streaming.Identify?.Invoke();
-        string key = $"{Build}\n{identity ?? Guid.NewGuid().ToString()}";
+        // Preprocessing that was fitted together depends on every host's copy of the data.
+        string[] copies = [.. streaming.Group.AllGather(identity ?? Guid.NewGuid().ToString()).Distinct().Order(StringComparer.Ordinal)];
+        string key = $"{Build}\n{string.Join('\n', copies)}";
         bool isShared = identity is not null && streaming.IsShared;
         DataCache cache = streaming.Cache ?? DataCache.Default;
-        if (RowFile.Find(cache, key) is { } known) return new(known, budget, cache);
+        RowFile? known = RowFile.Find(cache, key);
+        // Before the reservation, and even with the rows in the cache, because the others wait for this process's share.
+        PreparedTable? together = streaming.Group.Size > 1 && streaming.Group.AllGather(known is null).Contains(true) ? prepare() : null;
+        if (known is not null) return new(known, budget, cache);
         using IDisposable? reservation = isShared ? cache.Reserve(key) : null;
         if (RowFile.Find(cache, key) is { } added) return new(added, budget, cache);
 
-        PreparedTable table = prepare();
+        PreparedTable table = together ?? prepare();
         var direct = new EncodedTable(table, Verify);
         if (direct.Bytes <= budget && !isShared) return direct;
         try

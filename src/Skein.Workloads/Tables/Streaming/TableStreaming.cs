@@ -26,6 +26,10 @@ public sealed record TableStreaming
     /// <summary>Whether to cache a table that fits into memory too, for other processes. Needs <see cref="Identify"/>.</summary>
     public bool IsShared { get; init; }
 
+    /// <summary>The processes that prepare the table together: the <see cref="Data.Preprocessing.TableTask.Group"/>.</summary>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public ReadingGroup Group { get; init; } = ReadingGroup.Alone;
+
     /// <summary>The cache; null for the user's.</summary>
     [EditorBrowsable(EditorBrowsableState.Never)]
     public DataCache? Cache { get; init; }
