@@ -1,5 +1,7 @@
 using System.Security.Cryptography;
 using System.Text.Json;
+using Skein.Data;
+using Skein.Data.Preprocessing;
 using Skein.Training;
 using Skein.Workloads;
 
@@ -63,33 +65,28 @@ public sealed class JobTests : IDisposable
     [InlineData(true)]
     public async Task A_refused_job_changes_no_file_under_a_scheduler_or_on_several_nodes(bool launches)
     {
-        Assert.All(await RunRanksAsync("digits", "--max-steps", "2", "--checkpoint-every", "2"), static code => Assert.Equal(0, code));
+        int[] codes = await RunRanksAsync(launches, "digits", "--max-steps", "2", "--checkpoint-every", "2");
+        Assert.Equal([0, 0], codes);
         string[] before = Snapshot();
         Assert.Equal(2, before.Count(static entry => entry.EndsWith(".recorder", StringComparison.Ordinal)));
 
-        Assert.All(await RunRanksAsync("hospitals", "--resume"), static code => Assert.InRange(code, 1, 2));
+        Assert.All(await RunRanksAsync(launches, "hospitals", "--resume"), static code => Assert.InRange(code, 1, 2));
         Assert.Equal(before, Snapshot());
+    }
 
-        async Task<int[]> RunRanksAsync(params string[] job)
-        {
-            int port = SkeinProcess.FreePort();
-            await using SkeinProcess first = Start(0), second = Start(1);
-            return [await first.ExitAsync(), await second.ExitAsync()];
+    [Fact]
+    public async Task Ranks_that_divide_a_table_fit_the_preprocessing_of_one_process()
+    {
+        string table = Path.Combine(folder, "table.csv");
+        await File.WriteAllLinesAsync(
+            table, Enumerable.Range(0, 200).Select(static row => $"{row % 17},c{row % 5},{row * 7 % 31},{row % 3}").Prepend("a,b,c,y"),
+            TestContext.Current.CancellationToken);
 
-            SkeinProcess Start(int rank) => launches
-                ? SkeinProcess.Start(
-                    [("SKEIN_JOB_SECRET", SkeinProcess.Secret(1))],
-                    [
-                        "launch", "-n", "1", "--nodes", "2", "--node-rank", $"{rank}", "--rendezvous", $"127.0.0.1:{port}", "--run-dir",
-                        Run, "--", "dotnet", SkeinProcess.Program, "train", .. job,
-                    ])
-                : SkeinProcess.Start(
-                    [
-                        ("SKEIN_JOB_SECRET", SkeinProcess.Secret(1)), ("RANK", $"{rank}"), ("WORLD_SIZE", "2"),
-                        ("MASTER_ADDR", "127.0.0.1"), ("MASTER_PORT", $"{port}"),
-                    ],
-                    ["train", .. job, "--run-dir", Run]);
-        }
+        int[] codes = await RunRanksAsync(launches: false, table, "--target", "y", "--max-steps", "2");
+
+        Assert.Equal([0, 0], codes);
+        var alone = new PreparedTable(Table.Open(table), new TableTask("y")).Preprocessor.ToJson();
+        Assert.Equal(alone["columns"]!.ToJsonString(), ModelFolder.Describe(Run).Preprocessing!["columns"]!.ToJsonString());
     }
 
     [Fact]
@@ -108,6 +105,28 @@ public sealed class JobTests : IDisposable
         (int code, string[] output, string[] errors) = await SkeinProcess.RunAsync([.. arguments, "--json"]);
         Assert.True(code == 0, string.Join('\n', errors));
         return TrainingResult.Parse(output[^1]);
+    }
+
+    /// <summary>Runs two ranks, each under its own launcher or else as a scheduler starts it.</summary>
+    private async Task<int[]> RunRanksAsync(bool launches, params string[] job)
+    {
+        int port = SkeinProcess.FreePort();
+        await using SkeinProcess first = Start(0), second = Start(1);
+        return [await first.ExitAsync(), await second.ExitAsync()];
+
+        SkeinProcess Start(int rank) => launches
+            ? SkeinProcess.Start(
+                [("SKEIN_JOB_SECRET", SkeinProcess.Secret(1))],
+                [
+                    "launch", "-n", "1", "--nodes", "2", "--node-rank", $"{rank}", "--rendezvous", $"127.0.0.1:{port}", "--run-dir",
+                    Run, "--", "dotnet", SkeinProcess.Program, "train", .. job,
+                ])
+            : SkeinProcess.Start(
+                [
+                    ("SKEIN_JOB_SECRET", SkeinProcess.Secret(1)), ("RANK", $"{rank}"), ("WORLD_SIZE", "2"),
+                    ("MASTER_ADDR", "127.0.0.1"), ("MASTER_PORT", $"{port}"),
+                ],
+                ["train", .. job, "--run-dir", Run]);
     }
 
     private string[] Snapshot() =>
