@@ -1,5 +1,6 @@
 using Skein.Federated.Devices;
 using Skein.Federated.Server.Grains;
+using Skein.Training;
 using static TorchSharp.torch;
 
 namespace Skein.Federated.Server;
@@ -15,7 +16,7 @@ internal sealed class CoordinatorModel : IDisposable
         CoordinatorLimits.CheckModel(module.parameters().Where(static one => one.requires_grad).Sum(static one => one.numel()), options);
         if (options.TestData is { } test) DataCheck.Run(module, loss, test, Enumerable.Range(0, test.Count), "the test data");
         (Signature, Initial, Preprocessing) = (ModuleSignature.Of(module), Global.Read(), preprocessing);
-        Origin = TrainingOrigin.Of(Initial, preprocessing, options);
+        Origin = TrainingOrigin.Of(Initial, preprocessing, options, Lora.IsApplied(module) ? Signature.Digest : null);
     }
 
     public GlobalModel Global { get; }

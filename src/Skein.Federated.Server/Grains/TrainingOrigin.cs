@@ -24,8 +24,14 @@ internal sealed record TrainingOrigin(string Text)
     public string? OlderText { get; init; }
 
     /// <summary>Returns the settings of a run that starts from these parameters, with this preprocessing if it has one.</summary>
-    public static TrainingOrigin Of(ReadOnlySpan<float> initial, string? preprocessing, FederatedServerOptions options) => Of(
-        $"the first model {CoordinatorStore.HashOf(initial)}{(preprocessing is null ? "" : $" and preprocessing {HashOf(preprocessing)}")}",
+    /// <param name="initial">The trainable parameters.</param>
+    /// <param name="preprocessing">Null for none.</param>
+    /// <param name="options">The other settings.</param>
+    /// <param name="frozenBase">The digest of the frozen model under LoRA adapters; null without adapters.</param>
+    public static TrainingOrigin Of(
+        ReadOnlySpan<float> initial, string? preprocessing, FederatedServerOptions options, string? frozenBase = null) => Of(
+        $"the first model {CoordinatorStore.HashOf(initial)}{(preprocessing is null ? "" : $" and preprocessing {HashOf(preprocessing)}")}"
+            + (frozenBase is null ? "" : $" on the base model {frozenBase[..16]}"),
         options);
 
     /// <summary>Returns the settings of a run whose model does not exist yet, because it depends on these column statistics.</summary>

@@ -13,8 +13,6 @@ namespace Skein.Federated;
 /// <summary>A model that trains for one client at a time. Its trainable parameters are read and written as one vector.</summary>
 internal sealed partial class ClientModel : IDisposable
 {
-    private const int EvaluationBatch = 1000;
-
     private readonly nn.Module<Tensor, Tensor> model;
     private readonly Func<Tensor, Tensor, Tensor> loss;
     private readonly string[] names;
@@ -102,6 +100,7 @@ internal sealed partial class ClientModel : IDisposable
         for (int epoch = 0; epoch < plan.Epochs && steps < plan.MaxSteps; epoch++)
         {
             random.Shuffle<long>(order);
+            LengthBatches.Group(data, order, plan.BatchSize, ref random);
             for (int start = 0; start < order.Length && steps < plan.MaxSteps; steps++)
             {
                 cancellationToken.ThrowIfCancellationRequested();
@@ -129,10 +128,11 @@ internal sealed partial class ClientModel : IDisposable
         model.eval();
         using var noGradient = no_grad();
         var sum = default(Measurement);
-        for (int start = 0; start < samples.Length; start += EvaluationBatch)
+        long[] all = samples.ToArray();
+        foreach (int[] places in LengthBatches.ForEvaluation(data, all))
         {
             using DisposeScope scope = NewDisposeScope();
-            ReadOnlySpan<long> batch = samples.Slice(start, Math.Min(EvaluationBatch, samples.Length - start));
+            long[] batch = Array.ConvertAll(places, place => all[place]);
             (Tensor features, Tensor labels) = data.Gather(batch, CPU);
             Tensor output = model.call(features);
             sum += new Measurement(loss(output, labels).ReadNumber() * batch.Length, batch.Length, 0, 0);
@@ -145,7 +145,7 @@ internal sealed partial class ClientModel : IDisposable
             // A negative label marks a sample that does not count, like PyTorch's ignore_index.
             bool[] right = predicted.eq(labels).data<bool>().ToArray();
             sum += new Measurement(0, 0, right.Count(static one => one), labels.ge(0).sum().item<long>());
-            if (!isRight.IsEmpty) right.CopyTo(isRight[start..]);
+            for (int i = 0; i < places.Length && !isRight.IsEmpty; i++) isRight[places[i]] = right[i];
         }
 
         return sum;

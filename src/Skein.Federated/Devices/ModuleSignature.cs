@@ -1,5 +1,6 @@
 using System.ComponentModel;
 using System.Security.Cryptography;
+using Skein.Training;
 using static TorchSharp.torch;
 
 namespace Skein.Federated.Devices;
@@ -17,8 +18,13 @@ public static class ModuleSignature
         return new ModelSignature(model.named_parameters()
             .Select(static one => Describe(one.name, one.parameter, one.parameter.requires_grad ? TensorRole.Trainable : TensorRole.Frozen))
             .Concat(model.named_buffers().Where(one => persistent.Contains(one.name))
-                .Select(static one => Describe(one.name, one.buffer, TensorRole.Buffer))));
+                .Select(static one => Describe(one.name, one.buffer, TensorRole.Buffer)))
+            .Concat(Lora.Adapters(model).Select(static one => DescribeAlpha(one.Layer, one.Adapter))));
     }
+
+    // With another alpha, the same adapters compute another function.
+    private static (string, TensorRole, long[], string, byte[]) DescribeAlpha(string layer, LoraAdapter adapter) =>
+        ($"{layer}.lora.alpha", TensorRole.Buffer, [], nameof(ScalarType.Float64), SHA256.HashData(BitConverter.GetBytes(adapter.Alpha)));
 
     private static (string, TensorRole, long[], string, byte[]) Describe(string name, Tensor tensor, TensorRole role) =>
         (name, role, tensor.shape, tensor.dtype.ToString(), role == TensorRole.Trainable ? [] : HashOf(tensor));

@@ -50,6 +50,12 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
     /// <summary>Maps a seed and an epoch to the result of <see cref="Shuffle"/>, for example to match a copy on disk.</summary>
     public Func<long, int, EpochOrder?>? Order { get; init; }
 
+    /// <summary>
+    /// The length of each sample, if the transform pads a batch only to its longest one. Federated clients then batch samples of similar
+    /// length together. Default null.
+    /// </summary>
+    public IReadOnlyList<int>? Lengths { get; init; }
+
     /// <summary>The samples at <paramref name="indices"/> (int64, [k]), as new tensors on <paramref name="device"/>.</summary>
     public (Tensor Features, Tensor Labels) Gather(Tensor indices, Device device)
     {
