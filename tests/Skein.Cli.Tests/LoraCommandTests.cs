@@ -20,7 +20,8 @@ public sealed class LoraCommandTests : IDisposable
         string[] train = ["train", .. "digits --lora 4 --epochs 3 --precision fp16 --lr-schedule cosine --warmup-steps 5".Split(' ')];
         JsonElement expected = await JsonAsync([.. train, "--run-dir", whole]);
         await JsonAsync([.. train, "--run-dir", run, "--checkpoint-every", "20", "--max-steps", "20"]);
-        Assert.Contains("another base model", (await InProcess.RunAsync([.. train, "--run-dir", run, "--resume", "--seed", "1"])).Errors[^1]);
+        string[] refusal = (await InProcess.RunAsync([.. train, "--run-dir", run, "--resume", "--seed", "1"])).Errors;
+        Assert.Contains("another base model", refusal[^1], StringComparison.Ordinal);
         JsonElement resumed = await JsonAsync([.. train, "--run-dir", run, "--resume"]);
         await JsonAsync("export", run, "--output", onnx);
 
@@ -33,7 +34,8 @@ public sealed class LoraCommandTests : IDisposable
         Assert.InRange(accuracy, 0.3, 1);
         foreach (string model in (string[])[run, onnx])
         {
-            Assert.Equal(accuracy, (await JsonAsync("evaluate", model, "digits")).GetProperty("metrics").GetProperty("accuracy").GetDouble(), 0.003);
+            JsonElement metrics = (await JsonAsync("evaluate", model, "digits")).GetProperty("metrics");
+            Assert.Equal(accuracy, metrics.GetProperty("accuracy").GetDouble(), 0.003);
         }
     }
 

@@ -29,13 +29,13 @@ internal static class FederatedSyntax
         "--fraction", "C", "Fraction of the clients sampled in each round, in (0, 1]", 1.0);
     private static readonly Option<int> Rounds = NewOption.WithDefault("--rounds", "R", "Number of rounds", 20);
     private static readonly Option<int?> LocalEpochs = NewOption.Number<int?>(
-        "--local-epochs", "E", "Number of epochs that each client trains per round [default: 5; 2 for your own data]");
+        "--local-epochs", "E", "Number of epochs that each client trains per round [default: 5; 2 for your own data; 1 for BERT]");
     private static readonly Option<int?> BatchSize = NewOption.Number<int?>(
-        "--batch-size", "B", "Batch size of local training [default: 16; 32 for your own data]");
+        "--batch-size", "B", "Batch size of local training [default: 16; 32 for your own table or images]");
     private static readonly Option<string?> Optimizer = NewOption.Text(
         "--optimizer", "NAME",
         $"Optimizer of local training, restarted in each round: {string.Join(", ", LocalTraining.Optimizers)} "
-        + "[default: sgd; adam for a table]");
+        + "[default: sgd; adam for a table; adamw for BERT]");
     private static readonly Option<double?> LearningRate = NewOption.Number<double?>(
         "--learning-rate", "LR", "Learning rate of local training [default: set by the model and the optimizer]");
     private static readonly Option<int?> WeightCap = NewOption.Number<int?>(
@@ -48,7 +48,8 @@ internal static class FederatedSyntax
     private static readonly Option<string?> ModelCompression = NewOption.Text(
         "--model-compression", "C", "Compression of the model sent to clients: fp16, bf16, int8 or qsgd:BITS [default: none]");
 
-    private static readonly IReadOnlyList<Option> LoraFlags = JobFlags.Named("--lora", "--lora-alpha", "--lora-targets", "--lora-trainable");
+    private static readonly IReadOnlyList<Option> LoraFlags =
+        JobFlags.Named("--lora", "--lora-alpha", "--lora-targets", "--lora-trainable");
 
     /// <summary>The options of every <see cref="FederatedJob"/> that <c>skein train</c> does not have itself.</summary>
     public static IReadOnlyList<Option> RoundOptions { get; } =

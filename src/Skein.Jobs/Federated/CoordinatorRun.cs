@@ -17,7 +17,12 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
 
     public async Task<FederatedServer> StartAsync(FederatedServerOptions options, CancellationToken cancellationToken)
     {
-        if (job.CreateTrainingPackage is not null) options = options with { CreateTrainingPackage = CreateTrainingPackage };
+        // Edge devices have no tokenizer.
+        if (job.CreateTrainingPackage is not null && task is not TextSchemaTask)
+        {
+            options = options with { CreateTrainingPackage = CreateTrainingPackage };
+        }
+
         if (task is SchemaTask own)
         {
             try

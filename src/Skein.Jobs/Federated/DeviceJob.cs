@@ -31,7 +31,10 @@ public sealed record DeviceJob
     /// <summary>The workload. Default null: the one that the coordinator names, with its LoRA settings.</summary>
     public Workload? Workload { get; init; }
 
-    /// <summary>The workload's model. Default null: the one that the coordinator names, or the first of <see cref="Workload"/>.</summary>
+    /// <summary>
+    /// The workload's model, or this device's copy of the pretrained folder that the coordinator fine-tunes. Default null: the model that
+    /// the coordinator names, or the first of <see cref="Workload"/>.
+    /// </summary>
     public string? Model { get; init; }
 
     /// <summary>
@@ -86,12 +89,12 @@ public sealed record DeviceJob
     {
         if (Workload is not null) return new WorkloadTask(Workload, Model);
         FederationInfo info = await FederationInfo.FetchAsync(Options, cancellationToken: cancellationToken);
-        return FederatedTask.Parse(info.Description) switch
+        return FederatedTask.Parse(info.Description, Model) switch
         {
             null => new WorkloadTask(null, Model),
             WorkloadTask named when Model is not null => new WorkloadTask(named.Workload, Model).With(named.Lora),
             SchemaTask when Data is null => throw new UsageException("the coordinator trains on its partners' own data: pass --data"),
-            SchemaTask own when Model is not null && Model != own.Model =>
+            SchemaTask own and not TextSchemaTask when Model is not null && Model != own.Model =>
                 throw new UsageException($"the coordinator trains the model {own.Model}: omit --model"),
             var task => task,
         };

@@ -28,7 +28,10 @@ public abstract record FederatedJob
     /// <summary>The partners' own tables or images, in place of a workload. Default null.</summary>
     public DataSchema? Schema { get; init; }
 
-    /// <summary>The name of the model. Default null: the first of the workload, or the default for the data.</summary>
+    /// <summary>
+    /// The name of the model or, with a schema, the Hugging Face folder of a BERT model to fine-tune. Default null: the first of the
+    /// workload, or the default for the data.
+    /// </summary>
     public string? Model { get; init; }
 
     /// <summary>

@@ -11,9 +11,12 @@ internal static class PretrainedChoice
 {
     /// <summary>Returns the absolute path that <c>--model</c> names, or null if it is the name of a built-in model.</summary>
     /// <exception cref="UsageException">It is a URL.</exception>
-    public static string? PathOf(JobSpec spec)
+    public static string? PathOf(JobSpec spec) => spec.Model is not null && DataChoice.NamesData(spec) ? PathOf(spec.Model) : null;
+
+    /// <inheritdoc cref="PathOf(JobSpec)"/>
+    public static string? PathOf(string? model)
     {
-        if (spec.Model is not { } model || !DataChoice.NamesData(spec)) return null;
+        if (model is null) return null;
         // A folder named like a built-in model, such as gpt2, counts only if it has a model in it.
         bool isPath = model.AsSpan().ContainsAny("./\\") || File.Exists(Path.Combine(model, "config.json"))
             || (Directory.Exists(model) && Directory.EnumerateFiles(model).Any(static file => Path.GetExtension(file) is ".pth" or ".safetensors"));

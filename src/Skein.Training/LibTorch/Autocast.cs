@@ -87,9 +87,11 @@ public sealed unsafe class Autocast : IDisposable
         {
             NativeLibTorch.Load();
             const string File = "libtorch_cpu.so";
-            return NativeLibrary.TryLoad(File, out nint library) && NativeLibrary.TryGetExport(library, $"_ZN2at8autocast{name}", out nint f)
-                ? f
-                : throw new NotSupportedException($"mixed precision needs autocast from {File}, which is not available: train in float32");
+            return NativeLibrary.TryLoad(File, out nint library)
+                && NativeLibrary.TryGetExport(library, $"_ZN2at8autocast{name}", out nint function)
+                ? function
+                : throw new NotSupportedException(
+                    $"mixed precision needs autocast from {File}, which is not available: train in float32");
         }
     }
 }

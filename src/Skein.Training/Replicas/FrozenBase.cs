@@ -40,7 +40,8 @@ internal sealed class FrozenBase
         // Replicas hold the same parts, which count once.
         ulong values = Agreement.Gather(groups, own).All.SelectMany(static parts => parts)
             .DistinctBy(static part => (part.Name, part.First)).Aggregate(0UL, static (sum, part) => sum + part.Hash);
-        string scales = string.Join(' ', Lora.Adapters(model).Select(static one => one.Adapter.Scale.ToString(CultureInfo.InvariantCulture)));
+        string scales =
+            string.Join(' ', Lora.Adapters(model).Select(static one => one.Adapter.Scale.ToString(CultureInfo.InvariantCulture)));
         return new FrozenBase(names, [(long)values, (long)Hash(scales)]);
     }
 

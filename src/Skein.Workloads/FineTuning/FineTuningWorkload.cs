@@ -89,7 +89,7 @@ public static class FineTuningWorkload
         });
     }
 
-    private static int ContextOf(PretrainedModel model, FineTuningOptions options) => options.Context switch
+    internal static int ContextOf(PretrainedModel model, FineTuningOptions options) => options.Context switch
     {
         null => Math.Min(UsualContext, model.Context),
         >= 2 and var context when context <= model.Context => context,
@@ -103,9 +103,11 @@ public static class FineTuningWorkload
     private static IEnumerable<string> NewPooler(PretrainedModel model) =>
         model.NewModules(1).Where(static name => name.EndsWith(".pooler", StringComparison.Ordinal));
 
-    private static nn.Module<Tensor, Tensor> CreateClassifier(PretrainedModel model, int outputs, FineTuningOptions options)
+    private static nn.Module<Tensor, Tensor> CreateClassifier(PretrainedModel model, int outputs, FineTuningOptions options) =>
+        ForTraining(model, model.CreateClassifier(outputs, options.DefersWeights));
+
+    internal static nn.Module<Tensor, Tensor> ForTraining(PretrainedModel model, nn.Module<Tensor, Tensor> classifier)
     {
-        nn.Module<Tensor, Tensor> classifier = model.CreateClassifier(outputs, options.DefersWeights);
         // A random pooler would shrink and mix the pretrained features, which slows the first epochs.
         foreach (string pooler in NewPooler(model)) nn.init.eye_(classifier.get_parameter($"{pooler}.weight")!);
         classifier.train();

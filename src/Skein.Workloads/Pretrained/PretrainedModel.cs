@@ -164,7 +164,7 @@ public sealed class PretrainedModel
             : throw new InvalidDataException($"{Folder} holds a {ModelType} language model, but text classification needs a BERT model");
     }
 
-    private Gpt Create(GptConfiguration shape, bool deferWeights)
+    internal Gpt Create(GptConfiguration shape, bool deferWeights)
     {
         var model = new Gpt(shape);
         try

@@ -40,7 +40,9 @@ public static class ModelScoring
     private static Evaluation Evaluate(nn.Module<Tensor, Tensor> model, Dataset<(Tensor Features, Tensor Labels)> data, Target target)
     {
         var evaluation = new Evaluation(target);
-        foreach (long[] samples in Enumerable.Range(0, data.Count).Select(static index => (long)index).Chunk(BatchSize))
+        IEnumerable<int> order = Enumerable.Range(0, data.Count);
+        if (data is InMemoryDataset { Lengths: { } lengths }) order = order.OrderBy(index => lengths[index]);
+        foreach (long[] samples in order.Select(static index => (long)index).Chunk(BatchSize))
         {
             using var scope = NewDisposeScope();
             (Tensor features, Tensor labels) = data.Gather(samples, CPU);

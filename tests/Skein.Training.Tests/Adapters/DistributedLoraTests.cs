@@ -22,6 +22,7 @@ public sealed class DistributedLoraTests : IDisposable
     }
 
     [Theory]
+    [Trait("Tier", "Full")]
     [MemberData(nameof(Exact))]
     public async Task Training_adapters_equals_one_process(string kind)
     {
@@ -66,8 +67,9 @@ public sealed class DistributedLoraTests : IDisposable
     public async Task Resuming_is_refused_after_a_change_of(string what)
     {
         await TrainAsync(null, "single", steps: 4, saves: true);
-        var error = await Assert.ThrowsAsync<InvalidDataException>(() => TrainAsync(
-            null, "single", steps: 8, saves: true, changesBase: what != "alpha", options: what == "alpha" ? Options with { Alpha = 1 } : null));
+        LoraOptions? other = what == "alpha" ? Options with { Alpha = 1 } : null;
+        var error = await Assert.ThrowsAsync<InvalidDataException>(
+            () => TrainAsync(null, "single", steps: 8, saves: true, changesBase: other is null, options: other));
         Assert.Contains(what, error.Message, StringComparison.Ordinal);
     }
 
@@ -181,7 +183,8 @@ public sealed class DistributedLoraTests : IDisposable
             Checkpoints = saves ? new(directory) { EverySteps = 4, Resume = true } : null,
         };
         TrainingReport report = await trainer.FitAsync(data, epochs: 20);
-        float[] merged = [.. Lora.MergedState(model, strategy.FullState(model)).SelectMany(static one => one.Value.data<float>().ToArray())];
+        float[] merged =
+            [.. Lora.MergedState(model, strategy.FullState(model)).SelectMany(static one => one.Value.data<float>().ToArray())];
         return new Outcome(report.LossHistory, merged);
     }
 

@@ -130,7 +130,8 @@ public sealed class MixedPrecisionTests : IDisposable
         "single" => new SingleProcess(),
         "zero-bubble" => new PipelineParallel(group!, new PipelineOptions { Schedule = PipelineSchedule.ZeroBubble }),
         "tensor" => new TensorParallel(group!, TensorParallelPlan.Mlp(model)),
-        "compressed" => new DataParallel(group!, new DataParallelOptions { Compression = new() { Rules = CompressionRules.Parse("int8") } }),
+        "compressed" => new DataParallel(
+            group!, new DataParallelOptions { Compression = new() { Rules = CompressionRules.Parse("int8") } }),
         _ => Strategies.Create(kind == "recomputed" ? "zero3" : kind, group!),
     };
 

@@ -64,6 +64,9 @@ internal sealed class TableSamples : OwnSamples
 
     private bool IsClassification => schema.Target.Type == ColumnType.Category;
 
+    /// <summary>Returns the cells of a text column, by its place among the inputs.</summary>
+    public IReadOnlyList<string?> TextsOf(int column) => inputs[column].Texts;
+
     public override LocalColumns ColumnsOf(IReadOnlyList<int> samples)
     {
         var columns = new LocalColumns(samples.Count);

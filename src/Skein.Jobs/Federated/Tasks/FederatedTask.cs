@@ -36,9 +36,12 @@ internal abstract class FederatedTask
     protected abstract PublishedTask Published { get; }
 
     /// <summary>Recreates the task that a coordinator has published; null if the text is another program's.</summary>
-    /// <exception cref="UsageException">This process does not know the workload.</exception>
-    public static FederatedTask? Parse(string? description) => Read(description) switch
+    /// <param name="description">The coordinator's <see cref="Description"/>.</param>
+    /// <param name="model">The device's <c>--model</c>, which locates a pretrained model.</param>
+    /// <exception cref="UsageException">This process does not know the workload, or lacks the pretrained model.</exception>
+    public static FederatedTask? Parse(string? description, string? model = null) => Read(description) switch
     {
+        { Schema: { } schema, Tokenizer: { } sum } published => SchemaTask.OfPretrained(schema, sum, model).With(published.Lora),
         { Schema: { } schema } published => SchemaTask.Of(schema, published.Model).With(published.Lora),
         { Workload: { } name } published => new WorkloadTask(WorkloadChoice.Find(name), published.Model).With(published.Lora),
         _ => null,
@@ -85,6 +88,10 @@ internal abstract class FederatedTask
     {
         [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
         public LoraOptions? Lora { get; init; }
+
+        /// <summary>The checksum of a pretrained model's tokenizer.</summary>
+        [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+        public string? Tokenizer { get; init; }
     }
 }
 

@@ -20,13 +20,30 @@ internal abstract class SchemaTask(DataSchema schema) : FederatedTask
 
     /// <summary>Returns the task of a schema.</summary>
     /// <exception cref="UsageException">The schema is invalid, or the model is unknown.</exception>
-    public static SchemaTask Of(DataSchema schema, string? model) => Of(schema.ToJson(), model, "the schema");
+    public static SchemaTask Of(DataSchema schema, string? model) => PretrainedChoice.PathOf(model) is { } folder
+        ? new TextSchemaTask(ParseSchema(schema.ToJson(), "the schema"), folder)
+        : Of(schema.ToJson(), model, "the schema");
 
     /// <inheritdoc cref="Of(DataSchema, string)"/>
     public static SchemaTask Of(string json, string? model, string source = SchemaSource)
     {
-        DataSchema schema = BadInput.Refuse(() => DataSchema.Parse(json, source));
+        DataSchema schema = ParseSchema(json, source);
         return schema.Image is null ? new TableSchemaTask(schema, model) : new ImageSchemaTask(schema, model);
+    }
+
+    /// <summary>Returns the task of a coordinator that fine-tunes a pretrained model. A coordinator never names a device's path.</summary>
+    /// <param name="json">The coordinator's schema.</param>
+    /// <param name="tokenizer">The checksum of the coordinator's tokenizer.</param>
+    /// <param name="model">The device's <c>--model</c>.</param>
+    /// <exception cref="UsageException">The device has no copy of that model.</exception>
+    public static SchemaTask OfPretrained(string json, string tokenizer, string? model)
+    {
+        string folder = PretrainedChoice.PathOf(model)
+            ?? throw new UsageException("the coordinator fine-tunes a pretrained model: pass your copy of its folder as --model FOLDER");
+        var task = new TextSchemaTask(ParseSchema(json, SchemaSource), folder);
+        return task.Tokenizer == tokenizer
+            ? task
+            : throw new UsageException($"the tokenizer of {folder} differs from the coordinator's: use a copy of the same model folder");
     }
 
     /// <summary>Converts a model's description to the text that devices receive.</summary>
@@ -55,6 +72,8 @@ internal abstract class SchemaTask(DataSchema schema) : FederatedTask
 
     public override LocalTraining LocalDefaults(string optimizer) =>
         new(Epochs: 2, BatchSize: 32, optimizer switch { LocalTraining.Sgd => SgdRate, "momentum" => SgdRate / 5, _ => AdamRate });
+
+    private static DataSchema ParseSchema(string json, string source) => BadInput.Refuse(() => DataSchema.Parse(json, source));
 
     protected abstract double SgdRate { get; }
 
