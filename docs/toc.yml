@@ -23,6 +23,7 @@
     - href: how-to/train-on-your-data.md
     - href: how-to/load-data.md
     - href: how-to/define-a-job.md
+    - href: how-to/tune-hyperparameters.md
     - href: how-to/use-callbacks.md
     - href: how-to/custom-loop.md
     - href: how-to/train-on-images.md

@@ -14,6 +14,7 @@ using Skein.Benchmarks.ParameterServers;
 using Skein.Benchmarks.Redundant;
 using Skein.Benchmarks.Shrinking;
 using Skein.Benchmarks.Streaming;
+using Skein.Benchmarks.Tuning;
 
 // Whole-process benchmarks: dotnet run -c Release --project benchmarks/Skein.Benchmarks --
 // allreduce PEERS | checkpoint PEERS | ddp | loss --plot SVG -- TRAIN… | parameter-server MODE | compression MODE | model-parallel MODE |
@@ -45,6 +46,8 @@ return await new RootCommand("Benchmarks of whole processes")
     NetworkBenchmark.Command(),
     TableReadingBenchmark.Command(),
     StreamingBenchmark.Create(),
+    TpeBenchmark.Command(),
+    AshaBenchmark.Command(),
     AllReduceWorker.Command(),
     CheckpointWorker.Command(),
     MirrorWorker.Command(),

@@ -17,6 +17,7 @@ using Skein.Cli.Replay;
 using Skein.Cli.Servers;
 using Skein.Cli.Simulate;
 using Skein.Cli.Train;
+using Skein.Cli.Tune;
 
 namespace Skein.Cli;
 
@@ -28,6 +29,7 @@ internal static class SkeinCommand
         var root = new RootCommand("Skein trains one model on many machines")
         {
             TrainCommand.Create(),
+            TuneCommand.Create(),
             PredictCommands.CreatePredict(),
             PredictCommands.CreateEvaluate(),
             ExportCommand.Create(),

@@ -84,7 +84,8 @@ public sealed record JobRunner
     /// </summary>
     /// <param name="spec">The job. Without a <see cref="JobSpec.RunDirectory"/>, a new directory under <c>runs</c> is used.</param>
     /// <param name="environment">Additional environment variables, such as <c>OMP_NUM_THREADS</c>.</param>
-    /// <param name="cancellationToken">Kills the job's processes.</param>
+    /// <param name="cancellationToken">Ends the job as SIGTERM does: it has its grace period to save a checkpoint.</param>
+    /// <remarks>On Linux, the job's processes are killed if this process dies.</remarks>
     /// <exception cref="OperationCanceledException">The token was cancelled.</exception>
     public Task<JobResult> RunIsolatedAsync(
         JobSpec spec, IReadOnlyDictionary<string, string>? environment = null, CancellationToken cancellationToken = default)

@@ -69,6 +69,16 @@ internal static class SubmitCommand
         return submit;
     }
 
+    /// <summary>Returns the back end and the job of a <c>skein submit</c> command line that another command has embedded.</summary>
+    /// <exception cref="UsageException">It asks for something that only <c>skein submit</c> itself can do.</exception>
+    public static (IClusterBackend Backend, ClusterJob Job) Read(ParseResult parsed)
+    {
+        Option[] own = [Name, Resume, DryRun, Detach, CommonOptions.RunDirectory];
+        return own.FirstOrDefault(parsed.IsWritten) is { } option
+            ? throw new UsageException($"{option.Name} does not apply within --submit: remove it")
+            : BackendSyntax.All.Single(syntax => syntax.Name == parsed.CommandResult.Command.Name).Create(parsed, ReadJob(parsed));
+    }
+
     private static async Task<int> RunAsync(ParseResult parsed, IClusterBackend backend, ClusterJob job, CancellationToken cancellation)
     {
         using var owned = backend as IDisposable;

@@ -1,5 +1,6 @@
 using System.CommandLine;
 using System.Globalization;
+using Skein.Cli.Tune;
 
 namespace Skein.Cli.Help;
 
@@ -30,6 +31,8 @@ internal sealed record HelpPage(
         Argument[] arguments = [.. command.Arguments.Where(static argument => !argument.Hidden)];
         Command[] commands = [.. command.Subcommands.Where(static subcommand => !subcommand.Hidden)];
         bool isTrain = TrainHelp.IsFor(command);
+        // skein tune has the options of skein train too, and refers to its help for them.
+        if (!isTrain && options.Contains(TuneCommand.Space)) options = [.. TuneCommand.Options.Union(inherited)];
         IEnumerable<(string Title, Option[] Options)> groups = isTrain ? TrainHelp.Arrange(options, strategy) : [("Options", options)];
         HelpSection[] sections =
         [

@@ -35,6 +35,7 @@ internal static class TrainHelp
             ["--max-steps", "--gradient-accumulation", "--precision", "--device", "--seed", "--evaluate-every", "--allow-non-finite"]),
         ("Learning-rate schedule", ["--lr-schedule", "--warmup-steps", "--decay-steps"]),
         ("LoRA", ["--lora", "--lora-alpha", "--lora-dropout", "--lora-targets", "--lora-trainable"]),
+        ("Comparing runs", ["--validation-metrics", "--pause-at"]),
         ("Smaller models", ["--quantization-aware", "--sparsity"]),
         ("Job files and custom workloads", ["--config", "--workloads"]),
         ("Language models", ["--text", "--tokenizer", "--context"]),
@@ -76,7 +77,7 @@ internal static class TrainHelp
         ("Output", ["--json", "--verbose", "--help"]),
     ];
 
-    public static bool IsFor(Command command) => command.Options.Contains(TrainSyntax.Strategy);
+    public static bool IsFor(Command command) => command.Name == "train" && command.Options.Contains(TrainSyntax.Strategy);
 
     /// <summary>Returns whether the help of a strategy lists an option.</summary>
     public static bool Applies(Option option, string strategy) => JobOption.Find(option.Name)?.AppliesTo(strategy)

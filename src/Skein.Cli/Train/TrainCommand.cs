@@ -10,7 +10,7 @@ internal static class TrainCommand
 {
     public static Command Create()
     {
-        Command command = TrainSyntax.Create();
+        Command command = TrainSyntax.Create("train", "Train a model on your own data, or a built-in or custom workload");
         command.SetAction(static parsed => (Spec: TrainSyntax.Read(parsed), Parsed: parsed), static async (asked, cancellationToken) =>
         {
             if (FederatedTraining.IsNamed(asked.Spec.Strategy)) return await FederatedTraining.RunAsync(asked.Spec, asked.Parsed);

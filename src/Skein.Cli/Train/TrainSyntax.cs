@@ -20,10 +20,10 @@ internal static class TrainSyntax
         DefaultValueFactory = static _ => WorkloadChoice.Default,
     };
 
-    /// <summary>Creates the command without its action.</summary>
-    public static Command Create()
+    /// <summary>Creates a command that takes a job, without its action.</summary>
+    public static Command Create(string name, string description)
     {
-        var command = new Command("train", "Train a model on your own data, or a built-in or custom workload") { WorkloadName, Config };
+        var command = new Command(name, description) { WorkloadName, Config };
         IEnumerable<Option> flags = JobFlags.Named(JobOption.All.Select(static option => option.Name).Except(["--workload"]));
         foreach (Option option in flags.Except(CommonOptions.All).Concat(FederatedTraining.Options)) command.Add(option);
         return command;

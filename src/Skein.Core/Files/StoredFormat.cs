@@ -22,6 +22,9 @@ public sealed class StoredFormat(string name, int version)
     /// <summary>The format of a model folder's description.</summary>
     public static StoredFormat Model { get; } = new("skein-model", 1);
 
+    /// <summary>The format of a hyperparameter study's journal.</summary>
+    public static StoredFormat Study { get; } = new("skein-study", 1);
+
     /// <summary>The format's name.</summary>
     public string Name => name;
 

@@ -56,6 +56,9 @@ public static class RunFiles
     /// <summary>The start of the names of TensorBoard event files.</summary>
     public const string EventsPrefix = "events.out.tfevents.";
 
+    /// <summary>The journal of a hyperparameter study, whose trials are the run directories beside it.</summary>
+    public const string Study = "study.jsonl";
+
     /// <summary>The file that the running job locks.</summary>
     public const string Lock = "run.lock";
 
@@ -80,6 +83,9 @@ public static class RunFiles
 
     /// <summary>Returns the name of a rank's thread stacks.</summary>
     public static string RankStacks(int rank) => OfRank(rank, "stacks");
+
+    /// <summary>Returns the name of a trial's run directory within its study.</summary>
+    public static string Trial(int number) => string.Create(CultureInfo.InvariantCulture, $"trial-{number}");
 
     /// <summary>Returns the name of the captured output of a process that is not a rank, such as a parameter server.</summary>
     public static string ProcessLog(string process) => $"{process}.log";

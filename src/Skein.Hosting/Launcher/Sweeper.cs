@@ -1,3 +1,4 @@
+using System.ComponentModel;
 using System.Diagnostics;
 
 namespace Skein.Hosting;
@@ -7,7 +8,8 @@ namespace Skein.Hosting;
 /// dies, it kills every process that still carries the launch's mark in its environment. Beyond its reach is only a
 /// process that cleared its own environment and left its group.
 /// </summary>
-internal sealed class Sweeper : IAsyncDisposable
+[EditorBrowsable(EditorBrowsableState.Never)]
+public sealed class Sweeper : IAsyncDisposable
 {
     /// <summary>The variable by which the processes of one launcher are recognised.</summary>
     public const string Mark = "SKEIN_LAUNCH_ID";

@@ -1,6 +1,8 @@
 using System.ComponentModel;
 using System.Diagnostics;
+using System.Runtime.InteropServices;
 using Skein.Core.Runs;
+using Skein.Hosting;
 
 namespace Skein.Jobs;
 
@@ -15,6 +17,11 @@ internal enum JobOutput
 /// <summary>Runs a job as a child <c>skein train</c> process.</summary>
 internal static class JobProcess
 {
+    private const int SignalExit = 128, Terminate = 15;
+
+    // Beyond the job's own grace period, after which it exits by itself.
+    private static readonly TimeSpan ExitTime = TimeSpan.FromSeconds(5);
+
     public static async Task<JobResult> RunAsync(
         JobRunner runner, JobSpec spec, IReadOnlyDictionary<string, string>? environment, JobOutput output,
         CancellationToken cancellationToken)
@@ -28,6 +35,10 @@ internal static class JobProcess
         };
         foreach ((string name, string value) in environment ?? new Dictionary<string, string>()) start.Environment[name] = value;
         start.Environment[JobSpec.Variable] = (spec with { RunDirectory = spec.RunDirectory ?? directory }).ToJson();
+        // Nobody would see the output of a job that outlived this process.
+        string? mark = output == JobOutput.None && OperatingSystem.IsLinux() ? Guid.NewGuid().ToString("N") : null;
+        if (mark is not null) start.Environment[Sweeper.Mark] = mark;
+        await using Sweeper? sweeper = mark is null ? null : Sweeper.Start(mark);
         using Process process = Start(start);
         string? error = null;
         process.ErrorDataReceived += (_, line) => error = Messages.LastIn([line.Data ?? ""]) ?? error;
@@ -36,6 +47,14 @@ internal static class JobProcess
             if (start.RedirectStandardOutput) process.BeginOutputReadLine();
             if (start.RedirectStandardError) process.BeginErrorReadLine();
             await process.WaitForExitAsync(cancellationToken);
+        }
+        catch (OperationCanceledException) when (mark is not null && !process.HasExited)
+        {
+            _ = Kill(process.Id, Terminate);
+            await Task.WhenAny(
+                process.WaitForExitAsync(CancellationToken.None),
+                Task.Delay(LaunchSettings.ReadGrace(spec) + ExitTime, CancellationToken.None));
+            throw;
         }
         finally
         {
@@ -47,6 +66,8 @@ internal static class JobProcess
         {
             ExitCodes.Done => result with { Summary = TrainSummary.Read(directory) },
             ExitCodes.Saved or ExitCodes.Interrupted => result,
+            // The last message of a killed process is an earlier warning, not the cause.
+            > SignalExit => result with { Failure = $"skein train was killed by signal {process.ExitCode - SignalExit}" },
             _ => result with { Failure = error ?? $"skein train exited with code {process.ExitCode}" },
         };
     }
@@ -63,4 +84,7 @@ internal static class JobProcess
                 $"cannot start {start.FileName}: install the skein tool, or set {nameof(JobRunner)}.{nameof(JobRunner.Command)}", error);
         }
     }
+
+    [DllImport("libc", EntryPoint = "kill")]
+    private static extern int Kill(int process, int signal);
 }

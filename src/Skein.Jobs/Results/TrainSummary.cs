@@ -294,6 +294,12 @@ public sealed record TrainSummary
     /// <summary>The same metrics for always predicting the training data's most frequent class, or its mean.</summary>
     public IReadOnlyDictionary<string, double>? BaselineMetrics { get; init; }
 
+    /// <summary>With <see cref="JobSpec.ValidationMetrics"/>, the loss and the other metrics on the validation split.</summary>
+    public IReadOnlyDictionary<string, double>? ValidationMetrics { get; init; }
+
+    /// <summary>The <see cref="JobSpec.PauseAt"/> that ended the run; null if training is complete.</summary>
+    public double? PausedAt { get; init; }
+
     /// <summary>The probability from which a rare class is predicted; null if the most probable class is.</summary>
     public float? DecisionThreshold { get; init; }
 
@@ -420,6 +426,10 @@ public sealed record TrainSummary
         : $"\n{MetricTable.Format($"{TestRows:N0} held-out rows", TestMetrics, BaselineMetrics)}"
             + (DecisionThreshold is { } least ? $"\nthe rare class is predicted from a probability of {least:0.###} (best F1)" : "");
 
+    private string Tuning =>
+        (ValidationMetrics is not { } all ? "" : $"\nvalidation {string.Join(", ", all.Select(static m => $"{m.Key} {m.Value:0.0000}"))}")
+        + (PausedAt is null ? "" : $"\npaused after step {Steps}: continue with --resume");
+
     private string Language => Perplexity is null
         ? ""
         : $"\nperplexity {Perplexity:0.00} ({TestLoss / Math.Log(2):0.000} bits per token); {TokensPerSecond:0} tokens/s, "
@@ -435,7 +445,7 @@ public sealed record TrainSummary
             : $", test loss {TestLoss:0.0000}{accuracy}{(TestData == "devices" ? " on the devices' test data" : "")}";
         return $"""
             {Workload} {Model}, {Strategy} on {workers}: {Steps} steps in {WallSeconds:0.00} s, {SamplesPerSecond:0} samples/s
-            train loss {TrainLoss:0.0000}{test}{Recommendation}{Language}{Federation}{Quality}
+            train loss {TrainLoss:0.0000}{test}{Recommendation}{Language}{Federation}{Quality}{Tuning}
             results in {RunDirectory}
             """;
     }

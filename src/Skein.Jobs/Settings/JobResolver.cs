@@ -88,7 +88,7 @@ internal static class JobResolver
             throw new UsageException($"--lora does not work with --strategy {strategy.Name}: use ddp, a sharded strategy or a pipeline");
         }
 
-        return ElasticSettings.Checked(spec, CheckpointSettings.Checked(strategy.Read(spec, asked).Checked()));
+        return ElasticSettings.Checked(spec, CheckpointSettings.Checked(PlannedPause.Checked(strategy.Read(spec, asked).Checked())));
     });
 
     private static void CheckSparsity(JobSpec spec, StrategyKind strategy)

@@ -12,6 +12,9 @@ namespace Skein.Jobs;
 /// <param name="leavesOut">Whether such a step changes nothing, so that training goes on.</param>
 internal sealed class DivergenceGuard(ProcessGroup? group, int rank, double learningRate, bool leavesOut = false) : ITrainerCallback
 {
+    /// <summary>The words by which a tuner tells divergence from other failures.</summary>
+    public const string Diverged = "training diverged";
+
     /// <summary>Called with a step that a non-finite loss ends early.</summary>
     public Action<long>? Diverging { get; init; }
 
@@ -30,7 +33,7 @@ internal sealed class DivergenceGuard(ProcessGroup? group, int rank, double lear
         // After the step the others may have it in their parameters, and take themselves for the first.
         if (group is not null || !is_grad_enabled() || leavesOut) return;
         Diverging?.Invoke(steps + 1);
-        throw Diverged(number, steps + 1);
+        throw Error(number, steps + 1);
     }
 
     public void OnStepEnd(FitContext fit, StepInfo info) => Check(info);
@@ -41,7 +44,7 @@ internal sealed class DivergenceGuard(ProcessGroup? group, int rank, double lear
     {
         steps = step.Step;
         if (float.IsFinite(step.Loss)) began = false;
-        else if (!leavesOut) throw Diverged(step.Loss, step.Step);
+        else if (!leavesOut) throw Error(step.Loss, step.Step);
     }
 
     /// <summary>Called after training: damage from the last update shows only here.</summary>
@@ -50,13 +53,13 @@ internal sealed class DivergenceGuard(ProcessGroup? group, int rank, double lear
     {
         if (double.IsFinite(evaluation.Loss)) return;
         throw new InvalidOperationException(
-            $"training diverged: the loss on the test data is {evaluation.Loss} after step {steps}; {Remedy}");
+            $"{Diverged}: the loss on the test data is {evaluation.Loss} after step {steps}; {Remedy}");
     }
 
     private string Remedy => $"use a --learning-rate below {learningRate}, or pass --allow-non-finite to continue anyway";
 
-    private InvalidOperationException Diverged(double value, long step) =>
-        new($"training diverged: the loss is {value} in step {step}{Where()}; {Remedy}");
+    private InvalidOperationException Error(double value, long step) =>
+        new($"{Diverged}: the loss is {value} in step {step}{Where()}; {Remedy}");
 
     private string Where()
     {

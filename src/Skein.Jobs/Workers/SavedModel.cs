@@ -14,6 +14,9 @@ internal sealed record SavedModel(string Folder, string Task, Evaluation? Evalua
 {
     private const int RowsPerPull = 1 << 16;
 
+    /// <summary>The saved model's results on the validation split; null unless the job asks for them.</summary>
+    public Evaluation? Validation { get; init; }
+
     /// <summary>Gathers the trained model, and writes its folder on the rank that has a run directory. All workers call it.</summary>
     /// <returns>Null on the other ranks.</returns>
     public static SavedModel? Write(
@@ -61,7 +64,12 @@ internal sealed record SavedModel(string Folder, string Task, Evaluation? Evalua
 
         Evaluation evaluation = ModelScoring.Score(whole, data);
         ModelFolder.Write(folder, description.WithTarget(evaluation.Target), whole);
-        return new(folder, description.Task, evaluation);
+        return new(folder, description.Task, evaluation)
+        {
+            Validation = !options.Spec.ValidationMetrics ? null
+                : data.Validation!.Data == data.Test ? evaluation
+                : ModelScoring.Score(whole, data with { Test = data.Validation.Data }),
+        };
     }
 
     /// <summary>Returns the summary with this model's fields.</summary>

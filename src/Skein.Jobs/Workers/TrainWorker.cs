@@ -108,7 +108,7 @@ internal static class TrainWorker
     private static async Task<TrainingData> LoadAsync(TrainOptions options, CancellationToken cancellationToken)
     {
         await ExternalFiles.FetchAsync(options.Workload, cancellationToken);
-        return await Usage.OfDataAsync(() => options.Workload.LoadAsync(cancellationToken));
+        return HeldOutSamples.Add(options.Spec, await Usage.OfDataAsync(() => options.Workload.LoadAsync(cancellationToken)));
     }
 
     private static async Task<TrainOptions> FitToAsync(TrainOptions options, TrainingData data)

@@ -57,6 +57,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
             { Diverging = recording.AddUnfinished };
         quantization = spec.QuantizationAware ? new() : null;
         pruning = spec.Sparsity is { } sparsity ? new(sparsity) : null;
+        PlannedPause? pause = spec.PauseAt is { } fraction ? new(fraction) : null;
         Objective objective = options.Workload.Objective;
         // Anomaly detection must be the first to see a non-finite loss, to find its origin.
         if (guard is not null && !spec.DetectAnomaly) objective = objective.Watched(guard.Watch);
@@ -79,7 +80,8 @@ internal sealed class WorkerTraining : IAsyncDisposable
             Validation = ValidationOf(options, data),
             StepCompleted = account is null ? null : account.Add,
             // The guard is last, so that the step that ends the run is recorded.
-            Callbacks = [.. new ITrainerCallback?[] { quantization, pruning, recording, progress, guard }.OfType<ITrainerCallback>()],
+            Callbacks =
+                [.. new ITrainerCallback?[] { quantization, pruning, pause, recording, progress, guard }.OfType<ITrainerCallback>()],
         };
         bytesBefore = job.BytesSent();
     }
@@ -135,12 +137,15 @@ internal sealed class WorkerTraining : IAsyncDisposable
         // A fit that its checkpoint had already completed never starts.
         recording.Begin();
         string? directory = recording.OwnedDirectory;
+        TrainingData? heldOut = options.Spec.ValidationMetrics ? data with { Test = data.Validation!.Data } : null;
+        EvaluationReport? validation = heldOut is null ? null : await Trainer.EvaluateAsync(heldOut.Test, cancellationToken);
         EvaluationReport evaluation = await Trainer.EvaluateAsync(data.Test, cancellationToken);
         guard?.Check(evaluation, report.Steps);
         recording.Add(evaluation, Trainer.Position.TotalSteps);
 
         // Before the next collective, so that the other ranks are still there.
-        IReadOnlyDictionary<string, double>? metrics = directory is null ? null : Measure();
+        IReadOnlyDictionary<string, double>? metrics = directory is null ? null : Measure(data);
+        IReadOnlyDictionary<string, double>? heldOutMetrics = directory is null || heldOut is null ? null : Measure(heldOut);
         // skein generate reads a language model's weights from the top of the run directory.
         string? file = options.Workload.Language is null || directory is null ? null : Path.Combine(directory, RunFiles.ModelWeights);
         string checksum = ParameterChecksum.Agree(job.Strategy, worker.Model, file);
@@ -157,6 +162,8 @@ internal sealed class WorkerTraining : IAsyncDisposable
         summary = saved!.AddTo(summary.WithCheckpoints(Trainer));
         summary = summary with { TrainableParameters = trainableCount };
         if (Trainer.MixedPrecision == MixedPrecision.Float16) summary = summary with { SkippedSteps = Trainer.OverflowSteps };
+        if (validation is not null) summary = HeldOutSamples.AddTo(summary, validation, heldOutMetrics, saved.Validation);
+        if (report.End == FitEnd.Paused) summary = summary with { PausedAt = options.Spec.PauseAt };
         if (elastic is not null) summary = summary.WithGenerations(elastic) with { Restarts = restarts };
         summary = LanguageUsage.Add(await job.ReportAsync(summary, usage, cancellationToken), options.Workload, peak);
         recording.Finish(usage, summary);
@@ -186,9 +193,9 @@ internal sealed class WorkerTraining : IAsyncDisposable
         return options.Spec.EvaluateEvery is { } every ? (validation ?? new(data.Test)) with { EverySteps = every } : validation;
     }
 
-    private IReadOnlyDictionary<string, double>? Measure()
+    private IReadOnlyDictionary<string, double>? Measure(TrainingData splits)
     {
         worker.Model.eval();
-        return worker.Options.Workload.Evaluate?.Invoke(worker.Model, data.InMemory());
+        return worker.Options.Workload.Evaluate?.Invoke(worker.Model, splits.InMemory());
     }
 }

@@ -55,4 +55,11 @@ public abstract class FitContext
     /// the last.
     /// </summary>
     public abstract void RequestStop();
+
+    /// <summary>
+    /// Ends the fit before its next step, with <see cref="FitEnd.Paused"/>, and saves a checkpoint if the trainer has storage for one.
+    /// Unlike after <see cref="RequestStop"/>, resuming continues the fit. Every rank must call it at the same step, in
+    /// <see cref="ITrainerCallback.OnStepBoundary"/>. It has no effect on a fit that is ending anyway.
+    /// </summary>
+    public abstract void Pause();
 }

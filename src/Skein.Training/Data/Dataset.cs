@@ -36,6 +36,10 @@ public abstract class Dataset<TBatch>
         return new Selected<TOther>(this, transform);
     }
 
+    /// <summary>Returns the samples at the given indices as a dataset, like PyTorch's <c>Subset</c>.</summary>
+    /// <param name="samples">One or more indices, from 0 to <see cref="Count"/> - 1.</param>
+    public virtual Dataset<TBatch> Subset(ReadOnlySpan<long> samples) => new Part(this, CheckedIndices(samples));
+
     /// <summary>
     /// Returns this dataset marked as the local rank's shard, so that the trainer does not shard it again. Shards may differ in size, but
     /// ranks that hold parts of one model replica must supply the same samples. An epoch is as long as all shards combined. Every rank
@@ -72,6 +76,32 @@ public abstract class Dataset<TBatch>
 
     /// <summary>Returns a checksum that shows whether the data changed between two runs; null if only the count is known.</summary>
     internal virtual uint? Fingerprint() => Checksum;
+
+    private protected long[] CheckedIndices(ReadOnlySpan<long> samples) => samples.IsEmpty || samples.ContainsAnyExceptInRange(0, Count - 1)
+        ? throw new ArgumentException($"a subset needs at least one sample, and indices from 0 to {Count - 1}", nameof(samples))
+        : samples.ToArray();
+
+    private sealed class Part(Dataset<TBatch> source, long[] indices) : Dataset<TBatch>
+    {
+        public override int Count => indices.Length;
+
+        public override TBatch Gather(ReadOnlySpan<long> samples, Device device)
+        {
+            var inSource = new long[samples.Length];
+            for (int i = 0; i < inSource.Length; i++) inSource[i] = indices[samples[i]];
+            return source.Gather(inSource, device);
+        }
+
+        protected internal override Dataset<TBatch> ForEpoch(long seed, int epoch) => new Part(source.ForEpoch(seed, epoch), indices);
+
+        internal override bool IsOfThisRank => source.IsOfThisRank;
+
+        internal override bool IsInMemory => source.IsInMemory;
+
+        internal override string Digest() => source.Digest();
+
+        internal override uint? Fingerprint() => source.Fingerprint();
+    }
 
     private sealed class Shard(Dataset<TBatch> source) : Dataset<TBatch>
     {

@@ -71,6 +71,14 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
         return Gather(indices, device);
     }
 
+    /// <summary>Returns a copy of the samples at the given indices, which the caller disposes.</summary>
+    /// <param name="samples">One or more indices, from 0 to <see cref="Count"/> - 1.</param>
+    public override InMemoryDataset Subset(ReadOnlySpan<long> samples)
+    {
+        using Tensor indices = tensor(CheckedIndices(samples), device: Features.device);
+        return new InMemoryDataset(Features.index_select(0, indices), Labels.index_select(0, indices), transform);
+    }
+
     /// <inheritdoc/>
     protected internal override EpochOrder? Shuffle(long seed, int epoch) => Order?.Invoke(seed, epoch);
 

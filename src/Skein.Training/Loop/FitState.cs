@@ -78,6 +78,11 @@ internal sealed class FitState(
 
     public override void RequestStop() => isStopRequested = true;
 
+    public override void Pause()
+    {
+        if (End is null) (End, IsSaveDue) = (FitEnd.Paused, true);
+    }
+
     /// <summary>Returns this rank's requests. A step carries only whether any rank has one.</summary>
     public ControlRequests OwnRequests() =>
         (cancellationToken.IsCancellationRequested ? ControlRequests.Cancel : ControlRequests.None)

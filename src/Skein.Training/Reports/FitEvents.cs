@@ -35,4 +35,7 @@ public enum FitEnd
 
     /// <summary>A callback called <see cref="FitContext.RequestStop"/> on at least one rank.</summary>
     Requested,
+
+    /// <summary>A callback called <see cref="FitContext.Pause"/>.</summary>
+    Paused,
 }

@@ -31,6 +31,7 @@ internal sealed class DashboardAnswers(RunLibrary library)
     {
         "runs" => new { library.Folders, Runs = library.Runs.Select(Describe).OfType<object>() },
         "run" => Details(Run(query)),
+        "study" => StudyAnswers.Details(Run(query), library),
         "names" => Names(Run(query), query["find"].ToString()),
         "curves" => Curves(Run(query), query),
         "ranks" => Ranks(Run(query), query),
@@ -46,7 +47,8 @@ internal sealed class DashboardAnswers(RunLibrary library)
     public IReadOnlyDictionary<string, object?> First()
     {
         var first = new Dictionary<string, object?> { ["runs"] = Answer("runs", new QueryCollection()) };
-        if (library.Runs.MaxBy(static run => run.State.Changed) is not { } newest) return first;
+        IEnumerable<RunFolder> runs = library.Runs.Where(static run => !StudyAnswers.IsStudy(run.Directory));
+        if (runs.MaxBy(static run => run.State.Changed) is not { } newest) return first;
         var query = new QueryCollection(new Dictionary<string, StringValues> { ["run"] = newest.Name });
         foreach (string question in (string[])["run", "names"]) first[question] = Answer(question, query);
         return first;
@@ -58,6 +60,7 @@ internal sealed class DashboardAnswers(RunLibrary library)
     {
         try
         {
+            if (StudyAnswers.IsStudy(run.Directory)) return StudyAnswers.Describe(run);
             RunState state = run.State;
             return new
             {

@@ -48,14 +48,15 @@ internal sealed class RunLibrary(IReadOnlyList<string> folders)
         if (++visited > MostFolders) return;
         try
         {
-            if (RunState.IsRun(folder))
+            bool isRun = RunState.IsRun(folder);
+            if (isRun || StudyAnswers.IsStudy(folder))
             {
                 string name = folder == root ? Path.GetFileName(folder) : Path.GetRelativePath(root, folder);
                 // Folders of one name are told apart by where they are.
                 if (found.ContainsKey(name)) name = folder;
                 bool isKnown = runs.TryGetValue(name, out RunFolder? known) && known.Directory == folder;
                 found[name] = isKnown ? known! : new RunFolder(name, folder);
-                return;
+                if (isRun) return;
             }
 
             if (depth == 0) return;

@@ -6,6 +6,7 @@ import { ago, duration, format } from './format.js';
 import { logsView } from './logs.js';
 import { ranksView } from './ranks.js';
 import { settingsView } from './settings.js';
+import { studyView } from './study.js';
 
 const views = [
   ['curves', 'Curves', curvesView], ['ranks', 'Ranks', ranksView], ['events', 'Events', eventsView], ['logs', 'Logs', logsView],
@@ -105,6 +106,7 @@ function choose(name) {
 }
 
 function compare(name) {
+  if (app.runs.some(run => run.is_study && [name, ...app.state.runs].includes(run.name))) return choose(name);
   const others = app.state.runs.filter(run => run !== name);
   if (others.length === app.state.runs.length) app.set({ runs: [...others, name].slice(-mostCompared) });
   else if (others.length > 0) app.set({ runs: others });
@@ -133,6 +135,7 @@ let shownFindings = '';
 // It may take a while, which nothing waits for.
 const diagnose = oneAtATime(async () => {
   const name = app.state.runs[0];
+  if (document.body.classList.contains('study')) return;
   const findings = await ask('findings', { run: name });
   if (name !== app.state.runs[0] || JSON.stringify(findings) === shownFindings) return;
   shownFindings = JSON.stringify(findings);
@@ -159,6 +162,15 @@ async function open() {
   if (known.length === 0) {
     content.replaceChildren(make('section.card.welcome', make('h2', 'There are no runs yet'),
       make('p', `Runs appear here as soon as they start in ${app.folders.join(', ')}. `, make('code', 'skein train'), ' starts one.')));
+    return;
+  }
+  const isStudy = name => app.runs.find(run => run.name === name).is_study;
+  document.body.classList.toggle('study', Boolean(isStudy(known[0])));
+  if (isStudy(known[0])) {
+    app.selected = [];
+    app.view = studyView(() => ask('study', { run: known[0] }), choose);
+    content.replaceChildren(app.view.element);
+    await app.view.refresh();
     return;
   }
   const chosen = known.join();

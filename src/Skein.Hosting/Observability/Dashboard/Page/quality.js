@@ -102,7 +102,7 @@ function confusionCard({ labels, confusion, omitted_classes: omitted }) {
  * @param {string} classes
  * @param {(Node | string)[]} content Strings stay text.
  */
-function htmlNode(tag, classes, ...content) {
+export function htmlNode(tag, classes, ...content) {
   const element = document.createElement(tag);
   if (classes) element.className = classes;
   element.append(...content);
@@ -114,7 +114,7 @@ function htmlNode(tag, classes, ...content) {
  * @param {Record<string, string | number>} attributes
  * @param {string} [text]
  */
-function svgNode(tag, attributes, text = '') {
+export function svgNode(tag, attributes, text = '') {
   const element = document.createElementNS('http://www.w3.org/2000/svg', tag);
   for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, String(value));
   element.textContent = text;

@@ -1,0 +1,140 @@
+using System.CommandLine;
+using System.CommandLine.Parsing;
+using System.Text.Json;
+using Skein.Cli.Clusters;
+using Skein.Cli.Train;
+using Skein.Collectives.Rendezvous;
+using Skein.Hosting.Clusters;
+using Skein.Jobs.Tuning;
+
+namespace Skein.Cli.Tune;
+
+/// <summary><c>skein tune</c>: hands a <see cref="Study"/> to a <see cref="JobTuner"/>, and prints the result.</summary>
+internal static class TuneCommand
+{
+    public static readonly Option<string?> Space = NewOption.Text(
+        "--space", "SPACE",
+        "Options to search, as in \"learning-rate=log(1e-4,1e-1) batch-size=choice(32,64)\"; ranges: uniform, log, int, logint, choice");
+
+    private static readonly Option<int?> Trials = NewOption.Number<int?>(
+        "--trials", "N", "Number of trials, including those before a resume [default: 20, or the whole grid]");
+
+    private static readonly Option<int> Parallel = NewOption.Count(
+        "--parallel", "P", "Number of trials that run at once and share the cores");
+
+    private static readonly Option<string> SamplerName = NewOption.WithDefault("--sampler", "NAME", "Sampler: tpe, random or grid", "tpe");
+
+    private static readonly Option<string?> Scheduler = NewOption.Text(
+        "--scheduler", "NAME", "asha pauses trials and promotes the best; none trains each one fully [default: asha]");
+
+    private static readonly Option<int> Rungs = NewOption.WithDefault("--rungs", "R", "Number of ASHA's budgets", new Asha().Rungs);
+
+    private static readonly Option<int> Factor = NewOption.WithDefault(
+        "--reduction-factor", "F", "ASHA promotes one in F trials, to F times the steps", new Asha().ReductionFactor);
+
+    private static readonly Option<string> Metric = NewOption.WithDefault(
+        "--metric", "NAME",
+        "Validation metric: loss, accuracy, auc, average_precision, f1, rmse, mae, r2, perplexity, recall_at_10, or NAME:min or NAME:max",
+        new JobTuner().Metric);
+
+    private static readonly Option<string?> Submit = NewOption.Text(
+        "--submit", "OPTIONS", "Run the trials on a cluster, with the options of skein submit, as in \"slurm --partition gpu --nodes 2\"");
+
+    private static readonly Option<string?> TrialDirectory = NewOption.Text(
+        "--trial-dir", "DIR", "Folder or s3:// prefix for the trials' run directories, as the nodes see it [default: the run directory]");
+
+    /// <summary>The options that the help lists.</summary>
+    public static IReadOnlyList<Option> Options { get; } =
+        [Space, Trials, Parallel, SamplerName, Scheduler, Rungs, Factor, Metric, Submit, TrialDirectory, JobFlags.Get("--resume")];
+
+    public static Command Create()
+    {
+        Command command = TrainSyntax.Create("tune", "Search for the best hyperparameters; also takes the options of skein train");
+        foreach (Option option in Options.Except(command.Options).ToArray()) command.Add(option);
+        command.SetAction(Read, RunAsync);
+        return command;
+    }
+
+    private static Request Read(ParseResult parsed)
+    {
+        if (LauncherEnvironment.HasRank()) throw new UsageException("skein tune starts its own jobs: run it once, without a launcher");
+        JobSpec spec = TrainSyntax.Read(parsed);
+        var space = SearchSpace.Parse(parsed.GetValue(Space) ?? throw new UsageException(
+            "pass --space with the options to search, as in --space \"learning-rate=log(1e-4,1e-1) batch-size=choice(32,64)\""));
+        string? scheduler = parsed.GetValue(Scheduler) is { } name ? Usage.OneOf("scheduler", name, ["asha", "none"]) : null;
+        if (((Option[])[Rungs, Factor]).FirstOrDefault(parsed.IsWritten) is { } option)
+        {
+            scheduler = scheduler == "none" ? throw new UsageException($"{option.Name} needs --scheduler asha") : "asha";
+        }
+
+        var tuner = new JobTuner
+        {
+            Runner = TrainCommand.CreateRunner(parsed),
+            Metric = parsed.GetRequiredValue(Metric),
+            TrialDirectory = parsed.GetValue(TrialDirectory),
+        };
+        if (parsed.GetValue(Submit) is { } submit) tuner = WithCluster(tuner, submit, parsed);
+        bool pauses = scheduler is null ? tuner.CanPause(space, spec) : scheduler == "asha";
+        var study = new Study(space)
+        {
+            Trials = parsed.GetValue(Trials),
+            Parallel = parsed.GetValue(Parallel),
+            Sampler = Enum.Parse<Sampler>(Usage.OneOf("sampler", parsed.GetRequiredValue(SamplerName), ["tpe", "random", "grid"]), true),
+            Scheduler = pauses ? new Asha { Rungs = parsed.GetValue(Rungs), ReductionFactor = parsed.GetValue(Factor) } : null,
+            Seed = spec.Seed ?? 0,
+        };
+        return new Request(tuner, study, spec, parsed.GetValue(CommonOptions.Json));
+    }
+
+    // As one string, because the back ends and skein train have options of the same names, such as --partition.
+    private static JobTuner WithCluster(JobTuner tuner, string options, ParseResult parsed)
+    {
+        ParseResult submit = parsed.RootCommandResult.Command.Parse(
+            ["submit", .. CommandLineParser.SplitCommandLine(options), "--", "skein", "train", .. WorkloadOption.Arguments(parsed)],
+            new ParserConfiguration { ResponseFileTokenReplacer = null });
+        if (submit.Errors.Count > 0 || submit.Action is not System.CommandLine.Invocation.AsynchronousCommandLineAction)
+        {
+            throw new UsageException(
+                $"--submit is '{options}': expected {string.Join(", ", BackendSyntax.All.Select(static syntax => syntax.Name))} "
+                + "followed by its options; see skein submit --help");
+        }
+
+        (IClusterBackend backend, ClusterJob job) = SubmitCommand.Read(submit);
+        if (job.Program != "skein")
+        {
+            throw new UsageException($"--submit has '{job.Program}', which is not an option; see skein submit --help");
+        }
+
+        return tuner with { Cluster = new ClusterRunner(backend), ClusterJob = job };
+    }
+
+    private static async Task<int> RunAsync(Request asked, CancellationToken cancellationToken)
+    {
+        using var backend = asked.Tuner.Cluster?.Backend as IDisposable;
+        bool isTerminated = false, hasBegun = false;
+        using var interruption = new Interruption(cancellationToken: cancellationToken) { Terminating = () => isTerminated = true };
+        StudyResult result;
+        try
+        {
+            result = await asked.Tuner.RunAsync(asked.Study with { TrialChanged = Show }, asked.Spec, interruption.Token);
+        }
+        catch (OperationCanceledException) when (hasBegun)
+        {
+            CommandLine.Report("the study was stopped: continue it with --resume and its --run-dir");
+            return isTerminated ? CommandLine.Saved : CommandLine.Interrupted;
+        }
+
+        Console.WriteLine(asked.Json ? JsonSerializer.Serialize(result, TrainSummary.Json) : StudyReport.Of(result));
+        if (result.Failure is { } failure) CommandLine.Report(failure);
+        return result.Failure is null ? 0 : CommandLine.Failed;
+
+        void Show(Trial trial)
+        {
+            if (!hasBegun) Console.Error.WriteLine(StudyReport.Introduction(asked.Tuner.Metric, trial));
+            hasBegun = true;
+            Console.Error.WriteLine(StudyReport.Progress(trial));
+        }
+    }
+
+    private sealed record Request(JobTuner Tuner, Study Study, JobSpec Spec, bool Json);
+}

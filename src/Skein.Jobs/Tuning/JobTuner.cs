@@ -1,0 +1,103 @@
+using Skein.Core.Runs;
+using Skein.Hosting.Clusters;
+
+namespace Skein.Jobs.Tuning;
+
+/// <summary>
+/// Runs a <see cref="Study"/> whose parameters are options of a <see cref="JobSpec"/>, as <c>skein tune</c> does. Each trial is a
+/// <c>skein train</c> job with its own run directory, and is scored on validation data. Immutable.
+/// </summary>
+public sealed record JobTuner
+{
+    /// <summary>Starts local trials. Its <see cref="JobRunner.Command"/> must locate the <c>skein</c> tool.</summary>
+    public JobRunner Runner { get; init; } = new();
+
+    /// <summary>
+    /// The metric: <c>loss</c> (the default), <c>accuracy</c>, <c>auc</c>, <c>average_precision</c>, <c>f1</c>, <c>rmse</c>, <c>mae</c>,
+    /// <c>r2</c>, <c>perplexity</c> or <c>recall_at_10</c>. A workload's own metric needs its direction: <c>NAME:min</c> or
+    /// <c>NAME:max</c>.
+    /// </summary>
+    public string Metric { get; init; } = "loss";
+
+    /// <summary>Submits the trials to a cluster. Null, the default, runs them on this machine, where they share the cores.</summary>
+    public ClusterRunner? Cluster { get; init; }
+
+    /// <summary>
+    /// The template of a submitted trial, such as its nodes and environment. The trial's options are appended to its arguments. Default:
+    /// <c>skein train</c> on one node.
+    /// </summary>
+    public ClusterJob ClusterJob { get; init; } = new() { Program = "skein", Arguments = ["train"] };
+
+    /// <summary>The folder or <c>s3://</c> prefix of the trials' run directories, as the trials see it. Default: the study's.</summary>
+    public string? TrialDirectory { get; init; }
+
+    /// <summary>Returns whether the job's workers can pause at a common step, which <see cref="Asha"/> needs.</summary>
+    /// <exception cref="UsageException">The space or the job is invalid.</exception>
+    public bool CanPause(SearchSpace space, JobSpec spec)
+    {
+        ArgumentNullException.ThrowIfNull(space);
+        ArgumentNullException.ThrowIfNull(spec);
+        return JobSpace.Check(JobSpace.Fit(space), Shared(spec)).All(static job => job.Strategy.CanValidate);
+    }
+
+    /// <summary>Runs a study to its end. Trials that diverge or fail are recorded, and do not end it.</summary>
+    /// <param name="study">The search. Without a directory, it uses the job's, or else a new one under <c>runs</c>.</param>
+    /// <param name="spec">The options that all trials share. Its <see cref="JobSpec.Resume"/> resumes the study.</param>
+    /// <param name="cancellationToken">Stops the running trials, which save a checkpoint; the study can then be resumed.</param>
+    /// <exception cref="UsageException">
+    /// The study, the job or its data is invalid, or the directory has another study or is in use. No file has changed.
+    /// </exception>
+    /// <exception cref="ClusterException">The cluster refused a trial, or could not be reached.</exception>
+    public async Task<StudyResult> RunAsync(Study study, JobSpec spec, CancellationToken cancellationToken = default)
+    {
+        ArgumentNullException.ThrowIfNull(study);
+        ArgumentNullException.ThrowIfNull(spec);
+        study = study with
+        {
+            Space = JobSpace.Fit(study.Space),
+            Directory = study.Directory ?? spec.RunDirectory,
+            Resume = study.Resume || spec.Resume,
+        };
+        study.Validate();
+        TuningMetric metric = TuningMetric.Parse(Metric);
+        spec = Shared(spec);
+        IReadOnlyList<TrainOptions> jobs = JobSpace.Check(study.Space, spec);
+        if (study.Scheduler is not null && !jobs.All(static job => job.Strategy.CanValidate))
+        {
+            throw new UsageException("--scheduler asha needs workers that synchronize during training: use --scheduler none");
+        }
+
+        if (spec.MetricsPort is not null && study.Parallel > 1 && Cluster is null)
+        {
+            throw new UsageException($"--metrics-port cannot serve {study.Parallel} trials at once: use --otlp, or --parallel 1");
+        }
+
+        // A cluster's nodes may see data that this machine does not.
+        TrainOptions first = Cluster is null || Path.Exists(spec.Workload) ? jobs[0].Inspected() : jobs[0];
+        metric.CheckAvailable(first);
+        if (Cluster is null)
+        {
+            await Runner.InstallLibTorch();
+            await ExternalFiles.FetchAsync(first.Workload, cancellationToken);
+        }
+
+        study = study with { Directory = study.Directory ?? RunWriter.CreateDefaultDirectory($"tune-{first.Workload.Name}") };
+        if (study.Directory is "" || TrialDirectory is "") throw new UsageException("a directory's name is empty: pass a directory");
+        TrialRunner trials = Cluster is null ? new LocalTrials(this, study, spec, metric) : new ClusterTrials(this, study, spec, metric);
+        return await StudyLoop.RunAsync(study, trials, cancellationToken);
+    }
+
+    private JobSpec Shared(JobSpec spec)
+    {
+        if (spec.PauseAt is not null) throw new UsageException("--pause-at is set by the scheduler: use --rungs and --reduction-factor");
+        int submitted = Cluster is null ? 1 : ClusterJob.Nodes * ClusterJob.WorkersPerNode;
+        return spec with
+        {
+            Workload = spec.Workload ?? WorkloadChoice.Default,
+            Workers = spec.Workers ?? (submitted > 1 ? submitted : null),
+            ValidationMetrics = true,
+            RunDirectory = null,
+            Resume = false,
+        };
+    }
+}

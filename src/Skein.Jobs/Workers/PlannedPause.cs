@@ -1,0 +1,29 @@
+using Skein.Training;
+
+namespace Skein.Jobs;
+
+/// <summary>
+/// Implements <see cref="JobSpec.PauseAt"/>. Unlike a step limit, it leaves the planned steps alone, so schedules are those of the whole
+/// run.
+/// </summary>
+internal sealed class PlannedPause(double fraction) : ITrainerCallback
+{
+    /// <exception cref="UsageException">The fraction is out of range, or the workers have no common step to pause at.</exception>
+    public static TrainOptions Checked(TrainOptions options)
+    {
+        if (options.Spec.PauseAt is not { } fraction) return options;
+        Usage.Within("--pause-at", fraction, 0, 1);
+        return options.Strategy.CanValidate
+            ? options
+            : throw new UsageException("--pause-at needs workers that synchronize during training, and these do not: remove the option");
+    }
+
+    // A run that resumes from the pause's own checkpoint has nothing to save.
+    public void OnFitStart(FitContext fit) => OnStepBoundary(fit);
+
+    public void OnStepBoundary(FitContext fit)
+    {
+        // The tolerance keeps a ninth of 90 steps from becoming 11.
+        if (fit.Steps > 0 && fit.Steps < fit.PlannedSteps && fit.Steps >= (fit.PlannedSteps * fraction) - 1e-6) fit.Pause();
+    }
+}
