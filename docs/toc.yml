@@ -56,6 +56,7 @@
     - href: reference/run-directory.md
     - href: reference/data-formats.md
     - href: reference/model-folder.md
+    - href: reference/pretrained-models.md
     - href: reference/checkpoint-format.md
     - href: reference/onnx-export.md
     - href: reference/support-matrix.md

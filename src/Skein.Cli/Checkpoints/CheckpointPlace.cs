@@ -42,6 +42,12 @@ internal sealed record CheckpointPlace(CheckpointStorage Storage, long? Step)
         if (isFolder)
         {
             place = Path.GetFullPath(place);
+            if (SavedWeights.AreAt(place))
+            {
+                throw new UsageException(
+                    $"{place} holds a model's weights, not checkpoints: import it with skein checkpoint convert --from");
+            }
+
             if (!Directory.Exists(place)) throw new UsageException($"there is no folder {place}");
             string inRun = Path.Combine(place, RunFiles.CheckpointFolder);
             if (Directory.Exists(inRun)) place = inRun;

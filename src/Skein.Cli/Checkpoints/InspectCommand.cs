@@ -11,11 +11,13 @@ internal static class InspectCommand
     public static Command Create()
     {
         Argument<string> place = CheckpointPlace.Argument();
-        var command = new Command("inspect", "Show a checkpoint's ranks, training progress and tensors")
+        var command = new Command("inspect", "Show a checkpoint's ranks, training progress and tensors, or a safetensors model's tensors")
         {
             place, CheckpointPlace.OneStep, CheckpointPlace.Endpoint,
         };
-        command.SetAction(parsed => Inspect(parsed, Usage.Of(() => CheckpointPlace.Read(parsed, place, CheckpointPlace.OneStep))));
+        command.SetAction(parsed => SavedWeights.AreAt(parsed.GetRequiredValue(place))
+            ? SavedWeights.Inspect(parsed, parsed.GetRequiredValue(place))
+            : Inspect(parsed, Usage.Of(() => CheckpointPlace.Read(parsed, place, CheckpointPlace.OneStep))));
         return command;
     }
 

@@ -10,11 +10,13 @@ internal static class VerifyCommand
     public static Command Create()
     {
         Argument<string> place = CheckpointPlace.Argument();
-        var command = new Command("verify", "Verify the checksums of checkpoints and report any corruption")
+        var command = new Command("verify", "Verify the checksums of checkpoints, or a safetensors model, and report any corruption")
         {
             place, CheckpointPlace.Any, CheckpointPlace.Endpoint,
         };
-        command.SetAction((parsed, _) => VerifyAsync(parsed, Usage.Of(() => CheckpointPlace.Read(parsed, place, CheckpointPlace.Any))));
+        command.SetAction((parsed, _) => SavedWeights.AreAt(parsed.GetRequiredValue(place))
+            ? SavedWeights.VerifyAsync(parsed, parsed.GetRequiredValue(place))
+            : VerifyAsync(parsed, Usage.Of(() => CheckpointPlace.Read(parsed, place, CheckpointPlace.Any))));
         return command;
     }
 

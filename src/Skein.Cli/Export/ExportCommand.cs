@@ -8,16 +8,19 @@ using Skein.Workloads;
 
 namespace Skein.Cli.Export;
 
-/// <summary><c>skein export</c>: writes a trained model as one verified ONNX file.</summary>
+/// <summary><c>skein export</c>: writes a trained model as one verified ONNX file, or through <see cref="FolderExport"/>.</summary>
 internal static class ExportCommand
 {
     private const int MostListedInputs = 12;
+    private const string Onnx = "onnx";
 
     private static readonly TimeSpan InterruptGrace = TimeSpan.FromSeconds(10);
 
     private static readonly Argument<string> Model = new("MODEL") { Description = "Run directory or model folder" };
     private static readonly Option<string> Output =
-        new("--output") { HelpName = "FILE", Description = "The .onnx file to write", Required = true };
+        new("--output") { HelpName = "FILE", Description = "The .onnx file to write, or the folder of another --format", Required = true };
+    private static readonly Option<string?> Format = NewOption.Text(
+        "--format", "NAME", "onnx; or, for a fine-tuned model, huggingface (merged) or peft (the LoRA adapter) [default: onnx]");
     private static readonly Option<string?> CalibrationData = NewOption.Text(
         "--calibration-data", "DATA", "Data on which to calibrate, verify and measure the export [default: the run's own data]");
     private static readonly Option<string?> Quantize = NewOption.Text(
@@ -42,9 +45,9 @@ internal static class ExportCommand
 
     public static Command Create()
     {
-        var command = new Command("export", "Write a trained model, with its preprocessing, as one ONNX file")
+        var command = new Command("export", "Write a trained model as one ONNX file, a Hugging Face folder or a peft adapter")
         {
-            Model, Output, Quantize, Prune, FineTuneSteps, CalibrationData,
+            Model, Output, Format, FolderExport.Dtype, Quantize, Prune, FineTuneSteps, CalibrationData,
         };
         command.SetAction(static (parsed, _) => RunAsync(parsed));
         return command;
@@ -53,6 +56,19 @@ internal static class ExportCommand
     private static async Task<int> RunAsync(ParseResult parsed)
     {
         (string model, string output) = (parsed.GetRequiredValue(Model), parsed.GetRequiredValue(Output));
+        string kind = Usage.OneOf("format", parsed.GetValue(Format) ?? Onnx, [Onnx, FolderExport.HuggingFace, FolderExport.Peft]);
+        if (kind != FolderExport.HuggingFace && parsed.IsWritten(FolderExport.Dtype))
+        {
+            throw new UsageException($"--dtype needs --format {FolderExport.HuggingFace}");
+        }
+
+        if (kind != Onnx)
+        {
+            return Array.Find<Option>([Quantize, Prune, FineTuneSteps, CalibrationData], parsed.IsWritten) is { } other
+                ? throw new UsageException($"{other.Name} applies to ONNX files only, not to --format {kind}")
+                : await FolderExport.RunAsync(parsed, model, output, kind);
+        }
+
         Quantization format = parsed.GetValue(Quantize) is { } name ? Formats[Usage.OneOf("quantization", name, Formats.Keys)] : default;
         (double prune, int? steps) = (parsed.GetValue(Prune), parsed.GetValue(FineTuneSteps));
         if (prune is not (>= 0 and < 1)) throw new UsageException($"--prune is {prune}, but must be at least 0 and below 1, such as 0.5");

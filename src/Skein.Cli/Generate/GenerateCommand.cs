@@ -6,16 +6,21 @@ using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Training.Checkpointing;
 using Skein.Workloads;
+using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
+using Skein.Workloads.Pretrained;
 using static TorchSharp.torch;
 
 namespace Skein.Cli.Generate;
 
-/// <summary>Runs <c>skein generate</c>: a language model that <c>skein train</c> has left in a run directory continues a text.</summary>
+/// <summary>Runs <c>skein generate</c>: the language model of a run directory or a Hugging Face folder continues a text.</summary>
 internal static class GenerateCommand
 {
     private static readonly GenerationOptions Defaults = new();
-    private static readonly Argument<string> Run = new("RUN_DIR") { Description = "Run directory of a trained language model" };
+    private static readonly Argument<string> Run = new("RUN_DIR")
+    {
+        Description = "Run directory of a trained language model, or a Hugging Face model folder",
+    };
     private static readonly Option<string> Prompt = new("--prompt")
     {
         HelpName = "TEXT",
@@ -24,20 +29,25 @@ internal static class GenerateCommand
     };
 
     private static readonly Option<int?> Tokens = NewOption.Number<int?>(
-        "--tokens", "N", $"Number of tokens to generate [default: {Defaults.Tokens}]");
+        "--tokens", "N", $"Number of tokens to generate, unless the model ends the text earlier [default: {Defaults.Tokens}]");
     private static readonly Option<double?> Temperature = NewOption.Number<double?>(
-        "--temperature", "T", $"Sampling temperature; 0 is greedy decoding [default: {Defaults.Temperature}]");
+        "--temperature", "T", $"Sampling temperature; 0 is greedy decoding [default: the model's, or {Defaults.Temperature}]");
     private static readonly Option<int?> TopK = NewOption.Number<int?>(
         "--top-k", "K", "Sample from the K most likely tokens only [default: all]");
     private static readonly Option<double?> TopP = NewOption.Number<double?>(
         "--top-p", "P", "Nucleus sampling: sample from the most likely tokens whose probabilities add up to P [default: all]");
     private static readonly Option<int> Texts = NewOption.Count("--texts", "N", "Number of completions, generated as one batch");
 
+    private static readonly Option<bool> Chat = new("--chat")
+    {
+        Description = "Send the prompt as a user's message in the model's chat template, and print the answer",
+    };
+
     public static Command Create()
     {
-        var command = new Command("generate", "Generate text with a trained language model")
+        var command = new Command("generate", "Generate text with a trained or pretrained language model")
         {
-            Run, Prompt, Tokens, Temperature, TopK, TopP, Texts,
+            Run, Prompt, Chat, Tokens, Temperature, TopK, TopP, Texts,
         };
         command.SetAction(Read, GenerateAsync);
         return command;
@@ -47,24 +57,26 @@ internal static class GenerateCommand
     {
         string prompt = parsed.GetRequiredValue(Prompt);
         if (prompt.Length == 0) throw new UsageException("--prompt is empty: pass the text to continue");
-        var options = new GenerationOptions
-        {
-            Tokens = parsed.GetValue(Tokens) ?? Defaults.Tokens,
-            Temperature = parsed.GetValue(Temperature) ?? Defaults.Temperature,
-            TopK = parsed.GetValue(TopK),
-            TopP = parsed.GetValue(TopP),
-            Seed = parsed.GetValue(CommonOptions.Seed),
-        };
-        options.Validate();
-        return new Asked(
-            parsed.GetRequiredValue(Run), prompt, options, Usage.AtLeast(parsed, Texts, 1), parsed.GetValue(CommonOptions.Json));
+        OptionsOf(parsed, Defaults).Validate();
+        return new Asked(parsed.GetRequiredValue(Run), prompt, parsed.GetValue(Chat), Usage.AtLeast(parsed, Texts, 1), parsed);
     }
+
+    private static GenerationOptions OptionsOf(ParseResult parsed, GenerationOptions defaults) => defaults with
+    {
+        Tokens = parsed.GetValue(Tokens) ?? defaults.Tokens,
+        Temperature = parsed.GetValue(Temperature) ?? defaults.Temperature,
+        TopK = parsed.GetValue(TopK) ?? defaults.TopK,
+        TopP = parsed.GetValue(TopP) ?? defaults.TopP,
+        Seed = parsed.GetValue(CommonOptions.Seed),
+    };
 
     private static async Task<int> GenerateAsync(Asked asked, CancellationToken cancellationToken)
     {
-        (string directory, string prompt, GenerationOptions options, int count, bool json) = asked;
+        if (await TryPretrainedAsync(asked)) return 0;
+        string directory = asked.Directory;
         StoredFormat.RunDirectory.CheckFolder(directory);
         (Workload workload, string modelName) = ReadConfiguration(directory);
+        if (asked.IsChat) throw new UsageException($"--chat needs a chat template, which {modelName} does not have");
         string file = Path.Combine(directory, ModelFolder.WeightsFile);
         if (!File.Exists(file))
         {
@@ -75,25 +87,61 @@ internal static class GenerateCommand
         using nn.Module<Tensor, Tensor> model = workload.CreateModel(modelName, 0);
         SafeTensors.Load(file, model);
         LanguageOptions language = workload.Language!;
-        var generator = new TextGenerator(model, TextTokenizer.Create(language.Tokenizer!), language.Context!.Value);
+        var tokenizer = TextTokenizer.Create(language.Tokenizer!);
+        Print(asked, new TextGenerator(model, tokenizer, language.Context!.Value), tokenizer.Encode(asked.Prompt), Defaults);
+        return 0;
+    }
 
+    /// <returns>False if the folder holds no pretrained or fine-tuned model.</returns>
+    private static async Task<bool> TryPretrainedAsync(Asked asked)
+    {
+        try
+        {
+            if (PretrainedModel.Find(asked.Directory) is not { } pretrained) return false;
+            if (pretrained.Family == ModelFamily.Bert)
+            {
+                throw new UsageException($"{asked.Directory} holds BERT, which cannot generate text: run a classifier with skein predict");
+            }
+
+            PretrainedTokenizer tokenizer = pretrained.Tokenizer;
+            IReadOnlyList<int> prompt = asked.IsChat
+                ? tokenizer.Encode(ChatTemplate.Of(pretrained).Render([new("user", asked.Prompt)], addGenerationPrompt: true), false)
+                : tokenizer.Encode(asked.Prompt);
+            if (prompt.Count == 0 || prompt.Count > pretrained.Context)
+            {
+                throw new UsageException($"--prompt has {prompt.Count} tokens, but the model takes from 1 to {pretrained.Context}");
+            }
+
+            GenerationOptions defaults = pretrained.ReadGenerationOptions();
+            await LibTorchFetch.EnsureLoadedAsync();
+            using nn.Module<Tensor, Tensor> model = pretrained.CreateLanguageModel();
+            Print(asked, new TextGenerator(model, tokenizer, pretrained.Context), prompt, defaults);
+            return true;
+        }
+        catch (Exception error) when (error is InvalidDataException or FileNotFoundException or FormatException)
+        {
+            throw new UsageException(Messages.Describe(error));
+        }
+    }
+
+    private static void Print(Asked asked, TextGenerator generator, IReadOnlyList<int> prompt, GenerationOptions defaults)
+    {
         long start = Stopwatch.GetTimestamp();
-        IReadOnlyList<string> texts = generator.Generate(prompt, options, count);
+        IReadOnlyList<string> texts = generator.Generate(prompt, OptionsOf(asked.Parsed, defaults), asked.Texts);
         double seconds = Stopwatch.GetElapsedTime(start).TotalSeconds;
-        Console.WriteLine(json
+        Console.WriteLine(asked.Parsed.GetValue(CommonOptions.Json)
             ? JsonSerializer.Serialize(
                 new
                 {
-                    Prompt = prompt,
+                    asked.Prompt,
                     Text = texts[0],
                     Texts = texts,
-                    options.Tokens,
+                    Tokens = generator.GeneratedTokens / texts.Count,
                     Seconds = seconds,
-                    TokensPerSecond = texts.Count * options.Tokens / seconds,
+                    TokensPerSecond = generator.GeneratedTokens / seconds,
                 },
                 TrainSummary.Json)
-            : string.Join("\n\n", texts.Select(text => prompt + text)));
-        return 0;
+            : string.Join("\n\n", texts.Select(text => asked.IsChat ? text : asked.Prompt + text)));
     }
 
     /// <summary>Returns the workload and model that the run trained.</summary>
@@ -103,13 +151,20 @@ internal static class GenerateCommand
         if (!File.Exists(path))
         {
             throw new UsageException(
-                $"{directory} is not a run directory (it has no config.json); pass the directory that skein train printed");
+                $"{directory} is neither a run directory nor a Hugging Face model folder (it has no config.json); pass the directory "
+                + "that skein train printed, or a downloaded model");
         }
 
         try
         {
             Configuration run = JsonSerializer.Deserialize<Configuration>(BoundedFile.ReadAllBytes(path), TrainSummary.Json)
                 ?? throw new JsonException("the file is empty");
+            if (run.Workload is null) throw new UsageException($"{path} names neither a 'model_type' nor the workload of a run");
+            if (run.Workload == FineTuningWorkload.Name)
+            {
+                throw new UsageException($"{directory} has no {ModelFolder.Name} folder: the run has not finished training");
+            }
+
             Workload workload = Workload.Find(run.Workload) is { Language: not null } known && run.Language is not null
                 ? known
                 : throw new UsageException(
@@ -124,7 +179,7 @@ internal static class GenerateCommand
         }
     }
 
-    private sealed record Asked(string Directory, string Prompt, GenerationOptions Options, int Texts, bool Json);
+    private sealed record Asked(string Directory, string Prompt, bool IsChat, int Texts, ParseResult Parsed);
 
-    private sealed record Configuration(string Workload, string Model, LanguageOptions? Language);
+    private sealed record Configuration(string? Workload, string Model, LanguageOptions? Language);
 }

@@ -52,8 +52,8 @@ internal static class PretrainedChoice
             ForLora = spec.Lora is not null,
             HasFixedLength = spec.SequenceParallel || spec.Strategy == MeshTraining.Pipeline
                 || (spec.Mesh is { } mesh && Training.MeshShape.Parse(mesh)[Training.MeshShape.Pipeline] > 1),
-            // Moving or casting a model needs its weights.
-            DefersWeights = spec is { Strategy: MeshTraining.Sharded, Zero: null or 3, Device: null or "cpu", Precision: not "bf16" },
+            // Moving a model to another device needs its weights.
+            DefersWeights = spec is { Strategy: MeshTraining.Sharded or MeshTraining.Pipeline or MeshTraining.Mesh, Device: null or "cpu" },
         };
         if (isClassifier)
         {

@@ -106,7 +106,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         JoinedStrategy? job = null;
         try
         {
-            if (options.Precision == "bf16") model.to(ScalarType.BFloat16);
+            if (options.Precision == "bf16") DeferredWeights.Cast(model, ScalarType.BFloat16);
             LoraSettings.Apply(options.Lora, model);
             CompressionSettings.CheckRules(options, model);
             var worker = new Worker(options, place, group, device, model, data.Train);

@@ -14,7 +14,7 @@ public delegate Tensor WeightReader(long start, long count);
 /// <summary>
 /// Leaves parameters in their files until a strategy is attached, like PyTorch's meta device. ZeRO stage 3 then reads only each rank's
 /// shard, and a pipeline only each stage's layers; every other strategy loads them whole. Until then they take no memory and read as NaN,
-/// and the model must not be moved to another device or cast.
+/// and the model must not be moved to another device, or cast other than by <see cref="Cast"/>.
 /// </summary>
 public static class DeferredWeights
 {
@@ -48,6 +48,20 @@ public static class DeferredWeights
             parameter.set_(values);
             Forget(parameter);
         }
+    }
+
+    /// <summary>Casts a model like <c>model.to(dtype)</c>, but keeps its deferred parameters deferred.</summary>
+    public static void Cast(nn.Module model, ScalarType dtype)
+    {
+        ArgumentNullException.ThrowIfNull(model);
+        foreach (Parameter parameter in model.parameters().Where(IsDeferred))
+        {
+            using Tensor element = full([], float.NaN, dtype);
+            using Tensor withheld = element.expand(parameter.shape);
+            ParameterData.Exchange([parameter], [withheld]);
+        }
+
+        model.to(dtype);
     }
 
     internal static bool IsDeferred(Tensor parameter) => Readers.TryGetValue(parameter, out _);

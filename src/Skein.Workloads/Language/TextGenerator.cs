@@ -29,17 +29,24 @@ public sealed class TextGenerator(nn.Module<Tensor, Tensor> model, TextTokenizer
     public IReadOnlyList<string> Generate(string prompt, GenerationOptions options, int count)
     {
         ArgumentException.ThrowIfNullOrEmpty(prompt);
+        return Generate(tokenizer.Encode(prompt), options, count);
+    }
+
+    /// <summary>Generates several continuations of a prompt that is already encoded, such as a rendered conversation.</summary>
+    /// <inheritdoc cref="Generate(string, GenerationOptions, int)"/>
+    public IReadOnlyList<string> Generate(IReadOnlyList<int> prompt, GenerationOptions options, int count)
+    {
+        ArgumentNullException.ThrowIfNull(prompt);
         ArgumentNullException.ThrowIfNull(options);
         ArgumentOutOfRangeException.ThrowIfLessThan(count, 1);
         options.Validate();
         SplitMix64[] random = [.. Enumerable.Range(0, count).Select(text => new SplitMix64(options.Seed, text))];
-        IReadOnlyList<int> start = tokenizer.Encode(prompt);
-        if (start.Count == 0) throw new ArgumentException("the prompt has no tokens: pass the text to continue");
+        if (prompt.Count == 0) throw new ArgumentException("the prompt has no tokens: pass the text to continue");
         int?[] ends = new int?[count];
-        List<int>[] texts = [.. random.Select(_ => (List<int>)[.. start])];
+        List<int>[] texts = [.. random.Select(_ => (List<int>)[.. prompt])];
         using var modes = TrainingModes.Evaluate(model);
         using var noGradient = no_grad();
-        using var cache = new KeyValueCache(Math.Min(context, start.Count + options.Tokens));
+        using var cache = new KeyValueCache(Math.Min(context, prompt.Count + options.Tokens));
         for (int token = 0; token < options.Tokens && ends.Contains(null); token++)
         {
             using var scope = NewDisposeScope();
@@ -57,7 +64,7 @@ public sealed class TextGenerator(nn.Module<Tensor, Tensor> model, TextTokenizer
             }
         }
 
-        return [.. texts.Zip(ends, (text, end) => tokenizer.Continuation(text[..(end ?? text.Count)], start.Count))];
+        return [.. texts.Zip(ends, (text, end) => tokenizer.Continuation(text[..(end ?? text.Count)], prompt.Count))];
     }
 
     /// <summary>

@@ -8,6 +8,8 @@ namespace Skein.Workloads.Pretrained;
 /// <summary>Writes a model's LoRA adapters, and the modules that differ from the base model as a whole, in peft's format.</summary>
 internal sealed class AdapterWriter
 {
+    public const string WeightsFile = "adapter_model.safetensors", ConfigFile = "adapter_config.json";
+
     private const string Prefix = "base_model.model.";
 
     private readonly PretrainedModel source;
@@ -29,7 +31,8 @@ internal sealed class AdapterWriter
         HashSet<string> changed =
         [
             .. writer.Modules.Where(module => module.Stored == ModuleMap.Classifier || !source.Weights.Has(module)
-                || module.Parameters.Any(parameter => trained.Contains($"{module.Own}.{parameter}"))).Select(static module => module.Stored),
+                || module.Parameters.Any(parameter => trained.Contains($"{module.Own}.{parameter}")))
+                .Select(static module => module.Stored),
         ];
         saved = [.. writer.Modules.Where(module => changed.Contains(module.Stored))];
         targets =
@@ -43,8 +46,8 @@ internal sealed class AdapterWriter
     public void Write(string folder) => ExportFolder.Write(folder, source.Folder, staged =>
     {
         using var scope = NewDisposeScope();
-        SafeTensors.Write(Path.Combine(staged, "adapter_model.safetensors"), Tensors());
-        ModelWriter.WriteJson(Path.Combine(staged, "adapter_config.json"), Config());
+        SafeTensors.Write(Path.Combine(staged, WeightsFile), Tensors());
+        ModelWriter.WriteJson(Path.Combine(staged, ConfigFile), Config());
         if (writer.IsClassifier) ModelWriter.WriteJson(Path.Combine(staged, "labels.json"), writer.LabelFields());
         writer.CopyTokenizer(staged);
     });

@@ -3,7 +3,7 @@ using Skein.Collectives.Files;
 
 namespace Skein.Workloads.Pretrained;
 
-/// <summary>Writes a folder atomically. It replaces an earlier export, which a hidden list of its files identifies, and nothing else.</summary>
+/// <summary>Writes a folder atomically. It replaces only an earlier export, known by a hidden list of its files.</summary>
 internal static class ExportFolder
 {
     private const string Manifest = ".skein-export";
@@ -22,8 +22,8 @@ internal static class ExportFolder
 
         string manifest = Path.Combine(path, Manifest);
         HashSet<string> own = File.Exists(manifest) ? [Manifest, .. BoundedFile.ReadLines(manifest)] : [];
-        return new DirectoryInfo(path).EnumerateFileSystemInfos().FirstOrDefault(entry => entry is not FileInfo || !own.Contains(entry.Name))
-            is { } other
+        return new DirectoryInfo(path).EnumerateFileSystemInfos()
+            .FirstOrDefault(entry => entry is not FileInfo || !own.Contains(entry.Name)) is { } other
             ? throw new IOException($"{folder} holds {other.Name}, which is not from an earlier export: choose a new or empty folder")
             : path;
     }

@@ -38,7 +38,8 @@ internal sealed record ModelConfig(string Type, ModelFamily Family, string Archi
             "bert" => new("bert", ModelFamily.Bert, "BertForSequenceClassification", Bert(file)),
             _ => throw file.Invalid(
                 "model_type",
-                $"Skein loads only llama, mistral, qwen2, qwen3, gpt2 and bert{(file.Texts("architectures") is [var named, ..] ? $", not {named}" : "")}"),
+                "Skein loads only llama, mistral, qwen2, qwen3, gpt2 and bert"
+                + (file.Texts("architectures") is [var named, ..] ? $", not {named}" : "")),
         };
         string[] classes = config.Family == ModelFamily.Bert
             ? [config.Architecture, "BertModel", "BertForMaskedLM", "BertForPreTraining"]
@@ -101,8 +102,8 @@ internal sealed record ModelConfig(string Type, ModelFamily Family, string Archi
         int? window = file.Flag("use_sliding_window") == true ? WindowOf(file) : null;
         int first = file.Count("max_window_layers", 0) ?? 28;
         string[]? types = file.Texts("layer_types");
-        if (types is not null
-            && (types.Length != shape.Layers || !types.All(type => type == "full_attention" || (type, window) is ("sliding_attention", not null))))
+        string[] known = window is null ? ["full_attention"] : ["full_attention", "sliding_attention"];
+        if (types is not null && (types.Length != shape.Layers || types.Except(known).Any()))
         {
             throw file.Invalid(
                 "layer_types", $"it must have {shape.Layers} entries of full_attention or, with use_sliding_window, sliding_attention");

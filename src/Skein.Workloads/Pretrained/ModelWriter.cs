@@ -31,7 +31,7 @@ internal sealed class ModelWriter
         labels = options.Labels ?? source.Labels;
         if (IsClassifier && (labels.Count == 0 || labels.Distinct().Count() < labels.Count))
         {
-            throw new ArgumentException($"a classifier needs distinct labels: set {nameof(PretrainedSaveOptions)}.{nameof(options.Labels)}");
+            throw new ArgumentException($"a classifier needs distinct labels: set {nameof(PretrainedSaveOptions)}.Labels");
         }
 
         Modules = ModuleMap.Of(source.Family, IsClassifier ? source.ShapeFor(labels.Count) : source.Config.Shape);
@@ -92,7 +92,7 @@ internal sealed class ModelWriter
             if (!known.TryGetValue(name, out (MappedModule Module, string Parameter) place)) throw Mismatch($"it has {name}");
             if (!missing.Remove(name)) continue;
             (MappedModule module, string parameter) = place;
-            long[] shape = parameter == "bias" ? module.Shape[..1] : module.Shape;
+            long[] shape = module.OwnShape(parameter);
             if (!value.shape.SequenceEqual(shape))
             {
                 throw Mismatch($"{name} has shape [{string.Join(", ", value.shape)}] instead of [{string.Join(", ", shape)}]");
@@ -120,7 +120,7 @@ internal sealed class ModelWriter
         return converted.isfinite().all().item<bool>()
             ? converted.MoveToOuterDisposeScope()
             : throw new ArgumentException(
-                $"{name} has NaN or infinite values in {DtypeName}: the training diverged, the dtype is too narrow, or the model is sharded");
+                $"{name} has NaN or infinite values in {DtypeName}: training diverged, the dtype is too narrow, or the model is sharded");
     }
 
     /// <summary>Returns <c>id2label</c> and <c>label2id</c>.</summary>
@@ -156,7 +156,7 @@ internal sealed class ModelWriter
         config["dtype"] = DtypeName;
         config["torch_dtype"] = DtypeName;
         config.Remove("_name_or_path");
-        if (!IsClassifier) return config;
+        if (!IsClassifier || options.Labels is null) return config;
         foreach (string stale in (string[])["num_labels", "_num_labels", "problem_type"]) config.Remove(stale);
         foreach ((string name, JsonNode? value) in LabelFields()) config[name] = value!.DeepClone();
         return config;

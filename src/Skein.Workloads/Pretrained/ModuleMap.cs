@@ -21,6 +21,9 @@ internal sealed record MappedModule(string Own, string Stored, long[] Shape, boo
     /// <summary>The names of its parameters within the module.</summary>
     public string[] Parameters => HasBias ? ["weight", "bias"] : ["weight"];
 
+    /// <summary>Returns the shape of <c>weight</c> or <c>bias</c> in the <see cref="Gpt"/>.</summary>
+    public long[] OwnShape(string parameter) => parameter == "bias" ? Shape[..1] : Shape;
+
     /// <summary>Returns the shape of <c>weight</c> or <c>bias</c> in the file.</summary>
     public long[] StoredShape(string parameter) =>
         parameter == "bias" ? [Parts * Shape[0]] : IsTransposed ? [Shape[1], Parts * Shape[0]] : Shape;

@@ -1,4 +1,5 @@
 using Skein.Collectives.Files;
+using Skein.Core.Runs;
 using Skein.Training;
 using Skein.Workloads.Language;
 using static TorchSharp.torch;
@@ -66,6 +67,25 @@ public sealed class PretrainedModel
     public static bool IsFolder(string path) =>
         SettingsFile.Read(Path.Combine(path, ConfigFile)).Fields.Any(static field => field.Key is "model_type" or "architectures");
 
+    /// <summary>Opens the model of a fine-tuning run and verifies its checksum, or opens any other Hugging Face folder.</summary>
+    /// <param name="path">A run directory, its model folder, or a Hugging Face folder.</param>
+    /// <returns>Null if the path holds none of these.</returns>
+    /// <exception cref="InvalidDataException">As for <see cref="Open"/>, or the checksum differs.</exception>
+    public static PretrainedModel? Find(string path)
+    {
+        string inRun = Path.Combine(LocalPath.Checked(path), ModelFolder.Name);
+        // A run directory has a config.json of its own.
+        string folder = File.Exists(Path.Combine(path, RunFiles.Metrics)) || IsFolder(inRun) ? inRun : path;
+        if (!IsFolder(folder) && !File.Exists(Path.Combine(folder, AdapterWriter.ConfigFile))) return null;
+        PretrainedModel model = Open(folder);
+        if (File.Exists(Path.Combine(folder, ModelFolder.DescriptionFile)))
+        {
+            TrainedModel.VerifyChecksum(Path.Combine(folder, ModelFolder.WeightsFile), ModelFolder.Describe(folder));
+        }
+
+        return model;
+    }
+
     /// <summary>Reads the configuration and checks the weights' headers against it, without reading values or loading LibTorch.</summary>
     /// <exception cref="FileNotFoundException">The path is not a folder with a <c>config.json</c>.</exception>
     /// <exception cref="InvalidDataException">
@@ -81,15 +101,15 @@ public sealed class PretrainedModel
 
         string problem = File.Exists(folder) ? "is a file: pass the model's folder"
             : !Directory.Exists(folder) ? "does not exist: Skein loads local folders only, so download the model first"
-            : File.Exists(Path.Combine(folder, "adapter_config.json")) ? "holds an adapter only: pass the merged or the base model"
+            : File.Exists(Path.Combine(folder, AdapterWriter.ConfigFile)) ? "holds an adapter only: pass the merged or the base model"
             : Directory.Exists(Path.Combine(folder, "snapshots")) ? "is a hub cache entry: pass one of the folders in its snapshots/"
             : $"is not a Hugging Face model folder: it has no {ConfigFile}";
         throw new FileNotFoundException($"{folder} {problem}");
     }
 
     /// <summary>
-    /// Creates the causal language model in float32 and evaluation mode. It maps token ids (int64, [n, t]) to the logits of each next token,
-    /// [n, t, <see cref="Vocabulary"/>]. Pad on the right. The caller disposes it.
+    /// Creates the causal language model in float32 and evaluation mode. It maps token ids (int64, [n, t]) to the logits of each next
+    /// token, [n, t, <see cref="Vocabulary"/>]. Pad on the right. The caller disposes it.
     /// </summary>
     /// <param name="deferWeights">Whether to leave the weights in their files as <see cref="DeferredWeights"/>.</param>
     /// <exception cref="InvalidDataException">The model is BERT, or a weight is NaN or infinite.</exception>
@@ -113,7 +133,7 @@ public sealed class PretrainedModel
     public IReadOnlyList<string> NewModules(int labels) =>
         [.. ModuleMap.Of(Family, ShapeFor(labels)).Where(module => !Weights.Has(module)).Select(static module => module.Own)];
 
-    /// <summary>Returns the plan that shards the model for <see cref="TensorParallel"/>. The ranks must divide the key-value heads.</summary>
+    /// <summary>Returns the plan for <see cref="TensorParallel"/>, whose number of ranks must divide the key-value heads.</summary>
     public TensorParallelPlan CreateTensorParallelPlan()
     {
         GptConfiguration shape = Config.Shape;
@@ -133,6 +153,10 @@ public sealed class PretrainedModel
     /// <summary>Reads the end-of-sequence tokens, repetition penalty and sampling settings of <c>generation_config.json</c>.</summary>
     /// <exception cref="InvalidDataException">The file has a setting that would change the text and is not implemented.</exception>
     public GenerationOptions ReadGenerationOptions() => GenerationConfig.Read(Folder, file);
+
+    /// <summary>Throws if saving to <paramref name="folder"/> would overwrite other files. Call it before training.</summary>
+    /// <exception cref="IOException">The path is a file or this model's folder, or holds more than an earlier export.</exception>
+    public void CheckOutput(string folder) => ExportFolder.Check(folder, Folder);
 
     /// <summary>
     /// Writes a folder that <c>from_pretrained</c> loads: the weights with any LoRA adapters merged, the configuration and the tokenizer.

@@ -73,7 +73,7 @@ public sealed class PretrainedTokenizer : TextTokenizer
     /// <summary>Returns the id of a token in the vocabulary, such as <c>&lt;|im_end|&gt;</c>; null if there is no such token.</summary>
     public int? IdOf(string token) => file.IdOf(token);
 
-    /// <summary>Encodes a text with the special tokens that the model expects around it, like transformers' <c>tokenizer(text)</c>.</summary>
+    /// <summary>Encodes a text with the special tokens that belong around it, like transformers' <c>tokenizer(text)</c>.</summary>
     /// <inheritdoc cref="Encode(string, bool)" path="/exception"/>
     public override IReadOnlyList<int> Encode(string text) => Encode(text, addSpecialTokens: true);
 

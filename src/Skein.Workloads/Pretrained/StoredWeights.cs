@@ -30,7 +30,8 @@ internal sealed partial class StoredWeights
             if (!Unused().IsMatch(name) && !entries.TryAdd(name, entry)) problems.Add($"they hold {name} under two names");
         }
 
-        if (config.Shape.Encoder is { } encoder && entries.GetValueOrDefault($"{ModuleMap.Classifier}.weight")?.Shape is [> 0 and var rows, _])
+        SafeTensorsEntry? classifier = entries.GetValueOrDefault($"{ModuleMap.Classifier}.weight");
+        if (config.Shape.Encoder is { } encoder && classifier?.Shape is [> 0 and var rows, _])
         {
             Labels = (int)Math.Min(rows, int.MaxValue);
             config = config with { Shape = config.Shape with { Encoder = encoder with { Labels = Labels } } };
@@ -60,18 +61,13 @@ internal sealed partial class StoredWeights
 
     /// <summary>Returns whether the folder has a module's weights. Only BERT's pooler and classifier can be missing.</summary>
     public bool Has(MappedModule module) =>
-        entries.TryGetValue($"{module.Stored}.weight", out SafeTensorsEntry? entry) && entry.Shape.SequenceEqual(module.StoredShape("weight"));
+        entries.GetValueOrDefault($"{module.Stored}.weight")?.Shape.SequenceEqual(module.StoredShape("weight")) == true;
 
     /// <summary>Makes the stored tensors the <see cref="DeferredWeights"/> of a new model.</summary>
     /// <exception cref="InvalidDataException">Tied weights are stored with different values.</exception>
     public void DeferInto(nn.Module model, IReadOnlyList<MappedModule> modules)
     {
-        if (config.Shape.TiesEmbeddings && !AreEqual(entries[embedding], entries[HeadWeight]))
-        {
-            throw new InvalidDataException(
-                $"{HeadWeight} differs from {embedding} in {folder}, but its config.json ties them: set 'tie_word_embeddings' to false");
-        }
-
+        CheckTied();
         Dictionary<string, nn.Module> owners = model.named_modules().ToDictionary();
         foreach (MappedModule module in modules.Where(Has))
         {
@@ -81,6 +77,30 @@ internal sealed partial class StoredWeights
                 DeferredWeights.Defer(parameter, (start, count) => Read(module, entry, start, count));
             }
         }
+    }
+
+    /// <summary>Enumerates the stored parameters under Skein's names. Each is valid until the next.</summary>
+    /// <exception cref="InvalidDataException">Tied weights are stored with different values, or a value is NaN or infinite.</exception>
+    public IEnumerable<(string Name, Tensor Value)> State(IReadOnlyList<MappedModule> modules)
+    {
+        CheckTied();
+        foreach (MappedModule module in modules)
+        {
+            foreach (string name in module.Parameters)
+            {
+                SafeTensorsEntry entry = entries[$"{module.Stored}.{name}"];
+                using Tensor flat = Read(module, entry, 0, entry.Count / module.Parts);
+                using Tensor value = flat.view(module.OwnShape(name));
+                yield return ($"{module.Own}.{name}", value);
+            }
+        }
+    }
+
+    private void CheckTied()
+    {
+        if (!config.Shape.TiesEmbeddings || AreEqual(entries[embedding], entries[HeadWeight])) return;
+        throw new InvalidDataException(
+            $"{HeadWeight} differs from {embedding} in {folder}, but its config.json ties them: set 'tie_word_embeddings' to false");
     }
 
     private static IReadOnlyList<SafeTensorsEntry> List(string folder)
@@ -174,6 +194,7 @@ internal sealed partial class StoredWeights
     }
 
     // Constant buffers that older versions of transformers saved, and BERT's pretraining heads.
-    [GeneratedRegex(@"\.rotary_emb\.inv_freq$|^transformer\.h\.\d+\.attn\.(masked_)?bias$|^bert\.embeddings\.(position|token_type)_ids$|^cls\.")]
+    [GeneratedRegex(
+        @"\.rotary_emb\.inv_freq$|^transformer\.h\.\d+\.attn\.(masked_)?bias$|^bert\.embeddings\.(position|token_type)_ids$|^cls\.")]
     private static partial Regex Unused();
 }

@@ -95,7 +95,8 @@ internal sealed class TokenizerFile
             if (content.Section(stage) is { } step) CheckStep(step);
         }
 
-        static string? SecondOf(JsonNode? merge) => merge is JsonArray and [_, var second] ? second?.ToString() : merge?.ToString().Split(' ')[^1];
+        static string? SecondOf(JsonNode? merge) =>
+            merge is JsonArray and [_, var second] ? second?.ToString() : merge?.ToString().Split(' ')[^1];
     }
 
     private void ReadVocabulary(SettingsFile content, SettingsFile model)
@@ -107,7 +108,10 @@ internal sealed class TokenizerFile
         }
         else if (model.Section("vocab") is { } vocabulary)
         {
-            foreach ((string token, _) in vocabulary.Fields) ids[token] = vocabulary.Count(token, 0) ?? throw vocabulary.Invalid(token, "it needs an id");
+            foreach ((string token, _) in vocabulary.Fields)
+            {
+                ids[token] = vocabulary.Count(token, 0) ?? throw vocabulary.Invalid(token, "it needs an id");
+            }
         }
 
         if (ids.Count == 0) throw model.Invalid("vocab", "a tokenizer needs a vocabulary");

@@ -216,6 +216,12 @@ public sealed class TrainedModel : IDisposable
             }
         }
 
+        VerifyChecksum(weights, description);
+    }
+
+    /// <exception cref="InvalidDataException">The weights are not those that the description was written for.</exception>
+    internal static void VerifyChecksum(string weights, ModelDescription description)
+    {
         if (description.WeightsSha256 is { } expected && ModelFiles.Sha256(weights) != expected)
         {
             throw new InvalidDataException(

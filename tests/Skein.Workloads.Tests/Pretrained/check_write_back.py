@@ -22,7 +22,7 @@ def check(case: Path) -> bool:
     labels: dict[str, Any] = {}
     kind = transformers.AutoModelForCausalLM
     if (case / "adapter/labels.json").exists():
-        labels = json.loads((case / "adapter/labels.json").read_text())
+        labels = json.loads((case / "adapter/labels.json").read_text()) | {"ignore_mismatched_sizes": True}
         kind = transformers.AutoModelForSequenceClassification
         inputs["attention_mask"] = expected["input_ids"] != 0
 

@@ -1,0 +1,70 @@
+using System.CommandLine;
+using System.Text.Json;
+using Skein.Cli.LibTorch;
+using Skein.Core.Units;
+using Skein.Workloads;
+using Skein.Workloads.Pretrained;
+using static TorchSharp.torch;
+
+namespace Skein.Cli.Export;
+
+/// <summary><c>skein export --format huggingface|peft</c>: writes a fine-tuned model or its adapter as a folder.</summary>
+internal static class FolderExport
+{
+    public const string HuggingFace = "huggingface", Peft = "peft";
+
+    public static readonly Option<string?> Dtype = NewOption.Text(
+        "--dtype", "TYPE", "Weights of --format huggingface: fp32, or the smaller bf16 or fp16, which change the logits [default: fp32]");
+
+    private static readonly Dictionary<string, ScalarType> Dtypes = new()
+    {
+        ["fp32"] = ScalarType.Float32,
+        ["bf16"] = ScalarType.BFloat16,
+        ["fp16"] = ScalarType.Float16,
+    };
+
+    public static async Task<int> RunAsync(ParseResult parsed, string path, string output, string format)
+    {
+        string dtype = Usage.OneOf("dtype", parsed.GetValue(Dtype) ?? "fp32", Dtypes.Keys);
+        try
+        {
+            PretrainedModel model = PretrainedModel.Find(path) ?? throw new UsageException(
+                $"{path} holds a model of '{ModelFolder.Describe(path).Architecture.Workload}', but --format {format} needs one that was "
+                + "fine-tuned from a Hugging Face folder: export it as ONNX instead");
+            try
+            {
+                model.CheckOutput(output);
+            }
+            catch (IOException error)
+            {
+                throw new UsageException(error.Message);
+            }
+
+            if (format == Peft)
+            {
+                PretrainedExporter.ExportAdapter(model, output);
+            }
+            else
+            {
+                await LibTorchFetch.EnsureLoadedAsync();
+                PretrainedExporter.ExportModel(model, output, Dtypes[dtype]);
+            }
+        }
+        catch (Exception error) when (error is InvalidDataException or FileNotFoundException or ArgumentException)
+        {
+            throw new UsageException(Messages.Describe(error));
+        }
+
+        if (dtype != "fp32") Console.Error.WriteLine($"note: rounding to {dtype} changes the logits, and can erase a small update");
+        var folder = new DirectoryInfo(output);
+        FileInfo[] files = [.. folder.GetFiles().Where(static file => file.Name[0] != '.').OrderBy(static file => file.Name)];
+        IEnumerable<string> paths = files.Select(static file => file.FullName);
+        long bytes = files.Sum(static file => file.Length);
+        Console.WriteLine(parsed.GetValue(CommonOptions.Json)
+            ? JsonSerializer.Serialize(
+                new { Output = folder.FullName, Format = format, Dtype = dtype, Bytes = bytes, Files = paths },
+                TrainSummary.Json)
+            : $"wrote {output} ({Quantity.FormatBytes(bytes)}): {string.Join(", ", files.Select(static file => file.Name))}");
+        return ExitCodes.Done;
+    }
+}
