@@ -33,6 +33,7 @@
     - href: how-to/shrink-a-model.md
     - href: how-to/train-a-language-model.md
     - href: how-to/lora-and-mixed-precision.md
+    - href: how-to/fine-tune.md
     - href: how-to/choose-a-strategy.md
     - href: how-to/run-on-a-cluster.md
     - href: how-to/compress-gradients.md

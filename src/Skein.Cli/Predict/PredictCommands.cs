@@ -8,6 +8,7 @@ using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Export;
 using Skein.Workloads;
+using Skein.Workloads.FineTuning;
 
 namespace Skein.Cli.Predict;
 
@@ -35,7 +36,7 @@ internal static class PredictCommands
     {
         var command = new Command("predict", "Write a trained model's predictions for new data") { Model, Data, Output, Workers, Copy };
         foreach (Option option in TableFlags.Layout.Append(CheckpointPlace.Endpoint)) command.Add(option);
-        command.SetAction(static (parsed, _) => RunAsync(parsed, (predictor, data, options) =>
+        command.SetAction(static (parsed, _) => RunAsync(parsed, OpenAsync, (predictor, data, options) =>
         {
             string output = parsed.GetRequiredValue(Output);
             string[] copied =
@@ -50,20 +51,51 @@ internal static class PredictCommands
     {
         var command = new Command("evaluate", "Measure a trained model on labeled data") { Model, Data, Workers };
         foreach (Option option in TableFlags.All.Append(CheckpointPlace.Endpoint)) command.Add(option);
-        command.SetAction(static (parsed, _) => RunAsync(parsed, (predictor, data, options) =>
-        {
-            Evaluation result = predictor.Evaluate(data, options);
-            if (result.RowsWithUnknownLabel > 0)
-            {
-                Console.Error.WriteLine($"warning: {result.RowsWithUnknownLabel} row(s) have unknown labels, which count as wrong");
-            }
-
-            IReadOnlyDictionary<string, double> metrics = result.Metrics(), baseline = result.BaselineMetrics();
-            return (
-                new { result.Rows, Metrics = metrics, BaselineMetrics = baseline, result.RowsWithUnknownLabel },
-                MetricTable.Format($"{result.Rows:N0} rows", metrics, baseline));
-        }));
+        command.SetAction(static (parsed, _) => IsFineTunedLanguageModel(parsed.GetRequiredValue(Model))
+            ? RunAsync(parsed, static (model, _) => LoadAsync(model), EvaluateLanguage)
+            : RunAsync(parsed, OpenAsync, Evaluate));
         return command;
+    }
+
+    private static (object Json, string Text) Evaluate(Predictor predictor, string data, PredictionOptions options)
+    {
+        Evaluation result = predictor.Evaluate(data, options);
+        if (result.RowsWithUnknownLabel > 0)
+        {
+            Console.Error.WriteLine($"warning: {result.RowsWithUnknownLabel} row(s) have unknown labels, which count as wrong");
+        }
+
+        IReadOnlyDictionary<string, double> metrics = result.Metrics(), baseline = result.BaselineMetrics();
+        return (
+            new { result.Rows, Metrics = metrics, BaselineMetrics = baseline, result.RowsWithUnknownLabel },
+            MetricTable.Format($"{result.Rows:N0} rows", metrics, baseline));
+    }
+
+    private static (object Json, string Text) EvaluateLanguage(TrainedModel model, string data, PredictionOptions options)
+    {
+        (int rows, long tokens, double loss) = LanguageEvaluation.Of(model, data, options);
+        return (
+            new { Rows = rows, Tokens = tokens, Metrics = new { Loss = loss, Perplexity = Math.Exp(loss) } },
+            $"{rows:N0} sequences, {tokens:N0} tokens: loss {loss:F4}, perplexity {Math.Exp(loss):G4}");
+    }
+
+    private static bool IsFineTunedLanguageModel(string model)
+    {
+        try
+        {
+            return ModelFolder.Describe(model).PreprocessingKind == FineTuningWorkload.Name;
+        }
+        catch (Exception error) when (error is InvalidDataException or FileNotFoundException or ArgumentException)
+        {
+            // It is an exported file, or opening it reports the problem.
+            return false;
+        }
+    }
+
+    private static async Task<TrainedModel> LoadAsync(string model)
+    {
+        await LibTorchFetch.EnsureLoadedAsync();
+        return TrainedModel.Load(model);
     }
 
     private static async Task<Predictor> OpenAsync(string model, Workload? workload)
@@ -82,7 +114,10 @@ internal static class PredictCommands
             : TrainedModel.LoadPredictor(model, workload);
     }
 
-    private static async Task<int> RunAsync(ParseResult parsed, Func<Predictor, string, PredictionOptions, (object Json, string Text)> run)
+    private static async Task<int> RunAsync<TModel>(
+        ParseResult parsed, Func<string, Workload?, Task<TModel>> open,
+        Func<TModel, string, PredictionOptions, (object Json, string Text)> run)
+        where TModel : IDisposable
     {
         int workers = (int)Usage.AtLeast(
             Workers.Name, parsed.GetValue(Workers) ?? Math.Min(Environment.ProcessorCount, MostDefaultWorkers), 1);
@@ -91,10 +126,10 @@ internal static class PredictCommands
         {
             S3Data.Register(parsed.GetValue(CheckpointPlace.Endpoint));
             Workload? workload = Workload.Find(parsed.GetRequiredValue(Data));
-            using Predictor predictor = await OpenAsync(parsed.GetRequiredValue(Model), workload);
+            using TModel model = await open(parsed.GetRequiredValue(Model), workload);
             using var interruption = new Interruption(InterruptGrace);
             if (workload is not null) await Skein.Jobs.ExternalFiles.FetchAsync(workload, interruption.Token);
-            (object json, string text) = run(predictor, parsed.GetRequiredValue(Data), new PredictionOptions
+            (object json, string text) = run(model, parsed.GetRequiredValue(Data), new PredictionOptions
             {
                 Workers = workers,
                 Table = table,

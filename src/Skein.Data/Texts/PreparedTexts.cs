@@ -79,7 +79,8 @@ public sealed class PreparedTexts
         if (ignored.Contains(target)) throw new ArgumentException($"the target '{target}' is among the ignored columns");
         string[] others = [.. table.ColumnNames.Except([target, .. ignored])];
         if (others.Length == 0) throw new InvalidDataException($"{table.Name} has no text column beside the target '{target}'");
-        string[] texts = [.. task.ColumnTypes.Where(static c => c.Value == ColumnType.Text).Select(c => table.GetColumn(c.Key)).Intersect(others)];
+        string[] texts =
+            [.. task.ColumnTypes.Where(static c => c.Value == ColumnType.Text).Select(c => table.GetColumn(c.Key)).Intersect(others)];
         if (texts.Length == 0)
         {
             texts = others.Length == 1 ? others :

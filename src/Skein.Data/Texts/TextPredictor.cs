@@ -21,7 +21,9 @@ public sealed class TextPredictor(string column, Target target, Func<IReadOnlyLi
     public RowPrediction Predict(string text)
     {
         float[] row = predict([text]);
-        return target.IsClassification && target.Decide(row) is var label ? new(target.Labels[label], row[label], row) : new(null, row[0], []);
+        return target.IsClassification && target.Decide(row) is var label
+            ? new(target.Labels[label], row[label], row)
+            : new(null, row[0], []);
     }
 
     /// <inheritdoc/>

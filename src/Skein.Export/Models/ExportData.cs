@@ -23,7 +23,8 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
     /// <exception cref="InvalidDataException">The calibration data is empty, or does not fit the model.</exception>
     public static async Task<ExportData> LoadAsync(TrainedModel model, InputFormat format, ModelExportOptions options)
     {
-        long passes = format is TokenFormat or TextFormat ? format.Width : 1, parameters = model.Module.parameters().Sum(static one => one.numel());
+        long passes = format is TokenFormat or TextFormat ? format.Width : 1;
+        long parameters = model.Module.parameters().Sum(static one => one.numel());
         // A lookup in a large table of embeddings costs nothing.
         long work = format is ImageFormat or TokenFormat or TextFormat ? Math.Max(1, parameters * passes) : 1;
         int limit = (int)Math.Clamp(Math.Min(MostValues / format.Width, MostWork / work), FewestRows, MostRows);

@@ -56,11 +56,13 @@ internal sealed class TextFormat(ModelDescription description, string? folder) :
         Table table = Table.Open(data);
         TargetReader? targets = table.FindColumn(target.Name) is null ? null : new(target);
         List<LabeledText> rows = [];
-        foreach (TableBatch batch in table.Read([new(preprocessing.Column, ColumnKind.Text), .. targets is null ? [] : new[] { targets.Spec }]))
+        var text = new ColumnSpec(preprocessing.Column, ColumnKind.Text);
+        foreach (TableBatch batch in table.Read(targets is null ? [text] : [text, targets.Spec]))
         {
             cancellationToken.ThrowIfCancellationRequested();
             double[] truth = targets?.Read(batch[1]) ?? new double[batch.RowCount];
-            rows.AddRange(truth.Select((value, row) => new LabeledText(batch[0].Texts[row] ?? "", value)).Where(static r => !double.IsNaN(r.Target)));
+            rows.AddRange(truth.Select((value, row) => new LabeledText(batch[0].Texts[row] ?? "", value))
+                .Where(static row => !double.IsNaN(row.Target)));
         }
 
         return Task.FromResult(ToBatches(rows, limit, hasTruth: targets is not null));
@@ -86,14 +88,15 @@ internal sealed class TextFormat(ModelDescription description, string? folder) :
     [
         new(
             TokenizerFile, File.ReadAllBytes(Path.Combine(modelFolder, TokenizerFile)),
-            $"standard ONNX operators cannot tokenize, so the file takes a Hugging Face tokenizer's output of up to {preprocessing.Context} "
-            + "tokens (skein predict tokenizes for you)"),
+            "standard ONNX operators cannot tokenize, so the file takes a Hugging Face tokenizer's output of up to "
+            + $"{preprocessing.Context} tokens (skein predict tokenizes for you)"),
     ];
 
     public override Predictor CreatePredictor(OnnxModel model)
     {
         var encoder = TextEncoder.Open(Path.ChangeExtension(model.Name, TokenizerFile), preprocessing);
-        return new TextPredictor(preprocessing.Column, target, texts => ModelGraph.Predict(model, Feed(encoder.Encode(texts)), target), model);
+        return new TextPredictor(
+            preprocessing.Column, target, texts => ModelGraph.Predict(model, Feed(encoder.Encode(texts)), target), model);
     }
 
     private Dictionary<string, OnnxTensor> Feed((long[] Values, int Length) encoded)

@@ -1,4 +1,5 @@
 using Skein.Collectives.Files;
+using Skein.Core.Runs;
 using Skein.Data.Texts;
 using Skein.Workloads;
 using Skein.Workloads.FineTuning;
@@ -18,9 +19,7 @@ internal static class PretrainedChoice
     {
         if (model is null) return null;
         // A folder named like a built-in model, such as gpt2, counts only if it has a model in it.
-        bool isPath = model.AsSpan().ContainsAny("./\\") || File.Exists(Path.Combine(model, "config.json"))
-            || (Directory.Exists(model) && Directory.EnumerateFiles(model).Any(static file => Path.GetExtension(file) is ".pth" or ".safetensors"));
-        if (!isPath) return null;
+        if (!model.AsSpan().ContainsAny("./\\") && !HoldsModel(model)) return null;
         string path = Usage.Of(() => Absolute(LocalPath.Checked(model, "--model"))), ofRun = Path.Combine(path, ModelFolder.Name);
         return File.Exists(Path.Combine(ofRun, ModelFolder.DescriptionFile)) ? ofRun : path;
     }
@@ -46,6 +45,7 @@ internal static class PretrainedChoice
                 : $"a {model.ModelType} model learns from text, prompts and completions, or messages; to classify text, use a BERT model"));
         }
 
+        if (isClassifier && spec.SequenceParallel) throw new UsageException("--sequence-parallel does not work with BERT: remove it");
         var options = new FineTuningOptions
         {
             Context = spec.Context,
@@ -83,6 +83,12 @@ internal static class PretrainedChoice
             throw new UsageException(error.Message);
         }
     }
+
+    private static bool HoldsModel(string folder) => File.Exists(Path.Combine(folder, RunFiles.Job))
+        // Run directories are often named after the built-in model that they trained.
+        ? File.Exists(Path.Combine(folder, ModelFolder.Name, "config.json"))
+        : Directory.Exists(folder) && Directory.EnumerateFiles(folder)
+            .Any(static file => Path.GetExtension(file) is ".pth" or ".safetensors" or ".bin");
 
     private static string Absolute(string path) => Path.TrimEndingDirectorySeparator(Path.GetFullPath(path));
 }

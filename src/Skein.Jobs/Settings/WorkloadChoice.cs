@@ -39,7 +39,8 @@ public static class WorkloadChoice
 
         if (!namesData && Directory.Exists(spec.Model) && workload.Models.All(known => known.Name != spec.Model))
         {
-            throw new UsageException($"--model {spec.Model} is fine-tuned on your own data, and {workload.Name} is a workload: name a file");
+            throw new UsageException(
+                $"--model {spec.Model} is fine-tuned on your own data, and {workload.Name} is a workload: name a file");
         }
 
         string model = ModelOf(workload, spec);

@@ -1,3 +1,4 @@
+using System.Text.Json.Nodes;
 using Skein.Workloads.FineTuning.Jinja;
 using Skein.Workloads.Pretrained;
 
@@ -30,7 +31,8 @@ public sealed class ChatTemplate
         this.folder = folder;
         this.specialTokens = specialTokens.Where(static token => token.Text is not null)
             .ToDictionary(static token => token.Name, static object? (token) => token.Text);
-        template = Refusing(() => new JinjaTemplate(text.Length <= LongestTemplate ? text : throw new NotSupportedException("it is over 1 MiB")));
+        if (text.Length > LongestTemplate) throw Unsupported($"it has more than {LongestTemplate:N0} characters");
+        template = Refusing(() => new JinjaTemplate(text));
     }
 
     /// <summary>Returns the default template of a model.</summary>
@@ -39,12 +41,23 @@ public sealed class ChatTemplate
     {
         ArgumentNullException.ThrowIfNull(model);
         PretrainedTokenizer tokenizer = model.Tokenizer;
+        SettingsFile config = SettingsFile.Read(Path.Combine(model.Folder, PretrainedTokenizer.ConfigFile));
+        SettingsFile special = SettingsFile.Read(Path.Combine(model.Folder, "special_tokens_map.json"));
         return new(
             tokenizer.ChatTemplate ?? throw new InvalidDataException(
                 $"{model.Folder} has no chat template, so the format of a conversation is unknown: use an instruction-tuned model, add a "
                 + "chat_template.jinja to the folder, or train on 'prompt' and 'completion'"),
-            model.Folder, ("bos_token", tokenizer.BosToken?.Text), ("eos_token", tokenizer.EosToken?.Text),
-            ("pad_token", tokenizer.PadToken?.Text));
+            model.Folder, Token("bos_token", tokenizer.BosToken), Token("eos_token", tokenizer.EosToken), Token("pad_token"),
+            Token("unk_token"), Token("sep_token"), Token("cls_token"), Token("mask_token"));
+
+        // A template sees only the tokenizer's own tokens, not the ids in config.json. The classes of particular models have defaults.
+        (string, string?) Token(string name, SpecialToken? usual = null)
+        {
+            bool hasDefault = !config.Fields.ContainsKey(name)
+                && config.Text("tokenizer_class") is not ("PreTrainedTokenizerFast" or "TokenizersBackend");
+            JsonNode? named = config[name] ?? special[name];
+            return (name, (named is JsonObject fields ? fields["content"] : named)?.ToString() ?? (hasDefault ? usual?.Text : null));
+        }
     }
 
     /// <summary>Returns a conversation as text, with its special tokens spelled out. Encode it without adding any.</summary>
@@ -52,15 +65,19 @@ public sealed class ChatTemplate
     /// <param name="addGenerationPrompt">Whether to end with the text that starts an answer.</param>
     /// <exception cref="FormatException">The template rejects the conversation, for example for the order of its roles.</exception>
     /// <exception cref="InvalidDataException">The template uses an operation that is not supported.</exception>
-    public string Render(IEnumerable<ChatMessage> messages, bool addGenerationPrompt = false) => Refusing(() => template.Render(new(specialTokens)
+    public string Render(IEnumerable<ChatMessage> messages, bool addGenerationPrompt = false)
     {
-        ["messages"] = messages.Select(static object? (message) =>
-            new Dictionary<string, object?> { ["role"] = message.Role, ["content"] = message.Content }).ToList(),
-        ["add_generation_prompt"] = addGenerationPrompt,
-        ["tools"] = null,
-        ["documents"] = null,
-        [JinjaFunctions.Today] = true,
-    }));
+        var variables = new Dictionary<string, object?>(specialTokens)
+        {
+            ["messages"] = messages.Select(static object? (message) =>
+                new Dictionary<string, object?> { ["role"] = message.Role, ["content"] = message.Content }).ToList(),
+            ["add_generation_prompt"] = addGenerationPrompt,
+            ["tools"] = null,
+            ["documents"] = null,
+            [JinjaFunctions.Today] = true,
+        };
+        return Refusing(() => template.Render(variables));
+    }
 
     /// <summary>
     /// Renders a conversation, and finds what a model generates in it: each answer from the end of the generation prompt to the end of

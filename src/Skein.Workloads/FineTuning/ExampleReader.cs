@@ -40,7 +40,7 @@ internal sealed class ExampleReader
         if (names is not null) return;
         throw new InvalidDataException(
             $"a language model learns from the column 'messages', from 'prompt' and 'completion', or from 'text', but {table.Name} has "
-            + $"{NameLookup.List(table.ColumnNames)}: rename them");
+            + $"{NameLookup.List(table.ColumnNames)}: rename them, or pass plain text as one .txt file");
     }
 
     /// <summary>One of the constants. Prompts and completions may also be lists of messages.</summary>
@@ -100,6 +100,11 @@ internal sealed class ExampleReader
             throw new FormatException($"message {number} has '{field}', which is not supported");
         }
 
+        if (message.TryGetProperty("weight", out JsonElement weight) && weight.GetRawText() is not ("1" or "1.0" or "null"))
+        {
+            throw new FormatException($"message {number} has a 'weight' other than 1, which is not supported");
+        }
+
         string role = Text("role", "from") switch { "human" => ChatTemplate.User, "gpt" => ChatTemplate.Assistant, var other => other };
         // Many templates drop a message of an unknown role without an error.
         return role is "system" or ChatTemplate.User or ChatTemplate.Assistant or "tool"
@@ -115,7 +120,8 @@ internal sealed class ExampleReader
 
     private Example Parse(TableBatch batch, int row)
     {
-        string[] cells = [.. names.Select((name, at) => batch[at].Texts[row] ?? throw new FormatException($"'{name}' is missing or empty"))];
+        string[] cells =
+            [.. names.Select((name, at) => batch[at].Texts[row] ?? throw new FormatException($"'{name}' is missing or empty"))];
         if (batch.Columns.Count > names.Length && batch.Columns[^1].Texts[row] is not (null or "[]"))
         {
             throw new FormatException($"it has '{Tools}', which are not supported");

@@ -14,7 +14,7 @@ public sealed record FineTuningOptions
     /// <summary>Whether the default learning rate is to suit LoRA adapters. It does not add them.</summary>
     public bool ForLora { get; init; }
 
-    /// <summary>Whether to pad every batch to the same length, as pipelines need. By default a batch is as long as its longest sample.</summary>
+    /// <summary>Whether to pad every batch to the same length, as pipelines need. By default each has its longest sample's.</summary>
     public bool HasFixedLength { get; init; }
 
     /// <summary>Whether models leave their weights in the files, so that ZeRO stage 3 reads only each rank's shard.</summary>
@@ -31,7 +31,7 @@ public sealed record LanguageData(string Path)
     /// <summary>Separate data of the same kind for the final loss. Null holds out part of <see cref="Path"/>.</summary>
     public string? TestData { get; init; }
 
-    /// <summary>The share to hold out if there is no test data, above 0 and below 1: random rows, or the end of a text. Default 0.1.</summary>
+    /// <summary>The share to hold out without test data, above 0 and below 1: random rows, or the end of a text. Default 0.1.</summary>
     public double? ValidationSplit { get; init; }
 
     /// <summary>Selects the held-out rows.</summary>

@@ -15,9 +15,10 @@ public static class FineTuningWorkload
     /// <summary>The name of the workloads, and of the architecture in <c>model.json</c>.</summary>
     public const string Name = "pretrained";
 
+    private const string AllLinear = "all-linear";
     private const int UsualContext = 512, LanguageBatch = 8, ClassifierBatch = 32, FewestSteps = 200, MostEpochs = 20, MostWarmup = 100;
 
-    /// <summary>Returns the workload that fine-tunes a causal language model. The loss is the mean over the tokens that are learned.</summary>
+    /// <summary>Returns the workload that fine-tunes a causal language model. The loss is the mean over the learned tokens.</summary>
     /// <param name="model">A model of the Llama family, or GPT-2.</param>
     /// <param name="data">Plain text, documents, prompts with completions, or conversations.</param>
     /// <param name="options">Null for the defaults.</param>
@@ -26,7 +27,7 @@ public static class FineTuningWorkload
     {
         ArgumentNullException.ThrowIfNull(model);
         ArgumentNullException.ThrowIfNull(data);
-        if (model.Family == ModelFamily.Bert) throw new ArgumentException($"{model.Folder} holds BERT, which is not a causal language model");
+        if (model.Family == ModelFamily.Bert) throw new ArgumentException($"{model.Folder} holds BERT, not a causal language model");
         options ??= new();
         int context = ContextOf(model, options), width = model.Config.Shape.Width;
         // Wider models need smaller steps: 1e-5 for 7B parameters, or 2e-4 with adapters.
@@ -35,11 +36,15 @@ public static class FineTuningWorkload
         {
             Loss = static (logits, labels) => nn.functional.cross_entropy(logits.flatten(0, 1).to(float32), labels.flatten()),
             Objective = new Objective(static (logits, labels) => LossSum.CrossEntropy(logits, labels)),
+            // Like peft's all-linear, without the output projection.
+            ConfigureLora = lora =>
+                WithOwnNames(model, lora.Targets is [] or [AllLinear] ? lora with { Targets = ["attention.*", "mlp.*"] } : lora),
         };
         return Deferred(outline, () =>
         {
             var prepared = new PreparedSequences(model, data, context);
-            int? length = FixedLength(options, prepared.Training.Concat(prepared.Test).Select(static one => one.Tokens.Length - 1), context);
+            IEnumerable<int> lengths = prepared.Training.Concat(prepared.Test).Select(static sequence => sequence.Tokens.Length - 1);
+            int? length = FixedLength(options, lengths, context);
             Workload fitted = outline with
             {
                 TokensPerSample = prepared.Training.Average(static sequence => sequence.Tokens.Length - 1.0),
@@ -58,22 +63,24 @@ public static class FineTuningWorkload
     public static Workload ForClassifier(PretrainedModel model, Func<PreparedTexts> prepare, FineTuningOptions? options = null)
     {
         ArgumentNullException.ThrowIfNull(model);
-        if (model.Family != ModelFamily.Bert) throw new ArgumentException($"{model.Folder} holds {model.ModelType}, but a classifier needs BERT");
+        if (model.Family != ModelFamily.Bert) throw new ArgumentException($"{model.Folder} holds {model.ModelType}, not BERT");
         options ??= new();
         int context = ContextOf(model, options);
         // 5e-5 for BERT-base, 2e-4 for MiniLM.
         double full = Math.Clamp(5e-5 * Math.Pow(768.0 / model.Config.Shape.Width, 2), 2e-5, 1e-3);
         var defaults = new Hyperparameters(4, ClassifierBatch, "adamw", options.ForLora ? Math.Min(10 * full, 3e-3) : full);
-        Workload outline = Outline(model, static () => throw new InvalidOperationException("a classifier depends on its data"), defaults) with
+        Workload outline = Outline(model, static () => throw new InvalidOperationException("use the fitted workload"), defaults) with
         {
             Loss = TableModels.Loss,
-            ConfigureLora = lora => lora with { Trainable = [.. lora.Trainable.Union([.. NewPooler(model), "classifier"])] },
+            ConfigureLora = lora =>
+                WithOwnNames(model, lora with { Trainable = [.. lora.Trainable.Union([.. NewPooler(model), "classifier"])] }),
         };
         return Deferred(outline, () =>
         {
             PreparedTexts texts = prepare();
             var encoder = new TextEncoder(model, context);
-            EncodedTexts[] splits = [.. new[] { texts.Training, texts.Validation, texts.Test ?? [] }.Select(rows => encoder.Encode(rows, texts.Target))];
+            EncodedTexts[] splits =
+                [.. new[] { texts.Training, texts.Validation, texts.Test ?? [] }.Select(rows => encoder.Encode(rows, texts.Target))];
             IEnumerable<int> lengths = splits.SelectMany(static split => split.Tokens).Select(static tokens => tokens.Length);
             int? length = FixedLength(options, lengths, context);
             Workload fitted = outline with
@@ -99,6 +106,20 @@ public static class FineTuningWorkload
     // A multiple of 8 suits sequence parallelism.
     private static int? FixedLength(FineTuningOptions options, IEnumerable<int> lengths, int context) =>
         options.HasFixedLength ? Math.Min(context, (lengths.Max() + 7) / 8 * 8) : null;
+
+    // Accepts peft's names, such as q_proj, beside the module's own.
+    private static LoraOptions WithOwnNames(PretrainedModel model, LoraOptions lora)
+    {
+        IReadOnlyList<MappedModule> modules = ModuleMap.Of(model.Family, model.Config.Shape);
+        return lora with { Targets = Translate(lora.Targets.Except([AllLinear])), Trainable = Translate(lora.Trainable) };
+
+        string[] Translate(IEnumerable<string> patterns) =>
+        [
+            .. patterns.SelectMany(pattern => modules
+                .Where(module => $".{module.Stored}".EndsWith($".{pattern}", StringComparison.Ordinal))
+                .Select(static module => module.Own).DefaultIfEmpty(pattern)),
+        ];
+    }
 
     private static IEnumerable<string> NewPooler(PretrainedModel model) =>
         model.NewModules(1).Where(static name => name.EndsWith(".pooler", StringComparison.Ordinal));

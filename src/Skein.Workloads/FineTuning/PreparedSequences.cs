@@ -21,23 +21,26 @@ internal sealed class PreparedSequences
     private readonly List<string> notes = [];
     private ChatTemplate? template;
 
-    /// <exception cref="InvalidDataException">The data is bad or too small, or the model's chat template is missing or unsupported.</exception>
+    /// <exception cref="InvalidDataException">The data is bad or too small, or the chat template is missing or unsupported.</exception>
     public PreparedSequences(PretrainedModel model, LanguageData data, int context)
     {
         (this.model, this.context) = (model, context);
         double fraction = data.ValidationSplit ?? DefaultSplit;
-        if (fraction is not (> 0 and < 1)) throw new ArgumentException($"the validation split is {fraction}: it must be above 0 and below 1");
+        if (fraction is not (> 0 and < 1)) throw new ArgumentException($"the validation split is {fraction}, not between 0 and 1");
         (Format, List<TokenSequence> all) = Read(data.Path, data.Table);
-        (List<TokenSequence> training, List<TokenSequence> test) = data.TestData is { } path ? (all, Read(path, data.Table).Rows)
+        (List<TokenSequence> training, List<TokenSequence> test) = data.TestData == data.Path ? (all, all)
+            : data.TestData is { } path ? (all, Read(path, data.Table).Rows)
             : Format == PlainText ? SplitText(all[0].Tokens, fraction)
             : SplitRows(all, fraction, data.Seed);
         (Training, Test) = ([.. training.SelectMany(Windows)], [.. test.SelectMany(Windows)]);
         if (Training.Count == 0 || Test.Count == 0)
         {
-            throw new InvalidDataException($"{data.Path} is too small to train on one part and test on another: add data, or pass --test-data");
+            throw new InvalidDataException(
+                $"{data.Path} is too small to train on one part and test on another: add data, or pass --test-data");
         }
 
-        long tokens = Training.Sum(static sequence => sequence.Tokens.Length - 1L), learned = Training.Sum(static one => (long)one.LearnedTokens);
+        long tokens = Training.Sum(static sequence => sequence.Tokens.Length - 1L);
+        long learned = Training.Sum(static sequence => (long)sequence.LearnedTokens);
         Report = DataReport.Printable(
         [
             $"{data.Path}: {Training.Count:N0} training and {Test.Count:N0} test sequences of up to {context:N0} tokens",
@@ -55,6 +58,9 @@ internal sealed class PreparedSequences
     public IReadOnlyList<TokenSequence> Test { get; }
 
     public IReadOnlyList<string> Report { get; }
+
+    /// <summary>The lines of the report about skipped and truncated rows.</summary>
+    public IReadOnlyList<string> Notes => notes;
 
     private PretrainedTokenizer Tokenizer => model.Tokenizer;
 

@@ -32,7 +32,8 @@ internal sealed class SequenceDataset : Dataset<(Tensor Features, Tensor Labels)
 
     public override int Count => sequences.Count;
 
-    public static uint ChecksumOf(IEnumerable<int> values) => values.Aggregate(0u, static (sum, value) => BitOperations.Crc32C(sum, (uint)value));
+    public static uint ChecksumOf(IEnumerable<int> values) =>
+        values.Aggregate(0u, static (sum, value) => BitOperations.Crc32C(sum, (uint)value));
 
     public override (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, Device device)
     {
@@ -53,5 +54,6 @@ internal sealed class SequenceDataset : Dataset<(Tensor Features, Tensor Labels)
         return (tensor(inputs, [samples.Length, length], device: device), tensor(labels, [samples.Length, length], device: device));
     }
 
-    protected override EpochOrder Shuffle(long seed, int epoch) => LengthGroups.Shuffle(Count, at => sequences[at].Tokens.Length, seed, epoch);
+    protected override EpochOrder Shuffle(long seed, int epoch) =>
+        LengthGroups.Shuffle(Count, at => sequences[at].Tokens.Length, seed, epoch);
 }

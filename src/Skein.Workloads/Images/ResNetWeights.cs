@@ -116,7 +116,8 @@ public sealed class ResNetWeights
         Add("conv1", "bn1", "layers", 0, [64, 3, 7, 7]);
         foreach ((int index, (int stage, int block, int inputs, int width, int stride)) in layout.Enumerate().Index())
         {
-            (string name, string own, int outputs) = ($"layer{stage + 1}.{block}", $"layers.{StemLayers + index}", width * layout.Expansion);
+            (string name, string own) = ($"layer{stage + 1}.{block}", $"layers.{StemLayers + index}");
+            int outputs = width * layout.Expansion;
             long[][] shapes = layout.HasBottlenecks
                 ? [[width, inputs, 1, 1], [width, width, 3, 3], [outputs, width, 1, 1]]
                 : [[width, inputs, 3, 3], [width, width, 3, 3]];

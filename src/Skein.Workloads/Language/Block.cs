@@ -13,16 +13,16 @@ internal sealed class Block : nn.Module<Tensor, Tensor>
     private readonly SelfAttention attention;
     private readonly nn.Module<Tensor, Tensor> norm2;
     private readonly nn.Module<Tensor, Tensor> mlp;
-    private readonly bool isEncoder;
+    private readonly bool isEncoder, isLast;
 
-    internal Block(GptConfiguration shape, RotaryPositions? rotary, int? window)
+    internal Block(GptConfiguration shape, RotaryPositions? rotary, int? window, bool isLast = false)
         : base(nameof(Block))
     {
         norm1 = Gpt.Norm(shape);
         attention = new SelfAttention(shape, rotary, window);
         norm2 = Gpt.Norm(shape);
         mlp = new FeedForward(shape);
-        isEncoder = shape.Encoder is not null;
+        (isEncoder, this.isLast) = (shape.Encoder is not null, isLast);
         RegisterComponents();
     }
 
@@ -34,7 +34,10 @@ internal sealed class Block : nn.Module<Tensor, Tensor>
         if (!isEncoder) return Rest(input + attention.call(norm1.call(input))).MoveToOuterDisposeScope();
 
         (Tensor states, Tensor mask) = MaskedStates.Split(input);
-        Tensor attended = norm1.call(states + attention.call(input));
+        Tensor sum = states + attention.call(input);
+        // The classifier reads only the first token, which saves most of the last block's work.
+        if (isLast) (sum, mask) = (sum.narrow(1, 0, 1), mask.narrow(1, 0, 1));
+        Tensor attended = norm1.call(sum);
         return MaskedStates.Join(norm2.call(attended + mlp.call(attended)), mask).MoveToOuterDisposeScope();
     }
 

@@ -25,7 +25,8 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
         layers = nn.ModuleList<nn.Module<Tensor, Tensor>>(
         [
             shape.Encoder is null ? new InputLayer(shape, tokens) : new EncoderInput(shape, tokens),
-            .. Enumerable.Range(0, shape.Layers).Select(layer => new Block(shape, rotary, shape.Windows.ElementAtOrDefault(layer))),
+            .. Enumerable.Range(0, shape.Layers)
+                .Select(layer => new Block(shape, rotary, shape.Windows.ElementAtOrDefault(layer), isLast: layer == shape.Layers - 1)),
             shape.Encoder is null ? new OutputLayer(shape, tokens) : new ClassifierLayer(shape),
         ]);
         RegisterComponents();

@@ -153,7 +153,8 @@ internal sealed class JinjaExpression(string[] tokens)
 
         if (Accept("{"))
         {
-            List<(Evaluator Key, Evaluator Value)> entries = Separated("}", () => (Expression(), Accept(":") ? Expression() : throw Unexpected()));
+            List<(Evaluator Key, Evaluator Value)> entries =
+                Separated("}", () => (Expression(), Accept(":") ? Expression() : throw Unexpected()));
             return scope => entries.ToDictionary(entry => JinjaValues.Text(entry.Key(scope)), entry => entry.Value(scope));
         }
 

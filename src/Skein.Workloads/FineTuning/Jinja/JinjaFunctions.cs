@@ -17,7 +17,7 @@ internal static partial class JinjaFunctions
 
     // Python also counts the four ASCII separators as whitespace.
     private static readonly char[] Whitespace =
-        [.. Enumerable.Range(0, 0x3001).Select(static code => (char)code).Where(static c => char.IsWhiteSpace(c) || c is >= '\x1c' and <= ' ')];
+        [.. Enumerable.Range(0, char.MaxValue).Select(static code => (char)code).Where(char.IsWhiteSpace), .. "\u001c\u001d\u001e\u001f"];
 
     public static object? Filter(string name, object? value, JinjaArguments call) => (name, Positional(name, call)) switch
     {
@@ -74,9 +74,10 @@ internal static partial class JinjaFunctions
         _ => throw Unsupported($"the method '{name}'", owner),
     };
 
-    public static object? Call(string name, JinjaArguments call) => (name, name == "namespace" ? call.Positional : Positional(name, call)) switch
+    public static object? Call(string name, JinjaArguments call) => (name, call.Positional) switch
     {
         ("namespace", []) => new JinjaNamespace(call.Named),
+        _ when call.Named.Count > 0 => throw NamedArguments(name),
         ("raise_exception", [var message]) => throw new FormatException(Text(message)),
         ("range", [long stop]) => Range(0, stop, 1),
         ("range", [long start, long stop]) => Range(start, stop, 1),
@@ -96,7 +97,9 @@ internal static partial class JinjaFunctions
     };
 
     private static object?[] Positional(string name, JinjaArguments call) =>
-        call.Named.Count == 0 ? call.Positional : throw new NotSupportedException($"it calls '{name}' with named arguments");
+        call.Named.Count == 0 ? call.Positional : throw NamedArguments(name);
+
+    private static NotSupportedException NamedArguments(string name) => new($"it calls '{name}' with named arguments");
 
     private static char[] Trimmed(JinjaArguments call) => call.Positional is [string characters]
         ? characters.Length > 0 && !characters.Any(char.IsSurrogate) ? [.. characters] : throw Unsupported("this strip", characters)

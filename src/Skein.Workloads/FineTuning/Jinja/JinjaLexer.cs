@@ -64,7 +64,7 @@ internal static partial class JinjaLexer
             }
 
             Match token = Token().Match(source, at);
-            if (!token.Success) throw new NotSupportedException(rest.IsEmpty ? "a tag is not closed" : $"a tag has the character {rest[0]}");
+            if (!token.Success) throw new NotSupportedException(rest.IsEmpty ? "a tag is not closed" : $"a tag has a stray {rest[0]}");
             braces += token.Value switch { "{" => 1, "}" => -1, _ => 0 };
             tokens.Add(token.Value);
             at += token.Length;
@@ -74,7 +74,8 @@ internal static partial class JinjaLexer
     [GeneratedRegex(@"\{[{%#][-+]?")]
     private static partial Regex Opening();
 
-    [GeneratedRegex("""\G(?:[A-Za-z_][A-Za-z_0-9]*|[0-9]+|'(?>[^'\\]+|\\[\s\S])*'|"(?>[^"\\]+|\\[\s\S])*"|[=!<>]=|//|[-+*/%~|.,:()\[\]{}<>=])""")]
+    [GeneratedRegex(@"\G(?:[A-Za-z_][A-Za-z_0-9]*|[0-9]+|"
+        + """'(?>[^'\\]+|\\[\s\S])*'|"(?>[^"\\]+|\\[\s\S])*"|[=!<>]=|//|[-+*/%~|.,:()\[\]{}<>=])""")]
     private static partial Regex Token();
 
     [GeneratedRegex(@"\\(?:u[0-9a-fA-F]{4}|x[0-9a-fA-F]{2}|[\s\S])")]

@@ -132,7 +132,7 @@ internal sealed class JinjaScope(Dictionary<string, object?> variables, JinjaSco
 
     public object? this[string name]
     {
-        get => variables.TryGetValue(name, out object? value) ? value : parent is null ? Missing(name) : parent[name];
+        get => variables.TryGetValue(name, out object? value) ? value : parent is null ? JinjaValues.Undefined : parent[name];
         set => variables[name] = value;
     }
 
@@ -145,9 +145,4 @@ internal sealed class JinjaScope(Dictionary<string, object?> variables, JinjaSco
         JinjaValues.CheckLength((long)Output.Length + text.Length);
         Output.Append(text);
     }
-
-    // transformers defines every special token that the tokenizer has, so an empty text could differ from its result.
-    private static object Missing(string name) => name is "unk_token" or "sep_token" or "cls_token" or "mask_token"
-        ? throw new NotSupportedException($"it uses the variable '{name}'")
-        : JinjaValues.Undefined;
 }

@@ -1,0 +1,117 @@
+"""Measures fine-tuning: tokens per second against transformers with peft, and the accuracy on Banking77.
+
+Usage: python benchmarks/fine-tune.py speed MINILM [--skein COMMAND] [--steps N]
+       python benchmarks/fine-tune.py accuracy MINILM BANKING77 [--skein COMMAND] [-- OPTIONS OF SKEIN TRAIN]
+
+speed needs torch, transformers and peft. Both sides train on one thread, on batches of the same shape, with AdamW and clipping; the
+figure is tokens per second of CPU time, from the median step.
+"""
+
+import argparse
+import json
+import os
+import random
+import statistics
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+from typing import Any
+
+WARM_UP = 3
+RANK = 8
+WORDS = ["card", "money", "lost", "where", "is", "my", "new", "bank", "pay", "late", "why", "the", "account", "fee", "not", "can"]
+
+
+def train(skein: str, arguments: list[str]) -> tuple[dict[str, Any], list[dict[str, Any]]]:
+    """Runs skein train, and returns its summary and rank 0's steps."""
+    with tempfile.TemporaryDirectory() as run:
+        command = [skein, "train", *arguments, "--run-dir", run, "--json"]
+        output = subprocess.run(command, env=os.environ | {"OMP_NUM_THREADS": "1"}, stdout=subprocess.PIPE, text=True, check=True).stdout
+        lines = [json.loads(line) for line in Path(run, "metrics.jsonl").read_text().splitlines()]
+        return json.loads(output.splitlines()[-1]), [line for line in lines if "cpu_seconds" in line]
+
+
+def make_llama(folder: Path) -> None:
+    """Writes a random Llama of 5 M parameters with a tokenizer of whole words."""
+    import tokenizers
+    import transformers
+
+    words = tokenizers.Tokenizer(tokenizers.models.WordLevel({word: at for at, word in enumerate(["</s>", *WORDS])}, "</s>"))
+    words.pre_tokenizer = tokenizers.pre_tokenizers.Whitespace()
+    transformers.PreTrainedTokenizerFast(tokenizer_object=words, eos_token="</s>").save_pretrained(folder)
+    config = transformers.LlamaConfig(
+        vocab_size=4096, hidden_size=256, intermediate_size=688, num_hidden_layers=4, num_attention_heads=4, num_key_value_heads=2)
+    transformers.LlamaForCausalLM(config).save_pretrained(folder)
+
+
+def peer_seconds(folder: Path, shape: tuple[int, int], classifies: bool, lora: bool, steps: int) -> float:
+    import peft
+    import torch
+    import transformers
+
+    torch.set_num_threads(1)
+    if classifies:
+        model = transformers.AutoModelForSequenceClassification.from_pretrained(folder, num_labels=2)
+    else:
+        model = transformers.AutoModelForCausalLM.from_pretrained(folder, use_cache=False)
+    if lora:
+        task = "SEQ_CLS" if classifies else "CAUSAL_LM"
+        model = peft.get_peft_model(model, peft.LoraConfig(r=RANK, lora_alpha=2 * RANK, target_modules="all-linear", task_type=task))
+    parameters = [parameter for parameter in model.train().parameters() if parameter.requires_grad]
+    optimizer = torch.optim.AdamW(parameters, 1e-4, fused=True)
+    seconds = []
+    for _ in range(steps):
+        ids = torch.randint(1, 4096, shape)
+        start = time.process_time()
+        labels = torch.randint(2, shape[:1]) if classifies else ids
+        model(input_ids=ids, attention_mask=torch.ones_like(ids), labels=labels).loss.backward()
+        torch.nn.utils.clip_grad_norm_(parameters, 1)
+        optimizer.step()
+        optimizer.zero_grad()
+        seconds.append(time.process_time() - start)
+    return statistics.median(seconds[WARM_UP:])
+
+
+def speed(skein: str, minilm: Path, steps: int, work: Path) -> None:
+    make_llama(work / "llama")
+    for name, classifies, lora in (("MiniLM, LoRA", True, True), ("MiniLM, all weights", True, False), ("Llama, LoRA", False, True)):
+        folder, (batch, length) = (minilm, (32, 16)) if classifies else (work / "llama", (8, 128))
+        # BERT adds two special tokens.
+        texts = [" ".join(random.choices(WORDS, k=length - 2 * classifies)) for _ in range(batch * (steps + 1))]
+        rows = [json.dumps({"text": text, "label": at % 2}) + "\n" for at, text in enumerate(texts)]
+        (work / "data.jsonl").write_text("".join(rows))
+        options = [*(["--target", "label"] if classifies else []), *(["--lora", str(RANK)] if lora else [])]
+        _, lines = train(skein, [
+            str(work / "data.jsonl"), "--model", str(folder), *options, "--batch-size", str(batch), "--max-steps", str(steps),
+            "--validation-split", "0.01"])
+        own = statistics.median(line["cpu_seconds"] for line in lines[WARM_UP:])
+        peer = peer_seconds(folder, (batch, length), classifies, lora, steps)
+        tokens = batch * length
+        print(f"{name}: Skein {tokens / own:.0f} tokens/s, transformers {tokens / peer:.0f}; ratio {peer / own:.2f}", flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("mode", choices=["speed", "accuracy"])
+    parser.add_argument("minilm", type=Path)
+    parser.add_argument("rest", nargs="*")
+    parser.add_argument("--skein", default="./skein")
+    parser.add_argument("--steps", type=int, default=24)
+    asked = parser.parse_intermixed_args()
+    if asked.mode == "speed":
+        with tempfile.TemporaryDirectory() as work:
+            speed(asked.skein, asked.minilm, asked.steps, Path(work))
+        return
+    if not asked.rest:
+        parser.error("accuracy needs the folder with Banking77's train.csv and test.csv")
+    data, *options = asked.rest
+    summary, lines = train(asked.skein, [
+        f"{data}/train.csv", "--target", "category", "--test-data", f"{data}/test.csv", "--model", str(asked.minilm), "--workers", "2",
+        *options])
+    step = statistics.median(line["cpu_seconds"] for line in lines)
+    print(f"accuracy {summary['test_metrics']['accuracy']:.4f} after {summary['steps']} steps of {step:.2f} CPU seconds per worker")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,92 @@
+using System.Text.Json;
+using Skein.Data;
+using Skein.TestKit;
+using Skein.Workloads.Pretrained;
+
+namespace Skein.Cli.Tests;
+
+/// <summary><c>skein train DATA --model FOLDER</c> in this process.</summary>
+public sealed class FineTuneCommandTests : IDisposable
+{
+    private readonly JobFederation folder = new();
+
+    public void Dispose() => folder.Dispose();
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_classifier_predicts_the_same_from_its_run_and_from_onnx()
+    {
+        (string data, string run, string onnx) = (Labeled(), folder.PathOf("run"), folder.PathOf("model.onnx"));
+        JsonElement trained = await JsonAsync(
+            "train", data, "--target", "topic", "--test-data", data, "--model", Model("bert"), "--lora", "4", "--epochs", "40",
+            "--learning-rate", "0.02", "--run-dir", run);
+        await JsonAsync("export", run, "--output", onnx);
+
+        double accuracy = trained.GetProperty("test_metrics").GetProperty("accuracy").GetDouble();
+        Assert.InRange(accuracy, 0.8, 1);
+        Assert.Equal(["card", "tea"], PretrainedModel.Open($"{run}/model").Labels);
+        Assert.True(File.Exists($"{run}/model/adapter/adapter_model.safetensors"));
+        Assert.Equal(accuracy, (await JsonAsync("evaluate", run, data)).GetProperty("metrics").GetProperty("accuracy").GetDouble(), 0.03);
+        Assert.Equal(await PredictAsync(run), await PredictAsync(onnx), static (a, b) => Math.Abs(a - b) < 1e-4);
+
+        File.AppendAllText(folder.PathOf("model.tokenizer.json"), " ");
+        await InProcess.RefusesAsync("…model.tokenizer.json is damaged or belongs to another model…", ["evaluate", onnx, data]);
+
+        async Task<double[]> PredictAsync(string model)
+        {
+            await JsonAsync("predict", model, data, "--output", folder.PathOf("out.csv"));
+            TableBatch rows = Table.Open(folder.PathOf("out.csv")).Read(new ColumnSpec("probability_tea", ColumnKind.Number)).Single();
+            return rows[0].Numbers.ToArray();
+        }
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_resumed_language_model_equals_an_uninterrupted_one_and_evaluates_to_its_test_loss()
+    {
+        string data = folder.PathOf("pairs.jsonl"), run = folder.PathOf("run");
+        File.WriteAllLines(data, Enumerable.Repeat("""{"prompt": "the lazy", "completion": " dog jumps"}""", 18));
+        string[] train = ["train", data, "--model", Model("llama2"), "--epochs", "20", "--learning-rate", "0.03", "--run-dir"];
+        JsonElement expected = await JsonAsync([.. train, folder.PathOf("whole")]);
+        await JsonAsync([.. train, run, "--checkpoint-every", "7", "--max-steps", "7"]);
+        JsonElement resumed = await JsonAsync([.. train, run, "--resume"]);
+
+        Assert.Equal(expected.GetProperty("parameter_checksum").GetString(), resumed.GetProperty("parameter_checksum").GetString());
+        Assert.Equal("language-model", resumed.GetProperty("task").GetString());
+        JsonElement metrics = (await JsonAsync("evaluate", run, data)).GetProperty("metrics");
+        Assert.Equal(resumed.GetProperty("test_loss").GetDouble(), metrics.GetProperty("loss").GetDouble(), 1e-5);
+        await InProcess.RefusesAsync("the run would overwrite…", ["train", data, "--model", run, "--run-dir", run]);
+    }
+
+    [Theory]
+    [InlineData("bert", "", "pass --target…")]
+    [InlineData("bert", "--target topic --task language-model", "--task language-model does not apply…")]
+    [InlineData("bert", "--target topic --context 65", "the context length is 65…from 2 to 64")]
+    [InlineData("gpt2", "--target topic", "--target does not apply…BERT model")]
+    [InlineData("gpt2", "", "…'prompt' and 'completion'…'question', 'topic'…")]
+    [InlineData("absent", "", "…does not exist…")]
+    public async Task A_job_that_does_not_fit_its_model_is_refused(string model, string options, string message)
+    {
+        string[] train = ["train", Labeled(), "--model", Model(model), "--run-dir", folder.PathOf("run")];
+        await InProcess.RefusesAsync(message, [.. train, .. options.Split(' ', StringSplitOptions.RemoveEmptyEntries)]);
+        Assert.False(Directory.Exists(folder.PathOf("run")));
+    }
+
+    private static string Model(string name) => Repository.PathOf($"tests/Skein.Workloads.Tests/Pretrained/fixtures/{name}");
+
+    private static async Task<JsonElement> JsonAsync(params string[] arguments)
+    {
+        (int code, string[] output, string[] errors) = await InProcess.RunAsync([.. arguments, "--json"]);
+        Assert.True(code == 0, string.Join('\n', errors));
+        return JsonElement.Parse(output[^1]);
+    }
+
+    private string Labeled()
+    {
+        string[] card = ["the card is lost", "is the card late", "card", "the user lost the card"];
+        string[] tea = ["the fox serves tea", "tea", "tea in the rain", "a dog asks the assistant in the rain"];
+        File.WriteAllLines(folder.PathOf("texts.csv"),
+            ["question,topic", .. Enumerable.Range(0, 20).SelectMany(row => new[] { $"{card[row % 4]},card", $"{tea[row % 4]},tea" })]);
+        return folder.PathOf("texts.csv");
+    }
+}

@@ -1,0 +1,197 @@
+using System.Text.Json;
+using Skein.Collectives;
+using Skein.Data;
+using Skein.Data.Preprocessing;
+using Skein.Data.Texts;
+using Skein.TestKit;
+using Skein.Training;
+using Skein.Workloads.FineTuning;
+using Skein.Workloads.Pretrained;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tests.FineTuning;
+
+public sealed class FineTuningWorkloadTests : IDisposable
+{
+    private const string Good = """{"messages": [{"role": "user", "content": "the fox"}, {"role": "assistant", "content": "jumps"}]}""";
+
+    private readonly string root = Directory.CreateTempSubdirectory("skein-fine-tuning-").FullName;
+
+    public void Dispose() => Directory.Delete(root, recursive: true);
+
+    [Theory]
+    [InlineData("chat")]
+    [InlineData("completion")]
+    public async Task The_first_batch_has_the_tokens_and_the_loss_of_transformers(string kind)
+    {
+        string file = kind == "chat"
+            ? Write("a.jsonl", Expected.Field("chats").EnumerateArray().Take(2).Select(static chat => $$"""{"messages": {{chat}}}"""))
+            : Write("a.jsonl", Expected.Field("completions").EnumerateArray().Select(static row => $"{row}"));
+        PretrainedModel model = kind == "chat" ? ChatModel() : Expected.Model("qwen3");
+        Workload workload = FineTuningWorkload.ForLanguageModel(model, new(file) { TestData = file });
+        using TrainingData data = await workload.LoadAsync();
+        using var scope = NewDisposeScope();
+        using var module = workload.CreateModel(model.Folder, seed: 0);
+
+        long[][] ids = Expected.Field(kind, "ids").Deserialize<long[][]>()!;
+        (Tensor features, Tensor labels) = data.Train.Gather([.. ids.Select(static (_, row) => (long)row)], CPU);
+        Assert.Equal(ids.Max(static row => row.Length) - 1, features.shape[1]);
+        Assert.All(ids.Index(), row => Assert.Equal(row.Item[..^1], features[row.Index].data<long>().Take(row.Item.Length - 1)));
+        Assert.Equal(Expected.Field(kind, "tokens").GetInt64(), labels.ne(-100).sum().item<long>());
+        Assert.Equal(Expected.Field(kind, "loss").GetDouble(), workload.Loss(module.call(features), labels).item<float>(), 1e-5);
+    }
+
+    [Fact]
+    public async Task A_classifier_truncates_and_pads_like_transformers()
+    {
+        string[] rows = [.. Expected.Field("texts").EnumerateArray().Select(static row => $"{row}")];
+        var task = new TableTask("label") { IsClassification = true, TestData = Table.Open(Write("test.jsonl", rows)) };
+        PretrainedModel model = Expected.Model("bert");
+        Workload workload = FineTuningWorkload.ForClassifier(
+            model, () => new PreparedTexts(Table.Open(Write("train.jsonl", [.. rows, .. rows])), task), new() { Context = 8 });
+        using TrainingData data = await workload.LoadAsync();
+        using var scope = NewDisposeScope();
+        using var module = data.Fitted!.CreateModel(model.Folder, seed: 0);
+        module.eval();
+
+        (Tensor features, Tensor labels) = data.Test.Gather([0, 1, 2, 3], CPU);
+        Assert.Equal(Expected.Field("classifier").GetDouble(), workload.Loss(module.call(features), labels).item<float>(), 1e-5);
+        Assert.StartsWith("warning: 3 text(s) are truncated", workload.InspectData!().Report[^1]);
+    }
+
+    [Fact]
+    public async Task Two_ranks_with_micro_batches_have_the_losses_of_one_process()
+    {
+        string file = Write("a.jsonl", Enumerable.Range(0, 80).Select(static row => JsonSerializer.Serialize(new
+        {
+            prompt = string.Concat(Enumerable.Repeat("the fox ", 1 + (row % 3))),
+            completion = string.Concat(Enumerable.Repeat(row % 2 == 0 ? "jumps " : "is late ", 1 + (row % 7))),
+        })));
+        PretrainedModel model = Expected.Model("qwen3");
+        Workload workload = FineTuningWorkload.ForLanguageModel(model, new(file));
+        using TrainingData data = await workload.LoadAsync();
+        nn.Module<Tensor, Tensor>[] modules = [.. Enumerable.Range(0, 3).Select(_ => workload.CreateModel(model.Folder, seed: 0))];
+
+        float[] alone = Train(modules[2], new SingleProcess(), accumulation: 1);
+        Assert.True(alone[^1] < alone[0]);
+        Ranks.Run(2, TransportKind.Tcp, group => Assert.Equal(
+            alone, Train(modules[group.Rank], new DataParallel(group), accumulation: 2), static (a, b) => Math.Abs(a - b) <= 1e-4 * a));
+
+        float[] Train(nn.Module<Tensor, Tensor> module, Strategy strategy, int accumulation)
+        {
+            using (module)
+            using (strategy)
+            {
+                List<float> losses = [];
+                var trainer = new Trainer(module, static parameters => optim.SGD(parameters, 0.05), workload.Objective)
+                {
+                    Strategy = strategy,
+                    BatchSize = 8,
+                    GradientAccumulation = accumulation,
+                    MaxGradientNorm = 1,
+                    StepCompleted = step => losses.Add((float)step.Loss),
+                };
+                trainer.FitAsync(data.Train, epochs: 2).Block();
+                return [.. losses];
+            }
+        }
+    }
+
+    [Fact]
+    public async Task Every_token_of_a_text_but_the_first_of_each_split_is_predicted_once()
+    {
+        string text = string.Concat(Enumerable.Repeat("the quick brown fox jumps over the lazy dog.\n", 9));
+        PretrainedModel model = Expected.Model("llama2");
+        using TrainingData data =
+            await FineTuningWorkload.ForLanguageModel(model, new(Write("a.txt", [text[..^1]])), new() { Context = 10 }).LoadAsync();
+        using var scope = NewDisposeScope();
+        long[] tokens = [.. model.Tokenizer.Encode(text).Select(static id => (long)id)];
+        int test = tokens.Length / 10;
+        Assert.Equal([tokens[1..^test], tokens[^(test - 1)..]], new[] { data.Train, data.Test }.Select(static split =>
+            split.Gather([.. Enumerable.Range(0, split.Count).Select(static row => (long)row)], CPU).Labels.data<long>()
+                .Where(static label => label >= 0).ToArray()));
+    }
+
+    [Fact]
+    public void Truncated_examples_are_counted_and_those_without_an_answer_left_out()
+    {
+        string many = string.Concat(Enumerable.Repeat("the fox ", 20));
+        string file = Write("a.csv", ["prompt,completion", "the, fox", "a, dog", $"the,{many}", $"{many},jumps"]);
+        IReadOnlyList<string> report =
+            FineTuningWorkload.ForLanguageModel(Expected.Model("qwen3"), new(file), new() { Context = 12 }).InspectData!().Report;
+        Assert.Contains("2 training and 1 test", report[0]);
+        Assert.Matches("^warning: 2 of 4 examples .* 12 tokens .* 1 are left out", report[^1]);
+    }
+
+    [Theory]
+    [InlineData("""{"messages": [{"role": "user", "content": "a"}""", "not a JSON object")]
+    [InlineData("""{"other": 1}""", "'messages' is missing")]
+    [InlineData("""{"messages": "hello"}""", "not a list of messages")]
+    [InlineData("""{"messages": [{"role": "user", "content": "a"}]}""", "no assistant message")]
+    [InlineData("""{"messages": [{"role": "user", "content": "a"}, {"role": "bot", "content": "b"}]}""", "the role 'bot'")]
+    [InlineData("""{"messages": [{"role": "user", "content": "a"}, {"role": "assistant"}]}""", "message 2 has no string 'content'")]
+    [InlineData("""{"messages": [{"role": "assistant", "content": "", "tool_calls": [{}]}]}""", "'tool_calls'")]
+    [InlineData("""{"messages": [{"from": "gpt", "value": "a"}, {"from": "gpt", "value": "b"}]}""", "Roles must alternate")]
+    public void A_bad_line_is_named_or_skipped(string line, string problem)
+    {
+        (PretrainedModel model, LanguageData data) = (ChatModel(), new(Write("a.jsonl", [Good, "", line, Good])));
+        string message = Assert.Throws<InvalidDataException>(FineTuningWorkload.ForLanguageModel(model, data).InspectData!).Message;
+        Assert.Contains("a.jsonl, line 3", message);
+        Assert.Contains(problem, message);
+        Workload skipping = FineTuningWorkload.ForLanguageModel(model, data with { Table = new() { SkipBadRows = true } });
+        Assert.StartsWith("note: skipped 1 bad row", skipping.InspectData!().Report[^1]);
+    }
+
+    [Theory]
+    [InlineData("qwen3", "q_proj", "attention.query")]
+    [InlineData("gpt2", "c_attn", "attention.query", "attention.key", "attention.value")]
+    public void Adapter_targets_may_have_the_names_of_peft(string name, string target, params string[] expected)
+    {
+        PretrainedModel model = Expected.Model(name);
+        Workload workload = FineTuningWorkload.ForLanguageModel(model, new("unread.txt"));
+        using var module = workload.CreateModel(model.Folder, seed: 0);
+        Lora.Apply(module, workload.ConfigureLora!(new() { Targets = [target] }));
+        Assert.Equal(expected.Order(), Lora.Adapters(module).Select(static entry => entry.Layer.Split('.', 3)[2]).Distinct().Order());
+    }
+
+    [Fact]
+    public void The_text_column_is_inferred_or_named()
+    {
+        string[] rows =
+            [.. Enumerable.Range(0, 8).Select(static row => $"{row},is card {row} lost or late,the user {row} asks again,{row % 2}")];
+        Table table = Table.Open(Write("a.csv", ["id,subject,body,label", .. rows]));
+        var task = new TableTask("label");
+        Assert.Contains("--column", Assert.Throws<InvalidDataException>(() => new PreparedTexts(table, task)).Message);
+        Assert.Equal("body", new PreparedTexts(table, task with { Ignore = ["subject"] }).Column);
+        Assert.Equal("subject", new PreparedTexts(table, task with { ColumnTypes = ColumnTypes.ParseOverrides(["Subject:text"]) }).Column);
+    }
+
+    [Fact]
+    public void The_order_of_an_epoch_is_a_permutation_with_little_padding()
+    {
+        long[] order = new long[3000], next = new long[3000];
+        LengthGroups.Shuffle(order.Length, static sample => sample % 100, seed: 1, epoch: 0)(0, order);
+        LengthGroups.Shuffle(order.Length, static sample => sample % 100, seed: 1, epoch: 1)(0, next);
+        Assert.Equal(Enumerable.Range(0, order.Length).Select(static sample => (long)sample), order.Order());
+        Assert.NotEqual(order, next);
+        Assert.InRange(order.Chunk(32).Average(static batch => batch.Max(static sample => sample % 100)), 49, 53);
+    }
+
+    private PretrainedModel ChatModel()
+    {
+        string folder = Directory.CreateDirectory(Path.Combine(root, "base")).FullName;
+        foreach (string file in Directory.GetFiles(Expected.Model("llama2").Folder))
+        {
+            File.Copy(file, Path.Combine(folder, Path.GetFileName(file)));
+        }
+
+        File.WriteAllText(Path.Combine(folder, "chat_template.jinja"), Expected.Template("brackets"));
+        return PretrainedModel.Open(folder);
+    }
+
+    private string Write(string name, IEnumerable<string> lines)
+    {
+        File.WriteAllLines(Path.Combine(root, name), lines);
+        return Path.Combine(root, name);
+    }
+}
