@@ -36,6 +36,7 @@
     - href: how-to/fine-tune.md
     - href: how-to/choose-a-strategy.md
     - href: how-to/run-on-a-cluster.md
+    - href: how-to/run-on-kubernetes.md
     - href: how-to/compress-gradients.md
     - href: how-to/checkpoint-and-resume.md
     - href: how-to/elastic-training.md

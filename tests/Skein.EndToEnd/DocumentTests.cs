@@ -101,7 +101,8 @@ public sealed partial class DocumentTests
     [GeneratedRegex(@"[^\w\- ]")]
     private static partial Regex NoLetter();
 
-    [GeneratedRegex("\"((?:SKEIN|OMPI|PMI|MPI|SLURM|MASTER|LOCAL|OMP|MALLOC|XDG)_[A-Z_]+|RANK|WORLD_SIZE)\"")]
+    [GeneratedRegex(
+        "\"((?:SKEIN|OMPI|PMI|MPI|SLURM|MASTER|LOCAL|OMP|MALLOC|XDG|PET)_[A-Z_]+|RANK|WORLD_SIZE|JOB_COMPLETION_INDEX|KUBECONFIG)\"")]
     private static partial Regex Variable();
 
     [GeneratedRegex("`([^`]+)`")]

@@ -106,6 +106,9 @@ internal sealed class SkeinProcess : IAsyncDisposable
 
     public static void Signal(int id, int signal) => Assert.Equal(0, SendSignal(id, signal));
 
+    /// <summary>Signals a process that may have exited.</summary>
+    public static void TrySignal(int id, int signal) => _ = SendSignal(id, signal);
+
     public void Signal(int signal) => Signal(process.Id, signal);
 
     /// <summary>Waits until <paramref name="count"/> lines of either stream satisfy the condition.</summary>

@@ -16,6 +16,7 @@ internal sealed record BackendSyntax(
     /// <summary>Every back end.</summary>
     public static IReadOnlyList<BackendSyntax> All { get; } =
     [
+        KubernetesSyntax.Backend,
         SlurmSyntax.Backend,
         SshSyntax.Backend,
     ];

@@ -14,9 +14,8 @@ internal static class LaunchCommand
 {
     private static readonly Option<int> Processes = new("-n", "--processes")
     {
-        Description = "Number of processes to start on this node",
+        Description = "Number of processes to start on this node; required unless PET_NPROC_PER_NODE is set",
         HelpName = "N",
-        Required = true,
     };
 
     private static readonly Option<int> Nodes = new("--nodes")
@@ -61,6 +60,10 @@ internal static class LaunchCommand
         HelpName = "N",
     };
 
+    private static readonly Option<double?> WaitForNodes = NewOption.Number<double?>(
+        "--wait-for-nodes", "SECONDS",
+        "Wait this long for all nodes at the start, and for the replacement of a preempted or lost node; then run the program again");
+
     private static readonly Option<string> Show = NewOption.WithDefault(
         "--show", "RANKS", "Output to print: all, with each line prefixed by its rank, or rank-0, unchanged", "all");
 
@@ -77,7 +80,7 @@ internal static class LaunchCommand
     {
         var command = new Command("launch", "Run a program as N ranks, like torchrun; by default, all ranks stop when one fails")
         {
-            Processes, Nodes, NodeRank, Rendezvous, TolerateLosses, Restarts, EmulateBandwidth,
+            Processes, Nodes, NodeRank, Rendezvous, WaitForNodes, TolerateLosses, Restarts, EmulateBandwidth,
             EmulateLatency, Show, Program,
         };
         Option[] shared =
@@ -103,15 +106,21 @@ internal static class LaunchCommand
     internal static LaunchOptions ReadOptions(ParseResult parsed)
     {
         var program = parsed.GetRequiredValue(Program);
-        var processes = Usage.AtLeast(parsed, Processes, 1);
-        var nodes = Usage.AtLeast(parsed, Nodes, 1);
-        var nodeRank = parsed.GetValue(NodeRank);
+        var layout = new NodeLayout();
+        var processes = parsed.IsWritten(Processes)
+            ? Usage.AtLeast(parsed, Processes, 1)
+            : layout.Processes ?? throw new UsageException("Option '-n' is required; see skein --help");
+        var range = parsed.IsWritten(Nodes) ? null : layout.Nodes;
+        var nodes = range?.Most ?? Usage.AtLeast(parsed, Nodes, 1);
+        // An indexed Job may also run independent jobs of one node each.
+        var nodeRank = parsed.IsWritten(NodeRank) || nodes == 1 ? parsed.GetValue(NodeRank) : layout.NodeRank ?? 0;
         if (nodeRank < 0 || nodeRank >= nodes)
         {
             throw new UsageException($"--node-rank is {nodeRank}, but --nodes is {nodes}: it must be between 0 and {nodes - 1}");
         }
 
         var (host, port) = ParseRendezvous(parsed.GetValue(Rendezvous));
+        if (nodes > 1 && host is null && layout.Rendezvous is { } address) (host, port) = address;
         if (nodes > 1 && host is null)
         {
             throw new UsageException(
@@ -120,7 +129,8 @@ internal static class LaunchCommand
 
         var tolerates = parsed.GetValue(TolerateLosses);
         var spec = JobFlags.Read(parsed);
-        var size = LaunchSettings.ReadElastic(spec, nodes * processes);
+        var size = LaunchSettings.ReadElastic(spec, nodes * processes)
+            ?? (range?.Least < nodes ? new ElasticSize(range.Least * processes, nodes * processes) : null);
         var restarts = size is not null && !parsed.IsWritten(Restarts)
             ? LaunchSettings.DefaultRestarts
             : Usage.AtLeast(parsed, Restarts, 0);
@@ -171,6 +181,9 @@ internal static class LaunchCommand
             RendezvousPort = port,
             Secret = settings.Secret,
             Timeout = timeout,
+            WaitForNodes = parsed.GetValue(WaitForNodes) is { } wait
+                ? TimeSpan.FromSeconds(Usage.Within(WaitForNodes.Name, wait, 1, 604_800))
+                : null,
             RunDirectory = directory,
             Output = Usage.OneOf(Show.Name, parsed.GetRequiredValue(Show), ["all", "rank-0"]) == "all"
                 ? LaunchOutput.Prefixed

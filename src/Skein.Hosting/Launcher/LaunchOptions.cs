@@ -51,6 +51,13 @@ public sealed record LaunchOptions
     /// <summary>The longest wait for the other nodes' launchers. Default 300 seconds.</summary>
     public TimeSpan Timeout { get; init; } = TimeSpan.FromSeconds(300);
 
+    /// <summary>
+    /// For a scheduler that replaces nodes one by one, as Kubernetes does: how long to wait for the other nodes, at the start and after one
+    /// was preempted or lost. The program then runs again, so it should resume from its checkpoints. After SIGTERM the launcher exits with
+    /// 75. Null (the default): the loss of a node ends the job.
+    /// </summary>
+    public TimeSpan? WaitForNodes { get; init; }
+
     /// <summary>The time that ranks have to save and exit after the launcher gets SIGTERM. Default: 1 second.</summary>
     public TimeSpan Grace { get; init; } = TimeSpan.FromSeconds(1);
 
@@ -143,6 +150,12 @@ public sealed record LaunchOutcome(int ExitCode, int? FailedRank, string? Failur
 
     /// <summary>Whether a signal or the cancellation token interrupted the launcher itself.</summary>
     public bool IsInterrupted { get; private init; }
+
+    /// <summary>Whether the attempt ended because another node was preempted or lost, and is to be repeated.</summary>
+    internal bool HasLostNode { get; init; }
+
+    /// <summary>A SIGTERM has stopped a node that will be replaced.</summary>
+    internal static LaunchOutcome Preempted { get; } = new(Signals.TryAgain, null, "preempted") { IsInterrupted = true };
 
     internal static LaunchOutcome Interrupted { get; } = new(130, null, "interrupted") { IsInterrupted = true };
 

@@ -34,8 +34,16 @@ public static partial class Launcher
         using RunWriter? run = options is { RunDirectory: { } directory, NodeRank: 0 } ? new RunWriter(directory) : null;
         if (run is not null) RunDirectoryLock.CheckAvailable(options.RunDirectory!);
 
-        using var workers = new WorkerGroup();
         using var interruption = new Interruption(cancellationToken);
+        return await (options.WaitForNodes is null ? Attempt() : NodeReplacement.RepeatAsync(options, interruption, Attempt))
+            .ConfigureAwait(false);
+
+        Task<LaunchOutcome> Attempt() => AttemptAsync(options, jobId, run, interruption);
+    }
+
+    private static async Task<LaunchOutcome> AttemptAsync(LaunchOptions options, string jobId, RunWriter? run, Interruption interruption)
+    {
+        using var workers = new WorkerGroup();
         try
         {
             var outcome = await RunAsync(options, jobId, run, workers, interruption).ConfigureAwait(false);
@@ -53,7 +61,10 @@ public static partial class Launcher
         LaunchOptions options, string jobId, RunWriter? run, WorkerGroup workers, Interruption interruption)
     {
         var secret = options.Secret ?? JobSecret.Generate(LauncherEnvironment.ReadEncryption());
-        await using var nodes = await NodeRendezvous.JoinAsync(options, secret, jobId, interruption.Token).ConfigureAwait(false);
+        var replacement = options is { WaitForNodes: not null, Nodes: > 1 } ? new NodeReplacement(options, interruption) : null;
+        await using var nodes = await (replacement?.JoinAsync(secret, jobId)
+            ?? NodeRendezvous.JoinAsync(options, secret, jobId, interruption.Token)).ConfigureAwait(false);
+        if (replacement is not null && await replacement.GatherAsync(nodes).ConfigureAwait(false) is { } ended) return ended;
         interruption.QuitAsked = () => _ = workers.AskForDumpsAsync(nodes);
         interruption.SaveAsked = workers.AskToSave;
         await using var servers = options.Servers is { } launch
@@ -88,7 +99,8 @@ public static partial class Launcher
 
         await using var faults = new ProcessFaults(options, workers);
         await using var hangs = options.Hangs is null ? null : new HangWatch(options, workers.Processes, why => nodes.Fail(1, why));
-        return await workers.WatchAsync(nodes, servers, options, Start, interruption).ConfigureAwait(false);
+        var outcome = await workers.WatchAsync(nodes, servers, options, Start, interruption).ConfigureAwait(false);
+        return replacement is null ? outcome : await replacement.JudgeAsync(nodes, outcome).ConfigureAwait(false);
 
         void Add(WorkerProcess process)
         {
@@ -123,6 +135,7 @@ public static partial class Launcher
         ArgumentOutOfRangeException.ThrowIfLessThan(options.Nodes, 1);
         ArgumentOutOfRangeException.ThrowIfNegative(options.NodeRank);
         ArgumentOutOfRangeException.ThrowIfNegative(options.Restarts);
+        if (options.WaitForNodes is { } wait) ArgumentOutOfRangeException.ThrowIfLessThanOrEqual(wait, TimeSpan.Zero);
         ArgumentOutOfRangeException.ThrowIfGreaterThanOrEqual(options.NodeRank, options.Nodes);
         ArgumentOutOfRangeException.ThrowIfNegative(options.RendezvousPort);
         ArgumentOutOfRangeException.ThrowIfGreaterThan(options.RendezvousPort, 65535);
@@ -149,6 +162,12 @@ public static partial class Launcher
             throw new LaunchException(
                 $"a job of {options.Nodes} nodes needs the same secret on each: set SKEIN_JOB_SECRET, or SKEIN_JOB_SECRET_FILE, "
                 + "to the output of: openssl rand -hex 32");
+        }
+
+        if (options.WaitForNodes is not null && IsSet("SKEIN_REDIS_STORE"))
+        {
+            throw new LaunchException(
+                "--wait-for-nodes needs an empty store for each restart, which node 0 hosts: unset SKEIN_REDIS_STORE");
         }
 
         if (options.Elastic is not null && IsSet("SKEIN_REDIS_STORE") && !IsSet("SKEIN_JOB_ID"))

@@ -265,8 +265,8 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
         }
     }
 
-    // Waits until all nodes have come here too: for as long as it takes when patience is null, since a job may run for days.
-    private async Task MeetAsync(string where, TimeSpan? patience, CancellationToken cancellationToken)
+    /// <summary>Waits until all nodes have arrived too. A null patience has no limit, since a job may run for days.</summary>
+    public async Task MeetAsync(string where, TimeSpan? patience, CancellationToken cancellationToken)
     {
         await ArriveAsync(where, cancellationToken).ConfigureAwait(false);
         while (true)
@@ -321,7 +321,8 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
         }
     }
 
-    private async Task<LaunchOutcome?> ReadFailureAsync(CancellationToken cancellationToken)
+    /// <summary>Returns the first failure that a node has reported; null if there is none within a second.</summary>
+    public async Task<LaunchOutcome?> ReadFailureAsync(CancellationToken cancellationToken)
     {
         try
         {

@@ -50,7 +50,7 @@ internal sealed partial class WorkerGroup
             if (isDone) await UntilAsync(EndWaitingAsync(nodes, running)).ConfigureAwait(false);
         }
 
-        return await FinishAsync(nodes, interruption).ConfigureAwait(false);
+        return await FinishAsync(nodes, options, interruption).ConfigureAwait(false);
 
         Task UntilAsync(Task task) => Task.WhenAny(task, interruption.First, nodes.Failure);
     }

@@ -92,9 +92,19 @@ internal sealed partial class WorkerGroup : IDisposable
         bool terminated = interruption.First is { IsCompletedSuccessfully: true, Result: Signals.Terminate };
         // An elastic job goes on without this node, unless its ranks save, as all others do then too.
         bool isAlone = options.Elastic is not null && (terminated || outcome is { FailedRank: not null, ExitCode: not Signals.TryAgain });
+        if (terminated && options.WaitForNodes is not null)
+        {
+            outcome = LaunchOutcome.Preempted;
+            isAlone = await NodeReplacement.CanLeaveAsync(nodes, options).ConfigureAwait(false);
+            // SIGTERM would make the whole job save and stop.
+            if (isAlone) Signal(Signals.Kill);
+        }
+
         // At the same time, so that a store which does not answer keeps no worker alive.
         var left = isAlone ? Task.CompletedTask : nodes.LeaveAsync(outcome, endsJob: true);
-        await StopAsync(interruption, terminated ? options.Grace : ToSpeak).ConfigureAwait(false);
+        // When another node is preempted, the ranks of this one save too.
+        bool followsPeer = options.WaitForNodes is not null && outcome.ExitCode == Signals.TryAgain;
+        await StopAsync(interruption, terminated || followsPeer ? options.Grace : ToSpeak, followsPeer).ConfigureAwait(false);
         // One is enough: a survivor saves for ranks that have died, and elastic workers may not have joined yet.
         bool isSaved = terminated && workers.Exists(static worker => worker.Rank is not null && HasSaved(worker));
         if (isSaved) outcome = LaunchOutcome.Saved;
@@ -162,15 +172,21 @@ internal sealed partial class WorkerGroup : IDisposable
             if (await served.ConfigureAwait(false) is { } failure) return new LaunchOutcome(1, null, failure);
         }
 
-        return await FinishAsync(nodes, interruption).ConfigureAwait(false);
+        return await FinishAsync(nodes, options, interruption).ConfigureAwait(false);
 
         bool IsIndispensable(WorkerProcess worker) => !options.SurvivesLossOf(worker.Rank!.Value);
     }
 
-    private static async Task<LaunchOutcome> FinishAsync(NodeRendezvous nodes, Interruption interruption)
+    private static async Task<LaunchOutcome> FinishAsync(NodeRendezvous nodes, LaunchOptions options, Interruption interruption)
     {
         var finished = nodes.FinishAsync();
         await Task.WhenAny(finished, interruption.First, nodes.Failure).ConfigureAwait(false);
+        if (options.WaitForNodes is not null && interruption.First.IsCompleted)
+        {
+            // Other nodes may have succeeded already, and this one's replacement would wait for them in vain.
+            await Task.WhenAny(finished, nodes.Failure, interruption.Second, Task.Delay(ToEnd)).ConfigureAwait(false);
+        }
+
         return finished.IsCompletedSuccessfully ? new LaunchOutcome(0, null, null) : Ended(nodes, interruption)!;
     }
 
@@ -194,16 +210,18 @@ internal sealed partial class WorkerGroup : IDisposable
 
     /// <param name="interruption">Tells of signals that the ranks have not heard of yet.</param>
     /// <param name="grace">How long they may take by themselves.</param>
-    private async Task StopAsync(Interruption interruption, TimeSpan grace)
+    /// <param name="terminates">Whether the ranks get SIGTERM at once even if the launcher has had no signal.</param>
+    private async Task StopAsync(Interruption interruption, TimeSpan grace, bool terminates = false)
     {
         var all = Task.WhenAll(workers.Select(worker => worker.Exited));
         var ranks = Task.WhenAll(workers.Where(worker => worker.Rank is not null).Select(worker => worker.Exited));
 
         // Without their companions, ranks that end in good order would end in an error.
-        if (interruption.First.IsCompleted) Signal(interruption.First.Result, static worker => worker.Rank is not null);
+        int? signal = interruption.First.IsCompleted ? interruption.First.Result : terminates ? Signals.Terminate : null;
+        if (signal is not null) Signal(signal.Value, static worker => worker.Rank is not null);
 
         // A failed rank's peers notice by themselves; a moment lets them say what they were waiting for.
-        await Task.WhenAny(interruption.First.IsCompleted ? ranks : all, interruption.Second, Task.Delay(grace)).ConfigureAwait(false);
+        await Task.WhenAny(signal is null ? all : ranks, interruption.Second, Task.Delay(grace)).ConfigureAwait(false);
         Signal(Signals.Terminate);
         await Task.WhenAny(all, interruption.Second, Task.Delay(ToEnd)).ConfigureAwait(false);
         Signal(Signals.Kill);

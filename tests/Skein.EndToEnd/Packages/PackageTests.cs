@@ -64,6 +64,7 @@ public sealed class PackageTests(PackageFeed feed)
         Assert.InRange(new FileInfo(path).Length, 1_000_000, 55_000_000);
         using ZipArchive package = ZipFile.OpenRead(path);
         Assert.DoesNotContain(package.Entries, entry => entry.Name.Contains("torch_cpu", StringComparison.Ordinal));
+        Assert.DoesNotContain(package.Entries, entry => entry.Name is "KubernetesClient.pdb" or "KubernetesClient.xml");
         using var reader = new StreamReader(package.GetEntry("THIRD-PARTY-NOTICES.txt")!.Open());
         string notices = reader.ReadToEnd();
         string[] unnamed = [.. package.Entries.Select(entry => entry.Name)

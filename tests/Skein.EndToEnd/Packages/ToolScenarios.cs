@@ -43,6 +43,7 @@ internal sealed class ToolScenarios
         Add(ShowRunAsync, "report", "dashboard");
         Add(BenchAsync, "bench");
         Add(PlanAsync, "plan");
+        Add(DescribeKubernetesJobAsync, "submit kubernetes");
         Add(SimulateClusterAsync, "simulate allreduce", "simulate train");
         Add(DoctorAsync, "doctor");
 
@@ -73,6 +74,16 @@ internal sealed class ToolScenarios
         await TextAsync("launch", $"-n 2 --elastic 1:2 --run-dir elastic -- {feed.Tool} train digits --max-steps 4");
         JsonElement original = TrainingResult.Parse(await File.ReadAllTextAsync(PathOf("elastic/summary.json")));
         Assert.Equal(original.Checksum(), (await JsonAsync("replay", "elastic")).Checksum());
+    }
+
+    private async Task DescribeKubernetesJobAsync()
+    {
+        Assert.Contains("  completions: 3", await TextAsync("submit kubernetes", "--image skein --nodes 3 --dry-run -- true"));
+
+        // Other commands do not pay for the client's 12 MB.
+        string mapped = string.Concat(await TextAsync("launch", "-n 1 -- sh -c cat</proc/$PPID/maps"));
+        Assert.Contains("Skein.Hosting.dll", mapped);
+        Assert.DoesNotContain("KubernetesClient.dll", mapped);
     }
 
     private async Task PredictAsync()

@@ -1,0 +1,127 @@
+using System.Globalization;
+using System.Text.RegularExpressions;
+using k8s.Models;
+using Skein.Hosting.Clusters;
+
+namespace Skein.Kubernetes;
+
+/// <summary>A Job and its pods at one moment, and their meaning as a <see cref="JobStatus"/>.</summary>
+/// <param name="Job">Null if it has been deleted.</param>
+/// <param name="Pods">Its pods, oldest first.</param>
+internal sealed partial record JobSnapshot(V1Job? Job, IReadOnlyList<V1Pod> Pods)
+{
+    private const string Batch = "batch.kubernetes.io/";
+
+    /// <summary>The namespace's warning events, oldest first. They are read only while pods are missing.</summary>
+    public IReadOnlyList<Corev1Event> Warnings { get; init; } = [];
+
+    /// <summary>Why this snapshot is out of date; null if it is current.</summary>
+    public string? Outage { get; init; }
+
+    public bool IsMissingPods => Job is not null && Pods.Count(IsUp) < Job.Spec.Completions;
+
+    public JobStatus Status
+    {
+        get
+        {
+            JobStatus status = Interpret() with { Restarts = CountRestarts() };
+            return Outage is null ? status : status with { Reason = $"{Outage}; retrying" };
+        }
+    }
+
+    public static V1ContainerState? StateOf(V1Pod pod) =>
+        pod.Status?.ContainerStatuses?.FirstOrDefault(static status => status.Name == JobManifests.Container)?.State;
+
+    private static bool IsUp(V1Pod pod) =>
+        pod.Status?.Phase is "Succeeded" || (pod.Status?.Phase is "Running" && pod.DeletionTimestamp() is null);
+
+    private static int NumberIn<T>(T item, string annotation) where T : IMetadata<V1ObjectMeta> =>
+        int.TryParse(item.GetAnnotation(annotation), CultureInfo.InvariantCulture, out int number) ? number : 0;
+
+    private static string Sentence(string? reason, string? message) =>
+        string.Join(": ", new[] { reason, message }.Where(static part => !string.IsNullOrWhiteSpace(part)))
+            .ReplaceLineEndings(" ").TrimEnd('.', ' ');
+
+    [GeneratedRegex(@"for pod \S+/(?<pod>\S+) failed with exit code (?<code>[0-9]{1,3})\b")]
+    private static partial Regex PolicyMatch();
+
+    private JobStatus Interpret()
+    {
+        if (Condition("Complete", "SuccessCriteriaMet") is not null) return new JobStatus(JobState.Succeeded);
+        if (Condition("Failed", "FailureTarget") is { } failure) return ExplainFailure(failure);
+        if (Job is null || Job.DeletionTimestamp() is not null) return new JobStatus(JobState.Cancelled, "the Job was deleted");
+        if (Job.Spec.Suspend is true)
+        {
+            return Job.GetLabel(JobManifests.QueueLabel) is { } queue
+                ? new JobStatus(JobState.Pending, $"waiting for admission by the Kueue queue {queue}")
+                : new JobStatus(JobState.Pending, "the Job is suspended");
+        }
+
+        bool isRunning = Pods.Count(IsUp) >= Math.Max(1, NumberIn(Job, JobManifests.MinimumPodsAnnotation));
+        return new JobStatus(isRunning ? JobState.Running : JobState.Pending, IsMissingPods ? ExplainMissingPods(Job) : null);
+    }
+
+    private V1JobCondition? Condition(params string[] types) =>
+        Job?.Status?.Conditions?.FirstOrDefault(condition => condition.Status == "True" && types.Contains(condition.Type));
+
+    private JobStatus ExplainFailure(V1JobCondition failure)
+    {
+        // The message outlives the pod.
+        Match match = PolicyMatch().Match(failure.Message ?? "");
+        V1Pod? pod = match.Success
+            ? Pods.FirstOrDefault(pod => pod.Name() == match.Groups["pod"].Value)
+            : Pods.LastOrDefault(static pod => StateOf(pod)?.Terminated is { ExitCode: not (0 or JobManifests.Preempted) });
+        V1ContainerStateTerminated? end = pod is null ? null : StateOf(pod)?.Terminated;
+        string reason = match.Success ? $"pod {match.Groups["pod"].Value} failed"
+            : failure.Reason is "BackoffLimitExceeded" or "MaxFailedIndexesExceeded" or "FailedIndexes"
+                ? $"a pod was killed more often than --retries {Job!.Spec.BackoffLimitPerIndex} allows"
+            : Sentence(failure.Reason, failure.Message);
+        if (end is { Reason: not (null or "Error") }) reason += $" ({Sentence(end.Reason, end.Message)})";
+        int? code = match.Success ? int.Parse(match.Groups["code"].Value, CultureInfo.InvariantCulture) : end?.ExitCode;
+        return new JobStatus(JobState.Failed, reason) { ExitCode = code };
+    }
+
+    private string? ExplainMissingPods(V1Job job)
+    {
+        V1Pod[] waiting = [.. Pods.Where(static pod => pod.Status?.Phase is null or "Pending" && pod.DeletionTimestamp() is null)];
+        if (waiting.Select(ExplainWaiting).FirstOrDefault(static reason => reason is not null) is { } reason) return reason;
+        if (waiting.Length + Pods.Count(IsUp) >= job.Spec.Completions) return null;
+
+        // A refusal is out of date once a pod has been created after it, unless no pod has failed: then the rest is still missing.
+        V1Pod? lost = Pods.LastOrDefault(pod => !IsUp(pod) && !waiting.Contains(pod));
+        if (LastWarning(job.Uid()) is { Reason: "FailedCreate" } refusal && !(refusal.LastTimestamp <= lost?.CreationTimestamp()))
+        {
+            // The name of the refused pod changes with every attempt.
+            return $"the cluster refuses to create its pods: {refusal.Message.Split("is forbidden: ", 2)[^1]}";
+        }
+
+        return lost is null ? null : "waiting for Kubernetes to replace a pod";
+    }
+
+    private string? ExplainWaiting(V1Pod pod)
+    {
+        if (pod.Status?.Conditions?.FirstOrDefault(static state => state is { Type: "PodScheduled", Status: "False" }) is { } unscheduled)
+        {
+            return $"pod {pod.Name()} cannot be scheduled: "
+                + Sentence(null, unscheduled.Message?.Split(" preemption:")[0] ?? unscheduled.Reason);
+        }
+
+        return StateOf(pod)?.Waiting switch
+        {
+            { Reason: "ErrImagePull" or "ImagePullBackOff" or "InvalidImageName" or "ErrImageNeverPull" } pull =>
+                $"pod {pod.Name()} cannot pull the image {pod.Spec.Containers[0].Image}: {Sentence(pull.Reason, pull.Message)}",
+            { Reason: not (null or "ContainerCreating" or "PodInitializing") } state =>
+                $"pod {pod.Name()} cannot start: {Sentence(state.Reason, state.Message)}",
+            _ => LastWarning(pod.Uid()) is { Reason: not "FailedScheduling" } warning
+                ? $"pod {pod.Name()} cannot start: {Sentence(warning.Reason, warning.Message)}"
+                : null,
+        };
+    }
+
+    private Corev1Event? LastWarning(string uid) => Warnings.LastOrDefault(warning => warning.InvolvedObject?.Uid == uid);
+
+    // Each pod carries the number of its index's earlier failures.
+    private int CountRestarts() => Pods.GroupBy(static pod => NumberIn(pod, $"{Batch}job-completion-index")).Sum(static index =>
+        index.Max(static pod =>
+            NumberIn(pod, $"{Batch}job-index-failure-count") + NumberIn(pod, $"{Batch}job-index-ignored-failure-count")));
+}
