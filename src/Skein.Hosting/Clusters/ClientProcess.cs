@@ -50,7 +50,8 @@ internal sealed class ClientProcess : IDisposable
         };
         foreach (string name in start.Environment.Keys.ToArray())
         {
-            if (name.StartsWith("SKEIN_JOB_", StringComparison.Ordinal) || isWithheld?.Invoke(name) == true) start.Environment.Remove(name);
+            bool isOfThisJob = name is "SKEIN_JOB_SECRET" or "SKEIN_JOB_SECRET_FILE" or "SKEIN_JOB_ID" or "SKEIN_JOB_SPEC";
+            if (isOfThisJob || isWithheld?.Invoke(name) == true) start.Environment.Remove(name);
         }
 
         return new ClientProcess(Process.Start(start)!);

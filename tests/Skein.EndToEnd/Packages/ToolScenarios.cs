@@ -41,6 +41,7 @@ internal sealed class ToolScenarios
         Add(PlotAsync, "plot");
         Add(ExportAsync, "export");
         Add(ShowRunAsync, "report", "dashboard");
+        Add(SubmitAsync, "submit slurm", "submit ssh", "jobs list", "jobs status", "jobs logs", "jobs cancel");
         Add(BenchAsync, "bench");
         Add(PlanAsync, "plan");
         Add(DescribeKubernetesJobAsync, "submit kubernetes");
@@ -124,6 +125,31 @@ internal sealed class ToolScenarios
         await training.Value;
         JsonElement result = await JsonAsync("export", "run --output digits.onnx");
         Assert.Equal(new FileInfo(PathOf("digits.onnx")).Length, Number(result, "bytes"));
+    }
+
+    // Real clusters need root; see SubmitSlurmTests and SubmitSshTests. Here, the only host is this machine behind a stand-in for ssh.
+    private async Task SubmitAsync()
+    {
+        Assert.Contains("#SBATCH --nodes=3", await TextAsync("submit slurm", "--nodes 3 --dry-run -- true"));
+        string host = Directory.CreateDirectory(PathOf("host")).FullName;
+        await File.WriteAllTextAsync(PathOf("host/ssh"), "#!/bin/sh\nexec bash -s\n");
+        if (!OperatingSystem.IsWindows()) File.SetUnixFileMode(PathOf("host/ssh"), UnixFileMode.UserRead | UnixFileMode.UserExecute);
+        await File.WriteAllTextAsync(PathOf("hosts"), "here\n");
+        Assert.Equal(["[0] hello"], await RunAsync("submit ssh", "--hosts hosts --name greeting --connection-timeout 200 -- echo hello"));
+        Assert.Equal(["[0] hello"], await RunAsync("jobs logs", "greeting"));
+        foreach (string command in (string[])["jobs list", "jobs cancel", "jobs status"])
+        {
+            Assert.Contains("succeeded", (await RunAsync(command, "greeting"))[^1], StringComparison.Ordinal);
+        }
+
+        async Task<string[]> RunAsync(string command, string arguments)
+        {
+            await using SkeinProcess process = Start(
+                command, arguments, ("PATH", $"{host}:{Environment.GetEnvironmentVariable("PATH")}"), ("XDG_STATE_HOME", host),
+                ("XDG_CACHE_HOME", host), ("SSH_CONNECTION", null));
+            await SucceedAsync(process);
+            return process.Output;
+        }
     }
 
     private async Task PlacementAsync()

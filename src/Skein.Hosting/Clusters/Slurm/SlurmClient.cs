@@ -38,9 +38,8 @@ internal sealed partial class SlurmClient(string? configuration)
     // Users' default filters would hide the job, and an enclosing allocation's variables would be applied to the new job's srun.
     private static bool IsWithheld(string name) =>
         name.StartsWith("SQUEUE_", StringComparison.Ordinal) || name.StartsWith("SCANCEL_", StringComparison.Ordinal)
-        || name is "SLURM_TIME_FORMAT"
         || (Environment.GetEnvironmentVariable("SLURM_JOB_ID") is not null && name.StartsWith("SLURM_", StringComparison.Ordinal)
-            && name is not ("SLURM_CONF" or "SLURM_CONF_SERVER" or "SLURM_JWT"));
+            && !name.StartsWith("SLURM_CONF", StringComparison.Ordinal) && name != "SLURM_JWT");
 
     [GeneratedRegex("^s[a-z]+: ((error|fatal): )?")]
     private static partial Regex Prefix();

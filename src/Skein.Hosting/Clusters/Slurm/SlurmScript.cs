@@ -23,7 +23,7 @@ internal static class SlurmScript
         string[] directives =
         [
             $"--job-name={job.Name}", $"--comment={Comment}", $"--nodes={(fewestNodes < job.Nodes ? $"{fewestNodes}-" : "")}{job.Nodes}",
-            "--ntasks-per-node=1", SlurmOptions.Directive("--output", LogPattern(job)), "--open-mode=append", "--requeue",
+            SlurmOptions.Directive("--output", LogPattern(job)), "--open-mode=append", "--requeue",
             .. resumes ? [$"--signal=B:USR1@{Math.Min(grace, ushort.MaxValue)}"] : (string[])[],
             .. job.Elastic is null ? (string[])[] : ["--no-kill"],
             .. options.ToDirectives(job),
@@ -54,8 +54,8 @@ internal static class SlurmScript
             first=$(scontrol show hostnames "$SLURM_JOB_NODELIST" | head -n 1)
             getent hosts "$first" >/dev/null || first=$(sinfo --noheader --nodes="$first" --format=%o | head -n 1)
             port=$((20000 + (SLURM_JOB_ID * 31 + attempt) % 12000))
-            srun --nodes="$SLURM_JOB_NUM_NODES" --ntasks="$SLURM_JOB_NUM_NODES" --cpus-per-task="${SLURM_CPUS_PER_TASK:-1}" --export=ALL \
-                --kill-on-bad-exit=0 --wait={{wait}} {{(job.Elastic is null ? "" : "--no-kill ")}}--quiet \
+            srun --nodes="$SLURM_JOB_NUM_NODES" --ntasks="$SLURM_JOB_NUM_NODES" --cpus-per-task="${SLURM_CPUS_PER_TASK:-1}" \
+                --export=ALL --kill-on-bad-exit=0 --wait={{wait}} {{(job.Elastic is null ? "" : "--no-kill ")}}--quiet \
                 bash -c "$(declare -f node); node \"\$1\"" skein "$first:$port" &
             step=$!
             # A signal interrupts wait.
