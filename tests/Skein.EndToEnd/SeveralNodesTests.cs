@@ -52,6 +52,23 @@ public sealed class SeveralNodesTests
     }
 
     [Fact]
+    public async Task SIGTERM_on_one_node_gives_the_ranks_of_every_node_time_to_save()
+    {
+        // Longer than a launcher waits for ranks after a failure.
+        const string Saves = "trap 'sleep 4; exit 75' TERM; echo waiting; sleep 600 & wait";
+        await using var first = Start(0);
+        await using var second = Start(1);
+        await first.WaitForLinesAsync(1, static line => line == "[0] waiting");
+        await second.WaitForLinesAsync(1, static line => line == "[1] waiting");
+        second.Signal(SkeinProcess.Terminate);
+        Assert.Equal((75, 75), (await first.ExitAsync(), await second.ExitAsync()));
+
+        SkeinProcess Start(int node) => SkeinProcess.Start(
+            Secret[..1], "launch", "-n", "1", "--nodes", "2", "--node-rank", $"{node}", "--rendezvous", $"127.0.0.1:{port}",
+            "--grace", "200", "--", "sh", "-c", Saves);
+    }
+
+    [Fact]
     public async Task Nodes_must_be_started_alike()
     {
         await using var first = Node(0, 1, "sleep 600");

@@ -68,13 +68,16 @@ public sealed class SubmitSlurmTests
             """;
         await using TestCluster cluster = await StartAsync();
         await using SkeinProcess job = cluster.Skein(
-            ["submit", "slurm", "--nodes", "2", "--grace", "200", "--json", "--", "sh", "-c", Program, "sh", .. TestCluster.AwkwardArguments]);
+        [
+            "submit", "slurm", "--nodes", "2", "--grace", "200", "--json", "--", "sh", "-c", Program, "sh", .. TestCluster.AwkwardArguments,
+        ]);
         await job.WaitForLinesAsync(2, static line => line.EndsWith("world 2, resume '', encryption on", StringComparison.Ordinal));
         Assert.Equal(TestCluster.AwkwardArguments, File.ReadAllText(Path.Combine(cluster.Work, "arguments-1")).Split('\0')[..^1]);
         Assert.False(File.Exists(Path.Combine(cluster.Work, "made")));
         string secret = File.ReadAllText(Path.Combine(cluster.Work, "secret-0")).Trim();
         Assert.Equal(64, secret.Length);
-        string visible = await cluster.RunAsync("sh", "-c", "scontrol --details show job 1; scontrol write batch_script 1 -; ps -eww -o args");
+        string visible = await cluster.RunAsync(
+            "sh", "-c", "scontrol --details show job 1; scontrol write batch_script 1 -; ps -eww -o args");
         Assert.DoesNotContain(secret, visible, StringComparison.Ordinal);
 
         await cluster.RunAsync("scancel", "--batch", "--signal=USR1", "1");
@@ -96,7 +99,7 @@ public sealed class SubmitSlurmTests
         Assert.False(Directory.Exists(cluster.PathOf("state-home")));
 
         // Exit code 75 would requeue a job that was not cancelled.
-        const string Program = "trap 'touch terminated-$RANK; exit 75' TERM; echo waiting; sleep 3600 & wait";
+        const string Program = "trap ': >terminated-$RANK; exit 75' TERM; echo waiting; sleep 3600 & wait";
         await cluster.SkeinAsync(0, "submit", "slurm", "--nodes", "2", "--name", "apart", "--detach", "--", "sh", "-c", Program);
         await using SkeinProcess logs = cluster.Skein("jobs", "logs", "apart", "--follow");
         await logs.WaitForLinesAsync(2, static line => line.EndsWith("] waiting", StringComparison.Ordinal));

@@ -6,7 +6,7 @@ namespace Skein.EndToEnd;
 /// <summary><c>skein submit ssh</c> and <c>skein jobs</c> with real OpenSSH servers on two hosts.</summary>
 public sealed class SubmitSshTests
 {
-    private const string Waits = "trap 'touch terminated-$HOST_NAME; exit 75' TERM; echo waiting; sleep 3600 & wait";
+    private const string Waits = "trap ': >terminated-$HOST_NAME; exit 75' TERM; echo waiting; sleep 3600 & wait";
 
     private static readonly string[] Submit = ["submit", "ssh", "--hosts", "hosts", "--grace", "200", "--connection-timeout", "200"];
 
@@ -17,7 +17,8 @@ public sealed class SubmitSshTests
         await using TestCluster cluster = await TestCluster.StartAsync(
             "ssh-hosts.sh", ["/usr/sbin/sshd", "/usr/bin/ssh", "/usr/bin/ssh-keygen"], ("HOST_PACKAGES", PackageFeed.LibTorchCache));
         await AnUnreachableHostChangesNothingAsync(cluster);
-        await File.WriteAllTextAsync(Path.Combine(cluster.Work, "hosts"), "h1\nroot@10.98.0.2:2222\n", TestContext.Current.CancellationToken);
+        await File.WriteAllTextAsync(
+            Path.Combine(cluster.Work, "hosts"), "h1\nroot@10.98.0.2:2222\n", TestContext.Current.CancellationToken);
         await TrainsAsync(cluster);
         await CopiesOnlyTheNewProgramAndPassesArgumentsAsDataAsync(cluster);
         await SigtermReachesTheRanksAsync(cluster, SkeinProcess.Terminate);
@@ -60,7 +61,8 @@ public sealed class SubmitSshTests
         Assert.Equal(2, errors.Count(static line => line.StartsWith("copying 1 file ", StringComparison.Ordinal)));
         Assert.Contains(output, line => line.StartsWith($"[1] {cluster.PathOf("h2/.cache")}", StringComparison.Ordinal)
             && line.EndsWith("/my script on", StringComparison.Ordinal));
-        Assert.Equal(TestCluster.AwkwardArguments, (await File.ReadAllTextAsync(Path.Combine(cluster.Work, "arguments-h2"))).Split('\0')[..^1]);
+        string received = await File.ReadAllTextAsync(Path.Combine(cluster.Work, "arguments-h2"));
+        Assert.Equal(TestCluster.AwkwardArguments, received.Split('\0')[..^1]);
         Assert.False(File.Exists(Path.Combine(cluster.Work, "made")));
     }
 

@@ -7,7 +7,9 @@ internal sealed class TestCluster : IAsyncDisposable
 {
     /// <summary>Arguments that a shell, sbatch or a file name pattern would interpret.</summary>
     public static readonly string[] AwkwardArguments =
-        ["two words", "it's \"so\"", "$(touch made) `touch made` $HOME", "a\n#SBATCH --partition=none\r\n#PBS -q none", "%j \\ *", "", "é\t"];
+    [
+        "two words", "it's \"so\"", "$(touch made) `touch made` $HOME", "a\n#SBATCH --partition=none\r\n#PBS -q none", "%j \\ *", "", "é\t",
+    ];
 
     private static readonly TimeSpan Patience = TimeSpan.FromMinutes(5);
 

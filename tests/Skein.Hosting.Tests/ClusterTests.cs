@@ -34,9 +34,11 @@ public sealed class ClusterTests : IDisposable
     public void A_hosts_file_may_have_comments_ports_and_Windows_line_ends(string encoding)
     {
         string path = Path.Combine(directory, "hosts");
-        File.WriteAllText(path, "# all\r\n\r\n gpu-1\taddress=10.0.0.1 # first\r\nme@b:2222\r\n[::1]:22\r\nfd00::2", Encoding.GetEncoding(encoding));
+        File.WriteAllText(
+            path, "# all\r\n\r\n gpu-1\taddress=10.0.0.1 # first\r\nme@b:2222\r\n[::1]:22\r\nfd00::2", Encoding.GetEncoding(encoding));
         IReadOnlyList<SshHost> hosts = SshHost.ReadFile(path);
-        Assert.Equal(["-- gpu-1", "-p 2222 -- me@b", "-p 22 -- ::1", "-- fd00::2"], hosts.Select(host => string.Join(' ', host.ToArguments())));
+        Assert.Equal(
+            ["-- gpu-1", "-p 2222 -- me@b", "-p 22 -- ::1", "-- fd00::2"], hosts.Select(host => string.Join(' ', host.ToArguments())));
         Assert.Equal("10.0.0.1", hosts[0].Address);
     }
 
@@ -128,7 +130,8 @@ public sealed class ClusterTests : IDisposable
         public Task<SubmittedJob> SubmitAsync(ClusterJob job, CancellationToken cancellationToken) =>
             Task.FromResult(new SubmittedJob("test", job.Name, "1"));
 
-        public IAsyncEnumerable<JobStatus> WatchAsync(SubmittedJob job, CancellationToken cancellationToken) => statuses.ToAsyncEnumerable();
+        public IAsyncEnumerable<JobStatus> WatchAsync(SubmittedJob job, CancellationToken cancellationToken) =>
+            statuses.ToAsyncEnumerable();
 
         public async IAsyncEnumerable<string> ReadLogsAsync(
             SubmittedJob job, bool follow, [EnumeratorCancellation] CancellationToken cancellationToken)

@@ -39,7 +39,8 @@ internal static class LocalProgram
 
     private static JobSpec? ReadTraining(ParseResult submit, IReadOnlyList<string> arguments)
     {
-        ParseResult parsed = submit.RootCommandResult.Command.Parse(arguments, new ParserConfiguration { ResponseFileTokenReplacer = null });
+        var verbatim = new ParserConfiguration { ResponseFileTokenReplacer = null };
+        ParseResult parsed = submit.RootCommandResult.Command.Parse(arguments, verbatim);
         if (parsed.Action is ParseErrorAction) throw new UsageException($"in the job's skein command: {CommandLine.Describe(parsed)}");
         if (parsed.CommandResult.Command.Name != "train") return null;
         // The file may exist only on the nodes.

@@ -30,11 +30,11 @@ internal static class SlurmSyntax
         [Partition, Time, Account, Cpus, Gpus, Memory, Sbatch, MaxRequeues], Create, static _ => new SlurmBackend())
     {
         // Without a configuration, squeue would search DNS for a controller.
-        Discover = static () =>
-            new[] { Environment.GetEnvironmentVariable("SLURM_CONF"), "/etc/slurm/slurm.conf", "/run/slurm/conf/slurm.conf" }.Any(File.Exists)
-                ? new SlurmBackend()
-                : null,
+        Discover = static () => Configurations.Any(File.Exists) ? new SlurmBackend() : null,
     };
+
+    private static string?[] Configurations =>
+        [Environment.GetEnvironmentVariable("SLURM_CONF"), "/etc/slurm/slurm.conf", "/run/slurm/conf/slurm.conf"];
 
     private static (IClusterBackend, ClusterJob) Create(ParseResult parsed, ClusterJob job)
     {

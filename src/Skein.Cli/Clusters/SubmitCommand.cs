@@ -129,7 +129,8 @@ internal static class SubmitCommand
         foreach (string assignment in assignments)
         {
             string[] parts = assignment.Split('=', 2);
-            variables[parts[0]] = parts is [_, var value] ? value : throw new UsageException($"--env is '{assignment}': expected NAME=VALUE");
+            if (parts.Length < 2) throw new UsageException($"--env is '{assignment}': expected NAME=VALUE");
+            variables[parts[0]] = parts[1];
         }
 
         return variables;

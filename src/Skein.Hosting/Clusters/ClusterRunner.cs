@@ -67,7 +67,15 @@ public sealed record ClusterRunner(IClusterBackend Backend)
         }
 
         Record(new JobRecord(job, result));
-        await Backend.CancelAsync(job, CancellationToken.None).ConfigureAwait(false);
+        try
+        {
+            await Backend.CancelAsync(job, CancellationToken.None).ConfigureAwait(false);
+        }
+        catch (ClusterException error)
+        {
+            Progress($"job {job.Name} has ended, but run skein jobs cancel {job.Name} to clean up: {error.Message}");
+        }
+
         return result;
     }
 

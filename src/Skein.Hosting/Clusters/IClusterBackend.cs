@@ -12,7 +12,7 @@ public interface IClusterBackend
     /// <summary>Generates the job's secret and submits the job. A failed or cancelled submission leaves nothing behind.</summary>
     Task<SubmittedJob> SubmitAsync(ClusterJob job, CancellationToken cancellationToken = default);
 
-    /// <summary>Yields the current status at once, then each change, and ends after a status that is <see cref="JobStatus.IsFinal"/>.</summary>
+    /// <summary>Yields the current status at once, then each change, and ends after a final status.</summary>
     IAsyncEnumerable<JobStatus> WatchAsync(SubmittedJob job, CancellationToken cancellationToken = default);
 
     /// <summary>Yields the lines of the job's output from its start.</summary>

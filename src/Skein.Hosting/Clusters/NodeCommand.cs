@@ -62,7 +62,7 @@ public static class NodeCommand
         ];
     }
 
-    /// <summary>Returns the launcher's variables except for the secret: the job's own, and encryption unless the job turns it off.</summary>
+    /// <summary>Returns the launcher's variables, without the secret. Encryption is on unless the job turns it off.</summary>
     public static IReadOnlyDictionary<string, string> Environment(ClusterJob job)
     {
         ArgumentNullException.ThrowIfNull(job);
@@ -78,7 +78,7 @@ public static class NodeCommand
         return job.RunDirectory ?? TrainArguments.Of(job)?.Value("--run-dir");
     }
 
-    /// <summary>Returns the arguments after <c>skein</c>, <c>dotnet skein</c> or its assembly; null if the job runs another program.</summary>
+    /// <summary>Returns the arguments after <c>skein</c>, <c>dotnet skein</c> or its assembly; null for another program.</summary>
     public static IReadOnlyList<string>? SkeinArgumentsOf(ClusterJob job)
     {
         ArgumentNullException.ThrowIfNull(job);
@@ -90,7 +90,8 @@ public static class NodeCommand
     }
 
     internal static TimeSpan GraceOf(ClusterJob job) =>
-        double.TryParse(TrainArguments.Of(job)?.Value("--grace"), CultureInfo.InvariantCulture, out double seconds) && seconds is > 0 and < 1e6
+        double.TryParse(TrainArguments.Of(job)?.Value("--grace"), CultureInfo.InvariantCulture, out double seconds)
+        && seconds is > 0 and < 1e6
             ? TimeSpan.FromSeconds(seconds)
             : job.Grace;
 

@@ -11,6 +11,7 @@ internal sealed class Interruption : IDisposable
     private readonly List<IDisposable> registrations = [];
     private volatile Action? quitAsked;
     private volatile Action? saveAsked;
+    private int signals;
 
     /// <param name="cancellationToken">Counts as a SIGTERM.</param>
     public Interruption(CancellationToken cancellationToken)
@@ -44,6 +45,12 @@ internal sealed class Interruption : IDisposable
     /// <summary>Completes when a second one came: whoever sends it does not want to wait.</summary>
     public Task Second => second.Task;
 
+    /// <summary>Acts as on SIGTERM, because another node's launcher got it. This launcher's own signal then counts as its first.</summary>
+    public void FollowTermination()
+    {
+        if (first.TrySetResult(Signals.Terminate)) cancellation.Cancel();
+    }
+
     // The source is left to the garbage collector: a signal that is under way would else meet a disposed one.
     public void Dispose()
     {
@@ -59,8 +66,8 @@ internal sealed class Interruption : IDisposable
 
     private void Interrupt(int signal)
     {
-        if (first.TrySetResult(signal)) cancellation.Cancel();
-        else second.TrySetResult();
+        if (Interlocked.Increment(ref signals) > 1) second.TrySetResult();
+        else if (first.TrySetResult(signal)) cancellation.Cancel();
     }
 
     // nohup ignores SIGHUP on behalf of the job; a handler of ours would undo that.

@@ -14,6 +14,7 @@ namespace Skein.Hosting;
 internal sealed partial class NodeRendezvous : IAsyncDisposable
 {
     private const string FailureKey = "launcher/failure";
+    private const string Termination = "interrupted by SIGTERM";
 
     private static readonly TimeSpan Beat = TimeSpan.FromSeconds(1);
     private static readonly TimeSpan ShortestSilence = TimeSpan.FromSeconds(5);
@@ -60,6 +61,12 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
 
     /// <summary>Completes when another node failed or was lost; in an elastic job, when that has to end.</summary>
     public Task<LaunchOutcome> Failure => failure.Task;
+
+    /// <summary>Whether this launcher got SIGTERM. When it leaves, the other nodes then save too.</summary>
+    public bool IsTerminated { get; set; }
+
+    /// <summary>Returns whether a <see cref="Failure"/> is another launcher's SIGTERM.</summary>
+    public static bool IsTermination(LaunchOutcome news) => news.Failure?.EndsWith(Termination, StringComparison.Ordinal) == true;
 
     private static string? Redis => Environment.GetEnvironmentVariable("SKEIN_REDIS_STORE") is { Length: > 0 } redis ? redis : null;
 
@@ -194,7 +201,8 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
 
         if (!failure.Task.IsCompleted)
         {
-            var text = Encoding.UTF8.GetBytes($"{outcome.ExitCode} node {options.NodeRank}: {outcome.Failure}");
+            var cause = IsTerminated && ReferenceEquals(outcome, LaunchOutcome.Interrupted) ? Termination : outcome.Failure;
+            var text = Encoding.UTF8.GetBytes($"{outcome.ExitCode} node {options.NodeRank}: {cause}");
             await AttemptAsync(store.CompareAndSetAsync(FailureKey, null, text, limit.Token)).ConfigureAwait(false);
         }
 

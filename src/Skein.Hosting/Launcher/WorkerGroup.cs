@@ -204,8 +204,16 @@ internal sealed partial class WorkerGroup : IDisposable
 
     private static LaunchOutcome? Ended(NodeRendezvous nodes, Interruption interruption)
     {
-        if (interruption.First.IsCompleted) return LaunchOutcome.Interrupted;
-        return nodes.Failure.IsCompleted ? nodes.Failure.Result : null;
+        if (interruption.First.IsCompleted)
+        {
+            nodes.IsTerminated = interruption.First.Result == Signals.Terminate;
+            return LaunchOutcome.Interrupted;
+        }
+
+        if (!nodes.Failure.IsCompleted) return null;
+        // A checkpoint needs the ranks of every node, also when SIGTERM reaches this node later or never.
+        if (NodeRendezvous.IsTermination(nodes.Failure.Result)) interruption.FollowTermination();
+        return nodes.Failure.Result;
     }
 
     /// <param name="interruption">Tells of signals that the ranks have not heard of yet.</param>

@@ -52,7 +52,8 @@ public sealed partial record SlurmOptions
     private static string Extra(string option)
     {
         string[] parts = option.Split('=', 2);
-        ClusterJob.Require(NamePattern().IsMatch(parts[0]), $"--sbatch is '{option}': expected --OPTION or --OPTION=VALUE, as in --qos=high");
+        ClusterJob.Require(
+            NamePattern().IsMatch(parts[0]), $"--sbatch is '{option}': expected --OPTION or --OPTION=VALUE, as in --qos=high");
         ClusterJob.Require(
             parts[0] is not ("--job-name" or "--nodes" or "--ntasks" or "--ntasks-per-node" or "--output" or "--error" or "--open-mode"
                 or "--chdir" or "--signal" or "--array" or "--wrap" or "--wait" or "--clusters" or "--test-only"),

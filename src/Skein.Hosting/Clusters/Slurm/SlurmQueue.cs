@@ -20,9 +20,10 @@ internal sealed record SlurmQueue(SubmittedJob Job, JobStatus Status, string Com
             return null;
         }
 
+        string log = Path.Combine(folder.TrimEnd('|'), SlurmScript.LogName(name, id));
         var job = new SubmittedJob(SlurmBackend.Name, name, id)
         {
-            Details = new Dictionary<string, string> { [SlurmBackend.Log] = Path.Combine(folder.TrimEnd('|'), SlurmScript.LogName(name, id)) },
+            Details = new Dictionary<string, string> { [SlurmBackend.Log] = log },
             SubmittedAt = DateTimeOffset.TryParse(time, CultureInfo.InvariantCulture, out DateTimeOffset at) ? at : default,
         };
         return new SlurmQueue(job, StatusOf(state, reason, Number(wait)) with { Restarts = Number(restarts) }, comment);

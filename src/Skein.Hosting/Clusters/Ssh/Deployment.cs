@@ -52,8 +52,8 @@ internal sealed class Deployment
     public string? LibTorch { get; }
 
     /// <summary>The commands that hosts must have already.</summary>
-    public IEnumerable<string> Commands =>
-        new[] { Job.Launcher[0], Job.Program == "skein" ? Job.Launcher[0] : Job.Program }.Where(static word => !word.Contains('/')).Distinct();
+    public IEnumerable<string> Commands => new[] { Job.Launcher[0], Job.Program == "skein" ? Job.Launcher[0] : Job.Program }
+        .Where(static word => !word.Contains('/')).Distinct();
 
     public static string Quote(string word) => word is [Cached, .. var path] ? $"\"$cache\"/{Bash.Quote(path)}" : Bash.Quote(word);
 
@@ -62,7 +62,8 @@ internal sealed class Deployment
     /// <param name="missing">The targets that the host does not have.</param>
     /// <param name="progress">Receives a line if files are sent.</param>
     /// <param name="cancellationToken">Closes the connection; the host then discards what it has received.</param>
-    public async Task CopyAsync(SshClient client, IReadOnlyList<string> missing, Action<string> progress, CancellationToken cancellationToken)
+    public async Task CopyAsync(
+        SshClient client, IReadOnlyList<string> missing, Action<string> progress, CancellationToken cancellationToken)
     {
         List<ProgramCopy> needed = [.. copies.Values.Where(copy => missing.Contains(copy.Target)).DistinctBy(static copy => copy.Target)];
         if (missing.Contains($"packages/{LibTorch}")) needed.Add(libTorch!.Value);

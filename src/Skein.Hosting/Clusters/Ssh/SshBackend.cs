@@ -46,7 +46,7 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
         [
             "# $cache is ~/.cache/skein on each host. The job's secret is sent over the connection.",
             .. deployment.Programs.Select(static copy => $"# copy {Bash.Quote(copy.Source)} to $cache/{copy.Target}"),
-            .. deployment.LibTorch is { } package ? [$"# copy LibTorch to $cache/packages/{package}, unless the host has it"] : (string[])[],
+            .. deployment.LibTorch is { } package ? [$"# copy LibTorch to $cache/packages/{package} if missing"] : (string[])[],
             $"cd {Bash.Quote(Environment.CurrentDirectory)} || cd",
             Bash.Exports(job),
             .. hosts.Take(job.Nodes).Select((host, node) => $"# on {host.Destination}\n"
@@ -63,7 +63,7 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
         var start = new SshStart(deployment, clients, ConnectionTimeout);
         string rendezvous = await start.PrepareAsync(Progress, cancellationToken).ConfigureAwait(false);
 
-        var details = new Dictionary<string, string> { [Hosts] = string.Join(' ', clients.Select(static client => client.Host.Destination)) };
+        var details = new Dictionary<string, string> { [Hosts] = string.Join(' ', clients.Select(static one => one.Host.Destination)) };
         if (configuration is not null) details[Configuration] = configuration;
         if (job.Detach) details[Detached] = "true";
         if (NodeCommand.ElasticOf(job) is not null) details[Elastic] = "true";
@@ -174,7 +174,8 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
         List<string>[] records = await Task.WhenAll(hosts.Select(host =>
             new SshClient(Checked(host), ConfigurationFile).RunAsync(SshScripts.ListJobs, SshClient.Timeout, cancellationToken)))
             .ConfigureAwait(false);
-        return [.. records.SelectMany(static lines => lines).Distinct().Select(static line => JsonSerializer.Deserialize<SubmittedJob>(line)!)];
+        return [.. records.SelectMany(static lines => lines).Distinct()
+            .Select(static line => JsonSerializer.Deserialize<SubmittedJob>(line)!)];
     }
 
     /// <summary>Closes the connections of attached jobs, which makes their hosts stop them.</summary>

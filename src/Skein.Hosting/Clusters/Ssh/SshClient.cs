@@ -1,6 +1,6 @@
 namespace Skein.Hosting.Clusters;
 
-/// <summary>Runs Bash scripts on one host through the <c>ssh</c> on the PATH, so that the user's keys, aliases and jump hosts apply.</summary>
+/// <summary>Runs Bash scripts on one host through the <c>ssh</c> on the PATH, with the user's keys, aliases and jump hosts.</summary>
 /// <param name="host">The host.</param>
 /// <param name="configuration">The file for <c>ssh -F</c>; null for the user's own.</param>
 internal sealed class SshClient(SshHost host, string? configuration)

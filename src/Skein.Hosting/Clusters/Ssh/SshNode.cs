@@ -104,7 +104,8 @@ internal sealed class SshNode(SshClient client, SubmittedJob job, int index, boo
             List<string> lines = await client.RunAsync(SshScripts.Status(job, index, untilEnd), timeout, cancellationToken)
                 .ConfigureAwait(false);
             if (lines.LastOrDefault()?.Split(' ') is not ["ended", var code, var reason]) return null;
-            return new NodeEnd(host, int.TryParse(code, CultureInfo.InvariantCulture, out int exit) ? exit : null, reason is "-" ? null : reason);
+            int? exitCode = int.TryParse(code, CultureInfo.InvariantCulture, out int number) ? number : null;
+            return new NodeEnd(host, exitCode, reason is "-" ? null : reason);
         }
         catch (ClusterException) when (untilEnd && !isDetached)
         {

@@ -14,7 +14,8 @@ internal sealed class SshStart(Deployment deployment, IReadOnlyList<SshClient> c
         string probe = SshScripts.Probe(deployment);
         ILookup<string, string>[] answers = await Task.WhenAll(clients.Select(async client =>
             (await client.RunAsync(probe, SshClient.Timeout, cancellationToken).ConfigureAwait(false))
-            .Select(static line => line.Split(' ', 2)).ToLookup(static parts => parts[0], static parts => parts[^1]))).ConfigureAwait(false);
+            .Select(static line => line.Split(' ', 2))
+            .ToLookup(static parts => parts[0], static parts => parts[^1]))).ConfigureAwait(false);
         await Task.WhenAll(clients.Select((client, node) =>
             deployment.CopyAsync(client, [.. answers[node]["missing"]], progress, cancellationToken))).ConfigureAwait(false);
 
