@@ -62,7 +62,8 @@ internal sealed class TestCluster : IAsyncDisposable
     /// <summary>Runs <c>skein</c>, checks its exit code, and returns its lines.</summary>
     public async Task<(string[] Output, string[] Errors)> SkeinAsync(int exitCode, params string[] arguments)
     {
-        await using SkeinProcess command = Skein(arguments);
+        // Without the mark, or disposing would kill a detached Slurm job, which inherits it.
+        await using SkeinProcess command = Start(["env", "--unset=SKEIN_TEST_MARK", "dotnet", Tool, .. arguments]);
         int code = await command.ExitAsync(Patience);
         Assert.True(code == exitCode, $"exit code {code}:\n{Transcript(command)}");
         return (command.Output, command.Errors);

@@ -132,7 +132,7 @@ internal sealed class ToolScenarios
     {
         Assert.Contains("#SBATCH --nodes=3", await TextAsync("submit slurm", "--nodes 3 --dry-run -- true"));
         string host = Directory.CreateDirectory(PathOf("host")).FullName;
-        await File.WriteAllTextAsync(PathOf("host/ssh"), "#!/bin/sh\nexec bash -s\n");
+        await File.WriteAllTextAsync(PathOf("host/ssh"), "#!/bin/sh\nfor last; do :; done\neval \"$last\"\n");
         if (!OperatingSystem.IsWindows()) File.SetUnixFileMode(PathOf("host/ssh"), UnixFileMode.UserRead | UnixFileMode.UserExecute);
         await File.WriteAllTextAsync(PathOf("hosts"), "here\n");
         Assert.Equal(["[0] hello"], await RunAsync("submit ssh", "--hosts hosts --name greeting --connection-timeout 200 -- echo hello"));

@@ -8,6 +8,10 @@ internal sealed class SshClient(SshHost host, string? configuration)
     /// <summary>Precedes a script's own output, since login scripts may print too.</summary>
     private const string Start = "skein-output-follows";
 
+    // The script travels on standard input up to a NUL, so the login shell, whichever it is, never parses users' text. The timeout ends a
+    // session whose connection falls silent before the script arrives.
+    private const string Command = """exec bash -c 'read -r -d "" -t 60 script && eval "$script"'""";
+
     /// <summary>The limit for a script that only looks something up.</summary>
     public static readonly TimeSpan Timeout = TimeSpan.FromMinutes(2);
 
@@ -23,12 +27,10 @@ internal sealed class SshClient(SshHost host, string? configuration)
     public async Task<ClientProcess> StartAsync(string script, CancellationToken cancellationToken)
     {
         string[] file = configuration is null ? [] : ["-F", configuration];
-        // The script travels on standard input, so the login shell, whichever it is, never parses users' text.
-        var process = ClientProcess.Start("ssh", [.. Options, .. file, .. host.ToArguments(), "exec bash -s"], "install an OpenSSH client");
+        var process = ClientProcess.Start("ssh", [.. Options, .. file, .. host.ToArguments(), Command], "install an OpenSSH client");
         try
         {
-            // One compound command, which Bash reads completely before it runs any of it.
-            await process.SendAsync($"{{\nprintf '\\n{Start}\\n'\n{script}\nexit\n}}\n", cancellationToken).ConfigureAwait(false);
+            await process.SendAsync($"printf '\\n{Start}\\n'\n{script}\n\0", cancellationToken).ConfigureAwait(false);
             return process;
         }
         catch

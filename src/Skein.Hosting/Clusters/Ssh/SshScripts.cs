@@ -89,7 +89,7 @@ internal static class SshScripts
         return string.Create(CultureInfo.InvariantCulture, $$"""
             {{Locate(submitted, node)}}
             {{FindDotnet}}
-            read -r SKEIN_JOB_SECRET && mkdir -p "$jobs" && mkdir -m 700 "$node" || exit 1
+            read -r -t 60 SKEIN_JOB_SECRET && mkdir -p "$jobs" && mkdir -m 700 "$node" || exit 1
             printf '%s\n' {{Bash.Quote(record)}} >"$node/job.json"
             : >"$node/log"
             exec 9>"$node/lock" && flock 9 || exit 1
