@@ -30,6 +30,8 @@ internal static class SlurmScript
         ];
         // The launchers end a failed job themselves, after the ranks have saved. --wait is for one that never saw the others.
         int wait = job.Elastic is null ? grace + 30 : 0;
+        // srun exits with the highest code of all nodes, but an elastic job succeeds without those that it has lost.
+        string task = job.Elastic is null ? "node \"$1\"" : """((SLURM_NODEID)) || node "$1"; trap : TERM; (node "$1") || true""";
         return string.Create(CultureInfo.InvariantCulture, $$"""
             #!/bin/bash
             {{string.Join('\n', directives.Select(static directive => $"#SBATCH {directive}"))}}
@@ -56,7 +58,7 @@ internal static class SlurmScript
             port=$((20000 + (SLURM_JOB_ID * 31 + attempt) % 12000))
             srun --nodes="$SLURM_JOB_NUM_NODES" --ntasks="$SLURM_JOB_NUM_NODES" --cpus-per-task="${SLURM_CPUS_PER_TASK:-1}" \
                 --export=ALL --kill-on-bad-exit=0 --wait={{wait}} {{(job.Elastic is null ? "" : "--no-kill ")}}--quiet \
-                bash -c "$(declare -f node); node \"\$1\"" skein "$first:$port" &
+                bash -c "$(declare -f node); "'{{task}}' skein "$first:$port" &
             step=$!
             # A signal interrupts wait.
             while kill -0 "$step" 2>/dev/null; do wait "$step"; done
