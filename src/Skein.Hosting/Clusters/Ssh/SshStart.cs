@@ -1,6 +1,5 @@
 using System.Net;
 using System.Text.Json;
-using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 
 namespace Skein.Hosting.Clusters;
