@@ -18,30 +18,27 @@ namespace Skein.Training;
 /// </remarks>
 public sealed class LocalSgd : GroupStrategy
 {
-    private readonly LocalSgdOptions options;
-    private readonly List<ParameterFragment> fragments = [];
+    private readonly OuterOptimizer outer;
     private StepOutcome last;
     private bool stopRequested;
     private bool stopAgreed;
-    private long steps;
 
     /// <summary>Creates the strategy for the ranks of <paramref name="group"/>. The caller disposes the group after the strategy.</summary>
     /// <exception cref="ArgumentException">An option is out of range.</exception>
     public LocalSgd(ProcessGroup group, LocalSgdOptions? options = null)
         : base(group)
     {
-        this.options = options ?? new LocalSgdOptions();
-        this.options.Validate();
+        outer = new OuterOptimizer(options ?? new LocalSgdOptions());
         AveragesParameters = true;
     }
 
-    // A rank that has steps to bring to the next meeting, as after one is restored, has parameters of its own.
+    // A rank with unsynchronized steps, as after a restore, has its own parameters.
     /// <inheritdoc/>
-    protected override bool ReplicasAreEqual => fragments.TrueForAll(static fragment => !fragment.HasStepped);
+    protected override bool ReplicasAreEqual => outer.Pending.Count == 0;
 
     /// <summary>Cumulative compression statistics of this rank: bytes sent, compute time and error.</summary>
     public CompressionStatistics CompressionStatistics =>
-        CompressedAverage.Sum([.. fragments.Select(static fragment => fragment.Compressed).OfType<CompressedAverage>()]);
+        CompressedAverage.Sum([.. outer.Fragments.Select(static fragment => fragment.Compressed).OfType<CompressedAverage>()]);
 
     /// <summary>
     /// Records the current parameters as the baseline for the next synchronization. If the set of trainable parameters has changed, the
@@ -50,27 +47,11 @@ public sealed class LocalSgd : GroupStrategy
     protected override void Prepare(nn.Module model, bool isChanged)
     {
         base.Prepare(model, isChanged);
-        if (!isChanged)
-        {
-            foreach (ParameterFragment fragment in fragments.Where(static fragment => !fragment.HasStepped)) fragment.TakeAnchor();
-            return;
-        }
-
-        DropFragments();
-        NamedParameter[] named = [.. ModelParameters.Of(model).Where(static entry => entry.Parameter.requires_grad)];
-        foreach (IReadOnlyList<NamedParameter> part in Cut(named, options.Fragments))
-        {
-            fragments.Add(new ParameterFragment(Group, part, OptimizedOf, options.Compression, fragments.Count));
-        }
+        outer.Prepare(Group, model, OptimizedOf, isChanged);
     }
 
     /// <inheritdoc/>
-    public override IEnumerable<StateTensor> State(nn.Module model) =>
-    [
-        .. base.State(model),
-        StateTensor.OfNumber("local-sgd.steps", "", steps, Placement.Whole(), restored => steps = restored),
-        .. fragments.SelectMany(static fragment => fragment.State()),
-    ];
+    public override IEnumerable<StateTensor> State(nn.Module model) => [.. base.State(model), .. outer.State()];
 
     /// <inheritdoc/>
     protected override StepOutcome Step(TrainingStep step)
@@ -81,10 +62,8 @@ public sealed class LocalSgd : GroupStrategy
         bool stops = stopAgreed;
         if (step.HasSamples) last = step.Backward(step.ScaleOfOwn);
         step.Update(last);
-        steps++;
-        foreach (ParameterFragment fragment in fragments) fragment.HasStepped = true;
-        bool synchronous = steps <= options.SynchronousSteps;
-        MeetAfterUpdate(() => Meet([.. fragments.Where((_, index) => synchronous || IsDue(index))], synchronous));
+        List<ParameterFragment> due = outer.Advance();
+        MeetAfterUpdate(() => Synchronize(due));
         return last with { Stop = stops };
     }
 
@@ -95,54 +74,23 @@ public sealed class LocalSgd : GroupStrategy
     protected internal override void Finish()
     {
         ThrowIfLost();
-        // A second meeting after the same step would be an outer step of momentum alone.
-        Meet([.. fragments.Where(static fragment => fragment.HasStepped)], steps <= options.SynchronousSteps);
+        // A second synchronization after the same step would be an outer step of momentum alone.
+        Synchronize(outer.Pending);
         ClearStopRequest();
     }
 
     /// <inheritdoc/>
     protected override void Dispose(bool disposing)
     {
-        if (disposing) DropFragments();
+        if (disposing) outer.Dispose();
         base.Dispose(disposing);
     }
 
-    private void DropFragments()
-    {
-        foreach (ParameterFragment fragment in fragments) fragment.Dispose();
-        fragments.Clear();
-    }
-
-    /// <summary>Fragments meet at equal distances, the last one at the end of each H steps.</summary>
-    private bool IsDue(int fragment) =>
-        steps % options.LocalSteps == (long)(fragment + 1) * options.LocalSteps / fragments.Count % options.LocalSteps;
-
-    private void Meet(List<ParameterFragment> those, bool average)
+    private void Synchronize(List<ParameterFragment> due)
     {
         long start = Stopwatch.GetTimestamp();
-        foreach (ParameterFragment fragment in those)
-        {
-            stopAgreed |= fragment.Meet(average ? 1 : options.OuterLearningRate, average ? 0 : options.OuterMomentum, stopRequested);
-        }
-
-        if (those.Count > 0) GiveParameters();
+        foreach (ParameterFragment fragment in due) stopAgreed |= fragment.Synchronize(outer.LearningRate, outer.Momentum, stopRequested);
+        if (due.Count > 0) GiveParameters();
         CommunicationTime += Stopwatch.GetElapsedTime(start);
-    }
-
-    /// <summary>Neighbouring parameters, in parts of about the same size; fewer parts when there are not enough parameters.</summary>
-    private static IEnumerable<IReadOnlyList<NamedParameter>> Cut(NamedParameter[] parameters, int parts)
-    {
-        double total = parameters.Sum(static entry => entry.Parameter.numel());
-        long before = 0;
-        return parameters
-            .Select(entry =>
-            {
-                double middle = before + (entry.Parameter.numel() / 2.0);
-                before += entry.Parameter.numel();
-                return (entry, part: (int)(middle * parts / total));
-            })
-            .ToArray()
-            .GroupBy(static entry => entry.part, static entry => entry.entry)
-            .Select(static part => (IReadOnlyList<NamedParameter>)[.. part]);
     }
 }

@@ -62,6 +62,13 @@ internal sealed class ParameterFragment : IDisposable
     /// <summary>The difference's compression; null without.</summary>
     public CompressedAverage? Compressed { get; }
 
+    /// <summary>Each parameter with its parts of the anchor and of the difference.</summary>
+    public IEnumerable<ParameterViews> Views =>
+        views.Select((view, i) => new ParameterViews(names[i], optimized(parameters[i]), view.Anchor, view.Difference));
+
+    /// <summary>The parameters' values at the last synchronization.</summary>
+    public IEnumerable<(string Name, Tensor Value)> Anchors => Views.Select(static view => (view.Name, view.Anchor));
+
     /// <summary>True if this rank's optimizer has made a step since the last meeting.</summary>
     public bool HasStepped { get; set; }
 
@@ -97,15 +104,12 @@ internal sealed class ParameterFragment : IDisposable
         for (int i = 0; i < views.Count; i++) views[i].Anchor.copy_(optimized(parameters[i]));
     }
 
-    /// <summary>
-    /// Moves the anchor by the ranks' mean difference to it, as Nesterov's method would by a gradient, and the parameters
-    /// to the anchor (Douillard et al. 2023, algorithm 1, lines 12 to 14).
-    /// </summary>
+    /// <summary>Averages the ranks' differences from the anchor, and applies <see cref="Update"/>. Collective.</summary>
     /// <param name="learningRate">The outer learning rate.</param>
     /// <param name="nesterov">The outer momentum.</param>
     /// <param name="stop">Whether this rank wants to stop.</param>
     /// <returns>Whether any rank wants to.</returns>
-    public bool Meet(double learningRate, double nesterov, bool stop)
+    public bool Synchronize(double learningRate, double nesterov, bool stop)
     {
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
@@ -125,6 +129,16 @@ internal sealed class ParameterFragment : IDisposable
         }
 
         difference.ToDevice();
+        Update(learningRate, nesterov);
+        return difference.Span[^1] > 0;
+    }
+
+    /// <summary>
+    /// Takes a Nesterov step on the anchor, with the mean difference as the gradient, and resets the parameters to the anchor (Douillard et
+    /// al. 2023, algorithm 1, lines 12 to 14). Gradients must be disabled.
+    /// </summary>
+    public void Update(double learningRate, double nesterov)
+    {
         if (nesterov > 0)
         {
             momentum.mul_(nesterov).add_(difference.Tensor);
@@ -134,7 +148,6 @@ internal sealed class ParameterFragment : IDisposable
         anchor.add_(difference.Tensor, -learningRate);
         for (int i = 0; i < views.Count; i++) optimized(parameters[i]).copy_(views[i].Anchor);
         HasStepped = false;
-        return difference.Span[^1] > 0;
     }
 
     public void Dispose()
@@ -156,3 +169,10 @@ internal sealed class ParameterFragment : IDisposable
         return slice.view(parameter.shape).DetachFromDisposeScope();
     }
 }
+
+/// <summary>One parameter of a <see cref="ParameterFragment"/>. All tensors have its shape.</summary>
+/// <param name="Name">Its name in the model.</param>
+/// <param name="Optimized">The parameter, or its FP32 master weights.</param>
+/// <param name="Anchor">Its value at the last synchronization.</param>
+/// <param name="Difference">The anchor minus the local value.</param>
+internal sealed record ParameterViews(string Name, Tensor Optimized, Tensor Anchor, Tensor Difference);

@@ -1,0 +1,97 @@
+using Skein.Collectives;
+using Skein.Training.Checkpointing;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>The outer loop of local SGD: the model's fragments, the steps after which each synchronizes, and the outer step size.</summary>
+internal sealed class OuterOptimizer : IDisposable
+{
+    private readonly LocalSgdOptions options;
+    private readonly List<ParameterFragment> fragments = [];
+
+    /// <exception cref="ArgumentException">An option is out of range.</exception>
+    public OuterOptimizer(LocalSgdOptions options)
+    {
+        options.Validate();
+        this.options = options;
+    }
+
+    public IReadOnlyList<ParameterFragment> Fragments => fragments;
+
+    /// <summary>The number of local steps so far.</summary>
+    public long Steps { get; private set; }
+
+    /// <summary>The outer learning rate after the current step. Synchronous steps are plain averages.</summary>
+    public double LearningRate => Steps <= options.SynchronousSteps ? 1 : options.OuterLearningRate;
+
+    /// <summary>The outer momentum after the current step.</summary>
+    public double Momentum => Steps <= options.SynchronousSteps ? 0 : options.OuterMomentum;
+
+    /// <summary>The fragments that have local steps to synchronize.</summary>
+    public List<ParameterFragment> Pending => fragments.FindAll(static fragment => fragment.HasStepped);
+
+    /// <summary>The number of steps until a fragment next synchronizes, 1 or more.</summary>
+    public long StepsToSynchronization => Steps < options.SynchronousSteps
+        ? 1
+        : fragments.Select((_, index) => ((Phase(index) - (Steps % options.LocalSteps) - 1 + options.LocalSteps) % options.LocalSteps) + 1)
+            .Min();
+
+    /// <summary>Takes the current parameters as the anchor, and resets the state if the trainable ones have changed. Collective.</summary>
+    public void Prepare(ProcessGroup group, nn.Module model, Func<Parameter, Parameter> optimized, bool isChanged)
+    {
+        if (!isChanged)
+        {
+            foreach (ParameterFragment fragment in fragments.Where(static fragment => !fragment.HasStepped)) fragment.TakeAnchor();
+            return;
+        }
+
+        Dispose();
+        NamedParameter[] named = [.. ModelParameters.Of(model).Where(static entry => entry.Parameter.requires_grad)];
+        foreach (IReadOnlyList<NamedParameter> part in Split(named, options.Fragments))
+        {
+            fragments.Add(new ParameterFragment(group, part, optimized, options.Compression, fragments.Count));
+        }
+    }
+
+    /// <summary>Counts a local step, and returns the fragments that synchronize after it.</summary>
+    public List<ParameterFragment> Advance()
+    {
+        Steps++;
+        foreach (ParameterFragment fragment in fragments) fragment.HasStepped = true;
+        return [.. fragments.Where((_, index) => Steps <= options.SynchronousSteps || Steps % options.LocalSteps == Phase(index))];
+    }
+
+    public IEnumerable<StateTensor> State() =>
+    [
+        StateTensor.OfNumber("local-sgd.steps", "", Steps, Placement.Whole(), restored => Steps = restored),
+        .. fragments.SelectMany(static fragment => fragment.State()),
+    ];
+
+    public void Dispose()
+    {
+        foreach (ParameterFragment fragment in fragments) fragment.Dispose();
+        fragments.Clear();
+    }
+
+    /// <summary>Fragments synchronize at equal distances, the last one at the end of each H steps.</summary>
+    private long Phase(int fragment) => (long)(fragment + 1) * options.LocalSteps / fragments.Count % options.LocalSteps;
+
+    /// <summary>Groups neighbouring parameters into parts of similar size; fewer parts if there are not enough parameters.</summary>
+    private static IEnumerable<IReadOnlyList<NamedParameter>> Split(NamedParameter[] parameters, int parts)
+    {
+        double total = parameters.Sum(static entry => entry.Parameter.numel());
+        long before = 0;
+        return parameters
+            .Select(entry =>
+            {
+                double middle = before + (entry.Parameter.numel() / 2.0);
+                before += entry.Parameter.numel();
+                return (entry, part: (int)(middle * parts / total));
+            })
+            .ToArray()
+            .GroupBy(static entry => entry.part, static entry => entry.entry)
+            .Select(static part => (IReadOnlyList<NamedParameter>)[.. part]);
+    }
+}
