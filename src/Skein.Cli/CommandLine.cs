@@ -52,6 +52,10 @@ internal static class CommandLine
             if (parsed.GetValue(CommonOptions.Verbose)) Console.Error.WriteLine(LocalPath.HidePasswords(error.ToString()));
             return error is UsageException or ClusterException { IsBadRequest: true } ? BadUsage : Failed;
         }
+        finally
+        {
+            RemoteArguments.Release(parsed);
+        }
     }
 
     public static string Describe(Exception error) => Messages.Describe(error);

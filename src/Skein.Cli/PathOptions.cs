@@ -2,6 +2,7 @@ using System.CommandLine;
 using System.CommandLine.Parsing;
 using Skein.Cli.Federated;
 using Skein.Collectives.Files;
+using Skein.Jobs.RemoteRuns;
 
 namespace Skein.Cli;
 
@@ -14,7 +15,11 @@ internal static class PathOptions
     public static void Check(ParseResult parsed)
     {
         foreach (string variable in Variables) Check(variable, Environment.GetEnvironmentVariable(variable) ?? "");
-        Check(parsed.RootCommandResult);
+        // These commands upload their run directory, or pass it to one that does.
+        bool uploads = parsed.RootCommandResult.Children.OfType<CommandResult>()
+            .Any(static command => command.Command.Name is "train" or "launch" or "submit");
+        bool isUrl = parsed.GetResult(CommonOptions.RunDirectory) is { Tokens: [var run] } && RunUrl.Of(run.Value) is not null;
+        Check(parsed.RootCommandResult, uploads && isUrl ? CommonOptions.RunDirectory : null);
     }
 
     /// <summary>
@@ -26,13 +31,13 @@ internal static class PathOptions
         && symbol.Description?.Contains("://", StringComparison.Ordinal) != true
         && symbol != ServerCommand.State;
 
-    private static void Check(CommandResult command)
+    private static void Check(CommandResult command, Symbol? exempt)
     {
         foreach (SymbolResult child in command.Children)
         {
-            if (child is CommandResult subcommand) Check(subcommand);
+            if (child is CommandResult subcommand) Check(subcommand, exempt);
             Symbol? symbol = (child as OptionResult)?.Option ?? (Symbol?)(child as ArgumentResult)?.Argument;
-            if (symbol is null || !TakesLocalPath(symbol)) continue;
+            if (symbol is null || symbol == exempt || !TakesLocalPath(symbol)) continue;
             foreach (Token token in child.Tokens) Check(symbol.Name, token.Value);
         }
     }

@@ -7,6 +7,7 @@ using Skein.Cli.Data;
 using Skein.Cli.Doctor;
 using Skein.Cli.Export;
 using Skein.Cli.Federated;
+using Skein.Cli.Functions;
 using Skein.Cli.Generate;
 using Skein.Cli.Help;
 using Skein.Cli.Launch;
@@ -38,6 +39,7 @@ internal static class SkeinCommand
             LaunchCommand.Create(),
             SubmitCommand.Create(),
             JobsCommand.Create(),
+            FunctionCommand.Create(),
             ParameterServerCommand.Create(),
             FederatedCommand.Create(),
             DataCommand.Create(),

@@ -3,6 +3,8 @@ using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Runs;
 using Skein.Hosting;
+using Skein.Jobs.Functions;
+using Skein.Jobs.RemoteRuns;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 
@@ -58,25 +60,18 @@ public sealed record JobRunner
         }
 
         if (!SharedReading.AppliesTo(options)) options = options.Inspected(DataDescriptions());
-        if (LauncherEnvironment.HasRank()) return await WorkAsRankAsync(options, cancellationToken);
-        CheckpointSettings.CheckUnused(options);
-        // Faults, traces and hang detection all need a launcher process.
-        bool isWatched = options.Faults is not null || options.Trace is not null || options.Hangs is not null;
-        bool isLaunched = isWatched || options.Elastic is not null || options.Strategy.IsLaunched(options.WorldSize);
-        if (isLaunched) return await JobLaunch.RunAsync(options, cancellationToken);
-        // A worker that joins a running parameter-server job does not own the run directory.
-        if (options.Strategy is ServerTraining) return await WorkAsync(options, cancellationToken);
-        string? directory = options.RunDirectory ?? RunFiles.LauncherDirectory;
-        using var rollback = StartRollback.For(options, directory, options.Strategy.HasGroup ? 1 : 0);
-        try
-        {
-            return await WorkAsync(options with { RunDirectory = rollback.RunDirectory }, cancellationToken);
-        }
-        finally
-        {
-            // No effect once training has begun.
-            rollback.TryRestore();
-        }
+        if (options.RunUrl is not { } url) return await StartAsync(options, cancellationToken);
+
+        JobResult? result = null;
+        int rank = LauncherEnvironment.HasRank() ? LauncherEnvironment.Read().Rank : 0;
+        // A launcher with the same run directory uploads for all of its workers.
+        await (url == RunUrl.OfLauncher
+            ? RunIn(RunFiles.LauncherDirectory!)
+            : new StagedRun(url, spec.S3Endpoint) { FirstRank = rank }.RunAsync(RunIn));
+        return result! with { RunDirectory = url };
+
+        async Task<int> RunIn(string staging) =>
+            (result = await StartAsync(options with { RunDirectory = staging }, cancellationToken)).ExitCode;
     }
 
     /// <summary>
@@ -126,6 +121,36 @@ public sealed record JobRunner
         }
     }
 
+    private static async Task<JobResult> StartAsync(TrainOptions options, CancellationToken cancellationToken)
+    {
+        if (LauncherEnvironment.HasRank()) return await WorkAsRankAsync(options, cancellationToken);
+        CheckpointSettings.CheckUnused(options);
+        // Faults, traces and hang detection all need a launcher process.
+        bool isWatched = options.Faults is not null || options.Trace is not null || options.Hangs is not null;
+        bool isLaunched = isWatched || options.Elastic is not null || options.Strategy.IsLaunched(options.WorldSize);
+        if (isLaunched) return await JobLaunch.RunAsync(options, cancellationToken);
+        // A worker that joins a running parameter-server job does not own the run directory.
+        if (options.Strategy is ServerTraining) return await WorkAsync(options, cancellationToken);
+        string? directory = options.RunDirectory ?? RunFiles.LauncherDirectory;
+        using var rollback = StartRollback.For(options, directory, options.Strategy.HasGroup ? 1 : 0);
+        try
+        {
+            return await WorkAsync(options with { RunDirectory = rollback.RunDirectory }, cancellationToken);
+        }
+        finally
+        {
+            // No effect once training has begun.
+            rollback.TryRestore();
+        }
+    }
+
+    private static long? SavedStep(OperationCanceledException error, Interruption interruption) => error switch
+    {
+        TrainingCanceledException training => training.SavedStep,
+        RoundCanceledException round when interruption.IsTerminated => round.SavedStep,
+        _ => null,
+    };
+
     private static async Task<JobResult> WorkAsync(TrainOptions options, CancellationToken cancellationToken)
     {
         // A step that waits for a peer does not see the cancellation, so the process exits after a grace period.
@@ -136,7 +161,7 @@ public sealed record JobRunner
             TrainSummary? summary = await TrainWorker.RunAsync(options, interruption);
             return new JobResult(ExitCodes.Done, summary?.RunDirectory ?? directory) { Summary = summary };
         }
-        catch (TrainingCanceledException error) when (error.SavedStep is { } step)
+        catch (OperationCanceledException error) when (SavedStep(error, interruption) is { } step)
         {
             Messages.Report($"training was stopped after step {step} and a checkpoint was saved: rerun with --resume to continue");
             return new JobResult(ExitCodes.Saved, directory);

@@ -60,7 +60,10 @@ public sealed partial class S3Storage : CheckpointStorage
     /// <c>AWS_ACCESS_KEY_ID</c> and <c>AWS_SECRET_ACCESS_KEY</c>, the profile, or the machine's role. Outages are logged to standard error.
     /// </summary>
     /// <param name="address">The bucket and key prefix.</param>
-    /// <param name="endpoint">The URL of an S3-compatible service, such as <c>https://minio:9000</c>; null for Amazon S3.</param>
+    /// <param name="endpoint">
+    /// The URL of an S3-compatible service, such as <c>https://minio:9000</c>; null for that in
+    /// <c>AWS_ENDPOINT_URL_S3</c> or <c>AWS_ENDPOINT_URL</c>, or else Amazon S3.
+    /// </param>
     /// <param name="timeout">
     /// How long a failing request is retried; above 0. An attempt that transfers nothing for a third of this time is abandoned.
     /// </param>
@@ -78,6 +81,7 @@ public sealed partial class S3Storage : CheckpointStorage
             throw new ArgumentException($"an S3 address must have the form s3://BUCKET/PREFIX; {Credentials}", nameof(address));
         }
 
+        endpoint ??= EndpointIn("AWS_ENDPOINT_URL_S3") ?? EndpointIn("AWS_ENDPOINT_URL");
         if (endpoint is { UserInfo.Length: > 0 })
         {
             throw new ArgumentException($"the S3 endpoint must not contain a user or password; {Credentials}", nameof(endpoint));
@@ -191,10 +195,33 @@ public sealed partial class S3Storage : CheckpointStorage
             {
                 return found.MoveNext();
             }
-            catch (IOException error) when (error.InnerException is AmazonServiceException { ErrorCode: "NoSuchBucket" })
+            catch (IOException error) when (MissingBucket(error) is { } missing)
             {
-                throw new FileNotFoundException($"the bucket {Name} does not exist: check its name and the endpoint", error);
+                throw missing;
             }
+        }
+    }
+
+    /// <summary>Lists one level of the storage.</summary>
+    /// <param name="folder">Empty for the top level, or a path that ends with a slash.</param>
+    /// <exception cref="FileNotFoundException">The bucket does not exist.</exception>
+    [EditorBrowsable(EditorBrowsableState.Never)]
+    public S3Folder ListFolder(string folder)
+    {
+        try
+        {
+            ListObjectsV2Response[] pages = [.. List(folder, "/", Timeouts)];
+            return new(
+                [
+                    .. pages.SelectMany(static page => page.S3Objects ?? []).Select(found => new S3File(
+                        found.Key[root.Length..], found.Size ?? 0, found.ETag,
+                        found.LastModified?.ToUniversalTime() ?? DateTime.UnixEpoch)),
+                ],
+                [.. pages.SelectMany(static page => page.CommonPrefixes ?? []).Select(key => key[root.Length..])]);
+        }
+        catch (IOException error) when (MissingBucket(error) is { } missing)
+        {
+            throw missing;
         }
     }
 
@@ -240,6 +267,18 @@ public sealed partial class S3Storage : CheckpointStorage
         }
         while (page.IsTruncated == true);
     }
+
+    private static Uri? EndpointIn(string variable) => Environment.GetEnvironmentVariable(variable) switch
+    {
+        null or "" => null,
+        var text when Uri.TryCreate(text, UriKind.Absolute, out Uri? url) && url.Scheme is "http" or "https" => url,
+        _ => throw new ArgumentException($"{variable} must be http://HOST:PORT or https://HOST:PORT"),
+    };
+
+    private FileNotFoundException? MissingBucket(IOException error) =>
+        error.InnerException is AmazonServiceException { ErrorCode: "NoSuchBucket" }
+            ? new($"the bucket of {Name} does not exist: check its name and the endpoint", error)
+            : null;
 
     private string PathOf(string folder, string file) => folder.Length == 0 ? root + file : $"{root}{folder}/{file}";
 

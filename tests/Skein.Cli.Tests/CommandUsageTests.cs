@@ -30,7 +30,7 @@ public sealed class CommandUsageTests
     [InlineData("unknown algorithm 'star'…", "digits", "--algorithm", "star")]
     [InlineData("… 32 … 3 workers…", "digits", "--workers", "3", "--batch-size", "32")]
     [InlineData("--epochs is 0…", "digits", "--epochs", "0")]
-    [InlineData("--s3-endpoint needs --checkpoint-dir s3://BUCKET/PREFIX, or s3:// data", "digits", "--s3-endpoint", "http://localhost:1")]
+    [InlineData("--s3-endpoint needs s3:// data, or …", "digits", "--s3-endpoint", "http://localhost:1")]
     [InlineData("--learning-rate is -1…", "digits", "--learning-rate", "-1")]
     public Task A_training_that_does_not_fit(string message, params string[] arguments) =>
         InProcess.RefusesAsync(message, ["train", .. arguments]);

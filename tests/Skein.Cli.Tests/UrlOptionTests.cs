@@ -13,7 +13,13 @@ public sealed class UrlOptionTests
     [InlineData("train --run-dir URL")]
     [InlineData("train --run-dir=URL --verbose")]
     [InlineData("--run-dir URL train")]
-    [InlineData("train --run-dir s3://bucket/run")]
+    [InlineData("train --run-dir s3:/bucket/run")]
+    [InlineData("train --run-dir s3://me:hunter2@bucket/run --s3-endpoint http://127.0.0.1:1")]
+    [InlineData("federated simulate --run-dir s3://bucket/run")]
+    [InlineData("train --strategy local-sgd --functions http://me:hunter2@127.0.0.1:1 --storage x")]
+    [InlineData("train --strategy local-sgd --functions http://127.0.0.1:1 --storage URL")]
+    [InlineData("launch -n 1 --checkpoint-dir URL -- true")]
+    [InlineData("dashboard URL")]
     [InlineData("train --checkpoint-dir gs://bucket/run")]
     [InlineData("train --checkpoint-dir s3:/bucket/run")]
     [InlineData("train --checkpoint-dir s3://me:hunter2@bucket/run --s3-endpoint http://127.0.0.1:1")]
@@ -79,7 +85,8 @@ public sealed class UrlOptionTests
     [InlineData("federated client", "--state", true)]
     [InlineData("federated client", "--token-file", true)]
     [InlineData("federated client", "--data", true)]
-    [InlineData("dashboard", "RUN_DIR", true)]
+    [InlineData("dashboard", "RUN_DIR", false)]
+    [InlineData("replay", "RUN_DIR", true)]
     public void Only_options_that_serve_URLs_are_exempt(string path, string name, bool isLocal)
     {
         Command command = path.Split(' ')

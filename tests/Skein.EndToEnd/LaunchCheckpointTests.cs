@@ -33,7 +33,7 @@ public sealed class LaunchCheckpointTests : IDisposable
 
     [Theory]
     [InlineData("--resume")]
-    [InlineData("--checkpoint-dir", "s3://bucket/prefix")]
+    [InlineData("--checkpoint-dir", "gs://bucket/prefix")]
     [InlineData("--checkpoint-dir", "unused", "--checkpoint-every", "0")]
     public async Task Unusable_options_are_refused(params string[] options) =>
         Assert.Equal(2, (await SkeinProcess.RunAsync(["launch", "-n", "1", .. options, "--", "true"])).ExitCode);

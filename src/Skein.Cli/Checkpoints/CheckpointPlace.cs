@@ -52,6 +52,10 @@ internal sealed record CheckpointPlace(CheckpointStorage Storage, long? Step)
             string inRun = Path.Combine(place, RunFiles.CheckpointFolder);
             if (Directory.Exists(inRun)) place = inRun;
         }
+        else if (Open(place, parsed).Folders().Contains(RunFiles.CheckpointFolder))
+        {
+            place = $"{place}/{RunFiles.CheckpointFolder}";
+        }
 
         long? asked = option is null ? null : parsed.GetValue(option);
         (string storage, long? step) = CheckpointLocation.Split(place);

@@ -1,9 +1,11 @@
 using System.CommandLine;
 using System.Text;
 using System.Text.Json;
+using Skein.Cli.Checkpoints;
 using Skein.Cli.LibTorch;
 using Skein.Edge;
 using Skein.Export;
+using Skein.Jobs.RemoteRuns;
 using Skein.Workloads;
 
 namespace Skein.Cli.Export;
@@ -16,7 +18,7 @@ internal static class ExportCommand
 
     private static readonly TimeSpan InterruptGrace = TimeSpan.FromSeconds(10);
 
-    private static readonly Argument<string> Model = new("MODEL") { Description = "Run directory or model folder" };
+    private static readonly Argument<string> Model = new("MODEL") { Description = "Run directory or model folder; may be on s3://" };
     private static readonly Option<string> Output =
         new("--output") { HelpName = "FILE", Description = "The .onnx file to write, or the folder of another --format", Required = true };
     private static readonly Option<string?> Format = NewOption.Text(
@@ -47,7 +49,7 @@ internal static class ExportCommand
     {
         var command = new Command("export", "Write a trained model as one ONNX file, a Hugging Face folder or a peft adapter")
         {
-            Model, Output, Format, FolderExport.Dtype, Quantize, Prune, FineTuneSteps, CalibrationData,
+            Model, Output, Format, FolderExport.Dtype, Quantize, Prune, FineTuneSteps, CalibrationData, CheckpointPlace.Endpoint,
         };
         command.SetAction(static (parsed, _) => RunAsync(parsed));
         return command;
@@ -55,7 +57,7 @@ internal static class ExportCommand
 
     private static async Task<int> RunAsync(ParseResult parsed)
     {
-        (string model, string output) = (parsed.GetRequiredValue(Model), parsed.GetRequiredValue(Output));
+        (string model, string output) = (RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model)), parsed.GetRequiredValue(Output));
         string kind = Usage.OneOf("format", parsed.GetValue(Format) ?? Onnx, [Onnx, FolderExport.HuggingFace, FolderExport.Peft]);
         if (kind != FolderExport.HuggingFace && parsed.IsWritten(FolderExport.Dtype))
         {
@@ -80,6 +82,7 @@ internal static class ExportCommand
             // Wrong paths are reported before LibTorch is downloaded or loaded.
             ModelExporter.CheckPath(output);
             ModelFolder.Describe(model);
+            S3Data.Register(parsed.GetValue(CheckpointPlace.Endpoint) ?? S3Data.EndpointOfRun(ModelFolder.Find(model)));
             await LibTorchFetch.EnsureLoadedAsync();
             using var interruption = new Interruption(InterruptGrace);
             result = await ModelExporter.ExportAsync(model, output, new ModelExportOptions
@@ -97,7 +100,7 @@ internal static class ExportCommand
             throw new UsageException(Messages.Describe(error));
         }
 
-        foreach (string notice in result.Notices) Console.Error.WriteLine($"note: {notice.ReplaceLineEndings(" ")}");
+        foreach (string notice in result.Notices) Console.Error.WriteLine($"note: {RunUrl.Show(notice).ReplaceLineEndings(" ")}");
         Console.WriteLine(parsed.GetValue(CommonOptions.Json) ? ToJson(result) : ToText(result));
         return ExitCodes.Done;
     }

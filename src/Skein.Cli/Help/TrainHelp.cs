@@ -52,6 +52,7 @@ internal static class TrainHelp
             "--sequence-parallel",
         ]),
         ("Local SGD", ["--local-steps", "--outer", "--outer-learning-rate", "--outer-momentum", "--synchronous-steps", "--fragments"]),
+        ("Serverless functions", ["--functions", "--storage", "--function-timeout", "--function-price", "--process-price"]),
         ("Gossip", ["--gossip", "--topology", "--consensus-step", "--partition", "--restarts"]),
         ("Parameter servers",
         [

@@ -12,7 +12,7 @@ internal static class LaunchCheckpointSyntax
         "--checkpoint-every", "K", "Make the program's Trainer save every K steps and on SIGTERM, unless it has its own CheckpointOptions");
 
     private static readonly Option<string?> Directory = NewOption.Text(
-        "--checkpoint-dir", "DIR", "Checkpoint directory, shared by all nodes [default: checkpoints/ in the run directory]");
+        "--checkpoint-dir", "DIR", "Directory that all nodes share, or s3://BUCKET/PREFIX [default: checkpoints/ in the run directory]");
 
     private static readonly Option<int?> Keep = NewOption.Number<int?>("--keep", "N", "Keep only the latest N checkpoints [default: all]");
 
@@ -34,22 +34,22 @@ internal static class LaunchCheckpointSyntax
         string directory = parsed.GetValue(Directory)
             ?? (runDirectory is null ? null : Path.Combine(runDirectory, RunFiles.CheckpointFolder))
             ?? throw new UsageException($"{given.Name} needs {CommonOptions.RunDirectory.Name} DIR or {Directory.Name} DIR");
-        if (directory.Length == 0 || directory.Contains("://", StringComparison.Ordinal) || File.Exists(directory))
+        if (directory.Length == 0 || File.Exists(directory))
         {
-            throw new UsageException(
-                $"{Directory.Name} is '{directory}': it must be a local directory; for S3, set CheckpointOptions with an S3Storage in the "
-                + "program");
+            throw new UsageException($"{Directory.Name} is '{directory}': it must be a directory or s3://BUCKET/PREFIX");
         }
 
+        CheckpointStorage storage = CheckpointLocation.Open(directory, LaunchStorage.EndpointOf(parsed));
         bool resumes = parsed.GetValue(Resume);
         var variables = new Dictionary<string, string>
         {
-            ["SKEIN_CHECKPOINT_DIR"] = Path.GetFullPath(directory),
+            ["SKEIN_CHECKPOINT_DIR"] = storage.Name,
             ["SKEIN_CHECKPOINT_EVERY"] = Positive(parsed, Every),
             ["SKEIN_CHECKPOINT_KEEP"] = Positive(parsed, Keep),
             ["SKEIN_RESUME"] = resumes ? "1" : "",
         };
-        if (isFirstNode) Check(new CheckpointOptions(directory) { Resume = resumes });
+        if (storage is S3Storage) variables["SKEIN_S3_ASSEMBLY"] = typeof(S3Storage).Assembly.Location;
+        if (isFirstNode) Check(new CheckpointOptions(storage) { Resume = resumes });
         return variables;
     }
 

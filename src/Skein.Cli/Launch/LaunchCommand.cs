@@ -86,7 +86,8 @@ internal static class LaunchCommand
         Option[] shared =
             [.. JobFlags.Named("--elastic", "--grace"), .. LaunchCheckpointSyntax.All, .. ServerSyntax.All, .. JobFlags.Named(Watching)];
         foreach (var option in shared) command.Add(option);
-        command.SetAction(ReadOptions, RunAsync);
+        command.Add(LaunchStorage.Endpoint);
+        command.SetAction(ReadOptions, static (options, token) => LaunchStorage.RunAsync(options, staged => RunAsync(staged, token)));
         return command;
     }
 
@@ -197,7 +198,7 @@ internal static class LaunchCommand
             Restarts = restarts,
             LossSurvived = CommandLine.Report,
             Logger = settings.Logger,
-            Environment = ReadEmulation(parsed).Concat(checkpoints).ToDictionary(),
+            Environment = ReadEmulation(parsed).Concat(checkpoints).Concat(LaunchStorage.Variables(parsed)).ToDictionary(),
         };
         // Only programs that save on SIGTERM need a grace period.
         return size is null && checkpoints.Count == 0 && spec.Grace is null

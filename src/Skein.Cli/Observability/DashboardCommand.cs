@@ -14,7 +14,7 @@ internal static class DashboardCommand
 
     private static readonly Argument<string[]> Directories = new("RUN_DIR")
     {
-        Description = $"Run directories, or directories that contain them [default: {UsualFolder}]",
+        Description = $"Run directories, or directories or s3:// prefixes that contain them [default: {UsualFolder}]",
         Arity = ArgumentArity.ZeroOrMore,
     };
 
@@ -27,7 +27,10 @@ internal static class DashboardCommand
 
     public static Command Create()
     {
-        var command = new Command("dashboard", "Serve a web dashboard for live and finished runs") { Directories, Port, Listen };
+        var command = new Command("dashboard", "Serve a web dashboard for live and finished runs")
+        {
+            Directories, Port, Listen, CheckpointPlace.Endpoint,
+        };
         command.SetAction(
             static parsed => (Parsed: parsed, Folders: Folders(parsed), Endpoint: Endpoint(parsed)),
             static (asked, _) => ServeAsync(asked.Parsed, asked.Folders, asked.Endpoint));
@@ -62,7 +65,9 @@ internal static class DashboardCommand
     }
 
     private static string[] Folders(ParseResult parsed) =>
-        parsed.GetValue(Directories) is { Length: > 0 } named ? [.. named.Select(RunArgument.Checked)] : [UsualFolder];
+        parsed.GetValue(Directories) is { Length: > 0 } named
+            ? [.. named.Select(run => RunArgument.Open(parsed, run, follows: true))]
+            : [UsualFolder];
 
     private static IPEndPoint Endpoint(ParseResult parsed)
     {

@@ -1,6 +1,7 @@
 using System.CommandLine;
 using Skein.Cli.Checkpoints;
 using Skein.Hosting.Observability;
+using Skein.Jobs.RemoteRuns;
 
 namespace Skein.Cli.Observability;
 
@@ -15,7 +16,7 @@ internal static class DiagnoseCommand
     {
         var command = new Command("diagnose", "Explain why a run is slow, hung or failed; exits with code 3 if it finds a problem")
         {
-            Directory,
+            Directory, CheckpointPlace.Endpoint,
         };
         command.SetAction(parsed => Diagnose(parsed, RunArgument.Read(parsed, Directory)));
         return command;
@@ -28,8 +29,8 @@ internal static class DiagnoseCommand
         notes.ForEach(CommandLine.Report);
         string verdict = findings.Count > 0 ? "problems" : notes.Count > 0 ? "inconclusive" : "healthy";
         CheckpointCommand.Print(
-            parsed, new { RunDirectory = Path.GetFullPath(directory), Findings = findings, Verdict = verdict, Notes = notes },
-            findings.Count > 0 ? Lines(findings) : [notes.Count > 0 ? Inconclusive : "no problems found in this run"]);
+            parsed, new { RunDirectory = RunUrl.Show(Path.GetFullPath(directory)), Findings = findings, Verdict = verdict, Notes = notes },
+            findings.Count > 0 ? Lines(findings).Select(RunUrl.Show) : [notes.Count > 0 ? Inconclusive : "no problems found in this run"]);
         return findings.Count == 0 ? 0 : CommandLine.Found;
     }
 

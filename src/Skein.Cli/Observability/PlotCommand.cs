@@ -1,5 +1,6 @@
 using System.CommandLine;
 using ScottPlot;
+using Skein.Cli.Checkpoints;
 using Skein.Core.Runs;
 using Skein.Hosting.Observability;
 
@@ -10,7 +11,7 @@ internal static class PlotCommand
 {
     private static readonly Argument<string[]> Directories = new("RUN_DIR")
     {
-        Description = "Run directories; each is drawn as one curve",
+        Description = "Run directories or s3:// URLs; each is drawn as one curve",
         Arity = ArgumentArity.OneOrMore,
     };
 
@@ -35,7 +36,10 @@ internal static class PlotCommand
 
     public static Command Create()
     {
-        var command = new Command("plot", "Plot a metric of one or more runs") { Directories, Output, Field, Smoothing, Logarithmic };
+        var command = new Command("plot", "Plot a metric of one or more runs")
+        {
+            Directories, Output, Field, Smoothing, Logarithmic, CheckpointPlace.Endpoint,
+        };
         command.SetAction(Read, static (settings, _) => Task.FromResult(Draw(settings)));
         return command;
     }
@@ -46,7 +50,7 @@ internal static class PlotCommand
         double smoothing = parsed.GetValue(Smoothing);
         if (smoothing is not (>= 0 and < 1)) throw new UsageException($"--smoothing is {smoothing}: it must be at least 0 and less than 1");
         return new PlotSettings(
-            [.. parsed.GetValue(Directories)!.Select(RunArgument.Checked)], output, parsed.GetValue(Field)!, smoothing,
+            [.. parsed.GetValue(Directories)!.Select(run => RunArgument.Open(parsed, run))], output, parsed.GetValue(Field)!, smoothing,
             parsed.GetValue(Logarithmic));
     }
 

@@ -16,8 +16,10 @@ internal static class RecorderCommand
 
     public static Command Create()
     {
-        var command = new Command(
-            "recorder", "Show each rank's most recent collectives side by side, from the flight recorder") { Directory };
+        var command = new Command("recorder", "Show each rank's most recent collectives side by side, from the flight recorder")
+        {
+            Directory, CheckpointPlace.Endpoint,
+        };
         command.SetAction(parsed => Show(parsed, RunArgument.Read(parsed, Directory)));
         return command;
     }

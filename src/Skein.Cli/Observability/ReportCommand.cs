@@ -1,4 +1,5 @@
 using System.CommandLine;
+using Skein.Cli.Checkpoints;
 using Skein.Hosting.Observability;
 
 namespace Skein.Cli.Observability;
@@ -16,6 +17,7 @@ internal static class ReportCommand
         {
             Directory,
             Output,
+            CheckpointPlace.Endpoint,
         };
         command.SetAction(parsed =>
         {

@@ -7,16 +7,25 @@ namespace Skein.Cli.Observability;
 /// <summary>The run that a command looks at.</summary>
 internal static class RunArgument
 {
-    public static Argument<string> Create() => new("RUN_DIR") { Description = "Directory of a live or finished run" };
+    public static Argument<string> Create() => new("RUN_DIR") { Description = "Directory or s3:// URL of a live or finished run" };
 
     /// <summary>Returns the folder that was named.</summary>
     /// <exception cref="UsageException">There is none.</exception>
-    public static string Read(ParseResult parsed, Argument<string> argument) => Checked(parsed.GetValue(argument)!);
+    public static string Read(ParseResult parsed, Argument<string> argument) => Open(parsed, parsed.GetValue(argument)!);
 
-    /// <summary>Returns the folder if it is there.</summary>
-    /// <exception cref="UsageException">It is not.</exception>
-    public static string Checked(string directory)
+    /// <summary>Returns the directory, or a local copy of one on <c>s3://</c>.</summary>
+    /// <param name="parsed">The command line.</param>
+    /// <param name="run">A path or URL.</param>
+    /// <param name="follows">Whether a copy is kept up to date.</param>
+    /// <exception cref="UsageException">The directory does not exist.</exception>
+    public static string Open(ParseResult parsed, string run, bool follows = false)
     {
+        string directory = Usage.Of(() => LocalPath.Checked(RemoteArguments.Records(parsed, run, follows), "RUN_DIR"));
+        if (directory != run && !follows && Directory.GetFileSystemEntries(directory) is [])
+        {
+            throw new UsageException($"there is no run at {run}: check the URL and the endpoint");
+        }
+
         StoredFormat.RunDirectory.CheckFolder(directory);
         if (Directory.Exists(directory)) return directory;
         // Where a command takes several folders, an option that there is not passes for one.

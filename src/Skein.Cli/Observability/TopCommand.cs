@@ -1,6 +1,7 @@
 using System.CommandLine;
 using Skein.Cli.Checkpoints;
 using Skein.Hosting.Observability;
+using Skein.Jobs.RemoteRuns;
 
 namespace Skein.Cli.Observability;
 
@@ -12,15 +13,15 @@ internal static class TopCommand
 
     private static readonly Argument<string?> Job = new("RUN_DIR")
     {
-        Description = $"Run directory, or the name of a run in {Runs}/ [default: the most recently updated run there]",
+        Description = $"Run directory, s3:// URL, or the name of a run in {Runs}/ [default: the most recently updated run there]",
         Arity = ArgumentArity.ZeroOrOne,
     };
 
     public static Command Create()
     {
-        var command = new Command("top", "Show the live status of a job's ranks in the terminal") { Job };
+        var command = new Command("top", "Show the live status of a job's ranks in the terminal") { Job, CheckpointPlace.Endpoint };
         command.SetAction(
-            static parsed => (Parsed: parsed, Directory: Find(parsed.GetValue(Job))),
+            static parsed => (Parsed: parsed, Directory: Find(parsed, parsed.GetValue(Job))),
             static (asked, _) => ShowAsync(asked.Parsed, asked.Directory));
         return command;
     }
@@ -31,7 +32,7 @@ internal static class TopCommand
         {
             var all = new
             {
-                RunDirectory = Path.GetFullPath(directory),
+                RunDirectory = RunUrl.Show(Path.GetFullPath(directory)),
                 State = RunState.Read(directory),
                 Ranks = RankState.ReadAll(directory),
             };
@@ -55,9 +56,10 @@ internal static class TopCommand
         return 0;
     }
 
-    private static string Find(string? job)
+    private static string Find(ParseResult parsed, string? job)
     {
-        if (job is not null) return Directory.Exists(Path.Combine(Runs, job)) ? Path.Combine(Runs, job) : RunArgument.Checked(job);
+        if (job is not null && Directory.Exists(Path.Combine(Runs, job))) return Path.Combine(Runs, job);
+        if (job is not null) return RunArgument.Open(parsed, job, follows: true);
         string[] all = Directory.Exists(Runs) ? [.. Directory.EnumerateDirectories(Runs).Where(RunState.IsRun)] : [];
         return all.MaxBy(static run => RunState.Read(run).Changed)
             ?? throw new UsageException($"no run found in {Runs}: pass a run directory");

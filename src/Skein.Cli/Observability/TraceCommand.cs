@@ -12,13 +12,19 @@ internal static class TraceCommand
     private const int PartsShown = 6;
 
     private static readonly Argument<string> Directory = RunArgument.Create();
-    private static readonly Argument<string> Other = new("OTHER") { Description = "Run directory to compare against" };
+    private static readonly Argument<string> Other = new("OTHER") { Description = "Run directory or s3:// URL to compare against" };
 
     public static Command Create()
     {
-        var summary = new Command("summary", "Break down step time by phase and show the critical path") { Directory };
+        var summary = new Command("summary", "Break down step time by phase and show the critical path")
+        {
+            Directory, CheckpointPlace.Endpoint,
+        };
         summary.SetAction(parsed => Summarize(parsed, RunArgument.Read(parsed, Directory)));
-        var diff = new Command("diff", "Show which phases are faster or slower in another run") { Directory, Other };
+        var diff = new Command("diff", "Show which phases are faster or slower in another run")
+        {
+            Directory, Other, CheckpointPlace.Endpoint,
+        };
         diff.SetAction(parsed => Compare(parsed, RunArgument.Read(parsed, Directory), RunArgument.Read(parsed, Other)));
         return new Command("trace", "Summarize and compare runs recorded with --trace") { summary, diff };
     }

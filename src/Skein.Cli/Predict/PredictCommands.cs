@@ -18,7 +18,8 @@ internal static class PredictCommands
     private const int MostDefaultWorkers = 8;
     private static readonly TimeSpan ProgressInterval = TimeSpan.FromSeconds(2), InterruptGrace = TimeSpan.FromSeconds(10);
 
-    private static readonly Argument<string> Model = new("MODEL") { Description = "Run directory, model folder or exported .onnx file" };
+    private static readonly Argument<string> Model =
+        new("MODEL") { Description = "Run directory, model folder or exported .onnx file; may be on s3://" };
     private static readonly Argument<string> Data = new("DATA") { Description = "Data file, folder, glob, s3:// URL or workload name" };
     private static readonly Option<string> Output = new("--output")
     {
@@ -126,7 +127,7 @@ internal static class PredictCommands
         {
             S3Data.Register(parsed.GetValue(CheckpointPlace.Endpoint));
             Workload? workload = Workload.Find(parsed.GetRequiredValue(Data));
-            using TModel model = await open(parsed.GetRequiredValue(Model), workload);
+            using TModel model = await open(RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model)), workload);
             using var interruption = new Interruption(InterruptGrace);
             if (workload is not null) await Skein.Jobs.ExternalFiles.FetchAsync(workload, interruption.Token);
             (object json, string text) = run(model, parsed.GetRequiredValue(Data), new PredictionOptions

@@ -27,6 +27,7 @@ public sealed class Interruption : IDisposable
             context.Cancel = true;
             bool terminates = context.Signal == PosixSignal.SIGTERM;
             if (terminates && LauncherEnvironment.HasRank()) exitCode = ExitCodes.Terminated;
+            IsTerminated |= terminates;
             if (terminates) Terminating?.Invoke();
             cancellation.Cancel();
             if ((terminates && Terminating is not null ? graceToSave ?? grace : grace) is not { } time) return;
@@ -42,6 +43,9 @@ public sealed class Interruption : IDisposable
 
     /// <summary>The exit code of a command that was interrupted. A launcher tells by it which signal ended one of its ranks.</summary>
     public int ExitCode => exitCode;
+
+    /// <summary>Whether a SIGTERM has arrived.</summary>
+    internal bool IsTerminated { get; private set; }
 
     /// <inheritdoc/>
     public void Dispose()

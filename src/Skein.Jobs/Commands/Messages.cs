@@ -1,5 +1,6 @@
 using System.ComponentModel;
 using Skein.Collectives.Files;
+using Skein.Jobs.RemoteRuns;
 
 namespace Skein.Jobs;
 
@@ -15,7 +16,7 @@ public static class Messages
     {
         ArgumentNullException.ThrowIfNull(message);
         string[] lines = message.Split('\n', StringSplitOptions.RemoveEmptyEntries | StringSplitOptions.TrimEntries);
-        Console.Error.WriteLine($"{Prefix}{LocalPath.HidePasswords(string.Join(' ', lines))}");
+        Console.Error.WriteLine($"{Prefix}{LocalPath.HidePasswords(RunUrl.Show(string.Join(' ', lines)))}");
     }
 
     /// <summary>Returns an exception's message without the parameter name that .NET appends, which means nothing to a user.</summary>

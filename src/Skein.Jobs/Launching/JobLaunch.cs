@@ -1,6 +1,7 @@
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Runs;
 using Skein.Hosting;
+using Skein.Jobs.RemoteRuns;
 
 namespace Skein.Jobs;
 
@@ -26,7 +27,11 @@ internal static class JobLaunch
             Program = command[0],
             Arguments = [.. command.Skip(1)],
             // Not a file: it could change before a failed worker is restarted.
-            Environment = new Dictionary<string, string> { [JobSpec.Variable] = options.Spec.ToJson() },
+            Environment = new Dictionary<string, string>
+            {
+                [JobSpec.Variable] = options.Spec.ToJson(),
+                [RunUrl.Variable] = options.RunUrl ?? "",
+            },
             ProcessesPerNode = options.WorldSize,
             RunDirectory = directory,
             Output = LaunchOutput.RankZero,
@@ -45,7 +50,7 @@ internal static class JobLaunch
         string trace = Path.Combine(directory, RunFiles.Trace);
         if (options.Trace is not null && File.Exists(trace))
         {
-            await Console.Error.WriteLineAsync($"trace written to {trace}: open it at ui.perfetto.dev");
+            await Console.Error.WriteLineAsync($"trace written to {RunUrl.Show(trace)}: open it at ui.perfetto.dev");
         }
 
         var result = new JobResult(outcome.ExitCode, Path.GetFullPath(directory));

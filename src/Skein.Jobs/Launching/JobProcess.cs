@@ -3,6 +3,7 @@ using System.Diagnostics;
 using System.Runtime.InteropServices;
 using Skein.Core.Runs;
 using Skein.Hosting;
+using Skein.Jobs.RemoteRuns;
 
 namespace Skein.Jobs;
 
@@ -26,7 +27,7 @@ internal static class JobProcess
         JobRunner runner, JobSpec spec, IReadOnlyDictionary<string, string>? environment, JobOutput output,
         CancellationToken cancellationToken)
     {
-        string directory = Path.GetFullPath(spec.RunDirectory ?? RunWriter.CreateDefaultDirectory("job"));
+        string directory = RunUrl.Of(spec.RunDirectory) ?? Path.GetFullPath(spec.RunDirectory ?? RunWriter.CreateDefaultDirectory("job"));
         string[] command = runner.TrainCommand();
         var start = new ProcessStartInfo(command[0], command[1..])
         {
@@ -64,12 +65,18 @@ internal static class JobProcess
         var result = new JobResult(process.ExitCode, directory);
         return process.ExitCode switch
         {
-            ExitCodes.Done => result with { Summary = TrainSummary.Read(directory) },
+            ExitCodes.Done => result with { Summary = ReadSummary(directory, spec) },
             ExitCodes.Saved or ExitCodes.Interrupted => result,
             // The last message of a killed process is an earlier warning, not the cause.
             > SignalExit => result with { Failure = $"skein train was killed by signal {process.ExitCode - SignalExit}" },
             _ => result with { Failure = error ?? $"skein train exited with code {process.ExitCode}" },
         };
+    }
+
+    private static TrainSummary? ReadSummary(string directory, JobSpec spec)
+    {
+        using RunCopy? copy = RunUrl.Of(directory) is null ? null : RunCopy.OfRecords(directory, spec.S3Endpoint);
+        return TrainSummary.Read(copy?.Path ?? directory);
     }
 
     private static Process Start(ProcessStartInfo start)

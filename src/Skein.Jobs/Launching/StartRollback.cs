@@ -13,7 +13,9 @@ namespace Skein.Jobs;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class StartRollback : IDisposable
 {
-    private const string AsideName = ".previous-launch", Earlier = ".earlier";
+    internal const string AsideName = ".previous-launch";
+
+    private const string Earlier = ".earlier";
 
     // A change to any of these means that training has begun.
     private static readonly string[] Progress = [RunFiles.Job, RunFiles.Configuration, RunFiles.Metrics, RunFiles.Membership];

@@ -214,6 +214,24 @@ public sealed record TrainSummary
     /// <summary>The number of worker restarts.</summary>
     public int Restarts { get; init; }
 
+    /// <summary>The number of function invocations, including retries.</summary>
+    public long? Invocations { get; init; }
+
+    /// <summary>The number of invocations that repeated a failed or slow one.</summary>
+    public long? Retries { get; init; }
+
+    /// <summary>The total duration of all invocations.</summary>
+    public double? FunctionSeconds { get; init; }
+
+    /// <summary><see cref="FunctionSeconds"/> at <see cref="JobSpec.FunctionPrice"/>.</summary>
+    public double? FunctionCost { get; init; }
+
+    /// <summary>An estimate for the same job on processes: the workers times each round's longest training time.</summary>
+    public double? ProcessSeconds { get; init; }
+
+    /// <summary><see cref="ProcessSeconds"/> at <see cref="JobSpec.ProcessPrice"/>.</summary>
+    public double? ProcessCost { get; init; }
+
     /// <summary>The number of federated rounds.</summary>
     public int? Rounds { get; init; }
 
@@ -421,6 +439,13 @@ public sealed record TrainSummary
                 : "")
             + (Epsilon is { } spent ? $"\nepsilon {spent:0.####} at delta {Delta}, noise multiplier {NoiseMultiplier:0.#####}" : "");
 
+    private string Functions => Invocations is null
+        ? ""
+        : $"\n{Invocations} invocations ({Retries} retries): {FunctionSeconds:0.0} function-seconds{Cost(FunctionCost)}; "
+            + $"on processes about {ProcessSeconds:0.0} process-seconds{Cost(ProcessCost)}";
+
+    private static string Cost(double? cost) => cost is null ? "" : $", cost {cost:0.######}";
+
     private string Quality => TestMetrics is null || BaselineMetrics is null
         ? ""
         : $"\n{MetricTable.Format($"{TestRows:N0} held-out rows", TestMetrics, BaselineMetrics)}"
@@ -445,7 +470,7 @@ public sealed record TrainSummary
             : $", test loss {TestLoss:0.0000}{accuracy}{(TestData == "devices" ? " on the devices' test data" : "")}";
         return $"""
             {Workload} {Model}, {Strategy} on {workers}: {Steps} steps in {WallSeconds:0.00} s, {SamplesPerSecond:0} samples/s
-            train loss {TrainLoss:0.0000}{test}{Recommendation}{Language}{Federation}{Quality}{Tuning}
+            train loss {TrainLoss:0.0000}{test}{Recommendation}{Language}{Federation}{Functions}{Quality}{Tuning}
             results in {RunDirectory}
             """;
     }

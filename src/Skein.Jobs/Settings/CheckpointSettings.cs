@@ -1,5 +1,6 @@
 using Skein.Core.Runs;
 using Skein.Hosting;
+using Skein.Jobs.RemoteRuns;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs;
@@ -23,13 +24,14 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
         Usage.AtLeast("--checkpoint-every", spec.CheckpointEvery ?? 1, 1);
         Usage.AtLeast("--keep", spec.Keep ?? 1, 1);
         Usage.AtLeast("--keep-every", spec.KeepEvery ?? 1, 1);
+        string? directory = spec.CheckpointDirectory ?? (RunUrl.Of(spec) is { } run ? $"{run}/{RunFiles.CheckpointFolder}" : null);
         var settings = new CheckpointSettings(
-            spec.CheckpointDirectory is { } directory ? CheckpointLocation.Open(directory, spec.S3Endpoint) : null, spec.Resume,
+            directory is not null ? CheckpointLocation.Open(directory, spec.S3Endpoint) : null, spec.Resume,
             spec.ResumeFrom is { } source ? CheckpointLocation.Source(source, spec.S3Endpoint) : null, LaunchSettings.ReadGrace(spec));
         if (spec.S3Endpoint is not null && !DataChoice.IsRemote(spec) && settings.Storage is null or FolderStorage
-            && settings.ResumeFrom?.Storage is null or FolderStorage)
+            && settings.ResumeFrom?.Storage is null or FolderStorage && (RunUrl.Of(spec) ?? RunUrl.Of(spec.Storage)) is null)
         {
-            throw new UsageException("--s3-endpoint needs --checkpoint-dir s3://BUCKET/PREFIX, or s3:// data");
+            throw new UsageException("--s3-endpoint needs s3:// data, or an s3:// --run-dir, --checkpoint-dir or --storage");
         }
 
         return spec is { KeepEvery: not null, Keep: null }
@@ -58,7 +60,7 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
             throw new UsageException(error.Message);
         }
 
-        if (options is not { Checkpoints.Storage: null, RunDirectory: { } run } || settings.Continues(run)) return;
+        if (options is not { Spec.CheckpointDirectory: null, RunDirectory: { } run } || settings.Continues(run)) return;
         if (Checkpoint.CompletedSteps(settings.StorageOf(run)) is not [> 0 and var last, ..]) return;
 
         // If the earlier job is still running, report that instead.
@@ -81,8 +83,9 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
             EverySteps = options.Spec.CheckpointEvery,
             Resume = Resume,
             ResumeFrom = ResumeFrom,
-            IsSynchronous = options.Spec.CheckpointSync,
-            Keep = options.Spec.Keep,
+            // A driver of functions saves after every round, and then deletes the files that only older checkpoints need.
+            IsSynchronous = options.Spec.CheckpointSync || options.Spec.Functions is not null,
+            Keep = options.Spec.Keep ?? (options.Spec.Functions is null ? null : 2),
             KeepEvery = options.Spec.KeepEvery,
             Note = new CheckpointNote(
                 options.Workload.Name, options.Model, string.Join(' ', ThisCommand.Read().Arguments[ThisCommand.HostArguments..]),

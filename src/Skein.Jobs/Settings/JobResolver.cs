@@ -24,7 +24,11 @@ internal static class JobResolver
     /// <exception cref="UsageException">A value is unknown or out of range, or two options conflict.</exception>
     public static TrainOptions Resolve(JobSpec spec, int worldSize, Workload? workload = null) => Usage.Of(() =>
     {
-        if (spec.RunDirectory is { } run) LocalPath.Checked(run, "--run-dir");
+        if (LocalPath.SchemeOf(spec.RunDirectory ?? "") is { } scheme and not "s3")
+        {
+            throw new UsageException($"--run-dir is a URL with the scheme {scheme}://: pass a local path or s3://BUCKET/PREFIX");
+        }
+
         if (spec.RunDirectory is "") throw new UsageException("--run-dir is empty: pass a directory");
         workload ??= WorkloadChoice.Of(spec);
         string model = WorkloadChoice.ModelOf(workload, spec);
@@ -110,7 +114,7 @@ internal static class JobResolver
     {
         // An elastic job starts with its maximum unless fewer workers are requested.
         int workers = (int)Usage.AtLeast("--workers", spec.Workers ?? LaunchSettings.ReadElastic(spec, null)?.Most ?? 1, 1);
-        if (!LauncherEnvironment.HasRank()) return workers;
+        if (!LauncherEnvironment.HasRank() || spec.Functions is not null) return workers;
         ProcessGroupOptions place = LauncherEnvironment.Read();
         if (spec.Workers is not null) Usage.CheckWorld("--workers", workers, place);
         return place.WorldSize;

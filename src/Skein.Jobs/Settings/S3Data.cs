@@ -1,4 +1,5 @@
 using System.Collections.Concurrent;
+using Skein.Core.Runs;
 using Skein.Data;
 using Skein.Training.Checkpointing;
 
@@ -17,6 +18,20 @@ public sealed class S3Data : ObjectStore
     /// <summary>Makes <see cref="Table.Open(string, TableOptions?)"/>, image sets and predictors accept <c>s3://</c> URLs.</summary>
     /// <param name="endpoint">The URL of an S3-compatible service; null for <c>AWS_ENDPOINT_URL</c>, or else Amazon S3.</param>
     public static void Register(string? endpoint = null) => Register("s3", new S3Data(endpoint));
+
+    /// <summary>Returns the endpoint from which the run that trained a model read its data; null if it recorded none.</summary>
+    /// <param name="modelFolder">The <c>model</c> folder of a run directory.</param>
+    public static string? EndpointOfRun(string modelFolder)
+    {
+        try
+        {
+            return JobSpec.Load(Path.Combine(modelFolder, "..", RunFiles.Job)).S3Endpoint;
+        }
+        catch (Exception error) when (error is UsageException or InvalidDataException)
+        {
+            return null;
+        }
+    }
 
     /// <inheritdoc/>
     public override IEnumerable<StoredObject> List(string prefix)
@@ -39,10 +54,7 @@ public sealed class S3Data : ObjectStore
     private (S3Storage Bucket, string Key) Locate(string url)
     {
         int slash = url.Length > Scheme.Length ? url.IndexOf('/', Scheme.Length) : -1;
-        string? service = endpoint ?? Variable("AWS_ENDPOINT_URL_S3") ?? Variable("AWS_ENDPOINT_URL");
-        S3Storage bucket = buckets.GetOrAdd(slash < 0 ? url : url[..slash], name => (S3Storage)CheckpointLocation.Open(name, service));
+        S3Storage bucket = buckets.GetOrAdd(slash < 0 ? url : url[..slash], name => (S3Storage)CheckpointLocation.Open(name, endpoint));
         return (bucket, slash < 0 ? "" : url[(slash + 1)..]);
-
-        static string? Variable(string name) => Environment.GetEnvironmentVariable(name) is { Length: > 0 } value ? value : null;
     }
 }

@@ -97,6 +97,9 @@ internal sealed record TrainOptions
     /// <summary>The folder of the run's files. Null: <c>SKEIN_RUN_DIR</c>, else <c>runs/WORKLOAD-TIME</c>.</summary>
     public required string? RunDirectory { get; init; }
 
+    /// <summary>The run directory's <c>s3://</c> URL, if it has one. <see cref="RunDirectory"/> then becomes a staging directory.</summary>
+    public string? RunUrl => RemoteRuns.RunUrl.Of(Spec);
+
     /// <summary>Returns the same job for another world size, or with its workload fitted to the data.</summary>
     public TrainOptions For(int worldSize, Workload? fitted = null) =>
         JobResolver.Resolve(Spec, worldSize, fitted ?? Workload) with { Runner = Runner, RunDirectory = RunDirectory };

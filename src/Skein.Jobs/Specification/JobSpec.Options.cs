@@ -76,7 +76,7 @@ public sealed partial record JobSpec
     [JobOption("--seed", "N", "Random seed, 0 or greater [default: 0]")]
     public long? Seed { get; init; }
 
-    /// <summary>Directory for results and logs.</summary>
+    /// <summary>Directory or <c>s3://</c> prefix for results and logs.</summary>
     [JobOption("--run-dir", "DIR", "Directory for results and logs [default: runs/<workload>-<time>]", IsPath = true, IsRecorded = false)]
     public string? RunDirectory { get; init; }
 

@@ -21,6 +21,9 @@ internal sealed class JoinedStrategy(Worker worker, Strategy strategy) : IAsyncD
     public Func<IReadOnlyList<Parameter>, optim.Optimizer> CreateOptimizer { get; init; } =
         parameters => OptimizerChoice.Create(worker.Options, parameters);
 
+    /// <summary>Adds the strategy's callbacks and state to the new trainer; null for none.</summary>
+    public Action<Trainer>? Configure { get; init; }
+
     /// <summary>Returns the bytes that this worker has sent so far.</summary>
     public Func<long> BytesSent { get; init; } = () => worker.Group?.BytesSent ?? 0;
 

@@ -1,3 +1,4 @@
+using Skein.Jobs.Functions;
 using Skein.Training;
 
 namespace Skein.Jobs;
@@ -12,9 +13,9 @@ internal sealed class LocalSgdTraining : TrainStrategy
         [
             "--local-steps", "--outer", "--outer-learning-rate", "--outer-momentum", "--synchronous-steps", "--fragments",
             "--precision", "--transport", "--algorithm", .. CompressionSettings.Options,
-            .. CheckpointSettings.Options, .. ElasticSettings.Options,
+            .. CheckpointSettings.Options, .. ElasticSettings.Options, .. FunctionSettings.Options,
         ],
-        static (spec, asked) => asked with { Strategy = new LocalSgdTraining(spec, asked) });
+        static (spec, asked) => asked with { Strategy = Read(spec, asked) });
 
     private readonly LocalSgdOptions options;
 
@@ -46,6 +47,12 @@ internal sealed class LocalSgdTraining : TrainStrategy
                 ? summary.WithCompression($"{rules}", strategy.CompressionStatistics)
                 : summary,
         });
+    }
+
+    private static TrainStrategy Read(JobSpec spec, TrainOptions asked)
+    {
+        var onProcesses = new LocalSgdTraining(spec, asked);
+        return FunctionSettings.Read(spec) is { } functions ? new FunctionTraining(functions, onProcesses.options) : onProcesses;
     }
 
     private static LocalSgdOptions ReadOuter(JobSpec spec)

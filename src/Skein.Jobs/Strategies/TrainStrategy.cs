@@ -25,6 +25,9 @@ internal abstract class TrainStrategy(string name)
     /// <summary>True when the workers are a process group.</summary>
     public virtual bool HasGroup => true;
 
+    /// <summary>False for a worker that keeps no records, checkpoints or results, because another process does.</summary>
+    public virtual bool HasRunDirectory => true;
+
     /// <summary>True when the workers can evaluate the model together during training.</summary>
     public virtual bool CanValidate => true;
 

@@ -1,4 +1,5 @@
 using Skein.Core.Runs;
+using Skein.Jobs.RemoteRuns;
 using Skein.Training;
 using Skein.Training.Recording;
 
@@ -21,7 +22,7 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
     private bool hasBegun;
 
     /// <summary>The run directory's absolute path, on rank 0 only.</summary>
-    public string? OwnedDirectory => worker.RankIn(job) == 0 ? writer!.FullPath : null;
+    public string? OwnedDirectory => worker.RankIn(job) == 0 ? writer?.FullPath : null;
 
     public void OnFitStart(FitContext fit)
     {
@@ -51,6 +52,7 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
         bool appends = isSuccessor || options.Checkpoints.Continues(options.RunDirectory);
         if (OwnedDirectory is { } run)
         {
+            if (isSuccessor && options.RunUrl is { } url) new StagedRun(url, options.Spec.S3Endpoint).Inherit(run);
             writer!.Begin(appends, worker.Group?.Processes ?? (options.WorldSize > 1 ? Enumerable.Range(0, options.WorldSize) : []));
             var configuration = TrainConfiguration.Of(options) with { TrainSamples = worker.Data.Count };
             if (!isSuccessor || !File.Exists(writer.PathOf(RunFiles.Job)))

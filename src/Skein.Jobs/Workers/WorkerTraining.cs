@@ -30,25 +30,26 @@ internal sealed class WorkerTraining : IAsyncDisposable
         (this.worker, this.data, this.job) = (worker, data, job);
         (TrainOptions options, JobSpec spec, ProcessGroup? group) = (worker.Options, worker.Options.Spec, worker.Group);
         int rank = worker.RankIn(job);
+        bool hasRun = options.Strategy.HasRunDirectory, ownsRun = hasRun && rank == 0;
         if (rank == 0 && !isSuccessor && job.Notice is { } notice) Console.Error.WriteLine(notice);
 
         parameterCount = worker.Model.parameters().Sum(static parameter => parameter.numel());
         trainableCount = LoraSettings.CountTrainable(worker.Model);
-        if (trainableCount is not null && rank == 0 && !isSuccessor)
+        if (trainableCount is not null && ownsRun && !isSuccessor)
         {
             Console.Error.WriteLine(
                 $"LoRA: {Lora.Adapters(worker.Model).Count} adapters; training {trainableCount:N0} of {parameterCount:N0} parameters");
         }
 
-        string? run = options.RunDirectory ?? RunFiles.LauncherDirectory;
-        if (rank == 0) run = Path.GetFullPath(run ?? RunWriter.CreateDefaultDirectory(options.Workload.Name));
-        // Launchers such as srun name no directory, so all ranks use rank 0's.
-        if (group is not null) run = group.GatherObjects(run)[0];
-        if (rank == 0) ModelFolder.CheckReplaceable(Path.Combine(run!, ModelFolder.Name));
+        string? run = hasRun ? options.RunDirectory ?? RunFiles.LauncherDirectory : null;
+        if (ownsRun) run = Path.GetFullPath(run ?? RunWriter.CreateDefaultDirectory(options.Workload.Name));
+        // Launchers such as srun name no directory, so all ranks use rank 0's. A staging directory is each node's own.
+        if (group is not null && options.RunUrl is null) run = group.GatherObjects(run)[0];
+        if (ownsRun) ModelFolder.CheckReplaceable(Path.Combine(run!, ModelFolder.Name));
         // Now, because the other ranks start writing while rank 0 takes the lock.
-        if (rank == 0 && !isSuccessor && !RunDirectoryLock.IsKeptByLauncher(run!)) RunDirectoryLock.CheckAvailable(run!);
+        if (ownsRun && !isSuccessor && !RunDirectoryLock.IsKeptByLauncher(run!)) RunDirectoryLock.CheckAvailable(run!);
         recording = new RunRecording(worker, job, run, isSuccessor);
-        progress = rank == 0 ? new TrainProgress(options.Runner, run!, job.Choice) : null;
+        progress = ownsRun ? new TrainProgress(options.Runner, run!, job.Choice) : null;
         account = spec.Where ? new StepAccount() : null;
         guard = spec.AllowNonFinite
             ? null
@@ -64,7 +65,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         Trainer = new Trainer(worker.Model, job.CreateOptimizer, objective)
         {
             Strategy = job.Strategy,
-            Checkpoints = options.Checkpoints.ToOptions(run ?? "", options),
+            Checkpoints = hasRun ? options.Checkpoints.ToOptions(run ?? "", options) : null,
             BatchSize = options.BatchSize,
             GradientAccumulation = options.GradientAccumulation,
             MaxSteps = spec.MaxSteps,
@@ -83,6 +84,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
             Callbacks =
                 [.. new ITrainerCallback?[] { quantization, pruning, pause, recording, progress, guard }.OfType<ITrainerCallback>()],
         };
+        job.Configure?.Invoke(Trainer);
         bytesBefore = job.BytesSent();
     }
 
@@ -166,6 +168,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         if (report.End == FitEnd.Paused) summary = summary with { PausedAt = options.Spec.PauseAt };
         if (elastic is not null) summary = summary.WithGenerations(elastic) with { Restarts = restarts };
         summary = LanguageUsage.Add(await job.ReportAsync(summary, usage, cancellationToken), options.Workload, peak);
+        if (options.RunUrl is { } url) summary = summary with { RunDirectory = url, ModelDirectory = $"{url}/{ModelFolder.Name}" };
         recording.Finish(usage, summary);
         await progress!.DisposeAsync();
         if (table is not null) await Console.Error.WriteLineAsync(table);

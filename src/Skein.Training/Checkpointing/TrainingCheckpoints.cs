@@ -171,6 +171,8 @@ public sealed class TrainingCheckpoints : IDisposable
             state, parts, strategy, model, fits: checkpoint is not null && ownResumed is { } own ? () => folder.Begin(own) : null);
         if (checkpoint is null) return;
         long step = checkpoint.Index.Step;
+        // A driver computes nothing from it, so its workers' failures must not make later resumes skip it.
+        if (strategy is LocalSgdDriver && ownResumed is not null) folder.Succeeded(step);
         options.Report(new ResumeResult(checkpoint.Name, step));
         if (ResumeNotice.Of(checkpoint.Index, StrategyName, strategy, taken) is { } notice) options.Warn(notice);
         if (isNamed && ownResumed is not null && folder.RollBackTo(step) is [_, ..] later)

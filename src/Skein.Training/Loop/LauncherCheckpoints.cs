@@ -1,5 +1,8 @@
 using System.Globalization;
+using System.Reflection;
 using System.Runtime.InteropServices;
+using Skein.Collectives.Files;
+using Skein.Collectives.Rendezvous;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Training;
@@ -32,7 +35,7 @@ internal static class LauncherCheckpoints
     {
         if (Environment.GetEnvironmentVariable("SKEIN_CHECKPOINT_DIR") is not { Length: > 0 } directory) return null;
         int number = Interlocked.Increment(ref trainers);
-        var options = new CheckpointOptions(number == 1 ? directory : Path.Combine(directory, $"trainer-{number}"))
+        var options = new CheckpointOptions(Open(number == 1 ? directory : $"{directory}/trainer-{number}"))
         {
             EverySteps = Positive("SKEIN_CHECKPOINT_EVERY"),
             Keep = Positive("SKEIN_CHECKPOINT_KEEP"),
@@ -68,6 +71,20 @@ internal static class LauncherCheckpoints
         {
             lock (Gate) Savers.Remove(requestCheckpoint);
         }
+    }
+
+    // Skein.Training.S3 depends on this assembly. A program that does not reference it borrows the launcher's copy.
+    private static CheckpointStorage Open(string directory)
+    {
+        if (LocalPath.SchemeOf(directory) != "s3") return new FolderStorage(directory);
+        const string S3Storage = "Skein.Training.Checkpointing.S3Storage";
+        string? borrowed = Environment.GetEnvironmentVariable("SKEIN_S3_ASSEMBLY");
+        Type storage = Type.GetType($"{S3Storage}, Skein.Training.S3")
+            ?? (File.Exists(borrowed) ? Assembly.LoadFrom(borrowed).GetType(S3Storage) : null)
+            ?? throw new InvalidOperationException("checkpoints on s3:// need the package Skein.Training.S3: add it to the program");
+        var open = storage.GetMethod("Open", [typeof(string), typeof(Uri), typeof(TimeSpan)])!
+            .CreateDelegate<Func<string, Uri?, TimeSpan, CheckpointStorage>>();
+        return open(directory, null, LauncherEnvironment.ReadTimeout() ?? TimeSpan.FromMinutes(5));
     }
 
     private static void HandleSignals()

@@ -28,6 +28,7 @@ internal sealed class ToolScenarios
         Add(PredictAsync, "predict", "evaluate");
         Add(GenerateAsync, "generate");
         Add(ParameterServersAsync, "parameter-server coordinate", "parameter-server serve");
+        Add(FunctionAsync, "function");
         Add(PlacementAsync, "parameter-server placement");
         Add(FederationAsync, "federated server", "federated client", "federated status", "federated devices");
         Add(SimulateFederationAsync, "federated simulate", "federated audit");
@@ -257,6 +258,18 @@ internal sealed class ToolScenarios
         await dashboard.WaitForLinesAsync(1, static line => line.StartsWith("http://127.0.0.1:", StringComparison.Ordinal));
         using var browser = new HttpClient(new SocketsHttpHandler { UseProxy = false });
         Assert.Contains("<html", await browser.GetStringAsync(new Uri(dashboard.Output[0])), StringComparison.Ordinal);
+    }
+
+    private async Task FunctionAsync()
+    {
+        (string, string?) secret = ("SKEIN_JOB_SECRET", SkeinProcess.Secret(43));
+        await using SkeinProcess function = Start("function", "--listen 127.0.0.1", secret, ("FUNCTIONS_CUSTOMHANDLER_PORT", "0"));
+        await function.WaitForLinesAsync(1, static line => line.StartsWith("http://127.0.0.1:", StringComparison.Ordinal));
+        string job = "digits --strategy local-sgd --workers 2 --max-steps 2 --run-dir invoked --storage rounds --json";
+        await using SkeinProcess driver = Start("train", $"{job} --functions {function.Output[0]}", secret);
+        await SucceedAsync(driver);
+        JsonElement result = TrainingResult.Parse(driver.Output[^1]);
+        Assert.Equal(2, Number(result, "invocations") - Number(result, "retries"));
     }
 
     private async Task BenchAsync() =>

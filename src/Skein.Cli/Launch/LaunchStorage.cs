@@ -1,0 +1,44 @@
+using System.CommandLine;
+using Skein.Cli.Checkpoints;
+using Skein.Hosting;
+using Skein.Jobs.RemoteRuns;
+
+namespace Skein.Cli.Launch;
+
+/// <summary>Gives <c>skein launch</c> a run directory on <c>s3://</c>.</summary>
+internal static class LaunchStorage
+{
+    private const string EndpointVariable = "AWS_ENDPOINT_URL_S3";
+
+    public static Option<string?> Endpoint => CheckpointPlace.Endpoint;
+
+    /// <summary>Returns the launcher's endpoint, or else that of the <c>skein train</c> that it starts; null if neither has one.</summary>
+    public static string? EndpointOf(ParseResult parsed)
+    {
+        string[] words = [.. parsed.Tokens.Select(static token => token.Value)];
+        string prefix = $"{Endpoint.Name}=";
+        return parsed.GetValue(Endpoint) ?? (words.Contains("train")
+            ? words.SkipWhile(static word => word != Endpoint.Name).ElementAtOrDefault(1)
+                ?? words.FirstOrDefault(word => word.StartsWith(prefix, StringComparison.Ordinal))?[prefix.Length..]
+            : null);
+    }
+
+    /// <summary>Returns the variable that passes the endpoint to the ranks, if there is one.</summary>
+    public static Dictionary<string, string> Variables(ParseResult parsed) =>
+        EndpointOf(parsed) is { } endpoint ? new() { [EndpointVariable] = endpoint } : [];
+
+    /// <summary>Calls <paramref name="launch"/>, with a staging directory in place of a run directory on <c>s3://</c>.</summary>
+    public static Task<int> RunAsync(LaunchOptions options, Func<LaunchOptions, Task<int>> launch)
+    {
+        if (RunUrl.Of(options.RunDirectory) is not { } url) return launch(options);
+        var run = new StagedRun(url, options.Environment.GetValueOrDefault(EndpointVariable))
+        {
+            FirstRank = options.NodeRank * options.ProcessesPerNode,
+            Ranks = options.ProcessesPerNode,
+            // Other programs may never train, and their logs should still arrive.
+            WaitsForTraining = options.Arguments.Contains("train"),
+        };
+        var variables = new Dictionary<string, string>(options.Environment) { [RunUrl.Variable] = url };
+        return run.RunAsync(staging => launch(options with { RunDirectory = staging, Environment = variables }));
+    }
+}

@@ -1,0 +1,40 @@
+using System.CommandLine;
+using System.Runtime.CompilerServices;
+using Skein.Cli.Checkpoints;
+using Skein.Jobs.RemoteRuns;
+
+namespace Skein.Cli;
+
+/// <summary>Turns <c>s3://</c> runs on a command line into local copies, which last until the command ends.</summary>
+internal static class RemoteArguments
+{
+    private static readonly ConditionalWeakTable<ParseResult, List<RunCopy>> Copies = [];
+
+    /// <summary>Returns a local path with the records of a run; a path is returned unchanged.</summary>
+    /// <param name="parsed">The command line.</param>
+    /// <param name="run">A path or URL.</param>
+    /// <param name="follows">Whether the copy is kept up to date.</param>
+    public static string Records(ParseResult parsed, string run, bool follows)
+    {
+        if (RunUrl.Of(run) is null) return run;
+        RunCopy copy = Keep(parsed, RunCopy.OfRecords(run, parsed.GetValue(CheckpointPlace.Endpoint)));
+        if (follows) copy.Follow(CommandLine.Report);
+        return copy.Path;
+    }
+
+    /// <summary>Returns a local path with a model; a path is returned unchanged.</summary>
+    public static string Model(ParseResult parsed, string model) =>
+        RunUrl.Of(model) is null ? model : Keep(parsed, RunCopy.OfModel(model, parsed.GetValue(CheckpointPlace.Endpoint))).Path;
+
+    /// <summary>Deletes a command's copies.</summary>
+    public static void Release(ParseResult parsed)
+    {
+        if (Copies.TryGetValue(parsed, out List<RunCopy>? copies)) copies.ForEach(static copy => copy.Dispose());
+    }
+
+    private static RunCopy Keep(ParseResult parsed, RunCopy copy)
+    {
+        Copies.GetOrCreateValue(parsed).Add(copy);
+        return copy;
+    }
+}

@@ -1,0 +1,203 @@
+using System.Diagnostics;
+using System.Runtime.InteropServices;
+using Skein.Collectives;
+using Skein.Training;
+using Skein.Training.Checkpointing;
+
+namespace Skein.Jobs.Functions;
+
+/// <summary>
+/// The driver's side of a job on functions. Before the trainer needs a step, this has all workers train the round that contains it. After
+/// every round the trainer saves a checkpoint, which names the workers' files, and older files are deleted.
+/// </summary>
+internal sealed class FunctionRounds : ITrainerCallback, IAsyncDisposable
+{
+    // Checkpoints hold numbers as doubles, which are exact up to 2^53.
+    private const long IdLimit = 1L << 48;
+
+    private readonly Worker worker;
+    private readonly FunctionSettings settings;
+    private readonly FunctionClient client;
+    private readonly Invoker invoker;
+    private readonly CancellationToken cancellationToken;
+    private readonly long ownId = Random.Shared.NextInt64(1, IdLimit);
+    private Trainer trainer = null!;
+    private Invocation template = null!;
+    private RoundFiles files = null!;
+    private long jobId, writerId, savedStep;
+    private int savedWorkers, checkpoints;
+    private double processSeconds;
+
+    public FunctionRounds(Worker worker, FunctionSettings settings, LocalSgdOptions options, CancellationToken cancellationToken)
+    {
+        (this.worker, this.settings, this.cancellationToken) = (worker, settings, cancellationToken);
+        client = FunctionClient.Open(settings.Url);
+        invoker = new Invoker(client, settings.TimeLimit);
+        Strategy = new(worker.Group!, options, Workers, (rank, step) => files.Read(RoundFiles.Model(new(step, writerId), rank)));
+    }
+
+    public LocalSgdDriver Strategy { get; }
+
+    private int Workers => worker.Options.WorldSize;
+
+    public void Attach(Trainer attached)
+    {
+        trainer = attached;
+        // First, so that a job that the function refuses has not yet taken over the run directory.
+        trainer.Callbacks.Insert(0, this);
+        ExtraState state = trainer.ExtraState;
+        state.Register("functions.job", () => jobId, value => jobId = (long)value);
+        state.Register("functions.writer", () => writerId, value => writerId = (long)value);
+        state.Register("functions.workers", () => Workers, value => savedWorkers = (int)value);
+        state.Register("functions.invocations", () => invoker.Invocations, value => invoker.Invocations = (long)value);
+        state.Register("functions.retries", () => invoker.Retries, value => invoker.Retries = (long)value);
+        state.Register("functions.seconds", () => invoker.Seconds, value => invoker.Seconds = value);
+        state.Register("functions.process-seconds", () => processSeconds, value => processSeconds = value);
+    }
+
+    public void OnFitStart(FitContext fit)
+    {
+        savedStep = fit.Position.TotalSteps;
+        if (savedStep > 0 && savedWorkers != Workers)
+        {
+            throw new UsageException(savedWorkers == 0
+                ? "the checkpoint is from a job on processes, so it has no workers in --storage: resume it without --functions"
+                : $"--workers is {Workers}, but the job began with {savedWorkers} functions: resume it with --workers {savedWorkers}");
+        }
+
+        if (savedStep == 0) jobId = ownId;
+        files = new RoundFiles(settings.Storage, jobId);
+        template = new Invocation
+        {
+            Job = worker.Options.ToRecord(worker.Options.RunDirectory!).ToJson(),
+            Data = LocalSgdDriver.Identify(worker.Data),
+            Storage = settings.Storage.Name,
+            S3Endpoint = worker.Options.Spec.S3Endpoint,
+            JobId = jobId,
+            Seconds = settings.TimeLimit.TotalSeconds,
+        };
+        if (savedStep == 0) RunFirstRound(fit);
+    }
+
+    public void OnStepStart(FitContext fit)
+    {
+        if (Strategy.IsBetweenRounds) RunRound(fit);
+    }
+
+    // Checkpoints are synchronous. The previous one stays usable in case this one is damaged.
+    public void OnCheckpoint(FitContext fit, long totalSteps)
+    {
+        if (trainer.CheckpointsWritten == checkpoints) return;
+        files.KeepOnly(savedStep, totalSteps);
+        (savedStep, checkpoints) = (totalSteps, trainer.CheckpointsWritten);
+    }
+
+    public TrainSummary AddTo(TrainSummary summary) => summary with
+    {
+        Workers = Workers,
+        WorldSize = Workers,
+        Transport = null,
+        Algorithm = null,
+        Invocations = invoker.Invocations,
+        Retries = invoker.Retries,
+        FunctionSeconds = invoker.Seconds,
+        FunctionCost = invoker.Seconds * worker.Options.Spec.FunctionPrice,
+        ProcessSeconds = processSeconds,
+        ProcessCost = processSeconds * (worker.Options.Spec.ProcessPrice ?? worker.Options.Spec.FunctionPrice),
+    };
+
+    public ValueTask DisposeAsync()
+    {
+        client.Dispose();
+        return default;
+    }
+
+    /// <summary>Leaves nothing in the storage if the round fails, because no checkpoint will refer to it.</summary>
+    private void RunFirstRound(FitContext fit)
+    {
+        string? created = settings.Storage is FolderStorage { Name: var folder } && !Directory.Exists(folder) ? folder : null;
+        try
+        {
+            RunRound(fit);
+        }
+        catch
+        {
+            try
+            {
+                files.KeepOnly();
+                if (created is not null) Directory.Delete(created);
+            }
+            catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+            {
+                // The round's failure is the one to report.
+            }
+
+            throw;
+        }
+    }
+
+    private void RunRound(FitContext fit)
+    {
+        long start = Stopwatch.GetTimestamp(), step = fit.Position.TotalSteps;
+        bool isSynchronized = Strategy.Synchronized.Any();
+        if (isSynchronized) files.Write(RoundFiles.Synchronized(new(step, ownId)), Strategy.Synchronized);
+        Invocation round = template with
+        {
+            From = new(step, writerId),
+            Until = new(step + StepsOfRound(fit), ownId),
+            IsSynchronized = isSynchronized,
+        };
+        var shares = new Share[Workers];
+        try
+        {
+            var parallel = new ParallelOptions { MaxDegreeOfParallelism = Workers, CancellationToken = cancellationToken };
+            Parallel.ForAsync(
+                0, Workers, parallel, async (rank, token) => shares[rank] = await TrainAsync(round with { Worker = rank }, token)).Block();
+        }
+        catch (OperationCanceledException) when (savedStep > 0)
+        {
+            throw new RoundCanceledException(savedStep);
+        }
+
+        writerId = ownId;
+        // Processes would all be held until the slowest had finished.
+        processSeconds += Workers * shares.Max(static share => share.TrainingSeconds);
+        Strategy.BeginRound(shares[0].Outcomes, Stopwatch.GetElapsedTime(start));
+        trainer.RequestCheckpoint();
+    }
+
+    /// <summary>A round ends at the next synchronization, or earlier if the trainer needs the model.</summary>
+    private long StepsOfRound(FitContext fit)
+    {
+        long steps = Math.Min(Math.Min(Strategy.StepsToSynchronization, Invocation.MostSteps), fit.PlannedSteps!.Value - fit.Steps);
+        if (trainer.Validation is { EverySteps: null })
+        {
+            steps = Math.Min(steps, ((worker.Data.Count + (long)trainer.BatchSize - 1) / trainer.BatchSize) - fit.Position.Step);
+        }
+
+        foreach (long every in new[] { trainer.Validation?.EverySteps, trainer.Checkpoints!.EverySteps }.OfType<long>())
+        {
+            steps = Math.Min(steps, every - (fit.Position.TotalSteps % every));
+        }
+
+        return steps;
+    }
+
+    /// <summary>Takes one worker through a round, in as many invocations as the time limit requires.</summary>
+    private async Task<Share> TrainAsync(Invocation request, CancellationToken token)
+    {
+        var share = new Share([], 0);
+        while (request.From.Step < request.Until.Step)
+        {
+            InvocationResult result = await invoker.InvokeAsync(request, token);
+            float[] numbers = MemoryMarshal.Cast<byte, float>(result.Outcomes)[..(2 * result.Steps)].ToArray();
+            share.Outcomes.AddRange(numbers.Chunk(2).Select(static pair => new StepOutcome(pair[0], false, pair[1])));
+            share = share with { TrainingSeconds = share.TrainingSeconds + result.TrainingSeconds };
+            request = request with { From = new(request.From.Step + result.Steps, ownId), IsSynchronized = false };
+        }
+
+        return share;
+    }
+
+    private sealed record Share(List<StepOutcome> Outcomes, double TrainingSeconds);
+}

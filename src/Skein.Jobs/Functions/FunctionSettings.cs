@@ -1,0 +1,78 @@
+using Skein.Collectives.Rendezvous;
+using Skein.Training.Checkpointing;
+
+namespace Skein.Jobs.Functions;
+
+/// <summary>The validated options of a job on functions.</summary>
+/// <param name="Url">Where invocations are posted.</param>
+/// <param name="Storage">The storage that the driver and the functions share.</param>
+/// <param name="TimeLimit">The platform's limit for one invocation.</param>
+internal sealed record FunctionSettings(Uri Url, CheckpointStorage Storage, TimeSpan TimeLimit)
+{
+    public const int MostWorkers = 4096;
+    public const double LongestTimeLimit = 86_400;
+
+    private const double DefaultTimeLimit = 300, ShortestTimeLimit = 0.001;
+
+    // These need a launcher, live peers, or state that invocations do not keep.
+    private static readonly string[] Unsupported =
+    [
+        "--compression", "--elastic", "--chaos", "--straggler", "--trace", "--hang-after", "--verify-replicas", "--detect-anomaly",
+        "--quantization-aware", "--resume-from", "--keep-every", "--where",
+    ];
+
+    public static IReadOnlyList<string> Options { get; } =
+        ["--functions", "--storage", "--function-timeout", "--function-price", "--process-price"];
+
+    /// <summary>Returns the settings; null for a job on processes.</summary>
+    /// <exception cref="UsageException">A value is invalid, or an option does not work on functions.</exception>
+    public static FunctionSettings? Read(JobSpec spec)
+    {
+        if (spec.Functions is not { } text)
+        {
+            return Options.FirstOrDefault(spec.Has) is { } given ? throw new UsageException($"{given} needs --functions URL") : null;
+        }
+
+        // Not quoted: it may hold a key.
+        if (!Uri.TryCreate(text, UriKind.Absolute, out Uri? url) || url.Scheme is not ("http" or "https") || url.UserInfo.Length > 0)
+        {
+            throw new UsageException("--functions must be an http:// or https:// URL without a user or password");
+        }
+
+        if (spec.Storage is null or "")
+        {
+            throw new UsageException("--functions needs --storage: a folder or s3://BUCKET/PREFIX that the functions can reach too");
+        }
+
+        if (File.Exists(spec.Storage)) throw new UsageException($"--storage is {spec.Storage}, which is a file: pass a folder");
+        if (LauncherEnvironment.HasRank() && LauncherEnvironment.Read().WorldSize > 1)
+        {
+            throw new UsageException("--functions has a single driver: start one process, not several ranks");
+        }
+
+        CheckSupported(spec);
+        if (spec.ProcessPrice is not null && spec.FunctionPrice is null) throw new UsageException("--process-price needs --function-price");
+        CheckPrice("--function-price", spec.FunctionPrice);
+        CheckPrice("--process-price", spec.ProcessPrice);
+        double seconds = Usage.Within("--function-timeout", spec.FunctionTimeout ?? DefaultTimeLimit, ShortestTimeLimit, LongestTimeLimit);
+        return new(url, CheckpointLocation.Open(spec.Storage, spec.S3Endpoint), TimeSpan.FromSeconds(seconds));
+    }
+
+    /// <exception cref="UsageException">The job uses an option that does not work on functions.</exception>
+    public static void CheckSupported(JobSpec spec)
+    {
+        if (spec.Workers > MostWorkers) throw new UsageException($"--workers is {spec.Workers}: functions support at most {MostWorkers}");
+        if ((spec.Device is null or "cpu" ? Unsupported.FirstOrDefault(spec.Has) : "--device") is { } option)
+        {
+            throw new UsageException($"{option} cannot be combined with --functions: remove it, or train on processes");
+        }
+    }
+
+    private static void CheckPrice(string option, double? price)
+    {
+        if (price is { } value && !(value >= 0 && double.IsFinite(value)))
+        {
+            throw new UsageException($"{option} is {value}: it must be a price per second, 0 or more");
+        }
+    }
+}

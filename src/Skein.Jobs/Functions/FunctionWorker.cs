@@ -1,0 +1,121 @@
+using System.Diagnostics;
+using Skein.Collectives;
+using Skein.Training;
+using Skein.Training.Checkpointing;
+using Skein.Training.LibTorch;
+using Skein.Workloads;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs.Functions;
+
+/// <summary>
+/// Runs invocations, one at a time because LibTorch's random generator is global. It keeps the last job's data for the next invocation, but
+/// no result depends on that. Thread-safe.
+/// </summary>
+internal sealed class FunctionWorker : IDisposable
+{
+    // The rest of the time limit is for saving and answering.
+    private const double TrainingShare = 0.8;
+
+    private readonly SemaphoreSlim turn = new(1);
+    private LoadedJob? last;
+
+    /// <summary>Answers an authenticated request. A failure is an answer too.</summary>
+    /// <param name="body">The request, as JSON.</param>
+    /// <param name="platformLimit">The time that the platform has left for it, if the platform says.</param>
+    /// <param name="cancellationToken">Abandons the invocation without writing anything.</param>
+    public async Task<InvocationResult> RunAsync(byte[] body, TimeSpan? platformLimit, CancellationToken cancellationToken)
+    {
+        await turn.WaitAsync(cancellationToken);
+        var clock = Stopwatch.StartNew();
+        try
+        {
+            var request = Invocation.Parse(body);
+            double seconds = Math.Min(request.Seconds, platformLimit?.TotalSeconds ?? request.Seconds);
+            var limit = TimeSpan.FromSeconds(TrainingShare * seconds);
+            InvocationResult result = await TrainAsync(request, () => limit - clock.Elapsed, cancellationToken);
+            await Console.Error.WriteLineAsync(
+                $"worker {request.Worker}: steps {request.From.Step + 1} to {request.From.Step + result.Steps} "
+                + $"in {clock.Elapsed.TotalSeconds:0.00} s");
+            return result with { Seconds = clock.Elapsed.TotalSeconds };
+        }
+        catch (Exception error) when (error is not OperationCanceledException || !cancellationToken.IsCancellationRequested)
+        {
+            Messages.Report(Messages.Describe(error));
+            return new() { Status = StatusOf(error), Error = Messages.Describe(error), Seconds = clock.Elapsed.TotalSeconds };
+        }
+        finally
+        {
+            turn.Release();
+        }
+    }
+
+    public void Dispose()
+    {
+        last?.Data.Dispose();
+        turn.Dispose();
+    }
+
+    // The driver retries only what another attempt might fix.
+    private static int StatusOf(Exception error) => error is UsageException or InvalidDataException or ArgumentException
+        or FileNotFoundException or DirectoryNotFoundException or UnauthorizedAccessException or NotSupportedException ? 400 : 500;
+
+    private async Task<InvocationResult> TrainAsync(Invocation request, Func<TimeSpan> timeLeft, CancellationToken cancellationToken)
+    {
+        LoadedJob job = await LoadAsync(request, cancellationToken);
+        if (request.Worker >= job.Options.WorldSize)
+        {
+            throw new InvalidDataException($"the request is for worker {request.Worker}, but the job has {job.Options.WorldSize}");
+        }
+
+        using var invocation = new InvocationTraining(request, new RoundFiles(job.Storage, request.JobId), timeLeft);
+        await using WorkerTraining training = await WorkerTraining.JoinAsync(
+            job.Options with { Strategy = invocation }, new ProcessGroupOptions(), null, CPU, job.Data, isSuccessor: false,
+            cancellationToken);
+        TrainingReport report = await training.FitAsync(cancellationToken);
+        invocation.Save(training.Trainer);
+        return new() { Status = 200, Outcomes = invocation.Outcomes, TrainingSeconds = report.WallTime.TotalSeconds };
+    }
+
+    private async Task<LoadedJob> LoadAsync(Invocation request, CancellationToken cancellationToken)
+    {
+        var key = (request.JobId, request.Job, request.Data, request.Storage, request.S3Endpoint);
+        if (last is not null && last.Key == key) return last;
+        last?.Data.Dispose();
+        last = null;
+
+        // No specification can name an assembly. Its run directory and listeners are dropped, and the driver checks the losses.
+        JobSpec spec = JobSpec.Parse(request.Job, "the request's job").ToRepeatable() with { EvaluateEvery = null, AllowNonFinite = true };
+        FunctionSettings.CheckSupported(spec);
+        if (spec.Strategy != LocalSgdTraining.Kind.Name) throw new UsageException("a function runs only --strategy local-sgd");
+        CheckpointStorage storage = CheckpointLocation.Open(request.Storage, request.S3Endpoint);
+        TrainOptions options = Inspect(spec);
+        NativeLibTorch.Load();
+        await ExternalFiles.FetchAsync(options.Workload, cancellationToken);
+        TrainingData data = await options.Workload.LoadAsync(cancellationToken);
+        string found = LocalSgdDriver.Identify(data.Train);
+        if (found != request.Data)
+        {
+            data.Dispose();
+            throw new InvalidDataException(
+                $"the function read {found}, but the driver {request.Data}: give both the same data and the same version of Skein");
+        }
+
+        return last = new LoadedJob(key, data.Fitted is { } fitted ? options.For(options.WorldSize, fitted) : options, data, storage);
+    }
+
+    private static TrainOptions Inspect(JobSpec spec)
+    {
+        try
+        {
+            return JobResolver.Resolve(spec, spec.Workers ?? 1).Inspected();
+        }
+        catch (UsageException error) when (DataChoice.NamesData(spec) && !DataChoice.IsRemote(spec))
+        {
+            throw new UsageException($"{error.Message}; functions read the data themselves, so put it on s3:// or on a shared file system");
+        }
+    }
+
+    private sealed record LoadedJob(
+        (long, string, string, string, string?) Key, TrainOptions Options, TrainingData Data, CheckpointStorage Storage);
+}

@@ -1,0 +1,128 @@
+using System.Diagnostics;
+
+namespace Skein.Jobs.Functions;
+
+/// <summary>
+/// Gets a result for each invocation. A failed attempt is repeated with exponential backoff; a slow one gets a duplicate, and the first
+/// answer wins (Dean and Barroso 2013, "The tail at scale"). Thread-safe.
+/// </summary>
+/// <param name="client">Makes the attempts.</param>
+/// <param name="timeLimit">The platform's limit for one attempt.</param>
+internal sealed class Invoker(FunctionClient client, TimeSpan timeLimit)
+{
+    private const int MostAttempts = 12;
+
+    // A URL that has never answered is probably mistyped.
+    private const int MostAttemptsUnanswered = 8;
+
+    // An attempt is slow once it takes this many times as long as the slowest success.
+    private const double Slowness = 3;
+
+    private readonly Lock gate = new();
+    private TimeSpan slowest;
+    private long mostSteps;
+
+    /// <summary>The pause after the first failure. It doubles, up to fifty times this.</summary>
+    public TimeSpan FirstPause { get; init; } = TimeSpan.FromMilliseconds(100);
+
+    /// <summary>The least time after which an attempt counts as slow.</summary>
+    public TimeSpan Patience { get; init; } = TimeSpan.FromSeconds(10);
+
+    /// <summary>The number of attempts so far.</summary>
+    public long Invocations { get; set; }
+
+    /// <summary>The number of attempts that repeated another.</summary>
+    public long Retries { get; set; }
+
+    /// <summary>The attempts' total duration, as the function measured it, or else as the driver did.</summary>
+    public double Seconds { get; set; }
+
+    /// <summary>Returns the first successful result.</summary>
+    /// <exception cref="UsageException">The function refused the invocation.</exception>
+    /// <exception cref="IOException">Every attempt failed.</exception>
+    public async Task<InvocationResult> InvokeAsync(Invocation request, CancellationToken cancellationToken)
+    {
+        using var abandon = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
+        List<Task<InvocationResult>> running = [];
+        try
+        {
+            for (int attempt = 1; ; attempt++)
+            {
+                running.Add(AttemptAsync(request, attempt > 1, abandon.Token));
+                InvocationResult? result = await FirstAnswerAsync(running, request.Until.Step - request.From.Step, cancellationToken);
+                if (result is { Error: null }) return result;
+                if (result is { IsTransient: false }) throw new UsageException($"the function at {client.Name} refused: {result.Error}");
+                string reason = result?.Error ?? "no answer in time";
+                if (attempt >= (client.HasAnswered ? MostAttempts : MostAttemptsUnanswered))
+                {
+                    throw new IOException(
+                        $"the function at {client.Name} failed {attempt} times for worker {request.Worker} ({reason}): "
+                        + (client.HasAnswered ? "check its logs, its memory and --function-timeout" : "check the URL and the network"));
+                }
+
+                if (result is null) continue;
+                double jitter = 0.75 + (Random.Shared.NextDouble() / 2);
+                await Task.Delay(FirstPause * Math.Min(1 << (attempt - 1), 50) * jitter, cancellationToken);
+            }
+        }
+        finally
+        {
+            await abandon.CancelAsync();
+            await ((Task)Task.WhenAll(running)).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+        }
+    }
+
+    /// <summary>Waits for any attempt to end, and removes it. Returns null once the newest has become slow.</summary>
+    private async Task<InvocationResult?> FirstAnswerAsync(
+        List<Task<InvocationResult>> running, long steps, CancellationToken cancellationToken)
+    {
+        Task<Task<InvocationResult>> any = Task.WhenAny(running);
+        // In slices, because other workers' answers change what counts as slow.
+        for (var clock = Stopwatch.StartNew(); !any.IsCompleted;)
+        {
+            if (clock.Elapsed > SlowAfter(steps)) return null;
+            await ((Task)any).WaitAsync(Patience / 10, cancellationToken).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+            cancellationToken.ThrowIfCancellationRequested();
+        }
+
+        running.Remove(await any);
+        return await await any;
+    }
+
+    private TimeSpan SlowAfter(long steps)
+    {
+        lock (gate)
+        {
+            TimeSpan certain = timeLimit + Patience;
+            if (mostSteps == 0) return certain;
+            TimeSpan expected = Slowness * Math.Max(1, (double)steps / mostSteps) * slowest;
+            return expected < Patience ? Patience : expected < certain ? expected : certain;
+        }
+    }
+
+    private async Task<InvocationResult> AttemptAsync(Invocation request, bool isRetry, CancellationToken cancellationToken)
+    {
+        long start = Stopwatch.GetTimestamp();
+        InvocationResult? result = null;
+        try
+        {
+            result = await client.SendAsync(request, cancellationToken);
+            bool isComplete = result.Steps > 0 && result.Steps <= request.Until.Step - request.From.Step;
+            return result = result.Error is not null || isComplete ? result : new() { Status = 502, Error = "the answer has no steps" };
+        }
+        finally
+        {
+            TimeSpan elapsed = Stopwatch.GetElapsedTime(start);
+            lock (gate)
+            {
+                Invocations++;
+                if (isRetry) Retries++;
+                Seconds += result is { Seconds: > 0 } ? result.Seconds : Math.Min(elapsed.TotalSeconds, timeLimit.TotalSeconds);
+                if (result is { Error: null })
+                {
+                    (slowest, mostSteps) = (elapsed > slowest ? elapsed : slowest, Math.Max(mostSteps, result.Steps));
+                }
+            }
+        }
+    }
+}

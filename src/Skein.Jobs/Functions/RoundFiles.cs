@@ -1,0 +1,90 @@
+using System.Globalization;
+using Skein.Training.Checkpointing;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs.Functions;
+
+/// <summary>
+/// A job's safetensors files in the shared storage. Each is written atomically, and its name determines its content, so a repeated or late
+/// invocation can only rewrite what is there. Thread-safe.
+/// </summary>
+internal sealed class RoundFiles(CheckpointStorage storage, long jobId)
+{
+    private const string StepPrefix = "step-";
+
+    // A read ends with its file.
+    private const long WholeFile = 1L << 42;
+
+    private readonly string folder = $"job-{jobId:x12}";
+
+    /// <summary>Returns the name of the parameters that the driver has synchronized.</summary>
+    public static string Synchronized(StateKey key) => NameOf(key, "synchronized");
+
+    /// <summary>Returns the name of a worker's trainable parameters and buffers.</summary>
+    public static string Model(StateKey key, int worker) => NameOf(key, $"worker-{worker}.model");
+
+    /// <summary>Returns the name of a worker's optimizer state, position and random generator.</summary>
+    public static string Optimizer(StateKey key, int worker) => NameOf(key, $"worker-{worker}.optimizer");
+
+    public void Write(string name, IEnumerable<(string Name, Tensor Value)> tensors)
+    {
+        DirectoryInfo temporary = Directory.CreateTempSubdirectory("skein-round-");
+        try
+        {
+            string path = Path.Combine(temporary.FullName, name);
+            SafeTensors.Write(path, tensors);
+            using FileStream content = File.OpenRead(path);
+            storage.Write(folder, name, content);
+        }
+        finally
+        {
+            temporary.Delete(recursive: true);
+        }
+    }
+
+    /// <summary>Enumerates a file's tensors, which the caller disposes.</summary>
+    /// <exception cref="FileNotFoundException">The storage does not have the file.</exception>
+    public IEnumerable<(string Name, Tensor Value)> Read(string name)
+    {
+        DirectoryInfo temporary = Directory.CreateTempSubdirectory("skein-round-");
+        try
+        {
+            string path = Path.Combine(temporary.FullName, name);
+            Download(name, path);
+            foreach ((string Name, Tensor Value) tensor in SafeTensors.Read(path)) yield return tensor;
+        }
+        finally
+        {
+            temporary.Delete(recursive: true);
+        }
+    }
+
+    /// <summary>Deletes the files of all other steps.</summary>
+    public void KeepOnly(params long[] steps)
+    {
+        string[] kept = [.. steps.Select(static step => string.Create(CultureInfo.InvariantCulture, $"{StepPrefix}{step}."))];
+        storage.Delete(folder, [.. storage.Files(folder).Keys.Where(name => name.StartsWith(StepPrefix, StringComparison.Ordinal)
+            && !kept.Any(prefix => name.StartsWith(prefix, StringComparison.Ordinal)))]);
+    }
+
+    private static string NameOf(StateKey key, string kind) =>
+        string.Create(CultureInfo.InvariantCulture, $"{StepPrefix}{key.Step}.{key.Driver:x12}.{kind}.safetensors");
+
+    private void Download(string name, string path)
+    {
+        try
+        {
+            using Stream content = storage.OpenRead(folder, name, 0, WholeFile);
+            using FileStream file = File.Create(path);
+            content.CopyTo(file);
+        }
+        catch (IOException error)
+        {
+            if (storage.Files(folder).ContainsKey(name)) throw;
+            throw new FileNotFoundException(
+                $"{storage.Name}/{folder}/{name} is missing: the driver and the functions must share --storage, and a resumed job needs "
+                + "the storage that it began with",
+                error);
+        }
+    }
+}

@@ -1,0 +1,142 @@
+using System.Diagnostics;
+using Skein.Core.Runs;
+using Skein.Training.Checkpointing;
+
+namespace Skein.Jobs.RemoteRuns;
+
+/// <summary>
+/// A temporary local copy of part of a run directory on <c>s3://</c>, for code that reads paths. Disposing it deletes the copy.
+/// </summary>
+public sealed class RunCopy : IDisposable
+{
+    // As deep as the dashboard looks, and few enough requests for a prefix that turns out to hold a dataset.
+    private const int Depth = 3, MostFolders = 500;
+
+    private static readonly TimeSpan Interval = TimeSpan.FromSeconds(2);
+
+    private readonly RunMirror mirror;
+    private readonly Func<RunMirror, IEnumerable<S3File>> select;
+    private readonly ManualResetEventSlim disposed = new();
+    private readonly Lock gate = new();
+    private Dictionary<string, string> versions = [];
+
+    private RunCopy(string url, string? endpoint, string name, Func<RunMirror, IEnumerable<S3File>> select)
+    {
+        (mirror, this.select) = (new RunMirror(url, endpoint), select);
+        Path = System.IO.Path.Combine(mirror.Directory, name);
+        try
+        {
+            Refresh();
+        }
+        catch
+        {
+            Dispose();
+            throw;
+        }
+    }
+
+    /// <summary>The local path that corresponds to the URL.</summary>
+    public string Path { get; }
+
+    /// <summary>Downloads the settings, metrics, logs and traces of a run, or of the runs up to three levels below a prefix.</summary>
+    /// <param name="url">The <c>s3://</c> URL.</param>
+    /// <param name="endpoint">The URL of an S3-compatible service; null for <c>AWS_ENDPOINT_URL</c>, or else Amazon S3.</param>
+    /// <exception cref="UsageException">The URL is invalid, or the bucket does not exist.</exception>
+    /// <exception cref="IOException">The objects cannot be read, or do not fit into the temporary folder.</exception>
+    public static RunCopy OfRecords(string url, string? endpoint = null) => new(Checked(url), endpoint, "", Records);
+
+    /// <summary>Downloads the model of a run directory, a model folder or an <c>.onnx</c> file.</summary>
+    /// <inheritdoc cref="OfRecords"/>
+    public static RunCopy OfModel(string url, string? endpoint = null)
+    {
+        url = Checked(url);
+        int slash = url.LastIndexOf('/');
+        (string parent, string name) = (url[..slash], url[(slash + 1)..]);
+        bool hasParent = !parent.EndsWith('/');
+        if (hasParent && name.EndsWith(".onnx", StringComparison.OrdinalIgnoreCase))
+        {
+            // A large model has its weights beside it, under a longer name.
+            return new(
+                parent, endpoint, name, mirror => mirror.List("").Files.Where(file => file.Key.StartsWith(name, StringComparison.Ordinal)));
+        }
+
+        return hasParent && name == RunFiles.ModelFolder ? new(parent, endpoint, name, Model) : new(url, endpoint, "", Model);
+    }
+
+    /// <summary>Keeps the copy up to date in the background until it is disposed, at most every two seconds.</summary>
+    /// <param name="failed">Receives the reason when updates begin to fail; they are tried again.</param>
+    public void Follow(Action<string> failed) => new Thread(() =>
+    {
+        bool isFailing = false;
+        for (TimeSpan pause = Interval; !disposed.Wait(pause);)
+        {
+            long start = Stopwatch.GetTimestamp();
+            try
+            {
+                Refresh();
+                isFailing = false;
+            }
+            catch (Exception error) when (error is IOException or UsageException)
+            {
+                if (!isFailing && !disposed.IsSet) failed($"{mirror.Url} cannot be refreshed: {error.Message}");
+                isFailing = true;
+            }
+
+            pause = Interval + Stopwatch.GetElapsedTime(start);
+        }
+    })
+    { IsBackground = true, Name = "skein run download" }.Start();
+
+    /// <inheritdoc/>
+    public void Dispose()
+    {
+        disposed.Set();
+        // A refresh that is stuck in retries must not delay the exit.
+        bool isIdle = gate.TryEnter(Interval);
+        mirror.Dispose();
+        if (isIdle) gate.Exit();
+    }
+
+    private static string Checked(string url) => RunUrl.Of(url) ?? throw new UsageException("expected s3://BUCKET/PREFIX");
+
+    private static IEnumerable<S3File> Records(RunMirror mirror)
+    {
+        var folders = new Queue<string>([""]);
+        for (int listed = 0; listed < MostFolders && folders.TryDequeue(out string? folder); listed++)
+        {
+            S3Folder found = mirror.List(folder);
+            S3File[] records = [.. found.Files.Where(file => RunMirror.IsRecord(file.Key[folder.Length..]))];
+            foreach (S3File file in records) yield return file;
+            if (records.Length > 0 || folder.Count('/') == Depth) continue;
+            foreach (string below in found.Folders) folders.Enqueue(below);
+        }
+    }
+
+    private static IEnumerable<S3File> Model(RunMirror mirror)
+    {
+        IReadOnlyList<S3File> top = mirror.List("").Files, model = mirror.List($"{RunFiles.ModelFolder}/").Files;
+        if (model.Count > 0) return [.. model, .. top.Where(static file => file.Key == RunFiles.Job)];
+        return top.Any(static file => file.Key == RunFiles.ModelDescription) ? top : throw new UsageException(
+            $"{mirror.Url} has no {RunFiles.ModelFolder}/{RunFiles.ModelDescription}: check the URL, and that the run has finished");
+    }
+
+    private void Refresh()
+    {
+        lock (gate)
+        {
+            if (disposed.IsSet) return;
+            S3File[] files = [.. select(mirror)];
+            ILookup<bool, S3File> changed = files.Where(file => versions.GetValueOrDefault(file.Key) != file.Version)
+                .ToLookup(static file => System.IO.Path.GetFileName(file.Key) == RunFiles.Summary);
+            foreach (string gone in versions.Keys.Except(files.Select(static file => file.Key)))
+            {
+                File.Delete(System.IO.Path.Combine(mirror.Directory, gone));
+            }
+
+            // Readers stop looking at a run once it has a summary.
+            mirror.Download([.. changed[false]]);
+            mirror.Download([.. changed[true]]);
+            versions = files.ToDictionary(static file => file.Key, static file => file.Version);
+        }
+    }
+}

@@ -1,0 +1,39 @@
+using System.Collections.Concurrent;
+using System.ComponentModel;
+using Skein.Collectives.Files;
+using Skein.Core.Runs;
+
+namespace Skein.Jobs.RemoteRuns;
+
+/// <summary>Relates run directories on <c>s3://</c> to the local directories that stand in for them. Thread-safe.</summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
+public static class RunUrl
+{
+    /// <summary>The variable in which a launcher tells its workers where it uploads <see cref="RunFiles.LauncherDirectory"/>.</summary>
+    public const string Variable = "SKEIN_RUN_URL";
+
+    private static readonly ConcurrentDictionary<string, string> OfDirectories = [];
+
+    /// <summary>The URL that this process's launcher uploads its run directory to; null if there is none.</summary>
+    internal static string? OfLauncher =>
+        RunFiles.LauncherDirectory is not null && Environment.GetEnvironmentVariable(Variable) is { Length: > 0 } url ? url : null;
+
+    /// <summary>Returns an <c>s3://</c> URL without a trailing slash; null for anything else.</summary>
+    public static string? Of(string? directory) => LocalPath.SchemeOf(directory ?? "") == "s3" ? directory!.TrimEnd('/') : null;
+
+    /// <summary>Replaces the paths of local stand-ins with their URLs, because users never see those directories.</summary>
+    public static string Show(string text)
+    {
+        ArgumentNullException.ThrowIfNull(text);
+        if (OfLauncher is { } staged) text = text.Replace(RunFiles.LauncherDirectory!, staged, StringComparison.Ordinal);
+        foreach ((string directory, string url) in OfDirectories) text = text.Replace(directory, url, StringComparison.Ordinal);
+        return text;
+    }
+
+    /// <summary>Returns the URL of a job's run directory, which may be its launcher's; null if the directory is local.</summary>
+    internal static string? Of(JobSpec spec) => spec.RunDirectory is { } directory ? Of(directory) : OfLauncher;
+
+    internal static void Add(string directory, string url) => OfDirectories[directory] = url;
+
+    internal static void Remove(string directory) => OfDirectories.TryRemove(directory, out _);
+}

@@ -1,0 +1,27 @@
+namespace Skein.Jobs;
+
+// The options of local SGD whose workers are serverless functions. Without them, job.json trains the same model on processes.
+public sealed partial record JobSpec
+{
+    /// <summary>The URL of a <c>skein function</c> deployment, whose invocations replace the worker processes.</summary>
+    [JobOption("--functions", "URL", "Run the workers as invocations of skein function at this URL; needs --storage", IsRecorded = false)]
+    public string? Functions { get; init; }
+
+    /// <summary>A folder or <c>s3://</c> prefix that the driver and the functions share.</summary>
+    [JobOption(
+        "--storage", "DIR", "Folder or s3://BUCKET/PREFIX through which functions exchange models", IsPath = true, IsRecorded = false)]
+    public string? Storage { get; init; }
+
+    /// <summary>The platform's time limit for one invocation, in seconds.</summary>
+    [JobOption(
+        "--function-timeout", "SECONDS", "Time limit of one invocation; longer rounds take several [default: 300]", IsRecorded = false)]
+    public double? FunctionTimeout { get; init; }
+
+    /// <summary>The price of running one function for a second.</summary>
+    [JobOption("--function-price", "PRICE", "Price of one function-second, for the reported cost", IsRecorded = false)]
+    public double? FunctionPrice { get; init; }
+
+    /// <summary>The price of running one worker process for a second.</summary>
+    [JobOption("--process-price", "PRICE", "Price of one process-second, to compare [default: --function-price]", IsRecorded = false)]
+    public double? ProcessPrice { get; init; }
+}
