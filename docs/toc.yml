@@ -37,6 +37,8 @@
     - href: how-to/choose-a-strategy.md
     - href: how-to/run-on-a-cluster.md
     - href: how-to/run-on-kubernetes.md
+    - href: how-to/keep-runs-in-s3.md
+    - href: how-to/train-on-functions.md
     - href: how-to/compress-gradients.md
     - href: how-to/checkpoint-and-resume.md
     - href: how-to/elastic-training.md
