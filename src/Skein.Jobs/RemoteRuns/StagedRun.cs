@@ -56,13 +56,15 @@ public sealed record StagedRun(string Url, string? Endpoint)
         return code;
     }
 
-    /// <summary>Downloads the files of rank 0 that a node lacks, when one of its workers becomes rank 0.</summary>
+    /// <summary>Catches up with what rank 0 has written on other nodes, when a worker here becomes rank 0.</summary>
     internal void Inherit(string directory)
     {
         var storage = (S3Storage)CheckpointLocation.Open(Url, Endpoint);
         foreach (S3File file in storage.ListFolder("").Files.Where(static file => Shared.Contains(file.Key)))
         {
-            if (!File.Exists(Path.Combine(directory, file.Key))) RunMirror.Download(storage, file, directory);
+            // They only grow, so the longer copy is the later one.
+            var local = new FileInfo(Path.Combine(directory, file.Key));
+            if (!local.Exists || local.Length < file.Length) RunMirror.Download(storage, file, directory);
         }
     }
 
