@@ -18,16 +18,23 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
         "--keep-every", "--grace",
     ];
 
+    // Opened on first use: a machine that only validates or submits a job needs no AWS configuration.
+    private Lazy<CheckpointStorage>? InRemoteRun { get; init; }
+
     /// <exception cref="UsageException">A value is out of range, or needs another option.</exception>
     public static CheckpointSettings Of(JobSpec spec)
     {
         Usage.AtLeast("--checkpoint-every", spec.CheckpointEvery ?? 1, 1);
         Usage.AtLeast("--keep", spec.Keep ?? 1, 1);
         Usage.AtLeast("--keep-every", spec.KeepEvery ?? 1, 1);
-        string? directory = spec.CheckpointDirectory ?? (RunUrl.Of(spec) is { } run ? $"{run}/{RunFiles.CheckpointFolder}" : null);
         var settings = new CheckpointSettings(
-            directory is not null ? CheckpointLocation.Open(directory, spec.S3Endpoint) : null, spec.Resume,
-            spec.ResumeFrom is { } source ? CheckpointLocation.Source(source, spec.S3Endpoint) : null, LaunchSettings.ReadGrace(spec));
+            spec.CheckpointDirectory is { } directory ? CheckpointLocation.Open(directory, spec.S3Endpoint) : null, spec.Resume,
+            spec.ResumeFrom is { } source ? CheckpointLocation.Source(source, spec.S3Endpoint) : null, LaunchSettings.ReadGrace(spec))
+        {
+            InRemoteRun = RunUrl.Of(spec) is { } run
+                ? new(() => CheckpointLocation.Open($"{run}/{RunFiles.CheckpointFolder}", spec.S3Endpoint))
+                : null,
+        };
         if (spec.S3Endpoint is not null && !DataChoice.IsRemote(spec) && settings.Storage is null or FolderStorage
             && settings.ResumeFrom?.Storage is null or FolderStorage && (RunUrl.Of(spec) ?? RunUrl.Of(spec.Storage)) is null)
         {
@@ -60,7 +67,7 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
             throw new UsageException(error.Message);
         }
 
-        if (options is not { Spec.CheckpointDirectory: null, RunDirectory: { } run } || settings.Continues(run)) return;
+        if (options is not { Checkpoints.Storage: null, RunDirectory: { } run } || settings.Continues(run)) return;
         if (Checkpoint.CompletedSteps(settings.StorageOf(run)) is not [> 0 and var last, ..]) return;
 
         // If the earlier job is still running, report that instead.
@@ -70,7 +77,7 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
     }
 
     public CheckpointStorage StorageOf(string runDirectory) =>
-        Storage ?? new FolderStorage(Path.Combine(runDirectory, RunFiles.CheckpointFolder));
+        Storage ?? InRemoteRun?.Value ?? new FolderStorage(Path.Combine(runDirectory, RunFiles.CheckpointFolder));
 
     /// <summary>Returns whether the job continues the run in its directory, whose metrics are then kept.</summary>
     /// <param name="runDirectory">The requested directory; null for the launcher's, or a new one.</param>
