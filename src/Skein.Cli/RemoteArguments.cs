@@ -22,9 +22,11 @@ internal static class RemoteArguments
         return copy.Path;
     }
 
-    /// <summary>Returns a local path with a model; a path is returned unchanged.</summary>
-    public static string Model(ParseResult parsed, string model) =>
-        RunUrl.Of(model) is null ? model : Keep(parsed, RunCopy.OfModel(model, parsed.GetValue(CheckpointPlace.Endpoint))).Path;
+    /// <summary>Returns a local path with a model; a path is returned unchanged. A command downloads its one model once.</summary>
+    public static string Model(ParseResult parsed, string model) => RunUrl.Of(model) is null
+        ? model
+        : (Copies.GetOrCreateValue(parsed).FirstOrDefault()
+            ?? Keep(parsed, RunCopy.OfModel(model, parsed.GetValue(CheckpointPlace.Endpoint)))).Path;
 
     /// <summary>Deletes a command's copies.</summary>
     public static void Release(ParseResult parsed)

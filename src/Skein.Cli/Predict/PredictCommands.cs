@@ -52,7 +52,7 @@ internal static class PredictCommands
     {
         var command = new Command("evaluate", "Measure a trained model on labeled data") { Model, Data, Workers };
         foreach (Option option in TableFlags.All.Append(CheckpointPlace.Endpoint)) command.Add(option);
-        command.SetAction(static (parsed, _) => IsFineTunedLanguageModel(parsed.GetRequiredValue(Model))
+        command.SetAction(static (parsed, _) => IsFineTunedLanguageModel(RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model)))
             ? RunAsync(parsed, static (model, _) => LoadAsync(model), EvaluateLanguage)
             : RunAsync(parsed, OpenAsync, Evaluate));
         return command;
