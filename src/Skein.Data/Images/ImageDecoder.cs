@@ -24,7 +24,7 @@ public static unsafe class ImageDecoder
         fixed (byte* bytes = encoded)
         {
             using SKCodec codec = Open(bytes, encoded.Length);
-            return IsTransposed(codec.EncodedOrigin) ? (codec.Info.Width, codec.Info.Height) : (codec.Info.Height, codec.Info.Width);
+            return IsTransposed(OriginOf(codec, encoded)) ? (codec.Info.Width, codec.Info.Height) : (codec.Info.Height, codec.Info.Width);
         }
     }
 
@@ -40,7 +40,8 @@ public static unsafe class ImageDecoder
         fixed (byte* bytes = encoded)
         {
             using SKCodec codec = Open(bytes, encoded.Length);
-            (int height, int width) = IsTransposed(codec.EncodedOrigin) ? (shape.Width, shape.Height) : (shape.Height, shape.Width);
+            SKEncodedOrigin origin = OriginOf(codec, encoded);
+            (int height, int width) = IsTransposed(origin) ? (shape.Width, shape.Height) : (shape.Height, shape.Width);
             SKSizeI size = DecodedSize(codec, height, width);
             byte[] decoded = ArrayPool<byte>.Shared.Rent(size.Height * size.Width * Rgba);
             byte[] resized = ArrayPool<byte>.Shared.Rent(height * width * Rgba);
@@ -49,7 +50,7 @@ public static unsafe class ImageDecoder
                 Span<byte> stored = decoded.AsSpan(0, size.Height * size.Width * Rgba);
                 Read(codec, size, stored);
                 BilinearResize.Apply(stored, size.Height, size.Width, resized.AsSpan(0, height * width * Rgba), height, width);
-                Orient(resized, codec.EncodedOrigin, shape, pixels);
+                Orient(resized, origin, shape, pixels);
             }
             finally
             {
@@ -69,6 +70,9 @@ public static unsafe class ImageDecoder
         codec.Dispose();
         throw new InvalidDataException($"it has {info.Width}×{info.Height} pixels, and the limit is {MaxPixels} pixels");
     }
+
+    private static SKEncodedOrigin OriginOf(SKCodec codec, ReadOnlySpan<byte> encoded) =>
+        codec.EncodedFormat == SKEncodedImageFormat.Png ? PngOrientation.Of(encoded) : codec.EncodedOrigin;
 
     private static bool IsTransposed(SKEncodedOrigin origin) => origin >= SKEncodedOrigin.LeftTop;
 

@@ -50,6 +50,18 @@ public sealed class ImageDecoderTests
     }
 
     [Fact]
+    public void Exif_orientation_of_a_PNG_is_applied()
+    {
+        byte[] stored = TestImages.Encode(2, 3, static (y, x) => TestImages.Gray((y * 3) + x));
+        // An eXIf chunk with orientation 6, after the header chunk.
+        byte[] chunk = Convert.FromHexString("0000001a655849664d4d002a00000008000101120003000000010006000000000000d6674b69");
+        byte[] png = [.. stored[..33], .. chunk, .. stored[33..]];
+
+        Assert.Equal((3, 2), ImageDecoder.Measure(png));
+        Assert.Equal([3, 0, 4, 1, 5, 2], Decode(png, new(3, 2, 1)));
+    }
+
+    [Fact]
     public void A_large_JPEG_decoded_at_a_fraction_of_its_size_is_close_to_the_PNG()
     {
         static SKColor Smooth(int y, int x) => new((byte)(y / 2), (byte)(x / 3), 90);
