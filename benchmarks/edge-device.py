@@ -40,6 +40,11 @@ def run_device(device: Path, address: str, folder: Path, name: str, data: Path) 
     return status, f"{seconds:.2f} s, {cpu:.2f} s of CPU, {peak:.0f} MB resident"
 
 
+def cpu_seconds(process: int) -> float:
+    user, system = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()[11:13]
+    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+
+
 def measure(skein: list[str], device: Path, workload: list[str], data: Path, is_first: bool) -> str:
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
@@ -54,10 +59,11 @@ def measure(skein: list[str], device: Path, workload: list[str], data: Path, is_
                 # This device makes the coordinator derive the training graph, and then fails on its data.
                 (folder / "bad.csv").write_text("label\n0\n")
                 run_device(device, address, folder, "earlier", folder / "bad.csv")
+            before = cpu_seconds(server.pid)
             status, figures = run_device(device, address, folder, "device", data)
             if status != 0:
                 raise SystemExit("the device failed")
-            return figures
+            return f"{figures}; the coordinator used {cpu_seconds(server.pid) - before:.2f} s of CPU meanwhile"
         finally:
             server.terminate()
             server.communicate()

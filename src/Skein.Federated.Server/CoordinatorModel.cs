@@ -42,6 +42,9 @@ internal sealed class ModelSlot(Statistics.StatisticsPlan? plan)
 
     public Statistics.StatisticsPlan? Plan => plan;
 
+    /// <summary>Whether a device with its own data has joined through this process.</summary>
+    public bool HasSeenOwnData { get; set; }
+
     /// <summary>Completes when the model exists.</summary>
     public Task Filled => filled.Task;
 

@@ -108,6 +108,12 @@ public sealed record FederatedServerOptions
     public Dataset<(Tensor Features, Tensor Labels)>? TestData { get; init; }
 
     /// <summary>
+    /// Whether evaluation on <see cref="TestData"/> may stop once <see cref="FederatedServer.DevicesHaveOwnData"/>, so that devices do not
+    /// wait for a figure that says nothing about their task. Default false.
+    /// </summary>
+    public bool SkipsTestDataForOwnData { get; init; }
+
+    /// <summary>
     /// Where the coordinator keeps its state; a server restarted on the same state resumes. Either a folder, <c>memory:</c> (nothing is
     /// kept), or a database that several processes can share: <c>redis[s]://[USER@]HOST:PORT/NAME</c> or
     /// <c>postgres[ql]://USER@HOST:PORT/DATABASE/NAME[?sslmode=MODE]</c>. Other URL schemes and passwords in the URL are refused.

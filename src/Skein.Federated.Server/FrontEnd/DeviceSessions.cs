@@ -62,7 +62,12 @@ internal sealed class DeviceSessions(
             _ => null,
         };
         if (problem is not null) throw await RefusalAsync(client, problem).ConfigureAwait(false);
-        if (request.HasOwnData) await grains.GetGrain<IPopulationGrain>(0).NoteOwnDataAsync().ConfigureAwait(false);
+        if (request.HasOwnData)
+        {
+            await grains.GetGrain<IPopulationGrain>(0).NoteOwnDataAsync().ConfigureAwait(false);
+            model.HasSeenOwnData = true;
+        }
+
         await grains.GetGrain<IDeviceGrain>(client).BeginSessionAsync(session, request.HasName ? request.Name : null).ConfigureAwait(false);
         delivery.Join(client, ConnectionOf(context));
         return new JoinReply();

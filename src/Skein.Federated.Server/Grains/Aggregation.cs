@@ -125,13 +125,14 @@ internal sealed class Aggregation(
 
         GlobalModel model = slot.Value.Global;
         model.Write(parameters);
+        var test = options.SkipsTestDataForOwnData && slot.HasSeenOwnData ? null : options.TestData;
         return state with
         {
             Open = null,
             Rounds =
             [
                 .. state.Rounds,
-                new RoundRecord(result, options.TestData is { } test ? model.Evaluate(parameters, test) : null)
+                new RoundRecord(result, test is null ? null : model.Evaluate(parameters, test))
                 {
                     Model = ParameterChecksum.Of(model.Module),
                     ClientsBefore = ClientEvaluation.Of(

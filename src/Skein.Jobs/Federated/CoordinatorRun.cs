@@ -40,8 +40,8 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
 
         var workload = (WorkloadTask)task;
         data = await workload.LoadDataAsync(cancellationToken);
-        return await FederatedServer.StartAsync(
-            workload.CreateModel(job.Seed), task.Loss, options with { TestData = data.Test }, cancellationToken);
+        options = options with { TestData = data.Test, SkipsTestDataForOwnData = true };
+        return await FederatedServer.StartAsync(workload.CreateModel(job.Seed), task.Loss, options, cancellationToken);
     }
 
     public async Task<FederatedResult> CoordinateAsync(
