@@ -16,7 +16,7 @@ internal static class TextFile
         new UnicodeEncoding(true, true, true), new UTF8Encoding(true, true),
     ];
 
-    /// <exception cref="InvalidDataException">The file is compressed, binary or in another encoding; the message names the line.</exception>
+    /// <exception cref="InvalidDataException">The file is compressed, binary or in another encoding.</exception>
     public static string Read(string file)
     {
         byte[] content = BoundedFile.ReadAllBytes(file, MaxBytes);
