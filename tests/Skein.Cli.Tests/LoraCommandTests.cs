@@ -64,7 +64,7 @@ public sealed class LoraCommandTests : IDisposable
         string[] simulate = ["federated", .. "simulate digits --clients 2 --rounds 1 --local-epochs 1 --workers 1".Split(' ')];
         JsonElement summary = await JsonAsync([.. simulate, "--lora", "4", "--run-dir", folder.PathOf("run")]);
         Assert.Equal(2 * 1320 * sizeof(float), summary.GetProperty("bytes_up").GetInt32());
-        Assert.Equal(4 * (10_930 - 1320) * sizeof(float), summary.GetProperty("bytes_saved_by_lora").GetDouble(), 1.0);
+        Assert.Equal(4 * (9610 - 1320) * sizeof(float), summary.GetProperty("bytes_saved_by_lora").GetDouble(), 1.0);
         JsonElement metrics = (await JsonAsync("evaluate", folder.PathOf("run"), "digits")).GetProperty("metrics");
         Assert.Equal(summary.GetProperty("test_accuracy").GetDouble(), metrics.GetProperty("accuracy").GetDouble(), 0.003);
     }

@@ -253,7 +253,7 @@ public sealed record TrainSummary
     /// <summary>
     /// How many more bytes clients would have uploaded and downloaded without LoRA, estimated at the same bytes per parameter.
     /// </summary>
-    public long? BytesSavedByLora => (long?)((BytesUp + BytesDown) * (((double)ParameterCount / TrainableParameters) - 1));
+    public long? BytesSavedByLora { get; init; }
 
     /// <summary>The privacy budget spent.</summary>
     public double? Epsilon { get; init; }

@@ -2,6 +2,7 @@ using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Training.Elastic;
+using TorchSharp.Modules;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;
@@ -157,7 +158,7 @@ public sealed class DistributedLoraTests : IDisposable
         Assert.Equal([1, 2], splits[0]);
     }
 
-    private static optim.Optimizer Optimizer(OptimizedParameters parameters) => optim.SGD(parameters, 0.1, 0.5, weight_decay: 0.01);
+    private static SGD Optimizer(OptimizedParameters parameters) => optim.SGD(parameters, 0.1, 0.5, weight_decay: 0.01);
 
     private async Task<Outcome> TrainAsync(
         ProcessGroup? group, string kind, int steps, bool saves = false, bool changesBase = false, LoraOptions? options = null)

@@ -46,6 +46,7 @@ internal static class FederatedSummary
             AccuracyHistory = [.. evaluations.Select(static evaluation => evaluation?.Accuracy)],
             BytesUp = rounds.Sum(static round => round.BytesUp),
             BytesDown = rounds.Sum(static round => round.BytesDown),
+            BytesSavedByLora = SavedByLora(model, rounds.Sum(static round => round.BytesUp + round.BytesDown)),
             UpdatesDropped = rounds.Sum(static round => (long)(round.Selected - round.Arrived)),
             RunDirectory = directory,
         };
@@ -94,4 +95,12 @@ internal static class FederatedSummary
     public static string Describe(EvaluationReport? evaluation) =>
         (evaluation is null ? "" : $"  test loss {evaluation.Loss:0.0000}")
         + (evaluation?.Accuracy is { } accuracy ? $"  test accuracy {accuracy:0.0000}" : "");
+
+    private static long? SavedByLora(nn.Module model, long bytes)
+    {
+        if (LoraSettings.CountTrainable(model) is not { } trainable) return null;
+        long adapters = Lora.Adapters(model).Sum(static one => one.Adapter.A.numel() + one.Adapter.B.numel());
+        double whole = model.parameters().Sum(static parameter => parameter.numel()) - adapters;
+        return (long)Math.Round(bytes * ((whole / trainable) - 1));
+    }
 }
