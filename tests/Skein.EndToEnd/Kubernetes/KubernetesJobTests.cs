@@ -9,8 +9,8 @@ using Skein.Kubernetes;
 namespace Skein.EndToEnd;
 
 /// <summary>Jobs that run under the real scheduler and Job controller.</summary>
-[Collection(nameof(TestCluster))]
-public sealed class KubernetesJobTests(TestCluster cluster) : IAsyncLifetime
+[Collection(nameof(KubernetesTestCluster))]
+public sealed class KubernetesJobTests(KubernetesTestCluster cluster) : IAsyncLifetime
 {
     private static readonly TimeSpan Patience = TimeSpan.FromMinutes(5);
 

@@ -9,8 +9,8 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary>What the real API server and scheduler make of a job before it runs.</summary>
-[Collection(nameof(TestCluster))]
-public sealed class KubernetesSubmissionTests(TestCluster cluster)
+[Collection(nameof(KubernetesTestCluster))]
+public sealed class KubernetesSubmissionTests(KubernetesTestCluster cluster)
 {
     private static readonly ClusterJob Job = new() { Name = "job", Program = "true" };
 

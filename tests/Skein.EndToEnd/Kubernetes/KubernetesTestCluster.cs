@@ -1,8 +1,8 @@
 namespace Skein.EndToEnd;
 
 /// <summary>A real control plane with one stand-in node, shared by all Kubernetes tests. Each test has its own namespace.</summary>
-[CollectionDefinition(nameof(TestCluster))]
-public sealed class TestCluster : IAsyncLifetime, ICollectionFixture<TestCluster>
+[CollectionDefinition(nameof(KubernetesTestCluster))]
+public sealed class KubernetesTestCluster : IAsyncLifetime, ICollectionFixture<KubernetesTestCluster>
 {
     private ControlPlane? plane;
     private StandInKubelet? kubelet;
