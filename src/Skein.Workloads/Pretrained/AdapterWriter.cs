@@ -20,6 +20,9 @@ internal sealed class AdapterWriter
     private readonly MappedModule[] saved;
     private readonly IGrouping<string, MappedModule>[] targets;
 
+    // The stored name of a trained embedding that is also the output projection. peft unties the two, so it needs both.
+    private readonly string? tiedWeight;
+
     /// <exception cref="ArgumentException">The model has no adapters.</exception>
     public AdapterWriter(PretrainedModel source, ModelWriter writer)
     {
@@ -34,7 +37,10 @@ internal sealed class AdapterWriter
                 || module.Parameters.Any(parameter => trained.Contains($"{module.Own}.{parameter}")))
                 .Select(static module => module.Stored),
         ];
+        bool isTied = source.Config.Shape.TiesEmbeddings;
+        if (isTied) changed.Remove(ModuleMap.LanguageHead);
         saved = [.. writer.Modules.Where(module => changed.Contains(module.Stored))];
+        if (isTied && changed.Contains(writer.Modules[0].Stored)) tiedWeight = $"{writer.Modules[0].Stored}.weight";
         targets =
         [
             .. writer.Modules.Where(module => adapters.ContainsKey(module.Own) && !changed.Contains(module.Stored))
@@ -58,6 +64,7 @@ internal sealed class AdapterWriter
         foreach ((string name, Tensor value) in writer.ToStored(Lora.MergedState(writer.Model, KeepingFactors()), saved))
         {
             yield return (Prefix + name, value);
+            if (name == tiedWeight) yield return ($"{Prefix}{ModuleMap.LanguageHead}.weight", value);
         }
 
         // GPT-2 fuses query, key and value. Their adapters become one of the summed rank, whose B is block-diagonal.
@@ -90,6 +97,8 @@ internal sealed class AdapterWriter
     {
         LoraAdapter adapter = adapters[targets[0].First().Own];
         IGrouping<string, MappedModule>[] fused = [.. targets.Where(static parts => parts.Count() > 1)];
+        IEnumerable<string> whole = saved.Select(static module => module.Stored).Distinct();
+        if (tiedWeight is not null) whole = whole.Append(ModuleMap.LanguageHead);
         return new JsonObject
         {
             ["peft_type"] = "LORA",
@@ -102,7 +111,7 @@ internal sealed class AdapterWriter
             ["fan_in_fan_out"] = source.Family == ModelFamily.Gpt2,
             ["inference_mode"] = true,
             ["target_modules"] = Names(targets.Select(static parts => parts.Key)),
-            ["modules_to_save"] = saved.Length == 0 ? null : Names(saved.Select(static module => module.Stored).Distinct()),
+            ["modules_to_save"] = saved.Length == 0 ? null : Names(whole),
             ["rank_pattern"] = Scaled(adapter.Rank),
             ["alpha_pattern"] = Scaled(adapter.Alpha),
         };

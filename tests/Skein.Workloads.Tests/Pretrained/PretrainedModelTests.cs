@@ -89,14 +89,15 @@ public sealed class PretrainedModelTests : IDisposable
         Assert.Empty(pretrained.Labels);
         Assert.Equal(["layers.3.pooler", "layers.3.classifier"], pretrained.NewModules(7));
         Assert.Equal([4, 7], model.call(Fixtures.ExpectedTensors("bert")["input_ids"]).shape);
-        Assert.All(model.named_parameters().SkipLast(4).Zip(whole.parameters()), static pair => Assert.True(pair.First.parameter.Equals(pair.Second)));
+        Assert.All(model.parameters().SkipLast(4).Zip(whole.parameters()), static pair => Assert.True(pair.First.Equals(pair.Second)));
     }
 
     [Fact]
     public void Early_BERT_names_and_pretraining_heads_are_accepted() => Fixtures.AssertLogitsOf("bert", fixtures.Copy(
         "bert",
         static tensors => tensors
-            .ToDictionary(static one => one.Key.Replace("Norm.weight", "Norm.gamma").Replace("Norm.bias", "Norm.beta"), static one => one.Value)
+            .ToDictionary(
+                static one => one.Key.Replace("Norm.weight", "Norm.gamma").Replace("Norm.bias", "Norm.beta"), static one => one.Value)
             .Append(new("bert.embeddings.position_ids", arange(64)))
             .Append(new("cls.predictions.bias", zeros(96)))));
 

@@ -94,6 +94,22 @@ public sealed class PretrainedStrategyTests : IDisposable
         Assert.All(model.parameters(), static parameter => Assert.All(parameter.stride(), static stride => Assert.Equal(0, stride)));
     }
 
+    [Fact]
+    public void Cast_model_stays_deferred_and_loads_the_rounded_weights()
+    {
+        using var scope = NewDisposeScope();
+        PretrainedModel pretrained = Fixtures.Open("gpt2");
+        using nn.Module<Tensor, Tensor> model = pretrained.CreateLanguageModel(deferWeights: true);
+        using nn.Module<Tensor, Tensor> expected = pretrained.CreateLanguageModel().to(bfloat16);
+        Tensor ids = Fixtures.ExpectedTensors("gpt2")["input_ids"];
+
+        DeferredWeights.Cast(model, bfloat16);
+        Assert.All(model.parameters(), static parameter => Assert.Equal((bfloat16, 0), (parameter.dtype, parameter.stride(0))));
+        DeferredWeights.Load(model);
+
+        Fixtures.AssertClose(expected.call(ids), model.call(ids), 0);
+    }
+
     private static Strategy Create(string kind, ProcessGroup group, PretrainedModel? pretrained) => kind switch
     {
         "data" => new DataParallel(group),

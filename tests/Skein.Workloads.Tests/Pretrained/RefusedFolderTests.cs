@@ -97,7 +97,8 @@ public sealed class RefusedFolderTests : IDisposable
     [InlineData("""{"pre_tokenizer": {"type": "Unheard"}}""", "not a valid tokenizer")]
     [InlineData("""{"normalizer": {"type": "Precompiled", "precompiled_charsmap": null}}""", "precompiled_charsmap")]
     [InlineData("""{"decoder": {"type": "Strip", "content": "a", "start": 1, "stop": 1}}""", "decoder.stop")]
-    [InlineData("""{"model": {"vocab": {"a": 0}, "merges": [["a", "a"]], "continuing_subword_prefix": "##"}}""", "continuing_subword_prefix")]
+    [InlineData(
+        """{"model": {"vocab": {"a": 0}, "merges": [["a", "a"]], "continuing_subword_prefix": "##"}}""", "continuing_subword_prefix")]
     [InlineData(
         """{"post_processor": {"type": "TemplateProcessing", "single": [{"SpecialToken": {"id": "X", "type_id": 0}}], "pair": [], """
             + """ "special_tokens": {}}}""",
@@ -111,6 +112,7 @@ public sealed class RefusedFolderTests : IDisposable
     }
 
     [Theory]
+    [Trait("Tier", "Full")]
     [InlineData("llama2", "tokenizer.json")]
     [InlineData("bert", "tokenizer.json")]
     [InlineData("qwen2", "tokenizer.json")]
@@ -135,8 +137,9 @@ public sealed class RefusedFolderTests : IDisposable
         string folder = fixtures.Copy("llama2");
         Fixtures.Edit(folder, "generation_config.json", """{"no_repeat_ngram_size": 3}""");
 
-        MessageAssert.Names(
-            "no_repeat_ngram_size…3", Assert.Throws<InvalidDataException>(() => PretrainedModel.Open(folder).ReadGenerationOptions()).Message);
+        var error = Assert.Throws<InvalidDataException>(PretrainedModel.Open(folder).ReadGenerationOptions);
+
+        MessageAssert.Names("no_repeat_ngram_size…3", error.Message);
     }
 
     private static void AssertRefused(string named, string folder) => MessageAssert.Names(named, Assert.Throws<InvalidDataException>(() =>

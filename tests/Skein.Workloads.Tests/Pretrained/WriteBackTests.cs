@@ -31,7 +31,8 @@ public sealed class WriteBackTests : IDisposable
 
         pretrained.Save(Output, model);
 
-        Dictionary<string, Tensor> expected = SafeTensors.Read(pretrained.Folder).ToDictionary(), saved = SafeTensors.Read(Output).ToDictionary();
+        Dictionary<string, Tensor> expected = SafeTensors.Read(pretrained.Folder).ToDictionary();
+        Dictionary<string, Tensor> saved = SafeTensors.Read(Output).ToDictionary();
         Assert.Equal(expected.Keys.Order(), saved.Keys.Order());
         Assert.All(expected, entry => Fixtures.AssertClose(entry.Value.to(float32), saved[entry.Key], 0));
         Assert.Equal(pretrained.Tokenizer.Encode("the fox"), PretrainedModel.Open(Output).Tokenizer.Encode("the fox"));
@@ -79,6 +80,22 @@ public sealed class WriteBackTests : IDisposable
     }
 
     [Fact]
+    public void Adapter_has_a_trained_tied_embedding_under_both_names()
+    {
+        using var scope = NewDisposeScope();
+        PretrainedModel pretrained = Fixtures.Open("llama3");
+        using nn.Module<Tensor, Tensor> model = Adapted(pretrained, new() { Trainable = ["tokens"] });
+
+        pretrained.SaveAdapter(Output, model);
+
+        JsonNode config = JsonNode.Parse(File.ReadAllText(Path.Combine(Output, "adapter_config.json")))!;
+        Dictionary<string, Tensor> adapter = SafeTensors.Read(Path.Combine(Output, "adapter_model.safetensors")).ToDictionary();
+        Assert.Equal(["model.embed_tokens", "lm_head"], config["modules_to_save"].Deserialize<string[]>()!);
+        Fixtures.AssertClose(model.parameters().First(), adapter["base_model.model.model.embed_tokens.weight"], 0);
+        Fixtures.AssertClose(model.parameters().First(), adapter["base_model.model.lm_head.weight"], 0);
+    }
+
+    [Fact]
     public void Export_replaces_an_earlier_export_and_nothing_else()
     {
         var pretrained = PretrainedModel.Open(fixtures.Copy("llama2"));
@@ -102,8 +119,8 @@ public sealed class WriteBackTests : IDisposable
         using nn.Module<Tensor, Tensor> model = pretrained.CreateLanguageModel(), other = Fixtures.Open("qwen3").CreateLanguageModel();
         using (no_grad()) model.parameters().Last().fill_(1e6);
 
-        MessageAssert.Names(
-            "projection.weight…float16", Assert.Throws<ArgumentException>(() => pretrained.Save(Output, model, new() { Dtype = float16 })).Message);
+        var overflow = Assert.Throws<ArgumentException>(() => pretrained.Save(Output, model, new() { Dtype = float16 }));
+        MessageAssert.Names("projection.weight…float16", overflow.Message);
         Assert.Throws<ArgumentException>(() => pretrained.Save(Output, other));
         MessageAssert.Names("no LoRA adapters", Assert.Throws<ArgumentException>(() => pretrained.SaveAdapter(Output, model)).Message);
         Assert.Empty(Directory.GetFileSystemEntries(fixtures.Scratch));
@@ -113,7 +130,7 @@ public sealed class WriteBackTests : IDisposable
     [Fact(Explicit = true)]
     public async Task Transformers_and_peft_give_the_logits_of_Skein()
     {
-        string headless = fixtures.Copy("bert", static tensors => tensors.Where(static one => one.Key.Split('.') is ["bert", not "pooler", ..]));
+        string headless = fixtures.Copy("bert", static all => all.Where(static one => one.Key.Split('.') is ["bert", not "pooler", ..]));
         (string Base, LoraOptions Lora)[] cases =
         [
             .. Fixtures.LanguageModels.Append("bert").Select(static name => (Fixtures.PathOf(name), new LoraOptions { Rank = 2 })),
@@ -136,7 +153,8 @@ public sealed class WriteBackTests : IDisposable
 
         var start = new ProcessStartInfo("python3", [Path.Combine(Fixtures.Sources, "check_write_back.py"), Output]);
         using Process python = Process.Start(start)!;
-        await python.WaitForExitAsync(TestContext.Current.CancellationToken).WaitAsync(TimeSpan.FromMinutes(10), TestContext.Current.CancellationToken);
+        CancellationToken cancellation = TestContext.Current.CancellationToken;
+        await python.WaitForExitAsync(cancellation).WaitAsync(TimeSpan.FromMinutes(10), cancellation);
         Assert.Equal(0, python.ExitCode);
     }
 
