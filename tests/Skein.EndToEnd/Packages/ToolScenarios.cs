@@ -24,6 +24,7 @@ internal sealed class ToolScenarios
         training = new(() => JsonAsync(
             "train", "digits --workers 2 --max-steps 20 --checkpoint-every 10 --trace steps=5..15 --run-dir run"));
         Add(TrainAsync, "train");
+        Add(TuneAsync, "tune");
         Add(LaunchAndReplayAsync, "launch", "replay");
         Add(PredictAsync, "predict", "evaluate");
         Add(GenerateAsync, "generate");
@@ -69,6 +70,14 @@ internal sealed class ToolScenarios
         JsonElement result = await training.Value;
         Assert.Equal((2, 20, Parameters), (Number(result, "world_size"), Number(result, "steps"), Number(result, "parameter_count")));
         Assert.True(result.Losses()[^1] < result.Losses()[0]);
+    }
+
+    private async Task TuneAsync()
+    {
+        JsonElement study = await JsonAsync(
+            "tune", "digits --space learning-rate=choice(0.05,1e29) --sampler grid --scheduler none --max-steps 5 --parallel 2");
+        Assert.Equal(["completed", "diverged"], Column<string>(study, "trials", "state"));
+        Assert.True(File.Exists(Path.Combine(study.GetProperty("best").RunDirectory(), "model", "model.safetensors")));
     }
 
     private async Task LaunchAndReplayAsync()

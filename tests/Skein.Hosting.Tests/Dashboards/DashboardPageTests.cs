@@ -78,6 +78,7 @@ public sealed class DashboardPageTests : IDisposable
         await page.GetByLabel("Metric", new PageGetByLabelOptions { Exact = true }).SelectOptionAsync("checkpoint_seconds");
         await page.Locator(".picture canvas[aria-label^=Checkpoint]").WaitForAsync();
         await ShowOtherKindsAsync(browser);
+        await ShowStudyAsync(browser);
         Assert.Empty(errors);
     }
 
@@ -100,7 +101,32 @@ public sealed class DashboardPageTests : IDisposable
         await page.Locator(".card:has-text('from their mean') canvas").WaitForAsync();
     }
 
-    private async Task<IPage> OpenAsync(IBrowser browser, Uri address, int width, ColorScheme theme)
+    private async Task ShowStudyAsync(IBrowser browser)
+    {
+        string study = Directory.CreateDirectory(Path.Combine(other.Root, "study")).FullName;
+        await File.WriteAllTextAsync(
+            Path.Combine(study, "study.jsonl"),
+            """
+            {"version":1,"sampler":"tpe","scheduler":"asha","metric":"auc","direction":"maximize","log_scales":["lr"]}
+            {"number":0,"parameters":{"lr":0.1,"<b>":"a"},"state":"running","values":[],"steps":0}
+            {"number":0,"parameters":{"lr":0.1,"<b>":"a"},"state":"paused","value":0.95,"values":[0.95],"steps":9}
+            {"number":1,"parameters":{"lr":1,"<b>":"<b>"},"state":"failed","values":[],"steps":0,"failure":"<b>crashed</b>"}
+            {"number":2,"parameters":{"lr":0.01,"<b>":"a"},"state":"completed","value":0.9,"values":[0.8,0.9],"steps":27}
+            {"number":3,"param
+            """);
+        await using Dashboard dashboard = await Dashboard.StartAsync([study], new IPEndPoint(IPAddress.Loopback, 0));
+        IPage page = await OpenAsync(browser, dashboard.Address, 1280, ColorScheme.Light, ".trials");
+        ILocator numbers = page.Locator(".trials td:first-child");
+        Assert.Equal(["2", "0", "1"], await numbers.AllTextContentsAsync());
+        await page.Locator("th button:text-is('lr')").ClickAsync();
+        await page.Locator("th[aria-sort=ascending] button").ClickAsync();
+        await page.Locator("th[aria-sort=descending]").WaitForAsync();
+        Assert.Equal(["1", "0", "2"], await numbers.AllTextContentsAsync());
+        Assert.Equal((3, 0), (await page.Locator(".coordinates polyline").CountAsync(), await page.Locator("main b").CountAsync()));
+        await page.CloseAsync();
+    }
+
+    private async Task<IPage> OpenAsync(IBrowser browser, Uri address, int width, ColorScheme theme, string? shows = null)
     {
         IPage page = await browser.NewPageAsync(
             new BrowserNewPageOptions { ColorScheme = theme, ViewportSize = new ViewportSize { Width = width, Height = 900 } });
@@ -111,8 +137,8 @@ public sealed class DashboardPageTests : IDisposable
             if (message.Type == "error") errors.Add(message.Text);
         };
         await page.GotoAsync(address.ToString());
-        await page.Locator(".u-wrap canvas").First.WaitForAsync();
-        await page.Locator(".legend .value").First.WaitForAsync();
+        await page.Locator(shows ?? ".u-wrap canvas").First.WaitForAsync();
+        await page.Locator(shows ?? ".legend .value").First.WaitForAsync();
         return page;
     }
 
