@@ -96,9 +96,16 @@ internal static class RawInputs
         for (int row = 0; row < values.Length; row++)
         {
             (double dayFirst, double monthFirst) = DateText.Parse(cells.Text(row));
-            values[row] = dayFirst.Equals(monthFirst) && (!double.IsNaN(dayFirst) || CellText.IsMissingNumber(cells.Text(row)))
-                ? dayFirst
-                : throw rows.Invalid(row, column, "is not an unambiguous date: write it as 2024-01-31");
+            values[row] = (dayFirst.Equals(monthFirst) ? true : rows.IsDayFirst(column)) switch
+            {
+                true => dayFirst,
+                false => monthFirst,
+                null => throw rows.Invalid(row, column, "is not an unambiguous date: write it as 2024-01-31"),
+            };
+            if (double.IsNaN(values[row]) && !CellText.IsMissingNumber(cells.Text(row)))
+            {
+                throw rows.Invalid(row, column, "is not a date in the column's order of day and month: write it as 2024-01-31");
+            }
         }
 
         return values;

@@ -2,6 +2,7 @@ using System.Collections;
 using System.Globalization;
 using System.Text.Json;
 using Skein.Collectives.Files;
+using Skein.Data;
 using Skein.Data.Csv;
 
 namespace Skein.Edge.Inputs;
@@ -16,6 +17,9 @@ internal sealed record Cells(Func<int, ReadOnlySpan<char>> Text, NumberParser Nu
 /// <param name="Place">Describes a row for messages.</param>
 internal sealed record Rows(int Count, IReadOnlyList<string> Names, Func<string, Cells?> Find, Func<int, string> Place)
 {
+    /// <summary>Returns whether a column's dates start with the day; null if that is unknown, as it is for a program's records.</summary>
+    public Func<string, bool?> IsDayFirst { get; private init; } = static _ => null;
+
     /// <summary>Returns a column.</summary>
     /// <exception cref="InvalidDataException">There is no such column.</exception>
     public Cells this[string name] => Find(name) ?? throw Lacks(Place(0), name, Names);
@@ -31,6 +35,7 @@ internal sealed record Rows(int Count, IReadOnlyList<string> Names, Func<string,
         using var reader = new CsvReader(File.OpenRead(LocalPath.Checked(path)), path);
         var table = new CsvTable(reader, path);
         var names = new NameLookup(table.Header.Names);
+        Dictionary<string, bool?> dateOrders = [];
         do
         {
             foreach (int[] records in Enumerable.Range(0, reader.Count).Where(record => table.IsData(reader, record)).Chunk(batchSize))
@@ -45,7 +50,11 @@ internal sealed record Rows(int Count, IReadOnlyList<string> Names, Func<string,
                     name => names.IndexOf(name) is >= 0 and var column
                         ? new Cells(row => table.TextOf(reader, records[row], table.Header.Fields[column]), table.Numbers[column])
                         : null,
-                    row => $"{path}, line {reader.LineOf(records[row])}");
+                    row => $"{path}, line {reader.LineOf(records[row])}")
+                {
+                    IsDayFirst = name =>
+                        dateOrders.TryGetValue(name, out bool? known) ? known : dateOrders[name] = FindDateOrder(path, name),
+                };
             }
         }
         while (reader.ReadBlock());
@@ -77,6 +86,22 @@ internal sealed record Rows(int Count, IReadOnlyList<string> Names, Func<string,
     {
         ArgumentNullException.ThrowIfNull(record);
         return record.ToDictionary(static field => field.Key, static field => TextOf(field.Key, field.Value, isElement: false));
+    }
+
+    // As in a table, the first date that allows only one order decides.
+    private static bool? FindDateOrder(string path, string column)
+    {
+        foreach (Rows rows in ReadCsv(path, batchSize: 1024))
+        {
+            Cells cells = rows[column];
+            for (int row = 0; row < rows.Count; row++)
+            {
+                (double dayFirst, double monthFirst) = DateText.Parse(cells.Text(row));
+                if (double.IsNaN(dayFirst) != double.IsNaN(monthFirst)) return double.IsNaN(monthFirst);
+            }
+        }
+
+        return null;
     }
 
     private static string? TextOf(string column, object? value, bool isElement) => value switch

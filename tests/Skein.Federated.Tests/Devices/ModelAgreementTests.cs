@@ -118,6 +118,20 @@ public sealed class ModelAgreementTests : IDisposable
         Assert.False(Directory.Exists(options.State));
     }
 
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public async Task A_coordinator_skips_its_test_data_for_devices_with_their_own_only_on_request(bool skips)
+    {
+        FederatedServerOptions options = federation.Options(1, 1) with { TestData = data, SkipsTestDataForOwnData = skips };
+        await using FederatedServer server = await FederatedServer.StartAsync(Model(), SquaredError, options);
+        using var device = new FederatedClient(Model(), SquaredError, data, federation.DeviceOptions(server, 0));
+        Task<int> running = device.RunAsync();
+
+        Assert.Equal(skips, Assert.Single(await RoundsOfAsync(server)).Evaluation is null);
+        Assert.Equal(1, await running);
+    }
+
     private static Tensor CrossEntropy(Tensor output, Tensor labels) => nn.functional.cross_entropy(output, labels);
 
     private static TorchSharp.Modules.Sequential Model(

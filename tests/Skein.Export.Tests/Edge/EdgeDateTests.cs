@@ -1,0 +1,28 @@
+using Skein.Edge.Inputs;
+
+namespace Skein.Export.Tests.Edge;
+
+public sealed class EdgeDateTests : IDisposable
+{
+    private readonly string file = Path.GetTempFileName();
+
+    public void Dispose() => File.Delete(file);
+
+    [Theory]
+    [InlineData("02/01/1970", "13/01/1970")]
+    [InlineData("1/2/1970", "1/13/1970")]
+    public void A_later_date_of_a_file_decides_the_order_of_day_and_month(string first, string second) =>
+        Assert.Equal([86_400.0, 12 * 86_400.0], Read(first, second));
+
+    [Theory]
+    [InlineData("02/01/1970", "03/01/1970", "line 2")]
+    [InlineData("13/01/1970", "01/13/1970", "line 3")]
+    public void Ambiguous_or_mixed_dates_are_refused(string first, string second, string place) =>
+        Assert.Contains(place, Assert.Throws<InvalidDataException>(() => Read(first, second)).Message, StringComparison.Ordinal);
+
+    private double[] Read(string first, string second)
+    {
+        File.WriteAllLines(file, ["size,sold", $"1,{first}", $"2,{second}"]);
+        return [.. Rows.ReadCsv(file, batchSize: 1).SelectMany(static rows => RawInputs.Dates(rows, "sold"))];
+    }
+}
