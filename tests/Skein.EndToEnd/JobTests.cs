@@ -2,6 +2,7 @@ using System.Security.Cryptography;
 using System.Text.Json;
 using Skein.Data;
 using Skein.Data.Preprocessing;
+using Skein.TestKit;
 using Skein.Training;
 using Skein.Workloads;
 
@@ -110,7 +111,7 @@ public sealed class JobTests : IDisposable
     /// <summary>Runs two ranks, each under its own launcher or else as a scheduler starts it.</summary>
     private async Task<int[]> RunRanksAsync(bool launches, params string[] job)
     {
-        int port = SkeinProcess.FreePort();
+        int port = LoopbackPorts.Free();
         await using SkeinProcess first = Start(0), second = Start(1);
         return [await first.ExitAsync(), await second.ExitAsync()];
 

@@ -90,8 +90,6 @@ internal sealed class SkeinProcess : IAsyncDisposable
     /// <summary>A job's secret that is the same in every run.</summary>
     public static string Secret(int number) => Convert.ToHexStringLower(SHA256.HashData(BitConverter.GetBytes(number)));
 
-    public static int FreePort() => TestKit.LoopbackPorts.Free();
-
     public static string[] Environ(int id) => Read($"/proc/{id}/environ");
 
     /// <summary>A variable of a process's environment; null where it is not set.</summary>
