@@ -457,8 +457,8 @@ public sealed record TrainSummary
 
     private string Language => Perplexity is null
         ? ""
-        : $"\nperplexity {Perplexity:0.00} ({TestLoss / Math.Log(2):0.000} bits per token); {TokensPerSecond:0} tokens/s, "
-            + $"{ModelFlopsUtilization:P0} model FLOPs utilization";
+        : $"\nperplexity {Perplexity:0.00} ({TestLoss / Math.Log(2):0.000} bits per token); {TokensPerSecond:0} tokens/s"
+            + (ModelFlopsUtilization is null ? "" : $", {ModelFlopsUtilization:P0} model FLOPs utilization");
 
     /// <summary>Returns the main results as a few lines of text.</summary>
     public string ForPeople()

@@ -33,7 +33,8 @@ internal static class PretrainedChoice
             throw new UsageException($"the run would overwrite {folder}, the model that it starts from: choose another --run-dir");
         }
 
-        PretrainedModel model = Opening(() => PretrainedModel.Open(folder));
+        // A missing folder is reported as the user wrote it.
+        PretrainedModel model = Opening(() => PretrainedModel.Open(Path.Exists(folder) ? folder : spec.Model!));
         bool isClassifier = model.Family == ModelFamily.Bert;
         string[] refused = isClassifier ? ["--text", "--tokenizer"] : ["--text", "--tokenizer", "--target", "--ignore", "--column"];
         string? given = refused.FirstOrDefault(spec.Has)
