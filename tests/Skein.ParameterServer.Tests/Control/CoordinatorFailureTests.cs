@@ -119,13 +119,13 @@ public class CoordinatorFailureTests
 
     // Many jobs at once, so that some workers read the reason only while their connection is being closed.
     [Fact]
-    public Task A_coordinator_that_stops_early_says_so() => Parallel.ForAsync(0, 16, async (_, _) =>
+    public Task A_coordinator_that_stops_early_says_so() => Task.WhenAll(Enumerable.Range(0, 16).Select(async _ =>
     {
         await using Members job = await Members.StartAsync(options => options);
         CoordinatorClient worker = await job.WorkerAsync(0);
         await job.Coordinator.DisposeAsync();
         MessageAssert.Names("coordinator…stopped", await MessageOf(worker.WaitForAsync(_ => false, "", Members.Limit)));
-    });
+    }));
 
     private static async Task<string> MessageOf(Task wait) =>
         (await Assert.ThrowsAsync<ParameterServerException>(() => wait.WaitAsync(Members.Limit))).Message;
