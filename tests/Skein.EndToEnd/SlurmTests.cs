@@ -89,6 +89,9 @@ public sealed class SlurmTests : IDisposable
             runs() { [ "$(grep -c running $1 2>/dev/null)" = 2 ]; }
             until runs $1/said-0; do sleep 0.05; done
             scontrol requeue 1
+            until [ "$(squeue --noheader --format=%T)" = PENDING ]; do sleep 0.1; done
+            # slurmd refuses a credential from the same second in which it revoked the previous attempt's.
+            sleep 1.5
             # Slurm would wait two minutes before it starts the job again.
             until runs $1/said-1; do scontrol update JobId=1 StartTime=now 2>/dev/null; sleep 0.1; done
             touch $1/end
