@@ -20,7 +20,6 @@ public static class DeferredWeights
 {
     // Bounds the memory that reading takes beside the parameters.
     private const long PieceElements = 4 << 20;
-    private const long HashedElements = 1024;
 
     private static readonly ConditionalWeakTable<Tensor, WeightReader> Readers = [];
 
@@ -67,15 +66,6 @@ public static class DeferredWeights
     internal static bool IsDeferred(Tensor parameter) => Readers.TryGetValue(parameter, out _);
 
     internal static void Forget(Tensor parameter) => Readers.Remove(parameter);
-
-    /// <summary>Hashes a parameter. Of a deferred one, only the first elements are read: enough to tell two models apart.</summary>
-    internal static ulong Hash(Tensor parameter)
-    {
-        if (!IsDeferred(parameter)) return Replicas.Hash(parameter);
-        using Tensor sample = empty(Math.Min(parameter.numel(), HashedElements), parameter.dtype);
-        Copy(parameter, 0, sample);
-        return Replicas.Hash(sample);
-    }
 
     /// <summary>Fills a contiguous tensor with the elements of a parameter, deferred or not, from <paramref name="start"/> on.</summary>
     internal static void Copy(Tensor parameter, long start, Tensor target)

@@ -42,7 +42,7 @@ internal static class Replicas
         return
         [
             .. model.named_parameters().Where(one => frozen.Contains(one.name))
-                .Select(static one => $"{one.name}\t{DeferredWeights.Hash(one.parameter):x16}"),
+                .Select(static one => $"{one.name}\t{HashParameter(one.parameter):x16}"),
         ];
     }
 
@@ -189,6 +189,15 @@ internal static class Replicas
         using DisposeScope scope = NewDisposeScope();
         foreach (Tensor piece in Pieces(Flatten(tensor).Flat)) seed = Fingerprint.Of(piece.bytes, seed);
         return seed;
+    }
+
+    // Of a deferred parameter, only the first elements are read: enough to tell two models apart.
+    private static ulong HashParameter(Tensor parameter)
+    {
+        if (!DeferredWeights.IsDeferred(parameter)) return Hash(parameter);
+        using Tensor sample = empty(Math.Min(parameter.numel(), 1024), parameter.dtype);
+        DeferredWeights.Copy(parameter, 0, sample);
+        return Hash(sample);
     }
 
     /// <summary>The elements in a row, in this machine's memory: where they are, or a copy.</summary>

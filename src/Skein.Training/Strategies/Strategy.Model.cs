@@ -24,7 +24,7 @@ public abstract partial class Strategy
     internal bool DividesParameters => this is IModelLayout;
 
     /// <summary>Whether the strategy reads <see cref="DeferredWeights"/> itself, so that attaching must not load them whole.</summary>
-    private protected virtual bool ReadsDeferredWeights => false;
+    protected virtual bool ReadsDeferredWeights => false;
 
     /// <summary>Whether all ranks finish each step together, with the same model.</summary>
     internal bool StepsInLockstep =>

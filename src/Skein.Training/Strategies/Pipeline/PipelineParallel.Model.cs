@@ -19,8 +19,8 @@ public sealed partial class PipelineParallel : IModelLayout
         return Stage.Module.named_modules().Select(entry => (list + entry.name, entry.module));
     }
 
-    // The inner strategy reads those of this stage.
-    private protected override bool ReadsDeferredWeights => true;
+    /// <summary>True: only this rank's stage is read.</summary>
+    protected override bool ReadsDeferredWeights => true;
 
     // Stages need each other, whatever the inner strategy does.
     bool IModelLayout.ForwardIsCollective => true;

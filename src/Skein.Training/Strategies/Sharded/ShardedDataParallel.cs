@@ -59,7 +59,8 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
             .Select(static holder => holder.Parameter)];
     }
 
-    private protected override bool ReadsDeferredWeights => FreesParameters;
+    /// <inheritdoc/>
+    protected override bool ReadsDeferredWeights => FreesParameters;
 
     private bool FreesParameters => options.Stage == ZeroStage.Parameters;
 
