@@ -29,10 +29,10 @@ public sealed class StepTimesTests
             [4, 11, 7, 2, 5, 1],
             new[] { TraceKind.Data, TraceKind.Forward, TraceKind.Backward, TraceKind.Optimizer, TraceKind.Communication, TraceKind.Other }
                 .Select(kind => Math.Round(step[kind], 6)));
-        Assert.Equal(30, step.Total, 6);
-        Assert.Equal(4, step.Modules[("attention", TraceKind.Forward)], 6);
-        Assert.Equal(5, step.Modules[("model", TraceKind.Forward)], 6);
-        Assert.Equal(4, step.Modules[("attention", TraceKind.Backward)], 6);
+        Assert.Equal(30, step.Total, 1e-6);
+        Assert.Equal(4, step.Modules[("attention", TraceKind.Forward)], 1e-6);
+        Assert.Equal(5, step.Modules[("model", TraceKind.Forward)], 1e-6);
+        Assert.Equal(4, step.Modules[("attention", TraceKind.Backward)], 1e-6);
     }
 
     private static TraceEvent Part(TraceKind kind, string name, int began, int ended) =>

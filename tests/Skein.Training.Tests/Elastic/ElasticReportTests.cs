@@ -20,14 +20,14 @@ public sealed class ElasticReportTests
         ]);
         Assert.Equal((2, 2, 4), (report.MembersLost, report.MembersJoined, report.StepsLost));
         Assert.Equal([TimeSpan.FromSeconds(3)], report.Recoveries);
-        Assert.Equal(30.0 / 35, report.Goodput, 12);
+        Assert.Equal(30.0 / 35, report.Goodput, 1e-12);
     }
 
     [Fact]
     public void A_training_whose_ranks_stay_has_lost_nothing()
     {
         var report = new ElasticReport([Of(0, lost: 0, joined: 0, from: (1, 48), to: (7, 900))]);
-        Assert.Equal(1, report.Goodput, 12);
+        Assert.Equal(1, report.Goodput, 1e-12);
         Assert.Empty(report.Recoveries);
     }
 

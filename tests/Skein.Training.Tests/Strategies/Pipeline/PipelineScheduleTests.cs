@@ -111,7 +111,7 @@ public class PipelineScheduleTests
             Assert.True(
                 Math.Abs(expected - simulated) < 1e-12,
                 $"{schedule}, {stages} stages, {microBatches} micro-batches: {simulated} instead of {expected}");
-            Assert.Equal(expected, schedule.BubbleFraction(stages, microBatches), 12);
+            Assert.Equal(expected, schedule.BubbleFraction(stages, microBatches), 1e-12);
         }
     }
 
@@ -127,7 +127,7 @@ public class PipelineScheduleTests
                 // Qi et al., table 2: (P - 1)(F + B - W) instead of (P - 1)(F + B + W).
                 Assert.Equal((3 * microBatches) + stages - 1, zero.Duration, 1e-9);
                 Assert.Equal((3 * microBatches) + (3 * (stages - 1)), plain.Duration, 1e-9);
-                Assert.Equal(PipelineSchedule.ZeroBubble.BubbleFraction(stages, microBatches), zero.BubbleFraction, 12);
+                Assert.Equal(PipelineSchedule.ZeroBubble.BubbleFraction(stages, microBatches), zero.BubbleFraction, 1e-12);
             }
         }
     }
@@ -143,9 +143,9 @@ public class PipelineScheduleTests
         // One micro-batch through two stages: F0, message, F1, B1, message, B0, one after the other.
         PipelineSimulation alone =
             PipelineSimulation.Run(PipelineSchedule.OneForwardOneBackward, 2, 1, [new(1, 2, 0, 0.5), new(3, 4, 0, 0.25)]);
-        Assert.Equal(1 + 0.5 + 3 + 4 + 0.25 + 2, alone.Duration, 12);
+        Assert.Equal(1 + 0.5 + 3 + 4 + 0.25 + 2, alone.Duration, 1e-12);
         Assert.Equal([3.0, 7], alone.Busy);
-        Assert.Equal(1 - (5 / 10.75), alone.BubbleFraction, 12);
+        Assert.Equal(1 - (5 / 10.75), alone.BubbleFraction, 1e-12);
         Assert.Throws<ArgumentException>(() => PipelineSimulation.Run(PipelineSchedule.Interleaved(2), 2, 1, [new(1, 1)]));
     }
 
