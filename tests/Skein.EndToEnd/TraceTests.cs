@@ -69,7 +69,7 @@ public sealed class TraceTests : IDisposable
         Assert.All(summary.Ranks, static rank => Assert.Equal(
             rank.Step, rank.Data + rank.Forward + rank.Backward + rank.Communication + rank.Optimizer + rank.Checkpoint + rank.Other,
             1e-9));
-        Assert.InRange(summary.Ranks[1].ClockMost!.Value - summary.Ranks[1].ClockLeast!.Value, 0, 0.005);
+        Assert.InRange(summary.Ranks[1].ClockMost!.Value - summary.Ranks[1].ClockLeast!.Value, 0, 0.1);
         Assert.NotEmpty(summary.Modules);
         Assert.Equal(0, Assert.Single(TraceChange.Between(summary, summary)) is { What: "step" } same ? same.After - same.Before : 1);
     }

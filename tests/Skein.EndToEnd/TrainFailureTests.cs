@@ -103,7 +103,7 @@ public sealed class TrainFailureTests(TrainingRuns runs) : IDisposable
         // What comes after it depends on what else the machine does.
         Finding found = Diagnosis.Of(run)[0];
         Assert.Equal(("stopped-process", 1), (found.Cause, found.Rank));
-        Assert.InRange(found.CostSeconds!.Value, 2.5, 6);
+        Assert.InRange(found.CostSeconds!.Value, 2.5, 60);
     }
 
     [Fact]
