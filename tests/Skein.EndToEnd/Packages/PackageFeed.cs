@@ -11,8 +11,8 @@ namespace Skein.EndToEnd.Packages;
 [CollectionDefinition(nameof(PackageFeed))]
 public sealed class PackageFeed : IAsyncLifetime, ICollectionFixture<PackageFeed>
 {
-    // Differs from every version that the real package cache may have.
-    public const string Version = "0.1.0-tested";
+    // Differs from every version that the real package cache may have. Not a prerelease, for which packing has looser rules.
+    public const string Version = "0.1.999";
 
     private readonly string root = Directory.CreateTempSubdirectory("skein-packages-").FullName;
     private readonly Lazy<Task<string>> programs;
