@@ -89,11 +89,13 @@ internal static class TrendChecks
         {
             StepLine[] lines = replay.Lines[place];
             double most = 0;
+            // Lines that begin late, as after a restart, lack the initial loss that sets the scale. Near 0 a loss varies by any factor.
+            double margin = lines is [{ Step: > StepsBefore }, ..] ? 1 : 0;
             for (int at = 0; at < lines.Length; at++)
             {
                 (double loss, long step) = lines[at].PeakOwnLoss;
                 // Where all ranks have it, it is the model.
-                if (at >= StepsBefore && most > 0 && loss > Spike * most
+                if (at >= StepsBefore && most > 0 && loss > Spike * most && loss > most + margin
                     && replay.Lines.Where((_, other) => other != place).All(other => other[at].PeakOwnLoss.Loss * Spike < loss))
                 {
                     return new Finding(

@@ -153,6 +153,17 @@ public sealed class DiagnosisTests : IDisposable
         Assert.Equal(("bad-batch", 2, 200), (bad.Cause, bad.Rank, bad.SinceStep));
     }
 
+    [Theory]
+    [InlineData(0.4, false)]
+    [InlineData(4, true)]
+    public void A_rank_that_joined_late_has_a_bad_batch_only_if_its_loss_is_far_from_zero(double spike, bool isFound)
+    {
+        string run = Write("joined", 1, line => line.Loss = line is { Rank: 1, Step: 200 } ? spike : 0.02 * line.Loss);
+        string file = Path.Combine(run, "rank-1.metrics.jsonl");
+        File.WriteAllLines(file, File.ReadAllLines(file)[100..]);
+        Assert.Equal(isFound, Diagnosis.Of(run).Any(static found => found.Cause == "bad-batch"));
+    }
+
     [Fact]
     public void Cores_without_work_and_a_disk_that_fails_are_found()
     {
