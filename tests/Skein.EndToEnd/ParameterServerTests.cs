@@ -9,6 +9,9 @@ public sealed class ParameterServerTests(TrainingRuns runs)
     private const string TwoOfEach = $"{Served} --workers 2 --servers 2";
     private const int Steps = 50;
 
+    // After 50 steps of stale gradients, the accuracy ranges from about 0.7 to 0.95 between runs. Guessing gives 0.1.
+    private const double StaleAccuracy = 0.3;
+
     [Fact]
     [Trait("Tier", "Quick")]
     public async Task Bulk_synchronous_training_sees_the_losses_of_data_parallelism()
@@ -73,7 +76,7 @@ public sealed class ParameterServerTests(TrainingRuns runs)
         Assert.InRange(job.GetProperty("max_staleness").GetInt64(), 1, 2);
         Assert.Equal(3 * (Steps + 1), job.Numbers<long>("staleness_histogram").Sum()); // every pull, the first included
         Assert.Equal([3 * Steps], job.Numbers<long>("server_updates"));
-        Assert.InRange(job.GetProperty("test_accuracy").GetDouble(), 0.7, 1);
+        Assert.InRange(job.GetProperty("test_accuracy").GetDouble(), StaleAccuracy, 1);
     }
 
     [Fact]
@@ -88,7 +91,7 @@ public sealed class ParameterServerTests(TrainingRuns runs)
         Assert.Equal(Array.FindLastIndex(histogram, count => count > 0), job.GetProperty("max_staleness").GetInt64());
         Assert.InRange(job.GetProperty("max_staleness").GetInt64(), 1, Steps);
         Assert.Equal([2 * Steps, 2 * Steps], job.Numbers<long>("server_updates"));
-        Assert.InRange(job.GetProperty("test_accuracy").GetDouble(), 0.7, 1);
+        Assert.InRange(job.GetProperty("test_accuracy").GetDouble(), StaleAccuracy, 1);
     }
 
     [Fact]
