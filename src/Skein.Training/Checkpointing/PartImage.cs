@@ -50,9 +50,9 @@ internal sealed unsafe class PartImage : IDisposable
         {
             if (place.End == place.Begin) continue;
             using var scope = NewDisposeScope();
-            Tensor source = valueOf(slice.Index).detach().cpu().contiguous();
+            Tensor source = HostStaging.ToHost(valueOf(slice.Index));
             Buffer.MemoryCopy(
-                (byte*)BorrowedTensor.Address(source) + (slice.From * source.ElementSize), memory + values + place.Begin,
+                (byte*)HostStaging.Address(source) + (slice.From * source.ElementSize), memory + values + place.Begin,
                 place.End - place.Begin, place.End - place.Begin);
         }
     }

@@ -59,8 +59,8 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
     /// <summary>The samples at <paramref name="indices"/> (int64, [k]), as new tensors on <paramref name="device"/>.</summary>
     public (Tensor Features, Tensor Labels) Gather(Tensor indices, Device device)
     {
-        Tensor features = Features.index_select(0, indices).to(device);
-        Tensor labels = Labels.index_select(0, indices).to(device);
+        Tensor features = Rows(Features, indices).to(device);
+        Tensor labels = Rows(Labels, indices).to(device);
         return (transform is null ? features : transform(features), labels);
     }
 
@@ -75,8 +75,8 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
     /// <param name="samples">One or more indices, from 0 to <see cref="Count"/> - 1.</param>
     public override InMemoryDataset Subset(ReadOnlySpan<long> samples)
     {
-        using Tensor indices = tensor(CheckedIndices(samples), device: Features.device);
-        return new InMemoryDataset(Features.index_select(0, indices), Labels.index_select(0, indices), transform);
+        using Tensor indices = tensor(CheckedIndices(samples));
+        return new InMemoryDataset(Rows(Features, indices), Rows(Labels, indices), transform);
     }
 
     /// <inheritdoc/>
@@ -109,5 +109,13 @@ public sealed class InMemoryDataset : Dataset<(Tensor Features, Tensor Labels)>,
     {
         Features.Dispose();
         Labels.Dispose();
+    }
+
+    // index_select needs the indices on the device of the data, which may be an accelerator.
+    private static Tensor Rows(Tensor data, Tensor indices)
+    {
+        if (indices.device_type == data.device_type) return data.index_select(0, indices);
+        using Tensor moved = indices.to(data.device);
+        return data.index_select(0, moved);
     }
 }

@@ -59,7 +59,7 @@ internal sealed class MirrorLayout
         {
             using DisposeScope scope = NewDisposeScope();
             using Tensor copy = place.In(memory);
-            copy.copy_(part.Value.detach().reshape(-1));
+            HostStaging.Download(part.Value.detach().reshape(-1), copy);
         }
     }
 

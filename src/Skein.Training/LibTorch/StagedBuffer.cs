@@ -1,12 +1,11 @@
 using Skein.Collectives;
-using TorchSharp;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
 
 /// <summary>
-/// Memory that ranks average, seen as a tensor on the device of what is averaged. On a processor both are the same bytes; elsewhere
-/// they are two copies, which <see cref="ToHost"/> and <see cref="ToDevice"/> make equal.
+/// A buffer for collectives in host memory, and a tensor with the same elements on the model's device. On the CPU they share their
+/// memory; elsewhere they are two copies, which <see cref="ToHost"/> and <see cref="ToDevice"/> make equal.
 /// </summary>
 internal sealed class StagedBuffer<T> : IDisposable where T : unmanaged
 {
@@ -24,7 +23,7 @@ internal sealed class StagedBuffer<T> : IDisposable where T : unmanaged
         memory = group.AllocateShared<T>(length + more);
         memory.GetSpan().Clear();
         host = BorrowedTensor.Create(memory.Pointer, length, type);
-        Tensor = device.type == DeviceType.CPU ? host : zeros(length, type, device).DetachFromDisposeScope();
+        Tensor = HostStaging.IsAddressable(device) ? host : zeros(length, type, device).DetachFromDisposeScope();
     }
 
     /// <summary>The elements that are averaged, flat, on the device.</summary>
@@ -39,13 +38,13 @@ internal sealed class StagedBuffer<T> : IDisposable where T : unmanaged
     /// <summary>Copies the tensor to the host's memory, where it is not there already.</summary>
     public void ToHost()
     {
-        if (!ReferenceEquals(host, Tensor)) host.copy_(Tensor);
+        if (!ReferenceEquals(host, Tensor)) HostStaging.Download(Tensor, host);
     }
 
     /// <summary>Copies the host's memory to the tensor, where it is not there already.</summary>
     public void ToDevice()
     {
-        if (!ReferenceEquals(host, Tensor)) Tensor.copy_(host);
+        if (!ReferenceEquals(host, Tensor)) HostStaging.Upload(host, Tensor);
     }
 
     public void Dispose()

@@ -148,13 +148,13 @@ internal sealed class CommonModel : IDisposable
     {
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
-        Tensor flat = value.detach().to(float32).cpu().contiguous().view(-1);
+        Tensor flat = HostStaging.ToHost(value.detach().to(float32)).view(-1);
         for (long start = 0; start < flat.numel(); start += PieceElements)
         {
             Tensor piece = flat.narrow(0, start, Math.Min(PieceElements, flat.numel() - start));
             apart!.AllReduce(MemoryMarshal.Cast<byte, float>(piece.bytes), ReduceOperation.Average);
         }
 
-        value.copy_(flat.view(value.shape));
+        HostStaging.Upload(flat.view(value.shape), value);
     }
 }

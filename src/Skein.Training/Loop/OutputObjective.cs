@@ -9,6 +9,7 @@ internal sealed class OutputObjective(nn.Module<Tensor, Tensor> model, Objective
     private Objective? here;
     private BinaryThreshold? binary;
     private ScalarType? half;
+    private Device? device;
 
     public override bool IsSum => loss.Sum is not null;
 
@@ -19,11 +20,13 @@ internal sealed class OutputObjective(nn.Module<Tensor, Tensor> model, Objective
         // A model in half precision takes features of its own type. A model's parameters may all be elsewhere.
         Parameter? any = model.parameters().FirstOrDefault();
         half = model is not IFullPrecisionInput && any?.dtype is ScalarType.BFloat16 or ScalarType.Float16 ? any.dtype : null;
+        device = any?.device;
     }
 
-    public override LossTerm Run((Tensor Features, Tensor Labels) batch) => Of(model.call(Input(batch.Features)), batch.Labels);
+    public override LossTerm Run((Tensor Features, Tensor Labels) batch) => Of(model.call(Input(batch.Features)), OnDevice(batch.Labels));
 
-    public override (Tensor Features, Tensor Labels) Split((Tensor Features, Tensor Labels) batch) => (Input(batch.Features), batch.Labels);
+    public override (Tensor Features, Tensor Labels) Split((Tensor Features, Tensor Labels) batch) =>
+        (Input(batch.Features), OnDevice(batch.Labels));
 
     public override LossTerm Of(Tensor output, Tensor labels)
     {
@@ -34,15 +37,18 @@ internal sealed class OutputObjective(nn.Module<Tensor, Tensor> model, Objective
     public override void Measure(Strategy strategy, (Tensor Features, Tensor Labels) batch, int samples, EvaluationTotals totals)
     {
         if (strategy.Layout.Predict(model, Input(batch.Features)) is not { } output || samples == 0) return;
-        Tensor wide = LossTerm.Wide(output);
-        if (here!.Mean is { } mean) totals.Add(LossTerm.Of(mean(wide, batch.Labels), batch.Labels).Value * samples, samples, samples);
-        else totals.Add(here.Sum!(wide, batch.Labels), samples);
-        if (binary!.Of(wide, batch.Labels) is { } threshold) totals.Classify(wide, batch.Labels, threshold);
-        else totals.Classify(output, batch.Labels);
+        Tensor wide = LossTerm.Wide(output), labels = OnDevice(batch.Labels);
+        if (here!.Mean is { } mean) totals.Add(LossTerm.Of(mean(wide, labels), labels).Value * samples, samples, samples);
+        else totals.Add(here.Sum!(wide, labels), samples);
+        if (binary!.Of(wide, labels) is { } threshold) totals.Classify(wide, labels, threshold);
+        else totals.Classify(output, labels);
     }
 
     /// <summary>The model's output for a batch; null where another rank has it.</summary>
     public Tensor? Predict(Strategy strategy, Tensor features) => strategy.Layout.Predict(model, Input(features));
 
-    private Tensor Input(Tensor features) => half is { } type && features.is_floating_point() ? features.to(type) : features;
+    private Tensor Input(Tensor features) => OnDevice(half is { } type && features.is_floating_point() ? features.to(type) : features);
+
+    // Datasets create their batches on the model's device, but streams do not know it.
+    private Tensor OnDevice(Tensor tensor) => device is null || tensor.device_type == device.type ? tensor : tensor.to(device);
 }

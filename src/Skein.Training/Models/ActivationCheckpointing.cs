@@ -7,7 +7,7 @@ namespace Skein.Training;
 
 /// <summary>
 /// Saves memory by keeping only the inputs of a model's layers and recomputing each layer in the backward pass (Chen et al. 2016, "Training
-/// deep nets with sublinear memory cost"). Gradients are bitwise unchanged, including with random operations on the CPU.
+/// deep nets with sublinear memory cost"). Gradients are bitwise unchanged, including with random operations.
 /// </summary>
 /// <remarks>The layers must not change their input in place, nor depend on state that changes between forward and backward.</remarks>
 public static class ActivationCheckpointing
@@ -140,7 +140,12 @@ internal sealed class RecomputedLayer(string layerName, nn.Module<Tensor, Tensor
             var input = (Tensor)vars[0];
             var wrapper = (RecomputedLayer)vars[2];
             // The generator's state as bytes: a tensor would live until somebody collects it.
-            if (wrapper.Trains) ctx.save_data(Generator, GeneratorState());
+            if (wrapper.Trains)
+            {
+                ctx.save_data(Generator, GeneratorState());
+                DeviceGenerator.Reseed(input);
+            }
+
             ctx.save_for_backward([input]);
             ctx.save_data(Layer, wrapper);
             if (Autocast.Current is { } cast) ctx.save_data(Precision, cast);
@@ -195,6 +200,7 @@ internal sealed class RecomputedLayer(string layerName, nn.Module<Tensor, Tensor
             if (generator is null) return wrapper.Layer.call(input);
             byte[] now = GeneratorState();
             Restore(generator);
+            DeviceGenerator.Reseed(input);
             try
             {
                 return wrapper.Layer.call(input);
@@ -202,6 +208,7 @@ internal sealed class RecomputedLayer(string layerName, nn.Module<Tensor, Tensor
             finally
             {
                 Restore(now);
+                DeviceGenerator.Reseed(input);
             }
         }
 

@@ -45,6 +45,18 @@ internal static unsafe class ModelParameters
         }
     }
 
+    /// <summary>Checks that all parameters are on one device.</summary>
+    /// <param name="model">The model.</param>
+    /// <param name="strategy">The name of the strategy that requires it.</param>
+    /// <exception cref="NotSupportedException">They are not; names two parameters.</exception>
+    public static void CheckOneDevice(nn.Module model, string strategy)
+    {
+        if (Of(model).DistinctBy(static entry => entry.Parameter.device.ToString()).ToArray() is not [var first, var second, ..]) return;
+        throw new NotSupportedException(
+            $"{strategy} needs all parameters of a rank on one device, but '{first.Name}' is on {first.Parameter.device} and "
+            + $"'{second.Name}' is on {second.Parameter.device}: call model.to(device) first");
+    }
+
     // A step updates a parameter once; with two over one memory it would be twice, or once and forgotten where one of them moves.
     private static void CheckMemory(NamedParameter[] parameters)
     {

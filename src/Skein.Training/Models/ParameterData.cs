@@ -1,4 +1,5 @@
 using System.Runtime.CompilerServices;
+using Skein.Training.LibTorch;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -43,7 +44,7 @@ internal static class ParameterData
         foreach ((string name, Tensor parameter) in model.named_parameters())
         {
             bool isOneElement = parameter.numel() > 1 && parameter.stride().All(static stride => stride == 0);
-            if (!isOneElement || parameter.device_type != DeviceType.CPU || !IsUntouched(parameter)) continue;
+            if (!isOneElement || !IsUntouched(parameter)) continue;
             if (DeferredWeights.IsDeferred(parameter)) continue;
             throw new InvalidOperationException(
                 $"the parameter '{name}' has no values, because it was still sharded (ZeRO stage 3) when its strategy was disposed; call "
@@ -51,9 +52,15 @@ internal static class ParameterData
         }
     }
 
-    /// <summary>Tells whether a tensor of <see cref="Withheld"/> on the CPU is NaN still.</summary>
+    /// <summary>Tells whether a tensor of <see cref="Withheld"/> is still NaN.</summary>
     public static unsafe bool IsUntouched(Tensor withheld)
     {
+        if (!HostStaging.IsAddressable(withheld))
+        {
+            using Tensor values = withheld.detach(), one = values.as_strided([1], [1]);
+            return double.IsNaN(one.ReadNumber());
+        }
+
         void* element = (void*)BorrowedTensor.StorageAddress(withheld);
         return withheld.dtype switch
         {

@@ -1,3 +1,4 @@
+using System.Runtime.CompilerServices;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -9,7 +10,8 @@ internal static class RepeatedElements
     /// <summary>Overwrites a tensor; LibTorch's <c>copy_</c> refuses where elements are repeated.</summary>
     /// <param name="target">Of any strides.</param>
     /// <param name="values">Of the same shape, and equal where the target's elements are one.</param>
-    public static void Overwrite(Tensor target, Tensor values)
+    /// <param name="site">Filled in by the compiler, for <see cref="HostStaging"/>.</param>
+    public static void Overwrite(Tensor target, Tensor values, [CallerFilePath] string site = "")
     {
         using DisposeScope scope = NewDisposeScope();
         for (int axis = 0; axis < target.dim(); axis++)
@@ -20,6 +22,6 @@ internal static class RepeatedElements
             }
         }
 
-        target.copy_(values);
+        HostStaging.Upload(values, target, site);
     }
 }

@@ -20,9 +20,9 @@ internal static class BitFlip
         using var noGradient = no_grad();
         Tensor values = holder.Parameter.detach().view(-1);
         long index = values.abs().argmax().item<long>();
-        Tensor element = values.narrow(0, index, 1), copy = element.cpu().clone();
+        Tensor element = values.narrow(0, index, 1), copy = HostStaging.ToHost(element);
         copy.bytes[^2] ^= 0x20;
-        element.copy_(copy);
+        HostStaging.Upload(copy, element);
         return $"element {index} of {string.Join(", ", holder.Pieces.Select(static piece => piece.Name))}";
     }
 }

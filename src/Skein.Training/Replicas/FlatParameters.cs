@@ -39,13 +39,14 @@ internal sealed class FlatParameters
     public float[] NewVector() => GC.AllocateArray<float>(Length, pinned: true);
 
     /// <summary>Copies the parameters into <paramref name="vector"/>.</summary>
-    public void Read(float[] vector) => Visit(vector, static (view, parameter) => view.copy_(parameter));
+    public void Read(float[] vector) => Visit(vector, static (view, parameter) => HostStaging.Download(parameter, view));
 
     /// <summary>Copies <paramref name="vector"/> into the parameters.</summary>
-    public void Write(float[] vector) => Visit(vector, static (view, parameter) => parameter.copy_(view));
+    public void Write(float[] vector) => Visit(vector, static (view, parameter) => HostStaging.Upload(view, parameter));
 
     /// <summary>Adds <paramref name="vector"/> to the parameters.</summary>
-    public void Add(float[] vector) => Visit(vector, static (view, parameter) => parameter.add_(view.to(parameter.device)));
+    public void Add(float[] vector) =>
+        Visit(vector, static (view, parameter) => parameter.add_(HostStaging.ToDevice(view, parameter.device)));
 
     private unsafe void Visit(float[] vector, Action<Tensor, Parameter> action)
     {

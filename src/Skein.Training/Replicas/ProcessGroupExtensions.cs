@@ -36,9 +36,9 @@ public static class ProcessGroupExtensions
         ArgumentNullException.ThrowIfNull(tensor);
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
-        Tensor mine = tensor.detach().cpu().contiguous(), all = empty([group.WorldSize, .. tensor.shape], tensor.dtype);
+        Tensor mine = HostStaging.ToHost(tensor), all = empty([group.WorldSize, .. tensor.shape], tensor.dtype);
         group.AllGather(mine.bytes, all.bytes);
-        return all.to(tensor.device).MoveToOuterDisposeScope();
+        return HostStaging.ToDevice(all, tensor.device).MoveToOuterDisposeScope();
     }
 
     /// <summary>Returns the values of all ranks in rank order. Values are serialized with System.Text.Json, up to 64 MiB each.</summary>

@@ -203,8 +203,8 @@ internal static class Replicas
     /// <summary>The elements in a row, in this machine's memory: where they are, or a copy.</summary>
     private static (Tensor Flat, bool IsView) Flatten(Tensor tensor)
     {
-        bool isView = tensor.device_type == DeviceType.CPU && tensor.is_contiguous();
-        return ((isView ? tensor.detach() : tensor.detach().cpu().contiguous()).view(-1), isView);
+        bool isView = HostStaging.IsAddressable(tensor) && tensor.is_contiguous();
+        return (HostStaging.ToHost(tensor).view(-1), isView);
     }
 
     /// <summary>A span has fewer bytes than a tensor may.</summary>

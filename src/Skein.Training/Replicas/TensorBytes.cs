@@ -16,7 +16,7 @@ internal static class TensorBytes
         Span<byte> rest = all;
         foreach (Tensor tensor in tensors.Where(static tensor => tensor.numel() > 0))
         {
-            Span<byte> bytes = tensor.detach().cpu().contiguous().bytes;
+            Span<byte> bytes = HostStaging.ToHost(tensor).bytes;
             bytes.CopyTo(rest);
             rest = rest[bytes.Length..];
         }

@@ -18,7 +18,7 @@ internal static class Reshard
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
         Tensor value = target.Value;
-        bool isPlain = parts.Count > 0 && value.device_type == DeviceType.CPU && value.dtype == parts[0].Type && value.is_contiguous();
+        bool isPlain = parts.Count > 0 && HostStaging.IsAddressable(value) && value.dtype == parts[0].Type && value.is_contiguous();
         if (Read(target.Name, target.Placement, parts, isPlain ? value : null) is not { } values) return false;
         if (!ReferenceEquals(values, value)) RepeatedElements.Overwrite(value, values.reshape(value.shape));
         return true;
@@ -107,7 +107,7 @@ internal static class Reshard
         }
 
         Tensor values = into ?? empty(slice.Count, parts[0].Type);
-        foreach ((SavedPart part, List<CommonRun> runs) in copies) part.Copy(runs, (byte*)BorrowedTensor.Address(values));
+        foreach ((SavedPart part, List<CommonRun> runs) in copies) part.Copy(runs, (byte*)HostStaging.Address(values));
         return values;
     }
 

@@ -23,7 +23,7 @@ internal abstract unsafe class SavedPart(Placement placement, ScalarType type)
     public Tensor Read()
     {
         Tensor values = empty(placement.Slice.Count, type).DetachFromDisposeScope();
-        if (placement.Slice.Count > 0) Copy([new CommonRun(0, 0, placement.Slice.Count)], (byte*)BorrowedTensor.Address(values));
+        if (placement.Slice.Count > 0) Copy([new CommonRun(0, 0, placement.Slice.Count)], (byte*)HostStaging.Address(values));
         return values;
     }
 }
@@ -44,8 +44,8 @@ internal sealed unsafe class PartInMemory(StateTensor part) : SavedPart(part.Pla
     public override void Copy(IReadOnlyList<CommonRun> runs, byte* to)
     {
         using var scope = NewDisposeScope();
-        Tensor source = part.Value.detach().cpu().contiguous();
-        byte* from = (byte*)BorrowedTensor.Address(source);
+        Tensor source = HostStaging.ToHost(part.Value);
+        byte* from = (byte*)HostStaging.Address(source);
         long size = source.ElementSize;
         foreach (CommonRun run in runs)
         {

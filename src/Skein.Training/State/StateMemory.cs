@@ -22,7 +22,7 @@ internal static unsafe class StateMemory
     {
         using var noGradient = no_grad();
         Tensor copy = Empty(source.shape, source.dtype);
-        copy.copy_(source);
+        HostStaging.Download(source, copy);
         return copy;
     }
 }

@@ -16,7 +16,7 @@ internal static unsafe class TensorStream
     public static void Write(Tensor value, Action<ReadOnlySpan<byte>> consume)
     {
         using DisposeScope scope = NewDisposeScope();
-        Tensor plain = value.detach().cpu().resolve_conj().resolve_neg().contiguous();
+        Tensor plain = HostStaging.ToHost(value).resolve_conj().resolve_neg().contiguous();
         byte* memory = (byte*)BorrowedTensor.Address(plain);
         long length = plain.numel() * plain.ElementSize;
         for (long at = 0; at < length; at += PieceBytes) consume(Piece(memory, at, length));

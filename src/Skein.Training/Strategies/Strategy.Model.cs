@@ -187,9 +187,9 @@ public abstract partial class Strategy
         foreach (Tensor buffer in model!.buffers())
         {
             var values = new double[buffer.numel()];
-            if (Rank == 0) buffer.to(float64).cpu().contiguous().data<double>().CopyTo(values);
+            if (Rank == 0) HostStaging.ToHost(buffer.to(float64)).data<double>().CopyTo(values);
             Sum(values);
-            buffer.copy_(tensor(values).view(buffer.shape));
+            HostStaging.Upload(tensor(values).view(buffer.shape), buffer);
         }
     }
 

@@ -5,6 +5,7 @@ using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Training.Optimizers;
 using Skein.Training.Telemetry;
+using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -109,6 +110,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         }
 
         CheckAdapters(model);
+        CheckDevices(model);
         if (!ReadsDeferredWeights) DeferredWeights.Load(model);
         Parameter[] trained = ModelParameters.Trainable(model);
         masters?.Of(trained);
@@ -234,6 +236,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     internal StepOutcome Run(TrainingStep step)
     {
         step.Owner = this;
+        if (Trained.Count > 0) DeviceGenerator.Reseed(Trained[0]);
         // The passes of a custom training loop have already run.
         step.Probe = step.Batch is null ? null : probe;
         step.Probe?.Begin();
@@ -250,6 +253,19 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         {
             step.Probe?.End();
         }
+    }
+
+    private void CheckDevices(nn.Module model)
+    {
+        // Buffers for collectives and checkpoints are created without a device, and must be in host memory.
+        if (this is not SingleProcess && get_default_device() is { type: not DeviceType.CPU } device)
+        {
+            throw new NotSupportedException(
+                $"{GetType().Name} needs the CPU as the default device, but it is {device}: call model.to(device) instead of "
+                + "torch.set_default_device");
+        }
+
+        if (this is ModelParallelStrategy or LocalSgd or LocalSgdDriver) ModelParameters.CheckOneDevice(model, GetType().Name);
     }
 
     private void CheckAdapters(nn.Module model)

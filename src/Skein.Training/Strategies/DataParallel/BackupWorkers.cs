@@ -149,7 +149,7 @@ public sealed class BackupWorkers : GroupStrategy
             }
             else
             {
-                Tensor values = gradient.to(float32).cpu().contiguous();
+                Tensor values = HostStaging.ToHost(gradient.to(float32));
                 MemoryMarshal.Cast<byte, float>(values.bytes).CopyTo(rest);
             }
 
@@ -179,7 +179,7 @@ public sealed class BackupWorkers : GroupStrategy
                 using DisposeScope scope = NewDisposeScope();
                 Tensor values = empty(parameter.shape);
                 sum.AsSpan(offset, length).CopyTo(MemoryMarshal.Cast<byte, float>(values.bytes));
-                parameter.grad = values.mul_(scale).to(parameter.dtype).to(parameter.device);
+                parameter.grad = HostStaging.ToDevice(values.mul_(scale).to(parameter.dtype), parameter.device);
             }
 
             offset += length;

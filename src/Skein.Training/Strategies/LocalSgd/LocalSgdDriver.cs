@@ -138,9 +138,10 @@ public sealed class LocalSgdDriver : GroupStrategy
                 {
                     if (worker == 0) buffers.GetValueOrDefault(name)?.copy_(value);
                     if (!missing.Remove(name)) continue;
-                    using Tensor difference = parameters[name].Anchor - value;
+                    using Tensor own = HostStaging.ToDevice(value, parameters[name].Anchor.device);
+                    using Tensor difference = parameters[name].Anchor - own;
                     parameters[name].Difference.add_(difference);
-                    parameters[name].Optimized.add_(value);
+                    parameters[name].Optimized.add_(own);
                 }
             }
 

@@ -99,10 +99,11 @@ internal sealed class EarlyGradients : IDisposable
 
             // So that a later part can be told from it.
             entry.Parameter.grad = null;
-            // Another view of the same memory, but for half precision.
-            Tensor wide = gradient.to(float32).DetachFromDisposeScope();
+            // A view of the same memory, unless the gradient is in half precision or on an accelerator.
+            using Tensor single = gradient.to(float32);
+            Tensor wide = HostStaging.ToHost(single).DetachFromDisposeScope();
             taken.Add((entry, gradient.DetachFromDisposeScope(), wide));
-            gradients.Add(places[entry.Name], new ParameterMemory(BorrowedTensor.Address(wide), wide.numel()));
+            gradients.Add(places[entry.Name], new ParameterMemory(HostStaging.Address(wide), wide.numel()));
         }
 
         sending.Add(Task.Factory.StartNew(() => client.PushAhead(gradients), CancellationToken.None, TaskCreationOptions.None, inOrder));

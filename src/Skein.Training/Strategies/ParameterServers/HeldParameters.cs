@@ -1,35 +1,21 @@
-using System.Runtime.InteropServices;
-using System.Security.Cryptography;
-using Skein.ParameterServer;
 using Skein.ParameterServer.Control;
 using Skein.Training.Optimizers;
-using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
 namespace Skein.Training;
 
 /// <summary>
-/// The parameters of a model that servers hold, each once: those in single precision on the CPU, and copies in single precision of those in
+/// The parameters of a model that servers hold, each once: those in single precision, and copies in single precision of those in
 /// half precision; also frozen ones, which may be trained in a later fit. What is frozen has no gradient there, so that it neither changes
 /// nor travels. Valid until parameters move or are exchanged.
 /// </summary>
 internal sealed class HeldParameters
 {
-    // A span has fewer bytes than a parameter may.
-    private const int PieceLength = 1 << 28;
-
-    private HeldParameters(NamedParameter[] all)
-    {
-        All = all;
-        Values = [.. all.Select(static entry => new ParameterMemory(BorrowedTensor.Address(entry.Parameter), entry.Parameter.numel()))];
-    }
+    private HeldParameters(NamedParameter[] all) => All = all;
 
     /// <summary>All of them, in the order of the model.</summary>
     public IReadOnlyList<NamedParameter> All { get; }
-
-    /// <summary>The memory of the values, in the same order.</summary>
-    public ParameterMemory[] Values { get; }
 
     /// <summary>Those that require a gradient.</summary>
     public NamedParameter[] Trained => [.. All.Where(static entry => entry.Parameter.requires_grad)];
@@ -47,8 +33,8 @@ internal sealed class HeldParameters
             {
                 string order = parameter.is_contiguous() ? "" : ", and not contiguous";
                 throw new NotSupportedException(
-                    $"parameter '{name}' is {parameter.dtype} on {parameter.device}{order}; parameter servers support only contiguous "
-                    + "float32, bfloat16 and float16 tensors on the CPU");
+                    $"parameter '{name}' is {parameter.dtype}{order}; parameter servers support only contiguous "
+                    + "float32, bfloat16 and float16 tensors");
             }
         }
 
@@ -57,25 +43,9 @@ internal sealed class HeldParameters
         return new HeldParameters([.. held.Zip(values, static (entry, value) => entry with { Parameter = value })]);
     }
 
-    /// <summary>A digest of the values.</summary>
-    public byte[] Digest()
-    {
-        using var hash = IncrementalHash.CreateHash(HashAlgorithmName.SHA256);
-        foreach (ParameterMemory memory in Values)
-        {
-            for (long start = 0; start < memory.Length; start += PieceLength)
-            {
-                hash.AppendData(MemoryMarshal.AsBytes(memory.Slice(start, (int)Math.Min(PieceLength, memory.Length - start))));
-            }
-        }
-
-        return hash.GetHashAndReset();
-    }
-
     /// <summary>Tells whether servers can hold a parameter.</summary>
     public static bool CanBe(Parameter parameter) =>
-        (parameter.dtype == ScalarType.Float32 || MasterWeights.IsNeededFor(parameter))
-        && parameter.device_type == DeviceType.CPU && parameter.is_contiguous();
+        (parameter.dtype == ScalarType.Float32 || MasterWeights.IsNeededFor(parameter)) && parameter.is_contiguous();
 
     /// <summary>Checks that all workers train the same of them. Collective.</summary>
     /// <exception cref="InvalidOperationException">They do not; on every worker, naming the first.</exception>

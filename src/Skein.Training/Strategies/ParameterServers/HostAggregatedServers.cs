@@ -211,7 +211,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
             }
             else
             {
-                using Tensor dense = gradient.contiguous();
+                using Tensor dense = HostStaging.ToHost(gradient);
                 MemoryMarshal.Cast<byte, float>(dense.bytes).CopyTo(values);
             }
 

@@ -41,11 +41,12 @@ public sealed partial class ParameterServerStrategy
     {
         var now = HeldParameters.Of(model, OptimizedOf);
         ModelParameters.CheckSame(held!.All, now.All);
-        (held, accepted) = (now, null);
+        values!.Dispose();
+        (held, values, accepted) = (now, new HostParameters(now), null);
 
         // Of a fit that failed, the others are in the middle.
         if (taking) return;
-        bool isChanged = !held.Digest().SequenceEqual(served);
+        bool isChanged = !values.Digest().SequenceEqual(served);
         if (Settings.Elastic && fits == 0)
         {
             // The others are at work, and more may come.
@@ -55,12 +56,12 @@ public sealed partial class ParameterServerStrategy
                 + "load weights before attaching the model, or between two fits");
         }
 
-        if (isChanged && coordinator.Id == 0) client!.Replace(held.Values);
+        if (isChanged && coordinator.Id == 0) client!.Replace(values.Memory);
         if (member.AddUp([isChanged ? 1 : 0]).Sums[0] > 0)
         {
-            client!.PullAll(held.Values);
-            served = held.Digest();
-            GiveParameters();
+            client!.PullAll(values.Memory);
+            served = values.Digest();
+            TakePulled();
         }
 
         SynchronizeBuffers();
@@ -69,6 +70,7 @@ public sealed partial class ParameterServerStrategy
     private void Open(nn.Module model)
     {
         held = HeldParameters.Of(model, OptimizedOf);
+        values = new HostParameters(held);
         embeddings = [.. model.modules().OfType<RemoteEmbedding>()];
         UsesNextBatch = embeddings.Length > 0;
         var names = embeddings.GroupBy(static embedding => embedding.Spec.Name);
@@ -92,11 +94,11 @@ public sealed partial class ParameterServerStrategy
             coordinator, options.Secret, specs, tables, Settings.Servers, timeout, compression is null ? null : compression.Encode);
         foreach ((int index, RemoteEmbedding embedding) in embeddings.Index()) embedding.Bind(client, index);
         overlaps = options.Overlap ?? (!client.IsLocal || Environment.ProcessorCount > Settings.Workers + Settings.Servers);
-        if (coordinator.Id == 0) client.Initialize(held.Values);
+        if (coordinator.Id == 0) client.Initialize(values.Memory);
         clock = client.StartClock;
-        client.Pull(clock, held.Values);
-        served = held.Digest();
-        GiveParameters();
+        client.Pull(clock, values.Memory);
+        served = values.Digest();
+        TakePulled();
         using var fixedState = FixedState.Of(model, held, coordinator.Id);
         if (Settings.Elastic) fixedState.Share(coordinator);
         else fixedState.Unify(member.AddUp);

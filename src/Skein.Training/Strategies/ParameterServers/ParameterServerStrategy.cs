@@ -30,6 +30,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
     private ParameterServerClient? client;
     private RemoteEmbedding[] embeddings = [];
     private HeldParameters? held;
+    private HostParameters? values;
     private PushCompression? compression;
     private EarlyGradients? early;
     private bool overlaps;
@@ -140,14 +141,16 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
     {
         if (coordinator.Id == 0)
         {
-            client!.Replace(held!.Values);
-            new ServerState(client, held, Settings.Optimizer).Push(saved);
+            values!.ToHost();
+            client!.Replace(values.Memory);
+            new ServerState(client, held!, Settings.Optimizer).Push(saved);
         }
 
         // The others come here when the servers have it.
         member.OfFirst(0);
-        client!.PullAll(held!.Values);
-        served = held.Digest();
+        client!.PullAll(values!.Memory);
+        values.ToDevice();
+        served = values.Digest();
         NoteResumed(saved);
     });
 
@@ -261,8 +264,8 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
             Rows = rows,
         };
         long start = Stopwatch.GetTimestamp();
-        PullAnswer answer = client!.PushPull(push, held!.Values, [.. embeddings.Select(static table => table.Ahead).OfType<RowPull>()]);
-        GiveParameters();
+        PullAnswer answer = client!.PushPull(push, values!.Memory, [.. embeddings.Select(static table => table.Ahead).OfType<RowPull>()]);
+        TakePulled();
         compression?.Settle();
         CommunicationTime += Stopwatch.GetElapsedTime(start);
         work?.Pushed();
@@ -327,9 +330,9 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
         LookAhead(null);
         client!.Leave();
         member.Meet();
-        client.Pull(-1, held!.Values);
-        served = held.Digest();
-        GiveParameters();
+        client.Pull(-1, values!.Memory);
+        served = values.Digest();
+        TakePulled();
         CommunicationTime += Stopwatch.GetElapsedTime(start);
         IsFitting = taking = false;
     }
@@ -353,7 +356,14 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel
         taking = false;
         early?.Dispose();
         client?.Dispose();
+        values?.Dispose();
         await member.DisposeAsync().ConfigureAwait(false);
+    }
+
+    private void TakePulled()
+    {
+        values!.ToDevice();
+        GiveParameters();
     }
 
     // The servers are not to wait for one whose own loop is over.

@@ -138,7 +138,7 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
             using (rows)
             using (Tensor? gradient = rows.grad)
             {
-                if (gradient is not null) taken.Add(new RowGradients(table, ids, gradient.cpu().contiguous().data<float>().ToArray()));
+                if (gradient is not null) taken.Add(new RowGradients(table, ids, HostStaging.ToHost(gradient).data<float>().ToArray()));
             }
         }
 

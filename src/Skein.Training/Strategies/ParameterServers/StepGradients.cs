@@ -5,7 +5,7 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// The gradients of a worker's step as they are pushed: those of parameters, where they are, and those of rows of tables.
+/// The gradients of a worker's step as they are pushed: those of parameters, in host memory, and those of rows of tables.
 /// </summary>
 internal sealed class StepGradients : IDisposable
 {
@@ -21,8 +21,8 @@ internal sealed class StepGradients : IDisposable
     }
 
     /// <summary>One for each parameter that servers hold; absent for what has none or is frozen.</summary>
-    public ParameterMemory[] Memory => [.. gradients.Zip(held.Values, static (gradient, parameter) =>
-        new ParameterMemory(gradient is null ? 0 : BorrowedTensor.Address(gradient), parameter.Length))];
+    public ParameterMemory[] Memory => [.. gradients.Zip(held.All, static (gradient, entry) =>
+        new ParameterMemory(gradient is null ? 0 : HostStaging.Address(gradient), entry.Parameter.numel()))];
 
     public IReadOnlyList<RowGradients> Rows { get; private set; }
 
@@ -50,7 +50,7 @@ internal sealed class StepGradients : IDisposable
     private static Tensor? Gradient(Parameter parameter)
     {
         Tensor? gradient = parameter.requires_grad ? parameter.grad : null;
-        if (gradient is null || gradient.is_contiguous()) return gradient;
-        using (gradient) return gradient.contiguous();
+        if (gradient is null || (gradient.is_contiguous() && HostStaging.IsAddressable(gradient))) return gradient;
+        using (gradient) return HostStaging.ToHost(gradient);
     }
 }

@@ -51,7 +51,7 @@ internal sealed class BoundaryExchange(ProcessGroup group, int chunks, Device de
         }
 
         format.Check(value, samples, boundary);
-        Tensor bytes = value.detach().cpu().contiguous().DetachFromDisposeScope();
+        Tensor bytes = HostStaging.ToHost(value).DetachFromDisposeScope();
         Reap();
         sends.Add((group.SendAsync<byte>(new TensorMemory(bytes).Memory, peer, MessageTag(crossing, boundary, microBatch)), bytes));
     }
@@ -99,7 +99,7 @@ internal sealed class BoundaryExchange(ProcessGroup group, int chunks, Device de
     }
 
     /// <summary>A tensor from <see cref="Receive"/> as one on the model's device.</summary>
-    public Tensor OnDevice(Tensor received) => received.to(device);
+    public Tensor OnDevice(Tensor received) => HostStaging.ToDevice(received, device);
 
     /// <summary>Takes an activation back, once nothing refers to its memory.</summary>
     public void Recycle(Tensor activation)

@@ -1,4 +1,5 @@
 using System.Diagnostics;
+using Skein.Training.LibTorch;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -75,6 +76,8 @@ internal static class LayerCosts
                 input = input.is_floating_point() ? input.detach().requires_grad_(true) : input.detach();
                 Tensor output = layers[i].call(input);
                 if (output.requires_grad) output.backward([ones_like(output)]);
+                // An accelerator runs kernels asynchronously; reading a result waits for them.
+                if (!HostStaging.IsAddressable(output)) _ = output.sum().ReadNumber();
                 seconds[i] = Math.Min(seconds[i], Stopwatch.GetElapsedTime(start).TotalSeconds);
                 input = output;
             }

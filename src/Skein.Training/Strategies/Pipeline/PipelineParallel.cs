@@ -182,10 +182,11 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
         }
 
         using var modes = TrainingModes.Evaluate(model);
-        (double[] costs, long[] bytes) = LayerCosts.Estimate(layers, options.Sample, inFlight: Group.WorldSize);
+        using Tensor? sample = options.Sample?.to(model.parameters().First().device);
+        (double[] costs, long[] bytes) = LayerCosts.Estimate(layers, sample, inFlight: Group.WorldSize);
         if (options.Balance == PipelineBalance.Profiled)
         {
-            costs = AverageOverRanks(Group.Rank == 0 ? LayerCosts.Measure(layers, options.Sample!) : new double[layers.Length]);
+            costs = AverageOverRanks(Group.Rank == 0 ? LayerCosts.Measure(layers, sample!) : new double[layers.Length]);
         }
 
         // LoRA freezes whole layers, such as embeddings and the head, and a stage must have something to train.

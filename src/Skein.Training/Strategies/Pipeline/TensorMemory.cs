@@ -24,7 +24,7 @@ internal sealed unsafe class TensorMemory : MemoryManager<byte>
         }
 
         this.tensor = tensor;
-        address = (byte*)BorrowedTensor.Address(tensor);
+        address = (byte*)HostStaging.Address(tensor);
         length = (int)bytes;
     }
 

@@ -63,7 +63,7 @@ internal sealed class TiedParameters(ProcessGroup group)
         {
             using DisposeScope scope = NewDisposeScope();
             int tag = BoundaryExchange.Tag(BoundaryExchange.FreeKind, number);
-            Tensor? sum = parameter.grad?.cpu().contiguous();
+            Tensor? sum = parameter.grad is { } gradient ? HostStaging.ToHost(gradient) : null;
             if (group.Rank == stages[0])
             {
                 foreach (int stage in stages.Skip(1))
@@ -80,7 +80,7 @@ internal sealed class TiedParameters(ProcessGroup group)
                 sum = Receive(parameter, stages[0], tag);
             }
 
-            parameter.grad = sum?.to(parameter.device);
+            parameter.grad = sum is null ? null : HostStaging.ToDevice(sum, parameter.device);
         }
     }
 

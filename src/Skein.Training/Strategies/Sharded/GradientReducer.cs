@@ -87,8 +87,8 @@ internal sealed class GradientReducer : IDisposable
 
         public Slot(int inputLength, int outputLength)
         {
-            input = new UnitMemory(inputLength, ScalarType.Float32, CPU);
-            output = new UnitMemory(outputLength, ScalarType.Float32, CPU);
+            input = new UnitMemory(inputLength, ScalarType.Float32);
+            output = new UnitMemory(outputLength, ScalarType.Float32);
             InputBuffer = input.As<float>();
             OutputBuffer = output.As<float>();
         }

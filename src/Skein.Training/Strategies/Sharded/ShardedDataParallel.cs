@@ -65,7 +65,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
     private bool FreesParameters => options.Stage == ZeroStage.Parameters;
 
     /// <summary>Shards the model on the first call; later calls pick up changes to it.</summary>
-    /// <exception cref="NotSupportedException">The model's dtype or device does not support sharding.</exception>
+    /// <exception cref="NotSupportedException">The model's dtype does not support sharding.</exception>
     protected override void Prepare(nn.Module model, bool isChanged)
     {
         ArgumentNullException.ThrowIfNull(model);
@@ -73,13 +73,6 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
         {
             TakeChanges();
             return;
-        }
-
-        if (FreesParameters
-            && model.parameters().FirstOrDefault(static parameter => parameter.device_type != DeviceType.CPU) is { } elsewhere)
-        {
-            throw new NotSupportedException(
-                $"ZeRO stage 3 is supported only on the CPU, but the model is on {elsewhere.device}: use stage 2");
         }
 
         base.Prepare(model, isChanged);

@@ -15,14 +15,16 @@ internal sealed class ShardedUnit : IDisposable
     private readonly ProcessGroup group;
     private readonly UnitLayout layout;
     private readonly UnitMemory memory;
-    private readonly Tensor ownPart;
     private readonly bool shardIsOwnPart;
 
-    // The parameters, their values in the memory, and what they are while these are not there.
+    // The parameters, and their placeholders while the unit is not gathered.
     private readonly Tensor[] parameters;
-    private readonly Tensor[] values;
     private readonly Tensor[] withheld;
     private readonly bool[] isUsed;
+
+    // Views of the memory: this rank's shard, and each parameter's values.
+    private Tensor ownPart;
+    private Tensor[] values;
     private CollectiveHandle? gathering;
     private bool isProbed;
 
@@ -49,11 +51,9 @@ internal sealed class ShardedUnit : IDisposable
         memory = new UnitMemory(Length, first.dtype, first.device);
         bool readsShard = FreesParameters && Parameters.Any(static entry => DeferredWeights.IsDeferred(entry.Parameter));
         if (!readsShard) memory.Flat.zero_();
-        ownPart = memory.Flat.narrow(0, group.Rank * ShardLength, ShardLength).DetachFromDisposeScope();
         isUsed = new bool[Parameters.Count];
         parameters = [.. Parameters.Select(static entry => entry.Parameter)];
-        values = [.. parameters.Select((parameter, index) =>
-            memory.Flat.narrow(0, layout.OffsetOf(index), parameter.numel()).view(parameter.shape).DetachFromDisposeScope())];
+        (ownPart, values) = MakeViews();
         withheld = FreesParameters ? [.. parameters.Select(static parameter => ParameterData.Withheld(parameter))] : [];
         if (readsShard) ReadOwnPart();
         foreach (((_, Parameter parameter), Tensor value) in Parameters.Zip(values))
@@ -63,8 +63,7 @@ internal sealed class ShardedUnit : IDisposable
             parameter.set_(value);
         }
 
-        shardIsOwnPart = !FreesParameters && first.dtype == ScalarType.Float32
-            && !(options.OffloadOptimizer && first.device_type != DeviceType.CPU);
+        shardIsOwnPart = !FreesParameters && first.dtype == ScalarType.Float32 && !(options.OffloadOptimizer && memory.IsStaged);
         Shard = new UnitShard(layout, Parameters, shardIsOwnPart
             ? ownPart
             : ownPart.to(ScalarType.Float32, options.OffloadOptimizer ? CPU : first.device, copy: true));
@@ -132,6 +131,7 @@ internal sealed class ShardedUnit : IDisposable
         if (gathering is not null) Gather();
         if (!FreesParameters || !IsGathered || IsHeld) return;
         ParameterData.Exchange(parameters, withheld);
+        if (memory.IsStaged) DisposeViews();
         memory.Release();
         IsGathered = false;
     }
@@ -217,7 +217,7 @@ internal sealed class ShardedUnit : IDisposable
                 using Tensor flat = dense.reshape(-1);
                 using Tensor source = flat.narrow(0, part.From, part.Count);
                 using Tensor place = range.narrow(0, part.Start, part.Count);
-                place.copy_(source);
+                HostStaging.Download(source, place);
             }
 
             Clear(filled, length);
@@ -265,9 +265,24 @@ internal sealed class ShardedUnit : IDisposable
         }
 
         Shard.Dispose();
-        ownPart.Dispose();
-        foreach (Tensor tensor in values.Concat(withheld)) tensor.Dispose();
+        DisposeViews();
+        foreach (Tensor tensor in withheld) tensor.Dispose();
         memory.Dispose();
+    }
+
+    private (Tensor OwnPart, Tensor[] Values) MakeViews()
+    {
+        using DisposeScope scope = NewDisposeScope();
+        return (
+            memory.Flat.narrow(0, group.Rank * ShardLength, ShardLength).DetachFromDisposeScope(),
+            [.. parameters.Select((parameter, index) =>
+                memory.Flat.narrow(0, layout.OffsetOf(index), parameter.numel()).view(parameter.shape).DetachFromDisposeScope())]);
+    }
+
+    private void DisposeViews()
+    {
+        ownPart.Dispose();
+        foreach (Tensor value in values) value.Dispose();
     }
 
     // The other ranks' pages of the unit's memory stay untouched, and so take no memory.
@@ -291,6 +306,7 @@ internal sealed class ShardedUnit : IDisposable
         memory.Publish();
         if (FreesParameters && !IsGathered)
         {
+            if (memory.IsStaged) (ownPart, values) = MakeViews();
             CheckNothingWritten();
             ParameterData.Exchange(parameters, values);
         }
@@ -311,9 +327,9 @@ internal sealed class ShardedUnit : IDisposable
 
     private void FillOwnPart()
     {
-        if (shardIsOwnPart && ReferenceEquals(memory.Host, memory.Flat)) return;
+        if (shardIsOwnPart && !memory.IsStaged) return;
         using Tensor part = memory.Host.narrow(0, group.Rank * ShardLength, ShardLength);
-        part.copy_(Shard.Whole);
+        HostStaging.Download(Shard.Whole, part);
     }
 
     private Memory<byte> OwnBytes()

@@ -1,5 +1,4 @@
 using Skein.Training.Checkpointing;
-using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -67,15 +66,15 @@ internal sealed class UnitShard : IDisposable
         using Tensor place = gradient!.narrow(0, start, part.numel());
         if (isFirstReduction)
         {
-            place.copy_(part);
+            HostStaging.Upload(part, place);
         }
-        else if (place.device_type == DeviceType.CPU)
+        else if (HostStaging.IsAddressable(place))
         {
             place.add_(part);
         }
         else
         {
-            using Tensor there = part.to(place.device);
+            using Tensor there = HostStaging.ToDevice(part, place.device);
             place.add_(there);
         }
     }

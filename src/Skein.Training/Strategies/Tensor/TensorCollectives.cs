@@ -25,15 +25,17 @@ internal sealed unsafe class TensorCollectives(ProcessGroup group) : IDisposable
     {
         using DisposeScope scope = NewDisposeScope();
         Tensor sum = Stage(scope, input.numel(), input.dtype).view(input.shape);
-        sum.copy_(input);
+        HostStaging.Download(input, sum);
         Reduce(sum, ReduceOperation.Sum);
-        return sum.to(input.device, copy: true).MoveToOuterDisposeScope();
+        Tensor result = empty(input.shape, input.dtype, input.device);
+        HostStaging.Upload(sum, result);
+        return result.MoveToOuterDisposeScope();
     }
 
     /// <summary>The same in place, of contiguous memory.</summary>
     public void AllReduceInPlace(Tensor tensor, ReduceOperation operation = ReduceOperation.Sum)
     {
-        if (tensor.device_type == DeviceType.CPU)
+        if (HostStaging.IsAddressable(tensor))
         {
             Reduce(tensor, operation);
             return;
@@ -41,9 +43,9 @@ internal sealed unsafe class TensorCollectives(ProcessGroup group) : IDisposable
 
         using DisposeScope scope = NewDisposeScope();
         Tensor host = Stage(scope, tensor.numel(), tensor.dtype).view(tensor.shape);
-        host.copy_(tensor);
+        HostStaging.Download(tensor, host);
         Reduce(host, operation);
-        tensor.copy_(host);
+        HostStaging.Upload(host, tensor);
     }
 
     /// <summary>
@@ -62,7 +64,7 @@ internal sealed unsafe class TensorCollectives(ProcessGroup group) : IDisposable
             counts[rank] = checked((int)(others * EvenParts.Length(length, counts.Length, rank) * part.ElementSize));
         }
 
-        Tensor host = part.contiguous().cpu();
+        Tensor host = HostStaging.ToHost(part);
         Tensor all = Stage(scope, others * length, part.dtype);
         Measure(() => group.AllGather(Span<byte>(host), Span<byte>(all), counts));
         var parts = new Tensor[WorldSize];
@@ -74,7 +76,7 @@ internal sealed unsafe class TensorCollectives(ProcessGroup group) : IDisposable
             start += others * shape[dimension];
         }
 
-        return cat(parts, dimension).to(part.device).MoveToOuterDisposeScope();
+        return HostStaging.ToDevice(cat(parts, dimension), part.device).MoveToOuterDisposeScope();
     }
 
     /// <summary>This rank's part, along a dimension that divides by the number of ranks, of the sum over the ranks.</summary>
@@ -86,7 +88,7 @@ internal sealed unsafe class TensorCollectives(ProcessGroup group) : IDisposable
         shape[dimension] /= WorldSize;
         // Each rank's part in one piece.
         Tensor parts = Stage(scope, input.numel(), input.dtype);
-        parts.view(WorldSize, outer, -1).copy_(input.reshape(outer, WorldSize, -1).transpose(0, 1));
+        HostStaging.Download(input.reshape(outer, WorldSize, -1).transpose(0, 1), parts.view(WorldSize, outer, -1));
         Tensor sum = empty(shape, input.dtype);
         Measure(() =>
         {
@@ -99,7 +101,7 @@ internal sealed unsafe class TensorCollectives(ProcessGroup group) : IDisposable
                 default: throw Unsupported(input.dtype);
             }
         });
-        return sum.to(input.device).MoveToOuterDisposeScope();
+        return HostStaging.ToDevice(sum, input.device).MoveToOuterDisposeScope();
     }
 
     /// <summary>This rank's part of a tensor along a dimension, a view.</summary>
@@ -147,7 +149,7 @@ internal sealed unsafe class TensorCollectives(ProcessGroup group) : IDisposable
     }
 
     private static Span<T> Span<T>(Tensor tensor) where T : unmanaged =>
-        new((void*)BorrowedTensor.Address(tensor), checked((int)(tensor.numel() * tensor.ElementSize / sizeof(T))));
+        new((void*)HostStaging.Address(tensor), checked((int)(tensor.numel() * tensor.ElementSize / sizeof(T))));
 
     private static NotSupportedException Unsupported(ScalarType type) =>
         new(

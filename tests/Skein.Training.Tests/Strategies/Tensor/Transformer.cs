@@ -66,7 +66,8 @@ internal sealed class Transformer : nn.Module<Tensor, Tensor>, ILayeredModel
         public override Tensor forward(Tensor input)
         {
             using var scope = NewDisposeScope();
-            return dropout.call(tokens.call(input) + positions.call(arange(input.shape[1], int64))).MoveToOuterDisposeScope();
+            Tensor places = arange(input.shape[1], int64, input.device);
+            return dropout.call(tokens.call(input) + positions.call(places)).MoveToOuterDisposeScope();
         }
     }
 

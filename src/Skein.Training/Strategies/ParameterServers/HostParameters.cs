@@ -1,0 +1,68 @@
+using System.Runtime.InteropServices;
+using System.Security.Cryptography;
+using Skein.ParameterServer;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// The values of <see cref="HeldParameters"/> in host memory, where the parameter-server client reads and writes them. For CPU parameters
+/// that is their own memory; others have a copy, which <see cref="ToHost"/> and <see cref="ToDevice"/> keep equal.
+/// </summary>
+internal sealed class HostParameters : IDisposable
+{
+    // A span has fewer bytes than a parameter may.
+    private const int PieceLength = 1 << 28;
+
+    private readonly List<(Tensor Parameter, Tensor Host)> staged = [];
+
+    /// <summary>Takes the parameters' current values.</summary>
+    public HostParameters(HeldParameters held) =>
+        Memory = [.. held.All.Select(entry => new ParameterMemory(HostStaging.Address(Stage(entry.Parameter)), entry.Parameter.numel()))];
+
+    /// <summary>The memory of each parameter, in the order of <see cref="HeldParameters.All"/>.</summary>
+    public ParameterMemory[] Memory { get; }
+
+    /// <summary>Copies the parameters into <see cref="Memory"/>, after something other than a pull has changed them.</summary>
+    public void ToHost()
+    {
+        using var noGradient = no_grad();
+        foreach ((Tensor parameter, Tensor host) in staged) HostStaging.Download(parameter, host);
+    }
+
+    /// <summary>Copies <see cref="Memory"/> into the parameters, after a pull.</summary>
+    public void ToDevice()
+    {
+        if (staged.Count == 0) return;
+        using var noGradient = no_grad();
+        foreach ((Tensor parameter, Tensor host) in staged) HostStaging.Upload(host, parameter);
+    }
+
+    /// <summary>Returns a digest of <see cref="Memory"/>.</summary>
+    public byte[] Digest()
+    {
+        using var hash = IncrementalHash.CreateHash(HashAlgorithmName.SHA256);
+        foreach (ParameterMemory memory in Memory)
+        {
+            for (long start = 0; start < memory.Length; start += PieceLength)
+            {
+                hash.AppendData(MemoryMarshal.AsBytes(memory.Slice(start, (int)Math.Min(PieceLength, memory.Length - start))));
+            }
+        }
+
+        return hash.GetHashAndReset();
+    }
+
+    public void Dispose()
+    {
+        foreach ((_, Tensor host) in staged) host.Dispose();
+        staged.Clear();
+    }
+
+    private Tensor Stage(Tensor parameter)
+    {
+        if (HostStaging.IsAddressable(parameter)) return parameter;
+        staged.Add((parameter, HostStaging.ToHost(parameter).DetachFromDisposeScope()));
+        return staged[^1].Host;
+    }
+}

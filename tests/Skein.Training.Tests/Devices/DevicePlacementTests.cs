@@ -1,0 +1,76 @@
+using Skein.Training.Data;
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Training.Tests.Devices;
+
+/// <summary>Which device tensors end up on. LibTorch's meta device, which has shapes but no values, stands in for an accelerator.</summary>
+public sealed class DevicePlacementTests
+{
+    [Fact]
+    public async Task Staged_buffer_has_two_copies_only_with_staging() =>
+        Assert.Equal((7f, 0f), (await SeenByHostAsync(forced: false), await SeenByHostAsync(forced: true)));
+
+    [Fact]
+    public async Task Forced_staging_does_not_reach_other_code()
+    {
+        var forced = new TaskCompletionSource();
+        Task<bool> other = forced.Task.ContinueWith(static _ => HostStaging.IsAddressable(CPU), TaskScheduler.Default);
+        using (new ForcedStaging())
+        {
+            forced.SetResult();
+            Assert.True(await other);
+            Assert.False(await Task.Run(static () => HostStaging.IsAddressable(CPU)));
+        }
+
+        Assert.Equal((true, false), (HostStaging.IsAddressable(CPU), HostStaging.IsAddressable(META)));
+    }
+
+    [Fact]
+    public void Address_of_a_tensor_on_another_device_is_refused()
+    {
+        using Tensor elsewhere = empty(4, device: META);
+        Assert.Contains("meta", Assert.Throws<InvalidOperationException>(() => new TensorMemory(elsewhere)).Message);
+    }
+
+    [Theory]
+    [InlineData("pipeline", nameof(PipelineParallel))]
+    [InlineData("local", nameof(LocalSgd))]
+    public async Task Model_on_two_devices_is_refused(string kind, string name) => await RankThreads.Run(1, group =>
+    {
+        using var model = nn.Sequential(nn.Linear(4, 4), nn.Linear(4, 4, device: META));
+        using Strategy strategy = Strategies.Create(kind, group);
+        string message = Assert.Throws<NotSupportedException>(() => strategy.Attach(model)).Message;
+        Assert.All([name, "'0.weight' is on cpu", "'1.weight' is on meta"], part => Assert.Contains(part, message));
+        return 0;
+    });
+
+    [Fact]
+    public async Task Batches_of_a_stream_move_to_the_device_of_the_model()
+    {
+        using var model = nn.Linear(4, 2, device: META);
+        var stream = new IterableDataset<(Tensor, Tensor)>(Enumerable.Range(0, 1).Select(static _ => (ones(3, 4), ones(3))), static _ => 3);
+        (DeviceType, DeviceType)? seen = null;
+        var trainer = new Trainer(model, static parameters => optim.SGD(parameters, 0.1), Observe);
+        await Assert.ThrowsAsync<EndOfStreamException>(() => trainer.FitAsync(stream));
+        Assert.Equal((DeviceType.META, DeviceType.META), seen);
+
+        // A loss on the meta device has no value to train with.
+        Tensor Observe(Tensor output, Tensor labels)
+        {
+            seen = (output.device_type, labels.device_type);
+            throw new EndOfStreamException();
+        }
+    }
+
+    private static async Task<float> SeenByHostAsync(bool forced)
+    {
+        using ForcedStaging? staging = forced ? new ForcedStaging() : null;
+        return (await RankThreads.Run(1, static group =>
+        {
+            using var buffer = new StagedBuffer<float>(group, 1, 0, ScalarType.Float32, CPU);
+            buffer.Tensor.fill_(7);
+            return buffer.Span[0];
+        }))[0];
+    }
+}
