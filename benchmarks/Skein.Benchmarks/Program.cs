@@ -44,6 +44,7 @@ return await new RootCommand("Benchmarks of whole processes")
     ImageReadingBenchmark.Command(),
     DashboardBenchmark.Command(),
     NetworkBenchmark.Command(),
+    EncryptionBenchmark.Command(),
     TableReadingBenchmark.Command(),
     StreamingBenchmark.Create(),
     TpeBenchmark.Command(),

@@ -1,6 +1,5 @@
 using System.Collections.Concurrent;
 using System.Net;
-using System.Net.Sockets;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
 using Skein.Collectives;
@@ -116,7 +115,7 @@ public sealed class ParameterShard : IAsyncDisposable
 
         loop = new Thread(Run) { IsBackground = true, Name = "shard" };
         loop.Start();
-        listener.Register(ConnectionPurpose.Data, AcceptAsync);
+        listener.Serve(ConnectionPurpose.Data, AcceptAsync);
         _ = FollowAsync(coordinator);
     }
 
@@ -154,14 +153,14 @@ public sealed class ParameterShard : IAsyncDisposable
         }
     }
 
-    private Task AcceptAsync(Socket socket, ReadOnlyMemory<byte> hello)
+    private Task AcceptAsync(PeerStream stream, ReadOnlyMemory<byte> hello)
     {
         PeerHello peer = PeerHello.Parse(hello.Span);
 
         // A primary forwards for all workers at once, and one worker's gradients may wait for another's.
         int pushes = peer.Worker == PeerHello.Primary ? int.MaxValue : 2;
         Post(() => connections.Add(new ShardConnection(
-            new DataConnection(socket, line), peer, pushes, request => Post(() => Handle(request)),
+            new DataConnection(stream, line), peer, pushes, request => Post(() => Handle(request)),
             connection => Post(() => Closed(connection)), compression == "none" ? null : options.Decoder!(compression))));
         return Task.CompletedTask;
     }
@@ -269,7 +268,7 @@ public sealed class ParameterShard : IAsyncDisposable
     {
         try
         {
-            Socket socket = await AuthenticatedConnection.ConnectAsync(
+            PeerStream stream = await AuthenticatedConnection.ConnectStreamAsync(
                 backup.Host, backup.DataPort, options.Secret, ConnectionPurpose.Data,
                 new PeerHello(PeerHello.Primary, generation, coordinator!.Token).ToBytes(),
                 options.Timeout, stopping.Token).ConfigureAwait(false);
@@ -277,7 +276,7 @@ public sealed class ParameterShard : IAsyncDisposable
             {
                 ReplicaLink? link = null;
                 link = new ReplicaLink(
-                    new DataConnection(socket, line), () => protocol!.Layout, sequence => Post(() => Replicated(link!, sequence)),
+                    new DataConnection(stream, line), () => protocol!.Layout, sequence => Post(() => Replicated(link!, sequence)),
                     LostReplica);
                 protocol!.Replica = link;
                 serving = true;

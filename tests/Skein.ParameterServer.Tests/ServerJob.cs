@@ -29,9 +29,9 @@ internal sealed class ServerJob : IAsyncDisposable
     /// <summary>In the order of registration: primaries first.</summary>
     public List<ShardHost> Shards { get; } = [];
 
-    public static async Task<ServerJob> StartAsync(JobSettings settings, int replicas = 1)
+    public static async Task<ServerJob> StartAsync(JobSettings settings, int replicas = 1, bool encrypts = false)
     {
-        var secret = JobSecret.Generate();
+        var secret = JobSecret.Generate(encrypts);
         var coordinator = await CoordinatorHost.StartAsync(new CoordinatorOptions
         {
             Servers = settings.Servers,

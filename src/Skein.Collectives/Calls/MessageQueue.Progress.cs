@@ -1,5 +1,6 @@
 using System.Buffers;
 using System.Runtime.InteropServices;
+using Skein.Collectives.Rendezvous;
 using Skein.Collectives.Transports;
 
 namespace Skein.Collectives;
@@ -105,7 +106,7 @@ internal sealed unsafe partial class MessageQueue
         {
             return transport.TryReceive(peer, header, default);
         }
-        catch (PeerUnreachable) when (arrival.HeaderDone == 0)
+        catch (PeerUnreachable error) when (arrival.HeaderDone == 0 && error.InnerException is not InvalidRecordException)
         {
             arrival.IsClosed = true;
             return 0;

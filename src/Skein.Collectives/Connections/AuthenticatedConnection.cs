@@ -7,7 +7,7 @@ namespace Skein.Collectives.Rendezvous;
 
 /// <summary>Connects to an <see cref="AuthenticatedListener"/> of the same job. Thread-safe.</summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
-public static class AuthenticatedConnection
+public static partial class AuthenticatedConnection
 {
     /// <summary>The time that a listener allows a connection to authenticate.</summary>
     public static TimeSpan HandshakeTimeout => Handshake.DefaultTimeout;
@@ -30,16 +30,16 @@ public static class AuthenticatedConnection
     /// <param name="hello">What the listener's handler gets, at most 1,024 bytes.</param>
     /// <param name="timeout">How long to keep trying.</param>
     /// <param name="cancellationToken">Ends the attempts.</param>
-    /// <returns>A connected socket with Nagle's algorithm disabled. The caller owns it.</returns>
+    /// <returns>A connection with Nagle's algorithm disabled. The caller owns it.</returns>
     /// <exception cref="JobAuthenticationException">The secrets differ.</exception>
     /// <exception cref="RendezvousException">The listener was not reached in time, or is not part of a Skein job.</exception>
-    public static Task<Socket> ConnectAsync(
+    public static Task<PeerStream> ConnectStreamAsync(
         string host, int port, JobSecret secret, byte purpose, ReadOnlyMemory<byte> hello, TimeSpan timeout,
         CancellationToken cancellationToken = default) =>
-        ConnectAsync(host, port, secret, purpose, hello, timeout, LongestUnreachable, cancellationToken);
+        ConnectStreamAsync(host, port, secret, purpose, hello, timeout, LongestUnreachable, cancellationToken);
 
     /// <summary>The same with another limit than 25 seconds.</summary>
-    internal static async Task<Socket> ConnectAsync(
+    internal static async Task<PeerStream> ConnectStreamAsync(
         string host, int port, JobSecret secret, byte purpose, ReadOnlyMemory<byte> hello, TimeSpan timeout,
         TimeSpan longestUnreachable, CancellationToken cancellationToken)
     {
@@ -121,7 +121,7 @@ public static class AuthenticatedConnection
     // Ranks publish their addresses once they listen there; a store may be waited for before its host has started.
     private static bool IsKnownToListen(byte purpose) => purpose is ConnectionPurpose.Lifeline or ConnectionPurpose.Link;
 
-    private static async Task<Socket> TryAsync(
+    private static async Task<PeerStream> TryAsync(
         string host, int port, string address, JobSecret secret, byte purpose, ReadOnlyMemory<byte> hello, Action connected,
         CancellationToken deadline)
     {
@@ -139,7 +139,7 @@ public static class AuthenticatedConnection
                 // Without the limit of this attempt: a client that is admitted and no longer there counts as lost.
                 await Handshake.WaitForAdmissionAsync(stream, deadline).ConfigureAwait(false);
                 Watch(socket, purpose);
-                return secret.Encrypts ? EncryptedChannel.Start(socket, keys.ToListener, keys.ToClient) : socket;
+                return secret.Encrypts ? new EncryptedStream(socket, keys.ToListener, keys.ToClient) : new PeerStream(socket);
             }
 
             throw new IOException($"the peer belongs to the job, but does not yet accept connections of purpose {purpose}");

@@ -13,7 +13,7 @@ namespace Skein.Collectives.Rendezvous;
 /// job's own processes. Thread-safe.
 /// </summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class AuthenticatedListener : IAsyncDisposable
+public sealed partial class AuthenticatedListener : IAsyncDisposable
 {
     /// <summary>The maximum number of concurrent handshakes. Beyond it, the oldest is dropped.</summary>
     public const int MaximumUnauthenticated = 128;
@@ -25,7 +25,7 @@ public sealed class AuthenticatedListener : IAsyncDisposable
     private readonly JobSecret secret;
     private readonly ILogger logger;
     private readonly TimeSpan handshakeTimeout;
-    private readonly ConcurrentDictionary<byte, Func<Socket, ReadOnlyMemory<byte>, Task>> handlers = new();
+    private readonly ConcurrentDictionary<byte, Func<PeerStream, ReadOnlyMemory<byte>, Task>> handlers = new();
     private readonly LinkedList<Socket> unauthenticated = new();
     private readonly HashSet<IPAddress> warned = [];
     private readonly Task accepting;
@@ -73,13 +73,13 @@ public sealed class AuthenticatedListener : IAsyncDisposable
     }
 
     /// <summary>
-    /// Registers <paramref name="handler"/> for connections of <paramref name="purpose"/>; the handler owns each socket. Clients that
+    /// Registers <paramref name="handler"/> for connections of <paramref name="purpose"/>; the handler owns each stream. Clients that
     /// connect before this are told to retry.
     /// </summary>
     /// <param name="purpose">A <see cref="ConnectionPurpose"/>.</param>
-    /// <param name="handler">Gets the socket and what the client said with its request.</param>
+    /// <param name="handler">Gets the stream and what the client said with its request.</param>
     /// <exception cref="InvalidOperationException">The purpose has a handler already.</exception>
-    public void Register(byte purpose, Func<Socket, ReadOnlyMemory<byte>, Task> handler)
+    public void Serve(byte purpose, Func<PeerStream, ReadOnlyMemory<byte>, Task> handler)
     {
         if (!handlers.TryAdd(purpose, handler))
         {
@@ -151,15 +151,19 @@ public sealed class AuthenticatedListener : IAsyncDisposable
             return;
         }
 
+        PeerStream? connection = null;
         try
         {
             await client.SendAsync(Handshake.Admitted).ConfigureAwait(false);
             AuthenticatedConnection.Watch(client, accepted.Purpose);
-            if (secret.Encrypts) client = EncryptedChannel.Start(client, accepted.Keys.ToClient, accepted.Keys.ToListener);
-            await handlers[accepted.Purpose](client, accepted.Hello).ConfigureAwait(false);
+            connection = secret.Encrypts
+                ? new EncryptedStream(client, accepted.Keys.ToClient, accepted.Keys.ToListener)
+                : new PeerStream(client);
+            await handlers[accepted.Purpose](connection, accepted.Hello).ConfigureAwait(false);
         }
         catch (Exception error)
         {
+            connection?.Dispose();
             client.Dispose();
             logger.LogWarning(error, "Listening at {Endpoint}: a connection of purpose {Purpose} failed", Endpoint, accepted.Purpose);
         }

@@ -1,6 +1,7 @@
 using System.ComponentModel;
 using System.Diagnostics;
 using System.Net.Sockets;
+using Skein.Collectives.Rendezvous;
 using Skein.Collectives.Transports.Emulated;
 
 namespace Skein.Collectives;
@@ -31,6 +32,16 @@ public sealed class EmulatedLink(NetworkEmulation network)
     /// <param name="connection">A stream, owned from now on.</param>
     /// <returns>The socket to use instead; disposing it closes the connection.</returns>
     public Socket Carry(Socket connection) => EmulatedChannel.Start(connection, this);
+
+    /// <summary>Routes a connection's outgoing data, after any encryption, through this link.</summary>
+    /// <param name="connection">A connection that has not been read or written yet.</param>
+    /// <returns>The same connection.</returns>
+    public PeerStream Carry(PeerStream connection)
+    {
+        ArgumentNullException.ThrowIfNull(connection);
+        connection.Reroute(Carry(connection.Socket));
+        return connection;
+    }
 
     /// <summary>Takes the line for <paramref name="bytes"/> bytes: when the last of them arrives, as a timestamp.</summary>
     internal long Reserve(int bytes)

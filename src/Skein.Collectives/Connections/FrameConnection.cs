@@ -7,15 +7,14 @@ using Skein.Collectives.Chaos;
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>
-/// Length-prefixed frames on an authenticated socket. Sending is ordered and never blocks; one caller at a time receives.
+/// Length-prefixed frames on an authenticated connection. Sending is ordered and never blocks; one caller at a time receives.
 /// </summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class FrameConnection : IAsyncDisposable
 {
     private static readonly TimeSpan FlushLimit = TimeSpan.FromSeconds(1);
 
-    private readonly Socket socket;
-    private readonly NetworkStream stream;
+    private readonly PeerStream stream;
     private readonly int maximumLength;
     private readonly byte[] prefix = new byte[FrameWriter.PrefixLength];
     private readonly Channel<(byte[] Frame, TaskCompletionSource Written)> outgoing =
@@ -26,10 +25,17 @@ public sealed class FrameConnection : IAsyncDisposable
     /// <param name="socket">Owned from now on.</param>
     /// <param name="maximumLength">The longest frame accepted from the other side, in bytes.</param>
     public FrameConnection(Socket socket, int maximumLength)
+        : this(new PeerStream(socket), maximumLength)
     {
-        this.socket = socket;
+    }
+
+    /// <summary>Wraps a connection and takes ownership of it.</summary>
+    /// <param name="stream">Owned from now on.</param>
+    /// <param name="maximumLength">The longest frame accepted from the other side, in bytes.</param>
+    public FrameConnection(PeerStream stream, int maximumLength)
+    {
+        this.stream = stream;
         this.maximumLength = maximumLength;
-        stream = new NetworkStream(socket, ownsSocket: true);
         writing = Task.Run(WriteAsync);
     }
 
@@ -45,7 +51,7 @@ public sealed class FrameConnection : IAsyncDisposable
     }
 
     /// <summary>Receives the next frame and returns its content; returns null if the connection has closed or failed.</summary>
-    /// <exception cref="InvalidDataException">The frame is longer than allowed.</exception>
+    /// <exception cref="InvalidDataException">The frame is longer than allowed, or was altered in transit.</exception>
     public async Task<byte[]?> ReceiveAsync(CancellationToken cancellationToken = default)
     {
         byte[]? content = await ReadAsync(cancellationToken).ConfigureAwait(false);
@@ -60,7 +66,7 @@ public sealed class FrameConnection : IAsyncDisposable
         await Task.WhenAny(writing, Task.Delay(FlushLimit)).ConfigureAwait(false);
         try
         {
-            socket.Shutdown(SocketShutdown.Send);
+            stream.Socket.Shutdown(SocketShutdown.Send);
         }
         catch (Exception error) when (error is SocketException or ObjectDisposedException)
         {
@@ -84,6 +90,10 @@ public sealed class FrameConnection : IAsyncDisposable
             var content = new byte[length];
             await stream.ReadExactlyAsync(content, cancellationToken).ConfigureAwait(false);
             return content;
+        }
+        catch (InvalidRecordException error)
+        {
+            throw new InvalidDataException(error.Message, error);
         }
         catch (Exception error) when (error is IOException or ObjectDisposedException)
         {

@@ -3,6 +3,9 @@ using System.Security.Cryptography;
 
 namespace Skein.Collectives.Rendezvous;
 
+/// <summary>The keys of one connection, one for each direction; both sides derive them from their handshake.</summary>
+internal sealed record TrafficKeys(byte[] ToListener, byte[] ToClient);
+
 /// <summary>
 /// Mutual HMAC-SHA256 challenge-response, before anything else is parsed. All frames have a fixed size:
 /// <code>
@@ -12,7 +15,7 @@ namespace Skein.Collectives.Rendezvous;
 /// client → listener   hello
 /// listener → client   admitted
 /// </code>
-/// The highest bit of the purpose says that what follows is encrypted (<see cref="EncryptedChannel"/>), which both sides must
+/// The highest bit of the purpose says that what follows is encrypted (<see cref="EncryptedStream"/>), which both sides must
 /// want; the keys come from the secret and both nonces, so that who only relays the handshake can neither read nor change
 /// what follows. Each MAC covers its role, both nonces, purpose and hello, so that it serves neither in the other direction nor on
 /// another connection. The listener proves itself only to a client that proved itself first. It may drop a client that

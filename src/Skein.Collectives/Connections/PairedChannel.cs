@@ -2,7 +2,6 @@ using System.Collections.Concurrent;
 using System.Diagnostics;
 using System.Net.Sockets;
 using System.Runtime.InteropServices;
-using System.Security.Cryptography;
 
 namespace Skein.Collectives.Rendezvous;
 
@@ -119,7 +118,7 @@ internal abstract class PairedChannel : IDisposable
             direction();
             broken = false;
         }
-        catch (Exception error) when (error is SocketException or ObjectDisposedException or CryptographicException or InvalidDataException)
+        catch (Exception error) when (error is SocketException or ObjectDisposedException or IOException)
         {
             // The owner sees the end of the connection, as it would see that of the connection itself.
         }

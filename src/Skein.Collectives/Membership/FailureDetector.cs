@@ -1,5 +1,4 @@
 using System.Diagnostics;
-using System.Net.Sockets;
 
 namespace Skein.Collectives.Rendezvous;
 
@@ -44,7 +43,7 @@ internal sealed class FailureDetector : IAsyncDisposable
     public static FailureDetector Host(AuthenticatedListener listener, int worldSize)
     {
         var detector = new FailureDetector(0, worldSize, uplink: null);
-        listener.Register(ConnectionPurpose.Lifeline, detector.hub!.ServeAsync);
+        listener.Serve(ConnectionPurpose.Lifeline, detector.hub!.ServeAsync);
         return detector;
     }
 
@@ -54,10 +53,10 @@ internal sealed class FailureDetector : IAsyncDisposable
     public static async Task<FailureDetector> ConnectAsync(
         string host, int port, int rank, int worldSize, JobSecret secret, TimeSpan timeout, CancellationToken cancellationToken = default)
     {
-        Socket socket;
+        PeerStream stream;
         try
         {
-            socket = await AuthenticatedConnection.ConnectAsync(
+            stream = await AuthenticatedConnection.ConnectStreamAsync(
                 host, port, secret, ConnectionPurpose.Lifeline, FailureDetectorHub.Hello(rank, worldSize), timeout,
                 cancellationToken).ConfigureAwait(false);
         }
@@ -66,7 +65,7 @@ internal sealed class FailureDetector : IAsyncDisposable
             throw new RendezvousException($"rank {rank} waited for rank 0 to admit it to the job: {error.Message}", error);
         }
 
-        var uplink = new FrameConnection(socket, FailureDetectorMessage.MaximumLength);
+        var uplink = new FrameConnection(stream, FailureDetectorMessage.MaximumLength);
         try
         {
             byte[]? content = await uplink.ReceiveAsync(cancellationToken).WaitAsync(timeout, cancellationToken).ConfigureAwait(false);

@@ -1,4 +1,3 @@
-using System.Net.Sockets;
 
 namespace Skein.Collectives.Rendezvous;
 
@@ -37,9 +36,9 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
     public static byte[] Hello(int rank, int worldSize) => [.. BitConverter.GetBytes(rank), .. BitConverter.GetBytes(worldSize)];
 
     /// <summary>The handler of a rank's connection: runs until it ends.</summary>
-    public async Task ServeAsync(Socket socket, ReadOnlyMemory<byte> hello)
+    public async Task ServeAsync(PeerStream stream, ReadOnlyMemory<byte> hello)
     {
-        await using var link = new FrameConnection(socket, FailureDetectorMessage.MaximumLength);
+        await using var link = new FrameConnection(stream, FailureDetectorMessage.MaximumLength);
         if (Admit(link, hello.Span) is not { } rank) return;
         string reason = "its connection closed (the process died or was killed)";
         try

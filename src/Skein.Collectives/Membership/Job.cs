@@ -1,5 +1,4 @@
 using System.Diagnostics;
-using System.Net.Sockets;
 using System.Text;
 using Microsoft.Extensions.Logging;
 using Skein.Collectives.Recording;
@@ -26,7 +25,7 @@ internal sealed partial class Job : IAsyncDisposable
         (Name, GenerationNumber, Addresses, Processes) = (generation.Name, generation.Number, generation.Addresses, generation.Processes);
         TimeoutTicks = (long)(Options.Timeout.TotalSeconds * Stopwatch.Frequency);
         if (Options.Emulation is { } network) Link = new EmulatedLink(network);
-        member.Listener?.Register(ConnectionPurpose.Link, acceptor.AcceptAsync);
+        member.Listener?.Serve(ConnectionPurpose.Link, acceptor.AcceptAsync);
         if (detector is not null)
         {
             detector.Changed += CancelWhenFailed;
@@ -175,7 +174,7 @@ internal sealed partial class Job : IAsyncDisposable
     }
 
     /// <summary>Connects to a rank's listener for a stream of a group.</summary>
-    public Socket OpenLink(string group, int from, int toGlobalRank, TimeSpan timeout)
+    public PeerStream OpenLink(string group, int from, int toGlobalRank, TimeSpan timeout)
     {
         RankAddress address = Addresses[toGlobalRank];
         byte[] hello = LinkAcceptor.Hello(group, from);
@@ -185,10 +184,10 @@ internal sealed partial class Job : IAsyncDisposable
         try
         {
             CancelWhenGone();
-            Socket socket = AuthenticatedConnection.ConnectAsync(
+            PeerStream stream = AuthenticatedConnection.ConnectStreamAsync(
                 address.Host, address.Port, Options.Secret!, ConnectionPurpose.Link, hello, timeout, gone.Token).Block();
-            Recorder.Watch(Processes[toGlobalRank], socket);
-            return socket;
+            Recorder.Watch(Processes[toGlobalRank], stream.Socket);
+            return stream;
         }
         catch (Exception error) when (error is RendezvousException or OperationCanceledException)
         {
@@ -214,7 +213,7 @@ internal sealed partial class Job : IAsyncDisposable
     }
 
     /// <summary>Hands the connections that other ranks open for this group to <paramref name="adopt"/> from now on.</summary>
-    public void AcceptLinks(string group, Action<int, Socket> adopt) => acceptor.Serve(group, adopt);
+    public void AcceptLinks(string group, Action<int, PeerStream> adopt) => acceptor.Serve(group, adopt);
 
     /// <summary>Ends what was needed for joining. To be called once all ranks are connected: nobody can fail to join any more.</summary>
     public void AllJoined() => member.EndJoining();

@@ -1,6 +1,6 @@
 using System.Buffers.Binary;
-using System.Net.Sockets;
 using System.Text;
+using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives;
 
@@ -11,8 +11,8 @@ namespace Skein.Collectives;
 internal sealed class LinkAcceptor : IDisposable
 {
     private readonly object gate = new();
-    private readonly Dictionary<string, Action<int, Socket>> served = [];
-    private readonly List<(string Group, int From, Socket Socket)> early = [];
+    private readonly Dictionary<string, Action<int, PeerStream>> served = [];
+    private readonly List<(string Group, int From, PeerStream Stream)> early = [];
 
     public static byte[] Hello(string group, int from)
     {
@@ -22,11 +22,11 @@ internal sealed class LinkAcceptor : IDisposable
         return hello;
     }
 
-    public Task AcceptAsync(Socket socket, ReadOnlyMemory<byte> hello)
+    public Task AcceptAsync(PeerStream stream, ReadOnlyMemory<byte> hello)
     {
         if (hello.Length < 4)
         {
-            socket.Dispose();
+            stream.Dispose();
             return Task.CompletedTask;
         }
 
@@ -34,19 +34,19 @@ internal sealed class LinkAcceptor : IDisposable
         string group = Encoding.UTF8.GetString(hello.Span[4..]);
         lock (gate)
         {
-            if (served.TryGetValue(group, out Action<int, Socket>? adopt)) adopt(from, socket);
-            else early.Add((group, from, socket));
+            if (served.TryGetValue(group, out Action<int, PeerStream>? adopt)) adopt(from, stream);
+            else early.Add((group, from, stream));
         }
 
         return Task.CompletedTask;
     }
 
-    public void Serve(string group, Action<int, Socket> adopt)
+    public void Serve(string group, Action<int, PeerStream> adopt)
     {
         lock (gate)
         {
             served[group] = adopt;
-            foreach ((string _, int from, Socket socket) in early.Where(link => link.Group == group)) adopt(from, socket);
+            foreach ((string _, int from, PeerStream stream) in early.Where(link => link.Group == group)) adopt(from, stream);
             early.RemoveAll(link => link.Group == group);
         }
     }
@@ -55,7 +55,7 @@ internal sealed class LinkAcceptor : IDisposable
     {
         lock (gate)
         {
-            foreach ((_, _, Socket socket) in early) socket.Dispose();
+            foreach ((_, _, PeerStream stream) in early) stream.Dispose();
             early.Clear();
         }
     }

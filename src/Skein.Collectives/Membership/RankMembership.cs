@@ -2,7 +2,6 @@ using System.ComponentModel;
 using System.Diagnostics;
 using System.Globalization;
 using System.Net;
-using System.Net.Sockets;
 using Skein.Collectives.Transports.Mpi;
 
 namespace Skein.Collectives.Rendezvous;
@@ -13,7 +12,7 @@ namespace Skein.Collectives.Rendezvous;
 /// rank failures. Thread-safe.
 /// </summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class RankMembership : IAsyncDisposable
+public sealed partial class RankMembership : IAsyncDisposable
 {
     // For one attempt: where a rank listens may change, so that the store is asked before each.
     private static readonly TimeSpan LongestConnecting = TimeSpan.FromSeconds(10);
@@ -108,14 +107,14 @@ public sealed class RankMembership : IAsyncDisposable
 
     /// <summary>Registers <paramref name="handler"/> for incoming connections from other ranks with the given purpose.</summary>
     /// <param name="purpose">A <see cref="ConnectionPurpose"/>.</param>
-    /// <param name="handler">Gets the rank, the number of its process, and the socket, which it owns.</param>
-    public void Accept(byte purpose, Func<int, long, Socket, Task> handler) => Listener?.Register(purpose, (socket, hello) =>
+    /// <param name="handler">Gets the rank, the number of its process, and the stream, which it owns.</param>
+    public void Serve(byte purpose, Func<int, long, PeerStream, Task> handler) => Listener?.Serve(purpose, (stream, hello) =>
     {
         var reader = new FrameReader(hello.Span);
         (int rank, long number) = (reader.ReadInt32(), reader.ReadInt64());
         reader.End();
         return rank >= 0 && rank < Options.WorldSize && rank != Options.Rank
-            ? handler(rank, number, socket)
+            ? handler(rank, number, stream)
             : throw new InvalidDataException(
                 $"a connecting process claims to be rank {rank}, which is not a valid peer in a job of {Options.WorldSize} ranks");
     });
@@ -127,7 +126,7 @@ public sealed class RankMembership : IAsyncDisposable
     /// <param name="cancellationToken">Cancels the operation.</param>
     /// <returns>The connection, and the number of the process that it goes to; null when the rank has ended for good.</returns>
     /// <exception cref="RendezvousException">The rank was not reached in time.</exception>
-    public async Task<(Socket Socket, long Number)?> ConnectAsync(
+    public async Task<(PeerStream Stream, long Number)?> ConnectStreamAsync(
         int rank, byte purpose, TimeSpan timeout, CancellationToken cancellationToken = default)
     {
         byte[] hello = [.. BitConverter.GetBytes(Options.Rank), .. BitConverter.GetBytes(Number)];
@@ -139,10 +138,10 @@ public sealed class RankMembership : IAsyncDisposable
                 if (await Generation.FindAsync(
                     Store!, JobName, rank, rest > TimeSpan.Zero ? rest : TimeSpan.Zero, cancellationToken).ConfigureAwait(false)
                     is not (long number, RankAddress address)) return null;
-                Socket socket = await AuthenticatedConnection.ConnectAsync(
+                PeerStream stream = await AuthenticatedConnection.ConnectStreamAsync(
                     address.Host, address.Port, Options.Secret!, purpose, hello, rest < LongestConnecting ? rest : LongestConnecting,
                     cancellationToken).ConfigureAwait(false);
-                return (socket, number);
+                return (stream, number);
             }
             catch (Exception error) when (error is CollectiveTimeoutException or RendezvousException)
             {
@@ -204,7 +203,7 @@ public sealed class RankMembership : IAsyncDisposable
             error);
     }
 
-    /// <summary>Stops listening and disconnects from the rendezvous store. Sockets already passed to a handler stay open.</summary>
+    /// <summary>Stops listening and disconnects from the rendezvous store. Streams already passed to a handler stay open.</summary>
     public async ValueTask DisposeAsync()
     {
         await joining.CancelAsync().ConfigureAwait(false);

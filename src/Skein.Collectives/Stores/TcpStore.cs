@@ -1,5 +1,4 @@
 using System.Collections.Concurrent;
-using System.Net.Sockets;
 
 namespace Skein.Collectives.Rendezvous;
 
@@ -19,9 +18,9 @@ public sealed class TcpStore : Store
     private volatile Exception? lost;
     private int lastId;
 
-    private TcpStore(Socket socket, string address, TimeSpan answerTimeout)
+    private TcpStore(PeerStream stream, string address, TimeSpan answerTimeout)
     {
-        connection = new FrameConnection(socket, StoreReply.MaximumLength);
+        connection = new FrameConnection(stream, StoreReply.MaximumLength);
         this.address = address;
         this.answerTimeout = answerTimeout;
         receiving = Task.Run(ReceiveAsync);
@@ -41,9 +40,9 @@ public sealed class TcpStore : Store
         ArgumentException.ThrowIfNullOrEmpty(host);
         ArgumentNullException.ThrowIfNull(secret);
         CheckTimeout(timeout);
-        Socket socket = await AuthenticatedConnection.ConnectAsync(
+        PeerStream stream = await AuthenticatedConnection.ConnectStreamAsync(
             host, port, secret, ConnectionPurpose.Store, ReadOnlyMemory<byte>.Empty, timeout, cancellationToken).ConfigureAwait(false);
-        return new TcpStore(socket, AuthenticatedConnection.Name(host, port), timeout);
+        return new TcpStore(stream, AuthenticatedConnection.Name(host, port), timeout);
     }
 
     /// <inheritdoc/>

@@ -1,5 +1,4 @@
 using System.Net;
-using System.Net.Sockets;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
 
@@ -20,7 +19,7 @@ public sealed class TcpStoreServer : IAsyncDisposable
     {
         Listener = listener;
         this.logger = logger;
-        listener.Register(ConnectionPurpose.Store, ServeAsync);
+        listener.Serve(ConnectionPurpose.Store, ServeAsync);
     }
 
     /// <summary>The listening address, including the actual port if port 0 was requested.</summary>
@@ -60,9 +59,9 @@ public sealed class TcpStoreServer : IAsyncDisposable
         await store.DisposeAsync().ConfigureAwait(false);
     }
 
-    private async Task ServeAsync(Socket socket, ReadOnlyMemory<byte> hello)
+    private async Task ServeAsync(PeerStream stream, ReadOnlyMemory<byte> hello)
     {
-        await using var connection = new FrameConnection(socket, StoreRequest.MaximumLength);
+        await using var connection = new FrameConnection(stream, StoreRequest.MaximumLength);
         using var closed = new CancellationTokenSource();
         lock (connections)
         {

@@ -40,7 +40,8 @@ internal abstract class Transport(int rank, int worldSize) : IDisposable
 
     /// <summary>
     /// Sends as much of <paramref name="header"/> and then <paramref name="payload"/> as goes without waiting, and
-    /// returns the number of bytes that went. When it is less than both together, the next call continues there.
+    /// returns the number of bytes that went. When it is less than both together, the next call continues there, with
+    /// at least the remaining bytes and unchanged: an encrypting transport has already encrypted some of them.
     /// </summary>
     public abstract int TrySend(int peer, ReadOnlySpan<byte> header, ReadOnlySpan<byte> payload);
 
@@ -57,7 +58,7 @@ internal abstract class Transport(int rank, int worldSize) : IDisposable
 }
 
 /// <summary>A stream to <paramref name="peer"/> (its rank in the group) broke; the group turns it into the job's error.</summary>
-internal sealed class PeerUnreachable(int peer, string reason) : IOException(reason)
+internal sealed class PeerUnreachable(int peer, string reason, Exception? cause = null) : IOException(reason, cause)
 {
     public int Peer { get; } = peer;
 }

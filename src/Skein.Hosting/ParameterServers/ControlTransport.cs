@@ -24,7 +24,12 @@ internal sealed class ControlTransport(JobSecret secret, ILogger logger) : IConn
         public EndPoint EndPoint => listener.Endpoint;
 
         public async ValueTask<ConnectionContext?> AcceptAsync(CancellationToken cancellationToken = default) =>
-            await listener.AcceptAsync(cancellationToken).ConfigureAwait(false) is { } socket ? connections.Create(socket) : null;
+            await listener.AcceptStreamAsync(cancellationToken).ConfigureAwait(false) switch
+            {
+                null => null,
+                { IsEncrypted: true } stream => new StreamConnection(stream),
+                var stream => connections.Create(stream.Socket),
+            };
 
         public ValueTask UnbindAsync(CancellationToken cancellationToken = default) => listener.DisposeAsync();
 

@@ -1,5 +1,4 @@
 using System.Diagnostics;
-using System.Net.Sockets;
 using System.Text;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
@@ -58,11 +57,11 @@ internal sealed class ShardChannel(
             try
             {
                 var hello = new PeerHello(coordinator.Id, shard.Generation, coordinator.Token);
-                Socket socket = AuthenticatedConnection.ConnectAsync(
+                PeerStream connection = AuthenticatedConnection.ConnectStreamAsync(
                     shard.Primary.Host, shard.Primary.DataPort, secret, ConnectionPurpose.Data, hello.ToBytes(), Attempt)
                     .Block();
                 generation = shard.Generation;
-                stream = new DataConnection(socket, line) { Waiting = CheckWait };
+                stream = new DataConnection(connection, line) { Waiting = CheckWait };
                 byte[] bytes = layout.ToBytes();
                 Request(new MessageHeader { Kind = MessageKind.Open, PayloadBytes = bytes.Length }, bytes);
                 Opened = Receive(MessageKind.Opened);

@@ -1,4 +1,3 @@
-using System.Net.Sockets;
 using Grpc.Core;
 using Grpc.Net.Client;
 using Skein.Collectives;
@@ -22,11 +21,9 @@ internal static class ControlChannel
             KeepAlivePingDelay = PingDelay,
             KeepAlivePingTimeout = PingTimeout,
             KeepAlivePingPolicy = HttpKeepAlivePingPolicy.WithActiveRequests,
-            ConnectCallback = async (_, cancellationToken) => new NetworkStream(
-                await AuthenticatedConnection.ConnectAsync(
-                    host, port, secret, ConnectionPurpose.Control, ReadOnlyMemory<byte>.Empty, timeout,
-                    cancellationToken).ConfigureAwait(false),
-                ownsSocket: true),
+            ConnectCallback = async (_, cancellationToken) => await AuthenticatedConnection.ConnectStreamAsync(
+                host, port, secret, ConnectionPurpose.Control, ReadOnlyMemory<byte>.Empty, timeout,
+                cancellationToken).ConfigureAwait(false),
         };
         return GrpcChannel.ForAddress($"http://{AuthenticatedConnection.Name(host, port)}", new GrpcChannelOptions
         {

@@ -1,6 +1,5 @@
 using System.ComponentModel;
 using System.Net;
-using System.Net.Sockets;
 using System.Threading.Channels;
 using Microsoft.Extensions.Logging;
 using Skein.Collectives.Rendezvous;
@@ -12,17 +11,17 @@ namespace Skein.ParameterServer.Control;
 /// bounded resources and do not delay others. Thread-safe.
 /// </summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class ControlListener : IAsyncDisposable
+public sealed partial class ControlListener : IAsyncDisposable
 {
     private readonly AuthenticatedListener listener;
-    private readonly Channel<Socket> accepted = Channel.CreateUnbounded<Socket>();
+    private readonly Channel<PeerStream> accepted = Channel.CreateUnbounded<PeerStream>();
 
     private ControlListener(AuthenticatedListener listener)
     {
         this.listener = listener;
-        listener.Register(ConnectionPurpose.Control, (socket, _) =>
+        listener.Serve(ConnectionPurpose.Control, (stream, _) =>
         {
-            if (!accepted.Writer.TryWrite(socket)) socket.Dispose();
+            if (!accepted.Writer.TryWrite(stream)) stream.Dispose();
             return Task.CompletedTask;
         });
     }
@@ -38,9 +37,9 @@ public sealed class ControlListener : IAsyncDisposable
     /// <summary>
     /// Waits for the next authenticated connection, which the caller must dispose. Returns null once the listener is disposed.
     /// </summary>
-    public async ValueTask<Socket?> AcceptAsync(CancellationToken cancellationToken = default) =>
-        await accepted.Reader.WaitToReadAsync(cancellationToken).ConfigureAwait(false) && accepted.Reader.TryRead(out Socket? socket)
-            ? socket
+    public async ValueTask<PeerStream?> AcceptStreamAsync(CancellationToken cancellationToken = default) =>
+        await accepted.Reader.WaitToReadAsync(cancellationToken).ConfigureAwait(false) && accepted.Reader.TryRead(out PeerStream? stream)
+            ? stream
             : null;
 
     /// <summary>Stops listening and closes connections that have not been accepted.</summary>
@@ -48,6 +47,6 @@ public sealed class ControlListener : IAsyncDisposable
     {
         await listener.DisposeAsync().ConfigureAwait(false);
         accepted.Writer.TryComplete();
-        while (accepted.Reader.TryRead(out Socket? socket)) socket.Dispose();
+        while (accepted.Reader.TryRead(out PeerStream? stream)) stream.Dispose();
     }
 }

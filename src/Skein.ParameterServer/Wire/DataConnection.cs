@@ -3,27 +3,29 @@ using System.Net;
 using System.Net.Sockets;
 using System.Runtime.InteropServices;
 using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
 
 namespace Skein.ParameterServer.Wire;
 
 /// <summary>
-/// One side of a stream of messages. Large pieces go between user memory and the socket with no copy but the kernel's;
-/// small ones are gathered. One thread at a time writes and one reads; they may be two.
+/// One side of a stream of messages. Large pieces go between user memory and the socket with no copy but the kernel's
+/// and the cipher's; small ones are gathered. One thread at a time writes and one reads; they may be two.
 /// </summary>
 internal sealed class DataConnection : IDisposable
 {
     private const int GatherBytes = 64 * 1024;
     private const int SliceMicroseconds = 50_000;
 
-    private readonly Socket socket;
+    private readonly PeerStream stream;
     private readonly byte[] gathered = new byte[GatherBytes];
     private int pending;
 
     /// <param name="connection">Authenticated, and owned from now on.</param>
     /// <param name="line">The slower line by which bytes leave; null where none is emulated.</param>
-    public DataConnection(Socket connection, EmulatedLink? line = null)
+    public DataConnection(PeerStream connection, EmulatedLink? line = null)
     {
-        socket = line?.Carry(connection) ?? connection;
+        stream = line?.Carry(connection) ?? connection;
+        Socket socket = stream.Socket;
         socket.Blocking = false;
         IsLocal = socket.LocalEndPoint is IPEndPoint own && socket.RemoteEndPoint is IPEndPoint other && own.Address.Equals(other.Address);
     }
@@ -92,15 +94,14 @@ internal sealed class DataConnection : IDisposable
         long moved = Stopwatch.GetTimestamp();
         while (!destination.IsEmpty)
         {
-            int received = socket.Receive(destination, SocketFlags.None, out SocketError error);
-            if (error == SocketError.WouldBlock || error == SocketError.Interrupted)
+            int received = stream.TryRead(destination);
+            if (received == 0)
             {
                 Wait(SelectMode.SelectRead, moved);
                 continue;
             }
 
-            if (error != SocketError.Success) throw Lost(error);
-            if (received == 0) throw new IOException("the connection was closed by the other side");
+            if (received < 0) throw new IOException("the connection was closed by the other side");
             BytesReceived += received;
             destination = destination[received..];
             moved = Stopwatch.GetTimestamp();
@@ -108,33 +109,20 @@ internal sealed class DataConnection : IDisposable
     }
 
     /// <summary>Closes the stream, which ends the waits of both threads with an <see cref="IOException"/>.</summary>
-    public void Dispose()
-    {
-        try
-        {
-            socket.Shutdown(SocketShutdown.Both);
-        }
-        catch (Exception error) when (error is SocketException or ObjectDisposedException)
-        {
-            // The other side closed first.
-        }
-
-        socket.Dispose();
-    }
+    public void Dispose() => stream.Dispose();
 
     private void Send(ReadOnlySpan<byte> bytes)
     {
         long moved = Stopwatch.GetTimestamp();
         while (!bytes.IsEmpty)
         {
-            int sent = socket.Send(bytes, SocketFlags.None, out SocketError error);
-            if (error == SocketError.WouldBlock || error == SocketError.Interrupted)
+            int sent = stream.TryWrite(bytes);
+            if (sent == 0)
             {
                 Wait(SelectMode.SelectWrite, moved);
                 continue;
             }
 
-            if (error != SocketError.Success) throw Lost(error);
             BytesSent += sent;
             bytes = bytes[sent..];
             moved = Stopwatch.GetTimestamp();
@@ -143,8 +131,6 @@ internal sealed class DataConnection : IDisposable
 
     private void Wait(SelectMode mode, long moved)
     {
-        if (!socket.Poll(SliceMicroseconds, mode)) Waiting?.Invoke(Stopwatch.GetElapsedTime(moved));
+        if (!stream.Poll(SliceMicroseconds, mode)) Waiting?.Invoke(Stopwatch.GetElapsedTime(moved));
     }
-
-    private static IOException Lost(SocketError error) => new($"the connection was lost: {new SocketException((int)error).Message}");
 }

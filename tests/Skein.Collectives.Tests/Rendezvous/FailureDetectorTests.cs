@@ -184,7 +184,8 @@ public sealed class FailureDetectorTests : IAsyncLifetime
     public async Task A_connection_dropped_after_its_handshake_is_made_again()
     {
         await using var hub = new FailureDetectorHub(2, _ => { });
-        using Impostor overloaded = Impostor.StartOverloaded(secret, dropped: 2, hub.ServeAsync);
+        using Impostor overloaded =
+            Impostor.StartOverloaded(secret, dropped: 2, (socket, hello) => hub.ServeAsync(new PeerStream(socket), hello));
         await using FailureDetector rank = await FailureDetector.ConnectAsync("127.0.0.1", overloaded.Port, 1, 2, secret, Patience);
         await rank.LeaveAsync(Patience);
         Assert.Null(rank.Failure);
@@ -205,9 +206,9 @@ public sealed class FailureDetectorTests : IAsyncLifetime
     public async Task A_rank_that_talks_nonsense_is_lost()
     {
         FailureDetector[] ranks = await StartAsync(2, except: 1);
-        using var socket = await AuthenticatedConnection.ConnectAsync(
+        using PeerStream stream = await AuthenticatedConnection.ConnectStreamAsync(
             "127.0.0.1", listener.Endpoint.Port, secret, ConnectionPurpose.Lifeline, FailureDetectorHub.Hello(1, 2), Patience);
-        await socket.SendAsync(new byte[] { 0xFF, 0xFF, 0xFF, 0x7F });
+        await stream.WriteAsync(new byte[] { 0xFF, 0xFF, 0xFF, 0x7F });
         await UntilAsync(ranks[0], () => ranks[0].Failure is not null);
         Assert.Contains("rank 1 was lost: it sent a malformed message", ranks[0].Failure!.Message);
     }
@@ -240,7 +241,7 @@ public sealed class FailureDetectorTests : IAsyncLifetime
     private async Task<FrameConnection> ConnectByHandAsync()
     {
         var connection = new FrameConnection(
-            await AuthenticatedConnection.ConnectAsync(
+            await AuthenticatedConnection.ConnectStreamAsync(
                 "127.0.0.1", listener.Endpoint.Port, secret, ConnectionPurpose.Lifeline, FailureDetectorHub.Hello(1, 2), Patience),
             FailureDetectorMessage.MaximumLength);
         Assert.IsType<FailureDetectorMessage.Welcome>(FailureDetectorMessage.Decode((await connection.ReceiveAsync())!, 2));

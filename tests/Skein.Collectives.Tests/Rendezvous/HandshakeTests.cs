@@ -39,20 +39,21 @@ public sealed class HandshakeTests : IAsyncLifetime
     {
         var hello = new byte[1024];
         new Random(1).NextBytes(hello);
-        var arrived = new TaskCompletionSource<(Socket, byte[])>();
-        listener.Register(7, (socket, its) =>
+        var arrived = new TaskCompletionSource<(PeerStream, byte[])>();
+        listener.Serve(7, (socket, its) =>
         {
             arrived.SetResult((socket, its.ToArray()));
             return Task.CompletedTask;
         });
-        using Socket client = await AuthenticatedConnection.ConnectAsync("127.0.0.1", listener.Endpoint.Port, secret, 7, hello, Patience);
-        (Socket server, byte[] received) = await arrived.Task.WaitAsync(Patience);
+        using PeerStream client =
+            await AuthenticatedConnection.ConnectStreamAsync("127.0.0.1", listener.Endpoint.Port, secret, 7, hello, Patience);
+        (PeerStream server, byte[] received) = await arrived.Task.WaitAsync(Patience);
         using (server)
         {
             Assert.Equal(hello, received);
-            Assert.True(client.NoDelay && server.NoDelay);
-            await server.SendAsync("after"u8.ToArray());
-            Assert.Equal("after"u8.ToArray(), await Sockets.ReadAsync(client, 5));
+            Assert.True(client.Socket.NoDelay && server.Socket.NoDelay);
+            await server.WriteAsync("after"u8.ToArray());
+            Assert.Equal("after"u8.ToArray(), await Sockets.ReadAsync(client.Socket, 5));
         }
     }
 
@@ -63,7 +64,7 @@ public sealed class HandshakeTests : IAsyncLifetime
         for (int i = 0; i < 3; i++)
         {
             var error = await Assert.ThrowsAsync<JobAuthenticationException>(
-                () => AuthenticatedConnection.ConnectAsync("127.0.0.1", listener.Endpoint.Port, wrong, Purpose, default, Patience));
+                () => AuthenticatedConnection.ConnectStreamAsync("127.0.0.1", listener.Endpoint.Port, wrong, Purpose, default, Patience));
             Assert.Contains($"127.0.0.1:{listener.Endpoint.Port}", error.Message);
             Assert.Contains("refused: the secret differs; set the same SKEIN_JOB_SECRET", error.Message);
         }
@@ -90,7 +91,7 @@ public sealed class HandshakeTests : IAsyncLifetime
                 await Sockets.IsClosedByPeerAsync(socket);
             });
             var error = await Assert.ThrowsAsync<JobAuthenticationException>(
-                () => AuthenticatedConnection.ConnectAsync("127.0.0.1", impostor.Port, secret, Purpose, new byte[9], Patience));
+                () => AuthenticatedConnection.ConnectStreamAsync("127.0.0.1", impostor.Port, secret, Purpose, new byte[9], Patience));
             Assert.Contains("does not know the job's secret", error.Message);
         }
     }
@@ -175,7 +176,8 @@ public sealed class HandshakeTests : IAsyncLifetime
         Assert.True(await Sockets.IsClosedByPeerAsync(member));
         Assert.Contains("1025 bytes", Assert.Single(await log.WarningsAsync(1)));
         await Assert.ThrowsAnyAsync<ArgumentException>(
-            () => AuthenticatedConnection.ConnectAsync("127.0.0.1", listener.Endpoint.Port, secret, Purpose, new byte[1025], Patience));
+            () => AuthenticatedConnection.ConnectStreamAsync(
+                "127.0.0.1", listener.Endpoint.Port, secret, Purpose, new byte[1025], Patience));
     }
 
     [Fact]
@@ -239,7 +241,7 @@ public sealed class HandshakeTests : IAsyncLifetime
             }
 
             Assert.InRange(sent, 0, 64 << 20);
-            using Socket member = await ConnectAsync(listener);
+            using PeerStream member = await ConnectAsync(listener);
         }
 
         Assert.InRange(GC.GetTotalAllocatedBytes(precise: true) - allocated, 0, 5_000_000);
@@ -256,7 +258,7 @@ public sealed class HandshakeTests : IAsyncLifetime
             await Sockets.IsClosedByPeerAsync(socket);
         });
         var error = await Assert.ThrowsAsync<RendezvousException>(
-            () => AuthenticatedConnection.ConnectAsync("127.0.0.1", impostor.Port, secret, Purpose, default, Patience));
+            () => AuthenticatedConnection.ConnectStreamAsync("127.0.0.1", impostor.Port, secret, Purpose, default, Patience));
         Assert.Contains($"another program listens at 127.0.0.1:{impostor.Port}", error.Message);
     }
 
@@ -266,7 +268,8 @@ public sealed class HandshakeTests : IAsyncLifetime
         using Impostor impostor = Impostor.Start(Sockets.IsClosedByPeerAsync);
         var error = await Assert.ThrowsAsync<RendezvousException>(
             () =>
-                AuthenticatedConnection.ConnectAsync("127.0.0.1", impostor.Port, secret, Purpose, default, TimeSpan.FromMilliseconds(300)));
+                AuthenticatedConnection.ConnectStreamAsync(
+                    "127.0.0.1", impostor.Port, secret, Purpose, default, TimeSpan.FromMilliseconds(300)));
         Assert.Contains("did not finish the handshake", error.Message);
     }
 
@@ -278,7 +281,7 @@ public sealed class HandshakeTests : IAsyncLifetime
         var limit = TimeSpan.FromMilliseconds(300);
         int port = listener.Endpoint.Port;
         await listener.DisposeAsync();
-        var error = await Assert.ThrowsAsync<RendezvousException>(() => AuthenticatedConnection.ConnectAsync(
+        var error = await Assert.ThrowsAsync<RendezvousException>(() => AuthenticatedConnection.ConnectStreamAsync(
             "127.0.0.1", port, secret, purpose, default, TimeSpan.FromHours(1), limit, CancellationToken.None).WaitAsync(Patience));
         Assert.StartsWith($"could not reach 127.0.0.1:{port} within 0.3 s", error.Message, StringComparison.Ordinal);
         Assert.Contains(
@@ -290,7 +293,7 @@ public sealed class HandshakeTests : IAsyncLifetime
     {
         // It serves no purpose but its own, so that whoever connects tries again.
         var limit = TimeSpan.FromMilliseconds(100);
-        var error = await Assert.ThrowsAsync<RendezvousException>(() => AuthenticatedConnection.ConnectAsync(
+        var error = await Assert.ThrowsAsync<RendezvousException>(() => AuthenticatedConnection.ConnectStreamAsync(
             "127.0.0.1", listener.Endpoint.Port, secret, ConnectionPurpose.Link, default, 10 * limit, limit, CancellationToken.None)
             .WaitAsync(Patience));
         Assert.StartsWith($"could not reach 127.0.0.1:{listener.Endpoint.Port} within 1 s", error.Message, StringComparison.Ordinal);
@@ -299,7 +302,7 @@ public sealed class HandshakeTests : IAsyncLifetime
     [Fact]
     public async Task A_purpose_that_is_never_served_is_given_up_after_the_timeout()
     {
-        var error = await Assert.ThrowsAsync<RendezvousException>(() => AuthenticatedConnection.ConnectAsync(
+        var error = await Assert.ThrowsAsync<RendezvousException>(() => AuthenticatedConnection.ConnectStreamAsync(
             "127.0.0.1", listener.Endpoint.Port, secret, 99, default, TimeSpan.FromMilliseconds(300)));
         Assert.Contains("purpose 99", error.Message);
     }
@@ -308,7 +311,7 @@ public sealed class HandshakeTests : IAsyncLifetime
     public async Task Connecting_can_be_cancelled()
     {
         using var cancel = new CancellationTokenSource();
-        Task<Socket> connecting = AuthenticatedConnection.ConnectAsync(
+        Task<PeerStream> connecting = AuthenticatedConnection.ConnectStreamAsync(
             "127.0.0.1", listener.Endpoint.Port, secret, 99, default, TimeSpan.FromHours(1), cancel.Token);
         await cancel.CancelAsync();
         await Assert.ThrowsAnyAsync<OperationCanceledException>(() => connecting.WaitAsync(Patience));
@@ -317,7 +320,7 @@ public sealed class HandshakeTests : IAsyncLifetime
     private AuthenticatedListener Listen(TimeSpan handshakeTimeout)
     {
         var started = AuthenticatedListener.Start(new IPEndPoint(IPAddress.Loopback, 0), secret, log, handshakeTimeout);
-        started.Register(Purpose, (socket, _) =>
+        started.Serve(Purpose, (socket, _) =>
         {
             Interlocked.Increment(ref handled);
             socket.Dispose();
@@ -326,8 +329,8 @@ public sealed class HandshakeTests : IAsyncLifetime
         return started;
     }
 
-    private Task<Socket> ConnectAsync(AuthenticatedListener to) =>
-        AuthenticatedConnection.ConnectAsync("127.0.0.1", to.Endpoint.Port, secret, Purpose, default, Patience);
+    private Task<PeerStream> ConnectAsync(AuthenticatedListener to) =>
+        AuthenticatedConnection.ConnectStreamAsync("127.0.0.1", to.Endpoint.Port, secret, Purpose, default, Patience);
 
     private static async Task AssertRefusedAsync(Socket stranger, byte[] proof)
     {

@@ -114,11 +114,11 @@ public sealed class TcpStoreTests : StoreContract
     [InlineData(new byte[] { 18, 0, 0, 0, 2, 0, 0, 0, 0, 1, 0, 0, 0, 65, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0x7F })]
     public async Task A_malformed_request_costs_its_client_the_connection_and_nobody_else(byte[] request)
     {
-        using Socket socket = await AuthenticatedConnection.ConnectAsync(
+        using PeerStream stream = await AuthenticatedConnection.ConnectStreamAsync(
             "127.0.0.1", server.Endpoint.Port, secret, ConnectionPurpose.Store, default, Patience);
         long before = GC.GetTotalAllocatedBytes(precise: true);
-        await socket.SendAsync(request);
-        Assert.True(await Sockets.IsClosedByPeerAsync(socket));
+        await stream.WriteAsync(request);
+        Assert.True(await Sockets.IsClosedByPeerAsync(stream.Socket));
 
         // Other tests run beside this one; 2 GiB would stand out.
         Assert.InRange(GC.GetTotalAllocatedBytes(precise: true) - before, 0, 1_000_000_000);

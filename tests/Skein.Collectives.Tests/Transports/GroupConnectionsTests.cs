@@ -33,8 +33,8 @@ public sealed class GroupConnectionsTests
         sender.Send([1]);
         await greeting;
         Assert.True(IsWatched());
-        using var transport = new TcpTransport(0, [true, true], (_, _) => sender);
-        transport.Adopt(1, receiver);
+        using var transport = new TcpTransport(0, [true, true], (_, _) => new PeerStream(sender));
+        transport.Adopt(1, new PeerStream(receiver));
         Assert.False(IsWatched());
 
         bool IsWatched() => new DirectoryInfo("/proc/self/fd").EnumerateFiles()

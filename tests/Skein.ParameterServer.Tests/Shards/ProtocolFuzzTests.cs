@@ -1,6 +1,7 @@
 using System.Net;
 using System.Net.Sockets;
 using System.Runtime.InteropServices;
+using Skein.Collectives.Rendezvous;
 using Skein.ParameterServer.Shards;
 using Skein.ParameterServer.Wire;
 using Skein.TestKit;
@@ -120,7 +121,7 @@ public sealed class ProtocolFuzzTests : IDisposable
     {
         var peer = new Socket(AddressFamily.InterNetwork, SocketType.Stream, ProtocolType.Tcp);
         peer.Connect(listener.LocalEndpoint);
-        stream = new DataConnection(listener.AcceptSocket());
+        stream = new DataConnection(new PeerStream(listener.AcceptSocket()));
         if (sent is null) return peer;
         peer.Send(sent);
         EndSending(peer);

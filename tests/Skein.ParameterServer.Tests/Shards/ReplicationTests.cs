@@ -18,8 +18,9 @@ public sealed class ReplicationTests
         float[] undisturbed = await TrainAsync(lose: null);
         Assert.Equal(undisturbed, await TrainAsync(lose: 0));
         Assert.Equal(undisturbed, await TrainAsync(lose: 3)); // shard 1's backup: its primary goes on alone
+        if (consistency == "bsp") Assert.Equal(undisturbed, await TrainAsync(lose: 0, encrypts: true));
 
-        async Task<float[]> TrainAsync(int? lose)
+        async Task<float[]> TrainAsync(int? lose, bool encrypts = false)
         {
             var settings = new JobSettings
             {
@@ -28,7 +29,7 @@ public sealed class ReplicationTests
                 Consistency = consistency,
                 Optimizer = ServerOptimizerOptions.Parse(optimizer),
             };
-            await using ServerJob job = await ServerJob.StartAsync(settings, replicas: 2);
+            await using ServerJob job = await ServerJob.StartAsync(settings, replicas: 2, encrypts);
             JobWorker worker = await job.WorkerAsync(0, initial);
             worker.Pull(0);
             for (int clock = 0; clock < 12; clock++)

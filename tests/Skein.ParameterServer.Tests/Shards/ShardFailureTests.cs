@@ -1,4 +1,3 @@
-using System.Net.Sockets;
 using System.Text;
 using Grpc.Core;
 using Grpc.Net.Client;
@@ -74,7 +73,7 @@ public sealed class ShardFailureTests
         await using ServerJob job = await ServerJob.StartAsync(new JobSettings { Servers = 1, Workers = 1, Consistency = "async" });
         JobWorker worker = await job.WorkerAsync(0, [1f]);
         ServerView server = worker.Coordinator.View.Shards[0].Primary;
-        await Assert.ThrowsAsync<JobAuthenticationException>(() => AuthenticatedConnection.ConnectAsync(
+        await Assert.ThrowsAsync<JobAuthenticationException>(() => AuthenticatedConnection.ConnectStreamAsync(
             server.Host, server.DataPort, JobSecret.Generate(), ConnectionPurpose.Data,
             new PeerHello(0, 0, worker.Coordinator.Token).ToBytes(), TimeSpan.FromSeconds(5)));
         await Assert.ThrowsAsync<JobAuthenticationException>(() => CoordinatorClient.JoinAsync(
@@ -229,10 +228,10 @@ public sealed class ShardFailureTests
         public static async Task<RawWorker> ConnectAsync(ServerJob job, JobWorker like, long generation, Guid? token = null)
         {
             ServerView server = like.Coordinator.View.Shards[0].Primary;
-            Socket socket = await AuthenticatedConnection.ConnectAsync(
+            PeerStream connection = await AuthenticatedConnection.ConnectStreamAsync(
                 server.Host, server.DataPort, job.Secret, ConnectionPurpose.Data,
                 new PeerHello(0, generation, token ?? like.Coordinator.Token).ToBytes(), ServerJob.Limit);
-            var raw = new RawWorker(new DataConnection(socket));
+            var raw = new RawWorker(new DataConnection(connection));
             byte[] layout = new ShardLayout(like.Client.Placement.On(0), like.Client.Tables).ToBytes();
             raw.Send(new MessageHeader { Kind = MessageKind.Open, PayloadBytes = layout.Length }, layout);
             if (generation >= 0 && token is null) Assert.Equal(MessageKind.Opened, stream(raw).ReadHeader().Kind);

@@ -1,5 +1,4 @@
 using System.Net;
-using System.Net.Sockets;
 using System.Runtime.InteropServices;
 using Skein.Collectives.Rendezvous;
 using Skein.Hosting.ParameterServers;
@@ -30,7 +29,7 @@ public sealed class StalledTransferTests
             Timeout = ServerJob.Limit,
         }, secret);
         await using var listener = AuthenticatedListener.Start(new IPEndPoint(IPAddress.Loopback, 0), secret);
-        listener.Register(ConnectionPurpose.Data, (socket, _) => Task.Run(() => Serve(socket, pulling)));
+        listener.Serve(ConnectionPurpose.Data, (connection, _) => Task.Run(() => Serve(connection, pulling)));
         await using CoordinatorClient server = await JoinAsync(new ServerRegistration("127.0.0.1", listener.Endpoint.Port, 1));
         await using CoordinatorClient worker = await JoinAsync(new WorkerRegistration(0));
         // The worker gives it ten seconds more than that.
@@ -59,9 +58,9 @@ public sealed class StalledTransferTests
         }
     }
 
-    private static void Serve(Socket socket, bool pulling)
+    private static void Serve(PeerStream connection, bool pulling)
     {
-        var stream = new DataConnection(socket);
+        var stream = new DataConnection(connection);
         MessageHeader open = stream.ReadHeader();
         stream.Read(new byte[open.PayloadBytes]);
         Answer(new MessageHeader { Kind = MessageKind.Opened, Flags = MessageFlags.Initialized }, 0);

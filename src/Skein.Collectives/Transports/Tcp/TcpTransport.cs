@@ -1,6 +1,6 @@
-using System.Net.Sockets;
 using System.Runtime.InteropServices;
 using Skein.Collectives.Chaos;
+using Skein.Collectives.Rendezvous;
 using Skein.Collectives.Transports.SharedMemory;
 
 namespace Skein.Collectives.Transports.Tcp;
@@ -8,11 +8,12 @@ namespace Skein.Collectives.Transports.Tcp;
 /// <summary>
 /// Streams over TCP: one authenticated connection per direction of a pair, opened by the sender when it first sends.
 /// Bytes go between user memory and the socket with no copy but the kernel's; a header and its payload go in one call.
+/// An encrypted connection adds the cipher's pass, on the calling thread.
 /// </summary>
 /// <param name="rank">This process's rank in the group.</param>
 /// <param name="isLocal">For each rank whether it is on this host.</param>
 /// <param name="open">Connects to a rank of the group.</param>
-internal sealed unsafe partial class TcpTransport(int rank, bool[] isLocal, Func<int, TimeSpan, Socket> open)
+internal sealed unsafe partial class TcpTransport(int rank, bool[] isLocal, Func<int, TimeSpan, PeerStream> open)
     : Transport(rank, isLocal.Length)
 {
     private const short Readable = 1;
@@ -50,19 +51,21 @@ internal sealed unsafe partial class TcpTransport(int rank, bool[] isLocal, Func
     }
 
     /// <summary>Takes over the connection that <paramref name="peer"/> has opened to send on. May come from any thread.</summary>
-    public void Adopt(int peer, Socket socket)
+    public void Adopt(int peer, PeerStream stream)
     {
         lock (gate)
         {
-            if (disposed || peer < 0 || peer >= WorldSize || incoming[peer] is not null) socket.Dispose();
-            else Volatile.Write(ref incoming[peer], new Connection(socket));
+            if (disposed || peer < 0 || peer >= WorldSize || incoming[peer] is not null) stream.Dispose();
+            else Volatile.Write(ref incoming[peer], new Connection(stream));
         }
     }
 
     public override int TrySend(int peer, ReadOnlySpan<byte> header, ReadOnlySpan<byte> payload)
     {
         if (Faults.IsCutOff) return 0;
-        int descriptor = outgoing[peer]!.Descriptor;
+        Connection connection = outgoing[peer]!;
+        if (connection.Encrypted is { } encrypted) return TrySend(peer, encrypted, header, payload);
+        int descriptor = connection.Descriptor;
         fixed (byte* first = header, second = payload)
         {
             var parts = new Parts(first, header.Length, second, payload.Length);
@@ -75,7 +78,9 @@ internal sealed unsafe partial class TcpTransport(int rank, bool[] isLocal, Func
 
     public override int TryReceive(int peer, Span<byte> header, Span<byte> payload)
     {
-        if (Faults.IsCutOff || Volatile.Read(ref incoming[peer]) is not { Descriptor: var descriptor }) return 0;
+        if (Faults.IsCutOff || Volatile.Read(ref incoming[peer]) is not { } connection) return 0;
+        if (connection.Encrypted is { } encrypted) return TryReceive(peer, encrypted, header.IsEmpty ? payload : header);
+        int descriptor = connection.Descriptor;
         fixed (byte* first = header, second = payload)
         {
             var parts = new Parts(first, header.Length, second, payload.Length);
@@ -83,7 +88,7 @@ internal sealed unsafe partial class TcpTransport(int rank, bool[] isLocal, Func
                 ? recv(descriptor, second, payload.Length, 0)
                 : readv(descriptor, &parts, payload.IsEmpty ? 1 : 2);
             if (received > 0) return (int)received;
-            if (received == 0) throw Lost(peer, "the connection was closed by the other side");
+            if (received == 0) throw Closed(peer);
             return Nothing(peer, "receive from");
         }
     }
@@ -101,7 +106,9 @@ internal sealed unsafe partial class TcpTransport(int rank, bool[] isLocal, Func
         foreach (int peer in sendPeers) entries[count++] = new PollEntry(outgoing[peer]!.Descriptor, Writable);
         foreach (int peer in receivePeers)
         {
-            if (Volatile.Read(ref incoming[peer]) is { } connection) entries[count++] = new PollEntry(connection.Descriptor, Readable);
+            Connection? connection = Volatile.Read(ref incoming[peer]);
+            if (connection is { Encrypted.HasBuffered: true }) return;
+            if (connection is not null) entries[count++] = new PollEntry(connection.Descriptor, Readable);
             // A peer that has not connected yet cannot be polled; look again soon.
             else milliseconds = Math.Min(milliseconds, 1);
         }
@@ -114,32 +121,61 @@ internal sealed unsafe partial class TcpTransport(int rank, bool[] isLocal, Func
         lock (gate)
         {
             disposed = true;
-            foreach (Connection? connection in outgoing) connection?.Socket.Dispose();
-            foreach (Connection? connection in incoming) connection?.Socket.Dispose();
+            foreach (Connection? connection in outgoing) connection?.Stream.Dispose();
+            foreach (Connection? connection in incoming) connection?.Stream.Dispose();
         }
+    }
+
+    private static int TrySend(int peer, EncryptedStream stream, ReadOnlySpan<byte> header, ReadOnlySpan<byte> payload)
+    {
+        try
+        {
+            return stream.TryWrite(header, payload);
+        }
+        catch (Exception error) when (error is IOException or ObjectDisposedException)
+        {
+            throw new PeerUnreachable(peer, error.Message, error);
+        }
+    }
+
+    private static int TryReceive(int peer, EncryptedStream stream, Span<byte> buffer)
+    {
+        int received;
+        try
+        {
+            received = stream.TryRead(buffer);
+        }
+        catch (Exception error) when (error is IOException or ObjectDisposedException)
+        {
+            throw new PeerUnreachable(peer, error.Message, error);
+        }
+
+        return received >= 0 ? received : throw Closed(peer);
     }
 
     private static int Nothing(int peer, string what)
     {
         int error = Marshal.GetLastPInvokeError();
         if (error is TryAgain or TryAgainMac or Interrupted) return 0;
-        throw Lost(peer, $"cannot {what} it: {Marshal.GetPInvokeErrorMessage(error)}");
+        throw new PeerUnreachable(peer, $"cannot {what} it: {Marshal.GetPInvokeErrorMessage(error)}");
     }
 
-    private static PeerUnreachable Lost(int peer, string reason) => new(peer, reason);
+    private static PeerUnreachable Closed(int peer) => new(peer, "the connection was closed by the other side");
 
-    /// <summary>A socket that never blocks, and the descriptor under it.</summary>
+    /// <summary>A stream that never blocks, and the descriptor under it.</summary>
     private sealed class Connection
     {
-        public Connection(Socket socket)
+        public Connection(PeerStream stream)
         {
-            socket.Blocking = false;
-            Socket = socket;
-            Descriptor = (int)socket.Handle;
+            stream.Socket.Blocking = false;
+            Stream = stream;
+            Descriptor = (int)stream.Socket.Handle;
             RuntimePolling.Leave(Descriptor);
         }
 
-        public Socket Socket { get; }
+        public PeerStream Stream { get; }
+
+        public EncryptedStream? Encrypted => Stream as EncryptedStream;
 
         public int Descriptor { get; }
     }

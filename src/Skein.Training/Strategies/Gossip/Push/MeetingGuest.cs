@@ -1,4 +1,3 @@
-using System.Net.Sockets;
 using System.Text;
 using System.Threading.Channels;
 using Skein.Collectives;
@@ -15,18 +14,18 @@ internal sealed class MeetingGuest : Meeting
     private readonly Channel<(long Round, byte[] Content)> answers = Channel.CreateUnbounded<(long, byte[])>();
     private readonly Task receiving;
 
-    private MeetingGuest(PushNetwork network, int maximumLength, Socket socket)
+    private MeetingGuest(PushNetwork network, int maximumLength, PeerStream stream)
         : base(network, maximumLength)
     {
-        host = new FrameConnection(socket, MaximumLength);
+        host = new FrameConnection(stream, MaximumLength);
         receiving = Task.Run(ReceiveAsync);
     }
 
     /// <summary>Waits until rank 0 is there.</summary>
     public static async Task<MeetingGuest> JoinAsync(PushNetwork network, int maximumLength, CancellationToken cancellationToken)
     {
-        (Socket socket, _) = await network.ConnectAsync(0, ConnectionPurpose.Lifeline, cancellationToken).ConfigureAwait(false);
-        return new MeetingGuest(network, maximumLength, socket);
+        (PeerStream stream, _) = await network.ConnectAsync(0, ConnectionPurpose.Lifeline, cancellationToken).ConfigureAwait(false);
+        return new MeetingGuest(network, maximumLength, stream);
     }
 
     /// <inheritdoc/>

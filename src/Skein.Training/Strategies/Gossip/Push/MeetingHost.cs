@@ -1,5 +1,4 @@
 using System.Diagnostics;
-using System.Net.Sockets;
 using System.Text;
 using Microsoft.Extensions.Logging;
 using Skein.Collectives;
@@ -93,9 +92,9 @@ internal sealed class MeetingHost : Meeting
     }
 
     /// <summary>Serves a process of a peer until its connection ends, or a later process of that rank comes.</summary>
-    private async Task ServeAsync(int peer, long incarnation, Socket socket)
+    private async Task ServeAsync(int peer, long incarnation, PeerStream stream)
     {
-        await using var connection = new FrameConnection(socket, MaximumLength);
+        await using var connection = new FrameConnection(stream, MaximumLength);
         var guest = new Guest(peer, incarnation, connection);
         if (!Enter(guest)) return;
         try

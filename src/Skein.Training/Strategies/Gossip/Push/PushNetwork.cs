@@ -1,4 +1,3 @@
-using System.Net.Sockets;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 
@@ -32,19 +31,20 @@ internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
 
     /// <summary>From now on connections for a purpose go to <paramref name="handler"/>.</summary>
     /// <param name="purpose">To push is <see cref="ConnectionPurpose.Gossip"/>, to meet <see cref="ConnectionPurpose.Lifeline"/>.</param>
-    /// <param name="handler">Serves one connection of a peer's incarnation to its end, and owns the socket.</param>
-    public void Accept(byte purpose, Func<int, long, Socket, Task> handler) =>
-        member.Accept(purpose, (peer, incarnation, socket) => handler(peer, incarnation, Slow(socket)));
+    /// <param name="handler">Serves one connection of a peer's incarnation to its end, and owns the stream.</param>
+    public void Accept(byte purpose, Func<int, long, PeerStream, Task> handler) =>
+        member.Serve(purpose, (peer, incarnation, stream) => handler(peer, incarnation, Slow(stream)));
 
     /// <summary>Connects to a peer that has joined, or for a meeting waits for rank 0 as long as any wait may take.</summary>
     /// <returns>The connection, and which process of that rank it goes to.</returns>
     /// <exception cref="SkeinException">It was not reached.</exception>
-    public async Task<(Socket Socket, long Incarnation)> ConnectAsync(int peer, byte purpose, CancellationToken cancellationToken)
+    public async Task<(PeerStream Stream, long Incarnation)> ConnectAsync(int peer, byte purpose, CancellationToken cancellationToken)
     {
         TimeSpan limit = purpose == ConnectionPurpose.Lifeline || Options.Timeout < LongestConnecting ? Options.Timeout : LongestConnecting;
-        (Socket socket, long incarnation) = await member.ConnectAsync(peer, purpose, limit, cancellationToken).ConfigureAwait(false)
+        (PeerStream stream, long incarnation) =
+            await member.ConnectStreamAsync(peer, purpose, limit, cancellationToken).ConfigureAwait(false)
             ?? throw new RendezvousException($"rank {Rank} cannot join: rank {peer} has already exited and training is over");
-        return (Slow(socket), incarnation);
+        return (Slow(stream), incarnation);
     }
 
     public bool IsLost(int peer)
@@ -104,5 +104,5 @@ internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
         await member.DisposeAsync().ConfigureAwait(false);
     }
 
-    private Socket Slow(Socket socket) => line?.Carry(socket) ?? socket;
+    private PeerStream Slow(PeerStream stream) => line?.Carry(stream) ?? stream;
 }

@@ -1,7 +1,7 @@
 using System.Diagnostics;
-using System.Net.Sockets;
 using System.Runtime.InteropServices;
 using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
 
 namespace Skein.Training;
 
@@ -11,7 +11,7 @@ internal sealed class PushReceiver : IDisposable
     private readonly PushNetwork network;
     private readonly PushSum sum;
     private readonly Lock gate = new();
-    private readonly Socket?[] links;
+    private readonly PeerStream?[] links;
     private readonly int[] received;
     private readonly bool[] ended;
     private readonly SemaphoreSlim changed = new(0);
@@ -21,20 +21,20 @@ internal sealed class PushReceiver : IDisposable
     {
         this.network = network;
         this.sum = sum;
-        links = new Socket?[network.WorldSize];
+        links = new PeerStream?[network.WorldSize];
         received = new int[network.WorldSize];
         ended = new bool[network.WorldSize];
     }
 
     /// <summary>Serves a connection, which replaces an earlier one of that peer, until a later process of that rank is there.</summary>
-    public async Task ServeAsync(int peer, long incarnation, Socket socket)
+    public async Task ServeAsync(int peer, long incarnation, PeerStream stream)
     {
-        using Socket owned = socket;
+        using PeerStream owned = stream;
         lock (gate)
         {
             if (disposed || !network.MarkAlive(peer, incarnation)) return;
             links[peer]?.Dispose();
-            links[peer] = socket;
+            links[peer] = stream;
             received[peer] = 0;
             ended[peer] = false;
         }
@@ -42,17 +42,16 @@ internal sealed class PushReceiver : IDisposable
         var message = new byte[PushSender.MessageLength(sum.Length)];
         try
         {
-            while (await ReadAsync(socket, message).ConfigureAwait(false) && Take(peer, incarnation, socket, message))
-            {
-            }
+            do await stream.ReadExactlyAsync(message).ConfigureAwait(false);
+            while (Take(peer, incarnation, stream, message));
         }
-        catch (Exception error) when (error is SocketException or ObjectDisposedException)
+        catch (Exception error) when (error is IOException or ObjectDisposedException)
         {
-            // As much as a connection that was closed: a message that did not come whole is the sender's again.
+            // The connection has ended. The sender takes back the mass of a message that it could not send in full.
         }
         finally
         {
-            lock (gate) ended[peer] |= links[peer] == socket;
+            lock (gate) ended[peer] |= links[peer] == stream;
             changed.Release();
         }
     }
@@ -83,7 +82,7 @@ internal sealed class PushReceiver : IDisposable
         lock (gate)
         {
             disposed = true;
-            foreach (Socket? link in links) link?.Dispose();
+            foreach (PeerStream? link in links) link?.Dispose();
         }
     }
 
@@ -95,30 +94,17 @@ internal sealed class PushReceiver : IDisposable
             : throw new InvalidDataException($"rank {peer} sent the invalid push-sum weight {weight}; it must be greater than 0");
 
     /// <returns>Whether more is wanted of this connection.</returns>
-    private bool Take(int peer, long incarnation, Socket socket, byte[] message)
+    private bool Take(int peer, long incarnation, PeerStream stream, byte[] message)
     {
         double weight = ReadWeight(peer, message);
         lock (gate)
         {
-            if (links[peer] != socket || network.IncarnationOf(peer) != incarnation) return false;
+            if (links[peer] != stream || network.IncarnationOf(peer) != incarnation) return false;
             sum.Receive(MemoryMarshal.Cast<byte, float>(message.AsSpan(PushSender.HeaderLength)), weight);
             received[peer]++;
         }
 
         changed.Release();
-        return true;
-    }
-
-    /// <returns>False at the end of the stream.</returns>
-    private static async Task<bool> ReadAsync(Socket socket, Memory<byte> message)
-    {
-        while (!message.IsEmpty)
-        {
-            int count = await socket.ReceiveAsync(message, SocketFlags.None).ConfigureAwait(false);
-            if (count == 0) return false;
-            message = message[count..];
-        }
-
         return true;
     }
 }

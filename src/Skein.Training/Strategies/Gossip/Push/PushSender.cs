@@ -26,7 +26,7 @@ internal sealed class PushSender : IAsyncDisposable
     private readonly PushSum sum;
     private readonly Func<long, int> outNeighbour;
     private readonly byte[] message;
-    private readonly Socket?[] links;
+    private readonly PeerStream?[] links;
     private readonly Delivery[] delivered;
     private readonly Lock gate = new();
     private CancellationTokenSource? current;
@@ -42,7 +42,7 @@ internal sealed class PushSender : IAsyncDisposable
         this.sum = sum;
         this.outNeighbour = outNeighbour;
         message = new byte[MessageLength(sum.Length)];
-        links = new Socket?[network.WorldSize];
+        links = new PeerStream?[network.WorldSize];
         delivered = new Delivery[network.WorldSize];
         network.PeerLost += GiveUp;
     }
@@ -72,7 +72,7 @@ internal sealed class PushSender : IAsyncDisposable
         network.PeerLost -= GiveUp;
         lock (gate) current?.Cancel();
         await sending.ConfigureAwait(false);
-        foreach (Socket? link in links) link?.Dispose();
+        foreach (PeerStream? link in links) link?.Dispose();
     }
 
     private Span<float> Vector() => MemoryMarshal.Cast<byte, float>(message.AsSpan(HeaderLength));
@@ -98,13 +98,9 @@ internal sealed class PushSender : IAsyncDisposable
         lock (gate) (current, currentTarget) = (limit, target);
         try
         {
-            Socket link = await LinkAsync(target, limit.Token).ConfigureAwait(false);
+            PeerStream link = await LinkAsync(target, limit.Token).ConfigureAwait(false);
             limit.CancelAfter(LongestSending);
-            for (ReadOnlyMemory<byte> rest = message; !rest.IsEmpty;)
-            {
-                rest = rest[await link.SendAsync(rest, SocketFlags.None, limit.Token).ConfigureAwait(false)..];
-            }
-
+            await link.WriteAsync(message, limit.Token).ConfigureAwait(false);
             delivered[target] = delivered[target] with { Count = delivered[target].Count + 1 };
             BytesSent += message.Length;
         }
@@ -129,7 +125,7 @@ internal sealed class PushSender : IAsyncDisposable
         }
     }
 
-    private async Task<Socket> LinkAsync(int target, CancellationToken cancellationToken)
+    private async Task<PeerStream> LinkAsync(int target, CancellationToken cancellationToken)
     {
         if (links[target] is { } open)
         {
@@ -140,7 +136,7 @@ internal sealed class PushSender : IAsyncDisposable
             links[target] = null;
         }
 
-        (Socket link, long incarnation) = await network.ConnectAsync(target, ConnectionPurpose.Gossip, cancellationToken)
+        (PeerStream link, long incarnation) = await network.ConnectAsync(target, ConnectionPurpose.Gossip, cancellationToken)
             .ConfigureAwait(false);
         delivered[target] = new Delivery(incarnation, 0);
         return links[target] = link;
