@@ -157,7 +157,7 @@ public sealed partial class AuthenticatedListener : IAsyncDisposable
             await client.SendAsync(Handshake.Admitted).ConfigureAwait(false);
             AuthenticatedConnection.Watch(client, accepted.Purpose);
             connection = secret.Encrypts
-                ? new EncryptedStream(client, accepted.Keys.ToClient, accepted.Keys.ToListener)
+                ? new EncryptedStream(client, accepted.Keys.ToClient, accepted.Keys.ToListener, error => WarnOfRecord(client, error))
                 : new PeerStream(client);
             await handlers[accepted.Purpose](connection, accepted.Hello).ConfigureAwait(false);
         }
@@ -212,6 +212,10 @@ public sealed partial class AuthenticatedListener : IAsyncDisposable
             "Listening at {Endpoint}: refused the connection from {Remote}: {Reason} (further ones from that host are not logged)",
             Endpoint, remote, error.Message);
     }
+
+    // Parameter servers and gossip peers recover from a lost connection without an error, which would hide the cause.
+    private void WarnOfRecord(Socket client, InvalidRecordException error) => logger.LogWarning(
+        "Listening at {Endpoint}: closed the connection from {Remote}: {Reason}", Endpoint, AddressOf(client), error.Message);
 
     private static IPEndPoint? AddressOf(Socket client)
     {

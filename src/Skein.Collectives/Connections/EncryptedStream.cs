@@ -7,10 +7,13 @@ namespace Skein.Collectives.Rendezvous;
 /// <param name="socket">Connected, past its handshake, and owned from now on.</param>
 /// <param name="sendKey">The key of the outgoing direction.</param>
 /// <param name="receiveKey">The key of the incoming direction.</param>
-internal sealed class EncryptedStream(Socket socket, byte[] sendKey, byte[] receiveKey) : PeerStream(socket)
+/// <param name="rejected">Called for the first invalid record, before the read throws.</param>
+internal sealed class EncryptedStream(Socket socket, byte[] sendKey, byte[] receiveKey, Action<InvalidRecordException>? rejected = null)
+    : PeerStream(socket)
 {
     private readonly RecordWriter writer = new(sendKey);
     private readonly RecordReader reader = new(receiveKey);
+    private bool failed;
 
     public override bool IsEncrypted => true;
 
@@ -87,8 +90,10 @@ internal sealed class EncryptedStream(Socket socket, byte[] sendKey, byte[] rece
         {
             return reader.Read(buffer);
         }
-        catch (InvalidRecordException)
+        catch (InvalidRecordException error) when (!failed)
         {
+            failed = true;
+            rejected?.Invoke(error);
             Disconnect();
             throw;
         }

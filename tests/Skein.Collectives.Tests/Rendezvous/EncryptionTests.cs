@@ -61,15 +61,17 @@ public sealed class EncryptionTests : IAsyncLifetime
     }
 
     [Fact]
-    public async Task An_altered_frame_is_reported_as_malformed_and_not_as_a_closed_connection()
+    public async Task An_altered_frame_is_reported_as_malformed_and_logged_with_its_source()
     {
         await using var relay = new Relay(listener.Endpoint.Port);
         using PeerStream client = await ConnectAsync(relay.Port);
-        await using var server = new FrameConnection(await arrived.Task.WaitAsync(Patience), maximumLength: 100);
+        PeerStream accepted = await arrived.Task.WaitAsync(Patience);
+        await using var server = new FrameConnection(accepted, maximumLength: 100);
         relay.Tamper(static bytes => [.. bytes[..^1], (byte)(bytes[^1] ^ 1)]);
         await client.WriteAsync(new byte[] { 1, 0, 0, 0, 7 });
         var error = await Assert.ThrowsAsync<InvalidDataException>(() => server.ReceiveAsync().WaitAsync(Patience));
         Assert.Contains("failed authentication", error.Message);
+        Assert.Contains($"from {accepted.Socket.RemoteEndPoint}: {error.Message}", (await log.WarningsAsync(1))[0]);
     }
 
     [Fact]
