@@ -1,6 +1,5 @@
 using System.Runtime.CompilerServices;
 using Skein.Training.LibTorch;
-using TorchSharp;
 using static TorchSharp.torch;
 
 namespace Skein.Training;

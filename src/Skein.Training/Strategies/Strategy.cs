@@ -266,6 +266,14 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         }
 
         if (this is ModelParallelStrategy or LocalSgd or LocalSgdDriver) ModelParameters.CheckOneDevice(model, GetType().Name);
+        // TorchSharp's Linear moves only its own parameters.
+        foreach ((string name, LoraAdapter adapter) in Lora.Adapters(model))
+        {
+            if (adapter.A.device.ToString() == adapter.Weight.device.ToString()) continue;
+            throw new NotSupportedException(
+                $"the layer '{name}' is on {adapter.Weight.device}, but its LoRA adapter is on {adapter.A.device}: call model.to(device) "
+                + "before Lora.Apply");
+        }
     }
 
     private void CheckAdapters(nn.Module model)

@@ -46,6 +46,35 @@ public sealed class DevicePlacementTests
     });
 
     [Fact]
+    public void Lora_adapter_that_was_not_moved_with_its_layer_is_refused()
+    {
+        using var model = nn.Sequential(nn.Linear(4, 4), nn.Linear(4, 4));
+        Lora.Apply(model, new LoraOptions { Rank = 2, Targets = ["0"] });
+        model.to(META);
+        using var strategy = new SingleProcess();
+        string message = Assert.Throws<NotSupportedException>(() => strategy.Attach(model)).Message;
+        Assert.All(["'0'", "cpu", "meta"], part => Assert.Contains(part, message));
+    }
+
+    [Fact]
+    public async Task Default_device_other_than_the_cpu_is_refused() => await RankThreads.Run(1, static group =>
+    {
+        using nn.Module<Tensor, Tensor> model = Models.Mlp();
+        using var strategy = new DataParallel(group);
+        // The default device belongs to the process, but the tests of this assembly run one at a time.
+        set_default_device(META);
+        try
+        {
+            Assert.Contains("set_default_device", Assert.Throws<NotSupportedException>(() => strategy.Attach(model)).Message);
+            return 0;
+        }
+        finally
+        {
+            set_default_device(CPU);
+        }
+    });
+
+    [Fact]
     public async Task Batches_of_a_stream_move_to_the_device_of_the_model()
     {
         using var model = nn.Linear(4, 2, device: META);
