@@ -26,6 +26,7 @@ return await new RootCommand("Benchmarks of whole processes")
     DataParallelBenchmark.Command(),
     DataParallelWorker.Command(),
     PlainLoopBenchmark.Command(),
+    StartupBenchmark.Command(),
     LossCurve.Command(),
     QualityBenchmark.Command(),
     LoopbackBaseline.PeerCommand(),

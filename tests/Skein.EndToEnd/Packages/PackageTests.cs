@@ -1,4 +1,5 @@
 using System.IO.Compression;
+using System.Reflection.PortableExecutable;
 using System.Xml.Linq;
 
 namespace Skein.EndToEnd.Packages;
@@ -60,8 +61,8 @@ public sealed class PackageTests(PackageFeed feed)
     public void The_tool_is_small_and_names_what_it_carries_of_others()
     {
         string path = Directory.GetFiles(feed.Folder, "Skein.Cli.*.nupkg").Single();
-        // About half is the native code of ONNX Runtime and of the Parquet reader.
-        Assert.InRange(new FileInfo(path).Length, 1_000_000, 55_000_000);
+        // About half is the native code of ONNX Runtime and of the Parquet reader, and a tenth is precompiled code.
+        Assert.InRange(new FileInfo(path).Length, 1_000_000, 62_000_000);
         using ZipArchive package = ZipFile.OpenRead(path);
         Assert.DoesNotContain(package.Entries, entry => entry.Name.Contains("torch_cpu", StringComparison.Ordinal));
         Assert.DoesNotContain(package.Entries, entry => entry.Name is "KubernetesClient.pdb" or "KubernetesClient.xml");
@@ -77,6 +78,23 @@ public sealed class PackageTests(PackageFeed feed)
         // Nothing of this machine.
         using var settings = new StreamReader(package.Entries.Single(entry => entry.Name == "Skein.Cli.runtimeconfig.json").Open());
         Assert.DoesNotContain(Path.GetPathRoot(feed.Folder) + "root", settings.ReadToEnd(), StringComparison.Ordinal);
+    }
+
+    [Theory]
+    [InlineData("Skein.Cli", "Skein.Cli.dll", true)]
+    [InlineData("Skein.Cli", "Skein.Training.dll", true)]
+    [InlineData("Skein.Cli", "TorchSharp.dll", false)]
+    [InlineData("Skein.Training", "Skein.Training.dll", false)]
+    public void The_tool_is_precompiled_but_TorchSharp_and_the_libraries_are_not(string id, string assembly, bool expected)
+    {
+        string compiler = Path.Combine(PackageFeed.LibTorchCache, "microsoft.netcore.app.crossgen2.linux-x64");
+        Assert.SkipUnless(Directory.Exists(compiler), "the ReadyToRun compiler could not be downloaded");
+        using ZipArchive package = ZipFile.OpenRead(Path.Combine(feed.Folder, $"{id}.{PackageFeed.Version}.nupkg"));
+        using var content = new MemoryStream();
+        using (Stream entry = package.Entries.Single(entry => entry.Name == assembly).Open()) entry.CopyTo(content);
+        content.Position = 0;
+        using var image = new PEReader(content);
+        Assert.Equal(expected, image.PEHeaders.CorHeader!.ManagedNativeHeaderDirectory.Size > 0);
     }
 
     [Fact]
