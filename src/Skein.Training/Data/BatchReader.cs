@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.Training.Checkpointing;
+using Skein.Training.LibTorch;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -43,7 +44,13 @@ internal sealed class BatchReader<TBatch>(IterableDataset<TBatch> stream, int ah
         if (Interlocked.Exchange(ref returned, null) is { } again) return again;
         while (underWay.Count <= ahead)
         {
-            Task<ReadBatch<TBatch>?> reading = latest.ContinueWith(_ => Read(), TaskScheduler.Default);
+            Task<ReadBatch<TBatch>?> reading = latest.ContinueWith(
+                _ =>
+                {
+                    using var alone = IntraOpThreads.Use(1);
+                    return Read();
+                },
+                TaskScheduler.Default);
             underWay.Enqueue(reading);
             latest = reading;
         }

@@ -1,3 +1,4 @@
+using Skein.Training.LibTorch;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -82,6 +83,7 @@ internal sealed class SharedSamples<TBatch>(
 
     private void ReadAll()
     {
+        using var alone = IntraOpThreads.Use(1);
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
         TBatch[] batches = [.. Enumerable.Range(0, MicroBatches).Select(Read)];

@@ -1,4 +1,3 @@
-using System.Runtime.InteropServices;
 using Skein.Training.LibTorch;
 using TorchSharp;
 using static TorchSharp.torch;
@@ -86,12 +85,10 @@ public sealed unsafe class Autocast : IDisposable
         private static nint Find(string name)
         {
             NativeLibTorch.Load();
-            const string File = "libtorch_cpu.so";
-            return NativeLibrary.TryLoad(File, out nint library)
-                && NativeLibrary.TryGetExport(library, $"_ZN2at8autocast{name}", out nint function)
+            return NativeLibTorch.FindExport($"_ZN2at8autocast{name}") is not 0 and var function
                 ? function
                 : throw new NotSupportedException(
-                    $"mixed precision needs autocast from {File}, which is not available: train in float32");
+                    "mixed precision needs autocast from libtorch_cpu.so, which is not available: train in float32");
         }
     }
 }

@@ -57,6 +57,13 @@ public static class NativeLibTorch
         }
     }
 
+    /// <summary>Returns a function of LibTorch or of a library that it links, or 0 where there is none, as on systems other than Linux.</summary>
+    internal static nint FindExport(string name) =>
+        Status.Problem is null && NativeLibrary.TryLoad("libtorch_cpu.so", out nint library)
+        && NativeLibrary.TryGetExport(library, name, out nint function)
+            ? function
+            : 0;
+
     [ModuleInitializer]
     [SuppressMessage("Usage", "CA2255", Justification = "TorchSharp must find the libraries loaded, whichever member is used first.")]
     internal static void Initialize()

@@ -18,13 +18,17 @@ internal static class ProcessTuning
     /// <summary>The program's own choice; null when it made none.</summary>
     private static bool? Choice => AppContext.TryGetSwitch(Switch, out bool chosen) ? chosen : null;
 
+    /// <summary>Whether Skein may change settings of the whole process.</summary>
+    internal static bool IsOn { get; private set; }
+
     /// <summary>
     /// Applies the settings where they are due. To be called once, before LibTorch is loaded, which reads its part only then.
     /// </summary>
     internal static void Apply()
     {
         bool isRank = LauncherEnvironment.HasRank();
-        if (!(Choice ?? isRank)) return;
+        IsOn = Choice ?? isRank;
+        if (!IsOn) return;
         GCSettings.LatencyMode = GCLatencyMode.Batch;
         if (!OperatingSystem.IsLinux()) return;
         try
@@ -60,9 +64,12 @@ internal static class ProcessTuning
     private static void KeepFreedMemory()
     {
         const int trimThreshold = -1;
+        const int topPad = -2;
         const int mmapMax = -4;
         _ = SetAllocatorOption(mmapMax, 0);
         _ = SetAllocatorOption(trimThreshold, int.MaxValue);
+        // Threads other than the main one allocate from heaps of 64 MiB, which glibc unmaps once they are empty unless it is to keep as much.
+        _ = SetAllocatorOption(topPad, 64 << 20);
     }
 
     [DllImport("libc", EntryPoint = "mallopt")]

@@ -1,4 +1,5 @@
 using Skein.Collectives.Memory;
+using Skein.Training.LibTorch;
 
 namespace Skein.Training;
 
@@ -31,6 +32,7 @@ internal static class TrainingThread
             Name = name,
             IsBackground = true,
         };
+        IntraOpThreads.ReleaseTeam();
         thread.Start();
         // An OperationCanceledException makes this method's task a cancelled one, and stays what it is for who awaits it.
         return await completion.Task.ConfigureAwait(false);
