@@ -27,6 +27,14 @@ public static class AdamStep
         double learningRate, double beta1, double beta2, double epsilon, double weightDecay, long step)
         where T : unmanaged, INumberBase<T> =>
         OptimizerKernel.Update(new Adam<T>(learningRate, beta1, beta2, epsilon, weightDecay, step), parameters, gradient, mean, meanSquare);
+
+    /// <summary>
+    /// Applies one step like <see cref="Update"/>, but adds the weight decay to the gradient, as <c>torch.optim.Adam</c> does.
+    /// </summary>
+    public static void UpdateWithPenalty(
+        Span<float> parameters, ReadOnlySpan<float> gradient, Span<float> mean, Span<float> meanSquare,
+        double learningRate, double beta1, double beta2, double epsilon, double weightDecay, long step) =>
+        Decayed.Update(new Adam<float>(learningRate, beta1, beta2, epsilon, 0, step), weightDecay, parameters, gradient, mean, meanSquare);
 }
 
 /// <summary>Update number <c>step</c>, from 1, of Adam with decoupled weight decay; without decay it is plain Adam.</summary>

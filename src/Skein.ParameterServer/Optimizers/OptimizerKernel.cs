@@ -47,6 +47,7 @@ internal static class OptimizerKernel
         CopyBack(padded, 4, third, rest);
     }
 
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private static void Run<T, TFormula>(
         TFormula formula, Span<Vector<T>> p, ReadOnlySpan<Vector<T>> g, Span<Vector<T>> first, Span<Vector<T>> second,
         Span<Vector<T>> third)

@@ -31,32 +31,21 @@ internal sealed class UpdateRule(ServerOptimizerOptions options)
                 + $"parameter needs one gradient element and {StateVectors} state values");
         }
 
+        double decay = options.WeightDecay;
         switch (options.Kind)
         {
-            case ServerOptimizerKind.Sgd:
-                Run(new GradientDescent(learningRate), parameters, gradient);
-                break;
-            case ServerOptimizerKind.Momentum:
-                Run(new MomentumDescent(learningRate, options.Momentum), parameters, gradient, state);
+            case ServerOptimizerKind.Sgd or ServerOptimizerKind.Momentum:
+                SgdStep.Update(parameters, gradient, state, learningRate, options.Momentum, nesterov: false, decay);
                 break;
             case ServerOptimizerKind.Adagrad:
-                Run(new Adagrad(learningRate, options.Epsilon), parameters, gradient, state);
+                Decayed.Update(new Adagrad(learningRate, options.Epsilon), decay, parameters, gradient, state);
                 break;
             default:
                 var adam = new Adam<float>(learningRate, options.Beta1, options.Beta2, options.Epsilon, 0, update);
                 Span<float> mean = state[..length], meanSquare = state.Slice(length, length);
-                if (options.AmsGrad) Run(new AmsGrad(adam), parameters, gradient, mean, meanSquare, state[(2 * length)..]);
-                else Run(adam, parameters, gradient, mean, meanSquare);
+                if (options.AmsGrad) Decayed.Update(new AmsGrad(adam), decay, parameters, gradient, mean, meanSquare, state[(2 * length)..]);
+                else Decayed.Update(adam, decay, parameters, gradient, mean, meanSquare);
                 break;
         }
-    }
-
-    private void Run<TFormula>(
-        TFormula formula, Span<float> parameters, ReadOnlySpan<float> gradient, Span<float> first = default,
-        Span<float> second = default, Span<float> third = default)
-        where TFormula : struct, IUpdateFormula<float>
-    {
-        if (options.WeightDecay == 0) OptimizerKernel.Update(formula, parameters, gradient, first, second, third);
-        else OptimizerKernel.Update(new Decayed<TFormula>(formula, options.WeightDecay), parameters, gradient, first, second, third);
     }
 }

@@ -1,7 +1,3 @@
-using System.Numerics;
-using System.Runtime.InteropServices;
-using Skein.ParameterServer;
-using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -13,13 +9,11 @@ namespace Skein.Training.Optimizers;
 /// <see cref="DataParallel"/> all ranks apply the same update and stay bitwise equal.
 /// </summary>
 /// <remarks>
-/// For single and double precision on the CPU each parameter is updated in one pass over its memory, where torch
-/// makes ten; otherwise, and with AMSGrad, torch's own step runs. Not thread-safe.
+/// Its own <see cref="step"/> is fused: for float32 and float64 parameters on the CPU it makes one pass over memory instead of ten. A
+/// <see cref="Trainer"/> and <see cref="Strategy"/> fuse TorchSharp's SGD, Adam and AdamW in the same way. Not thread-safe.
 /// </remarks>
 public sealed class DistributedAdam : AdamW
 {
-    private readonly bool amsgrad;
-
     /// <summary>Creates an AdamW optimizer for <paramref name="parameters"/>.</summary>
     /// <param name="parameters">The parameters to train.</param>
     /// <param name="learningRate">The step size, at least 0.</param>
@@ -33,40 +27,16 @@ public sealed class DistributedAdam : AdamW
         double epsilon = 1e-8, double weightDecay = 0, bool amsgrad = false)
         : base(
             parameters?.ToArray() ?? throw new ArgumentNullException(nameof(parameters)),
-            learningRate, beta1, beta2, epsilon, weightDecay, amsgrad) =>
-        this.amsgrad = amsgrad;
+            learningRate, beta1, beta2, epsilon, weightDecay, amsgrad)
+    {
+    }
 
     /// <inheritdoc/>
     public override Tensor step(Func<Tensor>? closure = null)
     {
-        if (amsgrad || !_parameter_groups.SelectMany(static group => group.Parameters).All(IsPlainMemory)) return base.step(closure);
-        return _step<ParamGroup>(Update, closure);
+        Tensor? loss;
+        using (enable_grad()) loss = closure?.Invoke();
+        if (!FusedOptimizer.TryStep(this)) base.step();
+        return loss!;
     }
-
-    private static bool IsPlainMemory(Parameter parameter) =>
-        parameter.device_type == DeviceType.CPU && parameter.dtype is ScalarType.Float32 or ScalarType.Float64
-        && parameter.is_contiguous() && parameter.numel() * parameter.ElementSize <= int.MaxValue;
-
-    private void Update(ParamGroup group)
-    {
-        Options options = group.Options;
-        foreach (Parameter parameter in group.Parameters)
-        {
-            using Tensor? raw = parameter.grad;
-            if (raw is null) continue;
-            using Tensor gradient = raw.contiguous();
-            var state = (State)_state[parameter.Handle];
-            state.step++;
-            if (parameter.dtype == ScalarType.Float32) Update<float>(parameter, gradient, state, options);
-            else Update<double>(parameter, gradient, state, options);
-        }
-    }
-
-    private static void Update<T>(Parameter parameter, Tensor gradient, State state, Options options) where T : unmanaged, INumberBase<T> =>
-        AdamStep.Update(
-            Values<T>(parameter), Values<T>(gradient), Values<T>(state.exp_avg), Values<T>(state.exp_avg_sq),
-            options.LearningRate!.Value, options.beta1!.Value, options.beta2!.Value, options.eps!.Value, options.weight_decay!.Value,
-            state.step);
-
-    private static Span<T> Values<T>(Tensor tensor) where T : unmanaged => MemoryMarshal.Cast<byte, T>(tensor.bytes);
 }

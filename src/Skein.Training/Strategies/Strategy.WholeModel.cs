@@ -1,5 +1,5 @@
 using Skein.Training.Checkpointing;
-using Skein.Training.LibTorch;
+using Skein.Training.Optimizers;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -34,19 +34,7 @@ public abstract partial class Strategy
         public IEnumerable<(string Name, Tensor Value)> Parameters(nn.Module model) =>
             model.named_parameters().Select(static entry => (entry.name, (Tensor)entry.parameter));
 
-        public double SquaredGradientNorm(Func<Parameter, double> weight)
-        {
-            using var scope = NewDisposeScope();
-            double sum = 0;
-            foreach (Parameter parameter in strategy.Trained)
-            {
-                if (strategy.OptimizedOf(parameter).grad is { } gradient)
-                {
-                    sum += weight(parameter) * Math.Pow(gradient.norm().ReadNumber(), 2);
-                }
-            }
-
-            return sum;
-        }
+        public double SquaredGradientNorm(Func<Parameter, double> weight) =>
+            strategy.Trained.Sum(parameter => weight(parameter) * Gradients.SquaredNorm(strategy.OptimizedOf(parameter)));
     }
 }

@@ -1,3 +1,4 @@
+using Skein.Training.Optimizers;
 using Skein.Training.Telemetry;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -178,54 +179,46 @@ public class TrainingStep
         Probe?.Check();
         Agreed?.Invoke(agreed);
         StepPhase before = batch?.Clock?.Enter(StepPhase.Optimizer) ?? default;
-        if (Normalize(agreed)) Optimize();
+        LossScaler? scaler = batch?.Scaler;
+        double divisor = (IsSum ? agreed.Weight : 1) * (scaler?.Scale ?? 1);
+        if (!(divisor > 0))
+        {
+            foreach (Parameter parameter in updated) parameter.grad = null;
+        }
+
+        // If float16 gradients have overflowed, every rank skips the update.
+        if (scaler?.Update(double.IsFinite(Owner.Layout.SquaredGradientNorm(static _ => 1))) != false)
+        {
+            Optimize(divisor > 0 ? 1 / divisor : 1);
+        }
+
         batch?.Clock?.Enter(before);
         return agreed;
     }
 
-    /// <summary>Divides the gradients by the loss's weight and scale. Returns false on all ranks if they have overflowed.</summary>
-    private bool Normalize(StepOutcome agreed)
+    /// <summary>
+    /// Clips and updates. The factors of normalization and clipping are collected in <paramref name="scale"/>, so that the gradients are
+    /// multiplied only once, during the update.
+    /// </summary>
+    private void Optimize(double scale)
     {
-        LossScaler? scaler = batch?.Scaler;
-        Divide((IsSum ? agreed.Weight : 1) * (scaler?.Scale ?? 1));
-        return scaler is null || scaler.Update(double.IsFinite(Owner.Layout.SquaredGradientNorm(static _ => 1)));
-    }
+        if (AdjustGradients is not null || MaxValue is not null)
+        {
+            Gradients.Scale(updated, scale);
+            scale = 1;
+            AdjustGradients?.Invoke();
+            if (MaxValue is { } value) nn.utils.clip_grad_value_(updated, value);
+        }
 
-    private void Optimize()
-    {
-        AdjustGradients?.Invoke();
-        if (MaxValue is { } value) nn.utils.clip_grad_value_(updated, value);
-        if (MaxNorm is { } norm) GradientNorm = Clip(norm);
-        else if (MeasuresNorm) GradientNorm = Math.Sqrt(Owner.Layout.SquaredGradientNorm(static _ => 1));
+        if (MaxNorm is not null || MeasuresNorm)
+        {
+            GradientNorm = scale * Math.Sqrt(
+                Owner.DividesParameters ? Owner.Layout.SquaredGradientNorm(static _ => 1) : Gradients.SquaredNorm(updated));
+            // As in clip_grad_norm_, a NaN norm makes every gradient NaN.
+            if (MaxNorm is { } limit) scale *= Math.Min(1, limit / (GradientNorm.Value + 1e-6));
+        }
+
         HasChanged = true;
-        Optimizer.step();
-    }
-
-    private void Divide(double by)
-    {
-        if (by == 1) return;
-        using var noGradient = no_grad();
-        foreach (Parameter parameter in updated)
-        {
-            using Tensor? gradient = parameter.grad;
-            if (by > 0) gradient?.mul_(1 / by);
-            else parameter.grad = null;
-        }
-    }
-
-    // As torch's clip_grad_norm_.
-    private double Clip(double maxNorm)
-    {
-        if (!Owner.DividesParameters) return nn.utils.clip_grad_norm_(updated, maxNorm);
-        double norm = Math.Sqrt(Owner.Layout.SquaredGradientNorm(static _ => 1)), scale = maxNorm / (norm + 1e-6);
-        if (scale >= 1) return norm;
-        using var noGradient = no_grad();
-        foreach (Parameter parameter in updated)
-        {
-            using Tensor? gradient = parameter.grad;
-            gradient?.mul_(scale);
-        }
-
-        return norm;
+        FusedOptimizer.Step(Optimizer, updated, scale);
     }
 }

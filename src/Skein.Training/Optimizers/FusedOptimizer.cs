@@ -1,0 +1,183 @@
+using System.Runtime.InteropServices;
+using Skein.Training.LibTorch;
+using TorchSharp;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+using TorchState = TorchSharp.Modules.OptimizerState;
+
+namespace Skein.Training.Optimizers;
+
+/// <summary>
+/// Runs the step of TorchSharp's SGD, Adam and AdamW in one pass over memory and one parallel region, like <c>fused=True</c> in PyTorch.
+/// The settings and state stay in the optimizer, so schedulers and checkpoints work as usual.
+/// </summary>
+/// <remarks>
+/// An element's result depends neither on its position nor on the number of threads, which keeps sharded training bitwise equal to data
+/// parallel. SGD has the bits of TorchSharp's own step; Adam differs from it by rounding.
+/// </remarks>
+internal sealed class FusedOptimizer : IParallelBody
+{
+    // A block's gradient stays in the L1 cache between scaling and the update.
+    private const int BlockLength = 4096;
+    private const int BlocksWorthAThread = 8;
+
+    [ThreadStatic]
+    private static FusedOptimizer? ofThread;
+
+    private readonly List<ParameterUpdate> updates = [];
+    private readonly List<(Parameter Parameter, TorchState State)> owners = [];
+    private readonly HashSet<nint> addresses = [];
+    private double scale;
+
+    /// <summary>
+    /// Multiplies the gradients of <paramref name="parameters"/> by <paramref name="scale"/>, and steps the optimizer: fused if possible.
+    /// </summary>
+    public static void Step(optim.Optimizer optimizer, IReadOnlyList<Parameter> parameters, double scale)
+    {
+        if (scale != 1 && (ofThread ??= new()).TryRun(optimizer, parameters, scale)) return;
+        Gradients.Scale(parameters, scale);
+        if (!TryStep(optimizer)) optimizer.step();
+    }
+
+    /// <summary>Steps the optimizer, or returns false without a change if its type, settings or tensors are not supported.</summary>
+    public static bool TryStep(optim.Optimizer optimizer) => (ofThread ??= new()).TryRun(optimizer, [], 1);
+
+    /// <summary>Updates the blocks from <paramref name="begin"/> to before <paramref name="end"/>, counted over all parameters.</summary>
+    public void Run(long begin, long end)
+    {
+        long first = 0;
+        foreach (ref readonly ParameterUpdate update in CollectionsMarshal.AsSpan(updates))
+        {
+            long next = first + BlocksOf(update.Length);
+            for (long block = Math.Max(begin, first); block < Math.Min(end, next); block++)
+            {
+                long start = (block - first) * BlockLength;
+                update.Apply(start, (int)Math.Min(BlockLength, update.Length - start), scale);
+            }
+
+            first = next;
+        }
+    }
+
+    private static long BlocksOf(long length) => (length + BlockLength - 1) / BlockLength;
+
+    private static FusedSettings? SettingsOf(OptimizerOptions options) => options switch
+    {
+        SGD.Options { maximize: false, dampening: 0 } sgd => new(
+            sgd.nesterov == true ? FusedRule.NesterovSgd : FusedRule.Sgd, sgd.LearningRate!.Value, sgd.weight_decay!.Value,
+            sgd.momentum!.Value),
+        Adam.Options { maximize: false, amsgrad: false } adam => new(
+            FusedRule.Adam, adam.LearningRate!.Value, adam.weight_decay!.Value, adam.beta1!.Value, adam.beta2!.Value, adam.eps!.Value),
+        AdamW.Options { maximize: false, amsgrad: false } adam => new(
+            FusedRule.AdamW, adam.LearningRate!.Value, adam.weight_decay!.Value, adam.beta1!.Value, adam.beta2!.Value, adam.eps!.Value),
+        _ => null,
+    };
+
+    private static bool IsPlain(Tensor? tensor, ScalarType type, long length) =>
+        tensor is { IsInvalid: false, device_type: DeviceType.CPU, is_sparse: false }
+        && tensor.dtype == type && tensor.numel() == length && tensor.is_contiguous();
+
+    private bool TryRun(optim.Optimizer optimizer, IReadOnlyList<Parameter> scaled, double factor)
+    {
+        // A derived class may have a step of its own.
+        Type type = optimizer.GetType();
+        if (type != typeof(SGD) && type != typeof(Adam) && type != typeof(AdamW) && type != typeof(DistributedAdam)) return false;
+        try
+        {
+            if (!TryCollect((OptimizerHelper)optimizer) || !Covers(scaled)) return false;
+            scale = factor;
+            IntraOpThreads.For(AdvanceStates(), BlocksWorthAThread, this);
+            return true;
+        }
+        finally
+        {
+            updates.Clear();
+            owners.Clear();
+            addresses.Clear();
+        }
+    }
+
+    private bool TryCollect(OptimizerHelper optimizer)
+    {
+        List<TorchState> states = optimizer.state_dict().State;
+        int index = 0;
+        foreach (ParamGroup group in optimizer.ParamGroups.Cast<ParamGroup>())
+        {
+            if (SettingsOf(group.Options) is not { } settings) return false;
+            foreach (Parameter parameter in group.Parameters)
+            {
+                if (!TryAdd(parameter, states[index++], settings)) return false;
+            }
+        }
+
+        return true;
+    }
+
+    private bool TryAdd(Parameter parameter, TorchState state, FusedSettings settings)
+    {
+        using Tensor? gradient = parameter.grad;
+        if (gradient is null) return true;
+        ScalarType type = ScalarType.Float32;
+        if (settings.Rule == FusedRule.AdamW && parameter.dtype == ScalarType.Float64)
+        {
+            (type, settings) = (ScalarType.Float64, settings with { Rule = FusedRule.DoubleAdamW });
+        }
+
+        long length = parameter.numel();
+        bool isPlain = IsPlain(parameter, type, length) && IsPlain(gradient, type, length) && state switch
+        {
+            SGD.State sgd => sgd.momentum_buffer is null || IsPlain(sgd.momentum_buffer, type, length),
+            Adam.State adam => IsPlain(adam.exp_avg, type, length) && IsPlain(adam.exp_avg_sq, type, length),
+            AdamW.State adam => IsPlain(adam.exp_avg, type, length) && IsPlain(adam.exp_avg_sq, type, length),
+            _ => false,
+        };
+        if (!isPlain) return false;
+        var update = new ParameterUpdate
+        {
+            Settings = settings,
+            Length = length,
+            Values = BorrowedTensor.Address(parameter),
+            Gradient = BorrowedTensor.Address(gradient),
+        };
+        // Two threads must not write the same memory, as they would for a parameter that is listed twice.
+        if (length > 0 && !(addresses.Add(update.Values) && addresses.Add(update.Gradient))) return false;
+        updates.Add(update);
+        owners.Add((parameter, state));
+        return true;
+    }
+
+    private bool Covers(IReadOnlyList<Parameter> parameters)
+    {
+        for (int i = 0; i < parameters.Count; i++)
+        {
+            using Tensor? gradient = parameters[i].grad;
+            if (gradient is null) continue;
+            if (gradient.is_sparse || (gradient.numel() > 0 && !addresses.Contains(BorrowedTensor.Address(gradient)))) return false;
+        }
+
+        return true;
+    }
+
+    /// <summary>Counts the step and creates missing momentum buffers. Returns the number of blocks.</summary>
+    private long AdvanceStates()
+    {
+        long blocks = 0;
+        for (int i = 0; i < updates.Count; i++)
+        {
+            ref ParameterUpdate update = ref CollectionsMarshal.AsSpan(updates)[i];
+            (Tensor? first, Tensor? second, update.Step) = owners[i].State switch
+            {
+                Adam.State adam => (adam.exp_avg, adam.exp_avg_sq, ++adam.step),
+                AdamW.State adam => (adam.exp_avg, adam.exp_avg_sq, ++adam.step),
+                SGD.State sgd when update.Settings.Beta1 != 0 =>
+                    (sgd.momentum_buffer ??= zeros_like(owners[i].Parameter, requires_grad: false).DetachFromDisposeScope(), null, 0),
+                _ => ((Tensor?)null, (Tensor?)null, 0L),
+            };
+            update.First = first is null ? 0 : BorrowedTensor.Address(first);
+            update.Second = second is null ? 0 : BorrowedTensor.Address(second);
+            blocks += BlocksOf(update.Length);
+        }
+
+        return blocks;
+    }
+}
