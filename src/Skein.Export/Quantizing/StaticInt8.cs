@@ -33,6 +33,7 @@ internal sealed class StaticInt8(ModelProto model)
     /// <inheritdoc cref="RangeCalibration.Measure" path="/exception"/>
     public void Apply(Calibration calibration)
     {
+        foreach (NodeProto node in model.Graph.Node) MoveReluBeforePooling(node);
         foreach (NodeProto node in model.Graph.Node) Plan(node);
         Dictionary<string, ActivationRange> learned = LearnedRanges(calibration.Learned);
         string[] unknown = [.. sources.Values.Distinct().Except(learned.Keys)];
@@ -64,6 +65,15 @@ internal sealed class StaticInt8(ModelProto model)
         }
 
         rewrite.Finish();
+    }
+
+    // The two commute, and directly after a convolution the ReLU is free and doubles the precision of its result.
+    private void MoveReluBeforePooling(NodeProto node)
+    {
+        if (node is not { OpType: "MaxPool", Output.Count: 1 } || ReluAfter(node) is not { } relu) return;
+        (node.OpType, relu.OpType) = (relu.OpType, node.OpType);
+        relu.Attribute.AddRange(node.Attribute);
+        node.Attribute.Clear();
     }
 
     private void Plan(NodeProto node)

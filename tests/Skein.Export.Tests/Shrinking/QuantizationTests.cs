@@ -24,6 +24,23 @@ public sealed class QuantizationTests : ExportTest
         Assert.DoesNotContain("DequantizeLinear", kernels);
     }
 
+    [Fact]
+    public void Relu_after_max_pooling_is_fused_like_Relu_before_it()
+    {
+        float[] before = Quantized(nn.ReLU(), nn.MaxPool2d(2));
+        Assert.Equal(before, Quantized(nn.MaxPool2d(2), nn.ReLU()));
+        Assert.DoesNotContain("Relu", Kernels());
+
+        float[] Quantized(nn.Module<Tensor, Tensor> first, nn.Module<Tensor, Tensor> second)
+        {
+            using var model = Networks.Seeded(nn.Sequential(nn.Conv2d(3, 8, 3), first, second, nn.Conv2d(8, 4, 3), nn.Flatten()));
+            Tensor images = arange(8 * 192).sin().view(8, 3, 8, 8);
+            OnnxExporter.Export(model, OnnxPath, [images], new() { Quantization = Quantization.Int8, CalibrationData = [[images]] });
+            Assert.InRange(RelativeError(model, images), 1e-4, 0.1);
+            return [.. Run(images).data<float>()];
+        }
+    }
+
     [Theory]
     [InlineData(Quantization.DynamicInt8, "DynamicQuantizeMatMul")]
     [InlineData(Quantization.Int8, "MatMulIntegerToFloat")]
