@@ -23,7 +23,9 @@ internal static class FashionMnist
         Models =
         [
             new("cnn", _ => Cnn.Create()),
-            new("mlp", _ => nn.Sequential([nn.Flatten(), .. Mlp.Layers(784, 512, 512, 10)]), TensorPlan: TensorParallelPlan.Mlp),
+            new(
+                "mlp", _ => OneDnnMatmul.Prefer(nn.Sequential([nn.Flatten(), .. Mlp.Layers(784, 512, 512, 10)])),
+                TensorPlan: TensorParallelPlan.Mlp),
             new("resnet18", _ => new ResNet(ResNetLayout.Depth18, channels: 1, classes: 10)),
         ],
         LoadDataAsync = LoadAsync,

@@ -134,6 +134,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         {
             MaxGradientNorm = trainer.MaxGradientNorm,
             MaxGradientValue = trainer.MaxGradientValue,
+            OneDnn = OneDnnMatmul.For(state.Model),
             Failures = batch.Anomalies is { } anomalies ? [.. failures, anomalies.Failure] : [.. failures],
             BeforeUpdate = state.Membership is { } membership ? membership.BeforeUpdate : null,
         };

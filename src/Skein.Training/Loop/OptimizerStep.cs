@@ -63,6 +63,9 @@ public sealed class OptimizerStep<TBatch>
     /// <summary>Called once the ranks have agreed on a step, just before the parameters change.</summary>
     internal Action? BeforeUpdate { get; init; }
 
+    /// <summary>Turned on during each step; null to leave matrix products to MKL.</summary>
+    internal OneDnnMatmul.Switch? OneDnn { get; init; }
+
     /// <summary>The last step's gradient norm before clipping, if it was measured.</summary>
     internal double? GradientNorm { get; private set; }
 
@@ -92,6 +95,7 @@ public sealed class OptimizerStep<TBatch>
             Agreed = check ??= Check,
             AdjustGradients = AdjustGradients,
         };
+        using OneDnnMatmul.Scope? products = OneDnn?.TurnOn();
         StepOutcome outcome = strategy.Run(step);
         foreach (BackwardFailure failure in Failures) failure.ThrowIfAny();
         GradientNorm = step.GradientNorm;

@@ -1,6 +1,7 @@
 using System.Diagnostics;
 using Skein.Collectives;
 using Skein.Training.Data;
+using Skein.Training.Optimizers;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -64,6 +65,7 @@ public sealed class ModelProfiler
         return TrainingThread.Run("skein-profile", () =>
         {
             (string, nn.Module<Tensor, Tensor>)[] layers = IsLayered(model) ? [.. ModuleTree.LayersOf(model)] : [("model", model)];
+            using OneDnnMatmul.Scope? products = OneDnnMatmul.For(model)?.TurnOn();
             using var probe = new TensorProbe(model, layers, plan);
             return new ModelProfiler(group, model, loss, data, layers, probe).Measure(createOptimizer, largest);
         });
@@ -271,7 +273,7 @@ public sealed class ModelProfiler
         foreach ((Parameter copy, Tensor gradient) in copies.Zip(gradients)) copy.grad = gradient.zero_();
         long before = ProcessMemory.InUse;
         using optim.Optimizer optimizer = createOptimizer(copies);
-        double seconds = Best(() => optimizer.step());
+        double seconds = Best(() => FusedOptimizer.Step(optimizer, [], 1));
         return (copySeconds / elements / sizeof(float), seconds / elements, Math.Max(0, ProcessMemory.InUse - before) / elements);
     }
 

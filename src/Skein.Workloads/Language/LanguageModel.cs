@@ -93,7 +93,8 @@ internal static class LanguageModel
             LanguageOptions chosen = Fill(options);
             GptConfiguration shape = Shape(TextTokenizer.Create(chosen.Tokenizer!).Vocabulary, chosen.Context!.Value);
             return new ModelChoice(
-                Name, _ => new Gpt(shape), Defaults, shape.FlopsPerToken, _ => TensorParallelPlan.Transformer(shape.Heads));
+                Name, _ => CausalAttention.HasLargeProducts(shape.Context) ? OneDnnMatmul.Prefer(new Gpt(shape)) : new Gpt(shape), Defaults,
+                shape.FlopsPerToken, _ => TensorParallelPlan.Transformer(shape.Heads));
         }
     }
 }

@@ -66,12 +66,14 @@ internal sealed class SelfAttention : nn.Module<Tensor, Tensor>
         if (rotary is not null) (queries, keys) = (rotary.Apply(queries, start), rotary.Apply(keys, start));
         (keys, values) = withEarlier(keys, values);
 
-        // Without dropout LibTorch never holds the [t, t] weights (Dao et al. 2022, "FlashAttention"). TorchSharp's is_casual
-        // means causal.
-        Tensor mixed = nn.functional.scaled_dot_product_attention(
-            queries.transpose(1, 2), ForEachQueryHead(keys), ForEachQueryHead(values), visible, p: training ? shape.AttentionDropout : 0,
-            // The last token reads all.
-            is_casual: visible is null && start == 0);
+        (queries, keys, values) = (queries.transpose(1, 2), ForEachQueryHead(keys), ForEachQueryHead(values));
+        // With a cache, the one new token attends to all.
+        bool isCausal = visible is null && start == 0;
+        // Without dropout LibTorch never holds the [t, t] weights (Dao et al. 2022, "FlashAttention"). is_casual means causal.
+        Tensor mixed = training && isCausal && shape.AttentionDropout == 0 && CausalAttention.IsFasterFor(queries)
+            ? CausalAttention.Apply(queries, keys, values)
+            : nn.functional.scaled_dot_product_attention(
+                queries, keys, values, visible, p: training ? shape.AttentionDropout : 0, is_casual: isCausal);
         return dropout.call(output.call(mixed.transpose(1, 2).flatten(2))).MoveToOuterDisposeScope();
     }
 

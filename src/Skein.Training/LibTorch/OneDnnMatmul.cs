@@ -1,0 +1,102 @@
+using System.Runtime.CompilerServices;
+using System.Runtime.Intrinsics.X86;
+using Skein.Training.LibTorch;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Sends a model's float32 matrix products to oneDNN instead of MKL on AMD processors with AVX-512, where MKL uses slower kernels. Both
+/// libraries are part of LibTorch, and both compute in float32; only the rounding differs. Thread-safe.
+/// </summary>
+/// <remarks>
+/// LibTorch's switch applies to the whole process, so it is used only in processes that Skein tunes, and only during the steps of a
+/// <see cref="Trainer"/>. <c>SKEIN_ONEDNN=off</c> disables it.
+/// </remarks>
+public static unsafe class OneDnnMatmul
+{
+    private const string Variable = "SKEIN_ONEDNN";
+
+    // The values of at::Float32Backend, at::Float32Op and at::Float32Precision.
+    private const int Backend = 2, Operation = 3, DefaultPrecision = 0, AllowBFloat16 = 3;
+
+    private static readonly ConditionalWeakTable<nn.Module, object?> Preferring = [];
+    private static readonly Lazy<Switch?> Available = new(Find);
+
+    /// <summary>
+    /// Marks a model whose time goes into products of 10 million multiplications or more. oneDNN takes about 20 µs longer per call, so it
+    /// slows down small layers, recurrent layers and <c>scaled_dot_product_attention</c> on fewer than 768 tokens.
+    /// </summary>
+    /// <returns><paramref name="model"/>.</returns>
+    public static T Prefer<T>(T model) where T : nn.Module
+    {
+        ArgumentNullException.ThrowIfNull(model);
+        Preferring.AddOrUpdate(model, null);
+        return model;
+    }
+
+    /// <summary>Returns the switch if it applies to <paramref name="model"/> in this process.</summary>
+    internal static Switch? For(nn.Module model) => ProcessTuning.IsOn && Preferring.TryGetValue(model, out _) ? Available.Value : null;
+
+    /// <summary>Returns the switch if this processor gains from it and it keeps float32's precision.</summary>
+    internal static Switch? Find()
+    {
+        if (!IsWanted() || !IsAmdWithoutAmx()) return null;
+        nint context = NativeLibTorch.FindExport("_ZN2at13globalContextEv");
+        nint set = NativeLibTorch.FindExport("_ZN2at7Context19setFloat32PrecisionENS_14Float32BackendENS_9Float32OpENS_16Float32PrecisionE");
+        if (context == 0 || set == 0) return null;
+        var found = new Switch(((delegate* unmanaged<nint>)context)(), (delegate* unmanaged<nint, int, int, int, void>)set);
+        return KeepsAllBits(found) ? found : null;
+    }
+
+    private static bool IsWanted() => Environment.GetEnvironmentVariable(Variable) switch
+    {
+        null or "" or "auto" => true,
+        "off" => false,
+        var other => throw new InvalidOperationException($"{Variable} is '{other}', but must be auto or off"),
+    };
+
+    // LibTorch reaches oneDNN only through a mode that permits bfloat16 inside a product, which oneDNN uses on AMX tiles alone.
+    private static bool IsAmdWithoutAmx()
+    {
+        const int startOfAuthenticAmd = 0x68747541, amxBFloat16 = 1 << 22;
+        return Avx512F.IsSupported && X86Base.CpuId(0, 0).Ebx == startOfAuthenticAmd && (X86Base.CpuId(7, 0).Edx & amxBFloat16) == 0;
+    }
+
+    // In case another version of LibTorch does use that permission.
+    private static bool KeepsAllBits(Switch found)
+    {
+        using var scope = NewDisposeScope();
+        using Scope on = found.TurnOn();
+        Tensor values = full(128, 128, MathF.BitIncrement(1), float32);
+        return values.mm(eye(128, dtype: float32)).Equals(values);
+    }
+
+    /// <summary>The time during which the switch is on.</summary>
+    internal readonly struct Scope(Switch owner) : IDisposable
+    {
+        public void Dispose() => owner.Count(-1);
+    }
+
+    /// <summary>LibTorch's <c>torch.backends.mkldnn.matmul.fp32_precision</c>, which stays on while any thread needs it.</summary>
+    internal sealed class Switch(nint context, delegate* unmanaged<nint, int, int, int, void> set)
+    {
+        private readonly Lock counting = new();
+        private int users;
+
+        public Scope TurnOn()
+        {
+            Count(1);
+            return new Scope(this);
+        }
+
+        public void Count(int change)
+        {
+            lock (counting)
+            {
+                users += change;
+                set(context, Backend, Operation, users > 0 ? AllowBFloat16 : DefaultPrecision);
+            }
+        }
+    }
+}
