@@ -1,6 +1,9 @@
 using System.CommandLine;
 using System.Globalization;
 using System.Text.Json;
+// For each stack and round, the median microseconds by message size.
+using Timings = System.Collections.Generic.Dictionary<
+    string, System.Collections.Generic.List<System.Collections.Generic.Dictionary<long, double>>>;
 
 namespace Skein.Benchmarks;
 
@@ -10,40 +13,43 @@ namespace Skein.Benchmarks;
 /// </summary>
 /// <remarks>
 /// The peers are the programs of a folder, which print CSV with the columns stack, procs, bytes, reps, median_us:
-/// <c>allreduce_mpi.c</c> (compiled here with mpicc) and <c>allreduce_gloo.py</c>. Their rule is the same as
+/// <c>allreduce_mpi.c</c> (compiled here with mpicc) and, if present, <c>allreduce_gloo.py</c>. Their rule is the same as
 /// <c>skein bench</c>'s: a barrier, then every rank times its call, and the slowest rank's time counts. The peers' memory
 /// allocator is told to keep freed memory, which makes them faster on large buffers.
 /// </remarks>
 internal static class AllReduceBenchmark
 {
-    private static readonly Argument<string> Peers = new("peers") { Description = "The folder of allreduce_mpi.c and allreduce_gloo.py" };
+    private const string Gloo = "allreduce_gloo.py";
+
     private static readonly Option<int> Processes = new("--procs") { DefaultValueFactory = static _ => 2 };
-    private static readonly Option<int> Rounds = new("--rounds") { DefaultValueFactory = static _ => 3 };
-    private static readonly Option<string> Skein = new("--skein")
-    {
-        DefaultValueFactory = static _ => "./skein",
-        Description = "The command to measure",
-    };
-    private static readonly Option<string> Python = new("--python")
-    {
-        DefaultValueFactory = static _ => "/usr/bin/python3",
-        Description = "A Python with torch; empty to leave gloo out",
-    };
 
     public static Command Command()
     {
-        var command = new Command("allreduce", "All-reduce against Open MPI and gloo; a table of medians and ratios")
+        var command = new Command("allreduce", "All-reduce against Open MPI and gloo; a table of medians and ratios") { Processes };
+        Comparison.AddOptions(command);
+        command.SetAction(async (parsed, cancellationToken) =>
         {
-            Peers, Processes, Rounds, Skein, Python,
-        };
-        command.SetAction(Run);
+            int ranks = parsed.GetValue(Processes);
+            Print(await MeasureAsync(Comparison.Of(parsed), ranks, all: true, cancellationToken), ranks);
+        });
         return command;
     }
 
-    private static async Task Run(ParseResult parsed, CancellationToken cancellationToken)
+    /// <summary>Prints the speed-up over Open MPI on two and four ranks as a Markdown table.</summary>
+    public static async Task PrintAgainstOpenMpiAsync(Comparison comparison, CancellationToken cancellationToken)
     {
-        string folder = parsed.GetValue(Peers)!;
-        string n = parsed.GetValue(Processes).ToString(CultureInfo.InvariantCulture);
+        foreach (int ranks in (int[])[2, 4])
+        {
+            Timings seen = await MeasureAsync(comparison, ranks, all: false, cancellationToken);
+            if (ranks == 2) PrintHeader("Ranks | Transport", seen);
+            Console.WriteLine($"| {ranks} | Shared memory | {Ratios(seen, "skein shm", "Open MPI shm")} |");
+            Console.WriteLine($"| {ranks} | TCP | {Ratios(seen, "skein tcp", "Open MPI tcp")} |");
+        }
+    }
+
+    private static async Task<Timings> MeasureAsync(Comparison comparison, int ranks, bool all, CancellationToken cancellationToken)
+    {
+        (string folder, string skein, string n) = (comparison.Peers, comparison.Skein, $"{ranks}");
         string mpi = Path.Combine(Path.GetTempPath(), $"skein-benchmark-{Environment.ProcessId}");
         await ChildProcess.OutputAsync("mpicc", ["-O3", Path.Combine(folder, "allreduce_mpi.c"), "-o", mpi], cancellationToken);
         string[] mpirun =
@@ -53,22 +59,23 @@ internal static class AllReduceBenchmark
         ];
         string[] overTcp = ["--mca", "pml", "ob1", "--mca", "btl", "tcp,self", "--mca", "btl_tcp_if_include", "lo"];
         string[] bench = ["bench", "allreduce", "-n", n, "--json"];
-        string skein = parsed.GetValue(Skein)!;
-        (string Name, Func<Task<Dictionary<long, double>>> Measure)[] stacks =
+        List<(string Name, Func<Task<Dictionary<long, double>>> Measure)> stacks =
         [
             ("skein shm", () => SkeinAsync(skein, bench, cancellationToken)),
-            ("skein shm, shared buffers", () => SkeinAsync(skein, [.. bench, "--buffers", "shared"], cancellationToken)),
             ("Open MPI shm", () => PeerAsync("mpirun", [.. mpirun, mpi, "mpi"], cancellationToken)),
             ("skein tcp", () => SkeinAsync(skein, [.. bench, "--transport", "tcp"], cancellationToken)),
             ("Open MPI tcp", () => PeerAsync("mpirun", [.. mpirun, .. overTcp, mpi, "mpi-tcp"], cancellationToken)),
-            ("gloo", () => PeerAsync(
-                parsed.GetValue(Python)!, [Path.Combine(folder, "allreduce_gloo.py"), "--procs", n], cancellationToken)),
         ];
-        if (parsed.GetValue(Python) is "") stacks = stacks[..^1];
+        if (all) stacks.Add(("skein shm, shared buffers", () => SkeinAsync(skein, [.. bench, "--buffers", "shared"], cancellationToken)));
+        if (all && comparison.Python != "" && Path.Combine(folder, Gloo) is var gloo && File.Exists(gloo))
+        {
+            stacks.Add(("gloo", () => PeerAsync(comparison.Python, [gloo, "--procs", n], cancellationToken)));
+        }
+
         var seen = stacks.ToDictionary(stack => stack.Name, _ => new List<Dictionary<long, double>>());
         try
         {
-            for (int round = 0; round < parsed.GetValue(Rounds); round++)
+            for (int round = 0; round < comparison.Rounds; round++)
             {
                 foreach ((string name, Func<Task<Dictionary<long, double>>> measure) in stacks)
                 {
@@ -82,16 +89,15 @@ internal static class AllReduceBenchmark
             File.Delete(mpi);
         }
 
-        Print(seen, n);
+        return seen;
     }
 
-    private static void Print(Dictionary<string, List<Dictionary<long, double>>> seen, string processes)
+    private static void Print(Timings seen, int processes)
     {
-        long[] sizes = [.. seen.Values.First()[0].Keys.Order()];
+        long[] sizes = SizesOf(seen);
         Console.WriteLine($"All-reduce of float32 between {processes} processes, median microseconds:");
         Console.WriteLine();
-        Console.WriteLine($"| stack | {string.Join(" | ", sizes.Select(Size))} |");
-        Console.WriteLine($"| --- |{string.Concat(sizes.Select(_ => " --- |"))}");
+        PrintHeader("stack", seen);
         foreach ((string name, List<Dictionary<long, double>> rounds) in seen)
         {
             IEnumerable<string> medians = sizes.Select(size =>
@@ -102,8 +108,7 @@ internal static class AllReduceBenchmark
         Console.WriteLine();
         Console.WriteLine("How many times as fast, median of the rounds' ratios (and the worst):");
         Console.WriteLine();
-        Console.WriteLine($"| ratio | {string.Join(" | ", sizes.Select(Size))} |");
-        Console.WriteLine($"| --- |{string.Concat(sizes.Select(_ => " --- |"))}");
+        PrintHeader("ratio", seen);
         (string Ours, string Theirs)[] pairs =
         [
             ("skein shm", "Open MPI shm"), ("skein shm, shared buffers", "Open MPI shm"), ("skein tcp", "Open MPI tcp"),
@@ -111,12 +116,22 @@ internal static class AllReduceBenchmark
         ];
         foreach ((string ours, string theirs) in pairs.Where(pair => seen.ContainsKey(pair.Theirs)))
         {
-            IEnumerable<string> medians = sizes
-                .Select(size => seen[ours].Zip(seen[theirs], (own, peer) => peer[size] / own[size]).ToArray())
-                .Select(static all => string.Create(CultureInfo.InvariantCulture, $"{Statistics.Median(all):F2} ({all.Min():F2})"));
-            Console.WriteLine($"| {ours} over {theirs} | {string.Join(" | ", medians)} |");
+            Console.WriteLine($"| {ours} over {theirs} | {Ratios(seen, ours, theirs)} |");
         }
     }
+
+    private static long[] SizesOf(Timings seen) => [.. seen.Values.First()[0].Keys.Order()];
+
+    private static void PrintHeader(string first, Timings seen)
+    {
+        string header = $"| {first} | {string.Join(" | ", SizesOf(seen).Select(Size))} |";
+        Console.WriteLine(header);
+        Console.WriteLine($"|{string.Concat(Enumerable.Repeat(" --- |", header.Count('|') - 1))}");
+    }
+
+    private static string Ratios(Timings seen, string ours, string theirs) => string.Join(
+        " | ",
+        SizesOf(seen).Select(size => Statistics.MedianAndLowest([.. seen[ours].Zip(seen[theirs], (own, peer) => peer[size] / own[size])])));
 
     private static async Task<Dictionary<long, double>> SkeinAsync(string program, string[] arguments, CancellationToken cancellationToken)
     {

@@ -16,12 +16,11 @@ using Skein.Benchmarks.Shrinking;
 using Skein.Benchmarks.Streaming;
 using Skein.Benchmarks.Tuning;
 
-// Whole-process benchmarks: dotnet run -c Release --project benchmarks/Skein.Benchmarks --
-// allreduce PEERS | checkpoint PEERS | ddp | loss --plot SVG -- TRAIN… | parameter-server MODE | compression MODE | model-parallel MODE |
-// redundancy MODE | chaos MODE | diagnose MODE | federated MODE | secure-sum | dashboard |
-// read-table FILE | stream MODE | network PEERS | plain-loop
+// benchmarks/README.md lists the commands.
 return await new RootCommand("Benchmarks of whole processes")
 {
+    HeadlineBenchmark.Command(),
+    TrainingBenchmark.Command(),
     AllReduceBenchmark.Command(),
     DataParallelBenchmark.Command(),
     DataParallelWorker.Command(),
