@@ -63,8 +63,8 @@ internal readonly struct Adam<T>(double learningRate, double beta1, double beta2
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
     public void Moments(Vector<T> gradient, ref Vector<T> mean, ref Vector<T> meanSquare)
     {
-        mean = (mean * beta1) + (gradient * rest1);
-        meanSquare = (meanSquare * beta2) + (gradient * gradient * rest2);
+        mean = OptimizerKernel.FlushSubnormals((mean * beta1) + (gradient * rest1));
+        meanSquare = OptimizerKernel.FlushSubnormals((meanSquare * beta2) + (gradient * gradient * rest2));
     }
 
     [MethodImpl(MethodImplOptions.AggressiveInlining)]

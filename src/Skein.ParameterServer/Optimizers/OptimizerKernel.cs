@@ -47,6 +47,19 @@ internal static class OptimizerKernel
         CopyBack(padded, 4, third, rest);
     }
 
+    /// <summary>
+    /// Replaces subnormal float32 values by zero. A running mean whose gradient stays zero, as behind an inactive ReLU, decays into them
+    /// and never leaves, and arithmetic on them is many times slower.
+    /// </summary>
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
+    public static Vector<T> FlushSubnormals<T>(Vector<T> values)
+    {
+        const int exponent = 0x7F80_0000;
+        if (typeof(T) != typeof(float)) return values;
+        Vector<int> bits = values.As<T, int>();
+        return Vector.AndNot(bits, Vector.Equals(bits & new Vector<int>(exponent), Vector<int>.Zero)).As<int, T>();
+    }
+
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private static void Run<T, TFormula>(
         TFormula formula, Span<Vector<T>> p, ReadOnlySpan<Vector<T>> g, Span<Vector<T>> first, Span<Vector<T>> second,

@@ -53,7 +53,7 @@ internal readonly struct MomentumDescent(double learningRate, double momentum, b
         ref Vector<float> parameter, Vector<float> gradient, ref Vector<float> velocity, ref Vector<float> second, ref Vector<float> third)
     {
         // LibTorch rounds this product, and fuses the two below.
-        Vector<float> next = (velocity * momentum) + gradient;
+        Vector<float> next = OptimizerKernel.FlushSubnormals((velocity * momentum) + gradient);
         velocity = next;
         parameter = Vector.MultiplyAddEstimate(step, nesterov ? Vector.MultiplyAddEstimate(momentum, next, gradient) : next, parameter);
     }

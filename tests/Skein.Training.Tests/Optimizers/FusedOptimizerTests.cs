@@ -126,6 +126,22 @@ public sealed class FusedOptimizerTests
         Assert.Equal((0.75f, 0.75f), (Values(parameters[0])[0], Values(parameters[1])[0]));
     }
 
+    [Theory]
+    [InlineData("momentum")]
+    [InlineData("adamw")]
+    public void A_running_mean_without_gradients_reaches_zero_instead_of_staying_subnormal(string name)
+    {
+        using var scope = NewDisposeScope();
+        Parameter[] parameters = [new(ones(2))];
+        using var optimizer = (OptimizerHelper)Optimizers[name](parameters);
+        parameters[0].grad = tensor([1, float.NaN]);
+        FusedOptimizer.Step(optimizer, parameters, 1);
+        parameters[0].grad = zeros(2);
+        for (int step = 0; step < 1200; step++) FusedOptimizer.Step(optimizer, parameters, 1);
+        object state = optimizer.state_dict().State[0];
+        Assert.Equal([0, float.NaN], Values(state is SGD.State sgd ? sgd.momentum_buffer : ((AdamW.State)state).exp_avg));
+    }
+
     // The sizes leave remainders for every vector width, and the largest has enough blocks for several threads.
     private static Parameter[] Make() => Models.Seeded(3, static () => new Parameter[]
     {
