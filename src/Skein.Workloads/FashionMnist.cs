@@ -1,6 +1,7 @@
 using System.Text.Json.Nodes;
 using Skein.Training;
 using Skein.Training.Data;
+using Skein.Workloads.Images;
 using Skein.Workloads.Models;
 using static TorchSharp.torch;
 
@@ -67,5 +68,5 @@ internal static class FashionMnist
     }
 
     private static Tensor Normalize(Tensor pixels) =>
-        ImageLayout.ChannelsLast(pixels.to(float32).sub_(255 * Mean).mul_(1 / (255 * StandardDeviation)));
+        ImageLayout.ChannelsLast(Pixels.ToFloat32(pixels).sub_(255 * Mean).mul_(1 / (255 * StandardDeviation)));
 }

@@ -23,7 +23,7 @@ internal sealed class ImageDataset(
     {
         Tensor mean = tensor(preprocessing.Mean.Select(static value => (float)(255 * value)).ToArray(), device: pixels.device);
         Tensor scale = tensor(preprocessing.Deviation.Select(static value => (float)(1 / (255 * value))).ToArray(), device: pixels.device);
-        return pixels.to(float32).sub_(mean).mul_(scale).permute(0, 3, 1, 2);
+        return Pixels.ToFloat32(pixels).sub_(mean).mul_(scale).permute(0, 3, 1, 2);
     }
 
     public override (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, Device device)
