@@ -70,6 +70,7 @@
     - href: reference/glossary.md
 - name: Explanation
   items:
+    - href: explanation/cpu-performance.md
     - href: explanation/data-parallel.md
     - href: explanation/sharded.md
     - href: explanation/pipeline.md
