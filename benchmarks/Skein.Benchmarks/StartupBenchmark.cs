@@ -10,19 +10,18 @@ internal static class StartupBenchmark
 
     public static Command Command()
     {
-        var peers = new Argument<string>("PEERS") { Description = "The folder with train_torch.py" };
-        var python = new Option<string>("--python") { DefaultValueFactory = static _ => "python3", Description = "Needs PyTorch" };
-        var rounds = new Option<int>("--rounds") { DefaultValueFactory = static _ => 5 };
-        var command = new Command("startup", "Time to the first step, against PyTorch") { peers, python, TrainRun.Skein, rounds };
+        var command = new Command("startup", "Time to the first step, against PyTorch");
+        Comparison.AddOptions(command);
         command.SetAction(async (parsed, cancellationToken) =>
         {
-            string script = Path.Combine(parsed.GetRequiredValue(peers), "train_torch.py");
+            var comparison = Comparison.Of(parsed);
+            string script = Path.Combine(comparison.Peers, "train_torch.py");
             var pairs = new List<(Times Skein, Times Peer)>();
             // The first round fills the page cache, and does not count.
-            for (int round = 0; round <= Math.Max(1, parsed.GetValue(rounds)); round++)
+            for (int round = 0; round <= comparison.Rounds; round++)
             {
-                Times skein = await TimeSkeinAsync(parsed.GetRequiredValue(TrainRun.Skein), cancellationToken);
-                Times peer = await TimePeerAsync(parsed.GetRequiredValue(python), script, cancellationToken);
+                Times skein = await TimeSkeinAsync(comparison.Skein, cancellationToken);
+                Times peer = await TimePeerAsync(comparison.Python, script, cancellationToken);
                 if (round > 0) pairs.Add((skein, peer));
             }
 
