@@ -68,5 +68,5 @@ internal static class FashionMnist
     }
 
     private static Tensor Normalize(Tensor pixels) =>
-        ImageLayout.ChannelsLast(Pixels.ToFloat32(pixels).sub_(255 * Mean).mul_(1 / (255 * StandardDeviation)));
+        ImageLayout.ChannelsLast(Pixels.ToFloat32(pixels, (float)(255 * Mean), (float)(1 / (255 * StandardDeviation))));
 }

@@ -3,19 +3,19 @@ using TorchSharp;
 
 namespace Skein.Training.LibTorch;
 
-/// <summary>The body of a parallel loop.</summary>
+/// <summary>Work that a team of threads divides.</summary>
 internal interface IParallelBody
 {
-    /// <summary>Runs the iterations from <paramref name="begin"/> to before <paramref name="end"/>. An exception ends the process.</summary>
-    void Run(long begin, long end);
+    /// <summary>Does share <paramref name="thread"/> of <paramref name="threads"/>. An exception ends the process.</summary>
+    void Run(int thread, int threads);
 }
 
 /// <summary>The OpenMP threads that LibTorch runs its operators on. Each thread that calls an operator gets a team of its own.</summary>
 /// <remarks>
 /// Between operators a team spins for a few milliseconds, but only while all teams together have no more threads than there are cores.
-/// Otherwise GNU OpenMP puts them to sleep at once, and waking them costs more than a small operator. So only the training thread should
-/// have a team: prefetching uses one thread, as a <c>DataLoader</c> worker does.
-/// Where the functions are not exported, loops run on the calling thread and teams are left alone.
+/// Otherwise GNU OpenMP puts them to sleep at once, and waking them costs more than a small operator. So only the training thread
+/// should have a team: prefetching uses one thread, as a <c>DataLoader</c> worker does.
+/// Where the functions are not exported, all work runs on the calling thread and teams are left alone.
 /// </remarks>
 internal static unsafe class IntraOpThreads
 {
@@ -31,17 +31,19 @@ internal static unsafe class IntraOpThreads
     private static readonly delegate* unmanaged<int, void> SetCount =
         (delegate* unmanaged<int, void>)NativeLibTorch.FindExport("omp_set_num_threads");
 
-    /// <summary>Runs <paramref name="count"/> iterations on this thread's team, at least <paramref name="grain"/> on each thread.</summary>
-    public static void For(long count, long grain, IParallelBody body)
+    /// <summary>Runs one share of the work on each thread of the calling thread's team, and waits for all.</summary>
+    public static void RunOnTeam(IParallelBody body)
     {
-        if (count <= grain || ParallelFor is null || torch.get_num_threads() == 1)
+        int threads = ParallelFor is null ? 1 : torch.get_num_threads();
+        if (threads == 1)
         {
-            body.Run(0, count);
+            body.Run(0, 1);
             return;
         }
 
         using var handle = new GCHandle<IParallelBody>(body);
-        int error = ParallelFor(0, count, grain, &RunRange, GCHandle<IParallelBody>.ToIntPtr(handle));
+        var call = new Call(handle, threads);
+        int error = ParallelFor(0, threads, 1, &RunShares, (nint)(&call));
         if (error != 0) throw new InvalidOperationException($"LibTorch's parallel loop failed with error {error}");
     }
 
@@ -61,7 +63,13 @@ internal static unsafe class IntraOpThreads
     }
 
     [UnmanagedCallersOnly]
-    private static void RunRange(long begin, long end, nint body) => GCHandle<IParallelBody>.FromIntPtr(body).Target.Run(begin, end);
+    private static void RunShares(long begin, long end, nint context)
+    {
+        Call call = *(Call*)context;
+        for (long share = begin; share < end; share++) call.Body.Target.Run((int)share, call.Threads);
+    }
+
+    private readonly record struct Call(GCHandle<IParallelBody> Body, int Threads);
 
     /// <summary>Restores the calling thread's number of threads.</summary>
     public readonly struct Limit(int before) : IDisposable

@@ -19,7 +19,7 @@ internal sealed class FusedOptimizer : IParallelBody
 {
     // A block's gradient stays in the L1 cache between scaling and the update.
     private const int BlockLength = 4096;
-    private const int BlocksWorthAThread = 8;
+    private const int FewestForThreads = 32_768;
 
     [ThreadStatic]
     private static FusedOptimizer? ofThread;
@@ -42,24 +42,22 @@ internal sealed class FusedOptimizer : IParallelBody
     /// <summary>Steps the optimizer, or returns false without a change if its type, settings or tensors are not supported.</summary>
     public static bool TryStep(optim.Optimizer optimizer) => (ofThread ??= new()).TryRun(optimizer, [], 1);
 
-    /// <summary>Updates the blocks from <paramref name="begin"/> to before <paramref name="end"/>, counted over all parameters.</summary>
-    public void Run(long begin, long end)
+    /// <summary>
+    /// Updates one thread's share of every parameter. LibTorch's operators divide a tensor in the same way, so a thread tends to find its
+    /// part of the gradient in its own cache, and leaves there the weights that it reads next.
+    /// </summary>
+    public void Run(int thread, int threads)
     {
-        long first = 0;
         foreach (ref readonly ParameterUpdate update in CollectionsMarshal.AsSpan(updates))
         {
-            long next = first + BlocksOf(update.Length);
-            for (long block = Math.Max(begin, first); block < Math.Min(end, next); block++)
+            long blocks = (update.Length + BlockLength - 1) / BlockLength, share = (blocks + threads - 1) / threads;
+            long end = Math.Min(update.Length, (thread + 1) * share * BlockLength);
+            for (long start = thread * share * BlockLength; start < end; start += BlockLength)
             {
-                long start = (block - first) * BlockLength;
-                update.Apply(start, (int)Math.Min(BlockLength, update.Length - start), scale);
+                update.Apply(start, (int)Math.Min(BlockLength, end - start), scale);
             }
-
-            first = next;
         }
     }
-
-    private static long BlocksOf(long length) => (length + BlockLength - 1) / BlockLength;
 
     private static FusedSettings? SettingsOf(OptimizerOptions options) => options switch
     {
@@ -86,7 +84,8 @@ internal sealed class FusedOptimizer : IParallelBody
         {
             if (!TryCollect((OptimizerHelper)optimizer) || !Covers(scaled)) return false;
             scale = factor;
-            IntraOpThreads.For(AdvanceStates(), BlocksWorthAThread, this);
+            if (AdvanceStates() < FewestForThreads) Run(0, 1);
+            else IntraOpThreads.RunOnTeam(this);
             return true;
         }
         finally
@@ -158,10 +157,10 @@ internal sealed class FusedOptimizer : IParallelBody
         return true;
     }
 
-    /// <summary>Counts the step and creates missing momentum buffers. Returns the number of blocks.</summary>
+    /// <summary>Counts the step and creates missing momentum buffers. Returns the number of elements to update.</summary>
     private long AdvanceStates()
     {
-        long blocks = 0;
+        long elements = 0;
         for (int i = 0; i < updates.Count; i++)
         {
             ref ParameterUpdate update = ref CollectionsMarshal.AsSpan(updates)[i];
@@ -175,9 +174,9 @@ internal sealed class FusedOptimizer : IParallelBody
             };
             update.First = first is null ? 0 : BorrowedTensor.Address(first);
             update.Second = second is null ? 0 : BorrowedTensor.Address(second);
-            blocks += BlocksOf(update.Length);
+            elements += update.Length;
         }
 
-        return blocks;
+        return elements;
     }
 }

@@ -7,12 +7,12 @@ namespace Skein.Training.Tests;
 public sealed class IntraOpThreadsTests
 {
     [Fact]
-    public void A_loop_runs_every_iteration_once_on_the_whole_team()
+    public void Each_thread_of_the_team_does_one_share()
     {
         using IntraOpThreads.Limit limit = IntraOpThreads.Use(3);
         var body = new Recorder();
-        IntraOpThreads.For(100, 8, body);
-        Assert.Equal(Enumerable.Range(0, 100), body.Seen.Select(static entry => entry.Iteration).Order());
+        IntraOpThreads.RunOnTeam(body);
+        Assert.Equal([(0, 3), (1, 3), (2, 3)], body.Seen.Select(static entry => entry.Share).Order());
         Assert.Equal(3, body.Seen.DistinctBy(static entry => entry.Thread).Count());
     }
 
@@ -23,7 +23,7 @@ public sealed class IntraOpThreadsTests
         Task<int> training;
         using (IntraOpThreads.Use(2))
         {
-            IntraOpThreads.For(2, 1, body);
+            IntraOpThreads.RunOnTeam(body);
             training = TrainingThread.Run("training", static () => 0);
         }
 
@@ -43,11 +43,8 @@ public sealed class IntraOpThreadsTests
 
     private sealed class Recorder : IParallelBody
     {
-        public ConcurrentBag<(int Iteration, Thread Thread)> Seen { get; } = [];
+        public ConcurrentBag<((int, int) Share, Thread Thread)> Seen { get; } = [];
 
-        public void Run(long begin, long end)
-        {
-            for (long i = begin; i < end; i++) Seen.Add(((int)i, Thread.CurrentThread));
-        }
+        public void Run(int thread, int threads) => Seen.Add(((thread, threads), Thread.CurrentThread));
     }
 }
