@@ -19,6 +19,8 @@ internal interface IParallelBody
 /// </remarks>
 internal static unsafe class IntraOpThreads
 {
+    // LibTorch's own limit for elementwise operators.
+    private const int GrainSize = 32_768;
     private const int SoftPause = 1;
 
     private static readonly delegate* unmanaged<long, long, long, delegate* unmanaged<long, long, nint, void>, nint, int> ParallelFor =
@@ -32,9 +34,11 @@ internal static unsafe class IntraOpThreads
         (delegate* unmanaged<int, void>)NativeLibTorch.FindExport("omp_set_num_threads");
 
     /// <summary>Runs one share of the work on each thread of the calling thread's team, and waits for all.</summary>
-    public static void RunOnTeam(IParallelBody body)
+    /// <param name="body">The work.</param>
+    /// <param name="elements">Its size. Small work stays on the calling thread.</param>
+    public static void Run(IParallelBody body, long elements)
     {
-        int threads = ParallelFor is null ? 1 : torch.get_num_threads();
+        int threads = ParallelFor is null || elements < GrainSize ? 1 : torch.get_num_threads();
         if (threads == 1)
         {
             body.Run(0, 1);

@@ -19,7 +19,6 @@ internal sealed class FusedOptimizer : IParallelBody
 {
     // A block's gradient stays in the L1 cache between scaling and the update.
     private const int BlockLength = 4096;
-    private const int FewestForThreads = 32_768;
 
     [ThreadStatic]
     private static FusedOptimizer? ofThread;
@@ -84,8 +83,7 @@ internal sealed class FusedOptimizer : IParallelBody
         {
             if (!TryCollect((OptimizerHelper)optimizer) || !Covers(scaled)) return false;
             scale = factor;
-            if (AdvanceStates() < FewestForThreads) Run(0, 1);
-            else IntraOpThreads.RunOnTeam(this);
+            IntraOpThreads.Run(this, AdvanceStates());
             return true;
         }
         finally

@@ -1,3 +1,4 @@
+using Skein.Training;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -24,6 +25,7 @@ internal sealed class RmsNorm : nn.Module<Tensor, Tensor>
     public override Tensor forward(Tensor input)
     {
         using var scope = NewDisposeScope();
+        if (training && FusedRmsNorm.Supports(input, weight)) return FusedRmsNorm.Apply(input, weight, epsilon).MoveToOuterDisposeScope();
         Tensor single = input.to(float32);
         Tensor scale = single.square().mean([-1], keepdim: true).add(epsilon).rsqrt();
         return (single * scale * weight).to(input.dtype).MoveToOuterDisposeScope();

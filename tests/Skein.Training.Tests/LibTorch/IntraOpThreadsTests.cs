@@ -11,7 +11,7 @@ public sealed class IntraOpThreadsTests
     {
         using IntraOpThreads.Limit limit = IntraOpThreads.Use(3);
         var body = new Recorder();
-        IntraOpThreads.RunOnTeam(body);
+        IntraOpThreads.Run(body, elements: 100_000);
         Assert.Equal([(0, 3), (1, 3), (2, 3)], body.Seen.Select(static entry => entry.Share).Order());
         Assert.Equal(3, body.Seen.DistinctBy(static entry => entry.Thread).Count());
     }
@@ -23,7 +23,7 @@ public sealed class IntraOpThreadsTests
         Task<int> training;
         using (IntraOpThreads.Use(2))
         {
-            IntraOpThreads.RunOnTeam(body);
+            IntraOpThreads.Run(body, elements: 100_000);
             training = TrainingThread.Run("training", static () => 0);
         }
 
