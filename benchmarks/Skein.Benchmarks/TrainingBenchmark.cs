@@ -64,7 +64,8 @@ internal static class TrainingBenchmark
         }
     }
 
-    private static async Task<double> PyTorchAsync(Comparison comparison, Training training, int workers, CancellationToken cancellationToken)
+    private static async Task<double> PyTorchAsync(
+        Comparison comparison, Training training, int workers, CancellationToken cancellationToken)
     {
         string output = await ChildProcess.OutputAsync(
             comparison.Python,

@@ -43,7 +43,8 @@ internal sealed class UpdateRule(ServerOptimizerOptions options)
             default:
                 var adam = new Adam<float>(learningRate, options.Beta1, options.Beta2, options.Epsilon, 0, update);
                 Span<float> mean = state[..length], meanSquare = state.Slice(length, length);
-                if (options.AmsGrad) Decayed.Update(new AmsGrad(adam), decay, parameters, gradient, mean, meanSquare, state[(2 * length)..]);
+                Span<float> largest = state[(2 * length)..];
+                if (options.AmsGrad) Decayed.Update(new AmsGrad(adam), decay, parameters, gradient, mean, meanSquare, largest);
                 else Decayed.Update(adam, decay, parameters, gradient, mean, meanSquare);
                 break;
         }

@@ -57,7 +57,7 @@ public static class NativeLibTorch
         }
     }
 
-    /// <summary>Returns a function of LibTorch or of a library that it links, or 0 where there is none, as on systems other than Linux.</summary>
+    /// <summary>Returns a function of LibTorch or of a library that it links, or 0 if it is missing or this is not Linux.</summary>
     internal static nint FindExport(string name) =>
         Status.Problem is null && NativeLibrary.TryLoad("libtorch_cpu.so", out nint library)
         && NativeLibrary.TryGetExport(library, name, out nint function)

@@ -43,7 +43,8 @@ public static unsafe class OneDnnMatmul
     {
         if (!IsWanted() || !IsAmdWithoutAmx()) return null;
         nint context = NativeLibTorch.FindExport("_ZN2at13globalContextEv");
-        nint set = NativeLibTorch.FindExport("_ZN2at7Context19setFloat32PrecisionENS_14Float32BackendENS_9Float32OpENS_16Float32PrecisionE");
+        nint set = NativeLibTorch.FindExport(
+            "_ZN2at7Context19setFloat32PrecisionENS_14Float32BackendENS_9Float32OpENS_16Float32PrecisionE");
         if (context == 0 || set == 0) return null;
         var found = new Switch(((delegate* unmanaged<nint>)context)(), (delegate* unmanaged<nint, int, int, int, void>)set);
         return KeepsAllBits(found) ? found : null;

@@ -68,7 +68,7 @@ internal static class ProcessTuning
         const int mmapMax = -4;
         _ = SetAllocatorOption(mmapMax, 0);
         _ = SetAllocatorOption(trimThreshold, int.MaxValue);
-        // Threads other than the main one allocate from heaps of 64 MiB, which glibc unmaps once they are empty unless it is to keep as much.
+        // Threads other than the main one allocate from heaps of 64 MiB. Without this padding, glibc unmaps each heap that becomes empty.
         _ = SetAllocatorOption(topPad, 64 << 20);
     }
 

@@ -54,7 +54,8 @@ public static class FusedRmsNorm
         // For create_graph, which differentiates the gradients again.
         private static (Tensor, Tensor) DifferentiableGradients(Tensor input, Tensor weight, float epsilon, Tensor gradient)
         {
-            Tensor scale = input.square().mean([-1], keepdim: true).add(epsilon).rsqrt(), normal = input * scale, weighted = gradient * weight;
+            Tensor scale = input.square().mean([-1], keepdim: true).add(epsilon).rsqrt();
+            Tensor normal = input * scale, weighted = gradient * weight;
             return (
                 scale * (weighted - (normal * (weighted * normal).mean([-1], keepdim: true))),
                 (gradient * normal).reshape(-1, weight.numel()).sum(dim: 0));

@@ -48,9 +48,18 @@ internal unsafe struct ParameterUpdate
 
         Span<float> values = At<float>(Values), gradient = At<float>(Gradient), first = At<float>(First), second = At<float>(Second);
         if (scale != 1) TensorPrimitives.Multiply(gradient, (float)scale, gradient);
-        if (rule == FusedRule.AdamW) AdamStep.Update(values, gradient, first, second, rate, beta1, beta2, epsilon, decay, Step);
-        else if (rule == FusedRule.Adam) AdamStep.UpdateWithPenalty(values, gradient, first, second, rate, beta1, beta2, epsilon, decay, Step);
-        else SgdStep.Update(values, gradient, first, rate, beta1, rule == FusedRule.NesterovSgd, decay);
+        switch (rule)
+        {
+            case FusedRule.AdamW:
+                AdamStep.Update(values, gradient, first, second, rate, beta1, beta2, epsilon, decay, Step);
+                break;
+            case FusedRule.Adam:
+                AdamStep.UpdateWithPenalty(values, gradient, first, second, rate, beta1, beta2, epsilon, decay, Step);
+                break;
+            default:
+                SgdStep.Update(values, gradient, first, rate, beta1, rule == FusedRule.NesterovSgd, decay);
+                break;
+        }
 
         Span<T> At<T>(nint address) where T : unmanaged => address == 0 ? default : new Span<T>((T*)address + start, count);
     }

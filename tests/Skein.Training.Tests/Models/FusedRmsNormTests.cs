@@ -82,5 +82,6 @@ public sealed class FusedRmsNormTests
 
     private static void AssertClose(Tensor[] expected, Tensor[] actual) => Assert.All(
         expected.Zip(actual),
-        static pair => Assert.InRange((pair.First - pair.Second).abs().max().ToDouble(), 0, 1e-5 * (1 + pair.First.abs().max().ToDouble())));
+        static pair => Assert.InRange(
+            (pair.First - pair.Second).abs().max().ToDouble(), 0, 1e-5 * (1 + pair.First.abs().max().ToDouble())));
 }

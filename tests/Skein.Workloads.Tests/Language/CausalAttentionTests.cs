@@ -18,7 +18,8 @@ public sealed class CausalAttentionTests
         Tensor weights = randn(2, 3, tokens, 8);
 
         Tensor ours = CausalAttention.Apply(heads[0], heads[1], heads[2]);
-        Tensor theirs = nn.functional.scaled_dot_product_attention(heads[0].@double(), heads[1].@double(), heads[2].@double(), is_casual: true);
+        Tensor theirs = nn.functional.scaled_dot_product_attention(
+            heads[0].@double(), heads[1].@double(), heads[2].@double(), is_casual: true);
 
         Tensor[] actual = [ours, .. autograd.grad([(ours * weights).sum()], inputs, retain_graph: true)];
         Tensor[] expected = [theirs, .. autograd.grad([(theirs * weights).sum()], inputs)];
