@@ -41,7 +41,8 @@ public sealed class EncryptedGroupTests
             group.AllToAll<float>(own, exchanged);
             group.ReduceScatter<float>(own, scattered);
             int next = (group.Rank + 1) % 3, previous = (group.Rank + 2) % 3;
-            CollectiveHandle[] sends = [group.SendAsync<float>(own, next, tag: 1), group.SendAsync<float>(own.AsMemory(0, 1), next, tag: 2)];
+            CollectiveHandle[] sends =
+                [group.SendAsync<float>(own, next, tag: 1), group.SendAsync<float>(own.AsMemory(0, 1), next, tag: 2)];
             group.Recv<float>(small, previous, tag: 2);
             group.Recv<float>(large, previous, tag: 1);
             foreach (CollectiveHandle send in sends) send.Wait();
