@@ -3,7 +3,7 @@ using System.Diagnostics;
 
 namespace Skein.Benchmarks;
 
-/// <summary>Times the start of a training on two workers against PyTorch's: until the first step has ended, and until the exit.</summary>
+/// <summary>Times start-up on two workers against PyTorch's: until the first step has ended, and until the exit.</summary>
 internal static class StartupBenchmark
 {
     private static readonly TimeSpan Timeout = TimeSpan.FromMinutes(5);

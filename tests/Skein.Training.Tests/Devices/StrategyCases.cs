@@ -11,7 +11,7 @@ namespace Skein.Training.Tests.Devices;
 /// <summary>A strategy in a deterministic configuration.</summary>
 /// <param name="Ranks">The number of ranks.</param>
 /// <param name="Copies">Where it must copy between the device and the host.</param>
-/// <param name="RunAsync">Runs a training with it.</param>
+/// <param name="RunAsync">Trains with it.</param>
 internal sealed record StrategyCase(int Ranks, ExpectedCopies Copies, Func<DeviceTraining, Task<Outcome[]>> RunAsync)
 {
     public Func<nn.Module<Tensor, Tensor>> Model { get; init; } = static () => Models.Mlp();
