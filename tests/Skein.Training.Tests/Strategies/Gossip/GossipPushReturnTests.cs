@@ -11,6 +11,7 @@ public class GossipPushReturnTests
 {
     private const int Batch = 24;
     private const int Back = 2;
+    private const string Asks = "rank 2 has restarted";
 
     // More steps than any of these tests take: they end when somebody asks for it, or when it fails.
     private const int Long = 100_000;
@@ -23,7 +24,7 @@ public class GossipPushReturnTests
         const int Steps = 16;
         var trains = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
         var left = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
-        var asks = new Signal("rank 2 has restarted");
+        var log = new Signals(Asks);
         float[] initial = Models.Parameters(Models.Mlp(1));
         Run[] runs = await Peers.Run(4, async place =>
         {
@@ -35,7 +36,7 @@ public class GossipPushReturnTests
                 await trains.Task.WaitAsync(Patience);
             }
 
-            using GossipPush strategy = await GossipPush.JoinAsync(place.Rank == 0 ? place with { Logger = asks } : place);
+            using GossipPush strategy = await GossipPush.JoinAsync(place.Rank == 0 ? place with { Logger = log } : place);
             using nn.Module<Tensor, Tensor> model = Models.Mlp(1 + place.Rank);
             if (place.Rank != Back) strategy.Attach(model);
             await left.Task.WaitAsync(Patience);
@@ -43,7 +44,7 @@ public class GossipPushReturnTests
             {
                 if (place.Rank != 0 || step.Step != 3) return;
                 trains.SetResult();
-                asks.Wait();
+                log.WaitFor(Asks);
             });
         });
         Assert.All(runs, run => Assert.Equal(3, run.Weight, 1e-9));
@@ -162,18 +163,19 @@ public class GossipPushReturnTests
     [Fact]
     public async Task One_that_is_lost_while_it_comes_back_holds_up_nobody()
     {
-        var asks = new Signal("rank 2 has restarted");
+        const string Gone = "rank 2 disconnected before it could rejoin";
+        var log = new Signals(Asks, Gone);
         var waits = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
-        var gone = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
         Run?[] runs = await Peers.Run(3, async place =>
         {
             if (place.Rank != Back)
             {
-                return (Run?)await Join(place.Rank == 0 ? place with { Logger = asks } : place, 60, step =>
+                return (Run?)await Join(place.Rank == 0 ? place with { Logger = log } : place, 60, step =>
                 {
                     if (place.Rank != 0 || step.Step != 30) return;
                     waits.SetResult();
-                    gone.Task.WaitAsync(Patience).GetAwaiter().GetResult();
+                    // Until rank 0 has seen the connection close, it would still admit rank 2.
+                    log.WaitFor(Gone);
                 });
             }
 
@@ -181,10 +183,9 @@ public class GossipPushReturnTests
             await waits.Task.WaitAsync(Patience);
             GossipPush strategy = await GossipPush.JoinAsync(place);
             Task<PeerLostException> attaching = Assert.ThrowsAsync<PeerLostException>(() => Task.Run(() => strategy.Attach(Models.Mlp())));
-            asks.Wait();
+            log.WaitFor(Asks);
             strategy.Dispose();
             await attaching;
-            gone.SetResult();
             return null;
         });
         Assert.Equal(0, runs[0]!.Restarts);
@@ -342,12 +343,13 @@ public class GossipPushReturnTests
         return new Run(Models.Parameters(model), strategy.Weight, strategy.WorldSize, rows, strategy.Restarts, first, last);
     }
 
-    /// <summary>Waits for something to be said in a log.</summary>
-    private sealed class Signal(string message) : ILogger
+    /// <summary>Lets a test wait for log messages that start with one of the given texts.</summary>
+    private sealed class Signals(params string[] messages) : ILogger
     {
-        private readonly TaskCompletionSource said = new(TaskCreationOptions.RunContinuationsAsynchronously);
+        private readonly Dictionary<string, TaskCompletionSource> logged = messages.ToDictionary(
+            static message => message, static _ => new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously));
 
-        public void Wait() => said.Task.WaitAsync(Patience).GetAwaiter().GetResult();
+        public void WaitFor(string message) => logged[message].Task.WaitAsync(Patience).GetAwaiter().GetResult();
 
         public IDisposable? BeginScope<TState>(TState state)
             where TState : notnull => null;
@@ -357,7 +359,11 @@ public class GossipPushReturnTests
         public void Log<TState>(
             LogLevel logLevel, EventId eventId, TState state, Exception? exception, Func<TState, Exception?, string> formatter)
         {
-            if (formatter(state, exception).StartsWith(message, StringComparison.Ordinal)) said.TrySetResult();
+            string line = formatter(state, exception);
+            foreach ((string message, TaskCompletionSource signal) in logged)
+            {
+                if (line.StartsWith(message, StringComparison.Ordinal)) signal.TrySetResult();
+            }
         }
     }
 }

@@ -222,14 +222,17 @@ internal sealed class MeetingHost : Meeting
 
     private void Leave(Guest guest)
     {
+        bool wasSeated, wasWaiting;
         lock (gate)
         {
+            (wasSeated, wasWaiting) = (guest.IsSeated, guest.Brought is not null);
             guest.Brought = null;
-            if (disposed || guests[guest.Peer] != guest || !guest.IsSeated) return;
+            if (disposed || guests[guest.Peer] != guest) return;
             guest.IsSeated = false;
         }
 
-        SayLost(guest);
+        if (wasSeated) SayLost(guest);
+        else if (wasWaiting) Network.Options.Logger.LogInformation("rank {Peer} disconnected before it could rejoin", guest.Peer);
     }
 
     private void SayLost(Guest guest)
