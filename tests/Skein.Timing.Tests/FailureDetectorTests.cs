@@ -30,22 +30,21 @@ public sealed class FailureDetectorTests
         child.Kill();
         foreach (FailureDetector rank in ranks)
         {
-            await FailureAsync(rank);
+            await LossAsync(rank, Victim);
             Assert.InRange(Stopwatch.GetElapsedTime(killed), TimeSpan.Zero, TimeSpan.FromSeconds(1));
             Assert.Equal(
                 new JobFailure(FailureKind.PeerLost, Victim, "rank 2 was lost: its connection closed (the process died or was killed)"),
                 rank.Failure);
-            Assert.Equal(PeerState.Lost, rank.StateOf(Victim));
             Assert.IsType<PeerLostException>(rank.Failure!.ToException());
         }
     }
 
-    private static async Task FailureAsync(FailureDetector lifeline)
+    private static async Task LossAsync(FailureDetector lifeline, int peer)
     {
         var met = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
         void Check()
         {
-            if (lifeline.Failure is not null) met.TrySetResult();
+            if (lifeline.StateOf(peer) == PeerState.Lost) met.TrySetResult();
         }
 
         lifeline.Changed += Check;

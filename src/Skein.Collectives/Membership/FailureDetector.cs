@@ -93,7 +93,7 @@ internal sealed class FailureDetector : IAsyncDisposable
         }
     }
 
-    /// <summary>Returns what is known here of <paramref name="peer"/>.</summary>
+    /// <summary>Returns what is known here of <paramref name="peer"/>. <see cref="Failure"/> is set before a peer is lost.</summary>
     public PeerState StateOf(int peer)
     {
         lock (gate) return states[peer];
@@ -222,8 +222,8 @@ internal sealed class FailureDetector : IAsyncDisposable
 
         if (disposed || StateOf(rank) == PeerState.Left) return;
         if (ReasonOf(0) is { Length: > 0 } known) reason = $"{reason}, after an error: {known}";
-        Apply(new FailureDetectorMessage.StateChanged(0, PeerState.Lost));
         Apply(new FailureDetectorMessage.Failed(new JobFailure(FailureKind.PeerLost, 0, $"rank 0 was lost: {reason}")));
+        Apply(new FailureDetectorMessage.StateChanged(0, PeerState.Lost));
     }
 
     private void Apply(FailureDetectorMessage message)

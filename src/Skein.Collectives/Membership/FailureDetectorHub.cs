@@ -56,9 +56,10 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
         lock (gate)
         {
             if (disposed || states[rank] != PeerState.Alive) return;
-            ChangeState(rank, PeerState.Lost);
             if (reasons[rank].Length > 0) reason = $"{reason}, after an error: {reasons[rank]}";
+            // The failure comes first, so that a thread that sees the rank as lost can also read the cause.
             Fail(new JobFailure(FailureKind.PeerLost, rank, $"rank {rank} was lost: {reason}"));
+            ChangeState(rank, PeerState.Lost);
         }
     }
 

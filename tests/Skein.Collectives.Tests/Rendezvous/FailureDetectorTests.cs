@@ -1,4 +1,5 @@
 using System.Net;
+using System.Threading.Channels;
 using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives.Tests.Rendezvous;
@@ -29,11 +30,24 @@ public sealed class FailureDetectorTests : IAsyncLifetime
         await ranks[0].DisposeAsync();
         foreach (FailureDetector rank in ranks[1..])
         {
-            await UntilAsync(rank, () => rank.Failure is not null);
+            await UntilAsync(rank, () => rank.StateOf(0) == PeerState.Lost);
             Assert.Equal((FailureKind.PeerLost, 0), (rank.Failure!.Kind, rank.Failure.Rank));
             Assert.StartsWith("rank 0 was lost", rank.Failure.Message);
-            Assert.Equal(PeerState.Lost, rank.StateOf(0));
         }
+    }
+
+    [Fact]
+    public async Task The_cause_is_announced_before_the_rank_counts_as_lost()
+    {
+        var announced = Channel.CreateUnbounded<FailureDetectorMessage>();
+        await using var hub = new FailureDetectorHub(2, message => announced.Writer.TryWrite(message));
+        listener.Serve(ConnectionPurpose.Lifeline, hub.ServeAsync);
+        await (await ConnectAsync(1, 2)).DisposeAsync();
+
+        Assert.Equal(1, Assert.IsType<FailureDetectorMessage.Failed>(await NextAsync()).Failure.Rank);
+        Assert.Equal(new FailureDetectorMessage.StateChanged(1, PeerState.Lost), await NextAsync());
+
+        Task<FailureDetectorMessage> NextAsync() => announced.Reader.ReadAsync().AsTask().WaitAsync(Patience);
     }
 
     [Theory]
