@@ -112,14 +112,15 @@ internal static class Replicas
     ];
 
     /// <summary>Finds what ranks have to have in common and have not.</summary>
-    /// <param name="all">
-    /// Each rank's number, and what it says: as many lines on every one, of what each is about and its value, with a tab between.
-    /// </param>
+    /// <param name="all">Each rank's number and its lines, each a name and a value with a tab between them.</param>
     /// <returns>The first thing that differs, with every rank's value of it; null where all is the same.</returns>
-    public static string? Difference(IReadOnlyList<(int Rank, string[] Facts)> all) =>
-        FirstDifference(all, static line => line[1]) is (int index, string sides)
-            ? $"{all[0].Facts[index].Split('\t')[0]} is {sides}"
-            : null;
+    public static string? Difference(IReadOnlyList<(int Rank, string[] Facts)> all)
+    {
+        if (FirstDifference(all, static line => line[1]) is not (int index, string values)) return null;
+        // The names differ if the ranks run different programs or versions.
+        string[] names = [.. all.SelectMany(rank => rank.Facts.Skip(index).Take(1)).Select(static line => line.Split('\t')[0]).Distinct()];
+        return names is [var name] ? $"{name} is {values}" : FirstDifference(all, static line => $"{line[0]} is {line[1]}")?.Sides;
+    }
 
     /// <summary>The same, of what each rank of a group says. Collective.</summary>
     public static string? Difference(ProcessGroup group, string[] facts) => Difference([.. Exchange(group, facts).Index()]);

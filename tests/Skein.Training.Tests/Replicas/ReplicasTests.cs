@@ -25,6 +25,18 @@ public class ReplicasTests
         Assert.True(ranks[0].Sent > sizeof(float) * expected.Length);
     }
 
+    [Theory]
+    [InlineData("epochs\t20", "epochs\t20", null)]
+    [InlineData("epochs\t20", "epochs\t30", "epochs is 20 on rank 0, but 30 on rank 1")]
+    [InlineData("epochs\t20", "patience\t20", "epochs is 20 on rank 0, but patience is 20 on rank 1")]
+    [InlineData("epochs\t20", null, "epochs is 20 on rank 0, but missing on rank 1")]
+    [InlineData(null, "epochs\t20", "epochs is missing on rank 0, but 20 on rank 1")]
+    public void A_difference_names_each_ranks_setting_also_when_their_lists_differ(string? first, string? second, string? expected)
+    {
+        static string[] Facts(string? last) => last is null ? ["the seed\t1"] : ["the seed\t1", last];
+        Assert.Equal(expected, Replicas.Difference([(0, Facts(first)), (1, Facts(second))]));
+    }
+
     private static nn.Module<Tensor, Tensor> Model() => Models.Seeded(3, static () => nn.Sequential(nn.Linear(50, 40), nn.BatchNorm1d(40)));
 
     private static (long Sent, float[] Values) Unify(Collectives.ProcessGroup group, Action<Dictionary<string, Tensor>, int> change)
