@@ -1,6 +1,7 @@
 using System.Diagnostics;
 using Skein.Training.Data;
 using Skein.Training.Optimizers;
+using Skein.Training.Planning;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;
@@ -51,12 +52,7 @@ public class MemoryTests
     // Earlier tests may have left tensors to their finalizers, some of which are reached only later: what is left can only be fewer.
     private static long LiveTensors()
     {
-        for (int i = 0; i < 3; i++)
-        {
-            GC.Collect();
-            GC.WaitForPendingFinalizers();
-        }
-
+        ProcessMemory.CollectGarbage();
         return Tensor.TotalCount;
     }
 

@@ -34,6 +34,20 @@ internal static class ProcessMemory
     /// <summary>The largest resident size since the process began or <see cref="BeginPeak"/>.</summary>
     public static long Peak => Status("VmHWM:");
 
+    /// <summary>
+    /// Frees the tensors that are unreachable but were never disposed. Otherwise their finalizers may run during a measurement and make it
+    /// too low.
+    /// </summary>
+    public static void CollectGarbage()
+    {
+        // A finalizer can release the last reference to another object that has one.
+        for (int pass = 0; pass < 3; pass++)
+        {
+            GC.Collect();
+            GC.WaitForPendingFinalizers();
+        }
+    }
+
     /// <summary>Gives freed memory back to the system, and begins to watch the peak anew.</summary>
     /// <returns>The resident size.</returns>
     public static long BeginPeak()

@@ -76,6 +76,7 @@ public sealed class ModelProfiler
     private ModelProfile Measure(Func<IReadOnlyList<Parameter>, optim.Optimizer> createOptimizer, int largest)
     {
         double loadPeak = ProcessMemory.Peak;
+        ProcessMemory.CollectGarbage();
         using var modes = TrainingModes.Train(model);
         (int fewer, int more) = ChooseSizes(largest);
         LayerMeasurement[] small = MeasureLayers(fewer), large = MeasureLayers(more);

@@ -58,7 +58,8 @@ public class ActivationCheckpointingTests
                 (nn.Module<Tensor, Tensor>)nn.Sequential(nn.Linear(16, 2048), nn.Tanh(), nn.Linear(2048, 16))).ToArray()));
             if (recompute) ActivationCheckpointing.Apply(model);
             using Tensor input = ones(2048, 16);
-            using (Tensor warm = model.call(input)) warm.sum().backward();
+            using (NewDisposeScope()) model.call(input).sum().backward();
+            ProcessMemory.CollectGarbage();
             long before = ProcessMemory.InUse;
             using var scope = NewDisposeScope();
             Tensor output = model.call(input);
@@ -66,8 +67,10 @@ public class ActivationCheckpointingTests
             output.sum().backward();
             return held;
         })];
-        Assert.InRange(kept[0], 0, 24L << 20);
-        Assert.InRange(kept[1], 12L * 16 << 20, 12L * 18 << 20);
+        // The count includes the .NET runtime's own native memory, which its compiler allocates and frees at any time.
+        const long All = 12L * 16 << 20, Noise = 15 << 20;
+        Assert.InRange(kept[0], (All / 128) - Noise, (All / 128) + Noise);
+        Assert.InRange(kept[1], All - Noise, All + (All / 128) + Noise);
     }
 
     [Fact]

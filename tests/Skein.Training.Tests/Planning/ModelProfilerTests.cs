@@ -1,10 +1,11 @@
+using System.Runtime.CompilerServices;
 using Skein.Training.Planning;
+using TorchSharp.Modules;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests.Planning;
 
 /// <summary>What is measured of memory, which does not swing with the machine, against what it has to be.</summary>
-[Collection(nameof(MeasuresTheProcess))]
 [Trait("Tier", "Full")]
 public class ModelProfilerTests
 {
@@ -14,9 +15,6 @@ public class ModelProfilerTests
     [Fact]
     public async Task Layers_before_any_parameter_cost_no_gradient_of_their_output()
     {
-        // Tensors that earlier tests have left behind would be freed, and missed, while memory is measured.
-        GC.Collect();
-        GC.WaitForPendingFinalizers();
         ModelProfile profile = Assert.Single(await RankThreads.Run(1, static async group =>
         {
             using nn.Module<Tensor, Tensor> model = Models.Seeded(1, static () => nn.Sequential(
@@ -35,8 +33,34 @@ public class ModelProfilerTests
         Assert.Equal(2 * sizeof(float), profile.OptimizerBytes, 0.1);
         Assert.Equal(sizeof(float) * Hidden, profile.Layers[1].OutputBytes);
     }
-}
 
-/// <summary>Tests that measure this process, and would see what others in it do at the same time.</summary>
-[CollectionDefinition(nameof(MeasuresTheProcess), DisableParallelization = true)]
-public sealed class MeasuresTheProcess;
+    [Fact]
+    public async Task Tensors_that_the_caller_never_disposed_do_not_distort_the_measurement()
+    {
+        ModelProfile profile = Assert.Single(await RankThreads.Run(1, static async group =>
+        {
+            using nn.Module<Tensor, Tensor> model = Models.Seeded(1, static () => nn.Sequential(nn.Linear(Features, Hidden)));
+            using var data = Models.Data(64, Features, classes: Hidden);
+            AbandonTensor(64 << 20);
+            return await ModelProfiler.MeasureAsync(group, model, Models.CrossEntropy, data, CollectAndCreate, plan: null, largest: 64);
+        }));
+
+        Assert.Equal(2 * sizeof(float), profile.OptimizerBytes, 1.0);
+
+        // The garbage collector may run at any time; here it runs while the optimizer's state is measured.
+        static optim.Optimizer CollectAndCreate(IReadOnlyList<Parameter> parameters)
+        {
+            GC.Collect();
+            GC.WaitForPendingFinalizers();
+            return optim.Adam(parameters);
+        }
+    }
+
+    // Promoted to the oldest generation, so that only a full collection frees it.
+    [MethodImpl(MethodImplOptions.NoInlining)]
+    private static void AbandonTensor(int bytes)
+    {
+        Tensor tensor = zeros(bytes, uint8).DetachFromDisposeScope();
+        while (GC.GetGeneration(tensor) < GC.MaxGeneration) GC.Collect();
+    }
+}

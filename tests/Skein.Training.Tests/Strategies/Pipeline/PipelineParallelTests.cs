@@ -1,4 +1,5 @@
 using Skein.Training.Data;
+using Skein.Training.Planning;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests.Pipeline;
@@ -247,12 +248,7 @@ public class PipelineParallelTests
 
     private static long LiveTensors()
     {
-        for (int i = 0; i < 3; i++)
-        {
-            GC.Collect();
-            GC.WaitForPendingFinalizers();
-        }
-
+        ProcessMemory.CollectGarbage();
         return Tensor.TotalCount;
     }
 }

@@ -1,4 +1,5 @@
 using Skein.Training.Data;
+using Skein.Training.Planning;
 using Skein.Training.Tests.TensorParallelism;
 using TorchSharp;
 using static TorchSharp.torch;
@@ -277,8 +278,7 @@ public class TensorParallelTests
                 {
                     if (info.Step is not (20 or 60)) return;
                     group.Barrier();
-                    GC.Collect();
-                    GC.WaitForPendingFinalizers();
+                    ProcessMemory.CollectGarbage();
                     counts.Add(Tensor.TotalCount);
                     group.Barrier();
                 },
