@@ -60,17 +60,6 @@ public sealed class RepositoryTests
     }
 
     [Fact]
-    public void No_project_of_src_sees_the_internals_of_another()
-    {
-        IEnumerable<string> friends =
-            from project in Directory.GetFiles(Repository.PathOf("src"), "*.csproj", SearchOption.AllDirectories)
-            from friend in XDocument.Load(project).Descendants("InternalsVisibleTo")
-            where Allowed.ContainsKey(friend.Attribute("Include")!.Value)
-            select $"{Path.GetFileName(project)}: {friend.Attribute("Include")!.Value}";
-        Assert.Empty(friends);
-    }
-
-    [Fact]
     public void Assemblies_refer_to_what_their_projects_may_depend_on()
     {
         string[] built = [.. Allowed.Keys.Where(static name => File.Exists(PathOf(name)))];

@@ -136,7 +136,7 @@ internal sealed class InvocationTraining(Invocation request, RoundFiles files, F
             return outcome with { Stop = step.StopRequested };
         }
 
-        protected override void Sum(Span<double> values) { }
+        protected internal override void Sum(Span<double> values) { }
 
         protected override void BroadcastBuffers() { }
     }
