@@ -2,6 +2,7 @@ using System.Diagnostics;
 using System.Net;
 using Amazon.Runtime;
 using Microsoft.Extensions.Logging;
+using Skein.Core;
 
 namespace Skein.Training.Checkpointing;
 
@@ -18,7 +19,6 @@ internal sealed class S3Retry(S3Bucket bucket, S3Timeouts timeouts)
     private static readonly TimeSpan Hiccup = TimeSpan.FromSeconds(5);
 
     private TimeSpan lost;
-    private TimeSpan pause = timeouts.FirstPause;
     private bool hasWarned;
 
     /// <summary>Tells whether the server answered that the object or upload does not exist.</summary>
@@ -30,9 +30,16 @@ internal sealed class S3Retry(S3Bucket bucket, S3Timeouts timeouts)
     /// <exception cref="IOException">The failure is permanent, or the time limit is used up.</exception>
     public async Task<T> SendAsync<T>(Func<Attempt, Task<T>> request)
     {
-        while (true)
+        TimeSpan before = lost;
+        long start = Stopwatch.GetTimestamp();
+        bool hasFailed = false, hasStalled = false;
+        var retry = new Retry(timeouts.FirstPause, LongestPause) { LastAttemptAfter = timeouts.Total - lost };
+        return await retry.RunAsync(AttemptAsync, ShouldRetry, CancellationToken.None).ConfigureAwait(false);
+
+        async Task<T> AttemptAsync()
         {
-            var attempt = new Attempt(timeouts.Stall);
+            if (hasFailed) lost = before + Stopwatch.GetElapsedTime(start);
+            using var attempt = new Attempt(timeouts.Stall);
             try
             {
                 // The SDK reads XML bodies synchronously and ignores the token meanwhile. Task.Run also leaves the caller's context.
@@ -40,23 +47,20 @@ internal sealed class S3Retry(S3Bucket bucket, S3Timeouts timeouts)
                 bucket.HasAnswered = true;
                 return answer;
             }
-            catch (Exception error)
-            {
-                lost += attempt.Elapsed;
-                ThrowIfFinal(error, attempt.Token.IsCancellationRequested);
-            }
             finally
             {
-                attempt.Dispose();
+                hasStalled = attempt.Token.IsCancellationRequested;
             }
+        }
 
-            TimeSpan wait = Shorter(pause * (0.5 + (Random.Shared.NextDouble() / 2)), timeouts.Total - lost);
-            await Task.Delay(wait).ConfigureAwait(false);
-            (lost, pause) = (lost + wait, Shorter(pause * 2, LongestPause));
+        bool ShouldRetry(Exception error, int attempts)
+        {
+            lost = before + Stopwatch.GetElapsedTime(start);
+            ThrowIfFinal(error, hasStalled);
+            hasFailed = true;
+            return true;
         }
     }
-
-    private static TimeSpan Shorter(TimeSpan one, TimeSpan other) => one < other ? one : other;
 
     private static bool IsTransient(Exception error) => error switch
     {
@@ -113,7 +117,6 @@ internal sealed class S3Retry(S3Bucket bucket, S3Timeouts timeouts)
     {
         private readonly CancellationTokenSource stalled;
         private readonly TimeSpan limit;
-        private readonly long began = Stopwatch.GetTimestamp();
 
         public Attempt(TimeSpan limit)
         {
@@ -122,8 +125,6 @@ internal sealed class S3Retry(S3Bucket bucket, S3Timeouts timeouts)
         }
 
         public CancellationToken Token { get; }
-
-        public TimeSpan Elapsed => Stopwatch.GetElapsedTime(began);
 
         /// <summary>Restarts the stall timer, so that a slow upload is not taken for a stalled one.</summary>
         public void OnProgress(object? sender, StreamTransferProgressArgs progress)

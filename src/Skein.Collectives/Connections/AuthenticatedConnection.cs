@@ -2,6 +2,7 @@ using System.ComponentModel;
 using System.Diagnostics;
 using System.Net;
 using System.Net.Sockets;
+using Skein.Core;
 
 namespace Skein.Collectives.Rendezvous;
 
@@ -12,8 +13,7 @@ public static partial class AuthenticatedConnection
     /// <summary>The time that a listener allows a connection to authenticate.</summary>
     public static TimeSpan HandshakeTimeout => Handshake.DefaultTimeout;
 
-    private static readonly TimeSpan FirstDelay = TimeSpan.FromMilliseconds(20);
-    private static readonly TimeSpan LongestDelay = TimeSpan.FromMilliseconds(500);
+    private static readonly Retry Backoff = new(TimeSpan.FromMilliseconds(20), TimeSpan.FromMilliseconds(500));
 
     // Covers three lost requests. A listener that is known to listen and is not reached by then has another network's address.
     private static readonly TimeSpan LongestUnreachable = TimeSpan.FromSeconds(25);
@@ -49,40 +49,36 @@ public static partial class AuthenticatedConnection
         TimeSpan limit = IsKnownToListen(purpose) && timeout > longestUnreachable ? longestUnreachable : timeout;
         deadline.CancelAfter(limit);
         long start = Stopwatch.GetTimestamp();
-        TimeSpan delay = FirstDelay;
         Exception? lastError = null;
-        for (int attempts = 1; ; attempts++)
+        int failures = 0;
+        try
         {
-            try
-            {
-                return await TryAsync(host, port, address, secret, purpose, hello, Connected, deadline.Token).ConfigureAwait(false);
-            }
-            catch (InvalidDataException error)
-            {
-                throw new RendezvousException(
-                    $"another program listens at {address}: {error.Message}; check MASTER_ADDR and MASTER_PORT", error);
-            }
-            catch (Exception error) when (error is SocketException or IOException or TimeoutException)
-            {
-                // A first attempt cut short by the deadline says less than an earlier one that was answered.
-                if (lastError is null || !deadline.IsCancellationRequested) lastError = error;
-            }
-
+            return await Backoff.RunAsync(
+                () => TryAsync(host, port, address, secret, purpose, hello, Connected, deadline.Token), ShouldRetry, deadline.Token)
+                .ConfigureAwait(false);
+        }
+        catch (InvalidDataException error)
+        {
+            throw new RendezvousException(
+                $"another program listens at {address}: {error.Message}; check MASTER_ADDR and MASTER_PORT", error);
+        }
+        catch (OperationCanceledException) when (lastError is not null)
+        {
             cancellationToken.ThrowIfCancellationRequested();
-            try
-            {
-                await Task.Delay(delay, deadline.Token).ConfigureAwait(false);
-            }
-            catch (OperationCanceledException) when (!cancellationToken.IsCancellationRequested)
-            {
-                throw new RendezvousException(
-                    $"could not reach {address} within {limit.TotalSeconds:0.###} s, in {attempts} attempts; "
-                    + $"the last one failed with: {lastError.Message}. "
-                    + "Check that the process that listens there is running, that the address is right, and that no firewall blocks it",
-                    lastError);
-            }
+            throw new RendezvousException(
+                $"could not reach {address} within {limit.TotalSeconds:0.###} s, in {failures} attempts; "
+                + $"the last one failed with: {lastError.Message}. "
+                + "Check that the process that listens there is running, that the address is right, and that no firewall blocks it",
+                lastError);
+        }
 
-            delay = delay * 2 < LongestDelay ? delay * 2 : LongestDelay;
+        bool ShouldRetry(Exception error, int attempts)
+        {
+            if (error is not (SocketException or IOException or TimeoutException)) return false;
+            // An attempt cut short by the deadline says less than an earlier one that was answered.
+            if (lastError is null || !deadline.IsCancellationRequested) lastError = error;
+            failures = attempts;
+            return true;
         }
 
         void Connected()

@@ -14,6 +14,8 @@ public sealed class RunDirectoryLock : IDisposable
     // The launcher sets it for every process that it starts.
     private const string LaunchVariable = "SKEIN_LAUNCH_ID";
 
+    private static readonly TimeSpan ReaderPatience = TimeSpan.FromSeconds(1);
+
     private readonly FileStream file;
 
     private RunDirectoryLock(FileStream file) => this.file = file;
@@ -31,21 +33,9 @@ public sealed class RunDirectoryLock : IDisposable
             Directory.CreateDirectory(directory);
             StoredFormat.RunDirectory.MarkFolder(directory);
             string path = Path.Combine(directory, RunFiles.Lock);
-            for (int attempt = 1; ; attempt++)
-            {
-                try
-                {
-                    return new RunDirectoryLock(new FileStream(path, FileMode.OpenOrCreate, FileAccess.ReadWrite, FileShare.None));
-                }
-                catch (IOException) when (attempt < 3 && !IsHeld(directory))
-                {
-                    // A reader was looking at the lock at that moment.
-                }
-            }
-        }
-        catch (IOException) when (File.Exists(Path.Combine(directory, RunFiles.Lock)))
-        {
-            throw InUse(directory);
+            // IsHeld opens the file for a moment, which must not count as another job.
+            FileStream? file = FileLock.TryTake(path) ?? (IsHeld(directory) ? null : FileLock.Wait(path, ReaderPatience, static () => 0));
+            return new RunDirectoryLock(file ?? throw InUse(directory));
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {

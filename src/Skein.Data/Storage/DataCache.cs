@@ -1,5 +1,4 @@
 using System.ComponentModel;
-using System.Diagnostics;
 using System.Security.Cryptography;
 using System.Text;
 using Skein.Collectives.Files;
@@ -21,7 +20,7 @@ public sealed class DataCache(string folder, long? limit = null)
     private const int KeyLength = 40, ScansPerLimit = 32;
 
     private static readonly TimeSpan Lifetime = TimeSpan.FromDays(7), Heartbeat = TimeSpan.FromSeconds(5),
-        LongestSilence = TimeSpan.FromMinutes(2), Poll = TimeSpan.FromMilliseconds(20);
+        LongestSilence = TimeSpan.FromMinutes(2);
 
     private static DataCache? shared;
     private readonly Lock accounting = new();
@@ -66,22 +65,16 @@ public sealed class DataCache(string folder, long? limit = null)
     public IDisposable? Reserve(string key)
     {
         string path = $"{PathOf(key)}.lock";
-        DateTime beat = default;
-        for (long heard = Stopwatch.GetTimestamp(); Stopwatch.GetElapsedTime(heard) < LongestSilence; Task.Delay(Poll).Wait())
+        try
         {
-            try
-            {
-                CreateFolder();
-                if (TryLock(path) is { } file) return new Reservation(file);
-                if (File.GetLastWriteTimeUtc(path) is var latest && latest != beat) (beat, heard) = (latest, Stopwatch.GetTimestamp());
-            }
-            catch (Exception error) when (error is IOException or UnauthorizedAccessException)
-            {
-                break;
-            }
+            CreateFolder();
+            FileStream? file = FileLock.Wait(path, LongestSilence, () => File.GetLastWriteTimeUtc(path).Ticks, FileOptions.DeleteOnClose);
+            return file is null ? null : new Reservation(file);
         }
-
-        return null;
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+        {
+            return null;
+        }
     }
 
     /// <summary>Makes room for an entry, writes it and opens it. The caller should hold its <see cref="Reserve"/>.</summary>
@@ -107,18 +100,7 @@ public sealed class DataCache(string folder, long? limit = null)
         new(path, FileMode.Open, FileAccess.Read, FileShare.Read | FileShare.Delete, bufferSize: 0, FileOptions.RandomAccess);
 
     /// <summary>Locks a file that is deleted when the lock is released. Returns null if the file is open elsewhere.</summary>
-    private static FileStream? TryLock(string path)
-    {
-        try
-        {
-            return new(path, FileMode.OpenOrCreate, FileAccess.ReadWrite, FileShare.None, bufferSize: 0, FileOptions.DeleteOnClose);
-        }
-        // EWOULDBLOCK on Linux and on macOS, and Windows' sharing violation.
-        catch (IOException error) when (error.HResult is 11 or 35 or unchecked((int)0x80070020))
-        {
-            return null;
-        }
-    }
+    private static FileStream? TryLock(string path) => FileLock.TryTake(path, FileOptions.DeleteOnClose);
 
     private string PathOf(string key) =>
         Path.Combine(folder, Convert.ToHexStringLower(SHA256.HashData(Encoding.UTF8.GetBytes(key)))[..KeyLength]);

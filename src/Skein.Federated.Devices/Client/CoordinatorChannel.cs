@@ -5,6 +5,7 @@ using System.Security.Cryptography.X509Certificates;
 using Grpc.Core;
 using Grpc.Net.Client;
 using Microsoft.Extensions.Logging;
+using Skein.Core;
 
 namespace Skein.Federated.Devices;
 
@@ -19,8 +20,7 @@ internal sealed class CoordinatorChannel : IDisposable
     // gRPC's default of 4 MB holds the keys of only 30,000 members of a secure sum.
     private const int LargestMessageBytes = 64 << 20;
 
-    private static readonly TimeSpan FirstPause = TimeSpan.FromMilliseconds(100);
-    private static readonly TimeSpan LongestPause = TimeSpan.FromSeconds(30);
+    private static readonly Retry Backoff = new(TimeSpan.FromMilliseconds(100), TimeSpan.FromSeconds(30));
 
     private readonly FederatedClientOptions options;
     private readonly Stopwatch sinceAnswer = Stopwatch.StartNew();
@@ -74,10 +74,12 @@ internal sealed class CoordinatorChannel : IDisposable
 
     /// <summary>Repeats a call until it is answered.</summary>
     /// <exception cref="FederatedException">The coordinator refused it, or was silent for too long.</exception>
-    public async Task<T> AskAsync<T>(Func<CancellationToken, Task<T>> ask, CancellationToken cancellationToken)
+    public Task<T> AskAsync<T>(Func<CancellationToken, Task<T>> ask, CancellationToken cancellationToken)
     {
         sinceAnswer.Restart();
-        for (TimeSpan pause = FirstPause; ; pause = pause * 2 < LongestPause ? pause * 2 : LongestPause)
+        return Backoff.RunAsync(AttemptAsync, ShouldRetry, cancellationToken);
+
+        async Task<T> AttemptAsync()
         {
             if (Budget?.Allows(TrafficBudget.OverheadBytes) == false)
             {
@@ -85,30 +87,28 @@ internal sealed class CoordinatorChannel : IDisposable
                 sinceAnswer.Restart();
             }
 
-            try
-            {
-                return await ask(cancellationToken).ConfigureAwait(false);
-            }
-            catch (RpcException error)
-            {
-                cancellationToken.ThrowIfCancellationRequested();
-                if (Refusal(error) is { } refusal) throw new FederatedException(refusal, error);
-                if (sinceAnswer.Elapsed > options.Patience)
-                {
-                    throw new FederatedException(
-                        $"the coordinator at {options.Server} has not answered for {sinceAnswer.Elapsed.TotalSeconds:0} s: "
-                        + ReasonOf(error), error);
-                }
+            return await ask(cancellationToken).ConfigureAwait(false);
+        }
 
-                if (pause == FirstPause)
-                {
-                    options.Logger.LogWarning(
-                        "the coordinator at {Server} is unreachable ({Reason}); retrying", options.Server,
-                        ReasonOf(error));
-                }
-
-                await Task.Delay(pause * (0.5 + Random.Shared.NextDouble()), cancellationToken).ConfigureAwait(false);
+        bool ShouldRetry(Exception failure, int attempts)
+        {
+            if (failure is not RpcException error) return false;
+            cancellationToken.ThrowIfCancellationRequested();
+            if (Refusal(error) is { } refusal) throw new FederatedException(refusal, error);
+            if (sinceAnswer.Elapsed > options.Patience)
+            {
+                throw new FederatedException(
+                    $"the coordinator at {options.Server} has not answered for {sinceAnswer.Elapsed.TotalSeconds:0} s: {ReasonOf(error)}",
+                    error);
             }
+
+            if (attempts == 1)
+            {
+                options.Logger.LogWarning(
+                    "the coordinator at {Server} is unreachable ({Reason}); retrying", options.Server, ReasonOf(error));
+            }
+
+            return true;
         }
     }
 

@@ -29,14 +29,13 @@ internal sealed class DeviceState : IDisposable
             Format.CheckFolder(folder);
             Directory.CreateDirectory(folder);
             Format.MarkFolder(folder);
-            held = new FileStream(PathOf("lock"), FileMode.OpenOrCreate, FileAccess.ReadWrite, FileShare.None);
+            held = FileLock.TryTake(PathOf("lock"))
+                ?? throw new FederatedException($"the device's folder {folder} is in use by another client: choose another folder");
             DeviceFiles.DeleteUnfinished(folder);
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
-            throw new FederatedException(
-                $"the device's folder {folder} is in use by another client, or cannot be written to: choose another folder",
-                error);
+            throw new FederatedException($"the device's folder {folder} cannot be written to: choose another folder", error);
         }
 
         try

@@ -16,13 +16,12 @@ internal sealed class FolderStore : CoordinatorStore
         {
             Format.CheckFolder(Folder);
             Directory.CreateDirectory(Folder);
-            held = new FileStream(Path.Combine(Folder, "lock"), FileMode.OpenOrCreate, FileAccess.ReadWrite, FileShare.None);
+            held = FileLock.TryTake(Path.Combine(Folder, "lock")) ?? throw new FederatedException(
+                $"the coordinator's folder {Folder} is in use by another coordinator: choose another folder");
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
-            throw new FederatedException(
-                $"the coordinator's folder {Folder} is in use by another coordinator, or cannot be written to: choose another folder",
-                error);
+            throw new FederatedException($"the coordinator's folder {Folder} cannot be written to: choose another folder", error);
         }
     }
 

@@ -1,4 +1,5 @@
 using System.Diagnostics;
+using Skein.Core;
 
 namespace Skein.Jobs.Functions;
 
@@ -37,6 +38,8 @@ internal sealed class Invoker(FunctionClient client, TimeSpan timeLimit)
     /// <summary>The attempts' total duration, as the function measured it, or else as the driver did.</summary>
     public double Seconds { get; set; }
 
+    private int AttemptLimit => client.HasAnswered ? MostAttempts : MostAttemptsUnanswered;
+
     /// <summary>Returns the first successful result.</summary>
     /// <exception cref="UsageException">The function refused the invocation.</exception>
     /// <exception cref="IOException">Every attempt failed.</exception>
@@ -44,31 +47,28 @@ internal sealed class Invoker(FunctionClient client, TimeSpan timeLimit)
     {
         using var abandon = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
         List<Task<InvocationResult>> running = [];
+        int attempts = 0;
         try
         {
-            for (int attempt = 1; ; attempt++)
-            {
-                running.Add(AttemptAsync(request, attempt > 1, abandon.Token));
-                InvocationResult? result = await FirstAnswerAsync(running, request.Until.Step - request.From.Step, cancellationToken);
-                if (result is { Error: null }) return result;
-                if (result is { IsTransient: false }) throw new UsageException($"the function at {client.Name} refused: {result.Error}");
-                string reason = result?.Error ?? "no answer in time";
-                if (attempt >= (client.HasAnswered ? MostAttempts : MostAttemptsUnanswered))
-                {
-                    throw new IOException(
-                        $"the function at {client.Name} failed {attempt} times for worker {request.Worker} ({reason}): "
-                        + (client.HasAnswered ? "check its logs, its memory and --function-timeout" : "check the URL and the network"));
-                }
-
-                if (result is null) continue;
-                double jitter = 0.75 + (Random.Shared.NextDouble() / 2);
-                await Task.Delay(FirstPause * Math.Min(1 << (attempt - 1), 50) * jitter, cancellationToken);
-            }
+            return await new Retry(FirstPause, 50 * FirstPause).RunAsync(
+                AnswerAsync, (error, _) => error is IOException && attempts < AttemptLimit, cancellationToken);
         }
         finally
         {
             await abandon.CancelAsync();
             await ((Task)Task.WhenAll(running)).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+        }
+
+        async Task<InvocationResult> AnswerAsync()
+        {
+            running.Add(AttemptAsync(request, ++attempts > 1, abandon.Token));
+            InvocationResult? result = await FirstAnswerAsync(running, request.Until.Step - request.From.Step, cancellationToken);
+            if (result is { Error: null }) return result;
+            if (result is { IsTransient: false }) throw new UsageException($"the function at {client.Name} refused: {result.Error}");
+            string reason = result?.Error ?? "no answer in time";
+            throw new IOException(
+                $"the function at {client.Name} failed {attempts} times for worker {request.Worker} ({reason}): "
+                + (client.HasAnswered ? "check its logs, its memory and --function-timeout" : "check the URL and the network"));
         }
     }
 

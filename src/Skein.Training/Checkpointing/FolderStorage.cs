@@ -11,7 +11,6 @@ namespace Skein.Training.Checkpointing;
 public sealed class FolderStorage(string path) : CheckpointStorage
 {
     private const string LockFile = "checkpoints.lock";
-    private const int ReadOnlyFileSystem = 30;
 
     private readonly string root = Path.GetFullPath(LocalPath.Checked(path));
 
@@ -76,16 +75,10 @@ public sealed class FolderStorage(string path) : CheckpointStorage
     /// <inheritdoc/>
     public override IDisposable? TryLock()
     {
-        string file = Path.Combine(root, LockFile);
         try
         {
             Directory.CreateDirectory(root);
-            // The system lets go of it when the process ends, however that ends.
-            return new FileStream(file, FileMode.OpenOrCreate, FileAccess.ReadWrite, FileShare.None);
-        }
-        catch (IOException error) when (error.HResult != ReadOnlyFileSystem && File.Exists(file))
-        {
-            return null;
+            return FileLock.TryTake(Path.Combine(root, LockFile));
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {

@@ -1,5 +1,6 @@
 using System.Net;
 using System.Net.Http.Headers;
+using Skein.Core;
 
 namespace Skein.Workloads.Fetching;
 
@@ -13,6 +14,7 @@ internal sealed class ResumableDownload(TimeSpan silence, IProgress<FetchProgres
     internal const long LongestFile = 64 << 20;
 
     private const int Attempts = 4;
+    private static readonly Retry Backoff = new(TimeSpan.FromMilliseconds(20), TimeSpan.FromSeconds(1));
     private readonly HttpClient client = new() { Timeout = Timeout.InfiniteTimeSpan };
 
     /// <summary>Leaves the whole file at <paramref name="path"/>, once <paramref name="check"/> has found it right.</summary>
@@ -55,20 +57,23 @@ internal sealed class ResumableDownload(TimeSpan silence, IProgress<FetchProgres
         await using (file.ConfigureAwait(false))
         {
             bool resumed = file.Length > 0;
-            for (int attempt = 1; ; attempt++)
+            long before = 0;
+            try
             {
-                long before = file.Length;
-                try
-                {
-                    return await ContinueAsync(source, file, what, cancellationToken).ConfigureAwait(false) && resumed;
-                }
-                catch (FetchException)
-                {
-                    // When the connection broke after some of it had come, the rest is worth asking for.
-                    if (attempt < Attempts && file.Length > before) continue;
-                    if (file.Length == 0) File.Delete(part);
-                    throw;
-                }
+                // When the connection broke after some of the file had arrived, the rest is worth asking for.
+                return await Backoff.RunAsync(
+                    () =>
+                    {
+                        before = file.Length;
+                        return ContinueAsync(source, file, what, cancellationToken);
+                    },
+                    (error, attempts) => error is FetchException && attempts < Attempts && file.Length > before,
+                    cancellationToken).ConfigureAwait(false) && resumed;
+            }
+            catch (FetchException) when (file.Length == 0)
+            {
+                File.Delete(part);
+                throw;
             }
         }
     }

@@ -1,4 +1,5 @@
 using System.ComponentModel;
+using Skein.Collectives.Files;
 
 namespace Skein.Workloads.Fetching;
 
@@ -10,11 +11,7 @@ public sealed class Turn : IDisposable
 {
     internal const string FileName = ".lock";
 
-    private static readonly TimeSpan Retry = TimeSpan.FromMilliseconds(100);
     private static readonly TimeSpan Notice = TimeSpan.FromSeconds(1);
-
-    // EWOULDBLOCK of Linux and of macOS, and Windows' sharing violation.
-    private static readonly int[] Taken = [11, 35, unchecked((int)0x80070020)];
 
     private readonly FileStream file;
 
@@ -38,34 +35,21 @@ public sealed class Turn : IDisposable
         string folder, TimeSpan limit, IProgress<FetchProgress>? progress, TimeProvider clock, CancellationToken cancellationToken)
     {
         string path = Path.Combine(folder, FileName);
-        long began = clock.GetTimestamp(), changed = began, seen = 0;
-        bool told = false;
-        while (true)
+        long began = clock.GetTimestamp();
+        FileStream? file = await FileLock.WaitAsync(path, limit, Watch, FileOptions.None, clock, cancellationToken).ConfigureAwait(false);
+        return new Turn(file ?? throw new TimeoutException(
+            $"another process holds the download lock {path} and has made no progress for {limit.TotalSeconds:0} s: stop it "
+            + $"(find it with fuser {path}), then try again"));
+
+        long Watch()
         {
-            try
+            if (clock.GetElapsedTime(began) > Notice)
             {
-                return new Turn(new FileStream(path, FileMode.OpenOrCreate, FileAccess.ReadWrite, FileShare.None));
+                progress?.Report(new($"waiting for another process that is downloading the same files into {folder}"));
+                progress = null;
             }
-            catch (IOException error) when (Taken.Contains(error.HResult))
-            {
-                if (!told && clock.GetElapsedTime(began) > Notice)
-                {
-                    progress?.Report(new($"waiting for another process that is downloading the same files into {folder}"));
-                    told = true;
-                }
 
-                long size = SizeOf(folder);
-                if (size != seen) changed = clock.GetTimestamp();
-                seen = size;
-                if (clock.GetElapsedTime(changed) > limit)
-                {
-                    throw new TimeoutException(
-                        $"another process holds the download lock {path} and has made no progress for {limit.TotalSeconds:0} s: stop it "
-                        + $"(find it with fuser {path}), then try again");
-                }
-
-                await Task.Delay(Retry, clock, cancellationToken).ConfigureAwait(false);
-            }
+            return SizeOf(folder);
         }
     }
 

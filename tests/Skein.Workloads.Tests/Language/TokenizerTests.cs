@@ -1,6 +1,7 @@
 using System.Runtime.InteropServices;
 using System.Text;
 using Microsoft.ML.Tokenizers;
+using Skein.Data;
 using Skein.TestKit;
 using Skein.Workloads.Language;
 
@@ -45,21 +46,22 @@ public sealed class TokenizerTests : IDisposable
     {
         const string Text = "In the beginning God created the heaven and the earth.";
         IReadOnlyList<int> expected = Gpt2.Encode(Text);
+        var cache = new DataCache(directory, limit: 256);
         Task<IReadOnlyList<int>>[] workers =
-            [.. Enumerable.Range(0, 8).Select(_ => Task.Run(() => TokenCache.Encode(Text, Gpt2, directory)))];
+            [.. Enumerable.Range(0, 8).Select(_ => Task.Run(() => TokenCache.Encode(Text, Gpt2, cache)))];
         Assert.All(await Task.WhenAll(workers), tokens => Assert.Equal(expected, tokens));
         string file = Assert.Single(Directory.GetFiles(directory), static path => !path.EndsWith(".lock", StringComparison.Ordinal));
 
         // What is there is taken, unless it cannot be.
         await File.WriteAllBytesAsync(file, MemoryMarshal.AsBytes<int>([7, 8]).ToArray());
-        Assert.Equal([7, 8], TokenCache.Encode(Text, Gpt2, directory));
+        Assert.Equal([7, 8], TokenCache.Encode(Text, Gpt2, cache));
         await File.WriteAllBytesAsync(file, MemoryMarshal.AsBytes<int>([7, -8]).ToArray());
-        Assert.Equal(expected, TokenCache.Encode(Text, Gpt2, directory));
+        Assert.Equal(expected, TokenCache.Encode(Text, Gpt2, cache));
 
         // Other texts push old ones out, and a folder that cannot be made is done without.
-        for (int i = 0; i < 20; i++) TokenCache.Encode($"{Text} {i}", Gpt2, directory);
+        for (int i = 0; i < 20; i++) TokenCache.Encode($"{Text} {i}", Gpt2, cache);
         Assert.InRange(Directory.GetFiles(directory).Length, 1, 20);
-        Assert.Equal(expected, TokenCache.Encode(Text, Gpt2, Path.Combine(file, "below")));
+        Assert.Equal(expected, TokenCache.Encode(Text, Gpt2, new DataCache(Path.Combine(Directory.GetFiles(directory)[0], "below"))));
     }
 
     [Fact]
