@@ -34,18 +34,21 @@ internal sealed partial class JobManifests
     public JobManifests(ClusterJob job, KubernetesOptions options)
     {
         ArgumentNullException.ThrowIfNull(job);
-        job.Validate();
+        job = job.Checked();
         options.Validate();
         KubernetesOptions.Require(
             job.Nodes == 1 || !job.Environment.ContainsKey("SKEIN_REDIS_STORE"),
             "SKEIN_REDIS_STORE cannot be set on Kubernetes, where the first pod hosts an empty store for each restart");
+        ClusterJob.Require(
+            job.CanResume || job.CheckpointEvery is null,
+            "--checkpoint-every needs --run-dir or --checkpoint-dir, on a volume or s3://: a pod's own files are lost when it is evicted");
         (this.job, this.options) = (job, options);
     }
 
     public string Name => job.Name;
 
     /// <summary>The number of pods that must run for the job to make progress.</summary>
-    public int MinimumPods => job.Elastic is { } size ? ((size.Least - 1) / job.WorkersPerNode) + 1 : job.Nodes;
+    public int MinimumPods => job.FewestNodes;
 
     public V1Job CreateJob()
     {
@@ -100,17 +103,16 @@ internal sealed partial class JobManifests
         List<string> arguments = [.. NodeCommand.Build(job, place, isRestart: true, Escape).Skip(job.Launcher.Count)];
         // A single node needs no DNS.
         if (job.Nodes == 1) arguments.RemoveRange(arguments.IndexOf("--rendezvous"), 2);
-        arguments.InsertRange(1, ["--wait-for-nodes", Text(options.WaitForNodes.TotalSeconds)]);
-        // The program's own --grace may have replaced the job's.
-        string grace = arguments[arguments.IndexOf("--grace") + 1];
-        KubernetesOptions.Require(
-            double.TryParse(grace, CultureInfo.InvariantCulture, out double seconds) && seconds is > 0 and <= 86_400,
-            $"--grace is '{grace}': it must be greater than 0 and at most 86400");
+        if (!job.LaunchOptions.Any(static option => option.StartsWith("--wait-for-nodes", StringComparison.Ordinal)))
+        {
+            arguments.InsertRange(1, ["--wait-for-nodes", Text(options.WaitForNodes.TotalSeconds)]);
+        }
+
         return new V1PodSpec
         {
             RestartPolicy = "Never",
             Subdomain = Name,
-            TerminationGracePeriodSeconds = (long)Math.Ceiling(seconds) + ShutdownSeconds,
+            TerminationGracePeriodSeconds = (long)Math.Ceiling(job.Grace.TotalSeconds) + ShutdownSeconds,
             ServiceAccountName = options.ServiceAccount,
             AutomountServiceAccountToken = false,
             // A Service named skein-something would add SKEIN_ variables.

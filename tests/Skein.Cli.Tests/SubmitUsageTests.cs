@@ -17,9 +17,49 @@ public sealed class SubmitUsageTests
     [InlineData("in the job's skein command: unknown command or option '--epoch'", "-- skein train --epoch 3")]
     [InlineData("skein train has --workers 4, but --nodes 2 times -n 1 is 2 workers…", "--nodes 2 -- skein train --workers 4")]
     [InlineData("the job's --run-dir is a, but that of skein train is b…", "--run-dir a -- skein train --run-dir b")]
+    [InlineData("skein launch has no option '--server'", "--launch=--server -- true")]
     [InlineData("the launchers start the parameter servers…", "-- skein train --strategy parameter-server")]
     public Task A_mistake_is_one_line_and_code_2(string message, string arguments) =>
         InProcess.RefusesAsync(message, ["submit", "slurm", "--dry-run", .. arguments.Split(' ')]);
+
+    [Theory]
+    [InlineData("kubernetes --image i", "terminationGracePeriodSeconds: 210")]
+    [InlineData("slurm", "#SBATCH --signal=B:USR1@200")]
+    [InlineData("ssh --hosts HOSTS", " --grace 200 --run-dir /runs/a --elastic 1:2 ")]
+    public async Task A_config_file_and_flags_submit_the_same_job(string backend, string expected)
+    {
+        string folder = Directory.CreateTempSubdirectory("skein-submit-").FullName;
+        (string config, string hosts) = (Path.Combine(folder, "job.yaml"), Path.Combine(folder, "hosts"));
+        await File.WriteAllTextAsync(config, "workload: digits\nrun_dir: /runs/a\ngrace: 200\nelastic: '1:2'\nhang_after: 9\n");
+        await File.WriteAllTextAsync(hosts, "a\n");
+        string[] submit = ["submit", .. backend.Split(' ').Select(word => word == "HOSTS" ? hosts : word), "--name", "a", "--dry-run"];
+        var fromFile = await InProcess.RunAsync([.. submit, "--", "skein", "train", "--config", config]);
+        var fromFlags = await InProcess.RunAsync(
+            [.. submit, "--", "skein", "--run-dir=/runs/a", "train", "--hang-after", "9", "digits", "--elastic", "1:2", "--grace", "200"]);
+        Directory.Delete(folder, recursive: true);
+        Assert.Contains(fromFile.Output, line => line.Contains(expected, StringComparison.Ordinal));
+        Assert.Equal(fromFlags.Output, fromFile.Output);
+    }
+
+    [Theory]
+    [InlineData("-- skein train --checkpoint-dir /c", "--show rank-0 -- skein train --checkpoint-dir /c --resume")]
+    [InlineData("--launch=--checkpoint-dir=/c -- skein train", "--show rank-0 -- skein train --checkpoint-dir /c --resume")]
+    [InlineData("--launch=--checkpoint-dir=/c -- mine", "--checkpoint-dir /c --resume -- mine")]
+    [InlineData("-- skein launch -n 1 --run-dir /r --checkpoint-every 5 -- mine", "--run-dir /r --checkpoint-every 5 --resume -- mine")]
+    [InlineData("-- skein train --config /job/a --epochs 2", "--show rank-0 -- skein train --epochs 2 --config /job/a --resume")]
+    [InlineData("-- skein train --trace steps=1..2 --json", "--show rank-0 --trace steps=1..2 -- skein train --trace steps=1..2 --json")]
+    [InlineData("--run-dir /r -- skein evaluate /model train", "--run-dir /r --resume -- skein evaluate /model train")]
+    public async Task A_pod_resumes_however_checkpoints_were_asked_for(string arguments, string expected)
+    {
+        (_, string[] yaml, _) = await InProcess.RunAsync(["submit", "kubernetes", "--image", "i", "--dry-run", .. arguments.Split(' ')]);
+        IEnumerable<string> words = yaml.Select(static line => line.Trim()).SkipWhile(static line => line != "- --grace").Skip(2)
+            .TakeWhile(static line => line[0] == '-').Select(static line => line[2..].Trim('"'));
+        Assert.Equal(expected, string.Join(' ', words));
+    }
+
+    [Fact]
+    public Task Checkpoints_that_an_eviction_would_lose_are_refused() => InProcess.RefusesAsync(
+        "--checkpoint-every needs --run-dir…", "submit", "kubernetes", "--image", "i", "--", "skein", "train", "--checkpoint-every", "5");
 
     [Fact]
     public Task A_missing_hosts_file_is_named() =>

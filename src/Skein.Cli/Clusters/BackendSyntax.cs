@@ -23,4 +23,10 @@ internal sealed record BackendSyntax(
 
     /// <summary>Returns the user's default cluster, to list jobs submitted from elsewhere; null if none is configured.</summary>
     public Func<IClusterBackend?> Discover { get; init; } = static () => null;
+
+    /// <summary>Returns the run directory of a job that names none; null for none.</summary>
+    public Func<ClusterJob, string?> DefaultRunDirectory { get; init; } = static _ => null;
+
+    /// <summary>Whether a path may name the same file here and on the nodes.</summary>
+    public bool SharesFiles { get; init; } = true;
 }

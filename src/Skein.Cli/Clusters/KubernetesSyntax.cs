@@ -42,6 +42,7 @@ internal static class KubernetesSyntax
         static job => KubernetesBackend.Open(job))
     {
         Discover = static () => HasKubeConfig() ? Discover() : null,
+        SharesFiles = false,
     };
 
     private static KubernetesOptions Read(ParseResult parsed) => new()

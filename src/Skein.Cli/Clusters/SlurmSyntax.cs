@@ -31,6 +31,8 @@ internal static class SlurmSyntax
     {
         // Without a configuration, squeue would search DNS for a controller.
         Discover = static () => Configurations.Any(File.Exists) ? new SlurmBackend() : null,
+        // A requeued job must find its checkpoints again, so it cannot leave the directory's name to each attempt.
+        DefaultRunDirectory = static job => Path.Combine("runs", job.Name),
     };
 
     private static string?[] Configurations =>
@@ -49,8 +51,6 @@ internal static class SlurmSyntax
             SbatchOptions = parsed.GetValue(Sbatch) ?? [],
             MaxRequeues = parsed.GetValue(MaxRequeues),
         };
-        // A requeued job must find its checkpoints again, so it cannot leave the directory's name to each attempt.
-        job = LocalProgram.Prepare(parsed, job, defaultRunDirectory: Path.Combine("runs", job.Name));
-        return (new SlurmBackend(options), job);
+        return (new SlurmBackend(options), job with { Launcher = ThisCommand.Prefix() });
     }
 }

@@ -27,7 +27,7 @@ internal static class SshSyntax
     private static (IClusterBackend, ClusterJob) Create(ParseResult parsed, ClusterJob job)
     {
         IReadOnlyList<SshHost> hosts = SshHost.ReadFile(parsed.GetRequiredValue(Hosts));
-        job = LocalProgram.Prepare(parsed, job with { Nodes = parsed.GetValue(SubmitCommand.Nodes) ?? hosts.Count }, null);
+        job = job with { Nodes = parsed.GetValue(SubmitCommand.Nodes) ?? hosts.Count };
         var backend = new SshBackend(hosts)
         {
             ConfigurationFile = parsed.GetValue(Configuration),

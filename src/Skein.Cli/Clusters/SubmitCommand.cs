@@ -61,8 +61,12 @@ internal static class SubmitCommand
             Option[] shared = [Nodes, Workers, Elastic, Name, CheckpointEvery, Resume, Grace, Variables, LaunchOptions, DryRun, Detach];
             foreach (Option option in syntax.Options.Concat(shared)) command.Add(option);
             command.SetAction(
-                parsed => (Parsed: parsed, Made: syntax.Create(parsed, ReadJob(parsed))),
-                static (asked, cancellationToken) => RunAsync(asked.Parsed, asked.Made.Backend, asked.Made.Job, cancellationToken));
+                parsed =>
+                {
+                    (IClusterBackend backend, ClusterJob job) = syntax.Create(parsed, ReadJob(parsed));
+                    return (Parsed: parsed, Backend: backend, Job: SubmittedProgram.Resolve(parsed, job, syntax));
+                },
+                static (asked, cancellationToken) => RunAsync(asked.Parsed, asked.Backend, asked.Job, cancellationToken));
             submit.Add(command);
         }
 
@@ -83,7 +87,6 @@ internal static class SubmitCommand
     {
         using var owned = backend as IDisposable;
         bool json = parsed.GetValue(CommonOptions.Json);
-        job.Validate();
         if (parsed.GetValue(DryRun))
         {
             string description = backend.Describe(job);

@@ -67,7 +67,7 @@ internal static class LaunchCommand
     private static readonly Option<string> Show = NewOption.WithDefault(
         "--show", "RANKS", "Output to print: all, with each line prefixed by its rank, or rank-0, unchanged", "all");
 
-    private static readonly Argument<string[]> Program = new("PROGRAM")
+    internal static readonly Argument<string[]> Program = new("PROGRAM")
     {
         Description = "Program to run and its arguments, after --",
         Arity = ArgumentArity.OneOrMore,

@@ -7,4 +7,7 @@ public sealed class ClusterException(string message, Exception? inner = null) : 
 {
     /// <summary>Whether the request itself is wrong, as with an unknown partition or job name. <c>skein</c> then exits with 2.</summary>
     public bool IsBadRequest { get; init; }
+
+    /// <summary>Whether the cluster is busy or unreachable, so that the same request may succeed later.</summary>
+    public bool IsTemporary { get; init; }
 }

@@ -4,6 +4,11 @@ using Skein.Collectives;
 
 namespace Skein.Hosting.Clusters;
 
+/// <summary>What is known about a job's program once its options have been moved into the job's properties.</summary>
+/// <param name="IsTraining">Whether it is <c>skein train</c>, which takes <c>--resume</c> itself instead of from its launcher.</param>
+/// <param name="CanResume">Whether it has a place for checkpoints, in or outside the run directory.</param>
+internal sealed record ProgramResolution(bool IsTraining, bool CanResume);
+
 /// <summary>A program to run as the ranks of one job on a cluster, with one launcher per node. Immutable.</summary>
 public sealed partial record ClusterJob
 {
@@ -59,6 +64,14 @@ public sealed partial record ClusterJob
     /// <summary>Whether the job is meant to outlive the submitting process.</summary>
     public bool Detach { get; init; }
 
+    /// <summary>Null until the job has been resolved.</summary>
+    internal ProgramResolution? Resolution { get; init; }
+
+    internal bool CanResume => Resolution is { CanResume: true };
+
+    /// <summary>The number of nodes that must run for the job to make progress.</summary>
+    internal int FewestNodes => Elastic is { } size ? ((size.Least - 1) / WorkersPerNode) + 1 : Nodes;
+
     /// <summary>Returns whether a text is a valid <see cref="Name"/>.</summary>
     public static bool IsValidName(string name) => name is { Length: <= MaxNameLength } && NamePattern().IsMatch(name);
 
@@ -85,7 +98,23 @@ public sealed partial record ClusterJob
                 $"{name} cannot be set for a submitted job: its secret is generated, and kept out of scripts and manifests");
         }
 
-        NodeCommand.Validate(this);
+        long workers = (long)Nodes * WorkersPerNode;
+        Require(
+            Elastic is not { } size || (workers >= size.Least && workers <= size.Most),
+            $"--elastic is {Elastic}, but --nodes {Nodes} times -n {WorkersPerNode} is {workers} workers: the job must start within "
+            + "that range");
+        Require(RunDirectory is not "", "--run-dir is empty");
+        // Without a run directory, skein train creates one of its own.
+        Require(
+            this.Resolved().CanResume || (!Resume && (CheckpointEvery is null || Resolution is { IsTraining: true })),
+            $"{(Resume ? "--resume" : "--checkpoint-every")} needs --run-dir DIR, where the checkpoints are kept");
+    }
+
+    /// <summary>Returns the valid job whose properties a back end can rely on.</summary>
+    internal ClusterJob Checked()
+    {
+        Validate();
+        return this.Resolved();
     }
 
     internal static void Require(bool condition, string message)

@@ -56,11 +56,14 @@ public enum JobState
     /// <summary>Ended with exit code 0.</summary>
     Succeeded,
 
-    /// <summary>Ended with an error, or disappeared without a result.</summary>
+    /// <summary>Ended with an error.</summary>
     Failed,
 
     /// <summary>Cancelled or deleted.</summary>
     Cancelled,
+
+    /// <summary>The cluster no longer knows the job, or never did. This is not recorded as the job's result.</summary>
+    Unknown,
 }
 
 /// <summary>The status of a submitted job at one moment. Immutable.</summary>
@@ -69,8 +72,8 @@ public enum JobState
 public sealed record JobStatus(JobState State, string? Reason = null)
 {
     /// <summary>
-    /// The program's exit code; null until the job has ended. Unless it is set, it is 0, 1 or 130 for a job that succeeded, failed or was
-    /// cancelled.
+    /// The program's exit code; null until the job has ended, and for an unknown job. Unless it is set, it is 0, 1 or 130 for a job that
+    /// succeeded, failed or was cancelled.
     /// </summary>
     public int? ExitCode
     {
@@ -81,7 +84,7 @@ public sealed record JobStatus(JobState State, string? Reason = null)
     /// <summary>How often the job was requeued or its pods were replaced.</summary>
     public int Restarts { get; init; }
 
-    /// <summary>Whether the job has ended.</summary>
+    /// <summary>Whether the job has ended or cannot be found, so that there is nothing to wait for.</summary>
     public bool IsFinal => State is not (JobState.Pending or JobState.Running);
 
     /// <summary>Returns the status in words, such as <c>failed with exit code 2</c>.</summary>

@@ -17,6 +17,9 @@ public sealed record NodePlace(string NodeRank, string Rendezvous)
 /// <summary>Builds the <c>skein launch</c> command and the environment that every back end runs on each node.</summary>
 public static class NodeCommand
 {
+    /// <summary>The options of <c>skein train</c> that only a launcher can carry out. The seed also seeds faults.</summary>
+    internal static readonly string[] WatchOptions = ["--chaos", "--chaos-seed", "--seed", "--hang-after", "--on-hang", "--trace"];
+
     /// <summary>Returns the launcher's command line, starting with its program.</summary>
     /// <param name="job">The job.</param>
     /// <param name="place">The node.</param>
@@ -29,26 +32,21 @@ public static class NodeCommand
         ArgumentNullException.ThrowIfNull(job);
         ArgumentNullException.ThrowIfNull(place);
         escape ??= static word => word;
-        var train = TrainArguments.Of(job);
-        string? directory = RunDirectoryOf(job);
-        bool resumes = (isRestart || job.Resume) && directory is not null;
+        job = job.Resolved();
+        bool resumes = (isRestart || job.Resume) && job.CanResume;
 
-        List<string> options = ["-n", Text(job.WorkersPerNode), "--grace", Text(GraceOf(job).TotalSeconds), .. job.LaunchOptions];
-        if (directory is not null) options.AddRange("--run-dir", directory);
-        if (ElasticOf(job) is { } size) options.AddRange("--elastic", size);
+        List<string> options = ["-n", Text(job.WorkersPerNode), "--grace", Text(job.Grace.TotalSeconds)];
+        if (job.RunDirectory is { } directory) options.AddRange("--run-dir", directory);
+        if (job.Elastic is { } size) options.AddRange("--elastic", size.ToString());
+        options.AddRange(job.LaunchOptions);
 
         List<string> program = [.. job.Program == "skein" ? job.Launcher : [job.Program], .. job.Arguments];
-        if (train is not null)
+        if (job.Resolution!.IsTraining)
         {
             // skein train has its own checkpoint options, so it ignores the launcher's.
-            options.AddRange("--show", "rank-0");
-            if (directory is not null && !train.Has("--run-dir")) program.AddRange("--run-dir", directory);
-            if (job.CheckpointEvery is { } every && !train.Has("--checkpoint-every")) program.AddRange("--checkpoint-every", Text(every));
-            if (resumes && !train.Has("--resume")) program.Add("--resume");
-            if (job.Grace != ClusterJob.DefaultGrace && !train.Has("--grace")) program.AddRange("--grace", Text(job.Grace.TotalSeconds));
-            options.AddRange(train.ForLauncher());
+            if (resumes && !job.Arguments.Contains("--resume")) program.Add("--resume");
         }
-        else if (directory is not null)
+        else if (job.CanResume)
         {
             if (job.CheckpointEvery is { } every) options.AddRange("--checkpoint-every", Text(every));
             // Any checkpoint option makes the program's Trainer save on SIGTERM.
@@ -75,7 +73,7 @@ public static class NodeCommand
     public static string? RunDirectoryOf(ClusterJob job)
     {
         ArgumentNullException.ThrowIfNull(job);
-        return job.RunDirectory ?? TrainArguments.Of(job)?.Value("--run-dir");
+        return job.Resolved().RunDirectory;
     }
 
     /// <summary>Returns the arguments after <c>skein</c>, <c>dotnet skein</c> or its assembly; null for another program.</summary>
@@ -87,40 +85,6 @@ public static class NodeCommand
         return isHosted ? [.. job.Arguments.Skip(1)] : null;
 
         static bool IsSkein(string path) => Path.GetFileName(path) is "skein" or "Skein.Cli" or "Skein.Cli.dll";
-    }
-
-    internal static TimeSpan GraceOf(ClusterJob job) =>
-        double.TryParse(TrainArguments.Of(job)?.Value("--grace"), CultureInfo.InvariantCulture, out double seconds)
-        && seconds is > 0 and < 1e6
-            ? TimeSpan.FromSeconds(seconds)
-            : job.Grace;
-
-    internal static string? ElasticOf(ClusterJob job) => job.Elastic?.ToString() ?? TrainArguments.Of(job)?.Value("--elastic");
-
-    internal static void Validate(ClusterJob job)
-    {
-        long workers = (long)job.Nodes * job.WorkersPerNode;
-        string product = $"--nodes {job.Nodes} times -n {job.WorkersPerNode} is {workers} workers";
-        ClusterJob.Require(
-            job.Elastic is not { } size || (workers >= size.Least && workers <= size.Most),
-            $"--elastic is {job.Elastic}, but {product}: the job must start within that range");
-        string? directory = RunDirectoryOf(job);
-        ClusterJob.Require(directory is not "", "--run-dir is empty");
-        ClusterJob.Require(
-            directory is not null || job is { Resume: false, CheckpointEvery: null },
-            $"{(job.Resume ? "--resume" : "--checkpoint-every")} needs --run-dir DIR, where the checkpoints are kept");
-        if (TrainArguments.Of(job) is not { } train) return;
-        ClusterJob.Require(
-            train.Value("--run-dir") is not { } own || own == directory,
-            $"the job's --run-dir is {directory}, but that of skein train is {train.Value("--run-dir")}: give only one");
-        ClusterJob.Require(
-            train.Value("--workers") is not { } asked || asked == Text(workers),
-            $"skein train has --workers {train.Value("--workers")}, but {product}: remove --workers");
-        ClusterJob.Require(
-            train.Value("--strategy") != "parameter-server" || train.Has("--coordinator")
-            || job.LaunchOptions.Any(static option => option.StartsWith("--servers", StringComparison.Ordinal)),
-            "the launchers start the parameter servers: pass their options to them, as in --launch=--servers=2 "
-            + "--launch=--server-optimizer=adam");
     }
 
     private static string Text(double number) => number.ToString(CultureInfo.InvariantCulture);

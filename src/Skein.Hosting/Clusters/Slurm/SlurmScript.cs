@@ -16,10 +16,9 @@ internal static class SlurmScript
 
     public static string Write(ClusterJob job, SlurmOptions options)
     {
-        job.Validate();
-        int grace = (int)Math.Ceiling(NodeCommand.GraceOf(job).TotalSeconds);
-        bool resumes = NodeCommand.RunDirectoryOf(job) is not null;
-        int fewestNodes = job.Elastic is { } size ? ((size.Least - 1) / job.WorkersPerNode) + 1 : job.Nodes;
+        job = job.Checked();
+        int grace = (int)Math.Ceiling(job.Grace.TotalSeconds);
+        (bool resumes, int fewestNodes) = (job.CanResume, job.FewestNodes);
         string[] directives =
         [
             $"--job-name={job.Name}", $"--comment={Comment}", $"--nodes={(fewestNodes < job.Nodes ? $"{fewestNodes}-" : "")}{job.Nodes}",

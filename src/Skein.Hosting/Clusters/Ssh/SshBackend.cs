@@ -66,7 +66,7 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
         var details = new Dictionary<string, string> { [Hosts] = string.Join(' ', clients.Select(static one => one.Host.Destination)) };
         if (configuration is not null) details[Configuration] = configuration;
         if (job.Detach) details[Detached] = "true";
-        if (NodeCommand.ElasticOf(job) is not null) details[Elastic] = "true";
+        if (deployment.Job.Elastic is not null) details[Elastic] = "true";
         var submitted = new SubmittedJob(Name, job.Name, RandomNumberGenerator.GetHexString(8, lowercase: true)) { Details = details };
         try
         {
@@ -201,7 +201,7 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
     private Deployment Plan(ClusterJob job)
     {
         ArgumentNullException.ThrowIfNull(job);
-        job.Validate();
+        job = job.Checked();
         ClusterJob.Require(job.Nodes <= hosts.Count, $"--nodes is {job.Nodes}, but only {hosts.Count} hosts are listed");
         ClusterJob.Require(ConnectionTimeout.TotalSeconds >= 2, $"{nameof(ConnectionTimeout)} must be at least 2 seconds");
         ClusterJob.Require(ConfigurationFile is null || File.Exists(ConfigurationFile), $"no such ssh configuration: {ConfigurationFile}");

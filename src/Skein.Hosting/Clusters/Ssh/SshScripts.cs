@@ -122,7 +122,7 @@ internal static class SshScripts
     }
 
     /// <summary>The seconds after SIGTERM at which a launcher is killed, after which its sweeper kills the ranks.</summary>
-    public static int StopSeconds(ClusterJob job) => (int)NodeCommand.GraceOf(job).TotalSeconds + 15;
+    public static int StopSeconds(ClusterJob job) => (int)job.Grace.TotalSeconds + 15;
 
     /// <summary>Prints <c>running</c>, or <c>ended EXIT-CODE STOP-REASON</c> with <c>-</c> for a missing file.</summary>
     public static string Status(SubmittedJob job, int node, bool untilEnd) => $$"""
