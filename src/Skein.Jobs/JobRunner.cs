@@ -1,4 +1,6 @@
 using System.ComponentModel;
+using Microsoft.Extensions.Logging;
+using Microsoft.Extensions.Logging.Abstractions;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Runs;
@@ -10,7 +12,9 @@ using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs;
 
-/// <summary>Runs a <see cref="JobSpec"/> as <c>skein train</c> does. Progress and warnings go to standard error. Immutable.</summary>
+/// <summary>
+/// Runs a <see cref="JobSpec"/> as <c>skein train</c> does. By default it leaves the console and the signals to the host. Immutable.
+/// </summary>
 public sealed record JobRunner
 {
     private static readonly TimeSpan InterruptGrace = TimeSpan.FromSeconds(3);
@@ -21,7 +25,25 @@ public sealed record JobRunner
     /// </summary>
     public IReadOnlyList<string> Command { get; init; } = ["skein"];
 
-    /// <summary>Whether to report every step, instead of one every two seconds.</summary>
+    /// <summary>Receives the job's messages, those of launched workers included: notes as information, and problems as warnings.</summary>
+    public ILogger Logger { get; init; } = NullLogger.Instance;
+
+    /// <summary>
+    /// Receives every step of a job in this process. For workers in other processes, it receives the latest recorded step twice a second,
+    /// and the last one. It is called on the job's threads, so it must return quickly.
+    /// </summary>
+    public IProgress<JobProgress>? Progress { get; init; }
+
+    /// <summary>Whether messages and rank 0's output go to the console, instead of to <see cref="Logger"/>. Default: false.</summary>
+    public bool UseConsole { get; init; }
+
+    /// <summary>
+    /// Whether SIGINT stops the job, SIGTERM saves and stops it, and SIGUSR1 saves it. The process exits if the job outlasts its grace
+    /// period. Default: false, except in a rank that a launcher has started, because launchers stop their ranks with signals.
+    /// </summary>
+    public bool HandleSignals { get; init; } = LauncherEnvironment.HasRank();
+
+    /// <summary>Whether to log every step, instead of one every two seconds.</summary>
     public bool Verbose { get; init; }
 
     /// <summary>Whether a rank 0 in another process prints its summary as JSON, instead of as text.</summary>
@@ -45,33 +67,19 @@ public sealed record JobRunner
 
     /// <summary>
     /// Runs a job to its end. If a launcher started this process, it joins as one rank. Otherwise a job of one worker runs in this process,
-    /// and any other is launched with <see cref="Command"/>. SIGINT and SIGTERM are handled while it runs. A process can run only one job
-    /// at a time, because LibTorch's random generator is global; see <see cref="RunIsolatedAsync"/>.
+    /// and any other is launched with <see cref="Command"/>. A process can run only one job at a time, because LibTorch's random generator
+    /// is global; see <see cref="RunIsolatedAsync"/>.
     /// </summary>
-    /// <returns>The outcome. A failure in this process is thrown; one in a launched worker is returned.</returns>
+    /// <returns>
+    /// The outcome. A failure in this process is thrown; one in a launched worker is returned. A cancelled job returns
+    /// <see cref="ExitCodes.Interrupted"/>, or <see cref="ExitCodes.Saved"/> if its launched workers saved a checkpoint.
+    /// </returns>
     /// <exception cref="UsageException">The specification or its data is invalid. No file has changed.</exception>
-    public async Task<JobResult> RunAsync(JobSpec spec, CancellationToken cancellationToken = default)
+    public Task<JobResult> RunAsync(JobSpec spec, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(spec);
-        TrainOptions options = JobResolver.Resolve(spec) with { Runner = this };
-        if (StrategyTable.IsFederated(spec.Strategy))
-        {
-            throw new UsageException($"--strategy {spec.Strategy} runs only in the skein command: use {nameof(RunIsolatedAsync)}");
-        }
-
-        if (!SharedReading.AppliesTo(options)) options = options.Inspected(DataDescriptions());
-        if (options.RunUrl is not { } url) return await StartAsync(options, cancellationToken);
-
-        JobResult? result = null;
-        int rank = LauncherEnvironment.HasRank() ? LauncherEnvironment.Read().Rank : 0;
-        // A launcher with the same run directory uploads for all of its workers.
-        await (url == RunUrl.OfLauncher
-            ? RunIn(RunFiles.LauncherDirectory!)
-            : new StagedRun(url, spec.S3Endpoint) { FirstRank = rank }.RunAsync(RunIn));
-        return result! with { RunDirectory = url };
-
-        async Task<int> RunIn(string staging) =>
-            (result = await StartAsync(options with { RunDirectory = staging }, cancellationToken)).ExitCode;
+        // Reading data and training would block the caller's thread.
+        return Task.Run(() => ResolveAndRunAsync(spec, cancellationToken), CancellationToken.None);
     }
 
     /// <summary>
@@ -93,11 +101,29 @@ public sealed record JobRunner
     internal string[] TrainCommand() =>
         [.. Command, "train", .. Json ? ["--json"] : (string[])[], .. Verbose ? ["--verbose"] : (string[])[]];
 
-    // Once per job: in the launching process, or on rank 0 if a launcher such as srun started the workers.
-    internal static Action<string>? DataDescriptions() => !LauncherEnvironment.HasRank()
-        || (LauncherEnvironment.Read().Rank == 0 && Environment.GetEnvironmentVariable(JobSpec.Variable) is null)
-            ? Console.Error.WriteLine
-            : null;
+    private async Task<JobResult> ResolveAndRunAsync(JobSpec spec, CancellationToken cancellationToken)
+    {
+        JobHost.Enter(this);
+        TrainOptions options = JobResolver.Validate(spec) with { Runner = this };
+        if (StrategyTable.IsFederated(spec.Strategy))
+        {
+            throw new UsageException($"--strategy {spec.Strategy} runs only in the skein command: use {nameof(RunIsolatedAsync)}");
+        }
+
+        if (!SharedReading.AppliesTo(options)) options = WorkerData.Prepare(options);
+        if (options.RunUrl is not { } url) return await StartAsync(options, cancellationToken);
+
+        JobResult? result = null;
+        int rank = LauncherEnvironment.HasRank() ? LauncherEnvironment.Read().Rank : 0;
+        // A launcher with the same run directory uploads for all of its workers.
+        await (url == RunUrl.OfLauncher
+            ? RunIn(RunFiles.LauncherDirectory!)
+            : new StagedRun(url, spec.S3Endpoint) { FirstRank = rank }.RunAsync(RunIn));
+        return result! with { RunDirectory = url };
+
+        async Task<int> RunIn(string staging) =>
+            (result = await StartAsync(options with { RunDirectory = staging }, cancellationToken)).ExitCode;
+    }
 
     private static async Task<JobResult> WorkAsRankAsync(TrainOptions options, CancellationToken cancellationToken)
     {

@@ -98,7 +98,7 @@ public sealed class DocumentedCommandTests
             case "train" when parsed.CommandResult.Parent is CommandResult { Command: RootCommand }:
                 try
                 {
-                    if (ranks is { } known) JobResolver.Resolve(TrainSyntax.Read(parsed), known);
+                    if (ranks is { } known) JobResolver.Validate(TrainSyntax.Read(parsed), known);
                     else TrainSyntax.Read(parsed).Validate();
                 }
                 catch (UsageException error) when (arguments.Any(file => error.Message.Contains($"{file} does not exist")))

@@ -39,6 +39,46 @@ public sealed class JobRunnerTests : IDisposable
     }
 
     [Fact]
+    public async Task The_data_is_read_once_and_its_defaults_are_filled_in()
+    {
+        int inspections = 0, loads = 0;
+        Workload fitted = Linear("counted", inputs: 3);
+        fitted = fitted with
+        {
+            Defaults = fitted.Defaults with { Epochs = 3, BatchSize = 2 },
+            PrepareAsync = _ =>
+            {
+                loads++;
+                return Task.FromResult(new TrainingData(Ones(), Ones()) { Fitted = fitted });
+            },
+        };
+        Workload.Register(Linear("counted", inputs: 99) with
+        {
+            InspectData = () =>
+            {
+                inspections++;
+                return new(fitted, []);
+            },
+        });
+
+        new JobSpec { Workload = "counted" }.Validate();
+        Assert.Equal((0, 0), (inspections, loads));
+        Assert.Equal(3 * 8 / 2, (await RunAsync("counted")).Steps);
+        Assert.Equal((1, 1), (inspections, loads));
+    }
+
+    [Fact]
+    public void A_resize_scales_the_requested_values_and_keeps_the_rest()
+    {
+        var spec = new JobSpec { Elastic = "1:4", ElasticBatch = "linear", BatchSize = 96, LearningRate = 0.5 };
+        TrainOptions four = JobResolver.Validate(spec), one = JobResolver.Resize(four, 1), three = JobResolver.Resize(one, 3);
+        Assert.Equal((24, 0.125), (one.BatchSize, one.LearningRate));
+        Assert.Equal((72, 0.375), (three.BatchSize, three.LearningRate));
+        Assert.Same(four.Workload, three.Workload);
+        Assert.Same(four.Checkpoints, three.Checkpoints);
+    }
+
+    [Fact]
     public async Task Validation_stops_a_job_that_does_not_improve()
     {
         Workload.Register(Linear("stalled", inputs: 3) with

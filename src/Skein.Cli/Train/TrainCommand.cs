@@ -29,6 +29,8 @@ internal static class TrainCommand
         return new JobRunner
         {
             Command = [.. ThisCommand.Prefix(), .. WorkloadOption.Arguments(parsed)],
+            UseConsole = true,
+            HandleSignals = true,
             Json = json,
             Verbose = verbose,
             InstallLibTorch = LibTorchFetch.EnsureThereAsync,

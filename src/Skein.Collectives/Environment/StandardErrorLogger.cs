@@ -1,5 +1,6 @@
 using System.ComponentModel;
 using Microsoft.Extensions.Logging;
+using Skein.Core;
 
 namespace Skein.Collectives;
 
@@ -8,6 +9,8 @@ namespace Skein.Collectives;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class StandardErrorLogger(LogLevel lowest) : ILogger
 {
+    private readonly Action<string> writeLine = HostProcess.WriteLine;
+
     /// <inheritdoc/>
     public IDisposable? BeginScope<TState>(TState state) where TState : notnull => null;
 
@@ -19,6 +22,6 @@ public sealed class StandardErrorLogger(LogLevel lowest) : ILogger
         LogLevel logLevel, EventId eventId, TState state, Exception? exception, Func<TState, Exception?, string> formatter)
     {
         ArgumentNullException.ThrowIfNull(formatter);
-        if (IsEnabled(logLevel)) Console.Error.WriteLine($"skein: {logLevel.ToString().ToLowerInvariant()}: {formatter(state, exception)}");
+        if (IsEnabled(logLevel)) writeLine($"skein: {logLevel.ToString().ToLowerInvariant()}: {formatter(state, exception)}");
     }
 }

@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using Skein.Core;
 
 namespace Skein.Collectives;
 
@@ -12,7 +13,7 @@ internal sealed class QuitSignal : IDisposable
 
     public QuitSignal()
     {
-        if (OperatingSystem.IsWindows()) return;
+        if (OperatingSystem.IsWindows() || !HostProcess.HandlesSignals) return;
         registration = PosixSignalRegistration.Create(PosixSignal.SIGQUIT, context =>
         {
             context.Cancel = true;

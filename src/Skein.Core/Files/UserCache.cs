@@ -1,5 +1,6 @@
 using System.ComponentModel;
 using System.Runtime.InteropServices;
+using Skein.Core;
 
 namespace Skein.Collectives.Files;
 
@@ -32,7 +33,7 @@ public static class UserCache
         if (Interlocked.Exchange(ref told, 1) == 0)
         {
             string why = usual is null ? "there is no home directory" : $"{usual} is not writable";
-            Console.Error.WriteLine($"skein: {why}; using {fallback} as the cache directory");
+            HostProcess.WriteLine($"skein: {why}; using {fallback} as the cache directory");
         }
 
         return Path.Combine(fallback, name);

@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using Skein.Core;
 
 namespace Skein.Hosting;
 
@@ -16,12 +17,13 @@ internal sealed class Interruption : IDisposable
     /// <param name="cancellationToken">Counts as a SIGTERM.</param>
     public Interruption(CancellationToken cancellationToken)
     {
+        registrations.Add(cancellationToken.Register(() => Interrupt(Signals.Terminate)));
+        if (!HostProcess.HandlesSignals) return;
         registrations.Add(Handle(PosixSignal.SIGINT, () => Interrupt(Signals.Interrupt)));
         registrations.Add(Handle(PosixSignal.SIGTERM, () => Interrupt(Signals.Terminate)));
         registrations.Add(Handle(PosixSignal.SIGQUIT, () => quitAsked?.Invoke()));
         registrations.Add(Handle((PosixSignal)Signals.User1, () => saveAsked?.Invoke()));
         if (!HangUpIsIgnored()) registrations.Add(Handle(PosixSignal.SIGHUP, () => Interrupt(Signals.Terminate)));
-        registrations.Add(cancellationToken.Register(() => Interrupt(Signals.Terminate)));
     }
 
     /// <summary>Called for each SIGQUIT, which asks for dumps and ends nothing.</summary>

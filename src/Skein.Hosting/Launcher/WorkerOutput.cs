@@ -125,7 +125,7 @@ internal sealed class WorkerOutput : IDisposable
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
-            Show(StandardError, Encoding.UTF8.GetBytes($"skein: the log of [{label}] ends here: {error.Message}; the job continues\n"));
+            ShowLine(StandardError, Encoding.UTF8.GetBytes($"skein: the log of [{label}] ends here: {error.Message}; the job continues"));
             log.Dispose();
             log = null;
         }

@@ -1,5 +1,6 @@
 using System.ComponentModel;
 using System.Diagnostics;
+using Skein.Core;
 using Skein.Workloads;
 
 namespace Skein.Jobs;
@@ -15,7 +16,7 @@ public sealed class FetchLines : IProgress<FetchProgress>, IDisposable
     private static readonly TimeSpan Interval = TimeSpan.FromSeconds(5);
     private static readonly TimeSpan Blink = TimeSpan.FromSeconds(0.2);
 
-    private readonly bool terminal = !Console.IsErrorRedirected;
+    private readonly bool terminal = HostProcess.UsesConsole && !Console.IsErrorRedirected;
     private string current = "";
     private bool open;
     private long shown;
@@ -33,7 +34,7 @@ public sealed class FetchLines : IProgress<FetchProgress>, IDisposable
         string line = counts ? $"fetching {value.What}: {value.Bytes / Megabyte:0.0} of {value.Total / Megabyte:0.0} MB" : value.What;
         open = terminal && counts;
         if (open) Console.Error.Write($"\r{line}");
-        else Console.Error.WriteLine(line);
+        else Messages.Inform(line);
     }
 
     /// <summary>Ends the line that counts.</summary>

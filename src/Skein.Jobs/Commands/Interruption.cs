@@ -1,6 +1,7 @@
 using System.ComponentModel;
 using System.Runtime.InteropServices;
 using Skein.Collectives.Rendezvous;
+using Skein.Core;
 
 namespace Skein.Jobs;
 
@@ -10,7 +11,7 @@ public sealed class Interruption : IDisposable
 {
     // Never disposed: a second signal may race with Dispose.
     private readonly CancellationTokenSource cancellation;
-    private readonly PosixSignalRegistration[] signals;
+    private readonly PosixSignalRegistration[] signals = [];
     private volatile int exitCode = ExitCodes.Interrupted;
 
     /// <summary>Starts handling the signals.</summary>
@@ -20,6 +21,7 @@ public sealed class Interruption : IDisposable
     public Interruption(TimeSpan? grace = null, TimeSpan? graceToSave = null, CancellationToken cancellationToken = default)
     {
         cancellation = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
+        if (!HostProcess.HandlesSignals) return;
         signals = [PosixSignalRegistration.Create(PosixSignal.SIGINT, Stop), PosixSignalRegistration.Create(PosixSignal.SIGTERM, Stop)];
 
         void Stop(PosixSignalContext context)

@@ -1,5 +1,6 @@
 using System.ComponentModel;
 using Skein.Collectives.Files;
+using Skein.Core;
 using Skein.Jobs.RemoteRuns;
 
 namespace Skein.Jobs;
@@ -16,7 +17,7 @@ public static class Messages
     {
         ArgumentNullException.ThrowIfNull(message);
         string[] lines = message.Split('\n', StringSplitOptions.RemoveEmptyEntries | StringSplitOptions.TrimEntries);
-        Console.Error.WriteLine($"{Prefix}{LocalPath.HidePasswords(RunUrl.Show(string.Join(' ', lines)))}");
+        Inform($"{Prefix}{LocalPath.HidePasswords(RunUrl.Show(string.Join(' ', lines)))}");
     }
 
     /// <summary>Returns an exception's message without the parameter name that .NET appends, which means nothing to a user.</summary>
@@ -27,6 +28,9 @@ public static class Messages
             ? error.Message.Replace($" (Parameter '{name}')", "", StringComparison.Ordinal)
             : error.Message;
     }
+
+    /// <summary>Writes a line of progress to standard error, or to the logger of the running <see cref="JobRunner"/>.</summary>
+    internal static void Inform(string line) => HostProcess.WriteLine(line);
 
     internal static string? LastIn(IEnumerable<string> lines) =>
         lines.LastOrDefault(static line => line.StartsWith(Prefix, StringComparison.Ordinal))?[Prefix.Length..];

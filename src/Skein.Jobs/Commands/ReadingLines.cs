@@ -19,6 +19,6 @@ internal sealed class ReadingLines(string data)
         previousRows = rows;
         if (rows < FewestRows || Stopwatch.GetElapsedTime(printedAt) < Interval) return;
         printedAt = Stopwatch.GetTimestamp();
-        Console.Error.WriteLine($"reading {LocalPath.HidePasswords(data)}: pass {pass}, {rows:N0} rows");
+        Messages.Inform($"reading {LocalPath.HidePasswords(data)}: pass {pass}, {rows:N0} rows");
     }
 }

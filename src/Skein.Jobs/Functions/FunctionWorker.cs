@@ -34,7 +34,7 @@ internal sealed class FunctionWorker : IDisposable
             double seconds = Math.Min(request.Seconds, platformLimit?.TotalSeconds ?? request.Seconds);
             var limit = TimeSpan.FromSeconds(TrainingShare * seconds);
             InvocationResult result = await TrainAsync(request, () => limit - clock.Elapsed, cancellationToken);
-            await Console.Error.WriteLineAsync(
+            Messages.Inform(
                 $"worker {request.Worker}: steps {request.From.Step + 1} to {request.From.Step + result.Steps} "
                 + $"in {clock.Elapsed.TotalSeconds:0.00} s");
             return result with { Seconds = clock.Elapsed.TotalSeconds };
@@ -91,8 +91,7 @@ internal sealed class FunctionWorker : IDisposable
         CheckpointStorage storage = CheckpointLocation.Open(request.Storage, request.S3Endpoint);
         TrainOptions options = Inspect(spec);
         NativeLibTorch.Load();
-        await ExternalFiles.FetchAsync(options.Workload, cancellationToken);
-        TrainingData data = await options.Workload.LoadAsync(cancellationToken);
+        TrainingData data = await WorkerData.LoadAsync(options, cancellationToken);
         string found = LocalSgdDriver.Identify(data.Train);
         if (found != request.Data)
         {
@@ -101,14 +100,15 @@ internal sealed class FunctionWorker : IDisposable
                 $"the function read {found}, but the driver {request.Data}: give both the same data and the same version of Skein");
         }
 
-        return last = new LoadedJob(key, data.Fitted is { } fitted ? options.For(options.WorldSize, fitted) : options, data, storage);
+        return last = new LoadedJob(key, JobResolver.FillDefaults(options, data.Fitted), data, storage);
     }
 
     private static TrainOptions Inspect(JobSpec spec)
     {
         try
         {
-            return JobResolver.Resolve(spec, spec.Workers ?? 1).Inspected();
+            TrainOptions job = JobResolver.Validate(spec, spec.Workers ?? 1);
+            return JobResolver.FillDefaults(job, JobResolver.PrepareData(job).Fitted);
         }
         catch (UsageException error) when (DataChoice.NamesData(spec) && !DataChoice.IsRemote(spec))
         {

@@ -41,16 +41,18 @@ internal static class JobLaunch
             Hangs = options.Hangs,
             Elastic = options.Elastic,
             Restarts = options.Elastic is null ? 0 : LaunchSettings.DefaultRestarts,
-            Show = view is null ? null : line => { if (!TrainProgress.IsLine(line)) view.Write(line); },
-            LossSurvived = view is null ? Messages.Report : message => view.Write($"{Messages.Prefix}{message}"),
+            Show = view is null && runner.UseConsole ? null : Show,
+            LossSurvived = view is null ? Messages.Report : message => Show($"{Messages.Prefix}{message}"),
             Logger = LauncherEnvironment.CreateLogger(),
         });
-        LaunchOutcome outcome = await rollback.LaunchAsync(launch, cancellationToken);
+        Task<LaunchOutcome> launched = rollback.LaunchAsync(launch, cancellationToken);
+        await ProgressFollower.FollowAsync(runner.Progress, directory, launched);
+        LaunchOutcome outcome = await launched;
         if (view is not null) await view.DisposeAsync();
         string trace = Path.Combine(directory, RunFiles.Trace);
         if (options.Trace is not null && File.Exists(trace))
         {
-            await Console.Error.WriteLineAsync($"trace written to {RunUrl.Show(trace)}: open it at ui.perfetto.dev");
+            Messages.Inform($"trace written to {RunUrl.Show(trace)}: open it at ui.perfetto.dev");
         }
 
         var result = new JobResult(outcome.ExitCode, Path.GetFullPath(directory));
@@ -62,6 +64,12 @@ internal static class JobLaunch
             ExitCode = outcome.ExitCode == ExitCodes.BadUsage ? ExitCodes.BadUsage : ExitCodes.Failed,
             Failure = ReportFailure(outcome, isRefused ? null : directory, launch.Servers is not null),
         };
+
+        void Show(string line)
+        {
+            if (view is null) Messages.Inform(line);
+            else if (!TrainProgress.IsLine(line)) view.Write(line);
+        }
     }
 
     private static string ReportFailure(LaunchOutcome outcome, string? logs, bool hasServers)

@@ -28,6 +28,7 @@ internal static class JobProcess
         CancellationToken cancellationToken)
     {
         string directory = RunUrl.Of(spec.RunDirectory) ?? Path.GetFullPath(spec.RunDirectory ?? RunWriter.CreateDefaultDirectory("job"));
+        if (!runner.UseConsole) output = JobOutput.None;
         string[] command = runner.TrainCommand();
         var start = new ProcessStartInfo(command[0], command[1..])
         {
@@ -42,12 +43,17 @@ internal static class JobProcess
         await using Sweeper? sweeper = mark is null ? null : Sweeper.Start(mark);
         using Process process = Start(start);
         string? error = null;
-        process.ErrorDataReceived += (_, line) => error = Messages.LastIn([line.Data ?? ""]) ?? error;
+        process.ErrorDataReceived += (_, line) =>
+        {
+            if (line.Data is null) return;
+            error = Messages.LastIn([line.Data]) ?? error;
+            JobHost.Log(runner.Logger, line.Data);
+        };
         try
         {
             if (start.RedirectStandardOutput) process.BeginOutputReadLine();
             if (start.RedirectStandardError) process.BeginErrorReadLine();
-            await process.WaitForExitAsync(cancellationToken);
+            await ProgressFollower.FollowAsync(runner.Progress, directory, process.WaitForExitAsync(cancellationToken));
         }
         catch (OperationCanceledException) when (mark is not null && !process.HasExited)
         {

@@ -32,7 +32,8 @@ public sealed class JobPlanner
     {
         ArgumentNullException.ThrowIfNull(spec);
         int workers = (int)Usage.AtLeast("--workers", spec.Workers ?? 1, 1);
-        options = JobResolver.Resolve(spec, worldSize: 1).Inspected();
+        options = JobResolver.Validate(spec, worldSize: 1);
+        options = JobResolver.FillDefaults(options, JobResolver.PrepareData(options).Fitted);
         Spec = spec with
         {
             Workload = spec.Workload ?? WorkloadChoice.Default,
@@ -54,6 +55,7 @@ public sealed class JobPlanner
     public async Task<JobPlans> RankAsync(JobRunner runner, long memoryBytes, NetworkEmulation? link = null)
     {
         ArgumentNullException.ThrowIfNull(runner);
+        JobHost.Enter(runner);
         int workers = Spec.Workers!.Value;
         await runner.InstallLibTorch();
         ModelProfile profile = await Measurements.ProfileAsync(runner, Spec);

@@ -19,8 +19,8 @@ internal static class PlanWorker
     public static async Task RunAsync(TrainOptions training, int workers)
     {
         NativeLibTorch.Load();
-        using TrainingData data = await Usage.OfDataAsync(() => training.Workload.LoadAsync(CancellationToken.None));
-        if (data.Fitted is { } fitted) training = training with { Workload = fitted };
+        using TrainingData data = await WorkerData.LoadAsync(training, CancellationToken.None);
+        training = JobResolver.FillDefaults(training, data.Fitted);
         using nn.Module<Tensor, Tensor> model = training.Workload.CreateModel(training.Model, training.Seed);
         await using ProcessGroup group = await ProcessGroup.InitializeAsync(LauncherEnvironment.Read());
         using InMemoryDataset sample = DataSample.Of(data.Train, training.BatchSize);

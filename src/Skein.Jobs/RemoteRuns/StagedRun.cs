@@ -1,6 +1,7 @@
 using System.ComponentModel;
 using System.Diagnostics;
 using System.Runtime.InteropServices;
+using Skein.Core;
 using Skein.Core.Runs;
 using Skein.Training.Checkpointing;
 
@@ -116,7 +117,9 @@ public sealed record StagedRun(string Url, string? Endpoint)
 
         public void Finish(bool isRefused)
         {
-            using var terminate = PosixSignalRegistration.Create(PosixSignal.SIGTERM, static context => context.Cancel = true);
+            using PosixSignalRegistration? terminate = HostProcess.HandlesSignals
+                ? PosixSignalRegistration.Create(PosixSignal.SIGTERM, static context => context.Cancel = true)
+                : null;
             lock (gate)
             {
                 if (isFinished) return;

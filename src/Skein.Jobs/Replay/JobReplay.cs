@@ -41,14 +41,19 @@ public sealed class JobReplay
         foreach (string option in CheckpointSettings.Options.Except(kept)) spec = spec.With(option, null);
         TrainingGeneration[] generations = ReadGenerations(Path.Combine(run, RunFiles.Membership));
         segments = SegmentsOf(generations);
-        CheckReproducible(JobResolver.Resolve(spec, segments[0].Workers), generations);
+        // A recorded command line may leave the strategy to its elastic launcher.
+        if (segments.Count > 1) spec = spec with { Strategy = spec.Strategy ?? DataParallelTraining.Ddp };
+        TrainOptions options = JobResolver.Validate(spec, segments[0].Workers);
+        CheckReproducible(options, generations);
         if (Directory.Exists(this.directory) && Directory.EnumerateFileSystemEntries(this.directory).Any()
             && !File.Exists(Path.Combine(this.directory, Mark)))
         {
             throw new UsageException($"{this.directory} has files that are not from a replay: choose another --run-dir");
         }
 
-        jobs = [.. segments.Select((segment, index) => JobOf(spec, segment, segments.ElementAtOrDefault(index + 1)?.From))];
+        // Only a batch size that follows the world size has to be known here.
+        if (spec.ElasticBatch is not null) options = JobResolver.FillDefaults(options, JobResolver.PrepareData(options).Fitted);
+        jobs = [.. segments.Select((segment, index) => JobOf(options, segment, segments.ElementAtOrDefault(index + 1)?.From))];
         foreach (JobSpec job in jobs) job.Validate();
     }
 
@@ -57,6 +62,7 @@ public sealed class JobReplay
     public async Task<JobResult> RunAsync(JobRunner runner, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(runner);
+        JobHost.Enter(runner);
         string mark = Path.Combine(directory, Mark), checkpoints = Path.Combine(directory, $"checkpoints-{Guid.NewGuid():N}");
         bool existed = Directory.Exists(directory), wasMarked = File.Exists(mark);
         Directory.CreateDirectory(directory);
@@ -67,7 +73,7 @@ public sealed class JobReplay
             foreach ((Segment segment, JobSpec job) in segments.Zip(jobs))
             {
                 string steps = job.MaxSteps is { } end ? $"steps {segment.From + 1} to {end}" : $"from step {segment.From + 1} on";
-                await Console.Error.WriteLineAsync($"{steps}: {segment.Workers} worker{(segment.Workers == 1 ? "" : "s")}");
+                Messages.Inform($"{steps}: {segment.Workers} worker{(segment.Workers == 1 ? "" : "s")}");
                 // The thread count and the transport's algorithms both decide the order of floating-point sums.
                 Dictionary<string, string> environment = new() { ["OMP_NUM_THREADS"] = threads.ToString(CultureInfo.InvariantCulture) };
                 if (segment.Transport is "tcp" or "shm") environment["SKEIN_TRANSPORT"] = segment.Transport;
@@ -106,10 +112,10 @@ public sealed class JobReplay
     }
 
     /// <summary>Returns the job that trains a segment from the previous one's checkpoint, up to step <paramref name="end"/>.</summary>
-    private static JobSpec JobOf(JobSpec spec, Segment segment, long? end)
+    private static JobSpec JobOf(TrainOptions options, Segment segment, long? end)
     {
-        TrainOptions sized = JobResolver.Resolve(spec, segment.Workers);
-        if (spec.ElasticBatch is not null) sized = sized.Inspected();
+        TrainOptions sized = JobResolver.Resize(options, segment.Workers);
+        JobSpec spec = options.Spec;
         if (spec.ElasticBatch is not null) spec = spec with { BatchSize = sized.BatchSize, LearningRate = sized.LearningRate };
         foreach (string option in (string[])[.. ElasticSettings.Options, "--chaos", "--chaos-seed", "--verify-replicas", "--straggler"])
         {

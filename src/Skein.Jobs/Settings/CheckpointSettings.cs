@@ -99,7 +99,7 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
                 options.Strategy.Name, TrainConfiguration.Of(options).Mesh),
             Warned = Messages.Report,
             // A resume is progress; finding nothing may be a mistake.
-            Resumed = static result => Console.Error.WriteLine(result.Step is null ? $"{Messages.Prefix}{result}" : $"{result}"),
+            Resumed = static result => Messages.Inform(result.Step is null ? $"{Messages.Prefix}{result}" : $"{result}"),
             Completed = index => Record(runDirectory, index),
         };
 

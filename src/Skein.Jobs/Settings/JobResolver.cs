@@ -5,7 +5,11 @@ using Skein.Workloads;
 
 namespace Skein.Jobs;
 
-/// <summary>Validates a <see cref="JobSpec"/> and fills in its defaults, without loading LibTorch or data.</summary>
+/// <summary>
+/// Turns a <see cref="JobSpec"/> into <see cref="TrainOptions"/> in three stages, each of which runs once in a process:
+/// <see cref="Validate(JobSpec)"/>, <see cref="PrepareData"/> and <see cref="FillDefaults"/>. None of them loads LibTorch. All throw a
+/// <see cref="UsageException"/> for an invalid value, conflicting options or bad data.
+/// </summary>
 internal static class JobResolver
 {
     private const double SmallestBucketMib = 0.001, LargestBucketMib = 1024, DefaultBucketMib = 25;
@@ -13,16 +17,14 @@ internal static class JobResolver
     // An update with this rate is still finite.
     private const double LargestLearningRate = 1e30;
 
-    /// <summary>Resolves the job for the world size of this process's launcher, or else for the requested number of workers.</summary>
-    /// <exception cref="UsageException">A value is unknown or out of range, or two options conflict.</exception>
-    public static TrainOptions Resolve(JobSpec spec) => Resolve(spec, Usage.Of(() => WorldSizeOf(spec)));
+    /// <summary>Validates the job for the world size of this process's launcher, or else for the requested number of workers.</summary>
+    public static TrainOptions Validate(JobSpec spec) => Validate(spec, Usage.Of(() => WorldSizeOf(spec)));
 
-    /// <summary>Resolves the job for a given world size.</summary>
-    /// <param name="spec">The job.</param>
-    /// <param name="worldSize">The number of workers.</param>
-    /// <param name="workload">The workload, if it has been resolved or fitted to its data already.</param>
-    /// <exception cref="UsageException">A value is unknown or out of range, or two options conflict.</exception>
-    public static TrainOptions Resolve(JobSpec spec, int worldSize, Workload? workload = null) => Usage.Of(() =>
+    /// <summary>
+    /// Stage 1: parses and checks every option, and reads no data. The result has the workload's declared defaults, so that a conflict with
+    /// the strategy is refused before a large file is read.
+    /// </summary>
+    public static TrainOptions Validate(JobSpec spec, int worldSize) => Usage.Of(() =>
     {
         if (LocalPath.SchemeOf(spec.RunDirectory ?? "") is { } scheme and not "s3")
         {
@@ -30,23 +32,12 @@ internal static class JobResolver
         }
 
         if (spec.RunDirectory is "") throw new UsageException("--run-dir is empty: pass a directory");
-        workload ??= WorkloadChoice.Of(spec);
+        Workload workload = WorkloadChoice.Of(spec);
         string model = WorkloadChoice.ModelOf(workload, spec);
-        Hyperparameters defaults = ScheduleSettings.Read(spec, workload.DefaultsOf(model));
         bool isAlone = worldSize == 1 && LaunchSettings.ReadElastic(spec, null) is null;
         StrategyKind strategy = StrategyTable.Find(spec.Strategy ?? (isAlone ? SingleTraining.Kind : DataParallelTraining.Kind).Name);
         ElasticSize? elastic = ElasticSettings.Read(spec, strategy, worldSize);
         int processes = Math.Max(worldSize, elastic?.Most ?? 1);
-        if (workload.InspectData is not null && defaults.Optimizer == "adamw")
-        {
-            // Parameter servers have no AdamW, and its decoupled weight decay would be far too strong as another optimizer's L2 penalty.
-            if (strategy.Name == "parameter-server") defaults = defaults with { Optimizer = "adam" };
-            if ((spec.Optimizer ?? defaults.Optimizer) != "adamw") defaults = defaults with { WeightDecay = 0 };
-        }
-
-        string optimizer = Usage.OneOf("optimizer", spec.Optimizer ?? defaults.Optimizer, OptimizerChoice.Names);
-        (double batchFactor, double rateFactor) = ElasticSettings.ReadGrowth(spec, elastic, worldSize);
-        long batch = Usage.AtLeast("--batch-size", spec.BatchSize ?? defaults.BatchSize, 1);
         double bucketMib = spec.BucketMib ?? DefaultBucketMib;
         Usage.AtLeast("--max-steps", spec.MaxSteps ?? 1, 1);
         Usage.AtLeast("--verify-replicas", spec.VerifyReplicas ?? 1, 1);
@@ -58,18 +49,12 @@ internal static class JobResolver
             Spec = spec,
             Workload = workload,
             Model = model,
-            Defaults = defaults,
+            Defaults = workload.DefaultsOf(model),
+            StrategyKind = strategy,
             WorldSize = worldSize,
             Elastic = elastic,
             Redundancy = ElasticSettings.ReadRedundancy(spec),
-            Epochs = (int)Usage.AtLeast("--epochs", spec.Epochs ?? defaults.Epochs, 1),
-            BatchSize = Math.Max(1, (int)Math.Round(batch * batchFactor)),
-            Optimizer = optimizer,
-            LearningRate = rateFactor * (spec.LearningRate is { } rate
-                ? Usage.Within("--learning-rate", rate, 0, LargestLearningRate)
-                : OptimizerChoice.LearningRateOf(optimizer, defaults)),
             Precision = PrecisionSettings.Read(spec),
-            Lora = LoraSettings.Read(spec, workload),
             GradientAccumulation = (int)Usage.AtLeast("--gradient-accumulation", spec.GradientAccumulation ?? 1, 1),
             Device = Usage.OneOf("device", spec.Device ?? "cpu", ["cpu", "cuda"]),
             Transport = spec.Transport is { } transport ? OptionNames.ParseTransport(transport) : null,
@@ -87,13 +72,82 @@ internal static class JobResolver
         };
         StrategyTable.Check(spec, asked, strategy);
         PrecisionSettings.Check(asked, IsInLockstep(spec, strategy));
-        if (asked.Lora is not null && strategy == ServerTraining.Kind)
+        if (spec.Lora is not null && strategy == ServerTraining.Kind)
         {
             throw new UsageException($"--lora does not work with --strategy {strategy.Name}: use ddp, a sharded strategy or a pipeline");
         }
 
-        return ElasticSettings.Checked(spec, CheckpointSettings.Checked(PlannedPause.Checked(strategy.Read(spec, asked).Checked())));
+        return CheckpointSettings.Checked(PlannedPause.Checked(WithDefaults(asked, workload)));
     });
+
+    /// <summary>Stage 2: reads and checks the user's data, if the job has any, and fits the workload to it.</summary>
+    /// <param name="job">The validated job.</param>
+    /// <param name="group">The ranks that divide the reading; null reads alone.</param>
+    public static DataInspection PrepareData(TrainOptions job, ProcessGroup? group = null)
+    {
+        try
+        {
+            Workload workload = group is null ? job.Workload : WorkloadChoice.Of(job.Spec, new SharedReading(group));
+            return workload.InspectData?.Invoke() ?? new(workload, []);
+        }
+        catch (Exception error) when (Usage.IsBadData(error) || error is ArgumentException)
+        {
+            throw new UsageException(Messages.Describe(error));
+        }
+    }
+
+    /// <summary>Stage 3: gives the options that the user left out the defaults of the workload as fitted to its data.</summary>
+    /// <param name="job">The validated job.</param>
+    /// <param name="fitted">The fitted workload. If it is null or the job's own, no default depends on the data.</param>
+    public static TrainOptions FillDefaults(TrainOptions job, Workload? fitted) =>
+        fitted is null || ReferenceEquals(fitted, job.Workload) ? job : Usage.Of(() => WithDefaults(job, fitted));
+
+    /// <summary>Recomputes only what depends on the world size: the elastic batch size and learning rate, and the strategy.</summary>
+    public static TrainOptions Resize(TrainOptions job, int worldSize) =>
+        worldSize == job.WorldSize ? job : Usage.Of(() => Sized(Unsized(job), worldSize));
+
+    private static TrainOptions WithDefaults(TrainOptions job, Workload workload)
+    {
+        JobSpec spec = job.Spec;
+        job = Unsized(job) with { Workload = workload };
+        Hyperparameters defaults = ScheduleSettings.Read(spec, workload.DefaultsOf(job.Model));
+        if (job.HasOwnData && defaults.Optimizer == "adamw")
+        {
+            // Parameter servers have no AdamW, and its decoupled weight decay would be far too strong as another optimizer's L2 penalty.
+            if (job.StrategyKind == ServerTraining.Kind) defaults = defaults with { Optimizer = "adam" };
+            if ((spec.Optimizer ?? defaults.Optimizer) != "adamw") defaults = defaults with { WeightDecay = 0 };
+        }
+
+        string optimizer = Usage.OneOf("optimizer", spec.Optimizer ?? defaults.Optimizer, OptimizerChoice.Names);
+        job = job with
+        {
+            Defaults = defaults,
+            Epochs = (int)Usage.AtLeast("--epochs", spec.Epochs ?? defaults.Epochs, 1),
+            BatchSize = (int)Usage.AtLeast("--batch-size", spec.BatchSize ?? defaults.BatchSize, 1),
+            Optimizer = optimizer,
+            LearningRate = spec.LearningRate is { } rate
+                ? Usage.Within("--learning-rate", rate, 0, LargestLearningRate)
+                : OptimizerChoice.LearningRateOf(optimizer, defaults),
+            Lora = LoraSettings.Read(spec, workload),
+        };
+        return Sized(job, job.WorldSize);
+    }
+
+    private static TrainOptions Sized(TrainOptions unsized, int worldSize)
+    {
+        (double batchFactor, double rateFactor) = ElasticSettings.ReadGrowth(unsized.Spec, unsized.Elastic, worldSize);
+        TrainOptions job = unsized with
+        {
+            Unsized = unsized,
+            WorldSize = worldSize,
+            BatchSize = Math.Max(1, (int)Math.Round(unsized.BatchSize * batchFactor)),
+            LearningRate = rateFactor * unsized.LearningRate,
+        };
+        return ElasticSettings.Checked(job.Spec, job.StrategyKind.Read(job.Spec, job).Checked());
+    }
+
+    private static TrainOptions Unsized(TrainOptions job) =>
+        (job.Unsized ?? job) with { WorldSize = job.WorldSize, Runner = job.Runner, RunDirectory = job.RunDirectory };
 
     private static void CheckSparsity(JobSpec spec, StrategyKind strategy)
     {

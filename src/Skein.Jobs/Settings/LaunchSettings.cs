@@ -93,11 +93,11 @@ public static class LaunchSettings
     private static void Print(HangReport report)
     {
         Messages.Report($"no rank has made progress for {report.Silence.TotalSeconds:0} s");
-        foreach (Finding finding in report.Findings) Console.Error.WriteLine($"  {finding.Cause}: {finding.Evidence}");
+        foreach (Finding finding in report.Findings) Messages.Inform($"  {finding.Cause}: {finding.Evidence}");
         foreach (HungRank rank in report.Ranks)
         {
-            Console.Error.WriteLine($"  rank {rank.Rank} is in{(rank.StacksFile is null ? "" : $" (all threads: {rank.StacksFile})")}");
-            foreach (string frame in rank.At) Console.Error.WriteLine($"    {frame}");
+            Messages.Inform($"  rank {rank.Rank} is in{(rank.StacksFile is null ? "" : $" (all threads: {rank.StacksFile})")}");
+            foreach (string frame in rank.At) Messages.Inform($"    {frame}");
         }
     }
 }

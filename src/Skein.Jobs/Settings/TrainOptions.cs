@@ -25,6 +25,8 @@ internal sealed record TrainOptions
     /// <summary>The settings that train the model well.</summary>
     public required Hyperparameters Defaults { get; init; }
 
+    public required StrategyKind StrategyKind { get; init; }
+
     /// <summary>The distribution strategy, with its own options.</summary>
     public TrainStrategy Strategy { get; init; } = new SingleTraining();
 
@@ -38,22 +40,22 @@ internal sealed record TrainOptions
     public required Redundancy? Redundancy { get; init; }
 
     /// <summary>The number of passes over the training data, 1 or more.</summary>
-    public required int Epochs { get; init; }
+    public int Epochs { get; init; }
 
     /// <summary>The number of samples per optimizer step over all workers; those that share it divide it.</summary>
-    public required int BatchSize { get; init; }
+    public int BatchSize { get; init; }
 
     /// <summary>The optimizer, one of <see cref="OptimizerChoice.Names"/>.</summary>
-    public required string Optimizer { get; init; }
+    public string Optimizer { get; init; } = "";
 
     /// <summary>The learning rate after the workload's warm-up, above 0.</summary>
-    public required double LearningRate { get; init; }
+    public double LearningRate { get; init; }
 
     /// <summary>The precision: <c>fp32</c>, <c>bf16</c>, <c>bf16-mixed</c> or <c>fp16-mixed</c>.</summary>
     public required string Precision { get; init; }
 
     /// <summary>The adapters to train. Null: the whole model is trained.</summary>
-    public required LoraOptions? Lora { get; init; }
+    public LoraOptions? Lora { get; init; }
 
     /// <summary>The number of micro-batches per worker and step, 1 or more.</summary>
     public required int GradientAccumulation { get; init; }
@@ -100,28 +102,11 @@ internal sealed record TrainOptions
     /// <summary>The run directory's <c>s3://</c> URL, if it has one. <see cref="RunDirectory"/> then becomes a staging directory.</summary>
     public string? RunUrl => RemoteRuns.RunUrl.Of(Spec);
 
-    /// <summary>Returns the same job for another world size, or with its workload fitted to the data.</summary>
-    public TrainOptions For(int worldSize, Workload? fitted = null) =>
-        JobResolver.Resolve(Spec, worldSize, fitted ?? Workload) with { Runner = Runner, RunDirectory = RunDirectory };
+    /// <summary>Whether the job trains on the user's own data, from which Skein chooses the default hyperparameters.</summary>
+    public bool HasOwnData => Workload.InspectData is not null;
 
-    /// <summary>Checks the user's data, if the job has any, and returns the job with the defaults that suit it.</summary>
-    /// <param name="show">Receives the lines that describe the data; null for none.</param>
-    /// <exception cref="UsageException">The data is missing or bad.</exception>
-    public TrainOptions Inspected(Action<string>? show = null)
-    {
-        if (Workload.InspectData is not { } inspect) return this;
-        try
-        {
-            DataInspection inspection = inspect();
-            TrainOptions fitted = For(WorldSize, inspection.Fitted);
-            foreach (string line in inspection.Report) show?.Invoke(line);
-            return fitted;
-        }
-        catch (Exception error) when (Usage.IsBadData(error) || error is ArgumentException)
-        {
-            throw new UsageException(Messages.Describe(error));
-        }
-    }
+    /// <summary>These options before the world size and the strategy adjusted them; see <see cref="JobResolver.Resize"/>.</summary>
+    public TrainOptions? Unsized { get; init; }
 
     /// <summary>Returns the content of <c>job.json</c>, which also pins the choices that depend on how the job was launched.</summary>
     public JobSpec ToRecord(string directory) => (Spec with
@@ -142,7 +127,7 @@ internal sealed record TrainOptions
     {
         (int share, int rest) = Math.DivRem(BatchSize, sharing);
         // Elastic workers share it as evenly as possible, and so do any workers a batch size that was chosen for the user's data.
-        bool mayBeUneven = Elastic is not null || (Spec.BatchSize is null && Workload.InspectData is not null);
+        bool mayBeUneven = Elastic is not null || (Spec.BatchSize is null && HasOwnData);
         if (rest == 0 || (mayBeUneven && share > 0)) return share;
         string workers = sharing == WorldSize ? $"{sharing} workers" : $"{sharing} data-parallel workers";
         string nearest = share == 0 ? $"{sharing}" : $"{share * sharing} or {(share + 1) * sharing}";

@@ -100,7 +100,7 @@ internal sealed class ServerTraining : TrainStrategy
             Servers = server.ToLaunch(command, settings, started =>
             {
                 if (!settings.Elastic || given is null) return;
-                Console.Error.WriteLine($"to add workers, start them with the same SKEIN_JOB_SECRET and --coordinator {started}");
+                Messages.Inform($"to add workers, start them with the same SKEIN_JOB_SECRET and --coordinator {started}");
             }, telemetry),
             SurvivesLossOf = rank => settings.Elastic && rank != 0,
         };

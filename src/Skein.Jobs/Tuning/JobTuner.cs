@@ -73,7 +73,8 @@ public sealed record JobTuner
         }
 
         // A cluster's nodes may see data that this machine does not.
-        TrainOptions first = Cluster is null || Path.Exists(spec.Workload) ? jobs[0].Inspected() : jobs[0];
+        TrainOptions first = jobs[0];
+        if (Cluster is null || Path.Exists(spec.Workload)) first = JobResolver.FillDefaults(first, JobResolver.PrepareData(first).Fitted);
         metric.CheckAvailable(first);
         if (Cluster is null)
         {

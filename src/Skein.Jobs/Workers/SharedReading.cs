@@ -11,11 +11,7 @@ internal sealed class SharedReading(ProcessGroup group) : ReadingGroup(group.Ran
     /// <summary>Returns whether this process is a rank that checks the data with the others, after the rendezvous.</summary>
     public static bool AppliesTo(TrainOptions options) =>
         LauncherEnvironment.HasRank() && LauncherEnvironment.Read() is { WorldSize: > 1, Elastic: null } && options.Strategy.HasGroup
-        && options.Workload.InspectData is not null && DataChoice.NamesData(options.Spec);
-
-    /// <summary>Does what <see cref="TrainOptions.Inspected"/> does, together with the other ranks.</summary>
-    public static TrainOptions Inspect(TrainOptions options, ProcessGroup group, Action<string>? show) =>
-        options.For(options.WorldSize, Usage.Of(() => WorkloadChoice.Of(options.Spec, new SharedReading(group)))).Inspected(show);
+        && options.HasOwnData && DataChoice.NamesData(options.Spec);
 
     public override T[] AllGather<T>(T value) => group.GatherObjects(value);
 }

@@ -3,7 +3,7 @@ using Skein.Training;
 
 namespace Skein.Jobs;
 
-/// <summary>Shows rank 0's progress: in a live view on a terminal, and otherwise as lines on stderr.</summary>
+/// <summary>Shows rank 0's progress: in a live view on a terminal, and otherwise as messages.</summary>
 /// <param name="runner">Starts the view, and says whether every step gets a line.</param>
 /// <param name="directory">The run directory.</param>
 /// <param name="choice">See <see cref="JoinedStrategy.Choice"/>.</param>
@@ -27,14 +27,15 @@ internal sealed class TrainProgress(JobRunner runner, string directory, Func<str
 
     public void OnStepEnd(FitContext fit, StepInfo info)
     {
+        JobHost.Report(new(info.Step, info.Loss) { Epoch = info.Epoch, Epochs = fit.Epochs });
         if (view is not null) return;
-        if (choice() is { } now && now != chosen) Console.Error.WriteLine($"{chosen = now} after step {info.Step}");
+        if (choice() is { } now && now != chosen) Messages.Inform($"{chosen = now} after step {info.Step}");
         TimeSpan elapsed = Stopwatch.GetElapsedTime(start);
         samples += info.Samples;
         if (!runner.Verbose && elapsed < due) return;
         due = elapsed + Interval;
         double speed = samples / elapsed.TotalSeconds;
-        Console.Error.WriteLine(
+        Messages.Inform(
             $"{Beginning}{info.Epoch + 1}/{fit.Epochs}  step {info.Step}  loss {info.Loss:0.0000}  {speed:0} samples/s");
     }
 

@@ -1,6 +1,7 @@
 using System.Runtime.InteropServices;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core;
 using Skein.Core.Runs;
 using Skein.Hosting;
 using Skein.Hosting.Observability;
@@ -34,7 +35,7 @@ internal static class TrainWorker
         Device device = DeviceChoice.Find(options.Device, place.LocalRank);
 
         if (place.Elastic is null) return await TrainAsync(options, place, device, interruption);
-        using TrainingData data = await LoadAsync(options, interruption.Token);
+        using TrainingData data = await WorkerData.LoadAsync(options, interruption.Token);
         return await TrainElasticAsync(await FitToAsync(options, data), place, device, data, interruption);
     }
 
@@ -47,16 +48,16 @@ internal static class TrainWorker
             if (SharedReading.AppliesTo(options))
             {
                 group = await ProcessGroup.InitializeAsync(place, interruption.Token);
-                options = SharedReading.Inspect(options, group, JobRunner.DataDescriptions());
+                options = WorkerData.Prepare(options, group);
             }
 
             // Otherwise before the rendezvous, so that every rank reports missing data at once.
-            using TrainingData data = await LoadAsync(options, interruption.Token);
+            using TrainingData data = await WorkerData.LoadAsync(options, interruption.Token);
             options = await FitToAsync(options, data);
             if (options.Strategy.HasGroup) group ??= await ProcessGroup.InitializeAsync(place, interruption.Token);
             await using WorkerTraining training =
                 await WorkerTraining.JoinAsync(options, place, group, device, data, isSuccessor: false, interruption.Token);
-            using PosixSignalRegistration save = SaveOnSignal(training.Trainer.RequestCheckpoint, interruption);
+            using PosixSignalRegistration? save = SaveOnSignal(training.Trainer.RequestCheckpoint, interruption);
             TrainingReport report = await training.FitAsync(interruption.Token);
             return await training.ReportAsync(report, null, interruption.Token);
         }
@@ -82,7 +83,7 @@ internal static class TrainWorker
             {
                 // The first group may have failed before its first step.
                 bool isSuccessor = job!.Report.Generations.Count > 0;
-                TrainOptions sized = options.For(group.WorldSize);
+                TrainOptions sized = JobResolver.Resize(options, group.WorldSize);
                 // Or every worker that had trained failed at once, leaving only checkpoints.
                 if (!isSuccessor && group.Generation > 0 && group.GatherObjects(HasTrained(options))[0])
                 {
@@ -97,7 +98,7 @@ internal static class TrainWorker
             Redundancy = options.Redundancy ?? (options.Strategy.DividesState ? new Redundancy(1) : null),
             Released = _ => training!.DisposeAsync(),
         };
-        using PosixSignalRegistration save = SaveOnSignal(trainer.RequestCheckpoint, interruption);
+        using PosixSignalRegistration? save = SaveOnSignal(trainer.RequestCheckpoint, interruption);
         TrainSummary? summary = null;
         await trainer.FitAsync(
             data.Train, options.Epochs, async report => summary = await training!.ReportAsync(report, trainer.Report, interruption.Token),
@@ -105,15 +106,9 @@ internal static class TrainWorker
         return summary;
     }
 
-    private static async Task<TrainingData> LoadAsync(TrainOptions options, CancellationToken cancellationToken)
-    {
-        await ExternalFiles.FetchAsync(options.Workload, cancellationToken);
-        return HeldOutSamples.Add(options.Spec, await Usage.OfDataAsync(() => options.Workload.LoadAsync(cancellationToken)));
-    }
-
     private static async Task<TrainOptions> FitToAsync(TrainOptions options, TrainingData data)
     {
-        if (data.Fitted is { } fitted) options = options.For(options.WorldSize, fitted);
+        options = JobResolver.FillDefaults(options, data.Fitted);
         await CheckCustomWorkloadAsync(options, data);
         return options;
     }
@@ -143,9 +138,10 @@ internal static class TrainWorker
         (options.RunDirectory ?? RunFiles.LauncherDirectory) is { } run && File.Exists(Path.Combine(run, RunFiles.Membership));
 
     /// <summary>Saves on a SIGUSR1, and on a SIGTERM before it ends.</summary>
-    private static PosixSignalRegistration SaveOnSignal(Action save, Interruption interruption)
+    private static PosixSignalRegistration? SaveOnSignal(Action save, Interruption interruption)
     {
         const PosixSignal User1 = (PosixSignal)10;
+        if (!HostProcess.HandlesSignals) return null;
         interruption.Terminating = save;
         return PosixSignalRegistration.Create(User1, context =>
         {

@@ -31,13 +31,13 @@ internal sealed class WorkerTraining : IAsyncDisposable
         (TrainOptions options, JobSpec spec, ProcessGroup? group) = (worker.Options, worker.Options.Spec, worker.Group);
         int rank = worker.RankIn(job);
         bool hasRun = options.Strategy.HasRunDirectory, ownsRun = hasRun && rank == 0;
-        if (rank == 0 && !isSuccessor && job.Notice is { } notice) Console.Error.WriteLine(notice);
+        if (rank == 0 && !isSuccessor && job.Notice is { } notice) Messages.Inform(notice);
 
         parameterCount = worker.Model.parameters().Sum(static parameter => parameter.numel());
         trainableCount = LoraSettings.CountTrainable(worker.Model);
         if (trainableCount is not null && ownsRun && !isSuccessor)
         {
-            Console.Error.WriteLine(
+            Messages.Inform(
                 $"LoRA: {Lora.Adapters(worker.Model).Count} adapters; training {trainableCount:N0} of {parameterCount:N0} parameters");
         }
 
@@ -171,7 +171,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         if (options.RunUrl is { } url) summary = summary with { RunDirectory = url, ModelDirectory = $"{url}/{ModelFolder.Name}" };
         recording.Finish(usage, summary);
         await progress!.DisposeAsync();
-        if (table is not null) await Console.Error.WriteLineAsync(table);
+        if (table is not null) Messages.Inform(table);
         options.Runner.Finished(summary);
         return summary;
     }

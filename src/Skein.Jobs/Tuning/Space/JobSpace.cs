@@ -74,7 +74,7 @@ internal static class JobSpace
                 return new("federated training has no validation split to select on: tune the same model with another --strategy");
             }
 
-            jobs.Add(JobResolver.Resolve(spec));
+            jobs.Add(JobResolver.Validate(spec));
             return null;
         }
         catch (UsageException error)

@@ -12,7 +12,7 @@ internal sealed class ClusterTrials(JobTuner tuner, Study study, JobSpec spec, T
         Trial trial, JobSpec job, CancellationToken cancellationToken)
     {
         ClusterJob template = Tuner.ClusterJob;
-        int workers = JobResolver.Resolve(job).WorldSize;
+        int workers = JobResolver.Validate(job).WorldSize;
         if (workers % template.Nodes != 0) return (null, $"--workers is {workers}, which is not a multiple of the {template.Nodes} nodes");
         var output = new JobLog();
         ClusterRunner cluster = Tuner.Cluster! with { Output = output.Add };

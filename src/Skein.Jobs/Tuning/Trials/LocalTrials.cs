@@ -42,7 +42,7 @@ internal sealed class LocalTrials(JobTuner tuner, Study study, JobSpec spec, Tun
     private Dictionary<string, string> ThreadsOf(JobSpec job)
     {
         if (Study.Parallel == 1 || Environment.GetEnvironmentVariable(ThreadsVariable) is not null) return [];
-        int processes = Study.Parallel * JobResolver.Resolve(job).WorldSize;
+        int processes = Study.Parallel * JobResolver.Validate(job).WorldSize;
         return new() { [ThreadsVariable] = Math.Max(1, Environment.ProcessorCount / processes).ToString(CultureInfo.InvariantCulture) };
     }
 }

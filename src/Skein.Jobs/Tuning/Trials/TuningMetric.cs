@@ -32,7 +32,7 @@ internal sealed record TuningMetric(string Name, bool Maximizes)
     {
         Workload workload = job.Workload;
         if (Name == "loss" || Workload.Registered.Any(known => known.Name == workload.Name)) return;
-        bool isOwnData = workload.InspectData is not null;
+        bool isOwnData = job.HasOwnData;
         string[]? available = workload.Language is not null ? ["perplexity"]
             : workload.Evaluate is not null ? ["rmse", "recall_at_10"]
             : workload.DescribeModel?.Invoke(job.Model).Task switch

@@ -1,0 +1,21 @@
+namespace Skein.Core;
+
+/// <summary>
+/// What Skein may do to a process that is not its own. The settings flow with the execution context, so they apply to the tasks and threads
+/// of one job, and end with the async method that set them.
+/// </summary>
+internal static class HostProcess
+{
+    private static readonly AsyncLocal<(Action<string>? Log, bool LeavesSignals)> Current = new();
+
+    public static bool UsesConsole => Current.Value.Log is null;
+
+    /// <summary>Whether Skein may register signal handlers, and end the process after a signal.</summary>
+    public static bool HandlesSignals => !Current.Value.LeavesSignals;
+
+    /// <summary>Writes a line to standard error, or to the host's log.</summary>
+    public static Action<string> WriteLine => Current.Value.Log ?? (static line => Console.Error.WriteLine(line));
+
+    /// <summary>Applies the host's settings. A null <paramref name="log"/> selects the console.</summary>
+    public static void Enter(Action<string>? log, bool handlesSignals) => Current.Value = (log, !handlesSignals);
+}

@@ -1,0 +1,28 @@
+using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
+using Skein.Workloads;
+
+namespace Skein.Jobs;
+
+/// <summary>Reads a job's data in the processes that train on it.</summary>
+internal static class WorkerData
+{
+    /// <summary>Prepares the data, fills in the defaults that suit it, and describes it to the user.</summary>
+    public static TrainOptions Prepare(TrainOptions job, ProcessGroup? group = null)
+    {
+        DataInspection data = JobResolver.PrepareData(job, group);
+        job = JobResolver.FillDefaults(job, data.Fitted);
+        // Once per job: in the launching process, or on rank 0 if a launcher such as srun started the workers.
+        bool describes = !LauncherEnvironment.HasRank()
+            || (LauncherEnvironment.Read().Rank == 0 && Environment.GetEnvironmentVariable(JobSpec.Variable) is null);
+        foreach (string line in describes ? data.Report : []) Messages.Inform(line);
+        return job;
+    }
+
+    /// <summary>Loads the tensors, which needs LibTorch. A custom workload may be fitted only now, so pass the result to stage 3.</summary>
+    public static async Task<TrainingData> LoadAsync(TrainOptions job, CancellationToken cancellationToken)
+    {
+        await ExternalFiles.FetchAsync(job.Workload, cancellationToken);
+        return HeldOutSamples.Add(job.Spec, await Usage.OfDataAsync(() => job.Workload.LoadAsync(cancellationToken)));
+    }
+}

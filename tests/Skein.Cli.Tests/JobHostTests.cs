@@ -1,0 +1,130 @@
+using System.Collections.Concurrent;
+using System.Globalization;
+using Microsoft.Extensions.Logging;
+using Skein.Core.Runs;
+using Skein.TestKit;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>What a <see cref="JobRunner"/> does to the process that hosts it.</summary>
+public sealed class JobHostTests : IDisposable
+{
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-host-").FullName;
+    private readonly TextWriter output = Console.Out, error = Console.Error;
+    private readonly StringWriter console = new();
+    private readonly Listener listener = new();
+
+    public JobHostTests()
+    {
+        Console.SetOut(console);
+        Console.SetError(console);
+    }
+
+    private JobRunner Runner => new()
+    {
+        Command = ["dotnet", Path.Combine(AppContext.BaseDirectory, "Skein.Cli.dll")],
+        Logger = listener,
+        Progress = listener,
+    };
+
+    public void Dispose()
+    {
+        Console.SetOut(output);
+        Console.SetError(error);
+        console.Dispose();
+        Directory.Delete(folder, recursive: true);
+    }
+
+    [Fact]
+    public Task One_worker_reports_to_the_host_and_not_to_the_console() => ReportsAsync(workers: 1);
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public Task Launched_workers_report_to_the_host_and_not_to_the_console() => ReportsAsync(workers: 2);
+
+    [Fact]
+    public async Task Cancelling_interrupts_one_worker() => Assert.Equal(ExitCodes.Interrupted, await CancelAsync(workers: 1));
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task Cancelling_saves_and_stops_launched_workers() => Assert.Equal(ExitCodes.Saved, await CancelAsync(workers: 2));
+
+    [Fact]
+    public async Task A_host_can_ask_for_the_console_and_the_signals()
+    {
+        Assert.SkipUnless(OperatingSystem.IsLinux(), "reads /proc");
+        JobRunner runner = Runner with { UseConsole = true, HandleSignals = true };
+        await runner.RunAsync(Job(workers: 1), TestContext.Current.CancellationToken);
+        Assert.Contains("validation rows", console.ToString(), StringComparison.Ordinal);
+        Assert.Empty(listener.Lines);
+        Assert.True(listener.SawSignalHandler);
+    }
+
+    private JobSpec Job(int workers) => new()
+    {
+        Workload = Repository.PathOf("data/penguins.csv"),
+        Target = "species",
+        Workers = workers,
+        Epochs = 2,
+        RunDirectory = Path.Combine(folder, "run"),
+    };
+
+    private async Task ReportsAsync(int workers)
+    {
+        JobResult result =
+            await (Runner with { Verbose = true }).RunAsync(Job(workers) with { Resume = true }, TestContext.Current.CancellationToken);
+
+        Assert.Equal("", console.ToString());
+        Assert.False(listener.SawSignalHandler);
+        Assert.Single(listener.Lines, static line => line.Text.Contains("validation rows", StringComparison.Ordinal));
+        Assert.Contains(listener.Lines, static line => line.Level == LogLevel.Information && TrainProgress.IsLine(line.Text));
+        // There was no checkpoint to resume from.
+        Assert.Contains(listener.Lines, static line => line.Level == LogLevel.Warning);
+        StepLine last = RunReader.ReadSteps(Path.Combine(result.RunDirectory!, RunFiles.Metrics))[^1];
+        JobProgress reported = listener.Steps.Last();
+        Assert.Equal((result.Summary!.Steps, 1, 2), (reported.Step, reported.Epoch, reported.Epochs));
+        Assert.Equal(last.Loss!.Value, reported.Loss, 1e-5);
+    }
+
+    private async Task<int> CancelAsync(int workers)
+    {
+        using var cancellation = new CancellationTokenSource();
+        listener.Stepped = cancellation.Cancel;
+        var endless = new JobSpec { Epochs = 1_000_000, Workers = workers, RunDirectory = Path.Combine(folder, "run") };
+        JobResult result = await Runner.RunAsync(endless, cancellation.Token);
+        Assert.Equal("", console.ToString());
+        Assert.Null(result.Summary);
+        Assert.Null(result.Failure);
+        return result.ExitCode;
+    }
+
+    private sealed class Listener : ILogger, IProgress<JobProgress>
+    {
+        public ConcurrentQueue<(LogLevel Level, string Text)> Lines { get; } = new();
+
+        public ConcurrentQueue<JobProgress> Steps { get; } = new();
+
+        public Action? Stepped { get; set; }
+
+        /// <summary>Whether this process caught SIGUSR1 during a step. The runtime catches SIGINT and SIGTERM itself.</summary>
+        public bool SawSignalHandler { get; private set; }
+
+        public void Report(JobProgress value)
+        {
+            const int User1 = 10;
+            Steps.Enqueue(value);
+            Stepped?.Invoke();
+            if (!OperatingSystem.IsLinux()) return;
+            string caught = File.ReadLines("/proc/self/status").First(static line => line.StartsWith("SigCgt", StringComparison.Ordinal));
+            SawSignalHandler |= (ulong.Parse(caught[8..], NumberStyles.HexNumber, CultureInfo.InvariantCulture) & (1 << (User1 - 1))) != 0;
+        }
+
+        public void Log<TState>(
+            LogLevel logLevel, EventId eventId, TState state, Exception? exception, Func<TState, Exception?, string> formatter) =>
+            Lines.Enqueue((logLevel, formatter(state, exception)));
+
+        public bool IsEnabled(LogLevel logLevel) => true;
+
+        public IDisposable? BeginScope<TState>(TState state) where TState : notnull => null;
+    }
+}
