@@ -14,7 +14,9 @@ public sealed record RecordedCommand(string Host, string Same, string Command, i
     private const double Tolerance = 1e-4;
 
     /// <summary>Returns the arguments that repeat the command.</summary>
-    public string[] Arguments() => [.. Command.Split(' '), "--json"];
+    public string[] Arguments() => Command.Split(" -- ", 2) is [var own, var program]
+        ? [.. own.Split(' '), "--json", "--", .. program.Split(' ')]
+        : [.. Command.Split(' '), "--json"];
 
     /// <summary>Lists each recorded field that this JSON lacks, has with another type, or must reproduce and does not.</summary>
     public IReadOnlyList<string> Differences(string json)

@@ -1,12 +1,13 @@
 using System.Formats.Tar;
 using System.IO.Compression;
 using System.Text.Json;
+using System.Text.RegularExpressions;
 
 namespace Skein.TestKit;
 
 /// <summary>Files that a release wrote, unpacked into a temporary folder, with that release's answers about them.</summary>
 /// <remarks>The README in tests/compatibility describes the scenarios.</remarks>
-public sealed class ReleaseScenario : IDisposable
+public sealed partial class ReleaseScenario : IDisposable
 {
     /// <summary>Unpacks a scenario.</summary>
     /// <param name="name">The release and the scenario, as in <c>a12f0976/ddp</c>.</param>
@@ -15,6 +16,13 @@ public sealed class ReleaseScenario : IDisposable
         using var archive = new GZipStream(File.OpenRead(Path.Combine(Root, $"{name}.tar.gz")), CompressionMode.Decompress);
         TarFile.ExtractToDirectory(archive, Folder, overwriteFiles: false);
         Commands = Transcript(Path.Combine(Root, $"{name}.jsonl"));
+        // Job specifications and journals name their data by its absolute path.
+        string[] journals = Directory.GetFiles(Folder, "study.jsonl", SearchOption.AllDirectories);
+        foreach (string path in Directory.GetFiles(Folder, "*.json").Concat(journals))
+        {
+            string moved = JsonEncodedText.Encode(Folder + Path.DirectorySeparatorChar).Value;
+            File.WriteAllText(path, FrozenFolder().Replace(File.ReadAllText(path), _ => moved));
+        }
     }
 
     /// <summary>The folder that has one subfolder per release.</summary>
@@ -40,6 +48,9 @@ public sealed class ReleaseScenario : IDisposable
 
     /// <inheritdoc/>
     public void Dispose() => Directory.Delete(Folder, recursive: true);
+
+    [GeneratedRegex(@"/tmp/skein-\w{4}/files/")]
+    private static partial Regex FrozenFolder();
 
     private static RecordedCommand[] Transcript(string path) =>
         [.. File.ReadLines(path).Select(static line => JsonSerializer.Deserialize<RecordedCommand>(line, JsonSerializerOptions.Web)!)];

@@ -1,3 +1,4 @@
+using System.Globalization;
 using System.Net;
 using System.Net.Http.Headers;
 using System.Text.Json;
@@ -32,6 +33,8 @@ public sealed class ReleasedFileTests : IDisposable
             Assert.True(code == command.Exit, $"{command.Command} ended with {code}: {string.Join('\n', errors)}");
             Assert.Empty(command.Differences(output[^1]));
         }
+
+        if (Directory.Exists("expected")) Assert.All(Directory.GetFiles("expected"), AssertSamePredictions);
     }
 
     [Theory]
@@ -83,6 +86,25 @@ public sealed class ReleasedFileTests : IDisposable
         var recorded = new RecordedCommand(
             "test", "steps", "train", 0, JsonElement.Parse("""{"steps":8,"loss":0.25,"ranks":[{"rank":0}]}"""));
         Assert.Equal(differences, recorded.Differences(now).Count);
+    }
+
+    // Later releases may add columns.
+    private static void AssertSamePredictions(string expected)
+    {
+        string[][] then = Cells(expected), now = Cells(Path.GetFileName(expected));
+        Assert.Equal(then.Length, now.Length);
+        foreach ((int column, string name) in then[0].Index())
+        {
+            Assert.Contains(name, now[0]);
+            int moved = Array.IndexOf(now[0], name);
+            foreach ((string old, string cell) in then.Zip(now, (first, second) => (first[column], second[moved])))
+            {
+                if (!double.TryParse(old, CultureInfo.InvariantCulture, out double number)) Assert.Equal(old, cell);
+                else Assert.Equal(number, double.Parse(cell, CultureInfo.InvariantCulture), 1e-5 * Math.Max(1, Math.Abs(number)));
+            }
+        }
+
+        static string[][] Cells(string path) => [.. File.ReadLines(path).Select(static line => line.Split(','))];
     }
 
     private ReleaseScenario Enter(string name)

@@ -1,6 +1,8 @@
 using System.Net;
 using System.Net.Http.Headers;
 using System.Text.Json;
+using Skein.Edge;
+using Skein.Federated;
 using Skein.TestKit;
 
 namespace Skein.EndToEnd.Compatibility;
@@ -56,11 +58,26 @@ public sealed class ReleasedRunTests
         {
             await using SkeinProcess device = Start(scenario, command, "--server", address);
             await MatchesAsync(command, device);
-        }));
+        }).Concat(scenario.For("edge-device").Select(command => EdgeDeviceResumesAsync(scenario, command, address))));
         await MatchesAsync(coordinate, coordinator);
         RecordedCommand audit = scenario.For("audit").Single();
         await using SkeinProcess auditor = Start(scenario, audit);
         await MatchesAsync(audit, auditor);
+    }
+
+    // The device trains on its stored records only, so the coordinator's losses show that they were all read.
+    private static async Task EdgeDeviceResumesAsync(ReleaseScenario scenario, RecordedCommand command, string address)
+    {
+        using var device = new EdgeClient(new FederatedClientOptions
+        {
+            Server = new Uri(address),
+            ServerCertificate = scenario.PathOf("server/server.crt"),
+            TokenFile = scenario.PathOf("server/enrolment.token"),
+            StateDirectory = scenario.PathOf(command.Command),
+            MaxBytesPerDay = 50 << 20,
+        });
+        int rounds = await device.RunAsync(TestContext.Current.CancellationToken).WaitAsync(TimeSpan.FromMinutes(3));
+        Assert.Empty(command.Differences(JsonSerializer.Serialize(new { client = device.Client, rounds })));
     }
 
     private static async Task OperatorRoutesAnswerAsync(ReleaseScenario scenario, string address)
