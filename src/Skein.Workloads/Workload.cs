@@ -146,6 +146,7 @@ public sealed record Workload
     {
         ModelChoice choice = Choice(name);
         random.manual_seed(seed);
+        if (cuda.is_available()) cuda.manual_seed_all(seed);
         return choice.Create(embedding ?? LocalEmbedding.Create);
     }
 

@@ -3,21 +3,54 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// Derives the state of an accelerator's random generator, which TorchSharp can seed but not read, from the CPU generator. Saving,
-/// restoring or comparing the CPU generator then also covers dropout on the accelerator.
+/// Keeps the GPUs' random generators, which TorchSharp can seed but not read, in step with the CPU generator. Saving, restoring or
+/// comparing the CPU generator then also covers dropout on a GPU.
 /// </summary>
 internal static class DeviceGenerator
 {
     private static readonly Lock Seeding = new();
+
+    /// <summary>Seeds the CPU and all GPUs, like PyTorch's <c>torch.manual_seed</c>. TorchSharp's version seeds only the CPU.</summary>
+    public static void SeedAll(long seed)
+    {
+        random.manual_seed(seed).Dispose();
+        SeedGpus(seed);
+    }
 
     /// <summary>Seeds the generator of a tensor's device with the CPU generator's next number. Does nothing for CPU tensors.</summary>
     public static void Reseed(Tensor onDevice)
     {
         if (HostStaging.IsAddressable(onDevice)) return;
         using Lock.Scope locked = Seeding.EnterScope();
-        using Tensor seed = randint(1L << 53, [1], int64, CPU), state = random.get_rng_state();
-        random.manual_seed(seed.item<long>()).Dispose();
-        // manual_seed also seeds the CPU generator, which keeps only 32 bits: a chain of such seeds would soon repeat.
+        SeedGpus(Draw());
+    }
+
+    /// <summary>Restores the CPU generator, and seeds the GPUs from it.</summary>
+    public static void RestoreAll(Tensor state)
+    {
         random.set_rng_state(state);
+        FollowCpu();
+    }
+
+    /// <summary>Seeds the GPUs from the state of the CPU generator, which stays unchanged.</summary>
+    public static void FollowCpu()
+    {
+        if (!cuda.is_available()) return;
+        using Lock.Scope locked = Seeding.EnterScope();
+        using Tensor state = random.get_rng_state();
+        // Differs from the seed of the next Reseed, which draws the same number.
+        SeedGpus(Draw() + 1);
+        random.set_rng_state(state);
+    }
+
+    private static long Draw()
+    {
+        using Tensor seed = randint(1L << 53, [1], int64, CPU);
+        return seed.item<long>();
+    }
+
+    private static void SeedGpus(long seed)
+    {
+        if (cuda.is_available()) cuda.manual_seed_all(seed);
     }
 }

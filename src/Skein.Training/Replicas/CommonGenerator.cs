@@ -9,14 +9,15 @@ namespace Skein.Training;
 public static class CommonGenerator
 {
     /// <summary>
-    /// Seeds LibTorch's process-wide generator so that all ranks draw the same numbers. Disposing the result restores the previous state.
+    /// Seeds the generators of the CPU and the GPUs so that all ranks draw the same numbers. Disposing the result restores the CPU
+    /// generator, and seeds the GPUs from it.
     /// </summary>
     /// <param name="seed">The same on every rank, from 0.</param>
     public static IDisposable Use(long seed)
     {
         ArgumentOutOfRangeException.ThrowIfNegative(seed);
         Tensor before = random.get_rng_state().DetachFromDisposeScope();
-        random.manual_seed(seed);
+        DeviceGenerator.SeedAll(seed);
         return new Restoring(before);
     }
 
@@ -25,7 +26,7 @@ public static class CommonGenerator
         public void Dispose()
         {
             if (before.IsInvalid) return;
-            random.set_rng_state(before);
+            DeviceGenerator.RestoreAll(before);
             before.Dispose();
         }
     }

@@ -10,8 +10,8 @@ namespace Skein.Training;
 public static class RankGenerator
 {
     /// <summary>
-    /// Seeds LibTorch's generator from <paramref name="seed"/> and the rank. Call it after creating the model. Ranks that hold parts of one
-    /// model replica get the same sequence. The result is reproducible for the same seed and number of ranks.
+    /// Seeds the generators of the CPU and the GPUs from <paramref name="seed"/> and the rank. Call it after creating the model. Ranks that
+    /// hold parts of one model replica get the same sequence. The result is reproducible for the same seed and number of ranks.
     /// </summary>
     /// <param name="strategy">The strategy that supplies the rank (<see cref="Strategy.Rank"/>).</param>
     /// <param name="seed">The same on every rank.</param>
@@ -20,7 +20,7 @@ public static class RankGenerator
         ArgumentNullException.ThrowIfNull(strategy);
         var mixed = new SplitMix64(seed, strategy.Rank);
         // TorchSharp takes seeds from 0.
-        random.manual_seed((long)(mixed.NextDouble() * (1L << 53)));
+        DeviceGenerator.SeedAll((long)(mixed.NextDouble() * (1L << 53)));
     }
 
     /// <summary>Returns this rank's generator as a part of the training's state. Other numbers of ranks or stages seed their own.</summary>
@@ -29,6 +29,9 @@ public static class RankGenerator
         Tensor state = random.get_rng_state().DetachFromDisposeScope();
         int ranks = strategy.Others.Groups.Count > 0 ? strategy.WorldSize : 1;
         var placement = new Placement(TensorSlice.Whole(state.shape), StateRule.Dropped, strategy.Rank, ranks);
-        return new StateTensor("random", strategy.Layout.StageName, state, placement) { Restored = () => random.set_rng_state(state) };
+        return new StateTensor("random", strategy.Layout.StageName, state, placement)
+        {
+            Restored = () => DeviceGenerator.RestoreAll(state),
+        };
     }
 }

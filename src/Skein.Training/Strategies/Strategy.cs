@@ -119,6 +119,8 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         this.model = model;
         // An inner strategy has only a part of the model.
         if (CompleteGradients is not null) return;
+        // A custom training loop runs its first forward pass before any step has seeded the GPU.
+        DeviceGenerator.FollowCpu();
         FrozenBase = FrozenBase.Of(model, () => Layout.Holders(model), Others.Groups);
         probe = FrozenBase is null ? null : new AdapterProbe(model);
     }
