@@ -12,21 +12,22 @@ internal static class LibraryChecks
     {
         const string Name = "libtorch";
         var status = NativeLibTorch.Status;
-        if (status is { Problem: not null, Directory: null } && LibTorchPackage.Name is not null)
+        bool isGiven = NativeLibTorch.GivenFolder is not null;
+        if (status is { Problem: not null, Directory: null } && !isGiven && LibTorchPackage.Name is not null)
         {
             return Finding.Failed(
                 Name, $"{LibTorchPackage.Version} was not found", "run skein doctor --fix (128 MB); skein train also downloads it");
         }
 
         if (status.Problem is { } problem) return Finding.Failed(Name, "cannot be loaded", problem);
+        var build = (NativeLibTorch.IsCudaBuild ? "CUDA build" : "CPU build") + (isGiven ? $" from {NativeLibTorch.FolderVariable}" : "");
         var way = status.Rewritten ? "with TorchSharp's binding patched for a libstdc++ older than GCC 13" : "unmodified";
-        return Finding.Ok(Name, $"{status.Version}, {way} ({status.Directory ?? "found by TorchSharp"})");
+        return Finding.Ok(Name, $"{status.Version}, {build}, {way} ({status.Directory})");
     }
 
-    public static Finding Gpu() =>
-        NativeLibrary.TryLoad("libcuda.so.1", out _)
-            ? Finding.Ok("gpu", "NVIDIA driver found; GPU training also needs a CUDA package of LibTorch")
-            : Finding.Absent("gpu", "no NVIDIA driver", "training uses the CPU; --device cuda needs the NVIDIA driver");
+    public static Finding Gpu() => CudaProblem.Find() is { } problem
+        ? Finding.Absent("gpu", problem.Cause, $"needed by --device cuda: {problem.Remedy}")
+        : Finding.Ok("gpu", $"{CudaProblem.CountGpus()} visible to LibTorch; --device cuda gives each worker its own");
 
     public static Finding Mpi()
     {

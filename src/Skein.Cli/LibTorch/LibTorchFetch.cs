@@ -1,4 +1,3 @@
-using Skein.Collectives.Files;
 using Skein.Training.LibTorch;
 using Skein.Workloads.Fetching;
 
@@ -8,12 +7,13 @@ namespace Skein.Cli.LibTorch;
 internal static class LibTorchFetch
 {
     /// <summary>Downloads LibTorch if it is missing, for the processes that this one starts. Loads nothing if it is present.</summary>
+    /// <exception cref="UsageException"><c>SKEIN_LIBTORCH</c> names a folder without LibTorch.</exception>
     /// <exception cref="InvalidOperationException">The download failed; the message gives the cause and the remedy.</exception>
     public static async Task EnsureThereAsync()
     {
         if (NativeLibTorch.Folder is not null) return;
-        bool isMissing = NativeLibTorch.Status is { Problem: not null, Directory: null };
-        if (isMissing && LibTorchPackage.Name is { } name) await FetchAsync(name);
+        if (NativeLibTorch.GivenFolder is not null) throw new UsageException(NativeLibTorch.Status.Problem!);
+        await FetchAsync(LibTorchPackage.Name ?? throw new InvalidOperationException(LibTorchPackage.Remedy));
     }
 
     /// <summary>Loads LibTorch, after downloading it if it is missing.</summary>
@@ -36,20 +36,13 @@ internal static class LibTorchFetch
             using Turn turn = await Turn.TakeAsync(package, LibTorchRestore.StallTimeout, lines, interruption.Token);
             if (NativeLibTorch.Folder is not null) return;
 
-            // A link to a package that has since been deleted would block both a new link and a download to the same place.
-            string relative = Path.Combine(name, LibTorchPackage.Version);
-            if (UserCache.Find("packages") is { } own) DeleteLink(Path.Combine(own, relative));
+            // Earlier releases linked the package into Skein's cache. A link whose target was deleted would block the download.
+            var link = new FileInfo(Path.Combine(package, LibTorchPackage.Version));
+            if (link.LinkTarget is not null) link.Delete();
 
             using var restore = new LibTorchRestore(name);
-            if (await restore.LocateAsync(interruption.Token) is { } folder)
-            {
-                // Other processes then find the package without asking NuGet, whatever their working directory.
-                Link(Path.Combine(UserCache.PathOf("packages"), relative), Path.Combine(folder, relative));
-            }
-            else
-            {
-                await restore.DownloadAsync(cache, lines, interruption.Token);
-            }
+            if (await restore.LocateAsync(interruption.Token) is { } folder) LibTorchPackage.Remember(folder);
+            else await restore.DownloadAsync(cache, lines, interruption.Token);
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException or TimeoutException)
         {
@@ -57,18 +50,5 @@ internal static class LibTorchFetch
                 $"LibTorch is not installed, and its package {name} {LibTorchPackage.Version} could not be downloaded: "
                 + $"{error.Message.TrimEnd('.')}; after fixing this, run skein doctor --fix", error);
         }
-    }
-
-    private static void DeleteLink(string path)
-    {
-        if (new FileInfo(path).LinkTarget is not null) File.Delete(path);
-    }
-
-    private static void Link(string link, string target)
-    {
-        // What an interrupted download left behind.
-        if (Directory.Exists(link)) Directory.Delete(link, recursive: true);
-        Directory.CreateDirectory(Path.GetDirectoryName(link)!);
-        Directory.CreateSymbolicLink(link, target);
     }
 }

@@ -1,21 +1,20 @@
 using System.Runtime.InteropServices;
 using System.Text;
 using Skein.Training.LibTorch;
+using static Skein.Training.LibTorch.CppAbi;
 using static TorchSharp.torch;
 
 namespace Skein.Export.Capture;
 
 /// <summary>Records the ATen operators that the current thread runs, with LibTorch's own JIT tracer.</summary>
 /// <remarks>
-/// The tracer has no C interface, so this class calls C++ symbols and reads two object layouts, which are those of LibTorch 2.10 with
-/// libstdc++ on x64. A C++ exception cannot cross into .NET and aborts the process: each call below either cannot throw, or has its
-/// precondition checked first. A class that is returned by value is passed as a hidden first argument.
+/// The tracer has no C interface, so this class calls C++ symbols (<see cref="CppAbi"/>) and reads two object layouts, which are those of
+/// LibTorch 2.10 on x64. A C++ exception cannot cross into .NET and aborts the process: each call below either cannot throw, or has its
+/// precondition checked first.
 /// </remarks>
 internal sealed unsafe class JitTracer : IDisposable
 {
-    private const string StdString = "NSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEE";
     private const int StateBytes = 512, StateGraphWord = 2, NodeOutputsWord = 5, TensorTag = 1;
-    private const long SupportedVersion = (2 << 8) | 10;
 
     private static readonly Lazy<Symbols> Native = new(static () => new Symbols());
 
@@ -55,7 +54,8 @@ internal sealed unsafe class JitTracer : IDisposable
     {
         fixed (byte* characters = Encoding.ASCII.GetBytes(name + '\0'))
         {
-            nint* text = stackalloc nint[] { (nint)characters, name.Length, name.Length, 0 };
+            nint* text = stackalloc nint[StringWords];
+            native.Abi.Borrow(text, characters, name.Length);
             Call(native.PushScope, Graph, text);
             scopes++;
         }
@@ -72,11 +72,7 @@ internal sealed unsafe class JitTracer : IDisposable
     public string Finish()
     {
         SetState(null);
-        nint* text = stackalloc nint[4];
-        Call(native.Print, text, Graph, null);
-        string result = Encoding.UTF8.GetString((byte*)text[0], checked((int)text[1]));
-        if (text[0] != (nint)(text + 2)) NativeMemory.Free((void*)text[0]);     // a short std::string is stored inline
-        return result;
+        return native.Abi.CallForString(native.Print, Graph);
     }
 
     /// <summary>Returns the tensors of some of the graph's constants.</summary>
@@ -108,7 +104,7 @@ internal sealed unsafe class JitTracer : IDisposable
         }
         finally
         {
-            NativeMemory.Free((void*)nodes[0]);
+            native.Abi.Free(nodes[0], nodes[2] - nodes[0]);
         }
     }
 
@@ -119,9 +115,6 @@ internal sealed unsafe class JitTracer : IDisposable
         NativeMemory.Free(state);
     }
 
-    private static void* Call(nint function, void* a = null, void* b = null, void* c = null, void* d = null) =>
-        ((delegate* unmanaged<void*, void*, void*, void*, void*>)function)(a, b, c, d);
-
     private void SetState(void* value)
     {
         nint* shared = stackalloc nint[] { (nint)value, 0 };    // a std::shared_ptr without an owner
@@ -130,46 +123,59 @@ internal sealed unsafe class JitTracer : IDisposable
 
     private sealed class Symbols
     {
+        private const string GccString = "NSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEE";
+        private const string MsvcString = "?$basic_string@DU?$char_traits@D@std@@V?$allocator@D@2@@std@@";
+        private const string MsvcState = "?$shared_ptr@UTracingState@tracer@jit@torch@@@std@@";
+        private const string MsvcNodes = "?$vector@PEAUNode@jit@torch@@V?$allocator@PEAUNode@jit@torch@@@std@@@std@@";
+
+        public readonly CppAbi Abi = NativePlatform.Current.Abi ?? throw Unavailable($"this is {RuntimeInformation.RuntimeIdentifier}");
         public readonly nint Construct, Destroy, GetState, SetState, GetValue, SetValue, PushScope, PopScope, Print, FindNodes, ToIValue;
         public readonly void* ConstantKind;
 
-        private readonly nint library;
-
         public Symbols()
         {
-            if (!OperatingSystem.IsLinux() || RuntimeInformation.ProcessArchitecture != Architecture.X64)
-            {
-                throw Unavailable($"this is {RuntimeInformation.RuntimeIdentifier}");
-            }
-
             NativeLibTorch.Load();
-            if (!NativeLibrary.TryLoad("libtorch_cpu.so", out library)) throw Unavailable("libtorch_cpu.so is not loaded");
-            long version = (long)Call(Find("aoti_torch_abi_version")) >> 48;
-            if (version != SupportedVersion) throw Unavailable($"LibTorch {version >> 8}.{version & 0xFF} is loaded");
+            if (NativeLibTorch.LoadedVersion() is not "2.10" and var version) throw Unavailable($"LibTorch {version} is loaded");
 
-            Construct = Find("_ZN5torch3jit6tracer12TracingStateC1Ev");
-            Destroy = Find("_ZN5torch3jit6tracer12TracingStateD1Ev");
-            GetState = Find("_ZN5torch3jit6tracer15getTracingStateEv");
-            SetState = Find("_ZN5torch3jit6tracer15setTracingStateESt10shared_ptrINS1_12TracingStateEE");
-            GetValue = Find("_ZN5torch3jit6tracer13getValueTraceERKN3c106IValueE");
-            SetValue = Find("_ZN5torch3jit6tracer13setValueTraceERKN3c106IValueEPNS0_5ValueE");
-            PushScope = Find("_ZN5torch3jit5Graph10push_scopeERK" + StdString);
-            PopScope = Find("_ZN5torch3jit5Graph9pop_scopeEv");
-            Print = Find("_ZNK5torch3jit5Graph8toStringB5cxx11Eb");
-            FindNodes = Find("_ZN5torch3jit12findAllNodesERNS0_5GraphEN3c106SymbolEb");
-            ToIValue = Find("_ZN5torch3jit8toIValueEPKNS0_5ValueE");
+            Construct = Find("_ZN5torch3jit6tracer12TracingStateC1Ev", "??0TracingState@tracer@jit@torch@@QEAA@XZ");
+            Destroy = Find("_ZN5torch3jit6tracer12TracingStateD1Ev", "??1TracingState@tracer@jit@torch@@QEAA@XZ");
+            GetState = Find("_ZN5torch3jit6tracer15getTracingStateEv", $"?getTracingState@tracer@jit@torch@@YAAEBV{MsvcState}XZ");
+            SetState = Find(
+                "_ZN5torch3jit6tracer15setTracingStateESt10shared_ptrINS1_12TracingStateEE",
+                $"?setTracingState@tracer@jit@torch@@YAXV{MsvcState}@Z");
+            GetValue = Find(
+                "_ZN5torch3jit6tracer13getValueTraceERKN3c106IValueE",
+                "?getValueTrace@tracer@jit@torch@@YAPEAUValue@23@AEBUIValue@c10@@@Z");
+            SetValue = Find(
+                "_ZN5torch3jit6tracer13setValueTraceERKN3c106IValueEPNS0_5ValueE",
+                "?setValueTrace@tracer@jit@torch@@YAXAEBUIValue@c10@@PEAUValue@23@@Z");
+            PushScope = Find($"_ZN5torch3jit5Graph10push_scopeERK{GccString}", $"?push_scope@Graph@jit@torch@@QEAAXAEBV{MsvcString}@Z");
+            PopScope = Find("_ZN5torch3jit5Graph9pop_scopeEv", "?pop_scope@Graph@jit@torch@@QEAAXXZ");
+            Print = Find("_ZNK5torch3jit5Graph8toStringB5cxx11Eb", $"?toString@Graph@jit@torch@@QEBA?AV{MsvcString}_N@Z");
+            FindNodes = Find(
+                "_ZN5torch3jit12findAllNodesERNS0_5GraphEN3c106SymbolEb",
+                $"?findAllNodes@jit@torch@@YA?AV{MsvcNodes}AEAUGraph@12@USymbol@c10@@_N@Z");
+            ToIValue = Find(
+                "_ZN5torch3jit8toIValueEPKNS0_5ValueE", "?toIValue@jit@torch@@YA?AV?$optional@UIValue@c10@@@std@@PEBUValue@12@@Z");
+            nint parse = Find($"_ZN3c106Symbol14fromQualStringERK{GccString}", $"?fromQualString@Symbol@c10@@SA?AU12@AEBV{MsvcString}@Z");
             ReadOnlySpan<byte> kind = "prim::Constant"u8;
             fixed (byte* characters = kind)
             {
-                nint* text = stackalloc nint[] { (nint)characters, kind.Length, kind.Length, 0 };
-                ConstantKind = (void*)(uint)Call(Find("_ZN3c106Symbol14fromQualStringERK" + StdString), text);
+                nint* text = stackalloc nint[StringWords];
+                Abi.Borrow(text, characters, kind.Length);
+                ConstantKind = (void*)Abi.CallForWrappedInteger(parse, text);
             }
         }
 
-        private static PlatformNotSupportedException Unavailable(string reason) =>
-            new($"ONNX export needs LibTorch 2.10 on Linux x64, but {reason}: save the weights and export them on such a machine");
+        private static PlatformNotSupportedException Unavailable(string reason) => new(
+            $"ONNX export needs LibTorch 2.10 on x64 Linux or Windows, but {reason}: save the weights and export them on such a machine");
 
-        private nint Find(string symbol) =>
-            NativeLibrary.TryGetExport(library, symbol, out nint address) ? address : throw Unavailable($"this LibTorch lacks {symbol}");
+        private static nint Find(string itanium, string msvc)
+        {
+            var symbol = new NativeSymbol(itanium, msvc);
+            return NativeLibTorch.FindExport(symbol) is not 0 and var address
+                ? address
+                : throw Unavailable($"this LibTorch lacks {NativePlatform.Current.NameOf(symbol)}");
+        }
     }
 }

@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using Skein.Training.LibTorch;
 using static TorchSharp.torch;
 
 namespace Skein.Export.Capture;
@@ -11,11 +12,12 @@ namespace Skein.Export.Capture;
 /// </remarks>
 internal sealed unsafe class MatmulGuard : IDisposable
 {
-    private const string Matmul = "_ZN2at4_ops6matmul4callERKNS_6TensorES4_";
+    private static readonly NativeSymbol Matmul =
+        new("_ZN2at4_ops6matmul4callERKNS_6TensorES4_", "?call@matmul@_ops@at@@SA?AVTensor@3@AEBV43@0@Z");
 
     private static readonly Lock Gate = new();
     private static nint* import;
-    private static nint binding, original;
+    private static nint original;
     private static int guards;
 
     [ThreadStatic]
@@ -65,7 +67,8 @@ internal sealed unsafe class MatmulGuard : IDisposable
     }
 
     private static Tensor? Detach(nint tensor) =>
-        ((delegate* unmanaged<nint, nint>)NativeLibrary.GetExport(binding, "THSTensor_detach"))(tensor) is not 0 and var handle
+        ((delegate* unmanaged<nint, nint>)NativeLibrary.GetExport(NativeLibTorch.Binding, "THSTensor_detach"))(tensor)
+            is not 0 and var handle
             ? Tensor.UnsafeCreateTensor(handle)
             : null;
 
@@ -78,33 +81,11 @@ internal sealed unsafe class MatmulGuard : IDisposable
         return fits ? null : $"matmul cannot multiply {left.dtype} [{string.Join(", ", a)}] by {right.dtype} [{string.Join(", ", b)}]";
     }
 
-    // Finds the import's slot in the binding's global offset table, through the ELF dynamic section.
     private static void Locate()
     {
-        const long RelocationBytes = 2, Strings = 5, Symbols = 6, Relocations = 23;
-        const int LinkMap = 2, ReadWrite = 3, EntryWords = 3;
-        nint* map = null;
-        if (NativeLibrary.TryLoad("libLibTorchSharp.so", out binding) && LibraryInfo(binding, LinkMap, &map) == 0
-            && NativeLibrary.TryGetExport(binding, Matmul, out original))
-        {
-            var table = new Dictionary<long, nint>();
-            for (var entry = (nint*)map[2]; entry[0] != 0; entry += 2) table[entry[0]] = entry[1];
-            var relocation = (nint*)table.GetValueOrDefault(Relocations);
-            for (nint* end = relocation + (table.GetValueOrDefault(RelocationBytes) / 8); relocation < end; relocation += EntryWords)
-            {
-                uint name = *(uint*)((nint*)table[Symbols] + (EntryWords * (relocation[1] >> 32)));
-                if (Marshal.PtrToStringUTF8(table[Strings] + (nint)name) != Matmul) continue;
-                nint slot = map[0] + relocation[0];
-                if (Protect(slot & -Environment.SystemPageSize, 1, ReadWrite) == 0) import = (nint*)slot;
-            }
-        }
-
+        JitTracer.EnsureAvailable();
+        original = NativeLibTorch.FindExport(Matmul);
+        if (original != 0) import = NativePlatform.Current.Abi!.FindImport(NativeLibTorch.Binding, Matmul, original);
         if (import is null) throw new PlatformNotSupportedException("ONNX export needs the native library of TorchSharp 0.107");
     }
-
-    [DllImport("libdl.so.2", EntryPoint = "dlinfo")]
-    private static extern int LibraryInfo(nint library, int request, nint** result);
-
-    [DllImport("libc", EntryPoint = "mprotect")]
-    private static extern int Protect(nint address, nuint bytes, int protection);
 }

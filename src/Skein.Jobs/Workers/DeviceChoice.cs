@@ -1,3 +1,4 @@
+using Skein.Training.LibTorch;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -7,18 +8,29 @@ namespace Skein.Jobs;
 internal static class DeviceChoice
 {
     /// <summary>Returns the device of the worker with that rank among those of this machine.</summary>
-    /// <exception cref="InvalidOperationException">There is none; says what it takes.</exception>
-    public static Device Find(string name, int localRank)
+    /// <exception cref="InvalidOperationException">There is none; the message gives the cause and the remedy.</exception>
+    public static Device Find(string name, int localRank = 0)
     {
         if (name == "cpu") return CPU;
-        int count = cuda.is_available() ? cuda.device_count() : 0;
-        return localRank < count
-            ? new Device(DeviceType.CUDA, localRank)
-            : throw new InvalidOperationException(
-                count == 0
-                    ? "--device cuda: LibTorch found no GPU; install the NVIDIA driver and replace the CPU package of LibTorch with a CUDA "
-                        + "package, or use --device cpu"
-                    : $"--device cuda: local rank {localRank} has no GPU, because this machine has only {count}; use at most {count} "
-                        + "workers per machine");
+        if (CudaProblem.Find() is { } problem)
+        {
+            throw new InvalidOperationException($"--device cuda: {problem.Cause}; {problem.Remedy}, or use --device cpu");
+        }
+
+        int count = cuda.device_count();
+        bool areItsOwn = Environment.GetEnvironmentVariable("SLURM_GPUS_PER_TASK") is not null;
+        if (count == 1 && localRank == 1 && !areItsOwn && Environment.GetEnvironmentVariable("CUDA_VISIBLE_DEVICES") is null)
+        {
+            Messages.Report("--device cuda: this machine has one GPU, so its workers share it");
+        }
+
+        return new Device(DeviceType.CUDA, IndexOf(localRank, count, areItsOwn));
     }
+
+    /// <summary>Chooses among the GPUs that a worker sees. Under <c>srun --gpus-per-task</c>, each sees only its own, from 0.</summary>
+    internal static int IndexOf(int localRank, int visible, bool areItsOwn) => areItsOwn || visible == 1 || localRank < visible
+        ? localRank % visible
+        : throw new InvalidOperationException(
+            $"--device cuda: local rank {localRank} has no GPU, because this machine has only {visible}; use at most {visible} "
+            + "workers per machine");
 }

@@ -61,34 +61,37 @@ public sealed unsafe class Autocast : IDisposable
         Exports.Instance.Value.SetEnabled((int)Device, isEnabled ? 1 : 0);
     }
 
-    /// <summary>The functions of <c>at::autocast</c>, which TorchSharp does not wrap, by their Itanium ABI names.</summary>
+    /// <summary>The functions of <c>at::autocast</c>, which TorchSharp does not wrap.</summary>
     private sealed class Exports
     {
         public static readonly Lazy<Exports> Instance = new(static () => new Exports());
 
-        public readonly delegate* unmanaged<int, byte> IsEnabled =
-            (delegate* unmanaged<int, byte>)Find("19is_autocast_enabledEN3c1010DeviceTypeE");
+        public readonly delegate* unmanaged<int, byte> IsEnabled = (delegate* unmanaged<int, byte>)Find(
+            "is_autocast_enabled", "N3c1010DeviceTypeE", "_NW4DeviceType@c10@@@Z");
 
-        public readonly delegate* unmanaged<int, int, void> SetEnabled =
-            (delegate* unmanaged<int, int, void>)Find("20set_autocast_enabledEN3c1010DeviceTypeEb");
+        public readonly delegate* unmanaged<int, int, void> SetEnabled = (delegate* unmanaged<int, int, void>)Find(
+            "set_autocast_enabled", "N3c1010DeviceTypeEb", "XW4DeviceType@c10@@_N@Z");
 
-        public readonly delegate* unmanaged<int, sbyte> TypeOf =
-            (delegate* unmanaged<int, sbyte>)Find("18get_autocast_dtypeEN3c1010DeviceTypeE");
+        public readonly delegate* unmanaged<int, sbyte> TypeOf = (delegate* unmanaged<int, sbyte>)Find(
+            "get_autocast_dtype", "N3c1010DeviceTypeE", "?AW4ScalarType@c10@@W4DeviceType@4@@Z");
 
-        public readonly delegate* unmanaged<int, int, void> SetType =
-            (delegate* unmanaged<int, int, void>)Find("18set_autocast_dtypeEN3c1010DeviceTypeENS1_10ScalarTypeE");
+        public readonly delegate* unmanaged<int, int, void> SetType = (delegate* unmanaged<int, int, void>)Find(
+            "set_autocast_dtype", "N3c1010DeviceTypeENS1_10ScalarTypeE", "XW4DeviceType@c10@@W4ScalarType@4@@Z");
 
-        public readonly delegate* unmanaged<byte> IsCaching = (delegate* unmanaged<byte>)Find("25is_autocast_cache_enabledEv");
+        public readonly delegate* unmanaged<byte> IsCaching = (delegate* unmanaged<byte>)Find("is_autocast_cache_enabled", "v", "_NXZ");
 
-        public readonly delegate* unmanaged<int, void> SetCaching = (delegate* unmanaged<int, void>)Find("26set_autocast_cache_enabledEb");
+        public readonly delegate* unmanaged<int, void> SetCaching =
+            (delegate* unmanaged<int, void>)Find("set_autocast_cache_enabled", "b", "X_N@Z");
 
-        private static nint Find(string name)
+        private static nint Find(string name, string itaniumSignature, string msvcSignature)
         {
             NativeLibTorch.Load();
-            return NativeLibTorch.FindExport($"_ZN2at8autocast{name}") is not 0 and var function
+            var symbol = new NativeSymbol(
+                $"_ZN2at8autocast{name.Length}{name}E{itaniumSignature}", $"?{name}@autocast@at@@YA{msvcSignature}");
+            return NativeLibTorch.FindExport(symbol) is not 0 and var function
                 ? function
                 : throw new NotSupportedException(
-                    "mixed precision needs autocast from libtorch_cpu.so, which is not available: train in float32");
+                    $"mixed precision needs at::autocast::{name}, which this LibTorch lacks: train in float32");
         }
     }
 }

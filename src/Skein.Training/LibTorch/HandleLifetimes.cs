@@ -24,56 +24,62 @@ internal static unsafe class HandleLifetimes
     // A row of the MethodDef table begins with the body's address, then the flags (ECMA-335, II.22.26).
     private const int FlagsOffset = 4;
 
-    /// <summary>Changes the loaded TorchSharp assembly. Does nothing on systems other than Linux.</summary>
+    /// <summary>Changes the loaded TorchSharp assembly.</summary>
     internal static void Extend()
     {
         // By name, not through a type: the runtime decides when it loads a type whether its methods may be inlined into optimized callers.
-        if (!OperatingSystem.IsLinux() || !Assembly.Load("TorchSharp").TryGetRawMetadata(out byte* metadata, out int length)) return;
-        if (MappedImage.Containing(metadata) is not { } image) return;
-        DisableOptimization(image, new MetadataReader(metadata, length));
-        KeepNormOrders(image);
+        if (!Assembly.Load("TorchSharp").TryGetRawMetadata(out byte* metadata, out int length)) return;
+        int codeBytes = DisableOptimization(new MetadataReader(metadata, length));
+        // The methods' bodies precede the metadata in the same section.
+        KeepNormOrders(metadata - codeBytes, codeBytes);
     }
 
     [MethodImpl(MethodImplOptions.NoInlining)]
-    private static void KeepNormOrders(MappedImage image)
+    private static void KeepNormOrders(byte* code, int length)
     {
-        KeepNormOrder(image, typeof(torch.linalg).GetMethod(nameof(torch.linalg.vector_norm), NormParameters));
-        KeepNormOrder(image, typeof(torch.linalg).GetMethod(nameof(torch.linalg.matrix_norm), NormParameters));
+        KeepNormOrder(code, length, typeof(torch.linalg).GetMethod(nameof(torch.linalg.vector_norm), NormParameters));
+        KeepNormOrder(code, length, typeof(torch.linalg).GetMethod(nameof(torch.linalg.matrix_norm), NormParameters));
     }
 
     private static Type[] NormParameters => [typeof(torch.Tensor), typeof(double), typeof(long[]), typeof(bool)];
 
-    private static void DisableOptimization(MappedImage image, MetadataReader reader)
+    /// <returns>The distance in bytes from the first method body to the last.</returns>
+    private static int DisableOptimization(MetadataReader reader)
     {
         const MethodImplAttributes cleared = MethodImplAttributes.AggressiveInlining | MethodImplAttributes.AggressiveOptimization;
         const MethodImplAttributes set = MethodImplAttributes.NoInlining | MethodImplAttributes.NoOptimization;
         byte* table = reader.MetadataPointer + reader.GetTableMetadataOffset(TableIndex.MethodDef);
         int size = reader.GetTableRowSize(TableIndex.MethodDef);
         byte[] rows = new ReadOnlySpan<byte>(table, size * reader.GetTableRowCount(TableIndex.MethodDef)).ToArray();
+        int first = int.MaxValue, last = 0;
         for (int row = 0; row < rows.Length; row += size)
         {
-            if (Unsafe.ReadUnaligned<int>(ref rows[row]) == 0) continue;
+            int body = Unsafe.ReadUnaligned<int>(ref rows[row]);
+            if (body == 0) continue;
+            (first, last) = (Math.Min(first, body), Math.Max(last, body));
             ref byte flags = ref rows[row + FlagsOffset];
             Unsafe.WriteUnaligned(ref flags, (ushort)(((MethodImplAttributes)Unsafe.ReadUnaligned<ushort>(ref flags) & ~cleared) | set));
         }
 
-        image.Overwrite(table, rows);
+        NativePlatform.Current.Overwrite(table, rows);
+        return last - first;
     }
 
     /// <summary>
     /// The two norms evaluate <c>ord.ToScalar().Handle</c>, so no argument or local holds the scalar. <c>dup; pop</c> makes the compiler
     /// store it in one. The two bytes come from shortening <c>result != IntPtr.Zero</c> later in the method.
     /// </summary>
-    private static void KeepNormOrder(MappedImage image, MethodInfo? norm)
+    private static void KeepNormOrder(byte* code, int length, MethodInfo? norm)
     {
         const byte nop = 0x00, dup = 0x25, pop = 0x26, call = 0x28, brtrue = 0x2d, bne = 0x33, ldsfld = 0x7e;
         if (norm?.GetMethodBody()?.GetILAsByteArray() is not { } il) return;
         int toScalar = typeof(ScalarExtensionMethods).GetMethod(nameof(ScalarExtensionMethods.ToScalar), [typeof(double)])!.MetadataToken;
         int made = il.AsSpan().IndexOf([call, .. BitConverter.GetBytes(toScalar)]) + 5;
         int zero = il.AsSpan().LastIndexOf([dup, ldsfld]) + 1;
-        int body = image.Bytes.IndexOf(il);
+        int body = new ReadOnlySpan<byte>(code, length).IndexOf(il);
         // Another build of TorchSharp is left as it is.
         if (made < 5 || zero < made || zero + 5 >= il.Length || il[zero + 5] != bne || body < 0) return;
-        image.Overwrite(image.Start + body, [.. il[..made], dup, pop, .. il[made..zero], nop, nop, nop, brtrue, .. il[(zero + 6)..]]);
+        NativePlatform.Current.Overwrite(
+            code + body, [.. il[..made], dup, pop, .. il[made..zero], nop, nop, nop, brtrue, .. il[(zero + 6)..]]);
     }
 }

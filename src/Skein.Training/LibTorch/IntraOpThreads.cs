@@ -25,13 +25,13 @@ internal static unsafe class IntraOpThreads
 
     private static readonly delegate* unmanaged<long, long, long, delegate* unmanaged<long, long, nint, void>, nint, int> ParallelFor =
         (delegate* unmanaged<long, long, long, delegate* unmanaged<long, long, nint, void>, nint, int>)NativeLibTorch.FindExport(
-            "torch_parallel_for");
+            new("torch_parallel_for"));
 
     private static readonly delegate* unmanaged<int, int> Pause =
-        (delegate* unmanaged<int, int>)NativeLibTorch.FindExport("omp_pause_resource_all");
+        (delegate* unmanaged<int, int>)NativeLibTorch.FindExport(new("omp_pause_resource_all"));
 
     private static readonly delegate* unmanaged<int, void> SetCount =
-        (delegate* unmanaged<int, void>)NativeLibTorch.FindExport("omp_set_num_threads");
+        (delegate* unmanaged<int, void>)NativeLibTorch.FindExport(new("omp_set_num_threads"));
 
     /// <summary>Runs one share of the work on each thread of the calling thread's team, and waits for all.</summary>
     /// <param name="body">The work.</param>

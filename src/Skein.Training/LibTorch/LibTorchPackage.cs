@@ -1,5 +1,6 @@
 using System.ComponentModel;
 using System.Runtime.InteropServices;
+using System.Text;
 using Skein.Collectives.Files;
 
 namespace Skein.Training.LibTorch;
@@ -11,10 +12,12 @@ public static class LibTorchPackage
     /// <summary>The LibTorch version that TorchSharp requires.</summary>
     public const string Version = "2.10.0";
 
+    private const string LocationFile = "libtorch-location";
+
     /// <summary>
     /// The package's name, such as <c>libtorch-cpu-linux-x64</c>; null if LibTorch has no package for this platform.
     /// </summary>
-    public static string? Name { get; } = FindName();
+    public static string? Name { get; } = NativePlatform.Current.PackageRuntime is { } runtime ? $"libtorch-cpu-{runtime}" : null;
 
     /// <summary>
     /// The <c>dotnet add package</c> command that installs LibTorch in a project, or an explanation if this platform has no package.
@@ -54,23 +57,19 @@ public static class LibTorchPackage
 
     /// <summary>
     /// Returns the folder of LibTorch's libraries from the first place that has the package: the user's package cache, the folders in
-    /// <c>NUGET_FALLBACK_PACKAGES</c>, then Skein's cache. The <c>skein</c> command links the package into Skein's cache when only a
-    /// <c>nuget.config</c> names its folder.
+    /// <c>NUGET_FALLBACK_PACKAGES</c>, Skein's cache, then the folder that was passed to <see cref="Remember"/>.
     /// </summary>
     internal static string? Find() =>
         FindIn(Cache) ?? FallbackFolders.Select(FindIn).FirstOrDefault(static folder => folder is not null)
-        ?? FindIn(UserCache.Find("packages"));
+        ?? FindIn(UserCache.Find("packages")) ?? FindIn(UserCache.Find(LocationFile) is { } file ? File.ReadAllText(file) : null);
+
+    /// <summary>
+    /// Records a package folder that only a <c>nuget.config</c> names, so that other processes find the package without asking NuGet.
+    /// </summary>
+    internal static void Remember(string cache) =>
+        DurableFile.Write(UserCache.PathOf(LocationFile), file => file.Write(Encoding.UTF8.GetBytes(cache)));
 
     // NuGet separates them with semicolons on every system.
     private static string[] FallbackFolders => (Environment.GetEnvironmentVariable("NUGET_FALLBACK_PACKAGES") ?? "")
         .Split(';', StringSplitOptions.RemoveEmptyEntries | StringSplitOptions.TrimEntries);
-
-    private static string? FindName() => RuntimeInformation.ProcessArchitecture switch
-    {
-        Architecture.X64 when OperatingSystem.IsLinux() => "libtorch-cpu-linux-x64",
-        Architecture.X64 when OperatingSystem.IsWindows() => "libtorch-cpu-win-x64",
-        Architecture.Arm64 when OperatingSystem.IsWindows() => "libtorch-cpu-win-arm64",
-        Architecture.Arm64 when OperatingSystem.IsMacOS() => "libtorch-cpu-osx-arm64",
-        _ => null,
-    };
 }

@@ -1,8 +1,7 @@
 using System.Diagnostics.CodeAnalysis;
+using System.Reflection;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
-using System.Security.Cryptography;
-using Skein.Collectives.Files;
 using TorchSharp;
 
 namespace Skein.Training.LibTorch;
@@ -10,10 +9,9 @@ namespace Skein.Training.LibTorch;
 /// <summary>Loads LibTorch and TorchSharp's native binding before TorchSharp looks for them itself.</summary>
 /// <remarks>
 /// <para>
-/// The libraries come from the program's own folder, else from the user's package cache (<see cref="LibTorchPackage"/>). On Linux nothing
-/// is copied; where the system has GCC 12's libstdc++ (Debian 12,
-/// Ubuntu 22.04) a rewritten copy of the binding is prepared in the user's cache folder. Where the shipped binding loads, and on other
-/// systems, it is used as it is.
+/// The libraries come from the folder in the environment variable <c>SKEIN_LIBTORCH</c>, else from the program's own folder, else from the
+/// user's package cache (<see cref="LibTorchPackage"/>). They are not copied. On Linux with GCC 12's libstdc++ (Debian 12, Ubuntu 22.04), a
+/// rewritten copy of the binding is prepared in the user's cache folder.
 /// </para>
 /// <para>
 /// Loading happens once per process and costs about half a second: at the start of a program that references the package, else when the
@@ -23,17 +21,20 @@ namespace Skein.Training.LibTorch;
 /// </remarks>
 public static class NativeLibTorch
 {
+    internal const string FolderVariable = "SKEIN_LIBTORCH";
+
     private const string Switch = "Skein.LoadsLibTorch";
-    private const string Binding = "libLibTorchSharp.so";
 
     private static readonly Lock Loading = new();
     private static LibTorchStatus? status;
+    private static nint[] libraries = [];
 
     /// <summary>
-    /// The directory that <see cref="Load"/> loads LibTorch from. Null if the libraries are missing, or on systems other than Linux, where
-    /// TorchSharp locates them. Reading this property loads nothing.
+    /// The directory that <see cref="Load"/> loads LibTorch from; null if the libraries are missing. Reading this property loads nothing.
     /// </summary>
-    public static string? Folder => OperatingSystem.IsLinux() ? FindFolderOf("libtorch_cpu.so") ?? LibTorchPackage.Find() : null;
+    public static string? Folder => GivenFolder is { } given
+        ? Array.Find([given, Path.Combine(given, "lib")], static folder => Has(folder, NativePlatform.CpuLibrary))
+        : FindOwn(NativePlatform.CpuLibrary) ?? LibTorchPackage.Find();
 
     /// <summary>Which libraries were loaded, and from where. Reading this property loads LibTorch, but never throws.</summary>
     public static LibTorchStatus Status
@@ -43,6 +44,18 @@ public static class NativeLibTorch
             lock (Loading) return status ??= Attempt();
         }
     }
+
+    /// <summary>The full path of the folder in <c>SKEIN_LIBTORCH</c>; null if the variable is not set.</summary>
+    internal static string? GivenFolder =>
+        Environment.GetEnvironmentVariable(FolderVariable) is { } given && given.Trim() != "" ? Path.GetFullPath(given) : null;
+
+    /// <summary>Whether <see cref="Folder"/> holds a CUDA build.</summary>
+    internal static bool IsCudaBuild => Folder is { } folder && Has(folder, NativePlatform.CudaLibrary);
+
+    /// <summary>The handle of TorchSharp's binding; 0 until it is loaded.</summary>
+    internal static nint Binding { get; private set; }
+
+    private static NativePlatform Platform => NativePlatform.Current;
 
     /// <summary>
     /// Loads LibTorch if it is not loaded yet. A failed attempt is retried, in case the package has been installed since.
@@ -57,12 +70,15 @@ public static class NativeLibTorch
         }
     }
 
-    /// <summary>Returns a function of LibTorch or of a library that it links, or 0 if it is missing or this is not Linux.</summary>
-    internal static nint FindExport(string name) =>
-        Status.Problem is null && NativeLibrary.TryLoad("libtorch_cpu.so", out nint library)
-        && NativeLibrary.TryGetExport(library, name, out nint function)
-            ? function
-            : 0;
+    /// <summary>Returns a function of LibTorch or of its OpenMP library, or 0 if it is missing.</summary>
+    internal static nint FindExport(NativeSymbol symbol) => Status.Problem is null ? FindLoaded(symbol) : 0;
+
+    /// <summary>Returns the major and minor version of the loaded libraries; null for versions too old to report it.</summary>
+    internal static unsafe string? LoadedVersion()
+    {
+        var function = (delegate* unmanaged<ulong>)FindLoaded(new("aoti_torch_abi_version"));
+        return function is null ? null : $"{function() >> 56}.{(function() >> 48) & 0xFF}";
+    }
 
     [ModuleInitializer]
     [SuppressMessage("Usage", "CA2255", Justification = "TorchSharp must find the libraries loaded, whichever member is used first.")]
@@ -75,66 +91,83 @@ public static class NativeLibTorch
 
     private static LibTorchStatus Attempt()
     {
-        var status = new LibTorchStatus(null, null, null, false, null);
+        var status = new LibTorchStatus(null, Folder, null, false, null);
         try
         {
-            if (OperatingSystem.IsLinux()) status = Preload(status);
-
-            // The first use of the class torch makes TorchSharp look for the libraries.
-            torch.InitializeDeviceType(DeviceType.CPU);
-            return status with { Version = torch.NormalizeNuGetVersion(torch.__version__) };
+            string directory = status.Directory ?? throw new DllNotFoundException(ExplainMissing());
+            string binding = Path.Combine(
+                FindOwn(NativePlatform.BindingLibrary) ?? throw new DllNotFoundException(
+                    $"{Platform.FileName(NativePlatform.BindingLibrary)} of the package TorchSharp is not part of this program"),
+                Platform.FileName(NativePlatform.BindingLibrary));
+            Preload(directory);
+            (Binding, string loaded) = Platform.LoadBinding(binding);
+            status = status with { Binding = loaded, Rewritten = loaded != binding };
+            return status with { Version = InitializeTorchSharp() };
         }
-        catch (Exception e) when (e is DllNotFoundException or TypeInitializationException or IOException)
+        catch (Exception e) when (e is DllNotFoundException or BadImageFormatException or TypeInitializationException or IOException)
         {
-            return status with { Problem = e.InnerException is NotSupportedException inner ? inner.Message : e.Message };
+            return status with { Problem = e.InnerException is NotSupportedException inner ? inner.Message : OneLine(e.Message) };
         }
     }
 
-    // TorchSharp looks the libraries up by name. The dynamic linker answers with a loaded library of that name, wherever it came from.
-    private static LibTorchStatus Preload(LibTorchStatus status)
+    private static string OneLine(string message) => message.ReplaceLineEndings(" ").Trim();
+
+    private static string ExplainMissing() => GivenFolder is { } given
+        ? $"{FolderVariable} is {given}, but {Platform.FileName(NativePlatform.CpuLibrary)} is neither there nor in its lib folder: "
+            + $"set it to the folder of LibTorch {LibTorchPackage.Version}, or unset it"
+        : $"LibTorch {LibTorchPackage.Version} is not part of this program: {LibTorchPackage.Remedy}";
+
+    // TorchSharp looks the libraries up by name. The system's loader answers with a loaded library of that name, wherever it came from.
+    private static void Preload(string directory)
     {
-        string directory = Folder
-            ?? throw new DllNotFoundException($"LibTorch {LibTorchPackage.Version} is not part of this program: {LibTorchPackage.Remedy}");
-        string folder = FindFolderOf(Binding)
-            ?? throw new DllNotFoundException($"{Binding} of the package TorchSharp is not part of this program");
-        string binding = Path.Combine(folder, Binding);
-        NativeLibrary.Load(Path.Combine(directory, "libtorch.so"));
-        status = status with { Directory = directory, Binding = binding };
-        try
+        if (GivenFolder is not null && FindOwn(NativePlatform.CudaLibrary) is { } own
+            && Path.TrimEndingDirectorySeparator(own) != Path.TrimEndingDirectorySeparator(directory))
         {
-            NativeLibrary.Load(binding);
-            return status;
+            throw new DllNotFoundException($"this program carries a CUDA build of LibTorch in {own}, so unset {FolderVariable}");
         }
-        catch (DllNotFoundException e) when (e.Message.Contains(GlibcxxRewrite.MissingVersion, StringComparison.Ordinal))
-        {
-            return status with { Binding = LoadRewritten(binding), Rewritten = true };
-        }
+
+        libraries =
+        [
+            .. Platform.Libraries.Append(NativePlatform.CudaLibrary).Where(library => Has(directory, library))
+                .Select(library => Platform.Load(Path.GetFullPath(Path.Combine(directory, Platform.FileName(library))))),
+        ];
+
+        // With another version, the binding would end the process at the first function that differs.
+        string? version = LoadedVersion();
+        if (GivenFolder is null || LibTorchPackage.Version.StartsWith($"{version}.", StringComparison.Ordinal)) return;
+        throw new DllNotFoundException(
+            $"{FolderVariable} names {(version is null ? "an older LibTorch" : $"LibTorch {version}")} in {directory}, but TorchSharp was "
+            + $"built for {LibTorchPackage.Version}: use that version");
     }
 
-    private static string LoadRewritten(string binding)
+    // Not inlined, because the first use of the class torch makes TorchSharp look for the libraries.
+    [MethodImpl(MethodImplOptions.NoInlining)]
+    private static string InitializeTorchSharp()
     {
-        try
+        // TorchSharp would also load the program's own copy, and two copies abort the process when they register their operators.
+        if (GivenFolder is not null)
         {
-            byte[] content = GlibcxxRewrite.Apply(File.ReadAllBytes(binding));
-            string path = UserCache.PathOf("native", Convert.ToHexStringLower(SHA256.HashData(content)), Binding);
-            if (!File.Exists(path) || !File.ReadAllBytes(path).AsSpan().SequenceEqual(content))
-            {
-                DurableFile.Write(path, file => file.Write(content));
-            }
+            typeof(torch).GetField("nativeBackendLoaded", BindingFlags.NonPublic | BindingFlags.Static)?.SetValue(null, true);
+        }
 
-            NativeLibrary.Load(path);
-            return path;
-        }
-        catch (Exception e) when (e is DllNotFoundException or InvalidDataException or IOException or UnauthorizedAccessException)
-        {
-            throw new DllNotFoundException(
-                $"{binding} needs version {GlibcxxRewrite.MissingVersion} of libstdc++.so.6, which this system lacks "
-                + "(Debian 13, Ubuntu 24.04, Fedora 38, RHEL 10 and later have it), "
-                + $"and no copy could be made to do without: {e.Message}", e);
-        }
+        torch.InitializeDeviceType(DeviceType.CPU);
+        ProcessTuning.LimitThreads();
+        return torch.NormalizeNuGetVersion(torch.__version__);
     }
 
-    private static string? FindFolderOf(string library) =>
+    private static nint FindLoaded(NativeSymbol symbol)
+    {
+        foreach (nint library in libraries)
+        {
+            if (NativeLibrary.TryGetExport(library, Platform.NameOf(symbol), out nint function)) return function;
+        }
+
+        return 0;
+    }
+
+    private static bool Has(string folder, string library) => File.Exists(Path.Combine(folder, Platform.FileName(library)));
+
+    private static string? FindOwn(string library) =>
         (AppContext.GetData("NATIVE_DLL_SEARCH_DIRECTORIES") as string)?.Split(Path.PathSeparator, StringSplitOptions.RemoveEmptyEntries)
-            .FirstOrDefault(folder => File.Exists(Path.Combine(folder, library)));
+            .FirstOrDefault(folder => Has(folder, library));
 }

@@ -42,9 +42,10 @@ public static unsafe class OneDnnMatmul
     internal static Switch? Find()
     {
         if (!IsWanted() || !IsAmdWithoutAmx()) return null;
-        nint context = NativeLibTorch.FindExport("_ZN2at13globalContextEv");
-        nint set = NativeLibTorch.FindExport(
-            "_ZN2at7Context19setFloat32PrecisionENS_14Float32BackendENS_9Float32OpENS_16Float32PrecisionE");
+        nint context = NativeLibTorch.FindExport(new("_ZN2at13globalContextEv", "?globalContext@at@@YAAEAVContext@1@XZ"));
+        nint set = NativeLibTorch.FindExport(new(
+            "_ZN2at7Context19setFloat32PrecisionENS_14Float32BackendENS_9Float32OpENS_16Float32PrecisionE",
+            "?setFloat32Precision@Context@at@@QEAAXW4Float32Backend@2@W4Float32Op@2@W4Float32Precision@2@@Z"));
         if (context == 0 || set == 0) return null;
         var found = new Switch(((delegate* unmanaged<nint>)context)(), (delegate* unmanaged<nint, int, int, int, void>)set);
         return KeepsAllBits(found) ? found : null;

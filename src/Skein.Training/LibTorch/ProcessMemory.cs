@@ -1,38 +1,21 @@
-using System.Globalization;
 using System.Runtime.InteropServices;
-using Skein.Collectives.Memory;
+using Skein.Training.LibTorch;
 
 namespace Skein.Training.Planning;
 
-/// <summary>Reads this process's use of memory, as Linux and the GNU C library count it.</summary>
-internal static class ProcessMemory
+/// <summary>Measures this process's use of memory, in bytes.</summary>
+internal abstract class ProcessMemory
 {
-    private const string ResetPeak = "5";
+    /// <exception cref="PlatformNotSupportedException">This system offers no way to measure.</exception>
+    public static ProcessMemory Current => NativePlatform.Current.Memory ?? throw new PlatformNotSupportedException(
+        $"measuring a model's memory needs Linux or x64 Windows, but this is {RuntimeInformation.RuntimeIdentifier}");
 
-    /// <summary>The bytes in use by native code: what was allocated and not freed.</summary>
-    /// <exception cref="PlatformNotSupportedException">Another system, or another C library.</exception>
-    public static long InUse
-    {
-        get
-        {
-            try
-            {
-                AllocatorState state = GetAllocatorState();
-                return checked((long)(state.InUse + state.Mapped));
-            }
-            catch (Exception error) when (error is DllNotFoundException or EntryPointNotFoundException)
-            {
-                throw new PlatformNotSupportedException(
-                    "measuring memory requires Linux with glibc 2.33 or later", error);
-            }
-        }
-    }
-
-    /// <summary>The resident size in bytes.</summary>
-    public static long Resident => Status("VmRSS:");
+    /// <summary>The bytes that native code has allocated and not freed.</summary>
+    /// <exception cref="PlatformNotSupportedException">The C library does not report them.</exception>
+    public abstract long InUse { get; }
 
     /// <summary>The largest resident size since the process began or <see cref="BeginPeak"/>.</summary>
-    public static long Peak => Status("VmHWM:");
+    public abstract long Peak { get; }
 
     /// <summary>
     /// Frees the tensors that are unreachable but were never disposed. Otherwise their finalizers may run during a measurement and make it
@@ -48,33 +31,9 @@ internal static class ProcessMemory
         }
     }
 
-    /// <summary>Gives freed memory back to the system, and begins to watch the peak anew.</summary>
-    /// <returns>The resident size.</returns>
-    public static long BeginPeak()
-    {
-        NativePages.TrimHeap();
-        File.WriteAllText("/proc/self/clear_refs", ResetPeak);
-        return Resident;
-    }
+    /// <summary>Prepares a series of measurements.</summary>
+    public virtual void Start() { }
 
-    private static long Status(string field)
-    {
-        string line = File.ReadLines("/proc/self/status").First(line => line.StartsWith(field, StringComparison.Ordinal));
-        ReadOnlySpan<char> kibibytes = line.AsSpan(field.Length, line.Length - field.Length - "kB".Length).Trim();
-        return 1024 * long.Parse(kibibytes, NumberStyles.None, CultureInfo.InvariantCulture);
-    }
-
-    [DllImport("libc", EntryPoint = "mallinfo2")]
-    private static extern AllocatorState GetAllocatorState();
-
-    // The fields of struct mallinfo2.
-    [StructLayout(LayoutKind.Sequential)]
-    private readonly struct AllocatorState
-    {
-        private readonly nuint arena, freeChunks, fastChunks, mappings;
-        public readonly nuint Mapped;
-        private readonly nuint highest, fastBytes;
-        public readonly nuint InUse;
-        private readonly nuint free, keepable;
-    }
+    /// <summary>Resets <see cref="Peak"/>, and returns the resident size.</summary>
+    public abstract long BeginPeak();
 }

@@ -1,7 +1,7 @@
 using System.Runtime;
-using System.Runtime.InteropServices;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using TorchSharp;
 
 namespace Skein.Training.LibTorch;
 
@@ -12,8 +12,11 @@ namespace Skein.Training.LibTorch;
 /// </summary>
 internal static class ProcessTuning
 {
+    internal const string ThreadsVariable = "OMP_NUM_THREADS";
+
     private const string Switch = "Skein.TunesProcess";
-    private const string ThreadsVariable = "OMP_NUM_THREADS";
+
+    private static int? threads;
 
     /// <summary>The program's own choice; null when it made none.</summary>
     private static bool? Choice => AppContext.TryGetSwitch(Switch, out bool chosen) ? chosen : null;
@@ -30,52 +33,28 @@ internal static class ProcessTuning
         IsOn = Choice ?? isRank;
         if (!IsOn) return;
         GCSettings.LatencyMode = GCLatencyMode.Batch;
-        if (!OperatingSystem.IsLinux()) return;
-        try
-        {
-            ShareCores(isRank);
-            KeepFreedMemory();
-        }
-        catch (EntryPointNotFoundException)
-        {
-            // Another C library than glibc, which has no such settings.
-        }
+        if (string.IsNullOrEmpty(Environment.GetEnvironmentVariable(ThreadsVariable))) threads = ShareOfCores(isRank);
+        NativePlatform.Current.TuneRuntime(threads);
     }
 
-    // In the C library's own environment, which OpenMP reads and the runtime's copy does not write to. What the user has set stays.
-    private static void ShareCores(bool isRank)
+    /// <summary>Applies the number of threads once LibTorch is loaded, on systems where it could not be set before.</summary>
+    internal static void LimitThreads()
     {
-        int ranks;
+        // LibTorch lets MKL's variable override OpenMP's.
+        if (threads is not { } share || Environment.GetEnvironmentVariable("MKL_NUM_THREADS") is not null) return;
+        if (torch.get_num_threads() > share) torch.set_num_threads(share);
+    }
+
+    private static int? ShareOfCores(bool isRank)
+    {
         try
         {
-            ranks = isRank ? LauncherEnvironment.Read().LocalWorldSize : 1;
+            return CoreShare.Of(isRank ? LauncherEnvironment.Read().LocalWorldSize : 1);
         }
         catch (SkeinException)
         {
-            // Whoever joins the job says what is wrong with the environment.
-            return;
+            // The process reports what is wrong with the environment when it joins the job.
+            return null;
         }
-
-        _ = SetVariable(ThreadsVariable, $"{CoreShare.Of(ranks)}", overwrite: 0);
     }
-
-    // Tensors come and go with every step. By default glibc maps and unmaps large ones each time, and the kernel then hands out every
-    // page anew, which costs more than the arithmetic. With these settings freed memory stays in the process and is used again.
-    private static void KeepFreedMemory()
-    {
-        const int trimThreshold = -1;
-        const int topPad = -2;
-        const int mmapMax = -4;
-        _ = SetAllocatorOption(mmapMax, 0);
-        _ = SetAllocatorOption(trimThreshold, int.MaxValue);
-        // Threads other than the main one allocate from heaps of 64 MiB. Without this padding, glibc unmaps each heap that becomes empty.
-        _ = SetAllocatorOption(topPad, 64 << 20);
-    }
-
-    [DllImport("libc", EntryPoint = "mallopt")]
-    private static extern int SetAllocatorOption(int option, int value);
-
-    [DllImport("libc", EntryPoint = "setenv")]
-    private static extern int SetVariable(
-        [MarshalAs(UnmanagedType.LPUTF8Str)] string name, [MarshalAs(UnmanagedType.LPUTF8Str)] string value, int overwrite);
 }

@@ -71,11 +71,14 @@ public sealed class ModelProfiler
         });
     }
 
+    private static ProcessMemory Memory => ProcessMemory.Current;
+
     private static bool IsLayered(nn.Module model) => model is Sequential or ILayeredModel;
 
     private ModelProfile Measure(Func<IReadOnlyList<Parameter>, optim.Optimizer> createOptimizer, int largest)
     {
-        double loadPeak = ProcessMemory.Peak;
+        Memory.Start();
+        double loadPeak = Memory.Peak;
         ProcessMemory.CollectGarbage();
         using var modes = TrainingModes.Train(model);
         (int fewer, int more) = ChooseSizes(largest);
@@ -85,7 +88,7 @@ public sealed class ModelProfiler
         (double copySeconds, double optimizerSeconds, double optimizerBytes) = MeasureOptimizer(createOptimizer);
         foreach (Parameter parameter in model.parameters()) parameter.grad = null;
         long parameterBytes = ModelParameters.Of(model).Sum(static entry => entry.Bytes);
-        double baseBytes = ProcessMemory.BeginPeak() - parameterBytes;
+        double baseBytes = Memory.BeginPeak() - parameterBytes;
 
         LayerMeasurement[] averageSmall = [.. small.Select(Average)], averageLarge = [.. large.Select(Average)];
         LayerProfile[] profiles = [.. averageSmall.Zip(averageLarge, (first, second) => Fit(fewer, first, more, second))];
@@ -218,14 +221,14 @@ public sealed class ModelProfiler
         long resident = 0, before = 0;
         if (memory)
         {
-            resident = ProcessMemory.BeginPeak();
-            before = ProcessMemory.InUse;
+            resident = Memory.BeginPeak();
+            before = Memory.InUse;
         }
 
         long start = Stopwatch.GetTimestamp();
         run();
         double seconds = Stopwatch.GetElapsedTime(start).TotalSeconds;
-        return memory ? (seconds, ProcessMemory.Peak - resident, ProcessMemory.InUse - before) : (seconds, 0, 0);
+        return memory ? (seconds, Memory.Peak - resident, Memory.InUse - before) : (seconds, 0, 0);
     }
 
     private double TrainingPeak(int samples)
@@ -247,7 +250,7 @@ public sealed class ModelProfiler
 
     private double PeakInRow(int samples, Action<Tensor> follow)
     {
-        long resident = ProcessMemory.BeginPeak();
+        long resident = Memory.BeginPeak();
         for (int pass = 0; pass < PassesInRow; pass++)
         {
             using DisposeScope scope = NewDisposeScope();
@@ -255,7 +258,7 @@ public sealed class ModelProfiler
             follow(loss(model.call(features), labels));
         }
 
-        return ProcessMemory.Peak - resident;
+        return Memory.Peak - resident;
     }
 
     /// <summary>Measures the optimizer on copies of the parameters, so that the model stays as it is.</summary>
@@ -272,10 +275,10 @@ public sealed class ModelProfiler
             foreach ((Parameter copy, Tensor gradient) in copies.Zip(gradients)) gradient.copy_(copy.detach());
         });
         foreach ((Parameter copy, Tensor gradient) in copies.Zip(gradients)) copy.grad = gradient.zero_();
-        long before = ProcessMemory.InUse;
+        long before = Memory.InUse;
         using optim.Optimizer optimizer = createOptimizer(copies);
         double seconds = Best(() => FusedOptimizer.Step(optimizer, [], 1));
-        return (copySeconds / elements / sizeof(float), seconds / elements, Math.Max(0, ProcessMemory.InUse - before) / elements);
+        return (copySeconds / elements / sizeof(float), seconds / elements, Math.Max(0, Memory.InUse - before) / elements);
     }
 
     private double Best(Action run)

@@ -113,7 +113,7 @@ internal sealed class TensorProbe : IDisposable
         long start = 0, before = 0;
         unhook.Add(part.register_forward_pre_hook((_, input) =>
         {
-            before = ProcessMemory.InUse;
+            before = ProcessMemory.Current.InUse;
             start = Stopwatch.GetTimestamp();
             return input;
         }).remove);
@@ -121,7 +121,7 @@ internal sealed class TensorProbe : IDisposable
         {
             Seconds += Stopwatch.GetElapsedTime(start).TotalSeconds;
             // The sum over the ranks is whole on each of them.
-            Bytes += Math.Max(0, ProcessMemory.InUse - before - wholeOutputs);
+            Bytes += Math.Max(0, ProcessMemory.Current.InUse - before - wholeOutputs);
             wholeOutputs = 0;
             return output;
         }).remove);

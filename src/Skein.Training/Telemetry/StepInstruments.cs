@@ -99,7 +99,7 @@ internal sealed class StepInstruments
     {
         try
         {
-            return [new Measurement<long>(ProcessMemory.InUse)];
+            return [new Measurement<long>(ProcessMemory.Current.InUse)];
         }
         catch (PlatformNotSupportedException)
         {

@@ -76,7 +76,7 @@ public sealed class InstalledToolTests(PackageFeed feed)
             Assert.False(Said(errors, Downloading));
 
             // Also from a directory where that nuget.config does not apply.
-            Assert.StartsWith(Path.Combine(home, ".cache"), await LibTorchFolderAsync(home, home), StringComparison.Ordinal);
+            Assert.StartsWith(fallback, await LibTorchFolderAsync(home, home), StringComparison.Ordinal);
             File.Delete(fallback);
         }
     }

@@ -60,10 +60,10 @@ public class ActivationCheckpointingTests
             using Tensor input = ones(2048, 16);
             using (NewDisposeScope()) model.call(input).sum().backward();
             ProcessMemory.CollectGarbage();
-            long before = ProcessMemory.InUse;
+            long before = ProcessMemory.Current.InUse;
             using var scope = NewDisposeScope();
             Tensor output = model.call(input);
-            long held = ProcessMemory.InUse - before;
+            long held = ProcessMemory.Current.InUse - before;
             output.sum().backward();
             return held;
         })];
