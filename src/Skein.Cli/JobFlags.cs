@@ -5,11 +5,19 @@ namespace Skein.Cli;
 /// <summary>Exposes the options of a <see cref="JobSpec"/> as command-line flags, for every command that has some of them.</summary>
 internal static class JobFlags
 {
-    private static readonly Dictionary<JobOption, Option> Flags = JobOption.All.ToDictionary(static option => option, Create);
+    private static readonly Dictionary<JobOption, Option> Flags =
+        JobOption.All.ToDictionary(static option => option, static option => Create(option, option.Description));
+
+    private static readonly Dictionary<JobOption, Option> FederatedFlags = JobOption.All
+        .Where(static option => option.Declared.FederatedHelp is not null)
+        .ToDictionary(static option => option, static option => Create(option, option.Declared.FederatedHelp!));
 
     public static Option Get(string name) => Flags[JobOption.Get(name)];
 
     public static Option<T> Get<T>(string name) => (Option<T>)Get(name);
+
+    /// <summary>Returns an option's flag with the description that it has in <c>skein federated</c>.</summary>
+    public static Option Federated(string name) => FederatedFlags.GetValueOrDefault(JobOption.Get(name)) ?? Get(name);
 
     public static IReadOnlyList<Option> Named(params IEnumerable<string> names) => [.. names.Select(Get)];
 
@@ -17,7 +25,7 @@ internal static class JobFlags
     public static JobSpec Read(ParseResult parsed, JobSpec? spec = null)
     {
         spec ??= new JobSpec();
-        foreach ((JobOption option, Option flag) in Flags)
+        foreach ((JobOption option, Option flag) in Flags.Concat(FederatedFlags))
         {
             if (parsed.GetResult(flag) is not { Implicit: false } written) continue;
             spec = spec.With(option.Name, option.ValueIsOptional && written.Tokens is [] ? "" : written.GetValueOrDefault<object?>());
@@ -30,7 +38,7 @@ internal static class JobFlags
     public static JobSpec? Inherited() =>
         Environment.GetEnvironmentVariable(JobSpec.Variable) is { Length: > 0 } text ? JobSpec.Parse(text, JobSpec.Variable) : null;
 
-    private static Option Create(JobOption option)
+    private static Option Create(JobOption option, string description)
     {
         if (CommonOptions.All.FirstOrDefault(common => common.Name == option.Name) is { } shared) return shared;
         Option flag = Type.GetTypeCode(option.ValueType) switch
@@ -43,7 +51,7 @@ internal static class JobFlags
             TypeCode.String => new Option<string?>(option.Name),
             _ => new Option<string[]>(option.Name),
         };
-        (flag.HelpName, flag.Description) = (option.ValueName, option.Description);
+        (flag.HelpName, flag.Description) = (option.ValueName, description);
         if (option.ValueIsOptional) flag.Arity = ArgumentArity.ZeroOrOne;
         return flag;
     }

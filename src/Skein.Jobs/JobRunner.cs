@@ -104,12 +104,9 @@ public sealed record JobRunner
     private async Task<JobResult> ResolveAndRunAsync(JobSpec spec, CancellationToken cancellationToken)
     {
         JobHost.Enter(this);
+        if (StrategyTable.IsFederated(spec.Strategy)) return await FederatedTraining.RunAsync(spec, this, cancellationToken);
         TrainOptions options = JobResolver.Validate(spec) with { Runner = this };
-        if (StrategyTable.IsFederated(spec.Strategy))
-        {
-            throw new UsageException($"--strategy {spec.Strategy} runs only in the skein command: use {nameof(RunIsolatedAsync)}");
-        }
-
+        StrategyTable.ReportUnused(spec, options.StrategyKind);
         if (!SharedReading.AppliesTo(options)) options = WorkerData.Prepare(options);
         if (options.RunUrl is not { } url) return await StartAsync(options, cancellationToken);
 

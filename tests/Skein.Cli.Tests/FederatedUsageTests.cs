@@ -1,5 +1,6 @@
 using System.Text;
 using System.Text.Json;
+using Skein.Cli.Federated;
 using Skein.Cli.Train;
 
 namespace Skein.Cli.Tests;
@@ -106,10 +107,9 @@ public sealed class FederatedUsageTests
             "--seed", "2",
             "--json",
         ];
-        IEnumerable<string> words = FederatedTraining.Translate(TrainSyntax.Read(InProcess.Root.Parse(typed)));
-        Assert.Equal(
-            "federated simulate --workload hospitals --strategy fedprox:0.1 --rounds 3 --seed 2 --partition natural --compare",
-            string.Join(' ', words));
+        JobSpec expected = TrainSyntax.Read(InProcess.Root.Parse(typed)) with { Epochs = null, Rounds = 3 };
+        Assert.Equal(expected, SimulateCommand.Read(InProcess.Root.Parse(
+            "federated simulate --workload hospitals --strategy fedprox:0.1 --rounds 3 --seed 2 --partition natural --compare")));
     }
 
     [Theory]

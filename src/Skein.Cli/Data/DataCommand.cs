@@ -15,12 +15,8 @@ internal static class DataCommand
     private static readonly Argument<string> Source = new("DATA") { Description = "A table or images: file, folder, glob or s3:// URL" };
     private static readonly Argument<string> Output = new("OUTPUT") { Description = "A .parquet, .csv, .tsv or .jsonl file" };
     private static readonly Option<string?> Ignore = NewOption.Text("--ignore", "A,B", "Columns to leave out");
-    private static readonly Option<string[]> Types = new("--column")
-    {
-        HelpName = "NAME:TYPE",
-        Description = "Set a column's type: number, boolean, category, text, datetime, sequence, vector or identifier; repeatable",
-    };
-
+    private static readonly Option<string[]> Types = JobFlags.Get<string[]>("--column");
+    private static readonly Option[] Drafting = [JobFlags.Get("--target"), JobFlags.Federated("--task"), JobFlags.Get("--image-size")];
     private static readonly Option<string?> WriteSchema = NewOption.Text(
         "--write-schema", "FILE", "Write a first schema for skein federated server --schema; a table needs --target");
 
@@ -33,7 +29,7 @@ internal static class DataCommand
     private static Command InspectCommand()
     {
         var command = new Command("inspect", "Show a table's columns, their inferred types and statistics") { Source, WriteSchema };
-        foreach (Option option in SchemaSyntax.InferenceOptions) command.Add(option);
+        foreach (Option option in Drafting) command.Add(option);
         return command;
     }
 
@@ -42,14 +38,14 @@ internal static class DataCommand
     {
         if (parsed.GetValue(WriteSchema) is not { } path)
         {
-            return SchemaSyntax.InferenceOptions.FirstOrDefault(parsed.IsWritten) is { } useless
+            return Drafting.FirstOrDefault(parsed.IsWritten) is { } useless
                 ? throw new UsageException($"{useless.Name} requires {WriteSchema.Name}")
                 : null;
         }
 
         string[] ignored = parsed.GetValue(Ignore) is { } names ? [names] : [];
-        DataSchema schema = SchemaSyntax.Infer(parsed, parsed.GetRequiredValue(Source), ignored, parsed.GetValue(Types) ?? []);
-        SchemaSyntax.Write(schema, path);
+        DataSchema schema = SchemaFiles.Draft(JobFlags.Read(parsed) with { Ignore = ignored }, parsed.GetRequiredValue(Source));
+        SchemaFiles.Write(schema, path);
         return schema;
     }
 

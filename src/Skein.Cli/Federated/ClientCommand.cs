@@ -97,8 +97,8 @@ internal static class ClientCommand
             Members = parsed.GetValue(Members),
             Policy = PrivacyPolicySyntax.Read(parsed),
             Patience = LauncherEnvironment.ReadTimeout() ?? TimeSpan.FromDays(1),
-            Logger = LauncherEnvironment.CreateLogger(name =>
-                Environment.GetEnvironmentVariable(name) ?? (isVerbose && name == "SKEIN_LOG_LEVEL" ? "information" : null)),
+            Logger = LauncherEnvironment.CreateLogger(variable =>
+                Environment.GetEnvironmentVariable(variable) ?? (isVerbose && variable == "SKEIN_LOG_LEVEL" ? "information" : null)),
         };
         var job = new DeviceJob
         {
@@ -106,7 +106,7 @@ internal static class ClientCommand
             Data = data,
             TestData = parsed.GetValue(TestData),
             TableOptions = TableFlags.Read(parsed),
-            Workload = FederatedSyntax.ReadWorkload(parsed),
+            Workload = parsed.GetValue(FederatedSyntax.WorkloadName) is { } name ? WorkloadChoice.Find(name) : null,
             Model = parsed.GetValue(TrainSyntax.Model),
             Partitions = clients,
             Partition = parsed.GetRequiredValue(Kind),

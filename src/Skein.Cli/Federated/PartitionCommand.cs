@@ -15,7 +15,7 @@ internal static class PartitionCommand
     {
         var command = new Command("partition", "Show each client's number of samples per label")
         {
-            FederatedSyntax.WorkloadName, FederatedSyntax.Clients, FederatedSyntax.Partition, Plot,
+            FederatedSyntax.WorkloadName, JobFlags.Get("--clients"), JobFlags.Federated("--partition"), Plot,
         };
         command.SetAction(Read, RunAsync);
         return command;
@@ -23,10 +23,10 @@ internal static class PartitionCommand
 
     private static Asked Read(ParseResult parsed)
     {
-        Workload workload = FederatedSyntax.ReadWorkload(parsed) ?? WorkloadChoice.Find(WorkloadChoice.Default);
-        long seed = parsed.GetValue(CommonOptions.Seed);
-        var split =
-            ClientSplit.Of(workload, parsed.GetRequiredValue(FederatedSyntax.Partition), parsed.GetValue(FederatedSyntax.Clients), seed);
+        JobSpec spec = FederatedSyntax.Read(parsed);
+        Workload workload = WorkloadChoice.Find(spec.Workload ?? WorkloadChoice.Default);
+        long seed = spec.Seed ?? 0;
+        var split = ClientSplit.Of(workload, spec.Partition ?? "iid", spec.Clients, seed);
         return new Asked(workload, split, seed, parsed.GetValue(CommonOptions.Json), ReadPlot(parsed));
     }
 

@@ -11,12 +11,8 @@ internal static class PrivacyCommand
     private static readonly Option<double> SamplingRate = NewOption.Number<double>(
         "--sampling-rate", "Q", "Probability that a record (or client) is sampled in a step");
 
-    public static readonly Option<double?> Noise = NewOption.Number<double?>(
-        "--noise-multiplier", "Z", "Differential privacy noise: its standard deviation divided by the clipping norm");
-
-    public static readonly Option<double?> Budget = NewOption.Number<double?>(
-        "--target-epsilon", "E", "Privacy budget; the noise multiplier is calibrated to it (alternative to --noise-multiplier)");
-
+    private static readonly Option<double?> Noise = JobFlags.Get<double?>("--noise-multiplier");
+    private static readonly Option<double?> Budget = JobFlags.Get<double?>("--target-epsilon");
     private static readonly Option<long> Steps = NewOption.Number<long>("--steps", "T", "Number of training steps or rounds");
 
     private static readonly Option<double> Delta = NewOption.Number<double>(

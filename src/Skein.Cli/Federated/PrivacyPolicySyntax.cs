@@ -10,6 +10,7 @@ internal static class PrivacyPolicySyntax
         "--require-secure-aggregation", "Refuse rounds without secure aggregation; --members implies this and also verifies the peers");
     private static readonly Option<int?> SumClients = NewOption.Number<int?>(
         "--min-sum-clients", "N", "Refuse rounds without a secure sum of at least N clients");
+    private static readonly Option Threat = JobFlags.Get("--threat-model");
     private static readonly Option<string?> Scope = NewOption.Text(
         "--privacy", "clients|updates|samples", "Refuse rounds without this kind of differential privacy");
     private static readonly Option<double?> Noise = NewOption.Number<double?>(
@@ -19,16 +20,15 @@ internal static class PrivacyPolicySyntax
     private static readonly Option<double?> Delta = NewOption.Number<double?>(
         "--delta", "D", "Delta at which --max-epsilon applies [default: the stored one, or 1e-5]");
 
-    public static IReadOnlyList<Option> Options { get; } =
-        [Secure, SumClients, PrivacySyntax.ThreatModelOption, Scope, Noise, Epsilon, Delta];
+    public static IReadOnlyList<Option> Options { get; } = [Secure, SumClients, Threat, Scope, Noise, Epsilon, Delta];
 
     /// <exception cref="ArgumentException">A number is out of range.</exception>
     public static DevicePolicy Read(ParseResult parsed) => new()
     {
-        RequiresSecureAggregation = parsed.GetValue(Secure) || parsed.IsWritten(PrivacySyntax.ThreatModelOption),
+        RequiresSecureAggregation = parsed.GetValue(Secure) || parsed.IsWritten(Threat),
         MinimumSumClients = parsed.GetValue(SumClients),
-        ThreatModel = PrivacySyntax.ReadThreatModel(parsed),
-        Scope = parsed.GetValue(Scope) is { } scope ? PrivacySyntax.ParseScope(scope) : null,
+        ThreatModel = PrivacySettings.ThreatModelOf(JobFlags.Read(parsed)),
+        Scope = PrivacySettings.ScopeOf(new JobSpec { Privacy = parsed.GetValue(Scope) }),
         MinimumNoiseMultiplier = parsed.GetValue(Noise),
         MaximumEpsilon = parsed.GetValue(Epsilon),
         Delta = parsed.GetValue(Delta),

@@ -1,7 +1,7 @@
 using System.CommandLine;
 using System.Net;
 using Skein.Cli.Checkpoints;
-using Skein.Cli.Train;
+using Skein.Cli.LibTorch;
 using Skein.Export;
 using Skein.Federated.Server;
 using Skein.Hosting.Observability;
@@ -37,19 +37,21 @@ internal static class ServerCommand
 
     public static Command Create()
     {
-        var command = new Command("server", "Run the coordinator that trains a model on remote devices");
+        Command command = FederatedSyntax.With(
+            new Command("server", "Run the coordinator that trains a model on remote devices"), Strategies.Coordinator);
         Option[] own =
             [MinimumClients, Clients, RoundTime, ChangeBudget, State, Updates, CheckpointPlace.Endpoint, Listen, SiloPort, SiloAddress];
-        foreach (Option option in FederatedSyntax.JobOptions.Concat(own)) command.Add(option);
+        foreach (Option option in own) command.Add(option);
         command.SetAction(Read, static (asked, _) => RunAsync(asked.Job, asked.Telemetry, asked.Json));
         return command;
     }
 
     private static (CoordinatorJob Job, TelemetrySettings Telemetry, bool Json) Read(ParseResult parsed)
     {
-        CoordinatorJob job = FederatedSyntax.Read(parsed, new CoordinatorJob
+        JobSpec spec = FederatedSyntax.Read(parsed);
+        CoordinatorJob job = FederatedJob.Of<CoordinatorJob>(spec) with
         {
-            Workload = FederatedSyntax.ReadWorkload(parsed),
+            InstallLibTorch = LibTorchFetch.EnsureLoadedAsync,
             MinimumClients = parsed.GetValue(MinimumClients),
             Clients = parsed.GetValue(Clients),
             ChangesBudget = parsed.GetValue(ChangeBudget),
@@ -60,9 +62,9 @@ internal static class ServerCommand
             SiloAddress = parsed.GetValue(SiloAddress) is { } address ? ParseSiloAddress(address) : null,
             CreateTrainingPackage = TrainingGraph.CreatePackage,
             Listen = ParseListen(parsed.GetRequiredValue(Listen)),
-        });
+        };
         job.Validate();
-        return (job, TelemetrySyntax.Read(parsed), parsed.GetValue(CommonOptions.Json));
+        return (job, TelemetrySettings.Of(spec), parsed.GetValue(CommonOptions.Json));
     }
 
     private static async Task<int> RunAsync(CoordinatorJob job, TelemetrySettings telemetry, bool json)

@@ -51,7 +51,7 @@ internal static class ParameterServerCommand
         {
             CoordinatorAddress, Listen, Number,
         };
-        foreach (Option option in TelemetrySyntax.All) serve.Add(option);
+        foreach (Option option in JobFlags.Named("--metrics-port", "--otlp")) serve.Add(option);
         serve.SetAction(ServeAsync);
         var coordinate = new Command("coordinate", "Run the coordinator that servers and workers register with") { Workers, Listen, Port };
         foreach (var option in ServerSyntax.All.Concat(JobCheckpointSyntax.All)) coordinate.Add(option);
@@ -77,7 +77,7 @@ internal static class ParameterServerCommand
         (string host, int port) = ShardServerOptions.ParseCoordinator(address);
         IPAddress listen = ParseListen(parsed);
         JobSecret secret = RequireSecret();
-        using TelemetryExport? export = TelemetrySyntax.Read(parsed).Start();
+        using TelemetryExport? export = TelemetrySettings.Of(JobFlags.Read(parsed)).Start();
         using var interruption = new Interruption();
         await using var shard = await ShardHost.StartAsync(new ParameterShardOptions
         {

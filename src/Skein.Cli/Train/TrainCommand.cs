@@ -11,15 +11,18 @@ internal static class TrainCommand
     public static Command Create()
     {
         Command command = TrainSyntax.Create("train", "Train a model on your own data, or a built-in or custom workload");
-        command.SetAction(static parsed => (Spec: TrainSyntax.Read(parsed), Parsed: parsed), static async (asked, cancellationToken) =>
-        {
-            if (FederatedTraining.IsNamed(asked.Spec.Strategy)) return await FederatedTraining.RunAsync(asked.Spec, asked.Parsed);
-            // Workers repeat this command line, so that process lists and config.json show what the user typed.
-            (string program, string[] arguments) = ThisCommand.Read();
-            JobRunner runner = CreateRunner(asked.Parsed) with { WorkerCommand = [program, .. arguments] };
-            return (await runner.RunAsync(asked.Spec, cancellationToken)).ExitCode;
-        });
+        command.SetAction(static (parsed, cancellationToken) => RunAsync(TrainSyntax.Read(parsed), parsed, cancellationToken));
         return command;
+    }
+
+    public static async Task<int> RunAsync(JobSpec spec, ParseResult parsed, CancellationToken cancellationToken)
+    {
+        // Workers repeat this command line, so that process lists and config.json show what the user typed.
+        (string program, string[] arguments) = ThisCommand.Read();
+        JobRunner runner = CreateRunner(parsed) with { WorkerCommand = [program, .. arguments] };
+        JobResult result = await runner.RunAsync(spec, cancellationToken);
+        if (result.Federated is { } federated) Console.WriteLine(runner.Json ? federated.Json : federated.Text);
+        return result.ExitCode;
     }
 
     /// <summary>Returns a runner that starts this same executable, and prints as <c>--json</c> and <c>--verbose</c> ask.</summary>

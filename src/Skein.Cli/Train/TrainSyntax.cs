@@ -25,7 +25,7 @@ internal static class TrainSyntax
     {
         var command = new Command(name, description) { WorkloadName, Config };
         IEnumerable<Option> flags = JobFlags.Named(JobOption.All.Select(static option => option.Name).Except(["--workload"]));
-        foreach (Option option in flags.Except(CommonOptions.All).Concat(FederatedTraining.Options)) command.Add(option);
+        foreach (Option option in flags.Except(CommonOptions.All)) command.Add(option);
         return command;
     }
 
@@ -37,8 +37,7 @@ internal static class TrainSyntax
         // A worker repeats its launcher's command line, but the file may have changed since the launcher read it.
         bool readsFile = parsed.GetValue(Config) is not null && (inherited is null || !LauncherEnvironment.HasRank());
         JobSpec spec = JobFlags.Read(parsed, readsFile ? JobSpec.Load(parsed.GetValue(Config)!) : inherited);
-        if (parsed.GetResult(WorkloadName) is { Tokens: [var name] }) spec = spec with { Workload = name.Value };
-        return FederatedTraining.Read(parsed, spec);
+        return parsed.GetResult(WorkloadName) is { Tokens: [var name] } ? spec with { Workload = name.Value } : spec;
     }
 
     /// <summary>Returns a workload and the name of one of its models; null selects the first.</summary>

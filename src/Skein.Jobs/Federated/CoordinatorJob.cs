@@ -61,8 +61,8 @@ public sealed record CoordinatorJob : FederatedJob
         options = options with { Folder = claim.FullPath, Logger = LauncherEnvironment.CreateLogger() };
         await using FederatedServer server = await run.StartAsync(options, cancellationToken);
         using RunDirectory directory = claim.Begin();
-        if (server.SiloEndpoint is { } silo) await Console.Error.WriteLineAsync($"other servers of this run connect to {silo}");
-        await Console.Error.WriteLineAsync(
+        if (server.SiloEndpoint is { } silo) Messages.Inform($"other servers of this run connect to {silo}");
+        Messages.Inform(
             $"coordinator at https://{server.Endpoint}, certificate {server.Fingerprint} (SHA-256); devices need server.crt and "
             + $"enrolment.token of {server.Folder}");
         foreach (string warning in PrivacyWarnings.OfServer(Privacy, options.CreatePrivacy?.Invoke(), Rounds, Fraction, options.Clients))
@@ -70,7 +70,7 @@ public sealed record CoordinatorJob : FederatedJob
             Messages.Report(warning);
         }
 
-        if (task.Plan is not null) await Console.Error.WriteLineAsync("the devices' column statistics come before the first round");
+        if (task.Plan is not null) Messages.Inform("the devices' column statistics come before the first round");
         Started?.Invoke(server);
         return await run.CoordinateAsync(server, options, directory, cancellationToken);
     }

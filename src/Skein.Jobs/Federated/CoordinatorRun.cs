@@ -56,7 +56,7 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
             RoundRecord record = server.DevicesHaveOwnData ? measured with { Evaluation = null } : measured;
             rounds.Add(record);
             results.AddRound(record.Round, record.Evaluation, clock.Elapsed, record.ClientsBefore, after: null);
-            await Console.Error.WriteLineAsync(
+            Messages.Inform(
                 $"round {record.Round.Round}/{job.Rounds}  {record.Round.Arrived} of {record.Round.Selected} clients"
                 + (record.Round.IsApplied
                     ? record.Round.Loss is { } loss ? $"  loss {loss:0.0000}" : ""

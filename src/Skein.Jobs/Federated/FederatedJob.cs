@@ -9,11 +9,12 @@ namespace Skein.Jobs;
 
 /// <summary>
 /// The settings that a <see cref="SimulationJob"/> and a <see cref="CoordinatorJob"/> share. Each property is the option of
-/// <c>skein federated</c> with the same name. Progress and warnings go to standard error. Immutable.
+/// <c>skein federated</c> with the same name. Most are views of a <see cref="JobSpec"/>. Progress and warnings go to standard error.
+/// Immutable.
 /// </summary>
 public abstract record FederatedJob
 {
-    private protected const double LargestFactor = 1e6;
+    private const string DefaultStrategy = "fedavg";
 
     private protected FederatedJob()
     {
@@ -32,7 +33,7 @@ public abstract record FederatedJob
     /// The name of the model or, with a schema, the Hugging Face folder of a BERT model to fine-tune. Default null: the first of the
     /// workload, or the default for the data.
     /// </summary>
-    public string? Model { get; init; }
+    public string? Model { get => Spec.Model; init => Spec = Spec with { Model = value }; }
 
     /// <summary>
     /// Freezes the model, so that clients train and exchange only LoRA adapters. They are seeded by <see cref="Seed"/>, and saved merged.
@@ -41,55 +42,57 @@ public abstract record FederatedJob
     public LoraOptions? Lora { get; init; }
 
     /// <summary>The algorithm, such as <c>fedprox:0.1</c>. Default: <c>fedavg</c>.</summary>
-    public string Strategy { get; init; } = "fedavg";
+    public string Strategy { get; init; } = DefaultStrategy;
 
     /// <summary>The number of rounds, 1 or more. Default 20.</summary>
-    public int Rounds { get; init; } = 20;
+    public int Rounds { get => Spec.Rounds ?? 20; init => Spec = Spec with { Rounds = value }; }
 
     /// <summary>The fraction of the clients that each round samples, in (0, 1]. Default 1.</summary>
-    public double Fraction { get; init; } = 1;
+    public double Fraction { get => Spec.Fraction ?? 1; init => Spec = Spec with { Fraction = value }; }
 
     /// <summary>The epochs that a client trains in a round, 1 or more. Default null: 5 for a workload, 2 with a schema.</summary>
-    public int? LocalEpochs { get; init; }
+    public int? LocalEpochs { get => Spec.LocalEpochs; init => Spec = Spec with { LocalEpochs = value }; }
 
     /// <summary>The batch size of local training, 1 or more. Default null: 16 for a workload, 32 with a schema.</summary>
-    public int? BatchSize { get; init; }
+    public int? BatchSize { get => Spec.BatchSize; init => Spec = Spec with { BatchSize = value }; }
 
     /// <summary>
     /// The clients' optimizer, one of <see cref="LocalTraining.Optimizers"/>. Default null: <c>adam</c> for a table if the strategy
     /// allows it, otherwise <c>sgd</c>.
     /// </summary>
-    public string? Optimizer { get; init; }
+    public string? Optimizer { get => Spec.Optimizer; init => Spec = Spec with { Optimizer = value }; }
 
     /// <summary>The learning rate of local training, above 0. Default null: one that suits the model and the optimizer.</summary>
-    public double? LearningRate { get; init; }
+    public double? LearningRate { get => Spec.LearningRate; init => Spec = Spec with { LearningRate = value }; }
 
     /// <summary>Differential privacy and secure aggregation. Default: neither.</summary>
     public PrivacySettings Privacy { get; init; } = new();
 
     /// <summary>The largest weight of a client's update, in samples, 1 or more. Default null: no cap.</summary>
-    public int? MaxClientWeight { get; init; }
+    public int? MaxClientWeight { get => Spec.MaxClientWeight; init => Spec = Spec with { MaxClientWeight = value }; }
 
     /// <summary>How many times more clients to invite than a round needs, 1 or more. Default 1.</summary>
-    public double OverSelection { get; init; } = 1;
+    public double OverSelection { get => Spec.OverSelection ?? 1; init => Spec = Spec with { OverSelection = value }; }
 
     /// <summary>The compression of updates, such as <c>int8</c> or <c>topk:0.1</c>. Default null: none.</summary>
-    public string? Compression { get; init; }
+    public string? Compression { get => Spec.Compression; init => Spec = Spec with { Compression = value }; }
 
     /// <summary>
     /// The compression of the model sent to clients: <c>fp16</c>, <c>bf16</c>, <c>int8</c> or <c>qsgd:BITS</c>. Default null.
     /// </summary>
-    public string? ModelCompression { get; init; }
+    public string? ModelCompression { get => Spec.ModelCompression; init => Spec = Spec with { ModelCompression = value }; }
 
     /// <summary>The seed of the initial model, the sampling of clients and the order of samples, 0 or more. Default 0.</summary>
-    public long Seed { get; init; }
+    public long Seed { get => Spec.Seed ?? 0; init => Spec = Spec with { Seed = value }; }
 
     /// <summary>The directory for the results and <c>model/</c>. Default null: a new one under <c>runs</c>.</summary>
-    public string? RunDirectory { get; init; }
+    public string? RunDirectory { get => Spec.RunDirectory; init => Spec = Spec with { RunDirectory = value }; }
 
     /// <summary>Installs LibTorch if it is missing. Called once the settings have been validated.</summary>
     [EditorBrowsable(EditorBrowsableState.Never)]
     public Func<Task> InstallLibTorch { get; init; } = static () => Task.CompletedTask;
+
+    internal JobSpec Spec { get; init; } = new();
 
     internal CompressionSpec? UpdateCodec => CodecOf("--compression", Compression);
 
@@ -100,9 +103,22 @@ public abstract record FederatedJob
     /// <exception cref="FederatedException">A coordinator's state or address cannot be used. No file has changed.</exception>
     public abstract Task<FederatedResult> RunAsync(CancellationToken cancellationToken = default);
 
-    /// <summary>Returns what the job trains.</summary>
+    /// <summary>Returns the job of a specification whose strategy is federated.</summary>
+    /// <exception cref="UsageException">The workload, the schema, or an option of LoRA or privacy is invalid.</exception>
+    internal static T Of<T>(JobSpec spec) where T : FederatedJob, new() => new()
+    {
+        Spec = spec,
+        Workload = spec.Workload is { } name ? WorkloadChoice.Find(name) : null,
+        Schema = spec.Schema is { } path ? SchemaFiles.Load(path) : null,
+        Strategy = spec.Strategy?.Split(':', 2) is [_, var algorithm] ? algorithm : DefaultStrategy,
+        Lora = LoraSettings.Read(spec),
+        Privacy = PrivacySettings.Of(spec),
+    };
+
+    /// <summary>Checks the ranges of the settings, and returns what the job trains.</summary>
     private protected FederatedTask CreateTask()
     {
+        Spec.Check(JobOption.All);
         FederatedTask task = Schema is null ? new WorkloadTask(Workload, Model)
             : Workload is null ? SchemaTask.Of(Schema, Model)
             : throw new UsageException("--schema describes your own data, so it cannot be used with --workload");
@@ -112,20 +128,11 @@ public abstract record FederatedJob
     /// <summary>Checks the shared settings, and returns the local training with the defaults filled in.</summary>
     private protected LocalTraining Resolve(FederatedTask task)
     {
-        Usage.AtLeast("--rounds", Rounds, 1);
-        Usage.AtLeast("--seed", Seed, 0);
-        Usage.Within("--fraction", Fraction, 0, 1);
-        Usage.Within("--over-selection", OverSelection, 1, LargestFactor);
-        Usage.AtLeast("--max-client-weight", MaxClientWeight ?? 1, 1);
         _ = (UpdateCodec, ModelCodec);
         bool needsSgd = Usage.Of(() => AlgorithmChoice.Create(Strategy, clients: 1)).NeedsSgd is not null;
-        string optimizer =
-            Usage.OneOf("optimizer", Optimizer ?? (needsSgd ? LocalTraining.Sgd : task.DefaultOptimizer), LocalTraining.Optimizers);
+        string optimizer = Optimizer ?? (needsSgd ? LocalTraining.Sgd : task.DefaultOptimizer);
         LocalTraining usual = task.LocalDefaults(optimizer);
-        return new LocalTraining(
-            (int)Usage.AtLeast("--local-epochs", LocalEpochs ?? usual.Epochs, 1),
-            (int)Usage.AtLeast("--batch-size", BatchSize ?? usual.BatchSize, 1),
-            Usage.Within("--learning-rate", LearningRate ?? usual.LearningRate, 0, 1e30))
+        return new LocalTraining(LocalEpochs ?? usual.Epochs, BatchSize ?? usual.BatchSize, LearningRate ?? usual.LearningRate)
         {
             Optimizer = optimizer,
         };

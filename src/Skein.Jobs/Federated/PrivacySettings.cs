@@ -12,6 +12,7 @@ public sealed record PrivacySettings
 {
     // The part of a budget that column statistics get, and their noise relative to a given noise multiplier.
     private const int StatisticsShare = 10, StatisticsFactor = 5;
+    private const double DefaultDelta = 1e-5;
 
     /// <summary>The unit that differential privacy protects; null for no differential privacy.</summary>
     public PrivacyScope? Scope { get; init; }
@@ -23,7 +24,7 @@ public sealed record PrivacySettings
     public double? TargetEpsilon { get; init; }
 
     /// <summary>The δ of the guarantee. Default 1e-5.</summary>
-    public double Delta { get; init; } = 1e-5;
+    public double Delta { get; init; } = DefaultDelta;
 
     /// <summary>The clipping norm; null for an adaptive norm, which only simulations have. Default 1.</summary>
     public double? Clip { get; init; } = 1;
@@ -42,11 +43,48 @@ public sealed record PrivacySettings
 
     /// <summary>
     /// The noise multiplier of a table's column statistics. Default null: five times <see cref="NoiseMultiplier"/> if that is set, and
-    /// otherwise the noise that takes a tenth of the Rényi budget behind <see cref="TargetEpsilon"/>.
+    /// otherwise enough noise that the statistics spend 10% of <see cref="TargetEpsilon"/>, in Rényi differential privacy.
     /// </summary>
     public double? StatisticsNoiseMultiplier { get; init; }
 
     private double Budget => TargetEpsilon ?? double.PositiveInfinity;
+
+    /// <exception cref="UsageException">A value is invalid, or an option lacks the one that it modifies.</exception>
+    internal static PrivacySettings Of(JobSpec spec)
+    {
+        bool hasNoise = (spec.Check(JobOption.Of(HelpGroup.Privacy)).NoiseMultiplier ?? spec.TargetEpsilon) is not null;
+        if (!hasNoise && ((string[])["--privacy", "--delta", "--clip", "--statistics-noise"]).FirstOrDefault(spec.Has) is { } useless)
+        {
+            throw new UsageException($"{useless} requires --noise-multiplier or --target-epsilon");
+        }
+
+        if (spec is { ThreatModel: not null, SecureAggregation: false })
+        {
+            throw new UsageException("--threat-model requires --secure-aggregation");
+        }
+
+        return new PrivacySettings
+        {
+            Scope = hasNoise ? ScopeOf(spec) ?? PrivacyScope.Clients : null,
+            NoiseMultiplier = spec.NoiseMultiplier,
+            TargetEpsilon = spec.TargetEpsilon,
+            Delta = spec.Delta ?? DefaultDelta,
+            Clip = !hasNoise || spec.Clip == "adaptive" ? null
+                : Usage.TryParseNumber(spec.Clip ?? "1", out double norm) ? norm
+                : throw new UsageException($"--clip is '{spec.Clip}': pass a number or adaptive"),
+            SecureAggregation = spec.SecureAggregation,
+            NoiseSeed = hasNoise ? spec.Seed : null,
+            ThreatModel = ThreatModelOf(spec),
+            DeviceSamples = spec.DeviceSamples,
+            StatisticsNoiseMultiplier = spec.StatisticsNoise,
+        };
+    }
+
+    internal static PrivacyScope? ScopeOf(JobSpec spec) =>
+        spec.Check("--privacy").Privacy is { } scope ? Enum.Parse<PrivacyScope>(scope, ignoreCase: true) : null;
+
+    internal static ThreatModel ThreatModelOf(JobSpec spec) =>
+        spec.Check("--threat-model").ThreatModel is null or "active" ? ThreatModel.Active : ThreatModel.HonestButCurious;
 
     /// <exception cref="UsageException">Settings conflict, or the strategy needs individual updates, which they hide.</exception>
     internal void Check(string name, FederatedStrategy strategy)

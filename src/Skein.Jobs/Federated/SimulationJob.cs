@@ -18,47 +18,47 @@ public sealed record SimulationJob : FederatedJob
     public string? Data { get; init; }
 
     /// <summary>Separate data for the test metrics. Differential privacy requires it, and treats it as public. Default null.</summary>
-    public string? TestData { get; init; }
+    public string? TestData { get => Spec.TestData; init => Spec = Spec with { TestData = value }; }
 
     /// <summary>The share of <see cref="Data"/> to hold out in place of test data, above 0 and below 1. Default null: 0.2.</summary>
-    public double? ValidationSplit { get; init; }
+    public double? ValidationSplit { get => Spec.ValidationSplit; init => Spec = Spec with { ValidationSplit = value }; }
 
     /// <summary>How tables are read, and whether bad rows and images are skipped. Default: detected, and not skipped.</summary>
     public TableOptions TableOptions { get; init; } = new();
 
     /// <summary>The number of clients, 1 or more. Default null: 10, or as many as the data has sources.</summary>
-    public int? Clients { get; init; }
+    public int? Clients { get => Spec.Clients; init => Spec = Spec with { Clients = value }; }
 
     /// <summary>
     /// How the data is split: <c>iid</c>, <c>dirichlet:ALPHA</c>, <c>shards:K</c>, <c>quantity:ALPHA</c>, <c>drawn:K</c>,
     /// <c>natural</c> for a workload's sources, or <c>column:NAME</c> for one client per value of a table's column. Default: <c>iid</c>.
     /// </summary>
-    public string Partition { get; init; } = "iid";
+    public string Partition { get => Spec.Partition ?? "iid"; init => Spec = Spec with { Partition = value }; }
 
     /// <summary>The probability that a sampled client sends no update, from 0 to 1. Default 0.</summary>
-    public double Dropout { get; init; }
+    public double Dropout { get => Spec.Dropout ?? 0; init => Spec = Spec with { Dropout = value }; }
 
     /// <summary>
     /// The sampling of clients: <c>uniform</c> (the default), <c>capability</c> (by speed) or <c>importance</c> (by size).
     /// </summary>
-    public string Selection { get; init; } = "uniform";
+    public string Selection { get => Spec.Selection ?? "uniform"; init => Spec = Spec with { Selection = value }; }
 
     /// <summary>The ratio of the slowest client's simulated training time to the fastest one's, 1 or more. Default 1.</summary>
-    public double Speeds { get; init; } = 1;
+    public double Speeds { get => Spec.Speeds ?? 1; init => Spec = Spec with { Speeds = value }; }
 
     /// <summary>The probability that the least available client is reachable in a round, in (0, 1]. Default 1.</summary>
-    public double Availability { get; init; } = 1;
+    public double Availability { get => Spec.Availability ?? 1; init => Spec = Spec with { Availability = value }; }
 
     /// <summary>The fraction of its steps that the least active client completes, in (0, 1]. Default 1.</summary>
-    public double LocalWork { get; init; } = 1;
+    public double LocalWork { get => Spec.LocalWork ?? 1; init => Spec = Spec with { LocalWork = value }; }
 
     /// <summary>
     /// Whether to also train each of at most 100 clients alone, and one model on the pooled data, and compare accuracies.
     /// </summary>
-    public bool Compare { get; init; }
+    public bool Compare { get => Spec.Compare; init => Spec = Spec with { Compare = value }; }
 
     /// <summary>The number of clients that train at once, which does not affect the result. Default: the number of processors.</summary>
-    public int Workers { get; init; } = Environment.ProcessorCount;
+    public int Workers { get => Spec.Workers ?? Environment.ProcessorCount; init => Spec = Spec with { Workers = value }; }
 
     /// <summary>Whether to report every round, instead of one every two seconds.</summary>
     public bool Verbose { get; init; }
@@ -125,12 +125,6 @@ public sealed record SimulationJob : FederatedJob
 
         ClientSplit split = ClientSplit.Of((task as WorkloadTask)?.Workload, Partition, Clients, Seed);
         LocalTraining local = Resolve(task);
-        if (Dropout != 0) Usage.Within("--dropout", Dropout, 0, 1);
-        Usage.OneOf("selection", Selection, ["uniform", "capability", "importance"]);
-        Usage.Within("--speeds", Speeds, 1, LargestFactor);
-        Usage.Within("--availability", Availability, 0, 1);
-        Usage.Within("--local-work", LocalWork, 0, 1);
-        Usage.AtLeast("--workers", Workers, 1);
         if (Selection == "capability" && Speeds == 1)
         {
             throw new UsageException("--selection capability needs --speeds: by default all clients have the same speed");

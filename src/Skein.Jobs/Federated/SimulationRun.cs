@@ -88,7 +88,7 @@ internal sealed class SimulationRun(
 
             if (!job.Verbose && clock.Elapsed < due) continue;
             due = clock.Elapsed + ProgressInterval;
-            await Console.Error.WriteLineAsync(
+            Messages.Inform(
                 $"round {round.Round}/{job.Rounds}  {round.Arrived} of {round.Selected} clients"
                 + (round.Privacy is null ? $"  loss {round.Loss:0.0000}" : "")
                 + FederatedSummary.Describe(evaluation));

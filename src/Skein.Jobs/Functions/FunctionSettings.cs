@@ -12,7 +12,7 @@ internal sealed record FunctionSettings(Uri Url, CheckpointStorage Storage, Time
     public const int MostWorkers = 4096;
     public const double LongestTimeLimit = 86_400;
 
-    private const double DefaultTimeLimit = 300, ShortestTimeLimit = 0.001;
+    private const double DefaultTimeLimit = 300;
 
     // These need a launcher, live peers, or state that invocations do not keep.
     private static readonly string[] Unsupported =
@@ -21,17 +21,11 @@ internal sealed record FunctionSettings(Uri Url, CheckpointStorage Storage, Time
         "--quantization-aware", "--resume-from", "--keep-every", "--where",
     ];
 
-    public static IReadOnlyList<string> Options { get; } =
-        ["--functions", "--storage", "--function-timeout", "--function-price", "--process-price"];
-
     /// <summary>Returns the settings; null for a job on processes.</summary>
     /// <exception cref="UsageException">A value is invalid, or an option does not work on functions.</exception>
     public static FunctionSettings? Read(JobSpec spec)
     {
-        if (spec.Functions is not { } text)
-        {
-            return Options.FirstOrDefault(spec.Has) is { } given ? throw new UsageException($"{given} needs --functions URL") : null;
-        }
+        if (spec.Functions is not { } text) return null;
 
         // Not quoted: it may hold a key.
         if (!Uri.TryCreate(text, UriKind.Absolute, out Uri? url) || url.Scheme is not ("http" or "https") || url.UserInfo.Length > 0)
@@ -51,10 +45,7 @@ internal sealed record FunctionSettings(Uri Url, CheckpointStorage Storage, Time
         }
 
         CheckSupported(spec);
-        if (spec.ProcessPrice is not null && spec.FunctionPrice is null) throw new UsageException("--process-price needs --function-price");
-        CheckPrice("--function-price", spec.FunctionPrice);
-        CheckPrice("--process-price", spec.ProcessPrice);
-        double seconds = Usage.Within("--function-timeout", spec.FunctionTimeout ?? DefaultTimeLimit, ShortestTimeLimit, LongestTimeLimit);
+        double seconds = spec.FunctionTimeout ?? DefaultTimeLimit;
         return new(url, CheckpointLocation.Open(spec.Storage, spec.S3Endpoint), TimeSpan.FromSeconds(seconds));
     }
 
@@ -65,14 +56,6 @@ internal sealed record FunctionSettings(Uri Url, CheckpointStorage Storage, Time
         if ((spec.Device is null or "cpu" ? Unsupported.FirstOrDefault(spec.Has) : "--device") is { } option)
         {
             throw new UsageException($"{option} cannot be combined with --functions: remove it, or train on processes");
-        }
-    }
-
-    private static void CheckPrice(string option, double? price)
-    {
-        if (price is { } value && !(value >= 0 && double.IsFinite(value)))
-        {
-            throw new UsageException($"{option} is {value}: it must be a price per second, 0 or more");
         }
     }
 }

@@ -45,8 +45,6 @@ public static class ClusterTraining
             [
                 .. job.Arguments, .. spec.Workload is { } data ? [data] : (string[])[],
                 .. JobOption.All.SelectMany(option => option.ToArguments(flags)),
-                .. (spec.Federated ?? new Dictionary<string, string>()).OrderBy(static entry => entry.Key, StringComparer.Ordinal)
-                    .Select(static entry => $"--{entry.Key}={entry.Value}"),
             ],
             RunDirectory = spec.RunDirectory,
             CheckpointEvery = spec.CheckpointEvery is { } every ? int.CreateSaturating(every) : null,

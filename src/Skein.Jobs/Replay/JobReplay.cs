@@ -37,8 +37,8 @@ public sealed class JobReplay
         string file = Path.Combine(run, RunFiles.Job);
         JobSpec spec = File.Exists(file) || parseCommand is null ? JobSpec.Load(file) : parseCommand(command);
         spec = spec with { RunDirectory = this.directory };
-        string[] kept = DataChoice.IsRemote(spec) ? ["--s3-endpoint"] : [];
-        foreach (string option in CheckpointSettings.Options.Except(kept)) spec = spec.With(option, null);
+        string? endpoint = DataChoice.IsRemote(spec) ? spec.S3Endpoint : null;
+        spec = spec.Without(JobOption.Of(HelpGroup.Checkpoints)) with { CheckpointEvery = null, Resume = false, S3Endpoint = endpoint };
         TrainingGeneration[] generations = ReadGenerations(Path.Combine(run, RunFiles.Membership));
         segments = SegmentsOf(generations);
         // A recorded command line may leave the strategy to its elastic launcher.
@@ -117,11 +117,7 @@ public sealed class JobReplay
         TrainOptions sized = JobResolver.Resize(options, segment.Workers);
         JobSpec spec = options.Spec;
         if (spec.ElasticBatch is not null) spec = spec with { BatchSize = sized.BatchSize, LearningRate = sized.LearningRate };
-        foreach (string option in (string[])[.. ElasticSettings.Options, "--chaos", "--chaos-seed", "--verify-replicas", "--straggler"])
-        {
-            spec = spec.With(option, null);
-        }
-
+        spec = spec.Without(JobOption.Of(HelpGroup.Elastic, HelpGroup.Faults)) with { VerifyReplicas = null };
         return spec with
         {
             Workers = segment.Workers,

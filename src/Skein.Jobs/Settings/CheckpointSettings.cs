@@ -12,21 +12,12 @@ namespace Skein.Jobs;
 /// <param name="Grace">The time allowed for saving after SIGTERM.</param>
 internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resume, CheckpointSource? ResumeFrom, TimeSpan Grace)
 {
-    public static IReadOnlyList<string> Options { get; } =
-    [
-        "--checkpoint-dir", "--s3-endpoint", "--checkpoint-every", "--resume", "--resume-from", "--checkpoint-sync", "--keep",
-        "--keep-every", "--grace",
-    ];
-
     // Opened on first use: a machine that only validates or submits a job needs no AWS configuration.
     private Lazy<CheckpointStorage>? InRemoteRun { get; init; }
 
-    /// <exception cref="UsageException">A value is out of range, or needs another option.</exception>
+    /// <exception cref="UsageException">A location is invalid, or the S3 endpoint is not used.</exception>
     public static CheckpointSettings Of(JobSpec spec)
     {
-        Usage.AtLeast("--checkpoint-every", spec.CheckpointEvery ?? 1, 1);
-        Usage.AtLeast("--keep", spec.Keep ?? 1, 1);
-        Usage.AtLeast("--keep-every", spec.KeepEvery ?? 1, 1);
         var settings = new CheckpointSettings(
             spec.CheckpointDirectory is { } directory ? CheckpointLocation.Open(directory, spec.S3Endpoint) : null, spec.Resume,
             spec.ResumeFrom is { } source ? CheckpointLocation.Source(source, spec.S3Endpoint) : null, LaunchSettings.ReadGrace(spec))
@@ -41,9 +32,7 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
             throw new UsageException("--s3-endpoint needs s3:// data, or an s3:// --run-dir, --checkpoint-dir or --storage");
         }
 
-        return spec is { KeepEvery: not null, Keep: null }
-            ? throw new UsageException("--keep-every needs --keep N: without it all checkpoints are kept")
-            : settings;
+        return settings;
     }
 
     /// <summary>Returns the options unless they resume without a location.</summary>

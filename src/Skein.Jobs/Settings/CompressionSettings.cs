@@ -8,8 +8,6 @@ internal static class CompressionSettings
 {
     private const int NamesShown = 6;
 
-    public static IReadOnlyList<string> Options { get; } = ["--compression", "--compression-warmup", "--compression-clip"];
-
     /// <summary>Returns the compression that was asked for; null for none.</summary>
     /// <exception cref="UsageException">An option needs compression.</exception>
     public static CompressionOptions? Read(JobSpec spec)

@@ -12,10 +12,7 @@ namespace Skein.Jobs;
 /// </summary>
 internal static class JobResolver
 {
-    private const double SmallestBucketMib = 0.001, LargestBucketMib = 1024, DefaultBucketMib = 25;
-
-    // An update with this rate is still finite.
-    private const double LargestLearningRate = 1e30;
+    private const double DefaultBucketMib = 25;
 
     /// <summary>Validates the job for the world size of this process's launcher, or else for the requested number of workers.</summary>
     public static TrainOptions Validate(JobSpec spec) => Validate(spec, Usage.Of(() => WorldSizeOf(spec)));
@@ -32,17 +29,13 @@ internal static class JobResolver
         }
 
         if (spec.RunDirectory is "") throw new UsageException("--run-dir is empty: pass a directory");
-        Workload workload = WorkloadChoice.Of(spec);
-        string model = WorkloadChoice.ModelOf(workload, spec);
         bool isAlone = worldSize == 1 && LaunchSettings.ReadElastic(spec, null) is null;
         StrategyKind strategy = StrategyTable.Find(spec.Strategy ?? (isAlone ? SingleTraining.Kind : DataParallelTraining.Kind).Name);
+        StrategyTable.Check(spec, strategy);
+        Workload workload = WorkloadChoice.Of(spec);
+        string model = WorkloadChoice.ModelOf(workload, spec);
         ElasticSize? elastic = ElasticSettings.Read(spec, strategy, worldSize);
         int processes = Math.Max(worldSize, elastic?.Most ?? 1);
-        double bucketMib = spec.BucketMib ?? DefaultBucketMib;
-        Usage.AtLeast("--max-steps", spec.MaxSteps ?? 1, 1);
-        Usage.AtLeast("--verify-replicas", spec.VerifyReplicas ?? 1, 1);
-        Usage.AtLeast("--evaluate-every", spec.EvaluateEvery ?? 1, 1);
-        Usage.Within("--planned-step", spec.PlannedStep ?? 1, 1e-6, 1e9);
         CheckSparsity(spec, strategy);
         var asked = new TrainOptions
         {
@@ -55,14 +48,14 @@ internal static class JobResolver
             Elastic = elastic,
             Redundancy = ElasticSettings.ReadRedundancy(spec),
             Precision = PrecisionSettings.Read(spec),
-            GradientAccumulation = (int)Usage.AtLeast("--gradient-accumulation", spec.GradientAccumulation ?? 1, 1),
-            Device = Usage.OneOf("device", spec.Device ?? "cpu", ["cpu", "cuda"]),
+            GradientAccumulation = spec.GradientAccumulation ?? 1,
+            Device = spec.Device ?? "cpu",
             Transport = spec.Transport is { } transport ? OptionNames.ParseTransport(transport) : null,
             Algorithm = spec.Algorithm is { } algorithm ? OptionNames.ParseAlgorithm(algorithm) : null,
-            BucketBytes = (int)(Usage.Within("--bucket-mib", bucketMib, SmallestBucketMib, LargestBucketMib) * (1 << 20)),
+            BucketBytes = (int)((spec.BucketMib ?? DefaultBucketMib) * (1 << 20)),
             Compression = CompressionSettings.Read(spec),
             Checkpoints = CheckpointSettings.Of(spec),
-            Seed = Usage.AtLeast("--seed", spec.Seed ?? 0, 0),
+            Seed = spec.Seed ?? 0,
             Straggler = spec.Straggler is { } straggler ? LaunchSettings.ReadStraggler(straggler, processes) : null,
             Faults = LaunchSettings.ReadFaults(spec, processes),
             Trace = LaunchSettings.ReadTrace(spec),
@@ -70,13 +63,7 @@ internal static class JobResolver
             Telemetry = TelemetrySettings.Of(spec),
             RunDirectory = spec.RunDirectory,
         };
-        StrategyTable.Check(spec, asked, strategy);
         PrecisionSettings.Check(asked, IsInLockstep(spec, strategy));
-        if (spec.Lora is not null && strategy == ServerTraining.Kind)
-        {
-            throw new UsageException($"--lora does not work with --strategy {strategy.Name}: use ddp, a sharded strategy or a pipeline");
-        }
-
         return CheckpointSettings.Checked(PlannedPause.Checked(WithDefaults(asked, workload)));
     });
 
@@ -110,7 +97,7 @@ internal static class JobResolver
     {
         JobSpec spec = job.Spec;
         job = Unsized(job) with { Workload = workload };
-        Hyperparameters defaults = ScheduleSettings.Read(spec, workload.DefaultsOf(job.Model));
+        Hyperparameters defaults = workload.DefaultsOf(job.Model);
         if (job.HasOwnData && defaults.Optimizer == "adamw")
         {
             // Parameter servers have no AdamW, and its decoupled weight decay would be far too strong as another optimizer's L2 penalty.
@@ -121,13 +108,11 @@ internal static class JobResolver
         string optimizer = Usage.OneOf("optimizer", spec.Optimizer ?? defaults.Optimizer, OptimizerChoice.Names);
         job = job with
         {
-            Defaults = defaults,
+            Defaults = ScheduleSettings.Read(spec, defaults),
             Epochs = (int)Usage.AtLeast("--epochs", spec.Epochs ?? defaults.Epochs, 1),
             BatchSize = (int)Usage.AtLeast("--batch-size", spec.BatchSize ?? defaults.BatchSize, 1),
             Optimizer = optimizer,
-            LearningRate = spec.LearningRate is { } rate
-                ? Usage.Within("--learning-rate", rate, 0, LargestLearningRate)
-                : OptimizerChoice.LearningRateOf(optimizer, defaults),
+            LearningRate = spec.LearningRate ?? OptimizerChoice.LearningRateOf(optimizer, defaults),
             Lora = LoraSettings.Read(spec, workload),
         };
         return Sized(job, job.WorldSize);
@@ -151,9 +136,7 @@ internal static class JobResolver
 
     private static void CheckSparsity(JobSpec spec, StrategyKind strategy)
     {
-        if (spec.Sparsity is not { } sparsity) return;
-        if (sparsity is not (> 0 and < 1)) throw new UsageException($"--sparsity is {sparsity}, but must be above 0 and below 1");
-        if (!IsInLockstep(spec, strategy))
+        if (spec.Sparsity is not null && !IsInLockstep(spec, strategy))
         {
             throw new UsageException(
                 "--sparsity needs workers that have the same weights in every step: use one worker, or the strategy ddp or a "

@@ -18,7 +18,7 @@ public static class LaunchSettings
     /// <summary>How often an elastic job restarts workers that exit with an error.</summary>
     public const int DefaultRestarts = 3;
 
-    private const double DefaultGrace = 30, LongestGrace = 86_400, LongestSilence = 1e6, MostSlowdown = 1000;
+    private const double DefaultGrace = 30, MostSlowdown = 1000;
 
     /// <summary>Returns the range of world sizes; null for a fixed size.</summary>
     /// <param name="spec">The job.</param>
@@ -34,19 +34,12 @@ public static class LaunchSettings
     }
 
     /// <summary>Returns the time allowed for saving after SIGTERM.</summary>
-    public static TimeSpan ReadGrace(JobSpec spec) =>
-        TimeSpan.FromSeconds(Usage.Within("--grace", spec.Grace ?? DefaultGrace, 0, LongestGrace));
+    public static TimeSpan ReadGrace(JobSpec spec) => TimeSpan.FromSeconds(spec.Check("--grace").Grace ?? DefaultGrace);
 
     /// <summary>Returns the faults to inject into a job of <paramref name="ranks"/> ranks; null for none.</summary>
     public static FaultPlan? ReadFaults(JobSpec spec, int ranks)
     {
-        if (spec.Chaos is not { } text)
-        {
-            return spec.ChaosSeed is null
-                ? null
-                : throw new UsageException("--chaos-seed needs --chaos, which specifies the faults to inject");
-        }
-
+        if (spec.Check("--chaos-seed").Chaos is not { } text) return null;
         RequireLauncher("--chaos", InjectedFaults.Variable);
         return FaultPlan.Parse(text, spec.ChaosSeed ?? spec.Seed ?? 0, ranks);
     }
@@ -60,16 +53,9 @@ public static class LaunchSettings
     }
 
     /// <summary>Returns the settings of hang detection; null if it is off.</summary>
-    public static HangOptions? ReadHangs(JobSpec spec)
-    {
-        if (spec.HangAfter is not { } seconds)
-        {
-            return spec.OnHang is null ? null : throw new UsageException("--on-hang needs --hang-after SECONDS");
-        }
-
-        bool ends = Usage.OneOf("--on-hang", spec.OnHang ?? "end", ["end", "go-on"]) == "end";
-        return new HangOptions(TimeSpan.FromSeconds(Usage.Within("--hang-after", seconds, 1, LongestSilence)), ends, Print);
-    }
+    public static HangOptions? ReadHangs(JobSpec spec) => spec.Check("--hang-after", "--on-hang").HangAfter is { } seconds
+        ? new HangOptions(TimeSpan.FromSeconds(seconds), spec.OnHang != "go-on", Print)
+        : null;
 
     /// <summary>Parses the value of <c>--straggler</c>.</summary>
     public static (int Rank, double Factor) ReadStraggler(string text, int worldSize)

@@ -9,19 +9,12 @@ namespace Skein.Jobs;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public static class LoraSettings
 {
-    /// <summary>The options that need <c>--lora</c>.</summary>
-    private static IReadOnlyList<string> Details { get; } = ["--lora-alpha", "--lora-dropout", "--lora-targets", "--lora-trainable"];
-
     /// <summary>Returns the job's adapter settings, with the workload's defaults; null without <c>--lora</c>.</summary>
     /// <exception cref="UsageException">A value is out of range, or an option needs <c>--lora</c>.</exception>
     public static LoraOptions? Read(JobSpec spec, Workload? workload = null)
     {
         ArgumentNullException.ThrowIfNull(spec);
-        if (spec.Lora is not { } rank)
-        {
-            return Details.FirstOrDefault(spec.Has) is { } option ? throw new UsageException($"{option} needs --lora RANK") : null;
-        }
-
+        if (spec.Check(JobOption.Of(HelpGroup.Lora)).Lora is not { } rank) return null;
         if (spec.Sparsity is not null || spec.QuantizationAware)
         {
             throw new UsageException(
@@ -29,15 +22,10 @@ public static class LoraSettings
                 + "adapters changes every weight: remove one of the two options, or shrink the model in skein export");
         }
 
-        if (spec.LoraDropout is not (null or (>= 0 and < 1)))
-        {
-            throw new UsageException($"--lora-dropout is {spec.LoraDropout}, but must be at least 0 and below 1");
-        }
-
         var options = new LoraOptions
         {
-            Rank = (int)Usage.Within("--lora", rank, 1, 4096),
-            Alpha = spec.LoraAlpha is { } alpha ? Usage.Within("--lora-alpha", alpha, 1e-6, 1e6) : null,
+            Rank = rank,
+            Alpha = spec.LoraAlpha,
             Dropout = spec.LoraDropout ?? 0,
             Targets = Patterns("--lora-targets", spec.LoraTargets),
             Trainable = Patterns("--lora-trainable", spec.LoraTrainable),

@@ -16,7 +16,7 @@ public static class OptimizerChoice
     private const double PlainLearningRate = 0.01;
 
     /// <summary>The values of <c>--optimizer</c>.</summary>
-    public static IReadOnlyList<string> Names { get; } = ["sgd", "momentum", "adam", "adamw"];
+    public static IReadOnlyList<string> Names { get; } = JobOption.Get("--optimizer").Declared.Choices!;
 
     /// <summary>Makes the optimizer that was asked for.</summary>
     internal static optim.Optimizer Create(TrainOptions asked, IReadOnlyList<Parameter> parameters)

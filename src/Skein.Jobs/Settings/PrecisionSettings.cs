@@ -8,10 +8,7 @@ internal static class PrecisionSettings
     private const string MixedBFloat16 = "bf16-mixed", MixedFloat16 = "fp16-mixed";
 
     /// <summary>Returns the precision's name. float16 is only usable as mixed precision, so <c>fp16</c> means that.</summary>
-    /// <exception cref="UsageException">It is unknown.</exception>
-    public static string Read(JobSpec spec) => spec.Precision == "fp16"
-        ? MixedFloat16
-        : Usage.OneOf("precision", spec.Precision ?? "fp32", ["fp32", "bf16", MixedBFloat16, MixedFloat16]);
+    public static string Read(JobSpec spec) => spec.Precision == "fp16" ? MixedFloat16 : spec.Precision ?? "fp32";
 
     /// <summary>Returns the trainer's setting for a precision; null if it is not mixed.</summary>
     public static MixedPrecision? MixedOf(string precision) => precision switch

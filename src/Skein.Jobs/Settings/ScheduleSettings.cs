@@ -9,11 +9,10 @@ internal static class ScheduleSettings
     private const string Constant = "constant", Linear = "linear", Cosine = "cosine";
 
     /// <summary>Returns the workload's defaults with the job's warm-up.</summary>
-    /// <exception cref="UsageException">A value is unknown or out of range, or two options conflict.</exception>
+    /// <exception cref="UsageException">Two options conflict.</exception>
     public static Hyperparameters Read(JobSpec spec, Hyperparameters defaults)
     {
-        if (spec.LrSchedule is { } name) Usage.OneOf("learning-rate schedule", name, [Constant, Linear, Cosine]);
-        int warmup = (int)Usage.AtLeast("--warmup-steps", spec.WarmupSteps ?? defaults.WarmupSteps, 0);
+        int warmup = spec.WarmupSteps ?? defaults.WarmupSteps;
         if (spec.DecaySteps is { } steps)
         {
             if (spec.LrSchedule is null or Constant) throw new UsageException($"--decay-steps needs --lr-schedule {Linear} or {Cosine}");

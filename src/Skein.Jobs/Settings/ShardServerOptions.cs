@@ -45,10 +45,7 @@ public sealed record ShardServerOptions
 
     /// <summary>The flags that apply only to jobs with parameter servers.</summary>
     public static IReadOnlyList<string> Options { get; } =
-    [
-        "--servers", "--replicas", "--consistency", "--staleness-weighting", "--server-optimizer", "--delay-compensation", "--balance",
-        "--aggregate", "--compression",
-    ];
+        [.. JobOption.Of(HelpGroup.ParameterServers).Select(static option => option.Name).Except(["--coordinator"]), "--compression"];
 
     /// <summary>Returns a job's options, unchecked.</summary>
     public static ShardServerOptions Of(JobSpec spec) => new()
@@ -109,13 +106,8 @@ public sealed record ShardServerOptions
     /// <exception cref="UsageException">Something does not fit.</exception>
     public JobSettings ToSettings(int workers, string optimizer, double weightDecay, long seed, TimeSpan timeout)
     {
-        Usage.AtLeast("--servers", Servers, 1);
+        new JobSpec { Servers = Servers, DelayCompensation = DelayCompensation }.Check("--servers", "--delay-compensation");
         if (Replicas is not (1 or 2)) throw new UsageException($"--replicas is {Replicas}: it must be 1, or 2 for a backup of each shard");
-        if (DelayCompensation < 0 || !float.IsFinite(DelayCompensation))
-        {
-            throw new UsageException($"--delay-compensation is {DelayCompensation}: it must be at least 0");
-        }
-
         Consistency consistency = ParameterServer.Consistency.Parse(Consistency);
         StalenessWeighting weighting = ParameterServer.StalenessWeighting.Parse(StalenessWeighting);
         if (consistency.Synchronous)

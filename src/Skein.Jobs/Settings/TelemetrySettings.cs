@@ -14,7 +14,7 @@ public sealed record TelemetrySettings(int? PrometheusPort, Uri? Collector)
     /// <exception cref="UsageException">The port is out of range, or the URL is invalid.</exception>
     public static TelemetrySettings Of(JobSpec spec)
     {
-        int? port = spec.MetricsPort is { } asked ? (int)Usage.Within("--metrics-port", asked, 1, ushort.MaxValue) : null;
+        int? port = spec.Check("--metrics-port").MetricsPort;
         if (spec.Otlp is not { } text) return new TelemetrySettings(port, null);
         // The command line is stored in the run directory and shown in process lists.
         if (text.Contains('@', StringComparison.Ordinal))

@@ -10,6 +10,8 @@ internal sealed class JobFile(string source)
     private const int SizeLimit = 1 << 20;
     private const int LongestShown = 60;
 
+    private readonly Dictionary<string, long> lines = [];
+
     public static JobSpec Load(string path)
     {
         try
@@ -44,23 +46,28 @@ internal sealed class JobFile(string source)
 
         CheckFormat(entries);
         var spec = new JobSpec();
-        foreach ((ConfigNode key, ConfigNode value) in Distinct(entries))
+        foreach ((ConfigNode key, ConfigNode value) in entries)
         {
-            string name = key.Text!;
+            string name = NameOf(key);
             if (name is "format" or "version" or "$schema") continue;
-            if (name == JobSpec.FederatedKey)
-            {
-                spec = spec with { Federated = value.IsNull ? null : ReadSection(name, value) };
-                continue;
-            }
-
-            JobOption option = JobOption.Find(name)
-                ?? throw Error(key, $"unknown key '{Shorten(name)}'; did you mean '{JobOption.Nearest(name).Key}'?");
-            if (value.IsNull) continue;
-            option.SetValue(spec, ReadValue(option, name, value));
+            if (name == JobSpec.FederatedKey) ReadSection(spec, value);
+            else if (JobOption.Find(name) is { } option) option.SetValue(spec, ReadValue(option, name, value));
+            else throw Error(key, $"unknown key '{Shorten(name)}'; did you mean '{JobOption.Nearest(name).Key}'?");
         }
 
         return spec;
+    }
+
+    private void ReadSection(JobSpec spec, ConfigNode section)
+    {
+        if (section.IsNull) return;
+        string mistyped = $"'{JobSpec.FederatedKey}' is {Describe(section)}: expected options such as 'clients: 10'";
+        foreach ((ConfigNode key, ConfigNode value) in section.Entries ?? throw Error(section, mistyped))
+        {
+            JobOption option = JobOption.FindFederated(NameOf(key))
+                ?? throw Error(key, $"'{Shorten(key.Text!)}' is not an option of the '{JobSpec.FederatedKey}' section");
+            option.SetValue(spec, ReadValue(option, key.Text!, value));
+        }
     }
 
     // First, because a newer version's unknown keys are not the problem to report.
@@ -89,6 +96,7 @@ internal sealed class JobFile(string source)
 
     private object? ReadValue(JobOption option, string name, ConfigNode node)
     {
+        if (node.IsNull) return null;
         if (option.IsList && node.Items?.All(static item => item.Text is not null) == true)
         {
             return node.Items.Select(static item => item.Text!).ToArray();
@@ -101,23 +109,12 @@ internal sealed class JobFile(string source)
             ?? throw Error(node, $"'{name}' is {Describe(node)}: expected {option.Expected}");
     }
 
-    private Dictionary<string, string> ReadSection(string name, ConfigNode section) =>
-        Distinct(section.Entries ?? throw Error(section, $"'{name}' is {Describe(section)}: expected options such as 'clients: 10'"))
-            .Where(static entry => !entry.Value.IsNull)
-            .ToDictionary(
-                static entry => JobOption.KeyOf(entry.Key.Text!).Replace('_', '-'),
-                entry => entry.Value.Text
-                    ?? throw Error(entry.Value, $"'{Shorten(entry.Key.Text!)}' is {Describe(entry.Value)}: expected a single value"));
-
-    private IEnumerable<(ConfigNode Key, ConfigNode Value)> Distinct(IReadOnlyList<(ConfigNode Key, ConfigNode Value)> entries)
+    private string NameOf(ConfigNode key)
     {
-        var lines = new Dictionary<string, long>();
-        foreach ((ConfigNode key, ConfigNode value) in entries)
-        {
-            string name = JobOption.KeyOf(key.Text ?? throw Error(key, $"a key must be a name, not {Describe(key)}"));
-            if (!lines.TryAdd(name, key.Line)) throw Error(key, $"'{Shorten(key.Text)}' is already set in line {lines[name]}: remove one");
-            yield return (key, value);
-        }
+        string name = key.Text ?? throw Error(key, $"a key must be a name, not {Describe(key)}");
+        return lines.TryAdd(JobOption.KeyOf(name), key.Line)
+            ? name
+            : throw Error(key, $"'{Shorten(name)}' is already set in line {lines[JobOption.KeyOf(name)]}: remove one");
     }
 
     private static string Describe(ConfigNode node) => node switch

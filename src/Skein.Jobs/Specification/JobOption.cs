@@ -9,11 +9,11 @@ namespace Skein.Jobs;
 public sealed class JobOption
 {
     private readonly PropertyInfo property;
-    private readonly JobOptionAttribute declared;
 
     private JobOption(PropertyInfo property, JobOptionAttribute declared)
     {
-        (this.property, this.declared) = (property, declared);
+        this.property = property;
+        Declared = declared;
         Key = KeyOf(declared.Name);
     }
 
@@ -23,30 +23,36 @@ public sealed class JobOption
         .. from property in typeof(JobSpec).GetProperties()
            let declared = property.GetCustomAttribute<JobOptionAttribute>()
            where declared is not null
+           orderby declared.Group
            select new JobOption(property, declared),
     ];
 
     /// <summary>The flag, such as <c>--learning-rate</c>.</summary>
-    public string Name => declared.Name;
+    public string Name => Declared.Name;
 
     /// <summary>The key in a file, such as <c>learning_rate</c>.</summary>
     public string Key { get; }
 
     /// <summary>The placeholder for the value in the help text; null for a flag without a value.</summary>
-    public string? ValueName => declared.ValueName;
+    public string? ValueName => Declared.ValueName;
 
     /// <summary>The help text.</summary>
-    public string Description => declared.Description;
+    public string Description => Declared.Description;
 
     /// <summary>The type of the value: bool, string, a list of strings, int, long, float or double.</summary>
     public Type ValueType => Nullable.GetUnderlyingType(property.PropertyType) ?? property.PropertyType;
 
     /// <summary>Whether the flag may be written without a value, which is stored as an empty string.</summary>
-    public bool ValueIsOptional => declared.ValueIsOptional;
+    public bool ValueIsOptional => Declared.ValueIsOptional;
 
-    internal bool IsPath => declared.IsPath;
+    /// <summary>The options that <c>job.json</c> and <see cref="JobSpec.Federated"/> list in a section of their own.</summary>
+    internal static IEnumerable<JobOption> FederatedSection => Of(HelpGroup.Federated, HelpGroup.Privacy);
 
-    internal bool IsRecorded => declared.IsRecorded;
+    internal JobOptionAttribute Declared { get; }
+
+    internal bool IsPath => Declared.IsPath;
+
+    internal bool IsRecorded => Declared.IsRecorded;
 
     internal bool IsList => ValueType == typeof(IReadOnlyList<string>);
 
@@ -79,12 +85,37 @@ public sealed class JobOption
         true => [Name],
         "" when ValueIsOptional => [Name],
         IEnumerable<string> values => values.SelectMany(value => (string[])[Name, value]),
-        var value => [Name, Convert.ToString(value, CultureInfo.InvariantCulture)!],
+        _ => [Name, TextIn(spec)!],
     };
 
-    /// <summary>Returns whether the help of a strategy lists this option.</summary>
+    /// <summary>Returns whether a strategy accepts this option, so that its help lists it.</summary>
     /// <exception cref="UsageException">The strategy is unknown.</exception>
-    public bool AppliesTo(string strategy) => StrategyTable.Find(strategy).Options.Contains(Name) || !StrategyTable.Options.Contains(Name);
+    public bool AppliesTo(string strategy) => IsFor(StrategyTable.Find(strategy).Flag);
+
+    internal static IEnumerable<JobOption> Of(params HelpGroup[] groups) => All.Where(option => groups.Contains(option.Declared.Group));
+
+    internal static JobOption? FindFederated(string name) => FederatedSection.FirstOrDefault(option => option.Key == KeyOf(name));
+
+    internal bool IsFor(Strategies strategy) => Declared.For.HasFlag(strategy);
+
+    /// <summary>Returns a single value as on the command line; null if it is not set.</summary>
+    internal string? TextIn(JobSpec spec) =>
+        ValueIn(spec) is { } value ? value is true ? "true" : Convert.ToString(value, CultureInfo.InvariantCulture) : null;
+
+    /// <exception cref="UsageException">The value is not one of the declared choices, or is outside the declared range.</exception>
+    internal void Check(object value)
+    {
+        JobOptionAttribute rule = Declared;
+        if (value is string text && rule.Choices is { } choices) Usage.OneOf(rule.Noun ?? Key.Replace('_', ' '), text, choices);
+        if (value is not (int or long or float or double)) return;
+        double number = Convert.ToDouble(value, CultureInfo.InvariantCulture);
+        if (number >= rule.AtLeast && number > rule.Above && number <= rule.AtMost && number < rule.Below) return;
+        (string Words, double Bound)[] bounds =
+            [("at least", rule.AtLeast), ("greater than", rule.Above), ("at most", rule.AtMost), ("below", rule.Below)];
+        string range = string.Join(" and ", from limit in bounds where double.IsFinite(limit.Bound) select $"{limit.Words} {limit.Bound}");
+        if (value is int && rule.AtMost - rule.AtLeast == 2) range = $"{rule.AtLeast}, {rule.AtLeast + 1} or {rule.AtMost}";
+        throw new UsageException($"{Name} is {value}: it must be {(range.Length > 0 ? range : "finite")}");
+    }
 
     internal static string KeyOf(string name) => name.TrimStart('-').Replace('-', '_');
 

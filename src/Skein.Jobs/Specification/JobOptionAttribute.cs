@@ -1,21 +1,55 @@
 namespace Skein.Jobs;
 
 /// <summary>Declares a property of <see cref="JobSpec"/> as a flag of <c>skein train</c> and a key of <c>job.json</c>.</summary>
-/// <remarks>The property is a bool, a string, a list of strings (a repeatable flag), or a nullable int, long, float or double.</remarks>
+/// <remarks>
+/// The property is a bool, a string, a list of strings (a repeatable flag), or a nullable int, long, float or double. A task
+/// names the data options that it accepts itself, in its own folder.
+/// </remarks>
 [AttributeUsage(AttributeTargets.Property)]
-internal sealed class JobOptionAttribute(string name, string? valueName, string description) : Attribute
+internal sealed class JobOptionAttribute(HelpGroup group, string name, string? valueName, string description) : Attribute
 {
     /// <summary>The value name of a string option whose values a file may write as booleans.</summary>
     public const string TrueOrFalse = "true|false";
 
     /// <summary>Declares a flag that takes no value.</summary>
-    public JobOptionAttribute(string name, string description) : this(name, null, description) { }
+    public JobOptionAttribute(HelpGroup group, string name, string description) : this(group, name, null, description) { }
+
+    public HelpGroup Group => group;
 
     public string Name => name;
 
     public string? ValueName => valueName;
 
     public string Description => description;
+
+    /// <summary>The description in <c>skein federated</c>, where the option means something else there.</summary>
+    public string? FederatedHelp { get; set; }
+
+    public double AtLeast { get; set; } = double.NegativeInfinity;
+
+    public double Above { get; set; } = double.NegativeInfinity;
+
+    public double AtMost { get; set; } = double.PositiveInfinity;
+
+    public double Below { get; set; } = double.PositiveInfinity;
+
+    /// <summary>The valid values of a string; null for any.</summary>
+    public string[]? Choices { get; set; }
+
+    /// <summary>What a refusal calls one of the <see cref="Choices"/>. Default: the words of the option's name.</summary>
+    public string? Noun { get; set; }
+
+    /// <summary>The option without which this one has no effect, followed by whatever else the refusal should say.</summary>
+    public string? Needs { get; set; }
+
+    /// <summary>The strategies that accept the option. Default: those of its <see cref="Group"/>.</summary>
+    public Strategies For { get; set; } = SectionAttribute.Of(group).Accepting;
+
+    /// <summary>A value that asks for nothing, so that every strategy accepts it.</summary>
+    public string? Neutral { get; set; }
+
+    /// <summary>Whether the option affects only speed, so that other strategies note that it is unused instead of refusing it.</summary>
+    public bool IsHint { get; set; }
 
     /// <summary>Whether the value may be a local path, which <c>job.json</c> records as an absolute one.</summary>
     public bool IsPath { get; set; }

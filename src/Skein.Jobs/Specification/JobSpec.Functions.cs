@@ -4,24 +4,32 @@ namespace Skein.Jobs;
 public sealed partial record JobSpec
 {
     /// <summary>The URL of a <c>skein function</c> deployment, whose invocations replace the worker processes.</summary>
-    [JobOption("--functions", "URL", "Run the workers as invocations of skein function at this URL; needs --storage", IsRecorded = false)]
+    [JobOption(
+        HelpGroup.Functions, "--functions", "URL", "Run the workers as invocations of skein function at this URL; needs --storage",
+        IsRecorded = false)]
     public string? Functions { get; init; }
 
     /// <summary>A folder or <c>s3://</c> prefix that the driver and the functions share.</summary>
     [JobOption(
-        "--storage", "DIR", "Folder or s3://BUCKET/PREFIX through which functions exchange models", IsPath = true, IsRecorded = false)]
+        HelpGroup.Functions, "--storage", "DIR", "Folder or s3://BUCKET/PREFIX through which functions exchange models",
+        Needs = "--functions URL", IsPath = true, IsRecorded = false)]
     public string? Storage { get; init; }
 
     /// <summary>The platform's time limit for one invocation, in seconds.</summary>
     [JobOption(
-        "--function-timeout", "SECONDS", "Time limit of one invocation; longer rounds take several [default: 300]", IsRecorded = false)]
+        HelpGroup.Functions, "--function-timeout", "SECONDS", "Time limit of one invocation; longer rounds take several [default: 300]",
+        AtLeast = 0.001, AtMost = 86_400, Needs = "--functions URL", IsRecorded = false)]
     public double? FunctionTimeout { get; init; }
 
     /// <summary>The price of running one function for a second.</summary>
-    [JobOption("--function-price", "PRICE", "Price of one function-second, for the reported cost", IsRecorded = false)]
+    [JobOption(
+        HelpGroup.Functions, "--function-price", "PRICE", "Price of one function-second, for the reported cost", AtLeast = 0,
+        Needs = "--functions URL", IsRecorded = false)]
     public double? FunctionPrice { get; init; }
 
     /// <summary>The price of running one worker process for a second.</summary>
-    [JobOption("--process-price", "PRICE", "Price of one process-second, to compare [default: --function-price]", IsRecorded = false)]
+    [JobOption(
+        HelpGroup.Functions, "--process-price", "PRICE", "Price of one process-second, to compare [default: --function-price]", AtLeast = 0,
+        Needs = "--function-price", IsRecorded = false)]
     public double? ProcessPrice { get; init; }
 }

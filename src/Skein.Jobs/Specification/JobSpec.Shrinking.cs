@@ -4,10 +4,12 @@ namespace Skein.Jobs;
 public sealed partial record JobSpec
 {
     /// <summary>Simulate int8 inference during training, for <c>skein export --quantize int8</c>.</summary>
-    [JobOption("--quantization-aware", "Simulate int8 inference during training, for skein export --quantize int8")]
+    [JobOption(HelpGroup.Shrinking, "--quantization-aware", "Simulate int8 inference during training, for skein export --quantize int8")]
     public bool QuantizationAware { get; init; }
 
     /// <summary>Share of each layer's weights that is gradually set to zero: above 0 and below 1.</summary>
-    [JobOption("--sparsity", "F", "Share of each layer's weights to set to zero gradually, by magnitude; turns early stopping off")]
+    [JobOption(
+        HelpGroup.Shrinking, "--sparsity", "F",
+        "Share of each layer's weights to set to zero gradually, by magnitude; turns early stopping off", Above = 0, Below = 1)]
     public double? Sparsity { get; init; }
 }

@@ -1,68 +1,120 @@
 namespace Skein.Jobs;
 
-// Options that only some strategies accept. A strategy lists its options in its StrategyKind.
+// The options of particular strategies.
 public sealed partial record JobSpec
 {
-    /// <summary>Compute precision: fp32, bf16-mixed, fp16-mixed, or bf16 with fp32 master weights.</summary>
-    [JobOption(
-        "--precision", "P",
-        "Compute precision: fp32; bf16-mixed or fp16-mixed, by autocast on fp32 weights; or bf16, with bf16 weights and fp32 master "
-        + "weights [default: fp32]")]
-    public string? Precision { get; init; }
-
     /// <summary>Transport between ranks: auto, tcp, shm (shared memory) or mpi.</summary>
-    [JobOption("--transport", "T", "Transport between ranks: auto, tcp, shm (shared memory) or mpi [default: auto]")]
+    [JobOption(
+        HelpGroup.Communication, "--transport", "T", "Transport between ranks: auto, tcp, shm (shared memory) or mpi [default: auto]",
+        IsHint = true, For = Strategies.Grouped | Strategies.ParameterServer)]
     public string? Transport { get; init; }
 
     /// <summary>All-reduce algorithm: auto, ring, halving-doubling, tree or hierarchical.</summary>
-    [JobOption("--algorithm", "A", "All-reduce algorithm: auto, ring, halving-doubling, tree or hierarchical [default: auto]")]
+    [JobOption(
+        HelpGroup.Communication, "--algorithm", "A",
+        "All-reduce algorithm: auto, ring, halving-doubling, tree or hierarchical [default: auto]", IsHint = true)]
     public string? Algorithm { get; init; }
 
     /// <summary>Maximum gradient bucket size in MiB.</summary>
-    [JobOption("--bucket-mib", "M", "Maximum gradient bucket size in MiB [default: 25]")]
+    [JobOption(
+        HelpGroup.Communication, "--bucket-mib", "M", "Maximum gradient bucket size in MiB [default: 25]", AtLeast = 0.001, AtMost = 1024,
+        IsHint = true, For = Strategies.Ddp | Strategies.Pipeline | Strategies.Tensor | Strategies.Mesh)]
     public double? BucketMib { get; init; }
+
+    /// <summary>Finish each step without the gradients of the B slowest workers.</summary>
+    [JobOption(
+        HelpGroup.Communication, "--backup-workers", "B", "Finish each step without the gradients of the B slowest workers [default: 0]",
+        For = Strategies.Ddp)]
+    public int? BackupWorkers { get; init; }
 
     /// <summary>
     /// Gradient compression: none, fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO, powersgd:RANK, signsgd, signsgd:majority or
     /// auto.
     /// </summary>
     [JobOption(
-        "--compression", "C",
-        "Gradient compression: none, fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO, powersgd:RANK, signsgd, signsgd:majority "
-        + "or auto. Append per-parameter overrides as in topk:0.01;bias,norm=none [default: none]")]
+        HelpGroup.Communication, "--compression", "C",
+        "Gradient compression: none, fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO, powersgd:RANK, signsgd, signsgd:majority or "
+        + "auto. Append per-parameter overrides as in topk:0.01;bias,norm=none [default: none]", Neutral = "none",
+        For = Strategies.Compressing | Strategies.ParameterServer | Strategies.Federated,
+        FederatedHelp = "Compression of client updates: fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO or signsgd [default: none]")]
     public string? Compression { get; init; }
 
     /// <summary>Number of warm-up steps over which top-k reduces the fraction it sends from 25% to RATIO.</summary>
     [JobOption(
-        "--compression-warmup", "K",
-        "Number of warm-up steps over which top-k reduces the fraction it sends from 25% to RATIO [default: 0]")]
+        HelpGroup.Communication, "--compression-warmup", "K",
+        "Number of warm-up steps over which top-k reduces the fraction it sends from 25% to RATIO [default: 0]",
+        For = Strategies.Compressing)]
     public int? CompressionWarmup { get; init; }
 
     /// <summary>Clip each bucket's gradient norm to this value before compression.</summary>
-    [JobOption("--compression-clip", "NORM", "Clip each bucket's gradient norm to this value before compression [default: no clipping]")]
+    [JobOption(
+        HelpGroup.Communication, "--compression-clip", "NORM",
+        "Clip each bucket's gradient norm to this value before compression [default: no clipping]", For = Strategies.Compressing)]
     public double? CompressionClip { get; init; }
 
-    /// <summary>Finish each step without the gradients of the B slowest workers.</summary>
-    [JobOption("--backup-workers", "B", "Finish each step without the gradients of the B slowest workers [default: 0]")]
-    public int? BackupWorkers { get; init; }
+    /// <summary>Keep training while at least MIN ranks are alive, and admit new ranks up to MAX.</summary>
+    [JobOption(
+        HelpGroup.Elastic, "--elastic", "MIN:MAX", "Keep training while at least MIN ranks are alive, and admit new ranks up to MAX")]
+    public string? Elastic { get; init; }
+
+    /// <summary>
+    /// Scale the batch with the number of workers (--batch-size is for MAX workers) and the learning rate by this rule: linear, sqrt or
+    /// constant.
+    /// </summary>
+    [JobOption(
+        HelpGroup.Elastic, "--elastic-batch", "RULE",
+        "Scale the batch with the number of workers (--batch-size is for MAX workers) and the learning rate by this rule: linear, sqrt or "
+        + "constant [default: fixed global batch size]", Choices = ["linear", "sqrt", "constant"], Noun = "rule")]
+    public string? ElasticBatch { get; init; }
+
+    /// <summary>Survive R simultaneous failures of ranks that hold model shards, using in-memory copies or parity on other ranks.</summary>
+    [JobOption(
+        HelpGroup.Elastic, "--redundancy", "R[:parity]",
+        "Survive R simultaneous failures of ranks that hold model shards, using in-memory copies or parity on other ranks [default: 1 "
+        + "with --elastic]", For = Strategies.Grouped | Strategies.ParameterServer)]
+    public string? Redundancy { get; init; }
+
+    /// <summary>Refresh the redundant copies every K steps.</summary>
+    [JobOption(
+        HelpGroup.Elastic, "--redundancy-every", "K",
+        "Refresh the redundant copies every K steps; a failure loses at most K steps [default: an interval that costs 2% of training time]",
+        AtLeast = 1, Needs = "--redundancy R")]
+    public int? RedundancyEvery { get; init; }
+
+    /// <summary>Device mesh: the number of data-, pipeline- and tensor-parallel workers, for example dp=2,pp=2,tp=1.</summary>
+    [JobOption(
+        HelpGroup.ModelParallel, "--mesh", "M",
+        "Device mesh: the number of data-, pipeline- and tensor-parallel workers, for example dp=2,pp=2,tp=1", For = Strategies.Mesh)]
+    public string? Mesh { get; init; }
 
     /// <summary>ZeRO stage: 1 shards optimizer state, 2 also gradients, 3 also parameters (FSDP).</summary>
     [JobOption(
-        "--zero", "STAGE",
+        HelpGroup.ModelParallel, "--zero", "STAGE",
         "ZeRO stage: 1 shards optimizer state, 2 also gradients, 3 also parameters (FSDP) [default: 3 with --strategy sharded, no "
-        + "sharding with --strategy mesh]")]
+        + "sharding with --strategy mesh]", AtLeast = 1, AtMost = 3, For = Strategies.Sharded | Strategies.Mesh)]
     public int? Zero { get; init; }
 
-    /// <summary>Device mesh: the number of data-, pipeline- and tensor-parallel workers, for example dp=2,pp=2,tp=1.</summary>
-    [JobOption("--mesh", "M", "Device mesh: the number of data-, pipeline- and tensor-parallel workers, for example dp=2,pp=2,tp=1")]
-    public string? Mesh { get; init; }
+    /// <summary>Keep the sharded optimizer state in CPU memory.</summary>
+    [JobOption(
+        HelpGroup.ModelParallel, "--offload-optimizer", "Keep the sharded optimizer state in CPU memory",
+        For = Strategies.Sharded | Strategies.Mesh)]
+    public bool OffloadOptimizer { get; init; }
+
+    /// <summary>Save memory by recomputing activations in the backward pass.</summary>
+    [JobOption(HelpGroup.ModelParallel, "--activation-checkpointing", "Save memory by recomputing activations in the backward pass")]
+    public bool ActivationCheckpointing { get; init; }
 
     /// <summary>Pipeline schedule: gpipe, 1f1b, interleaved:V or zero-bubble.</summary>
-    [JobOption("--schedule", "S", "Pipeline schedule: gpipe, 1f1b, interleaved:V or zero-bubble [default: 1f1b]")]
+    [JobOption(
+        HelpGroup.ModelParallel, "--schedule", "S", "Pipeline schedule: gpipe, 1f1b, interleaved:V or zero-bubble [default: 1f1b]",
+        For = Strategies.Pipeline | Strategies.Mesh)]
     public string? Schedule { get; init; }
 
     /// <summary>Number of micro-batches per pipeline step.</summary>
-    [JobOption("--micro-batches", "M", "Number of micro-batches per pipeline step [default: 4 per stage, limited by the batch size]")]
+    [JobOption(
+        HelpGroup.ModelParallel, "--micro-batches", "M",
+        "Number of micro-batches per pipeline step [default: 4 per stage, limited by the batch size]",
+        For = Strategies.Pipeline | Strategies.Mesh)]
     public int? MicroBatches { get; init; }
 
     /// <summary>
@@ -70,99 +122,100 @@ public sealed partial record JobSpec
     /// as 3,4.
     /// </summary>
     [JobOption(
-        "--split", "S",
+        HelpGroup.ModelParallel, "--split", "S",
         "How layers are assigned to pipeline stages: by estimated cost (deterministic), by profiled cost, or as explicit layer counts "
-        + "such as 3,4 [default: estimated]")]
+        + "such as 3,4 [default: estimated]", For = Strategies.Pipeline | Strategies.Mesh)]
     public string? Split { get; init; }
 
     /// <summary>With tensor parallelism, also split normalization and dropout along the sequence dimension.</summary>
-    [JobOption("--sequence-parallel", "With tensor parallelism, also split normalization and dropout along the sequence dimension")]
+    [JobOption(
+        HelpGroup.ModelParallel, "--sequence-parallel",
+        "With tensor parallelism, also split normalization and dropout along the sequence dimension",
+        For = Strategies.Tensor | Strategies.Mesh)]
     public bool SequenceParallel { get; init; }
 
-    /// <summary>Save memory by recomputing activations in the backward pass.</summary>
-    [JobOption("--activation-checkpointing", "Save memory by recomputing activations in the backward pass")]
-    public bool ActivationCheckpointing { get; init; }
-
-    /// <summary>Keep the sharded optimizer state in CPU memory.</summary>
-    [JobOption("--offload-optimizer", "Keep the sharded optimizer state in CPU memory")]
-    public bool OffloadOptimizer { get; init; }
-
     /// <summary>Number of local steps between synchronizations.</summary>
-    [JobOption("--local-steps", "H", "Number of local steps between synchronizations [default: 16]")]
+    [JobOption(HelpGroup.LocalSgd, "--local-steps", "H", "Number of local steps between synchronizations [default: 16]")]
     public int? LocalSteps { get; init; }
 
     /// <summary>Outer optimizer applied at each synchronization: average, or diloco (Nesterov momentum on the mean update).</summary>
     [JobOption(
-        "--outer", "O",
-        "Outer optimizer applied at each synchronization: average, or diloco (Nesterov momentum on the mean update) [default: "
-        + "average]")]
+        HelpGroup.LocalSgd, "--outer", "O",
+        "Outer optimizer applied at each synchronization: average, or diloco (Nesterov momentum on the mean update) [default: average]",
+        Choices = ["average", "diloco"], Noun = "outer optimizer")]
     public string? Outer { get; init; }
 
     /// <summary>Outer learning rate of DiLoCo.</summary>
-    [JobOption("--outer-learning-rate", "LR", "Outer learning rate of DiLoCo [default: 0.7]")]
+    [JobOption(HelpGroup.LocalSgd, "--outer-learning-rate", "LR", "Outer learning rate of DiLoCo [default: 0.7]")]
     public double? OuterLearningRate { get; init; }
 
     /// <summary>Outer momentum of DiLoCo.</summary>
-    [JobOption("--outer-momentum", "M", "Outer momentum of DiLoCo [default: 0.9]")]
+    [JobOption(HelpGroup.LocalSgd, "--outer-momentum", "M", "Outer momentum of DiLoCo [default: 0.9]")]
     public double? OuterMomentum { get; init; }
 
     /// <summary>Synchronize after every step for the first K steps (post-local SGD).</summary>
-    [JobOption("--synchronous-steps", "K", "Synchronize after every step for the first K steps (post-local SGD) [default: 0]")]
+    [JobOption(
+        HelpGroup.LocalSgd, "--synchronous-steps", "K", "Synchronize after every step for the first K steps (post-local SGD) [default: 0]")]
     public long? SynchronousSteps { get; init; }
 
     /// <summary>Split the model into F fragments that synchronize in turn.</summary>
-    [JobOption("--fragments", "F", "Split the model into F fragments that synchronize in turn [default: 1]")]
+    [JobOption(HelpGroup.LocalSgd, "--fragments", "F", "Split the model into F fragments that synchronize in turn [default: 1]")]
     public int? Fragments { get; init; }
-
-    /// <summary>Maximum total number of restarts of failed workers.</summary>
-    [JobOption("--restarts", "N", "Maximum total number of restarts of failed workers; requires --gossip push [default: 0]")]
-    public int? Restarts { get; init; }
 
     /// <summary>Gossip mode: average (synchronous neighbour averaging) or push (asynchronous, tolerates worker failures).</summary>
     [JobOption(
-        "--gossip", "M",
-        "Gossip mode: average (synchronous neighbour averaging) or push (asynchronous, tolerates worker failures) [default: average]")]
+        HelpGroup.Gossip, "--gossip", "M",
+        "Gossip mode: average (synchronous neighbour averaging) or push (asynchronous, tolerates worker failures) [default: average]",
+        Choices = ["average", "push"], Noun = "gossip mode")]
     public string? Gossip { get; init; }
 
     /// <summary>Communication graph: ring, grid, exponential, random:DEGREE or complete.</summary>
     [JobOption(
-        "--topology", "T",
+        HelpGroup.Gossip, "--topology", "T",
         "Communication graph: ring, grid, exponential, random:DEGREE or complete [default: ring; exponential with --gossip push]")]
     public string? Topology { get; init; }
 
     /// <summary>Step size towards the neighbours' parameters when using --compression, in (0, 1].</summary>
-    [JobOption("--consensus-step", "G", "Step size towards the neighbours' parameters when using --compression, in (0, 1] [default: 0.1]")]
+    [JobOption(
+        HelpGroup.Gossip, "--consensus-step", "G",
+        "Step size towards the neighbours' parameters when using --compression, in (0, 1] [default: 0.1]")]
     public double? ConsensusStep { get; init; }
 
     /// <summary>How data is split across workers: iid, dirichlet:ALPHA or shards:K (label skew), or quantity:ALPHA (size skew).</summary>
     [JobOption(
-        "--partition", "P",
-        "How data is split across workers: iid, dirichlet:ALPHA or shards:K (label skew), or quantity:ALPHA (size skew) [default: "
-        + "iid]")]
+        HelpGroup.Gossip, "--partition", "P",
+        "How data is split across workers: iid, dirichlet:ALPHA or shards:K (label skew), or quantity:ALPHA (size skew) [default: iid]",
+        For = Strategies.Gossip | Strategies.Simulation,
+        FederatedHelp = "How data is split across clients: iid, dirichlet:ALPHA or shards:K (label skew), quantity:ALPHA (size skew), "
+        + "natural (by data source), column:NAME (by a table's column), or drawn:K (K random samples each, which allows more clients than "
+        + "samples) [default: iid]")]
     public string? Partition { get; init; }
 
-    /// <summary>Join the parameter-server job run by this coordinator.</summary>
+    /// <summary>Maximum total number of restarts of failed workers.</summary>
     [JobOption(
-        "--coordinator", "HOST:PORT",
-        "Join the parameter-server job run by this coordinator [default: SKEIN_COORDINATOR if set, otherwise start a new job]",
-        IsRecorded = false)]
-    public string? Coordinator { get; init; }
+        HelpGroup.Gossip, "--restarts", "N", "Maximum total number of restarts of failed workers; requires --gossip push [default: 0]",
+        AtLeast = 0, Neutral = "0")]
+    public int? Restarts { get; init; }
 
     /// <summary>Number of parameter-server shards.</summary>
-    [JobOption("--servers", "S", "Number of parameter-server shards [default: 1]")]
+    [JobOption(HelpGroup.ParameterServers, "--servers", "S", "Number of parameter-server shards [default: 1]", AtLeast = 1)]
     public int? Servers { get; init; }
 
     /// <summary>Number of servers per shard: 1, or 2 for a backup that takes over on failure.</summary>
-    [JobOption("--replicas", "R", "Number of servers per shard: 1, or 2 for a backup that takes over on failure [default: 1]")]
+    [JobOption(
+        HelpGroup.ParameterServers, "--replicas", "R",
+        "Number of servers per shard: 1, or 2 for a backup that takes over on failure [default: 1]")]
     public int? Replicas { get; init; }
 
     /// <summary>Consistency model: bsp (synchronous), ssp:BOUND (bounded staleness) or async.</summary>
-    [JobOption("--consistency", "C", "Consistency model: bsp (synchronous), ssp:BOUND (bounded staleness) or async [default: bsp]")]
+    [JobOption(
+        HelpGroup.ParameterServers, "--consistency", "C",
+        "Consistency model: bsp (synchronous), ssp:BOUND (bounded staleness) or async [default: bsp]")]
     public string? Consistency { get; init; }
 
     /// <summary>How stale gradients are down-weighted: none, inverse, exponential:RATE or polynomial:ALPHA.</summary>
     [JobOption(
-        "--staleness-weighting", "W",
+        HelpGroup.ParameterServers, "--staleness-weighting", "W",
         "How stale gradients are down-weighted: none, inverse, exponential:RATE or polynomial:ALPHA [default: none]")]
     public string? StalenessWeighting { get; init; }
 
@@ -170,29 +223,32 @@ public sealed partial record JobSpec
     /// Optimizer on the servers: sgd, momentum, adam, amsgrad or adagrad, with optional settings as in adam,weight-decay=0.01.
     /// </summary>
     [JobOption(
-        "--server-optimizer", "O",
-        "Optimizer on the servers: sgd, momentum, adam, amsgrad or adagrad, with optional settings as in adam,weight-decay=0.01 "
-        + "[default: the --optimizer of skein train, otherwise sgd]")]
+        HelpGroup.ParameterServers, "--server-optimizer", "O",
+        "Optimizer on the servers: sgd, momentum, adam, amsgrad or adagrad, with optional settings as in adam,weight-decay=0.01 [default: "
+        + "the --optimizer of skein train, otherwise sgd]")]
     public string? ServerOptimizer { get; init; }
 
     /// <summary>Strength of delay compensation for stale gradients (DC-ASGD).</summary>
     [JobOption(
-        "--delay-compensation", "LAMBDA", "Strength of delay compensation for stale gradients (DC-ASGD); 0 disables it [default: 0]")]
+        HelpGroup.ParameterServers, "--delay-compensation", "LAMBDA",
+        "Strength of delay compensation for stale gradients (DC-ASGD); 0 disables it [default: 0]", AtLeast = 0)]
     public float? DelayCompensation { get; init; }
 
     /// <summary>Assign data to workers on demand, so that slow workers get less and workers can join or leave.</summary>
     [JobOption(
-        "--balance",
+        HelpGroup.ParameterServers, "--balance",
         "Assign data to workers on demand, so that slow workers get less and workers can join or leave; requires --consistency async")]
     public bool Balance { get; init; }
 
     /// <summary>Sum the gradients of K workers on the same host before pushing them.</summary>
-    [JobOption("--aggregate", "K", "Sum the gradients of K workers on the same host before pushing them [default: 1]")]
+    [JobOption(
+        HelpGroup.ParameterServers, "--aggregate", "K", "Sum the gradients of K workers on the same host before pushing them [default: 1]")]
     public int? Aggregate { get; init; }
 
-    /// <summary>
-    /// The options of <c>--strategy federated</c> that have no property, such as <c>clients</c> and <c>rounds</c>, by their names without
-    /// the leading dashes. The <c>skein</c> command checks them.
-    /// </summary>
-    public IReadOnlyDictionary<string, string>? Federated { get; init; }
+    /// <summary>Join the parameter-server job run by this coordinator.</summary>
+    [JobOption(
+        HelpGroup.ParameterServers, "--coordinator", "HOST:PORT",
+        "Join the parameter-server job run by this coordinator [default: SKEIN_COORDINATOR if set, otherwise start a new job]",
+        IsRecorded = false)]
+    public string? Coordinator { get; init; }
 }

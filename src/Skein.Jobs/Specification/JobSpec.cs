@@ -44,7 +44,11 @@ public sealed partial record JobSpec
 
     /// <summary>Checks the options against each other and the workload, without loading LibTorch or data.</summary>
     /// <exception cref="UsageException">A value is unknown or out of range, or two options conflict.</exception>
-    public void Validate() => JobResolver.Validate(this);
+    public void Validate()
+    {
+        if (StrategyTable.IsFederated(Strategy)) FederatedTraining.Validate(this);
+        else JobResolver.Validate(this);
+    }
 
     /// <summary>Returns the options that are set as a JSON object, which <see cref="Parse"/> and <c>--config</c> read.</summary>
     public string ToJson()
@@ -55,11 +59,11 @@ public sealed partial record JobSpec
             json.WriteStartObject();
             json.WriteString("format", FormatName);
             json.WriteNumber("version", Format.Version);
-            foreach (JobOption option in JobOption.All) option.Write(json, this);
-            if (Federated is { Count: > 0 })
+            foreach (JobOption option in JobOption.All.Except(JobOption.FederatedSection)) option.Write(json, this);
+            if (Federated is { } section)
             {
                 json.WriteStartObject(FederatedKey);
-                foreach ((string name, string value) in Federated) json.WriteString(JobOption.KeyOf(name), value);
+                foreach ((string name, string value) in section) json.WriteString(JobOption.KeyOf(name), value);
                 json.WriteEndObject();
             }
 
@@ -91,5 +95,28 @@ public sealed partial record JobSpec
         static string Absolute(string path) => path.Length > 0 && LocalPath.SchemeOf(path) is null ? Path.GetFullPath(path) : path;
     }
 
-    internal bool Has(string option) => JobOption.Get(option).ValueIn(this) is not null;
+    internal bool Has(string option) => Has(JobOption.Get(option));
+
+    internal bool Has(JobOption option) => option.ValueIn(this) is not null;
+
+    /// <summary>Returns a copy in which the options have their defaults.</summary>
+    internal JobSpec Without(IEnumerable<JobOption> options) =>
+        options.Aggregate(this, static (spec, option) => spec.With(option.Name, null));
+
+    /// <summary>Checks those of the options that are set against their declarations.</summary>
+    /// <exception cref="UsageException">A value is unknown or out of range, or an option lacks the one that it needs.</exception>
+    internal JobSpec Check(IEnumerable<JobOption> options)
+    {
+        foreach (JobOption option in options.Where(Has))
+        {
+            string? needs = option.Declared.Needs;
+            if (needs is not null && !Has(needs.Split(' ', ',')[0])) throw new UsageException($"{option.Name} needs {needs}");
+            option.Check(option.ValueIn(this)!);
+        }
+
+        return this;
+    }
+
+    /// <inheritdoc cref="Check(IEnumerable{JobOption})"/>
+    internal JobSpec Check(params string[] options) => Check(options.Select(JobOption.Get));
 }

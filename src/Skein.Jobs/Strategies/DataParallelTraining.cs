@@ -9,12 +9,7 @@ internal sealed class DataParallelTraining(TrainOptions asked, int backups) : Tr
     public const string Ddp = "ddp";
 
     public static StrategyKind Kind { get; } = new(
-        Ddp,
-        [
-            "--precision", "--transport", "--algorithm", "--bucket-mib", "--backup-workers",
-            .. CompressionSettings.Options, .. CheckpointSettings.Options, .. ElasticSettings.Options,
-        ],
-        static (spec, asked) => OptimizerChoice.MoveMomentum(asked, asked.WorldSize) with
+        Ddp, Strategies.Ddp, static (spec, asked) => OptimizerChoice.MoveMomentum(asked, asked.WorldSize) with
         {
             Strategy = new DataParallelTraining(asked, ReadBackups(spec, asked)),
         });

@@ -16,14 +16,8 @@ internal sealed class GossipTraining : TrainStrategy
     // The history thins itself out, so this bounds what measuring costs in a long run.
     private const int MeasureEvery = 10;
 
-    public static StrategyKind Kind { get; } = new(
-        Gossip,
-        [
-            "--gossip", "--topology", "--consensus-step", "--partition", "--restarts",
-            "--precision", "--transport", "--algorithm", .. CompressionSettings.Options,
-            .. CheckpointSettings.Options, .. ElasticSettings.Options,
-        ],
-        static (spec, asked) => asked with { Strategy = Read(spec, asked) });
+    public static StrategyKind Kind { get; } =
+        new(Gossip, Strategies.Gossip, static (spec, asked) => asked with { Strategy = Read(spec, asked) });
 
     private readonly GossipOptions options;
 
@@ -73,21 +67,14 @@ internal sealed class GossipTraining : TrainStrategy
         });
     }
 
-    /// <summary>Returns what is wrong with restarts that nobody can make; null: nothing.</summary>
-    public static string? RestartsNeedPush(JobSpec spec) => Usage.AtLeast("--restarts", spec.Restarts ?? 0, 0) is > 0 and var restarts
-        ? $"--restarts is {restarts}, which needs --strategy gossip --gossip push: only that mode lets workers rejoin"
-        : null;
-
     private static TrainStrategy Read(JobSpec spec, TrainOptions asked)
     {
-        bool pushes = spec.Gossip switch
+        bool pushes = spec.Gossip == Push;
+        if (pushes && spec.ConsensusStep is not null)
         {
-            null or Average => false,
-            Push when spec.ConsensusStep is not null =>
-                throw new UsageException("--consensus-step needs --compression, which --gossip push does not support"),
-            Push => true,
-            var other => throw new UsageException($"unknown gossip mode '{other}'; choose one of: {Average}, {Push}"),
-        };
+            throw new UsageException("--consensus-step needs --compression, which --gossip push does not support");
+        }
+
         var options = new GossipOptions
         {
             Topology = GossipTopology.Parse(spec.Topology ?? (pushes ? "exponential" : "ring")),
@@ -96,9 +83,9 @@ internal sealed class GossipTraining : TrainStrategy
             MeasureEvery = MeasureEvery,
         };
         DataPartition? partition = spec.Partition is { } text ? DataPartition.Parse(text) : null;
-        int restarts = (int)Usage.AtLeast("--restarts", spec.Restarts ?? 0, 0);
-        if (pushes) return new PushTraining(options, partition, restarts, asked);
-        return RestartsNeedPush(spec) is { } refusal ? throw new UsageException(refusal) : new GossipTraining(options, partition, asked);
+        if (pushes) return new PushTraining(options, partition, spec.Restarts ?? 0, asked);
+        return spec.Restarts is null or 0 ? new GossipTraining(options, partition, asked) : throw new UsageException(
+            $"--restarts is {spec.Restarts}, which needs --strategy gossip --gossip push: only that mode lets workers rejoin");
     }
 
     /// <summary>Adds the fields of gossip; the history is of pairs of a step and the distance after it.</summary>

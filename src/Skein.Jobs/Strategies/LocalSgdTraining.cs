@@ -8,14 +8,8 @@ internal sealed class LocalSgdTraining : TrainStrategy
 {
     private const string LocalSgd = "local-sgd";
 
-    public static StrategyKind Kind { get; } = new(
-        LocalSgd,
-        [
-            "--local-steps", "--outer", "--outer-learning-rate", "--outer-momentum", "--synchronous-steps", "--fragments",
-            "--precision", "--transport", "--algorithm", .. CompressionSettings.Options,
-            .. CheckpointSettings.Options, .. ElasticSettings.Options, .. FunctionSettings.Options,
-        ],
-        static (spec, asked) => asked with { Strategy = Read(spec, asked) });
+    public static StrategyKind Kind { get; } =
+        new(LocalSgd, Strategies.LocalSgd, static (spec, asked) => asked with { Strategy = Read(spec, asked) });
 
     private readonly LocalSgdOptions options;
 
@@ -58,15 +52,9 @@ internal sealed class LocalSgdTraining : TrainStrategy
     private static LocalSgdOptions ReadOuter(JobSpec spec)
     {
         int steps = spec.LocalSteps ?? new LocalSgdOptions().LocalSteps;
-        return spec.Outer switch
-        {
-            null or "average" when spec.OuterLearningRate is not null =>
-                throw new UsageException("--outer-learning-rate needs --outer diloco"),
-            null or "average" when spec.OuterMomentum is not null =>
-                throw new UsageException("--outer-momentum needs --outer diloco"),
-            null or "average" => new LocalSgdOptions { LocalSteps = steps },
-            "diloco" => LocalSgdOptions.DiLoCo(steps),
-            var other => throw new UsageException($"unknown outer optimizer '{other}'; choose one of: average, diloco"),
-        };
+        if (spec.Outer == "diloco") return LocalSgdOptions.DiLoCo(steps);
+        return ((string[])["--outer-learning-rate", "--outer-momentum"]).FirstOrDefault(spec.Has) is { } option
+            ? throw new UsageException($"{option} needs --outer diloco")
+            : new LocalSgdOptions { LocalSteps = steps };
     }
 }

@@ -19,8 +19,8 @@ internal sealed class MeshTraining : TrainStrategy
     // As many as keep a pipeline three quarters full or more.
     private const int MicroBatchesPerStage = 4;
 
-    // Options that apply only if the mesh has a certain axis.
-    private static readonly Dictionary<string, string> Needs = new()
+    /// <summary>The options that apply only if the mesh has a certain axis, with that axis.</summary>
+    public static IReadOnlyDictionary<string, string> Needs { get; } = new Dictionary<string, string>
     {
         ["--schedule"] = "a pipeline: --strategy pipeline, or a mesh with pp above 1",
         ["--micro-batches"] = "a pipeline (elsewhere --gradient-accumulation splits a step)",
@@ -31,17 +31,10 @@ internal sealed class MeshTraining : TrainStrategy
 
     public static IReadOnlyList<StrategyKind> Kinds { get; } =
     [
-        KindOf(Sharded, static (_, workers) => new MeshShape(data: workers), ["--zero", "--offload-optimizer"]),
-        KindOf(
-            Pipeline, static (_, workers) => new MeshShape(pipeline: workers),
-            ["--bucket-mib", "--schedule", "--micro-batches", "--split"]),
-        KindOf(Tensor, static (_, workers) => new MeshShape(tensor: workers), ["--bucket-mib", "--sequence-parallel"]),
-        KindOf(
-            Mesh, ReadShape,
-            [
-                "--mesh", "--zero", "--offload-optimizer", "--bucket-mib", "--schedule", "--micro-batches", "--split",
-                "--sequence-parallel", .. CompressionSettings.Options,
-            ]),
+        KindOf(Sharded, Strategies.Sharded, static (_, workers) => new MeshShape(data: workers)),
+        KindOf(Pipeline, Strategies.Pipeline, static (_, workers) => new MeshShape(pipeline: workers)),
+        KindOf(Tensor, Strategies.Tensor, static (_, workers) => new MeshShape(tensor: workers)),
+        KindOf(Mesh, Strategies.Mesh, ReadShape),
     ];
 
     private readonly MeshShape shape;
@@ -57,9 +50,7 @@ internal sealed class MeshTraining : TrainStrategy
         : base(name)
     {
         this.shape = shape;
-        zero = spec.Zero is { } stage
-            ? Enum.IsDefined((ZeroStage)stage) ? (ZeroStage)stage : throw new UsageException($"--zero is {stage}: it must be 1, 2 or 3")
-            : name == Sharded ? ZeroStage.Parameters : null;
+        zero = (ZeroStage?)spec.Zero ?? (name == Sharded ? ZeroStage.Parameters : null);
         bool pipelined = shape[MeshShape.Pipeline] > 1 || name == Pipeline;
         DividesLayers = shape[MeshShape.Tensor] > 1 || name == Tensor;
         CheckNeeded(spec, pipelined, ["--schedule", "--micro-batches", "--split"]);
@@ -131,16 +122,8 @@ internal sealed class MeshTraining : TrainStrategy
         }
     }
 
-    private static StrategyKind KindOf(string name, Func<JobSpec, int, MeshShape> shapeOf, string[] options) => new(
-        name,
-        [
-            "--precision", "--transport", "--algorithm", .. options, "--activation-checkpointing", .. CheckpointSettings.Options,
-            .. ElasticSettings.Options,
-        ],
-        (spec, asked) => Read(new MeshTraining(name, shapeOf(spec, asked.WorldSize), spec, asked), spec, asked))
-    {
-        Needs = Needs,
-    };
+    private static StrategyKind KindOf(string name, Strategies flag, Func<JobSpec, int, MeshShape> shapeOf) =>
+        new(name, flag, (spec, asked) => Read(new MeshTraining(name, shapeOf(spec, asked.WorldSize), spec, asked), spec, asked));
 
     private static TrainOptions Read(MeshTraining training, JobSpec spec, TrainOptions asked)
     {

@@ -16,12 +16,7 @@ internal sealed class ServerTraining : TrainStrategy
     private const string ParameterServer = "parameter-server";
 
     public static StrategyKind Kind { get; } = new(
-        ParameterServer,
-        [
-            "--coordinator", .. ShardServerOptions.Options, "--precision", "--transport", .. CheckpointSettings.Options,
-            "--redundancy",
-        ],
-        static (spec, asked) =>
+        ParameterServer, Strategies.ParameterServer, static (spec, asked) =>
         {
             ShardServerOptions server = ShardServerOptions.Of(spec);
             if (asked.Redundancy is { } redundancy)

@@ -8,11 +8,10 @@ namespace Skein.Jobs;
 /// </summary>
 internal sealed class PlannedPause(double fraction) : ITrainerCallback
 {
-    /// <exception cref="UsageException">The fraction is out of range, or the workers have no common step to pause at.</exception>
+    /// <exception cref="UsageException">The workers have no common step to pause at.</exception>
     public static TrainOptions Checked(TrainOptions options)
     {
-        if (options.Spec.PauseAt is not { } fraction) return options;
-        Usage.Within("--pause-at", fraction, 0, 1);
+        if (options.Spec.PauseAt is null) return options;
         return options.Strategy.CanValidate
             ? options
             : throw new UsageException("--pause-at needs workers that synchronize during training, and these do not: remove the option");

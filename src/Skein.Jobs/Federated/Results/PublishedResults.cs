@@ -50,7 +50,7 @@ internal sealed class PublishedResults(RunDirectory directory, RunEnvironment? c
         }
     }
 
-    /// <summary>Adds a round to <c>metrics.jsonl</c> and to TensorBoard.</summary>
+    /// <summary>Adds a round to <c>metrics.jsonl</c> and to TensorBoard, and reports it as progress.</summary>
     /// <inheritdoc cref="FederatedSummary.MetricsOf" path="/param"/>
     public void AddRound(
         FederatedRound round, EvaluationReport? evaluation, TimeSpan elapsed, ClientEvaluation? before, ClientEvaluation? after)
@@ -64,6 +64,7 @@ internal sealed class PublishedResults(RunDirectory directory, RunEnvironment? c
         if (round.Privacy is null) events.AddIfKnown(round.Round, "loss", round.Loss);
         events.AddIfKnown(round.Round, "epsilon", round.Privacy?.Epsilon);
         if (evaluation is not null) events.Add(evaluation, round.Round);
+        JobHost.Report(new JobProgress(round.Round, round.Privacy is null ? round.Loss ?? double.NaN : double.NaN));
         object metrics = FederatedSummary.MetricsOf(round, evaluation, elapsed, before, after);
         directory.AddMetrics(round.Privacy is { } privacy ? Withhold(privacy, metrics) : metrics);
     }

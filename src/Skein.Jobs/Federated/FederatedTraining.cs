@@ -1,0 +1,84 @@
+using Skein.Collectives.Files;
+using Skein.Data;
+using Skein.Data.Schemas;
+using Skein.Hosting.Observability;
+using Skein.Training.LibTorch;
+
+namespace Skein.Jobs;
+
+/// <summary><c>--strategy federated</c>: runs a job as a <see cref="SimulationJob"/>, in which an epoch is a round.</summary>
+internal static class FederatedTraining
+{
+    // It has no workers to configure.
+    public static StrategyKind Kind { get; } = new("federated", Strategies.Simulation, static (_, asked) => asked);
+
+    /// <summary>Checks a job as far as that is possible without its data.</summary>
+    /// <exception cref="UsageException">A value is invalid, or two options conflict.</exception>
+    public static void Validate(JobSpec spec)
+    {
+        SimulationJob job = Read(spec);
+        if (!LacksSchema(job)) job.Validate();
+    }
+
+    public static async Task<JobResult> RunAsync(JobSpec spec, JobRunner runner, CancellationToken cancellationToken)
+    {
+        SimulationJob job = Read(spec) with { Verbose = runner.Verbose, InstallLibTorch = LoadLibTorchAsync };
+        if (LacksSchema(job)) job = job with { Schema = DraftSchema(job) };
+        job.Validate();
+        StrategyTable.ReportUnused(spec, Kind);
+        using var interruption = new Interruption(cancellationToken: cancellationToken);
+        using TelemetryExport? export = TelemetrySettings.Of(spec).Start();
+        try
+        {
+            FederatedResult result = await job.RunAsync(interruption.Token);
+            TrainSummary? published = job.Privacy.Scope is null ? result.Summary : null;
+            return new JobResult(ExitCodes.Done, result.Summary.RunDirectory) { Summary = published, Federated = result };
+        }
+        catch (OperationCanceledException) when (interruption.Token.IsCancellationRequested)
+        {
+            return new JobResult(ExitCodes.Interrupted, spec.RunDirectory is { } run ? Path.GetFullPath(run) : null);
+        }
+
+        async Task LoadLibTorchAsync()
+        {
+            await runner.InstallLibTorch();
+            NativeLibTorch.Load();
+        }
+    }
+
+    private static SimulationJob Read(JobSpec spec)
+    {
+        StrategyTable.Check(spec, Kind);
+        Usage.Of(() => LocalPath.Checked(spec.RunDirectory ?? "", "--run-dir"));
+        if (spec is { Epochs: not null, Rounds: not null }) throw new UsageException("--epochs and --rounds mean the same: pass only one");
+        spec = spec with { Epochs = null, Rounds = spec.Rounds ?? spec.Epochs };
+        string? data = DataChoice.NamesData(spec) ? spec.Workload : null;
+        SimulationJob job = FederatedJob.Of<SimulationJob>(data is null ? spec : spec with { Workload = null }) with
+        {
+            Data = data,
+            TableOptions = DataChoice.ReadingOptions(spec),
+            Specification = (spec with { Workload = spec.Workload ?? WorkloadChoice.Default }).ToRepeatable(),
+        };
+        if (!LacksSchema(job) && SchemaFiles.DraftOptions.FirstOrDefault(spec.Has) is { } useless)
+        {
+            throw new UsageException($"{useless} applies only to your own data, and not together with --schema");
+        }
+
+        if (data is null && TableOptions.Flags.Append("--skip-bad-rows").FirstOrDefault(spec.Has) is { } flag)
+        {
+            throw new UsageException($"{flag} applies only to your own data: name a file, such as ./data.csv");
+        }
+
+        return LacksSchema(job) && job.Privacy.Scope is not null
+            ? throw new UsageException(
+                "epsilon would not cover a schema drafted from the private data: pass a public one as --schema (see skein data inspect)")
+            : job;
+    }
+
+    private static bool LacksSchema(SimulationJob job) => job is { Data: not null, Schema: null };
+
+    // The column that names the clients is no feature.
+    private static DataSchema DraftSchema(SimulationJob job) => SchemaFiles.Draft(
+        ClientSplit.ColumnOf(job.Partition) is { } column ? job.Spec with { Ignore = [.. job.Spec.Ignore ?? [], column] } : job.Spec,
+        OwnFiles.Find(job.Data!, null).Train);
+}
