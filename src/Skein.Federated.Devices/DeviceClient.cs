@@ -278,7 +278,12 @@ public sealed class DeviceClient : IDisposable
         NoisySteps? steps = task.Protection?.Steps;
         return new LocalRound(
             task.Round, Client!.Value, task.Seed, parameters,
-            new LocalTraining(task.Epochs, task.BatchSize, task.LearningRate) { Optimizer = optimizer },
+            new LocalTraining(task.Epochs, task.BatchSize, task.LearningRate)
+            {
+                Optimizer = optimizer,
+                WeightDecay = task.HasWeightDecay ? task.WeightDecay : null,
+                MaxGradientNorm = task.HasMaxGradientNorm ? task.MaxGradientNorm : null,
+            },
             task.Proximity == 0 && correction.Length == 0 ? null : new GradientTerm(task.Proximity, correction),
             steps is null ? null : new(PrivacyScope.Samples, steps.SamplingRate, steps.Multiplier, steps.Count, steps.Clip, 0, 0),
             steps?.ExpectedBatch > 0 ? steps.ExpectedBatch : task.BatchSize);

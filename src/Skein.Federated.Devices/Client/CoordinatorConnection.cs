@@ -82,6 +82,7 @@ internal sealed class CoordinatorConnection : IDisposable
         ModelSignature model, bool hasOwnData, CancellationToken cancellationToken, OptimizerSupport optimizers = default)
     {
         var request = new JoinRequest { Model = model.Digest, HasOwnData = hasOwnData, Optimizers = (Optimizers)optimizers };
+        request.Regularizes = optimizers != OptimizerSupport.SgdOnly;
         if (options.Name is { } name) request.Name = name;
         try
         {

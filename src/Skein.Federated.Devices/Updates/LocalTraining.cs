@@ -16,6 +16,29 @@ public sealed record LocalTraining(int Epochs, int BatchSize, double LearningRat
     public int MaxSteps { get; init; } = int.MaxValue;
 
     /// <summary>
+    /// The weight decay of <see cref="Optimizer"/>, 0 or more: decoupled for <c>adamw</c>, and an L2 penalty for the others, as in PyTorch.
+    /// Default null: 0.01 for <c>adamw</c>, otherwise 0.
+    /// </summary>
+    /// <exception cref="ArgumentException">It is negative or not finite.</exception>
+    public double? WeightDecay
+    {
+        get;
+        init => field = value is null or (>= 0 and < double.PositiveInfinity)
+            ? value
+            : throw new ArgumentException($"the weight decay is {value}: it must be at least 0", nameof(value));
+    }
+
+    /// <summary>The norm to which each step's gradient is clipped, after the strategy's correction: above 0. Default null: none.</summary>
+    /// <exception cref="ArgumentException">It is not above 0.</exception>
+    public double? MaxGradientNorm
+    {
+        get;
+        init => field = value is null or > 0
+            ? value
+            : throw new ArgumentException($"the maximum gradient norm is {value}: it must be above 0", nameof(value));
+    }
+
+    /// <summary>
     /// The clients' optimizer, one of <see cref="Optimizers"/>. Each round starts with a fresh optimizer state. For any other optimizer,
     /// set <c>CreateOptimizer</c> on the simulation or the client. Default: <c>sgd</c>.
     /// </summary>

@@ -25,6 +25,8 @@ internal sealed class DeviceSessions(
 
     private string Optimizer => strategy.Configure(options.Local).Optimizer;
 
+    private bool Regularizes => strategy.Configure(options.Local) is not { WeightDecay: null, MaxGradientNorm: null };
+
     /// <summary>Returns the client that made a call for the training.</summary>
     /// <exception cref="RpcException">The device is unknown, revoked, superseded, or too old for this training run.</exception>
     public async Task<int> IdentifyAsync(ServerCallContext context)
@@ -59,6 +61,8 @@ internal sealed class DeviceSessions(
             Optimizers.SgdOnly when Optimizer != LocalTraining.Sgd => $"trains only with plain SGD, but this run uses {Optimizer}",
             Optimizers.Custom when strategy.NeedsSgd is { } reason =>
                 $"has an optimizer of its own, but {strategy.GetType().Name} needs plain SGD, because {reason}",
+            Optimizers.Custom when options.Local.WeightDecay is not null => "has an optimizer of its own, but this run sets a weight decay",
+            _ when Regularizes && !request.Regularizes => "cannot apply this run's weight decay or gradient clipping: upgrade Skein",
             _ => null,
         };
         if (problem is not null) throw await RefusalAsync(client, problem).ConfigureAwait(false);
@@ -131,6 +135,7 @@ internal sealed class DeviceSessions(
         string? need = model.Plan is not null ? "apply the agreed preprocessing"
             : model.Value.Signature.HasFrozenParameters ? "compare the model's frozen parameters"
             : Optimizer != LocalTraining.Sgd ? $"train with {Optimizer}"
+            : Regularizes ? "apply weight decay or gradient clipping"
             : options is { SecureAggregation: true, MaxClientWeight: not null } ? "cap its weight in a secure sum"
             : null;
         if (need is not null)

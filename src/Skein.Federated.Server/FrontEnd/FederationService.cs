@@ -217,6 +217,8 @@ internal sealed class FederationService(
         };
         if (options is { SecureAggregation: true, MaxClientWeight: { } cap }) task.MaxWeight = cap;
         if (round.Local.Optimizer != LocalTraining.Sgd) task.Optimizer = round.Local.Optimizer;
+        if (round.Local.WeightDecay is { } decay) task.WeightDecay = decay;
+        if (round.Local.MaxGradientNorm is { } norm) task.MaxGradientNorm = norm;
         if (options.Compression is { } compression) task.Compression = compression.ToString();
         if (options.ModelCompression is { } modelCompression) task.ModelCompression = modelCompression.ToString();
         if (round.Corrections is [_, ..] corrections && corrections[place] is { } correction) task.Correction = correction;

@@ -47,6 +47,8 @@ internal sealed record TrainingOrigin(string Text)
         var clients = privacy as ClientPrivacy;
         // Later settings extend a line only when they are used, so that the texts of older runs still match.
         string optimizer = options.Local.Optimizer == LocalTraining.Sgd ? "" : $" for {options.Local.Optimizer}";
+        if (options.Local.WeightDecay is { } decay) optimizer += Invariant($" with weight decay {decay}");
+        if (options.Local.MaxGradientNorm is { } norm) optimizer += Invariant($" with gradients clipped to {norm}");
         string statistics = privacy?.StatisticsNoiseMultiplier is { } multiplier ? Invariant($", and statistics noise {multiplier}") : "";
         double? population = privacy is SamplePrivacy ? options.SamplesPerClient
             : clients is null ? null

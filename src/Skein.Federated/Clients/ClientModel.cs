@@ -86,6 +86,7 @@ internal sealed partial class ClientModel : IDisposable
         using optim.Optimizer optimizer = NewOptimizer(plan);
         step ??= new(model, optimizer, batch => loss(model.call(batch.Features), batch.Labels));
         step.Optimizer = optimizer;
+        step.MaxGradientNorm = plan.MaxGradientNorm;
         GradientTerm? term = strategy.TermOf(client);
         // Flattening the gradients takes a tenth of a step's time.
         step.AdjustGradients = term is null && !strategy.AdjustsGradients ? null : () =>
@@ -169,7 +170,7 @@ internal sealed partial class ClientModel : IDisposable
     public void Dispose() => model.Dispose();
 
     private optim.Optimizer NewOptimizer(LocalTraining plan) =>
-        (CreateOptimizer ?? LocalOptimizers.Find(plan.Optimizer)!)(parameters, plan.LearningRate);
+        CreateOptimizer?.Invoke(parameters, plan.LearningRate) ?? LocalOptimizers.Create(plan, parameters);
 
     private float[] ChangeSince(ReadOnlySpan<float> begin)
     {

@@ -12,13 +12,13 @@ public delegate optim.Optimizer LocalOptimizer(IReadOnlyList<Parameter> paramete
 /// <summary>The optimizers that a coordinator can request by name.</summary>
 internal static class LocalOptimizers
 {
-    /// <summary>Returns the factory for one of <see cref="LocalTraining.Optimizers"/>; null for any other name.</summary>
-    public static LocalOptimizer? Find(string name) => name switch
+    public static optim.Optimizer Create(LocalTraining plan, Parameter[] parameters) => (plan.Optimizer, plan.WeightDecay ?? 0) switch
     {
-        LocalTraining.Sgd => static (parameters, rate) => new PlainSgd([.. parameters], rate),
-        "momentum" => static (parameters, rate) => optim.SGD(parameters, rate, momentum: 0.9),
-        "adam" => static (parameters, rate) => new DistributedAdam(parameters, rate, weightDecay: 0),
-        "adamw" => static (parameters, rate) => new DistributedAdam(parameters, rate, weightDecay: 0.01),
-        _ => null,
+        (LocalTraining.Sgd, 0) => new PlainSgd(parameters, plan.LearningRate),
+        (LocalTraining.Sgd, var decay) => optim.SGD(parameters, plan.LearningRate, weight_decay: decay),
+        ("momentum", var decay) => optim.SGD(parameters, plan.LearningRate, momentum: 0.9, weight_decay: decay),
+        ("adam", 0) => new DistributedAdam(parameters, plan.LearningRate),
+        ("adam", var decay) => optim.Adam(parameters, plan.LearningRate, weight_decay: decay),
+        _ => new DistributedAdam(parameters, plan.LearningRate, weightDecay: plan.WeightDecay ?? 0.01),
     };
 }

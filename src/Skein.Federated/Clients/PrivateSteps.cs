@@ -58,6 +58,7 @@ internal sealed partial class ClientModel
             TensorPrimitives.Multiply(sum, (float)(1 / batchSize), gradient);
             AdjustGradients(client, global, term, strategy);
             using DisposeScope scope = NewDisposeScope();
+            if (plan.MaxGradientNorm is { } norm) nn.utils.clip_grad_norm_(parameters, norm);
             optimizer.step();
         }
 

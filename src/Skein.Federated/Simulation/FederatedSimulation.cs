@@ -332,6 +332,11 @@ public sealed partial class FederatedSimulation : IDisposable
             throw new NotSupportedException($"{Strategy.GetType().Name} works only with plain SGD on the clients, because {assumption}");
         }
 
+        if (CreateOptimizer is not null && Local.WeightDecay is not null)
+        {
+            throw new NotSupportedException($"{nameof(CreateOptimizer)} replaces the optimizer, so set the weight decay there");
+        }
+
         if ((Privacy is ClientPrivacy || SecureAggregation) && Strategy.NeedsSingleUpdates is { } reason)
         {
             throw new NotSupportedException(

@@ -61,6 +61,7 @@ public sealed record CoordinatorJob : FederatedJob
         options = options with { Folder = claim.FullPath, Logger = LauncherEnvironment.CreateLogger() };
         await using FederatedServer server = await run.StartAsync(options, cancellationToken);
         using RunDirectory directory = claim.Begin();
+        ReportUnused(task, options.Local);
         if (server.SiloEndpoint is { } silo) Messages.Inform($"other servers of this run connect to {silo}");
         Messages.Inform(
             $"coordinator at https://{server.Endpoint}, certificate {server.Fingerprint} (SHA-256); devices need server.crt and "

@@ -132,10 +132,33 @@ public abstract record FederatedJob
         bool needsSgd = Usage.Of(() => AlgorithmChoice.Create(Strategy, clients: 1)).NeedsSgd is not null;
         string optimizer = Optimizer ?? (needsSgd ? LocalTraining.Sgd : task.DefaultOptimizer);
         LocalTraining usual = task.LocalDefaults(optimizer);
-        return new LocalTraining(LocalEpochs ?? usual.Epochs, BatchSize ?? usual.BatchSize, LearningRate ?? usual.LearningRate)
+        Hyperparameters settings = ScheduleSettings.Read(
+            Spec, task.Custom?.DefaultsOf(task.Model) ?? new(usual.Epochs, usual.BatchSize, optimizer, usual.LearningRate));
+        return Usage.Of(() => new LocalTraining(
+            LocalEpochs ?? usual.Epochs, BatchSize ?? usual.BatchSize, LearningRate ?? usual.LearningRate)
         {
             Optimizer = optimizer,
-        };
+            WeightDecay = settings.WeightDecay,
+            MaxGradientNorm = settings.MaxGradientNorm,
+        });
+    }
+
+    /// <summary>Names the members of the user's workload that federated training does not use.</summary>
+    private protected void ReportUnused(FederatedTask task, LocalTraining local)
+    {
+        if (task.Custom is not { } workload) return;
+        Hyperparameters defaults = workload.DefaultsOf(task.Model);
+        (bool IsSet, string Name)[] members =
+        [
+            (Optimizer is null && defaults.Optimizer != local.Optimizer, $"optimizer {defaults.Optimizer} (clients use {local.Optimizer})"),
+            (defaults.WarmupSteps > 0, "warm-up"),
+            (workload.LearningRateSchedule is not null, nameof(workload.LearningRateSchedule)),
+            (workload.InspectData is not null, nameof(workload.InspectData)),
+            (workload.PrepareAsync is not null, $"validation split or fitted model from {nameof(workload.PrepareAsync)}"),
+            (workload.TokensPerSample is not null, nameof(workload.TokensPerSample)),
+        ];
+        string unused = string.Join(", ", members.Where(static member => member.IsSet).Select(static member => member.Name));
+        if (unused.Length > 0) Messages.Report($"federated training does not use these settings of {workload.Name}: {unused}");
     }
 
     /// <summary>Creates the algorithm for so many clients, and checks it against the optimizer and the privacy.</summary>

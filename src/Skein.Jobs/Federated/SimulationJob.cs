@@ -106,6 +106,7 @@ public sealed record SimulationJob : FederatedJob
         };
         await CheckAsync(simulation, data, cancellationToken);
         using RunDirectory directory = claim.Begin();
+        ReportUnused(task, local);
         return await new SimulationRun(this, task, data, simulation, directory).RunAsync(cancellationToken);
     }
 

@@ -21,6 +21,10 @@ internal sealed record SimulateConfiguration(
 
     public required string Optimizer { get; init; }
 
+    public double? WeightDecay { get; init; }
+
+    public double? MaxGradientNorm { get; init; }
+
     public LoraOptions? Lora { get; init; }
 
     public static SimulateConfiguration Of(SimulationJob job, FederatedTask task, LocalTraining local, SimulationData data) => new(
@@ -31,6 +35,8 @@ internal sealed record SimulateConfiguration(
         Protection = job.Privacy,
         MaxClientWeight = job.MaxClientWeight,
         Optimizer = local.Optimizer,
+        WeightDecay = local.WeightDecay,
+        MaxGradientNorm = local.MaxGradientNorm,
         Lora = task.Lora,
         ClientLabels = data.Clients.Count <= MostClientsShown && job.Privacy.Scope is null
             ? ClientSplit.CountLabels(data.Samples, data.Clients)

@@ -33,6 +33,9 @@ internal abstract class FederatedTask
     /// <summary>Maps outputs and labels to the mean loss over the batch.</summary>
     public abstract Func<Tensor, Tensor, Tensor> Loss { get; }
 
+    /// <summary>The user's own workload; null for a built-in one or a schema, whose settings for federated training are Skein's.</summary>
+    public virtual Workload? Custom => null;
+
     protected abstract PublishedTask Published { get; }
 
     /// <summary>Recreates the task that a coordinator has published; null if the text is another program's.</summary>
@@ -104,7 +107,13 @@ internal sealed class WorkloadTask(Workload? workload, string? model) : Federate
 
     public override string Model { get; } = WorkloadChoice.ModelOf(workload, model);
 
-    public override Func<Tensor, Tensor, Tensor> Loss => Workload.Loss;
+    public override Workload? Custom => Workload.All.Contains(Workload) ? null : Workload;
+
+    public override Func<Tensor, Tensor, Tensor> Loss => Custom?.Objective switch
+    {
+        { Sum: { } sum } => (output, labels) => sum(output, labels) is var loss && loss.Weight > 0 ? loss.Sum / loss.Weight : loss.Sum,
+        var objective => objective?.Mean ?? Workload.Loss,
+    };
 
     protected override PublishedTask Published => new(Name, Model);
 
