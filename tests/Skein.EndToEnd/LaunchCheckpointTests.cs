@@ -28,7 +28,17 @@ public sealed class LaunchCheckpointTests : IDisposable
         Assert.Equal((0, 0), (resumed.ExitCode, whole.ExitCode));
         Assert.Equal(
             kind == "elastic" ? 1 : 2, resumed.Errors.Count(static line => line.Contains("resumed from", StringComparison.Ordinal)));
+        Assert.DoesNotContain(resumed.Errors, static line => line.Contains("no effect", StringComparison.Ordinal));
         Assert.Equal(Result(whole.Output), Result(resumed.Output));
+    }
+
+    [Fact]
+    public async Task A_program_that_never_saves_gets_a_warning()
+    {
+        var (code, _, errors) =
+            await SkeinProcess.RunAsync("launch", "-n", "1", "--run-dir", directory, "--checkpoint-every", "5", "--", "true");
+        Assert.Equal(0, code);
+        Assert.Contains("--checkpoint-every had no effect", Assert.Single(errors), StringComparison.Ordinal);
     }
 
     [Theory]

@@ -1,5 +1,6 @@
 using System.CommandLine;
 using System.Globalization;
+using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Training.Checkpointing;
 
@@ -72,6 +73,18 @@ internal static class LaunchCheckpointSyntax
         throw new UsageException(
             $"{options.Storage.Name} has the checkpoints of an earlier run, up to step {last}: continue it with {Resume.Name}, or choose "
             + "another directory");
+    }
+
+    /// <summary>Warns if a finished launch with <c>--checkpoint-every</c> has left its local checkpoint directory empty.</summary>
+    public static void WarnIfUnused(IReadOnlyDictionary<string, string> variables)
+    {
+        if (variables.GetValueOrDefault("SKEIN_CHECKPOINT_EVERY") is null or "") return;
+        string directory = variables["SKEIN_CHECKPOINT_DIR"];
+        if (LocalPath.SchemeOf(directory) is not null) return;
+        if (Path.Exists(directory) && System.IO.Directory.EnumerateFileSystemEntries(directory).Any()) return;
+        CommandLine.Report(
+            $"{Every.Name} had no effect, and {directory} holds no checkpoint: it applies only to a Trainer without its own "
+            + $"{nameof(CheckpointOptions)}");
     }
 
     private static string Positive(ParseResult parsed, Option<int?> option) =>

@@ -97,6 +97,7 @@ internal static class LaunchCommand
         using var rollback = options.RunDirectory is not null && options.Arguments.Contains("train") ? new StartRollback(options) : null;
         var outcome = await (rollback?.LaunchAsync(options, cancellationToken) ?? Launcher.RunAsync(options, cancellationToken));
         rollback?.RestoreIfRefused(outcome);
+        if (outcome.ExitCode == 0 && options.NodeRank == 0) LaunchCheckpointSyntax.WarnIfUnused(options.Environment);
         if (outcome.IsInterrupted || outcome.ExitCode == CommandLine.Saved || outcome.Failure is not { } failure) return outcome.ExitCode;
         IReadOnlyList<string> lines = outcome.FailedRank is { } rank ? outcome.LastLines[rank] : [];
         CommandLine.Report(lines.Count == 0 ? failure : $"{failure}; its last lines of output:");

@@ -121,7 +121,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         state.NextFitStart = source.NextFitStart;
         // Saved before the strategy completes the fit, because a resumed fit completes it again.
         state.Checkpoints.SaveFinal(fit);
-        state.Strategy.Complete();
+        state.Strategy.CompleteFit();
         fit.CommonModel?.Restore();
         FitEnd end = fit.End ?? (fit.Steps == trainer.MaxSteps && fit.CompletedEpochs < epochs ? FitEnd.MaxSteps : FitEnd.Epochs);
         return fit.Report(fit.Steps, fit.CompletedEpochs, end);

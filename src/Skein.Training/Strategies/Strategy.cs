@@ -157,6 +157,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     public Tensor PartOf(Tensor batch, int dimension = 0)
     {
         ArgumentNullException.ThrowIfNull(batch);
+        LoopCheck.OnBatch();
         (int start, int count) = DistributedSampler.Split((int)batch.shape[dimension], WorldSize, Rank);
         return batch.narrow(dimension, start, count);
     }
@@ -169,6 +170,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     public IReadOnlyList<T> PartOf<T>(IReadOnlyList<T> batch)
     {
         ArgumentNullException.ThrowIfNull(batch);
+        LoopCheck.OnBatch();
         (int start, int count) = DistributedSampler.Split(batch.Count, WorldSize, Rank);
         return [.. batch.Skip(start).Take(count)];
     }
@@ -212,6 +214,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
                 + $"strategy.{nameof(OptimizedParameters)}(model)");
         }
 
+        LoopCheck.OnStep(isCustom: true);
         if (weight > 0) probe?.CheckAnyCalled();
         DenseGradients.Make(Trained);
         long began = Stopwatch.GetTimestamp();
@@ -228,7 +231,19 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     /// Finishes training: gives the model its final parameters and buffers, identical on every rank. Call it after the last step of a
     /// custom training loop.
     /// </summary>
+    /// <exception cref="InvalidOperationException">
+    /// The ranks' parameters differ, as they do after a loop that calls <c>optimizer.step()</c> itself.
+    /// </exception>
     public void Complete()
+    {
+        CompleteFit();
+        LoopCheck.OnComplete();
+    }
+
+    internal CustomLoopCheck LoopCheck => field ??= new(this);
+
+    /// <summary>Completes the training of a <see cref="Trainer"/>, which needs no check of its loop.</summary>
+    internal void CompleteFit()
     {
         Finish();
         SynchronizeBuffers();
@@ -238,6 +253,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     internal StepOutcome Run(TrainingStep step)
     {
         step.Owner = this;
+        LoopCheck.OnStep(isCustom: false);
         if (Trained.Count > 0) DeviceGenerator.Reseed(Trained[0]);
         // The passes of a custom training loop have already run.
         step.Probe = step.Batch is null ? null : probe;
@@ -287,6 +303,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     /// <summary>Leaves the job cleanly and frees the strategy's memory. A process group supplied by the caller stays open.</summary>
     public async ValueTask DisposeAsync()
     {
+        LoopCheck.WarnIfNeverStepped();
         await OnLeaveAsync().ConfigureAwait(false);
         Dispose(true);
         if (joined is not null) await joined.DisposeAsync().ConfigureAwait(false);
@@ -296,6 +313,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     /// <inheritdoc cref="DisposeAsync"/>
     public void Dispose()
     {
+        LoopCheck.WarnIfNeverStepped();
         OnLeaveAsync().AsTask().Block();
         Dispose(true);
         joined?.DisposeAsync().AsTask().Block();

@@ -1,4 +1,5 @@
 using Skein.ParameterServer;
+using Skein.TestKit;
 using Skein.Training.Data;
 using TorchSharp;
 using TorchSharp.Modules;
@@ -61,6 +62,45 @@ public sealed class OwnLoopTests
             return Whole(strategy, model);
         });
         Assert.Equal(expected, actual);
+    }
+
+    [Theory]
+    [InlineData("ddp", false, true)]
+    [InlineData("ddp", true, true)]
+    [InlineData("ddp", false, false)]
+    [InlineData("overlap", false, true)]
+    [InlineData("zero1", false, true)]
+    [InlineData("zero2", false, true)]
+    [InlineData("zero3", false, true)]
+    [InlineData("local", false, true)]
+    [InlineData("gossip", false, true)]
+    public async Task A_loop_that_keeps_the_step_of_its_optimizer_is_told_to_call_Step(string kind, bool callsStep, bool completes)
+    {
+        string[] messages = await RankThreads.Run(2, group =>
+        {
+            var logger = new RecordingLogger();
+            Strategy strategy = Strategies.Create(kind, group);
+            strategy.LoopCheck.Logger = logger;
+            Exception? error = Record.Exception(() => Loop(strategy, null, callsStep, stepsItself: true, completes));
+            return string.Concat([error?.Message, .. logger.Warnings]);
+        });
+        Assert.Contains("strategy.Step", messages[0], StringComparison.Ordinal);
+    }
+
+    [Theory]
+    [InlineData("ddp")]
+    [InlineData("zero3")]
+    [InlineData("gossip")]
+    public async Task A_correct_loop_gets_no_warning(string kind)
+    {
+        var logger = new RecordingLogger();
+        await RankThreads.Run(2, group =>
+        {
+            Strategy strategy = Strategies.Create(kind, group);
+            strategy.LoopCheck.Logger = logger;
+            return Loop(strategy, MaxNorm);
+        });
+        Assert.Empty(logger.Warnings);
     }
 
     [Theory]
@@ -262,7 +302,7 @@ public sealed class OwnLoopTests
         }
     }
 
-    private static float[] Loop(Strategy strategy, double? maxNorm)
+    private static float[] Loop(Strategy strategy, double? maxNorm, bool callsStep = true, bool stepsItself = false, bool completes = true)
     {
         using (strategy)
         {
@@ -280,12 +320,14 @@ public sealed class OwnLoopTests
                     Tensor mine = tensor(sampler.LocalIndices(batch).ToArray());
                     optimizer.zero_grad();
                     nn.functional.cross_entropy(model.call(data.Features[mine]), data.Labels[mine], reduction: nn.Reduction.Sum).backward();
-                    strategy.Step(optimizer, weight: mine.numel(), maxNorm);
+                    if (stepsItself) optimizer.step();
+                    if (callsStep) strategy.Step(optimizer, weight: mine.numel(), maxNorm);
                 }
             }
 
-            strategy.Complete();
-            return Whole(strategy, model);
+            if (completes) strategy.Complete();
+            if (!completes) strategy.Dispose();
+            return completes ? Whole(strategy, model) : [];
         }
     }
 

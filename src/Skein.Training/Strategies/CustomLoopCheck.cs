@@ -1,0 +1,76 @@
+using Microsoft.Extensions.Logging;
+using Skein.Collectives.Rendezvous;
+using TorchSharp.Modules;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Finds the mistakes of a custom training loop that would otherwise end with exit code 0: keeping <c>optimizer.step()</c>, which is
+/// enough under PyTorch's DDP, and relying on the launcher's checkpoint options.
+/// </summary>
+internal sealed class CustomLoopCheck(Strategy strategy)
+{
+    private const string Remedy = "replace optimizer.step() with strategy.Step(optimizer), which synchronizes the gradients";
+
+    private bool hasStepped, isChecked;
+    private int batches;
+
+    /// <summary>Receives the warnings. Null: standard error.</summary>
+    public ILogger? Logger { get; set; }
+
+    public void OnBatch() => batches++;
+
+    public void OnStep(bool isCustom)
+    {
+        if (isCustom && !hasStepped && Environment.GetEnvironmentVariable("SKEIN_CHECKPOINT_DIR") is { Length: > 0 } directory)
+        {
+            Warn("the launcher's checkpoint options apply only to a Trainer: this custom training loop is neither saved nor resumed "
+                + $"unless it does so itself, in {directory} (SKEIN_CHECKPOINT_DIR)");
+        }
+
+        hasStepped = true;
+    }
+
+    /// <summary>Compares the ranks' final parameters. All ranks must call it.</summary>
+    /// <exception cref="InvalidOperationException">They differ.</exception>
+    public void OnComplete()
+    {
+        // Other strategies build one model from the ranks' parts or copies, so a comparison would show nothing.
+        bool areReplicas = strategy is GroupStrategy { DividesParameters: false } && (strategy.StepsInLockstep || !hasStepped);
+        if (strategy.WorldSize == 1 || !areReplicas)
+        {
+            WarnIfNeverStepped();
+            return;
+        }
+
+        isChecked = true;
+        ulong hash = strategy.Trained.Aggregate(0UL, static (seed, parameter) => Replicas.Hash(parameter, seed));
+        double[][] hashes = strategy.Gather([hash >> 32, hash & uint.MaxValue]);
+        if (hashes.All(other => other.SequenceEqual(hashes[0]))) return;
+        throw new InvalidOperationException(hasStepped
+            ? "the ranks ended with different parameters: if the loop calls optimizer.step() besides strategy.Step, remove that call"
+            : $"the ranks ended with different parameters, because the loop never called Step: {Remedy}");
+    }
+
+    /// <summary>Warns about a loop that seems to have trained without the strategy. It needs no other rank.</summary>
+    public void WarnIfNeverStepped()
+    {
+        if (hasStepped || isChecked || (strategy.WorldSize == 1 && !strategy.DividesParameters)) return;
+        isChecked = true;
+        if ((batches > 1 && strategy.AttachedOptimizer is not null) || strategy.Trained.Any(HasGradient))
+        {
+            Warn($"the training loop never called Step, so the ranks have not trained one model together: {Remedy}");
+        }
+    }
+
+    private static bool HasGradient(Parameter parameter)
+    {
+        using var scope = TorchSharp.torch.NewDisposeScope();
+        return !parameter.IsInvalid && parameter.grad is { is_sparse: false } gradient && gradient.any().item<bool>();
+    }
+
+    private void Warn(string message)
+    {
+        if (strategy.IsMain) (Logger ?? LauncherEnvironment.CreateLogger()).LogWarning("{Message}", message);
+    }
+}
