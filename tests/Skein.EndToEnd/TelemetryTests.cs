@@ -147,6 +147,22 @@ public sealed class TelemetryTests : IDisposable
     }
 
     [Fact]
+    public async Task On_a_terminal_the_summary_holds_no_remains_of_the_live_view()
+    {
+        Assert.SkipUnless(Python.OnPath("tmux").Any(), "tmux is not installed (Debian: apt-get install tmux)");
+        string run = Path.Combine(directory, "r"), socket = Path.Combine(directory, "socket");
+        // The straggler keeps the job running until the view has been drawn.
+        string command = $"dotnet '{SkeinProcess.Program}' train digits --workers 2 --max-steps 150 --straggler 1:10 --run-dir {run}; "
+            + "tmux wait-for -S done; exec cat";
+        await using SkeinProcess terminal = SkeinProcess.StartProgram(
+            "tmux", [("LANG", "C.UTF-8"), ("CI", null)], "-S", socket, "-f", "/dev/null", "new", "-d", "-x", "160", "-y", "50", command,
+            ";", "wait-for", "done", ";", "capture-pane", "-p", ";", "kill-server");
+        await terminal.ExitAsync();
+        Assert.Contains($"results in {run}", terminal.Output);
+        Assert.DoesNotContain(terminal.Output, static line => line.Contains("to go", StringComparison.Ordinal));
+    }
+
+    [Fact]
     public async Task A_loss_that_overflows_is_traced_to_a_layer_and_its_samples()
     {
         var (code, _, errors) = await SkeinProcess.RunAsync(

@@ -1,5 +1,6 @@
 using Skein.Hosting.Observability;
 using Spectre.Console;
+using Spectre.Console.Rendering;
 
 namespace Skein.Cli.Observability;
 
@@ -29,7 +30,7 @@ internal sealed class LiveView : IJobView
     }
 
     /// <summary>Writes a line above the view.</summary>
-    public void Write(string line) => console.WriteLine(line);
+    public void Write(string line) => console.Write(new Line(line));
 
     public async ValueTask DisposeAsync()
     {
@@ -50,7 +51,7 @@ internal sealed class LiveView : IJobView
             }
             catch (Exception error) when (error is IOException or InvalidDataException or UnauthorizedAccessException)
             {
-                // The ranks have not begun, or begin anew.
+                // The ranks have not begun, or are restarting.
             }
 
             await Task.Delay(Interval, end.Token).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
@@ -58,4 +59,16 @@ internal sealed class LiveView : IJobView
     });
 
     private void ShowCursor(object? sender, EventArgs arguments) => console.Cursor.Show();
+
+    /// <summary>
+    /// Spectre only moves the cursor up over the view before it writes, so the line must erase the view. The terminal wraps a long line
+    /// itself, which keeps a path in one piece when it is copied.
+    /// </summary>
+    private sealed class Line(string text) : Renderable
+    {
+        private const string EraseBelow = "\e[0J";
+
+        protected override IEnumerable<Segment> Render(RenderOptions options, int maxWidth) =>
+            [Segment.Control(EraseBelow), new Segment(text), Segment.LineBreak];
+    }
 }
