@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using Microsoft.Playwright;
 using Skein.TestKit;
 
@@ -14,16 +13,12 @@ public sealed class OtherRuntimeTests(ExportedModels models) : IClassFixture<Exp
     [Fact]
     public async Task Python_accepts_and_reproduces_every_model()
     {
-        string? python = null;
-        foreach (string candidate in OnPath("python3"))
-        {
-            if (python is null && (await RunAsync(candidate, "-c", "import onnx, onnxruntime")).ExitCode == 0) python = candidate;
-        }
-
+        string? python = await Python.FindAsync("onnx", "onnxruntime");
         Assert.SkipWhen(python is null, "no python3 on PATH has onnx and onnxruntime (.ci/install puts one in artifacts/tools/bin)");
         await models.WriteAsync();
 
-        (int exitCode, string output, string errors) = await RunAsync(python, Path.Combine(Scripts, "check.py"), models.Folder);
+        (int exitCode, string output, string errors) =
+            await Python.RunAsync(python, Path.Combine(Scripts, "check.py"), models.Folder);
 
         Assert.True(exitCode == 0, errors);
         models.AssertReproduced(output);
@@ -32,7 +27,7 @@ public sealed class OtherRuntimeTests(ExportedModels models) : IClassFixture<Exp
     [Fact]
     public async Task Chromium_reproduces_every_model()
     {
-        string? chromium = OnPath("chromium", "chromium-browser", "google-chrome").FirstOrDefault();
+        string? chromium = Python.OnPath("chromium", "chromium-browser", "google-chrome").FirstOrDefault();
         string runtime = Repository.PathOf(".ci/node_modules/onnxruntime-web/dist");
         Assert.SkipWhen(chromium is null || !Directory.Exists(runtime), "Chromium or onnxruntime-web is not installed (.ci/install)");
         await models.WriteAsync();
@@ -53,25 +48,5 @@ public sealed class OtherRuntimeTests(ExportedModels models) : IClassFixture<Exp
 
         models.AssertReproduced(await page.EvaluateAsync<string>("async () => (await import('./check.mjs')).check()")
             .WaitAsync(Patience, TestContext.Current.CancellationToken));
-    }
-
-    private static IEnumerable<string> OnPath(params string[] names) => (Environment.GetEnvironmentVariable("PATH") ?? "")
-        .Split(Path.PathSeparator).SelectMany(folder => names.Select(name => Path.Combine(folder, name))).Where(File.Exists);
-
-    private static async Task<(int ExitCode, string Output, string Errors)> RunAsync(string program, params string[] arguments)
-    {
-        var start = new ProcessStartInfo(program, arguments) { RedirectStandardOutput = true, RedirectStandardError = true };
-        start.Environment["ORT_DISABLE_TELEMETRY"] = "1";
-        using Process process = Process.Start(start)!;
-        try
-        {
-            (Task<string> output, Task<string> errors) = (process.StandardOutput.ReadToEndAsync(), process.StandardError.ReadToEndAsync());
-            await process.WaitForExitAsync().WaitAsync(Patience);
-            return (process.ExitCode, await output, await errors);
-        }
-        finally
-        {
-            process.Kill();
-        }
     }
 }

@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.TestKit;
@@ -126,10 +125,12 @@ public sealed class WriteBackTests : IDisposable
         Assert.Empty(Directory.GetFileSystemEntries(fixtures.Scratch));
     }
 
-    /// <summary>Run it with <c>--explicit on</c>, and a <c>python3</c> on PATH that has transformers and peft.</summary>
-    [Fact(Explicit = true)]
+    [Fact]
+    [Trait("Tier", "Full")]
     public async Task Transformers_and_peft_give_the_logits_of_Skein()
     {
+        string? python = await Python.FindAsync("transformers", "peft");
+        Assert.SkipWhen(python is null, "no python3 on PATH has transformers and peft (.ci/install puts one in artifacts/tools/bin)");
         string headless = fixtures.Copy("bert", static all => all.Where(static one => one.Key.Split('.') is ["bert", not "pooler", ..]));
         (string Base, LoraOptions Lora)[] cases =
         [
@@ -151,11 +152,9 @@ public sealed class WriteBackTests : IDisposable
             SafeTensors.Write(Path.Combine(output, "skein.safetensors"), [("input_ids", ids), ("logits", model.call(ids))]);
         }
 
-        var start = new ProcessStartInfo("python3", [Path.Combine(Fixtures.Sources, "check_write_back.py"), Output]);
-        using Process python = Process.Start(start)!;
-        CancellationToken cancellation = TestContext.Current.CancellationToken;
-        await python.WaitForExitAsync(cancellation).WaitAsync(TimeSpan.FromMinutes(10), cancellation);
-        Assert.Equal(0, python.ExitCode);
+        (int exitCode, string printed, string errors) =
+            await Python.RunAsync(python, Path.Combine(Fixtures.Sources, "check_write_back.py"), Output);
+        Assert.True(exitCode == 0, printed + errors);
     }
 
     // Moves everything trainable away from its initial values, as training would.
