@@ -1,3 +1,4 @@
+using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using System.Text;
 using Microsoft.Extensions.Logging.Abstractions;
@@ -114,10 +115,15 @@ public sealed class DamagedRecordingTests : IDisposable
     [Fact]
     public void A_restarted_rank_stops_tracing_before_its_file_reaches_the_limit()
     {
-        using (FileStream earlier = File.Create(Trace)) earlier.SetLength(TraceFile.MostBytes - TraceFile.MostBlockBytes);
-        using var trace = new TraceFile(Trace, 0, 1);
-        trace.Add(default, "step", "");
-        Assert.True(trace.IsFull);
+        const long Earlier = TraceFile.MostBytes - TraceFile.MostBlockBytes - 100_000;
+        using (FileStream earlier = File.Create(Trace)) earlier.SetLength(Earlier);
+        // Twice as many records as the rest of the file could hold.
+        using (var trace = new TraceFile(Trace, 0, 1))
+        {
+            for (int i = 0; i < 2 * TraceFile.MostBlockBytes / Unsafe.SizeOf<TraceRecord>(); i++) trace.Add(default, "step", "");
+        }
+
+        Assert.InRange(new FileInfo(Trace).Length, Earlier + 50_000, TraceFile.MostBytes);
     }
 
     [Fact]

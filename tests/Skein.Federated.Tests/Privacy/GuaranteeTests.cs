@@ -85,10 +85,13 @@ public sealed class GuaranteeTests
     [InlineData(PrivacyScope.Samples, true)]
     public async Task Noise_beyond_the_range_of_a_sum_is_not_taken_for_divergence(PrivacyScope scope, bool isSecure)
     {
-        using FederatedSimulation simulation = Simulate(Linear, Data, Create(scope, noise: 1e6), isSecure);
+        using FederatedSimulation simulation = Simulate(Linear, Data, Create(scope, noise: 1e9), isSecure);
 
         Assert.True((await simulation.RunRoundAsync()).IsApplied);
-        Assert.InRange(ParametersOf(simulation.Model).Max(Math.Abs), 40, 129);
+        // Each of the three clients clamps its noise to the sum's limit, with either sign, and the model starts at zero.
+        Assert.All(
+            ParametersOf(simulation.Model).Select(static value => Math.Round(Math.Abs(value) * 3 / FixedPointSum.Limit, 3)),
+            static thirds => Assert.Contains(thirds, (double[])[1, 3]));
     }
 
     [Theory]

@@ -1,9 +1,11 @@
+using System.Numerics.Tensors;
 using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Training.Elastic;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
+using Tensor = TorchSharp.torch.Tensor;
 
 namespace Skein.Training.Tests;
 
@@ -42,6 +44,12 @@ public sealed class DistributedLoraTests : IDisposable
     {
         Outcome[] ranks = await RankThreads.Run(2, group => TrainAsync(group, kind, steps: 6));
         Assert.Equal(ranks[0].Merged, ranks[1].Merged);
+
+        // They have learned: the result is much nearer to that of one process than the untrained model is.
+        using nn.Module<Tensor, Tensor> untrained = Models.Mlp();
+        float[] start = [.. untrained.state_dict().SelectMany(static one => one.Value.data<float>().ToArray())];
+        float[] expected = (await TrainAsync(null, "single", steps: 6)).Merged;
+        Assert.InRange(TensorPrimitives.Distance(expected, ranks[0].Merged) / TensorPrimitives.Distance(expected, start), 0, 0.5);
     }
 
     [Theory]
