@@ -8,9 +8,7 @@
     - href: tutorials/from-pytorch.md
     - href: tutorials/medical-images.md
     - href: tutorials/object-detection.md
-    - href: tutorials/fraud.md
-    - href: tutorials/genomics.md
-    - href: tutorials/sensors.md
+    - href: tutorials/tables.md
     - href: tutorials/text.md
     - href: tutorials/federated-hospitals.md
     - href: tutorials/federated-recommender.md

@@ -71,7 +71,7 @@ public sealed class StatisticsSurvey
         rows, numbers.ToDictionary(),
         vocabularies.ToDictionary(static one => one.Key, static one => (IReadOnlyList<string>)[.. one.Value]));
 
-    /// <summary>Runs all queries on clients in this process. Their noise is drawn as one sum, which has the same distribution.</summary>
+    /// <summary>Runs all queries on clients in this process. Adds one noise sample, distributed as the sum of the clients' noise.</summary>
     /// <param name="clients">Each client's values.</param>
     /// <param name="random">The source of the noise; null for the system's cryptographic generator.</param>
     public PooledStatistics Simulate(IReadOnlyCollection<LocalColumns> clients, RandomBytes? random)

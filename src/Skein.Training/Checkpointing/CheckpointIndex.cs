@@ -214,7 +214,7 @@ public sealed record SavedTensor(
         if (Shape.Count > TensorStream.MaxDimensions) throw new InvalidDataException($"{Name} has {Shape.Count} dimensions");
         if (Shape.Any(static length => length < 0) || SafeTensorsHeader.Bytes(Shape, Type) is null)
         {
-            throw new InvalidDataException($"{Name} has the shape [{string.Join(", ", Shape)}]");
+            throw new InvalidDataException($"tensor {Name} has a negative or oversized shape [{string.Join(", ", Shape)}]");
         }
 
         foreach (SavedSlice slice in Slices)

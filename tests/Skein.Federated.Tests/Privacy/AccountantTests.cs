@@ -149,7 +149,7 @@ public sealed class AccountantTests
         Assert.Throws<ArgumentException>(static () => new RenyiAccountant().Spend(default));
         Assert.Contains("delta is 1E-09, and after 1000000 steps", Assert.Throws<ArgumentException>(
             static () => Cost(new PrivacyLossAccountant(), 1, 1000, 1_000_000, 1e-9)).Message);
-        Assert.Contains("no noise keeps 1000 steps", Assert.Throws<ArgumentException>(
+        Assert.Contains("unreachable in 1000 steps", Assert.Throws<ArgumentException>(
             static () => PrivacyAccountant.NoiseFor(static () => new RenyiAccountant(), 1, 1000, 1e-5, 1e-6)).Message);
     }
 

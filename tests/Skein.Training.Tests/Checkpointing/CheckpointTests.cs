@@ -171,7 +171,7 @@ public sealed class CheckpointTests : IDisposable
     [InlineData("short", "was written with")]
     [InlineData("missing", "is missing")]
     [InlineData("outside", "'../secret' is not the name of a file")]
-    [InlineData("shape", "has the shape [9223372036854775807, 9223372036854775807]")]
+    [InlineData("shape", "oversized shape [9223372036854775807, 9223372036854775807]")]
     [InlineData("offset", "does not lie within")]
     [InlineData("null", "'tensors'")]
     [InlineData("version", "its version is 0")]

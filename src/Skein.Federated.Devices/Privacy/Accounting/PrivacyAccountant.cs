@@ -87,7 +87,8 @@ public abstract class PrivacyAccountant
             if (enough > 1e6)
             {
                 throw new ArgumentException(
-                    $"no noise keeps {steps} steps within an epsilon of {epsilon} at a delta of {delta}: raise it, or use fewer steps");
+                    $"epsilon {epsilon} at delta {delta} is unreachable in {steps} steps at any noise level: raise epsilon, or train "
+                    + "fewer steps");
             }
         }
 

@@ -49,7 +49,7 @@ public static class MeshStrategy
         if (mesh.Shape[MeshShape.Tensor] > 1 && options.Tensor is null)
         {
             throw new ArgumentException(
-                $"the mesh {mesh.Shape} has a tensor-parallel axis, but the options have no tensor-parallel plan: set Tensor");
+                $"the mesh {mesh.Shape} has a tensor-parallel axis, but no tensor-parallel plan: set MeshOptions.Tensor");
         }
 
         if (options.Sharded is not null && options.Data.Compression is not null)
