@@ -1,16 +1,17 @@
-using System.Runtime.InteropServices;
 using Skein.Cli;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Platform;
 
 // mpirun gives rank 0 a terminal for stdout, whatever its own is; to a capable one the runtime sends the codes of its keypad mode, which
 // would stand before the JSON.
 if (LauncherEnvironment.HasRank()) Environment.SetEnvironmentVariable("TERM", "dumb");
 
 // SIGQUIT asks a rank for a dump, and ends no command: neither before a rank has joined, nor where there is nothing to dump.
-using var quit = OperatingSystem.IsWindows()
-    ? null
-    : PosixSignalRegistration.Create(PosixSignal.SIGQUIT, static context => context.Cancel = true);
+using IDisposable quit = SystemProcesses.Current.Handle(ProcessSignal.Quit, static () => { });
 
+SystemProcesses.Current.UseUtf8Console();
 int code = await CommandLine.RunAsync(SkeinCommand.Create(), args);
-EndOfProcess.SkipDestructors();
+
+// LibTorch would deregister each of its thousands of operators, which takes a tenth of a second.
+SystemProcesses.Current.SkipNativeDestructors();
 return code;

@@ -1,5 +1,6 @@
 using System.ComponentModel;
 using Skein.Collectives.Files;
+using Skein.Core.Platform;
 
 namespace Skein.Federated.Devices;
 
@@ -23,7 +24,7 @@ public static class DeviceFiles
     {
         if (!File.Exists(path)) return;
         Observer.Value?.Invoke(path);
-        File.Delete(path);
+        SystemFiles.Current.Delete(path);
         Observer.Value?.Invoke(path);
     }
 

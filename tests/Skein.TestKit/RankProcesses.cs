@@ -59,9 +59,8 @@ public sealed class RankProcesses : IAsyncDisposable
         string jobId = $"test-{Guid.NewGuid():N}";
         return new RankProcesses(server, worldSize, rank =>
         {
-            var start = new ProcessStartInfo("dotnet") { RedirectStandardOutput = true, RedirectStandardError = true };
-            start.ArgumentList.Add(Path.Combine(AppContext.BaseDirectory, $"{program}.dll"));
-            foreach (string word in arguments) start.ArgumentList.Add(word);
+            string[] command = [.. CommandOf(program), .. arguments];
+            var start = new ProcessStartInfo(command[0], command[1..]) { RedirectStandardOutput = true, RedirectStandardError = true };
             Set("RANK", rank);
             Set("LOCAL_RANK", rank);
             Set("WORLD_SIZE", worldSize);
@@ -78,6 +77,11 @@ public sealed class RankProcesses : IAsyncDisposable
             void Set(string name, IConvertible value) => start.Environment[name] = value.ToString(CultureInfo.InvariantCulture);
         });
     }
+
+    /// <summary>Returns the words that start a program that lies beside this one. Wine has no <c>dotnet</c>.</summary>
+    public static string[] CommandOf(string program) => OperatingSystem.IsWindows()
+        ? [Path.Combine(AppContext.BaseDirectory, $"{program}.exe")]
+        : ["dotnet", Path.Combine(AppContext.BaseDirectory, $"{program}.dll")];
 
     /// <summary>Waits until every rank has written a line that contains <paramref name="text"/>.</summary>
     /// <exception cref="TimeoutException">A rank did not; shows its output.</exception>

@@ -1,5 +1,6 @@
 // One rank of a job that a test has started: joins it, says "joined", plays the scenario of the first argument, and ends
 // with 0, or with 1 and the error's type and message. With "commands PROGRAM" it is no rank, but runs that program again and again.
+// With "signals [CHILD...]" it reports the signals that it gets.
 using Skein.Collectives;
 using Skein.TestWorker;
 
@@ -7,6 +8,11 @@ if (args is ["commands", string program])
 {
     Commands.Serve(program);
     return 0;
+}
+
+if (args is ["signals", .. string[] child])
+{
+    return Signals.Serve(child);
 }
 
 try

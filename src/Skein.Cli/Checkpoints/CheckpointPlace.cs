@@ -37,7 +37,7 @@ internal sealed record CheckpointPlace(CheckpointStorage Storage, long? Step)
     /// <exception cref="UsageException">There is no such folder, or the two name different steps.</exception>
     public static CheckpointPlace Read(ParseResult parsed, Argument<string> argument, Option<long?>? option = null)
     {
-        string place = parsed.GetRequiredValue(argument).TrimEnd('/');
+        string place = parsed.GetRequiredValue(argument).TrimEnd('/', Path.DirectorySeparatorChar);
         bool isFolder = LocalPath.SchemeOf(place) is null;
         if (isFolder)
         {

@@ -1,13 +1,12 @@
 using System.Runtime.InteropServices;
 using System.Runtime.Intrinsics.X86;
+using Skein.Core.Platform;
 
 namespace Skein.Cli.Doctor;
 
 /// <summary>Looks at the machine itself.</summary>
 internal static class MachineChecks
 {
-    private const string HugePagesFile = "/sys/kernel/mm/transparent_hugepage/enabled";
-
     public static Finding Runtime() =>
         Finding.Ok(
             "runtime",
@@ -24,12 +23,12 @@ internal static class MachineChecks
         return Finding.Ok("cpu", $"{Environment.ProcessorCount} cores; {(present.Length > 0 ? present : "no SIMD extensions detected")}");
     }
 
-    public static Finding HugePages()
+    public static Finding? HugePages()
     {
         const string Name = "huge pages";
-        var text = File.Exists(HugePagesFile) ? File.ReadAllText(HugePagesFile).Trim() : "not supported by this kernel";
+        if (SystemCounters.Current.HugePages is not var (text, file)) return null;
         return text.Contains("[always]", StringComparison.Ordinal) || text.Contains("[madvise]", StringComparison.Ordinal)
             ? Finding.Ok(Name, text)
-            : Finding.Absent(Name, text, $"to reduce page faults, run as root: echo madvise > {HugePagesFile}");
+            : Finding.Absent(Name, text, $"to reduce page faults, run as root: echo madvise > {file}");
     }
 }

@@ -3,15 +3,13 @@ using System.Net.Sockets;
 using System.Text;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Platform;
 
 namespace Skein.Cli.Doctor;
 
 /// <summary>Tries everything that carries bytes between ranks.</summary>
 internal static class TransportChecks
 {
-    private const string SharedMemoryFolder = "/dev/shm";
-    private const string PortRangeFile = "/proc/sys/net/ipv4/ip_local_port_range";
-
     private static readonly TimeSpan Patience = TimeSpan.FromSeconds(2);
 
     public static Finding Tcp() => Exercise(
@@ -20,16 +18,14 @@ internal static class TransportChecks
     public static Finding SharedMemory() => Exercise(
         "shm", TransportKind.SharedMemory, static () => $"two ranks exchanged data{FreeSharedMemory()}", "train with --transport tcp");
 
-    private static string FreeSharedMemory() => Directory.Exists(SharedMemoryFolder)
-        ? $"; {SharedMemoryFolder} has {new DriveInfo(SharedMemoryFolder).AvailableFreeSpace >> 20:N0} MiB free"
+    private static string FreeSharedMemory() => SystemCounters.Current.SharedMemoryFolder is { } folder
+        ? $"; {folder} has {SystemFiles.Current.FreeBytes(folder) >> 20:N0} MiB free"
         : "";
 
     public static Finding Ports()
     {
         const string Name = "ports";
-        var range = File.Exists(PortRangeFile)
-            ? string.Join('-', File.ReadAllText(PortRangeFile).Split((char[]?)null, StringSplitOptions.RemoveEmptyEntries))
-            : "unknown";
+        var range = SystemCounters.Current.EphemeralPorts;
         try
         {
             using var listener = new TcpListener(IPAddress.Any, 0);

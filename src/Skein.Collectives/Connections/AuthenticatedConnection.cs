@@ -3,6 +3,7 @@ using System.Diagnostics;
 using System.Net;
 using System.Net.Sockets;
 using Skein.Core;
+using Skein.Core.Platform;
 
 namespace Skein.Collectives.Rendezvous;
 
@@ -97,10 +98,7 @@ public static partial class AuthenticatedConnection
     internal static void Configure(Socket socket)
     {
         socket.NoDelay = true;
-        socket.SetSocketOption(SocketOptionLevel.Socket, SocketOptionName.KeepAlive, true);
-        socket.SetSocketOption(SocketOptionLevel.Tcp, SocketOptionName.TcpKeepAliveTime, 10);
-        socket.SetSocketOption(SocketOptionLevel.Tcp, SocketOptionName.TcpKeepAliveInterval, 5);
-        socket.SetSocketOption(SocketOptionLevel.Tcp, SocketOptionName.TcpKeepAliveRetryCount, 3);
+        SystemSockets.Current.KeepAlive(socket, idle: 10, interval: 5, probes: 3);
     }
 
     /// <summary>
@@ -109,9 +107,7 @@ public static partial class AuthenticatedConnection
     /// </summary>
     internal static void Watch(Socket socket, byte purpose)
     {
-        const int ProtocolTcp = 6, UserTimeout = 18;
-        if (purpose is not (ConnectionPurpose.Store or ConnectionPurpose.Lifeline) || !OperatingSystem.IsLinux()) return;
-        socket.SetRawSocketOption(ProtocolTcp, UserTimeout, BitConverter.GetBytes(25_000));
+        if (purpose is ConnectionPurpose.Store or ConnectionPurpose.Lifeline) SystemSockets.Current.LimitUnacknowledged(socket, 25_000);
     }
 
     // Ranks publish their addresses once they listen there; a store may be waited for before its host has started.

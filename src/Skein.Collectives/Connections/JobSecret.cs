@@ -1,5 +1,5 @@
-using System.Runtime.Versioning;
 using System.Security.Cryptography;
+using Skein.Core.Platform;
 
 namespace Skein.Collectives.Rendezvous;
 
@@ -14,8 +14,6 @@ public sealed class JobSecret
 
     // Sixteen random bytes have fewer different ones about once in 10^20 times.
     private const int MinimumDifferent = 5;
-
-    private const UnixFileMode Others = UnixFileMode.GroupRead | UnixFileMode.GroupWrite | UnixFileMode.OtherRead | UnixFileMode.OtherWrite;
 
     private readonly byte[] key;
 
@@ -80,9 +78,9 @@ public sealed class JobSecret
         if (variable("SKEIN_JOB_SECRET_FILE") is not { Length: > 0 } path) return null;
         try
         {
-            if (!OperatingSystem.IsWindows() && (ModeOf(path) & Others) is not UnixFileMode.None)
+            if (SystemFiles.Current.FindExposure(path) is { } remedy)
             {
-                throw new RendezvousException($"SKEIN_JOB_SECRET_FILE names {path}, which other users can read or write: chmod 600 {path}");
+                throw new RendezvousException($"SKEIN_JOB_SECRET_FILE names {path}, which other users can read or write: {remedy}");
             }
 
             return FromHex(File.ReadAllText(path)).WithEncryption(encrypts);
@@ -92,11 +90,6 @@ public sealed class JobSecret
             throw new RendezvousException($"SKEIN_JOB_SECRET_FILE names {path}, which cannot be read: {error.Message}", error);
         }
     }
-
-    // A path may be a link, as for secrets that are mounted into a container: then the mode of the file itself counts.
-    [UnsupportedOSPlatform("windows")]
-    private static UnixFileMode ModeOf(string path) =>
-        File.GetUnixFileMode(File.ResolveLinkTarget(path, returnFinalTarget: true)?.FullName ?? path);
 
     /// <summary>The secret in hexadecimal, to hand to a worker through its environment.</summary>
     public string ToHex() => Convert.ToHexStringLower(key);

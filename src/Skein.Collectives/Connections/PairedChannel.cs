@@ -1,7 +1,7 @@
 using System.Collections.Concurrent;
 using System.Diagnostics;
 using System.Net.Sockets;
-using System.Runtime.InteropServices;
+using Skein.Core.Platform;
 
 namespace Skein.Collectives.Rendezvous;
 
@@ -31,7 +31,7 @@ internal abstract class PairedChannel : IDisposable
     protected PairedChannel(Socket network)
     {
         Network = network;
-        (Inner, Outer) = Pair();
+        (Inner, Outer) = SystemSockets.Current.CreatePair();
         network.Blocking = true;
     }
 
@@ -127,16 +127,4 @@ internal abstract class PairedChannel : IDisposable
         bool isLast = Interlocked.Increment(ref ended) == 2;
         if (broken || isLast) Dispose();
     }
-
-    private static (Socket, Socket) Pair()
-    {
-        const int Unix = 1, Stream = 1, CloseOnExec = 0x80000;
-        int[] ends = new int[2];
-        return SocketPair(Unix, OperatingSystem.IsLinux() ? Stream | CloseOnExec : Stream, 0, ends) == 0
-            ? (new Socket(new SafeSocketHandle(ends[0], ownsHandle: true)), new Socket(new SafeSocketHandle(ends[1], ownsHandle: true)))
-            : throw new SocketException(Marshal.GetLastPInvokeError());
-    }
-
-    [DllImport("libc", EntryPoint = "socketpair", SetLastError = true)]
-    private static extern int SocketPair(int domain, int type, int protocol, int[] ends);
 }

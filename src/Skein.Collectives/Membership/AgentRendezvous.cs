@@ -2,6 +2,7 @@ using System.Net;
 using System.Security.Cryptography;
 using System.Text;
 using Skein.Collectives.Files;
+using Skein.Core.Platform;
 
 namespace Skein.Collectives.Rendezvous;
 
@@ -11,7 +12,6 @@ namespace Skein.Collectives.Rendezvous;
 /// </summary>
 internal static class AgentRendezvous
 {
-    private const UnixFileMode OwnerOnly = UnixFileMode.UserRead | UnixFileMode.UserWrite;
     private static readonly TimeSpan Period = TimeSpan.FromMilliseconds(50);
 
     /// <summary>Tells whether the ranks meet this way. The same on all ranks of a job.</summary>
@@ -92,8 +92,7 @@ internal static class AgentRendezvous
     {
         try
         {
-            if (OperatingSystem.IsWindows()) Directory.CreateDirectory(Path.GetDirectoryName(path)!);
-            else Directory.CreateDirectory(Path.GetDirectoryName(path)!, OwnerOnly | UnixFileMode.UserExecute);
+            SystemFiles.Current.CreatePrivateDirectory(Path.GetDirectoryName(path)!);
             DurableFile.Write(path, file => file.Write(Encoding.ASCII.GetBytes(text)), ownerOnly: true);
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
@@ -117,16 +116,5 @@ internal static class AgentRendezvous
     }
 
     // Process numbers are used again, but not with the same start.
-    private static string? StartOf(int process)
-    {
-        try
-        {
-            string line = File.ReadAllText($"/proc/{process}/stat");
-            return line[(line.LastIndexOf(')') + 2)..].Split(' ')[19];
-        }
-        catch (IOException)
-        {
-            return null;
-        }
-    }
+    private static string? StartOf(int process) => SystemProcesses.Current.StartOf(process);
 }

@@ -1,5 +1,5 @@
-using System.Runtime.InteropServices;
 using Skein.Core;
+using Skein.Core.Platform;
 
 namespace Skein.Collectives;
 
@@ -8,17 +8,13 @@ namespace Skein.Collectives;
 /// </summary>
 internal sealed class QuitSignal : IDisposable
 {
-    private readonly PosixSignalRegistration? registration;
+    private readonly IDisposable? registration;
     private volatile Action? dump;
 
     public QuitSignal()
     {
-        if (OperatingSystem.IsWindows() || !HostProcess.HandlesSignals) return;
-        registration = PosixSignalRegistration.Create(PosixSignal.SIGQUIT, context =>
-        {
-            context.Cancel = true;
-            dump?.Invoke();
-        });
+        if (!HostProcess.HandlesSignals) return;
+        registration = SystemProcesses.Current.Handle(ProcessSignal.Quit, () => dump?.Invoke());
     }
 
     /// <summary>Lets each signal call <paramref name="action"/> from now on, on a thread of the pool.</summary>

@@ -1,5 +1,6 @@
 using System.ComponentModel;
 using System.Text;
+using Skein.Core.Platform;
 
 namespace Skein.Collectives;
 
@@ -13,12 +14,7 @@ public sealed record RankAddress(string HostId, string Host, int Port)
     /// <summary>
     /// Returns an identifier of this machine for the current boot. Containers with separate process namespaces count as different hosts.
     /// </summary>
-    public static string LocalHostId()
-    {
-        if (!OperatingSystem.IsLinux()) return Environment.MachineName;
-        string boot = File.ReadAllText("/proc/sys/kernel/random/boot_id").Trim();
-        return $"{boot}-{new FileInfo("/proc/self/ns/pid").LinkTarget}";
-    }
+    public static string LocalHostId() => SystemProcesses.Current.HostId;
 
     /// <summary>Serializes the address for <see cref="Decode"/>.</summary>
     public byte[] Encode() => Encoding.UTF8.GetBytes($"{HostId}|{Host}|{Port}");

@@ -2,6 +2,7 @@ using System.Runtime.InteropServices;
 using System.Text;
 using Skein.Collectives.Memory;
 using Skein.Collectives.Transports.SharedMemory;
+using Skein.Core.Platform;
 
 namespace Skein.Collectives;
 
@@ -21,7 +22,7 @@ internal static unsafe class SharedAllocation
         // Whole huge pages, so that the kernel can use them; the tail costs nothing until touched.
         long rounded = (Math.Max(bytes, 1) + (2 << 20) - 1) / (2 << 20) * (2 << 20);
         var segments = new SharedSegment[group.WorldSize];
-        SharedSegment mine = segments[group.Rank] = SharedSegment.Create($"skein-{job.Options.JobId}-buffer", rounded);
+        SharedSegment mine = segments[group.Rank] = SystemMemory.Current.Create($"skein-{job.Options.JobId}-buffer", rounded);
         new Span<byte>(mine.Address, (int)Math.Min(int.MaxValue, bytes)).Clear();
         byte[] locations = new byte[LocationBytes * group.WorldSize];
         byte[] location = new byte[LocationBytes];
@@ -33,7 +34,7 @@ internal static unsafe class SharedAllocation
             string where = Encoding.UTF8.GetString(locations, rank * LocationBytes, LocationBytes).TrimEnd('\0');
             try
             {
-                segments[rank] = SharedSegment.Open(where, rounded);
+                segments[rank] = SystemMemory.Current.Open(where, rounded);
             }
             catch (Exception error) when (error is IOException or UnauthorizedAccessException)
             {

@@ -2,6 +2,7 @@ using System.Diagnostics;
 using System.Globalization;
 using System.Runtime.InteropServices;
 using System.Text;
+using Skein.Core.Platform;
 
 namespace Skein.Collectives.Transports.Mpi;
 
@@ -162,6 +163,7 @@ internal sealed unsafe class OpenMpi
 
     private static nint Load()
     {
+        if (HostSystem.Refusal("the MPI transport", "use --transport tcp") is { } refusal) throw new RendezvousException(refusal);
         foreach (string name in LibraryNames)
         {
             if (!NativeLibrary.TryLoad(name, out nint library)) continue;

@@ -1,5 +1,5 @@
 using System.Net.Sockets;
-using System.Runtime.InteropServices;
+using Skein.Core.Platform;
 
 namespace Skein.Collectives.Recording;
 
@@ -9,15 +9,6 @@ namespace Skein.Collectives.Recording;
 /// <param name="socket">Stays its owner's.</param>
 internal sealed class LinkMeter(int peer, Socket socket)
 {
-    // Linux's tcp_info, whose fields stay where they are: netinet/tcp.h of the kernel.
-    private const int TcpLevel = 6;
-    private const int TcpInfo = 11;
-    private const int BytesAcknowledged = 120;
-    private const int Busy = 168;
-    private const int LimitedByReceiver = 176;
-    private const int Length = 184;
-    private const int NanosecondsPerMicrosecond = 1000;
-
     private (long Bytes, long BusyNanoseconds) last;
 
     public int Peer => peer;
@@ -26,14 +17,9 @@ internal sealed class LinkMeter(int peer, Socket socket)
     /// tell.</summary>
     public (long Bytes, long BusyNanoseconds) Read()
     {
-        if (!OperatingSystem.IsLinux()) return last;
         try
         {
-            byte[] information = new byte[Length];
-            if (socket.GetRawSocketOption(TcpLevel, TcpInfo, information) < Length) return last;
-            // What the other was not ready for says nothing of the network.
-            long busy = (NumberAt(information, Busy) - NumberAt(information, LimitedByReceiver)) * NanosecondsPerMicrosecond;
-            long bytes = NumberAt(information, BytesAcknowledged);
+            if (SystemSockets.Current.ReadSendStatistics(socket) is not var (bytes, busy)) return last;
             CollectiveInstruments.RecordLink(peer, bytes - last.Bytes, Math.Max(0, busy - last.BusyNanoseconds) / 1e9);
             last = (bytes, busy);
         }
@@ -44,6 +30,4 @@ internal sealed class LinkMeter(int peer, Socket socket)
 
         return last;
     }
-
-    private static long NumberAt(byte[] information, int offset) => MemoryMarshal.Read<long>(information.AsSpan(offset));
 }

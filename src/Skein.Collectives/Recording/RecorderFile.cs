@@ -6,6 +6,7 @@ using System.Security.Cryptography;
 using System.Text;
 using Microsoft.Extensions.Logging;
 using Skein.Collectives.Files;
+using Skein.Core.Platform;
 using Skein.Core.Runs;
 
 namespace Skein.Collectives.Recording;
@@ -201,8 +202,7 @@ internal sealed unsafe class RecorderFile
             // Others may have the old file mapped, so that it is replaced rather than cut.
             File.Delete(staged ?? path);
             var options = new FileStreamOptions { Mode = FileMode.CreateNew, Access = FileAccess.Write };
-            if (!OperatingSystem.IsWindows()) options.UnixCreateMode = UnixFileMode.UserRead | UnixFileMode.UserWrite;
-            using var made = new FileStream(staged ?? path, options);
+            using FileStream made = SystemFiles.Current.CreatePrivate(staged ?? path, options);
             // Written and not only made as long: who touches a page for which the disk has no space is killed.
             made.Write(new byte[RecordLayout.Length]);
         }

@@ -6,6 +6,7 @@ using Skein.Collectives.Transports.Emulated;
 using Skein.Collectives.Transports.Mpi;
 using Skein.Collectives.Transports.SharedMemory;
 using Skein.Collectives.Transports.Tcp;
+using Skein.Core.Platform;
 
 namespace Skein.Collectives;
 
@@ -182,7 +183,7 @@ internal sealed class GroupConnections : IDisposable
         string key = $"{job.Name}/{context}/segment/{leader}";
         if (job.Rank == leader)
         {
-            SharedSegment made = SharedSegment.Create(
+            SharedSegment made = SystemMemory.Current.Create(
                 string.Create(CultureInfo.InvariantCulture, $"skein-{job.Options.JobId}-{IdOf(context):x8}"), layout.Length);
             await job.Store!.SetAsync(key, Encoding.UTF8.GetBytes(made.Location)).ConfigureAwait(false);
             return (made, layout);
@@ -191,7 +192,7 @@ internal sealed class GroupConnections : IDisposable
         string location = Encoding.UTF8.GetString(await job.GetAsync(key, leader).ConfigureAwait(false));
         try
         {
-            return (SharedSegment.Open(location, layout.Length), layout);
+            return (SystemMemory.Current.Open(location, layout.Length), layout);
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {

@@ -4,6 +4,7 @@ using Skein.Collectives.Recording;
 using Skein.Collectives.Rendezvous;
 using Skein.Collectives.Transports;
 using Skein.Collectives.Transports.SharedMemory;
+using Skein.Core.Platform;
 
 namespace Skein.Collectives;
 
@@ -111,7 +112,7 @@ internal sealed class SpinWaiter(Job job, uint group, string groupName, int[] me
 
         // That would only keep the peer from what is waited for. Sleeping is not enough: as long as one of them sleeps while the other
         // runs, the system sees no reason to part them.
-        if (now - leftCore < LeavingTicks || !Posix.LeaveCore()) return false;
+        if (now - leftCore < LeavingTicks || !SystemMemory.Current.LeaveCore()) return false;
         leftCore = now;
         transport.ShowCore();
         return true;

@@ -1,7 +1,6 @@
 using System.ComponentModel;
-using System.Runtime.InteropServices;
 using System.Text;
-using Microsoft.Win32.SafeHandles;
+using Skein.Core.Platform;
 
 namespace Skein.Collectives.Files;
 
@@ -9,10 +8,6 @@ namespace Skein.Collectives.Files;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public static unsafe class DurableFile
 {
-    private const int CloseOnExec = 0x80000;
-    private const int Append = 0x1 | 0x40 | 0x400 | CloseOnExec;
-    private const int ReadableByAll = 0x1A4;
-    private const int StartWriting = 2;
     private const int NoSpace = 28;
 
     // Large enough for the disk, and small enough that it soon has something to do.
@@ -44,17 +39,16 @@ public static unsafe class DurableFile
         // Not by the process's number: containers that share the folder may have the same ones.
         string temporary = $"{path}.{Random.Shared.NextInt64()}.tmp";
         var options = new FileStreamOptions { Mode = FileMode.CreateNew, Access = FileAccess.ReadWrite, BufferSize = BufferBytes };
-        if (ownerOnly && !OperatingSystem.IsWindows()) options.UnixCreateMode = UnixFileMode.UserRead | UnixFileMode.UserWrite;
         try
         {
-            using (var file = new FileStream(temporary, options))
+            using (FileStream file = ownerOnly ? SystemFiles.Current.CreatePrivate(temporary, options) : new(temporary, options))
             {
                 write(file);
                 if (SimulatesFullDisk) throw new IOException($"No space left on device : '{path}'", NoSpace);
                 file.Flush(flushToDisk: true);
             }
 
-            File.Move(temporary, path, overwrite: true);
+            SystemFiles.Current.Replace(temporary, path);
         }
         catch
         {
@@ -62,7 +56,7 @@ public static unsafe class DurableFile
             throw;
         }
 
-        if (OperatingSystem.IsLinux()) FlushDirectory(folder);
+        SystemFiles.Current.FlushDirectory(folder);
     }
 
     /// <summary>
@@ -89,10 +83,7 @@ public static unsafe class DurableFile
                 int length = (int)Math.Min(PieceBytes, memory.Length - memory.Position);
                 file.Write(new ReadOnlySpan<byte>(memory.PositionPointer, length));
                 memory.Position += length;
-                if (OperatingSystem.IsLinux())
-                {
-                    _ = SynchronizeRange((int)file.SafeFileHandle.DangerousGetHandle(), file.Position - length, length, StartWriting);
-                }
+                SystemFiles.Current.StartWriting(file.SafeFileHandle, file.Position - length, length);
             }
         });
     }
@@ -103,43 +94,5 @@ public static unsafe class DurableFile
 
     /// <summary>Appends bytes in a single write, without keeping the file open or locked.</summary>
     /// <exception cref="IOException">The file cannot be written.</exception>
-    public static void AppendBytes(string path, ReadOnlySpan<byte> bytes)
-    {
-        LocalPath.Checked(path);
-        if (!OperatingSystem.IsLinux())
-        {
-            File.AppendAllBytes(path, bytes);
-            return;
-        }
-
-        // The runtime's own streams write to where the file ended when they opened it.
-        int descriptor;
-        fixed (byte* name = Encoding.UTF8.GetBytes(path + '\0')) descriptor = Open(name, Append, ReadableByAll);
-        if (descriptor < 0) throw new IOException($"cannot write to {path}: {Marshal.GetLastPInvokeErrorMessage()}");
-        using var file = new SafeFileHandle(descriptor, ownsHandle: true);
-        RandomAccess.Write(file, bytes, 0);
-    }
-
-    // A name is on the disk once its directory is. A file system that cannot bring it there on its own says so, and does it later.
-    private static void FlushDirectory(string path)
-    {
-        int descriptor;
-        // Without O_DIRECTORY, whose x64 value means O_DIRECT on Arm.
-        fixed (byte* name = Encoding.UTF8.GetBytes(path + '\0')) descriptor = Open(name, CloseOnExec, 0);
-        if (descriptor < 0) return;
-        _ = Synchronize(descriptor);
-        _ = Close(descriptor);
-    }
-
-    [DllImport("libc", EntryPoint = "open", SetLastError = true)]
-    private static extern int Open(byte* path, int flags, int mode);
-
-    [DllImport("libc", EntryPoint = "fsync")]
-    private static extern int Synchronize(int descriptor);
-
-    [DllImport("libc", EntryPoint = "sync_file_range")]
-    private static extern int SynchronizeRange(int descriptor, long offset, long bytes, int flags);
-
-    [DllImport("libc", EntryPoint = "close")]
-    private static extern int Close(int descriptor);
+    public static void AppendBytes(string path, ReadOnlySpan<byte> bytes) => SystemFiles.Current.Append(LocalPath.Checked(path), bytes);
 }

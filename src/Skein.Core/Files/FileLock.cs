@@ -1,3 +1,5 @@
+using Skein.Core.Platform;
+
 namespace Skein.Collectives.Files;
 
 /// <summary>
@@ -14,7 +16,7 @@ internal static class FileLock
     {
         try
         {
-            return new(path, FileMode.OpenOrCreate, FileAccess.ReadWrite, FileShare.None, bufferSize: 0, options);
+            return new(path, FileMode.OpenOrCreate, FileAccess.ReadWrite, SystemFiles.Current.LockSharing, bufferSize: 0, options);
         }
         // EWOULDBLOCK on Linux and on macOS, and Windows' sharing violation.
         catch (IOException error) when (error.HResult is 11 or 35 or unchecked((int)0x80070020))

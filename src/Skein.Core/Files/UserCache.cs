@@ -1,6 +1,6 @@
 using System.ComponentModel;
-using System.Runtime.InteropServices;
 using Skein.Core;
+using Skein.Core.Platform;
 
 namespace Skein.Collectives.Files;
 
@@ -39,7 +39,7 @@ public static class UserCache
         return Path.Combine(fallback, name);
     }
 
-    private static string Temporary => Path.Combine(Path.GetTempPath(), OperatingSystem.IsWindows() ? "skein" : $"skein-{GetUserId()}");
+    private static string Temporary => SystemFiles.Current.TemporaryDirectory("skein");
 
     /// <summary>Returns the cache directory in the user's home, whether or not it exists; null if there is no home.</summary>
     [EditorBrowsable(EditorBrowsableState.Never)]
@@ -75,31 +75,8 @@ public static class UserCache
     }
 
     // Code is loaded from here: nobody else may have put it there.
-    private static string MakePrivate(string folder)
-    {
-        if (OperatingSystem.IsWindows()) return Directory.CreateDirectory(folder).FullName;
-        const UnixFileMode ownerOnly = UnixFileMode.UserRead | UnixFileMode.UserWrite | UnixFileMode.UserExecute;
-        try
-        {
-            Directory.CreateDirectory(folder, ownerOnly);
-            if (new DirectoryInfo(folder).LinkTarget is null && ChangeOwner(folder, GetUserId(), uint.MaxValue) == 0)
-            {
-                File.SetUnixFileMode(folder, ownerOnly);
-                return folder;
-            }
-        }
-        catch (UnauthorizedAccessException)
-        {
-            // It is somebody else's, as when the owner could not be changed.
-        }
-
-        throw new IOException(
+    private static string MakePrivate(string folder) => SystemFiles.Current.TryClaimDirectory(folder)
+        ? folder
+        : throw new IOException(
             $"the fallback cache directory {folder} belongs to another user: set XDG_CACHE_HOME to a writable directory");
-    }
-
-    [DllImport("libc", EntryPoint = "geteuid")]
-    private static extern uint GetUserId();
-
-    [DllImport("libc", EntryPoint = "lchown")]
-    private static extern int ChangeOwner([MarshalAs(UnmanagedType.LPUTF8Str)] string path, uint owner, uint group);
 }

@@ -1,5 +1,6 @@
 using System.ComponentModel;
 using System.Runtime.InteropServices;
+using Skein.Core.Platform;
 
 namespace Skein.Collectives.Memory;
 
@@ -30,47 +31,41 @@ public static unsafe class NativePages
     {
         nuint length = Round(bytes);
         byte* memory = (byte*)NativeMemory.AlignedAlloc(length, length >= HugePage ? HugePage : SmallPage);
-        PageCalls.AdviseHugePages(memory, length);
+        SystemMemory.Current.AdviseHugePages(memory, length);
         return memory;
     }
 
     /// <summary>Asks the operating system to back a mapping with huge pages.</summary>
-    public static void AdviseHugePages(void* address, nuint length) => PageCalls.AdviseHugePages(address, length);
+    public static void AdviseHugePages(void* address, nuint length) => SystemMemory.Current.AdviseHugePages(address, length);
 
     /// <summary>Pre-faults memory from <see cref="Reserve"/> in one call, which takes half as long as faulting in each page.</summary>
-    public static void Populate(byte* memory, nint bytes) => PageCalls.PopulatePages(memory, Round(bytes));
+    public static void Populate(byte* memory, nint bytes) => SystemMemory.Current.PopulatePages(memory, Round(bytes));
 
     /// <summary>Pre-faults a large block from another allocator before it is written, using huge pages where they fit.</summary>
     public static void PopulateBlock(byte* memory, nint bytes)
     {
         nuint start = ((nuint)memory + SmallPage - 1) / SmallPage * SmallPage, end = ((nuint)memory + (nuint)bytes) / SmallPage * SmallPage;
         if (end < start + HugePage) return;
-        PageCalls.AdviseHugePages((void*)start, end - start);
-        PageCalls.PopulatePages((void*)start, end - start);
+        SystemMemory.Current.AdviseHugePages((void*)start, end - start);
+        SystemMemory.Current.PopulatePages((void*)start, end - start);
     }
 
     /// <summary>
     /// Returns the pages of memory from <see cref="Reserve"/> to the operating system. The addresses stay valid, but their content is lost.
     /// </summary>
-    public static void Release(byte* memory, nint bytes) => PageCalls.DiscardPages(memory, Round(bytes));
+    public static void Release(byte* memory, nint bytes) => SystemMemory.Current.DiscardPages(memory, Round(bytes));
 
     /// <summary>
     /// Returns free heap memory to the operating system (glibc only). It takes milliseconds and causes page faults later, so call it only
     /// after freeing something large.
     /// </summary>
-    public static void TrimHeap()
-    {
-        if (OperatingSystem.IsLinux()) PageCalls.TrimHeap();
-    }
+    public static void TrimHeap() => SystemMemory.Current.TrimHeap();
 
     /// <summary>
     /// Makes glibc return large blocks to the operating system as soon as they are freed. This avoids heap fragmentation, but each new
     /// large block causes page faults.
     /// </summary>
-    public static void ReturnLargeBlocks()
-    {
-        if (OperatingSystem.IsLinux()) PageCalls.MapBlocksFrom(LargeBlock);
-    }
+    public static void ReturnLargeBlocks() => SystemMemory.Current.MapBlocksFrom(LargeBlock);
 
     private static nuint Round(nint bytes)
     {

@@ -3,6 +3,7 @@ using System.Globalization;
 using System.Text.Json;
 using System.Text.Json.Serialization;
 using Skein.Collectives.Files;
+using Skein.Core.Platform;
 using Skein.Hosting;
 
 namespace Skein.Core.Runs;
@@ -127,6 +128,6 @@ public sealed class RunWriter(string directory) : IDisposable
 
     private void Delete(IEnumerable<string> names)
     {
-        foreach (string path in names.Select(PathOf).Where(File.Exists)) File.Delete(path);
+        foreach (string path in names.Select(PathOf).Where(File.Exists)) SystemFiles.Current.Delete(path);
     }
 }

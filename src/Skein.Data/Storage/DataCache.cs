@@ -2,6 +2,7 @@ using System.ComponentModel;
 using System.Security.Cryptography;
 using System.Text;
 using Skein.Collectives.Files;
+using Skein.Core.Platform;
 using Skein.Core.Units;
 
 namespace Skein.Data;
@@ -105,18 +106,14 @@ public sealed class DataCache(string folder, long? limit = null)
     private string PathOf(string key) =>
         Path.Combine(folder, Convert.ToHexStringLower(SHA256.HashData(Encoding.UTF8.GetBytes(key)))[..KeyLength]);
 
-    private void CreateFolder()
-    {
-        if (OperatingSystem.IsWindows()) Directory.CreateDirectory(folder);
-        else Directory.CreateDirectory(folder, UnixFileMode.UserRead | UnixFileMode.UserWrite | UnixFileMode.UserExecute);
-    }
+    private void CreateFolder() => SystemFiles.Current.CreatePrivateDirectory(folder);
 
     /// <returns>The bytes that may now be added, at least <paramref name="length"/>.</returns>
     private long MakeRoom(long length, string own)
     {
         FileInfo[] files = [.. new DirectoryInfo(folder).GetFiles()
             .Where(static file => file.Exists && file.Name.Length >= KeyLength).OrderBy(static file => file.LastWriteTimeUtc)];
-        long used = files.Sum(static file => file.Length), disk = used + new DriveInfo(folder).AvailableFreeSpace;
+        long used = files.Sum(static file => file.Length), disk = used + SystemFiles.Current.FreeBytes(folder);
         long most = Math.Min(limit ?? disk / 2, disk), wanted = Math.Max(length, most / ScansPerLimit);
         foreach (FileInfo file in length <= most ? files : [])
         {

@@ -44,16 +44,21 @@ internal static partial class LocalFiles
             notices.Add($"ignored {isTable[false].Count()} other file(s) in {path}, such as {isTable[false].First()}");
         }
 
-        return [.. isTable[true].Select(name => remote?.Describe(name) ?? Describe(Path.Join(root, name), Path.GetDirectoryName(name)!))];
+        return [.. isTable[true].Select(name => remote?.Describe(name) ?? Describe(Path.Join(root, name), FolderOf(name)))];
     }
 
-    /// <summary>Lists the files below a folder, or those that match a pattern, relative to the folder that it starts with.</summary>
+    /// <summary>
+    /// Lists the files below a folder, or those that match a pattern, relative to the folder that it starts with. Their names are joined by
+    /// '/' on every system, so that labels, partitions and the order of the files do not depend on it.
+    /// </summary>
     public static (string Root, string[] Names) List(string path, Func<string, bool> isHidden)
     {
-        int wildcard = Directory.Exists(path) ? -1 : path.AsSpan().IndexOfAny('*', '?');
-        string root = wildcard < 0 ? path : path[..(path.LastIndexOf('/', wildcard) + 1)], folder = root == "" ? "." : root;
+        // The root may have a question mark of its own, as in \\?\C:\data, and need not end with a separator, as in C:*.csv.
+        string slashed = path.Replace(Path.DirectorySeparatorChar, '/');
+        int start = Path.GetPathRoot(path.AsSpan()).Length, wildcard = Directory.Exists(path) ? -1 : path.IndexOfAny(['*', '?'], start);
+        string root = wildcard < 0 ? path : path[..Math.Max(start, slashed.LastIndexOf('/', wildcard) + 1)], folder = root == "" ? "." : root;
         if (!Directory.Exists(folder)) throw new FileNotFoundException($"{path} does not exist", path);
-        string[] pattern = wildcard < 0 ? ["**", "*"] : path[root.Length..].Replace("**.", "**/*.").Split('/');
+        string[] pattern = wildcard < 0 ? ["**", "*"] : slashed[root.Length..].Replace("**.", "**/*.").Split('/');
         return (root, InNaturalOrder(Match(folder, "", pattern, isHidden, 0).Distinct()));
     }
 
@@ -61,6 +66,8 @@ internal static partial class LocalFiles
         [.. names.OrderBy(NaturalKey, StringComparer.Ordinal).ThenBy(static name => name, StringComparer.Ordinal)];
 
     public static string NaturalKey(string name) => Digits().Replace(name, static run => run.Value.PadLeft(20, '0'));
+
+    private static string FolderOf(string name) => name[..Math.Max(0, name.LastIndexOf('/'))];
 
     private static bool IsHidden(string name) => name is ['.', ..] or ['~', '$', ..] || (name[0] == '_' && !name.Contains('='));
 
@@ -71,7 +78,7 @@ internal static partial class LocalFiles
         List<string> found = pattern[0] == "**" ? Match(root, relative, pattern[1..], isHidden, depth) : [];
         foreach (FileSystemInfo entry in new DirectoryInfo(Path.Join(root, relative)).GetFileSystemInfos())
         {
-            string name = entry.Name, child = Path.Join(relative, name);
+            string name = entry.Name, child = relative == "" ? name : $"{relative}/{name}";
             if (isHidden(name) || !FileSystemName.MatchesSimpleExpression(pattern[0], name, ignoreCase: false)) continue;
             if (entry is FileInfo && pattern.Length == 1) found.Add(child);
             if (entry is FileInfo || pattern.Length == 1) continue;

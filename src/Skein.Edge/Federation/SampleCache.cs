@@ -1,5 +1,6 @@
 using System.Runtime.InteropServices;
 using Microsoft.Win32.SafeHandles;
+using Skein.Core.Platform;
 
 namespace Skein.Edge.Federation;
 
@@ -18,8 +19,7 @@ internal sealed class SampleCache : IDisposable
     public SampleCache(string path, int width)
     {
         var options = new FileStreamOptions { Mode = FileMode.Create, Access = FileAccess.ReadWrite, Options = FileOptions.DeleteOnClose };
-        if (!OperatingSystem.IsWindows()) options.UnixCreateMode = UnixFileMode.UserRead | UnixFileMode.UserWrite;
-        file = new FileStream(path, options);
+        file = SystemFiles.Current.CreatePrivate(path, options);
         (handle, row) = (file.SafeFileHandle, new float[width + 1]);
     }
 

@@ -1,18 +1,17 @@
-using System.Runtime.InteropServices;
 using Microsoft.ML.OnnxRuntime;
+using Skein.Core.Platform;
 
 namespace Skein.Edge.Runtime;
 
 /// <summary>The only place that creates ONNX Runtime sessions, so that the library never loads with its telemetry on.</summary>
-internal static partial class Sessions
+internal static class Sessions
 {
     private const string TelemetrySwitch = "ORT_DISABLE_TELEMETRY";
 
     static Sessions()
     {
-        // ONNX Runtime reads the switch once, with getenv. On Unix, .NET keeps its own copy of the environment, which child processes get.
-        Environment.SetEnvironmentVariable(TelemetrySwitch, "1");
-        if (!OperatingSystem.IsWindows() && SetNativeVariable(TelemetrySwitch, "1", overwrite: 1) != 0)
+        // ONNX Runtime reads the switch once, with getenv.
+        if (!SystemProcesses.Current.SetNativeVariable(TelemetrySwitch, "1"))
         {
             throw new InvalidOperationException($"cannot set {TelemetrySwitch}, so ONNX Runtime is not loaded");
         }
@@ -53,7 +52,4 @@ internal static partial class Sessions
             throw new InvalidDataException($"ONNX Runtime cannot load {name}: {ReasonOf(error)}", error);
         }
     }
-
-    [LibraryImport("libc", EntryPoint = "setenv", StringMarshalling = StringMarshalling.Utf8)]
-    private static partial int SetNativeVariable(string name, string value, int overwrite);
 }

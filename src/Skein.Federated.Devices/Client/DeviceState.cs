@@ -111,7 +111,7 @@ internal sealed class DeviceState : IDisposable
     public (Update Update, FileStream Change)? OpenUpdate()
     {
         if (!File.Exists(PathOf("update"))) return null;
-        var file = new FileStream(PathOf("update"), FileMode.Open, FileAccess.Read);
+        var file = new FileStream(PathOf("update"), FileMode.Open, FileAccess.Read, FileShare.Read | FileShare.Delete);
         try
         {
             Update update = Update.Parser.ParseDelimitedFrom(file);

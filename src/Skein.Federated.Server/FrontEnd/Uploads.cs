@@ -1,5 +1,6 @@
 using System.Buffers;
 using System.Collections.Concurrent;
+using Skein.Core.Platform;
 using Skein.Federated.Devices.Protocol;
 
 namespace Skein.Federated.Server.FrontEnd;
@@ -38,7 +39,7 @@ internal sealed class Uploads
         string path = PathOf(client, update);
         Stream content = update.Bytes <= LargestInMemory
             ? new InMemory((int)update.Bytes, LengthOf(client, update) > 0 ? File.ReadAllBytes(path) : [], () => Claim(client, path))
-            : new FileStream(Claim(client, path), FileMode.OpenOrCreate, FileAccess.ReadWrite, FileShare.None);
+            : new FileStream(Claim(client, path), FileMode.OpenOrCreate, FileAccess.ReadWrite, SystemFiles.Current.LockSharing);
         content.Position = content.Length;
         return content;
     }

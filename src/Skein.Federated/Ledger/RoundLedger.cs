@@ -99,7 +99,7 @@ public sealed class RoundLedger : IDisposable
     /// <exception cref="InvalidDataException">A check fails; names the round.</exception>
     public static IReadOnlyList<LedgerEntry> Verify(string path, out string head)
     {
-        List<LedgerEntry> entries = Read(path, File.ReadAllBytes(path), out head);
+        List<LedgerEntry> entries = Read(path, BoundedFile.ReadAllBytes(path, Array.MaxLength), out head);
         RenyiAccountant accountant = new(), atHalfSensitivity = new();
         foreach (LedgerEntry entry in entries.ToArray())
         {

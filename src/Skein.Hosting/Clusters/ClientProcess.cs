@@ -1,6 +1,7 @@
 using System.Diagnostics;
 using System.Runtime.CompilerServices;
 using System.Text;
+using Skein.Core.Platform;
 
 namespace Skein.Hosting.Clusters;
 
@@ -10,13 +11,14 @@ internal sealed class ClientProcess : IDisposable
     // A connection that ssh keeps for sharing may hold the client's stderr open after the client has exited.
     private static readonly TimeSpan ErrorDrain = TimeSpan.FromSeconds(2);
 
+    private readonly ProcessTree tree;
     private readonly Process process;
     private readonly List<string> errors = [];
     private readonly Task errorsRead;
 
-    private ClientProcess(Process process)
+    private ClientProcess(ProcessTree tree)
     {
-        this.process = process;
+        (this.tree, process) = (tree, tree.Process);
         errorsRead = ReadErrorsAsync();
     }
 
@@ -39,8 +41,7 @@ internal sealed class ClientProcess : IDisposable
     public static ClientProcess Start(string program, IEnumerable<string> arguments, string remedy, Func<string, bool>? isWithheld = null)
     {
         string path = ProgramPath.TryFind(program) ?? throw new ClusterException($"{program} is not on the PATH: {remedy}");
-        // In its own session, so that Ctrl-C does not kill the client that is needed to cancel the job.
-        var start = new ProcessStartInfo(ProgramPath.FindSetsid(), [path, .. arguments])
+        var start = new ProcessStartInfo(path, arguments)
         {
             RedirectStandardInput = true,
             RedirectStandardOutput = true,
@@ -54,7 +55,8 @@ internal sealed class ClientProcess : IDisposable
             if (isOfThisJob || isWithheld?.Invoke(name) == true) start.Environment.Remove(name);
         }
 
-        return new ClientProcess(Process.Start(start)!);
+        // Ctrl-C must not kill the client that is needed to cancel the job.
+        return new ClientProcess(SystemProcesses.Current.Start(start));
     }
 
     /// <summary>Writes to standard input. If the program has exited, its exit code says why, so that is no error here.</summary>
@@ -101,7 +103,7 @@ internal sealed class ClientProcess : IDisposable
         process.Kill();
         process.StandardOutput.Dispose();
         process.StandardError.Dispose();
-        process.Dispose();
+        tree.Dispose();
     }
 
     private async Task ReadErrorsAsync()

@@ -1,12 +1,12 @@
-using System.Runtime.InteropServices;
 using Skein.Core;
+using Skein.Core.Platform;
 
 namespace Skein.Hosting;
 
 /// <summary>The signals that reach the launcher, so that it can pass them on to its workers before it ends.</summary>
 internal sealed class Interruption : IDisposable
 {
-    private readonly TaskCompletionSource<int> first = new(TaskCreationOptions.RunContinuationsAsynchronously);
+    private readonly TaskCompletionSource<ProcessSignal> first = new(TaskCreationOptions.RunContinuationsAsynchronously);
     private readonly TaskCompletionSource second = new(TaskCreationOptions.RunContinuationsAsynchronously);
     private readonly CancellationTokenSource cancellation = new();
     private readonly List<IDisposable> registrations = [];
@@ -17,13 +17,13 @@ internal sealed class Interruption : IDisposable
     /// <param name="cancellationToken">Counts as a SIGTERM.</param>
     public Interruption(CancellationToken cancellationToken)
     {
-        registrations.Add(cancellationToken.Register(() => Interrupt(Signals.Terminate)));
+        registrations.Add(cancellationToken.Register(() => Interrupt(ProcessSignal.Terminate)));
         if (!HostProcess.HandlesSignals) return;
-        registrations.Add(Handle(PosixSignal.SIGINT, () => Interrupt(Signals.Interrupt)));
-        registrations.Add(Handle(PosixSignal.SIGTERM, () => Interrupt(Signals.Terminate)));
-        registrations.Add(Handle(PosixSignal.SIGQUIT, () => quitAsked?.Invoke()));
-        registrations.Add(Handle((PosixSignal)Signals.User1, () => saveAsked?.Invoke()));
-        if (!HangUpIsIgnored()) registrations.Add(Handle(PosixSignal.SIGHUP, () => Interrupt(Signals.Terminate)));
+        registrations.Add(Handle(ProcessSignal.Interrupt, () => Interrupt(ProcessSignal.Interrupt)));
+        registrations.Add(Handle(ProcessSignal.Terminate, () => Interrupt(ProcessSignal.Terminate)));
+        registrations.Add(Handle(ProcessSignal.Quit, () => quitAsked?.Invoke()));
+        registrations.Add(Handle(ProcessSignal.Save, () => saveAsked?.Invoke()));
+        if (!HangUpIsIgnored()) registrations.Add(Handle(ProcessSignal.HangUp, () => Interrupt(ProcessSignal.Terminate)));
     }
 
     /// <summary>Called for each SIGQUIT, which asks for dumps and ends nothing.</summary>
@@ -39,7 +39,7 @@ internal sealed class Interruption : IDisposable
     }
 
     /// <summary>The signal that asked the launcher to end.</summary>
-    public Task<int> First => first.Task;
+    public Task<ProcessSignal> First => first.Task;
 
     /// <summary>Cancelled with <see cref="First"/>.</summary>
     public CancellationToken Token => cancellation.Token;
@@ -50,7 +50,7 @@ internal sealed class Interruption : IDisposable
     /// <summary>Acts as on SIGTERM, because another node's launcher got it. This launcher's own signal then counts as its first.</summary>
     public void FollowTermination()
     {
-        if (first.TrySetResult(Signals.Terminate)) cancellation.Cancel();
+        if (first.TrySetResult(ProcessSignal.Terminate)) cancellation.Cancel();
     }
 
     // The source is left to the garbage collector: a signal that is under way would else meet a disposed one.
@@ -59,19 +59,14 @@ internal sealed class Interruption : IDisposable
         foreach (var registration in registrations) registration.Dispose();
     }
 
-    private static PosixSignalRegistration Handle(PosixSignal signal, Action action) =>
-        PosixSignalRegistration.Create(signal, context =>
-        {
-            context.Cancel = true;
-            action();
-        });
+    private static IDisposable Handle(ProcessSignal signal, Action handler) => SystemProcesses.Current.Handle(signal, handler);
 
-    private void Interrupt(int signal)
+    private void Interrupt(ProcessSignal signal)
     {
         if (Interlocked.Increment(ref signals) > 1) second.TrySetResult();
         else if (first.TrySetResult(signal)) cancellation.Cancel();
     }
 
     // nohup ignores SIGHUP on behalf of the job; a handler of ours would undo that.
-    private static bool HangUpIsIgnored() => Signals.Has("self", "SigIgn", Signals.HangUp);
+    private static bool HangUpIsIgnored() => SystemProcesses.Current.IsIgnored(ProcessSignal.HangUp);
 }

@@ -2,6 +2,7 @@ using System.ComponentModel;
 using System.Globalization;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Platform;
 
 namespace Skein.Hosting;
 
@@ -62,10 +63,10 @@ public sealed class NodeLayout(Func<string, string?>? variable = null)
         }
     }
 
-    // LibTorch is not loaded in a launcher. A container has one device file for each GPU that it was given.
+    // LibTorch is not loaded in a launcher.
     private int CountGpus() => (variable ?? Environment.GetEnvironmentVariable)("CUDA_VISIBLE_DEVICES") is { } visible
         ? visible.Split(',', StringSplitOptions.RemoveEmptyEntries).TakeWhile(static device => !device.StartsWith('-')).Count()
-        : Enumerable.Range(0, 64).Count(static index => File.Exists($"/dev/nvidia{index}"));
+        : SystemProcesses.Current.CountGpus();
 
     private string? Text(string name) => (variable ?? Environment.GetEnvironmentVariable)(name) is { Length: > 0 } text ? text : null;
 

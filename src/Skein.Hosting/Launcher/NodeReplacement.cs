@@ -1,6 +1,7 @@
 using System.Diagnostics;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Platform;
 
 namespace Skein.Hosting;
 
@@ -34,7 +35,7 @@ internal sealed class NodeReplacement(LaunchOptions options, Interruption interr
             LaunchOutcome outcome = await attempt().ConfigureAwait(false);
             if (outcome.ExitCode != 0 && interruption.First.IsCompleted)
             {
-                bool isPreempted = await interruption.First.ConfigureAwait(false) == Signals.Terminate;
+                bool isPreempted = await interruption.First.ConfigureAwait(false) == ProcessSignal.Terminate;
                 return isPreempted ? LaunchOutcome.Preempted : LaunchOutcome.Interrupted;
             }
 

@@ -33,7 +33,7 @@ internal sealed class RestartPolicy(LaunchOptions options)
     public Restart? Decide(int rank, int exitCode, TimeSpan lifetime)
     {
         if (exitCode is Signals.TryAgain or BadUsage) return null;
-        bool isKill = exitCode - Signals.Death is Signals.Kill or Signals.Terminate or Signals.Interrupt or Signals.HangUp;
+        bool isKill = Signals.IsKill(exitCode);
         // Injected faults kill healthy workers as often as the experiment asks.
         if (isKill && options.Faults is not null) return new Restart(TimeSpan.Zero, null);
 

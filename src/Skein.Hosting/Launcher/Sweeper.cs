@@ -1,12 +1,12 @@
 using System.ComponentModel;
-using System.Diagnostics;
+using Skein.Core.Platform;
 
 namespace Skein.Hosting;
 
 /// <summary>
 /// A small process that outlives the launcher, whatever ends it: when the launcher closes the pipe between them or
 /// dies, it kills every process that still carries the launch's mark in its environment. Beyond its reach is only a
-/// process that cleared its own environment and left its group.
+/// process that cleared its own environment and left its group. On Windows no such process is needed, because workers run in job objects.
 /// </summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class Sweeper : IAsyncDisposable
@@ -16,51 +16,38 @@ public sealed class Sweeper : IAsyncDisposable
 
     private static readonly TimeSpan Limit = TimeSpan.FromSeconds(2);
 
-    // Repeated, because what is being killed may have started something since it was listed.
-    private const string Script = """
-        while read -r _; do :; done
-        exec >/dev/null 2>&1
-        for _ in 1 2 3 4 5 6 7 8 9 10; do
-            files=$(grep -ls "SKEIN_LAUNCH_ID=$1" /proc/[0-9]*/environ)
-            [ -n "$files" ] || break
-            for file in $files; do
-                file=${file#/proc/}
-                kill -KILL "${file%/environ}"
-            done
-        done
-        """;
+    private readonly ProcessTree? sweeper;
 
-    private readonly Process process;
-
-    private Sweeper(Process process) => this.process = process;
+    private Sweeper(ProcessTree? sweeper) => this.sweeper = sweeper;
 
     /// <summary>Starts watching over the processes that carry <paramref name="launchId"/>.</summary>
     public static Sweeper Start(string launchId)
     {
-        // A session of its own keeps the terminal's Ctrl-C, and a signal to the launcher's group, away from it.
-        var start = new ProcessStartInfo(ProgramPath.FindSetsid(), ["/bin/sh", "-c", Script, "skein-sweeper", launchId])
+        try
         {
-            RedirectStandardInput = true,
-            UseShellExecute = false,
-        };
-        start.Environment.Remove(Mark);
-        return new Sweeper(Process.Start(start) ?? throw new LaunchException("cannot start /bin/sh, which ends the job's processes"));
+            return new Sweeper(SystemProcesses.Current.StartSweeper(Mark, launchId));
+        }
+        catch (Win32Exception error)
+        {
+            throw new LaunchException($"cannot start the process that cleans up after the job: {error.Message}", error);
+        }
     }
 
     /// <summary>Sweeps now, and waits for the end of it.</summary>
     public async ValueTask DisposeAsync()
     {
-        process.StandardInput.Close();
+        if (sweeper is null) return;
+        sweeper.Process.StandardInput.Close();
         using var limit = new CancellationTokenSource(Limit);
         try
         {
-            await process.WaitForExitAsync(limit.Token).ConfigureAwait(false);
+            await sweeper.Process.WaitForExitAsync(limit.Token).ConfigureAwait(false);
         }
         catch (OperationCanceledException)
         {
             // It goes on by itself; the launcher need not stay for it.
         }
 
-        process.Dispose();
+        sweeper.Dispose();
     }
 }

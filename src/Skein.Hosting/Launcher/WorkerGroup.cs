@@ -1,3 +1,4 @@
+using Skein.Core.Platform;
 using Skein.Hosting.ParameterServers;
 
 namespace Skein.Hosting;
@@ -31,31 +32,22 @@ internal sealed partial class WorkerGroup : IDisposable
         lock (gate) ranks = [.. workers.Where(worker => worker.Rank is not null && !worker.Exited.IsCompleted)];
         foreach (var worker in ranks)
         {
-            if (await nodes.HasJoinedAsync(worker.Rank!.Value).ConfigureAwait(false)) worker.SignalHandlers(Signals.Quit);
+            if (await nodes.HasJoinedAsync(worker.Rank!.Value).ConfigureAwait(false)) worker.SignalHandlers(ProcessSignal.Quit);
         }
     }
 
     /// <summary>Passes a SIGUSR1 on to one rank, which tells the others; it would end one that does not know what to do with it.</summary>
     public void AskToSave()
     {
-        lock (gate) workers.Find(static worker => worker.Rank is not null && !worker.Exited.IsCompleted)?.SignalHandlers(Signals.User1);
+        lock (gate) workers.Find(static worker => worker.Rank is not null && !worker.Exited.IsCompleted)?.SignalHandlers(ProcessSignal.Save);
     }
 
     /// <summary>Sends a signal to a rank of this node.</summary>
-    /// <returns>Whether it runs here.</returns>
-    public bool Signal(int rank, int signal)
-    {
-        lock (gate)
-        {
-            var worker = workers.Find(worker => worker.Rank == rank && !worker.Exited.IsCompleted);
-            worker?.Signal(signal);
-            return worker is not null;
-        }
-    }
+    public void Signal(int rank, ProcessSignal signal) => Signal(signal, worker => worker.Rank == rank);
 
-    private void Signal(int signal) => Signal(signal, static _ => true);
+    private void Signal(ProcessSignal signal) => Signal(signal, static _ => true);
 
-    private void Signal(int signal, Func<WorkerProcess, bool> which)
+    private void Signal(ProcessSignal signal, Func<WorkerProcess, bool> which)
     {
         lock (gate)
         {
@@ -89,7 +81,7 @@ internal sealed partial class WorkerGroup : IDisposable
             return outcome;
         }
 
-        bool terminated = interruption.First is { IsCompletedSuccessfully: true, Result: Signals.Terminate };
+        bool terminated = interruption.First is { IsCompletedSuccessfully: true, Result: ProcessSignal.Terminate };
         // An elastic job goes on without this node, unless its ranks save, as all others do then too.
         bool isAlone = options.Elastic is not null && (terminated || outcome is { FailedRank: not null, ExitCode: not Signals.TryAgain });
         if (terminated && options.WaitForNodes is not null)
@@ -97,7 +89,7 @@ internal sealed partial class WorkerGroup : IDisposable
             outcome = LaunchOutcome.Preempted;
             isAlone = await NodeReplacement.CanLeaveAsync(nodes, options).ConfigureAwait(false);
             // SIGTERM would make the whole job save and stop.
-            if (isAlone) Signal(Signals.Kill);
+            if (isAlone) Signal(ProcessSignal.Kill);
         }
 
         // At the same time, so that a store which does not answer keeps no worker alive.
@@ -120,7 +112,7 @@ internal sealed partial class WorkerGroup : IDisposable
 
     public void Dispose()
     {
-        Signal(Signals.Kill);
+        Signal(ProcessSignal.Kill);
         foreach (var worker in workers) worker.Dispose();
     }
 
@@ -206,7 +198,7 @@ internal sealed partial class WorkerGroup : IDisposable
     {
         if (interruption.First.IsCompleted)
         {
-            nodes.IsTerminated = interruption.First.Result == Signals.Terminate;
+            nodes.IsTerminated = interruption.First.Result == ProcessSignal.Terminate;
             return LaunchOutcome.Interrupted;
         }
 
@@ -225,14 +217,14 @@ internal sealed partial class WorkerGroup : IDisposable
         var ranks = Task.WhenAll(workers.Where(worker => worker.Rank is not null).Select(worker => worker.Exited));
 
         // Without their companions, ranks that end in good order would end in an error.
-        int? signal = interruption.First.IsCompleted ? interruption.First.Result : terminates ? Signals.Terminate : null;
+        ProcessSignal? signal = interruption.First.IsCompleted ? interruption.First.Result : terminates ? ProcessSignal.Terminate : null;
         if (signal is not null) Signal(signal.Value, static worker => worker.Rank is not null);
 
         // A failed rank's peers notice by themselves; a moment lets them say what they were waiting for.
         await Task.WhenAny(signal is null ? all : ranks, interruption.Second, Task.Delay(grace)).ConfigureAwait(false);
-        Signal(Signals.Terminate);
+        Signal(ProcessSignal.Terminate);
         await Task.WhenAny(all, interruption.Second, Task.Delay(ToEnd)).ConfigureAwait(false);
-        Signal(Signals.Kill);
+        Signal(ProcessSignal.Kill);
         await Task.WhenAny(all, Task.Delay(ToDie)).ConfigureAwait(false);
     }
 }

@@ -43,7 +43,7 @@ internal sealed class WorkerOutput : IDisposable
             Directory.CreateDirectory(directory);
             log = new FileStream(
                 Path.Combine(directory, logName), append ? FileMode.Append : FileMode.Create, FileAccess.Write,
-                FileShare.ReadWrite, bufferSize: 0);
+                FileShare.ReadWrite | FileShare.Delete, bufferSize: 0);
         }
     }
 

@@ -1,23 +1,24 @@
 using System.ComponentModel;
 using System.Diagnostics;
-using System.Runtime.InteropServices;
+using Skein.Core.Platform;
 using Skein.Core.Runs;
 
 namespace Skein.Hosting;
 
-/// <summary>One rank's or companion's process, the leader of a session of its own so that a signal reaches all that it starts.</summary>
+/// <summary>One rank's or companion's process. A signal to it also reaches the processes that it starts.</summary>
 internal sealed class WorkerProcess : IDisposable
 {
+    private readonly ProcessTree tree;
     private readonly Process process;
     private readonly WorkerOutput output;
     private readonly Task carried;
     private readonly long started = Stopwatch.GetTimestamp();
 
-    private WorkerProcess(int? rank, string name, Process process, WorkerOutput output)
+    private WorkerProcess(int? rank, string name, ProcessTree tree, WorkerOutput output)
     {
         Rank = rank;
         Name = name;
-        this.process = process;
+        (this.tree, process) = (tree, tree.Process);
         this.output = output;
         carried = output.CarryAsync(process.StandardOutput.BaseStream, process.StandardError.BaseStream);
         Exited = WaitAsync();
@@ -60,24 +61,20 @@ internal sealed class WorkerProcess : IDisposable
         int? rank, int restarts, string name, string program, IReadOnlyList<string> arguments, Dictionary<string, string> environment,
         WorkerOutput output)
     {
-        // setsid gives the worker a session and process group of its own: Ctrl-C on the terminal then reaches only the
-        // launcher, and a signal to the group reaches whatever the worker starts.
-        var start = new ProcessStartInfo(ProgramPath.FindSetsid())
+        var start = new ProcessStartInfo(ProgramPath.Find(program), arguments)
         {
             RedirectStandardInput = true,
             RedirectStandardOutput = true,
             RedirectStandardError = true,
             UseShellExecute = false,
         };
-        start.ArgumentList.Add(ProgramPath.Find(program));
-        foreach (var argument in arguments) start.ArgumentList.Add(argument);
         foreach (var (variable, value) in environment) start.Environment[variable] = value;
 
         try
         {
-            var process = Process.Start(start)!;
-            process.StandardInput.Close();
-            return new WorkerProcess(rank, name, process, output) { Restarts = restarts };
+            var tree = SystemProcesses.Current.Start(start);
+            tree.Process.StandardInput.Close();
+            return new WorkerProcess(rank, name, tree, output) { Restarts = restarts };
         }
         catch (Win32Exception error)
         {
@@ -86,27 +83,11 @@ internal sealed class WorkerProcess : IDisposable
         }
     }
 
-    /// <summary>
-    /// Sends <paramref name="signal"/> to the worker and to all that it started and that did not leave its process group.
-    /// </summary>
-    public void Signal(int signal)
-    {
-        // The group of a leader that is gone may still have members; when it has none, there is nobody to tell.
-        _ = Kill(-process.Id, signal);
-    }
+    /// <inheritdoc cref="ProcessTree.Send"/>
+    public void Signal(ProcessSignal signal) => tree.Send(signal);
 
-    /// <summary>
-    /// Sends <paramref name="signal"/> to those of the worker's processes that handle it: it would end a shell around them,
-    /// and so the worker.
-    /// </summary>
-    public void SignalHandlers(int signal)
-    {
-        var session = $"{process.Id}";
-        foreach (var id in Directory.EnumerateDirectories("/proc").Select(Path.GetFileName).Where(name => int.TryParse(name, out _)))
-        {
-            if (SessionOf(id!) == session && Signals.Has(id!, "SigCgt", signal)) _ = Kill(int.Parse(id!), signal);
-        }
-    }
+    /// <inheritdoc cref="ProcessTree.SendToHandlers"/>
+    public void SignalHandlers(ProcessSignal signal) => tree.SendToHandlers(signal);
 
     /// <summary>Waits until all output is carried on, or until <paramref name="limit"/> has passed.</summary>
     public Task DrainAsync(TimeSpan limit) => Task.WhenAny(carried, Task.Delay(limit));
@@ -117,7 +98,7 @@ internal sealed class WorkerProcess : IDisposable
         // Process leaves a stream that it has handed out to be disposed of by whoever asked for it.
         process.StandardOutput.Dispose();
         process.StandardError.Dispose();
-        process.Dispose();
+        tree.Dispose();
     }
 
     private async Task<int> WaitAsync()
@@ -125,24 +106,7 @@ internal sealed class WorkerProcess : IDisposable
         await process.WaitForExitAsync().ConfigureAwait(false);
         Lifetime = Stopwatch.GetElapsedTime(started);
         // What a finished worker left running belongs to the job, and would keep its output open.
-        Signal(Signals.Kill);
-        return process.ExitCode;
+        Signal(ProcessSignal.Kill);
+        return SystemProcesses.Current.ExitCodeOf(process);
     }
-
-    private static string? SessionOf(string id)
-    {
-        try
-        {
-            // The program's name, in parentheses, may contain anything; state, parent, group and session follow it.
-            var line = File.ReadAllText($"/proc/{id}/stat");
-            return line[(line.LastIndexOf(')') + 2)..].Split(' ')[3];
-        }
-        catch (IOException)
-        {
-            return null;
-        }
-    }
-
-    [DllImport("libc", EntryPoint = "kill", SetLastError = true)]
-    private static extern int Kill(int pid, int signal);
 }

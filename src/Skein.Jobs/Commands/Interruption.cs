@@ -1,17 +1,17 @@
 using System.ComponentModel;
-using System.Runtime.InteropServices;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
+using Skein.Core.Platform;
 
 namespace Skein.Jobs;
 
-/// <summary>Cancels a token on SIGINT and SIGTERM, for as long as this is not disposed.</summary>
+/// <summary>Cancels a token on SIGINT and SIGTERM, until it is disposed. On Windows, Ctrl-C counts as SIGTERM.</summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class Interruption : IDisposable
 {
     // Never disposed: a second signal may race with Dispose.
     private readonly CancellationTokenSource cancellation;
-    private readonly PosixSignalRegistration[] signals = [];
+    private readonly IDisposable[] signals = [];
     private volatile int exitCode = ExitCodes.Interrupted;
 
     /// <summary>Starts handling the signals.</summary>
@@ -22,12 +22,14 @@ public sealed class Interruption : IDisposable
     {
         cancellation = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
         if (!HostProcess.HandlesSignals) return;
-        signals = [PosixSignalRegistration.Create(PosixSignal.SIGINT, Stop), PosixSignalRegistration.Create(PosixSignal.SIGTERM, Stop)];
+        signals =
+        [
+            SystemProcesses.Current.Handle(ProcessSignal.Interrupt, () => Stop(terminates: false)),
+            SystemProcesses.Current.Handle(ProcessSignal.Terminate, () => Stop(terminates: true)),
+        ];
 
-        void Stop(PosixSignalContext context)
+        void Stop(bool terminates)
         {
-            context.Cancel = true;
-            bool terminates = context.Signal == PosixSignal.SIGTERM;
             if (terminates && LauncherEnvironment.HasRank()) exitCode = ExitCodes.Terminated;
             IsTerminated |= terminates;
             if (terminates) Terminating?.Invoke();
@@ -52,6 +54,6 @@ public sealed class Interruption : IDisposable
     /// <inheritdoc/>
     public void Dispose()
     {
-        foreach (PosixSignalRegistration signal in signals) signal.Dispose();
+        foreach (IDisposable signal in signals) signal.Dispose();
     }
 }

@@ -1,6 +1,7 @@
 using System.ComponentModel;
 using System.Diagnostics;
-using System.Runtime.InteropServices;
+using System.Text;
+using Skein.Core.Platform;
 using Skein.Core.Runs;
 using Skein.Hosting;
 using Skein.Jobs.RemoteRuns;
@@ -18,7 +19,7 @@ internal enum JobOutput
 /// <summary>Runs a job as a child <c>skein train</c> process.</summary>
 internal static class JobProcess
 {
-    private const int SignalExit = 128, Terminate = 15;
+    private const int SignalExit = SystemProcesses.SignalExit;
 
     // Beyond the job's own grace period, after which it exits by itself.
     private static readonly TimeSpan ExitTime = TimeSpan.FromSeconds(5);
@@ -34,14 +35,16 @@ internal static class JobProcess
         {
             RedirectStandardOutput = output != JobOutput.All,
             RedirectStandardError = output == JobOutput.None,
+            StandardErrorEncoding = output == JobOutput.None ? Encoding.UTF8 : null,
         };
         foreach ((string name, string value) in environment ?? new Dictionary<string, string>()) start.Environment[name] = value;
         start.Environment[JobSpec.Variable] = (spec with { RunDirectory = spec.RunDirectory ?? directory }).ToJson();
         // Nobody would see the output of a job that outlived this process.
-        string? mark = output == JobOutput.None && OperatingSystem.IsLinux() ? Guid.NewGuid().ToString("N") : null;
+        string? mark = output == JobOutput.None ? Guid.NewGuid().ToString("N") : null;
         if (mark is not null) start.Environment[Sweeper.Mark] = mark;
         await using Sweeper? sweeper = mark is null ? null : Sweeper.Start(mark);
-        using Process process = Start(start);
+        using ProcessTree? tree = mark is null ? null : Start(start, SystemProcesses.Current.Start);
+        using Process process = tree?.Process ?? Start(start, Process.Start)!;
         string? error = null;
         process.ErrorDataReceived += (_, line) =>
         {
@@ -57,7 +60,7 @@ internal static class JobProcess
         }
         catch (OperationCanceledException) when (mark is not null && !process.HasExited)
         {
-            _ = Kill(process.Id, Terminate);
+            SystemProcesses.Current.Send(process.Id, ProcessSignal.Terminate);
             await Task.WhenAny(
                 process.WaitForExitAsync(CancellationToken.None),
                 Task.Delay(LaunchSettings.ReadGrace(spec) + ExitTime, CancellationToken.None));
@@ -68,14 +71,15 @@ internal static class JobProcess
             if (!process.HasExited) process.Kill(entireProcessTree: true);
         }
 
-        var result = new JobResult(process.ExitCode, directory);
-        return process.ExitCode switch
+        int exitCode = SystemProcesses.Current.ExitCodeOf(process);
+        var result = new JobResult(exitCode, directory);
+        return exitCode switch
         {
             ExitCodes.Done => result with { Summary = ReadSummary(directory, spec) },
             ExitCodes.Saved or ExitCodes.Interrupted => result,
             // The last message of a killed process is an earlier warning, not the cause.
-            > SignalExit => result with { Failure = $"skein train was killed by signal {process.ExitCode - SignalExit}" },
-            _ => result with { Failure = error ?? $"skein train exited with code {process.ExitCode}" },
+            > SignalExit => result with { Failure = $"skein train was killed by signal {exitCode - SignalExit}" },
+            _ => result with { Failure = error ?? $"skein train exited with code {exitCode}" },
         };
     }
 
@@ -85,19 +89,18 @@ internal static class JobProcess
         return TrainSummary.Read(copy?.Path ?? directory);
     }
 
-    private static Process Start(ProcessStartInfo start)
+    private static T Start<T>(ProcessStartInfo info, Func<ProcessStartInfo, T> start)
     {
+        string program = info.FileName;
         try
         {
-            return Process.Start(start)!;
+            info.FileName = ProgramPath.Find(program);
+            return start(info);
         }
-        catch (Win32Exception error)
+        catch (Exception error) when (error is LaunchException or Win32Exception)
         {
             throw new InvalidOperationException(
-                $"cannot start {start.FileName}: install the skein tool, or set {nameof(JobRunner)}.{nameof(JobRunner.Command)}", error);
+                $"cannot start {program}: install the skein tool, or set {nameof(JobRunner)}.{nameof(JobRunner.Command)}", error);
         }
     }
-
-    [DllImport("libc", EntryPoint = "kill")]
-    private static extern int Kill(int process, int signal);
 }

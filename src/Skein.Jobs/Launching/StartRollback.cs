@@ -1,4 +1,5 @@
 using System.ComponentModel;
+using Skein.Core.Platform;
 using Skein.Core.Runs;
 using Skein.Hosting;
 using Skein.Training.Checkpointing;
@@ -109,7 +110,7 @@ public sealed class StartRollback : IDisposable
     /// <summary>Deletes the previous run's files that are still set aside.</summary>
     public void Dispose()
     {
-        if (Directory.Exists(aside)) Directory.Delete(aside, recursive: true);
+        if (Directory.Exists(aside)) SystemFiles.Current.DiscardDirectory(aside);
     }
 
     internal static StartRollback For(TrainOptions options, string? directory, int ranks) =>
@@ -127,7 +128,7 @@ public sealed class StartRollback : IDisposable
         foreach (string path in before.Where(selects))
         {
             Directory.CreateDirectory(aside);
-            File.Move(path, Path.Combine(aside, Path.GetFileName(path)), overwrite: true);
+            SystemFiles.Current.Replace(path, Path.Combine(aside, Path.GetFileName(path)));
         }
     }
 
@@ -146,7 +147,7 @@ public sealed class StartRollback : IDisposable
 
         foreach (string path in Directory.Exists(aside) ? Directory.GetFiles(aside) : [])
         {
-            File.Move(path, Path.Combine(directory, Path.GetFileName(path)), overwrite: true);
+            SystemFiles.Current.Replace(path, Path.Combine(directory, Path.GetFileName(path)));
         }
 
         Dispose();

@@ -1,6 +1,7 @@
 using System.Runtime.ExceptionServices;
 using System.Text.RegularExpressions;
 using Skein.Collectives.Files;
+using Skein.Core.Platform;
 using Skein.Core.Runs;
 using Skein.Training.Checkpointing;
 
@@ -71,7 +72,7 @@ internal sealed partial class RunMirror : IDisposable
             }
 
             File.SetLastWriteTimeUtc(partial, file.Modified);
-            File.Move(partial, path, overwrite: true);
+            SystemFiles.Current.Replace(partial, path);
         }
         finally
         {
@@ -82,7 +83,7 @@ internal sealed partial class RunMirror : IDisposable
     /// <exception cref="IOException">An object cannot be read, or they do not fit on the disk.</exception>
     public void Download(IReadOnlyCollection<S3File> files)
     {
-        (long needed, long free) = (files.Sum(static file => file.Length), new DriveInfo(temporary).AvailableFreeSpace);
+        (long needed, long free) = (files.Sum(static file => file.Length), SystemFiles.Current.FreeBytes(temporary));
         if (needed > free)
         {
             throw new IOException(

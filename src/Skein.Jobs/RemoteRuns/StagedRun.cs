@@ -1,7 +1,7 @@
 using System.ComponentModel;
 using System.Diagnostics;
-using System.Runtime.InteropServices;
 using Skein.Core;
+using Skein.Core.Platform;
 using Skein.Core.Runs;
 using Skein.Training.Checkpointing;
 
@@ -117,8 +117,8 @@ public sealed record StagedRun(string Url, string? Endpoint)
 
         public void Finish(bool isRefused)
         {
-            using PosixSignalRegistration? terminate = HostProcess.HandlesSignals
-                ? PosixSignalRegistration.Create(PosixSignal.SIGTERM, static context => context.Cancel = true)
+            using IDisposable? terminate = HostProcess.HandlesSignals
+                ? SystemProcesses.Current.Handle(ProcessSignal.Terminate, static () => { })
                 : null;
             lock (gate)
             {

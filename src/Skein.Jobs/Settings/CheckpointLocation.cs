@@ -37,7 +37,7 @@ public static class CheckpointLocation
     /// <summary>Separates a trailing <c>step-N</c> from the storage that holds it.</summary>
     public static (string Storage, long? Step) Split(string place)
     {
-        int name = place.LastIndexOf('/') + 1;
+        int name = place.LastIndexOfAny(['/', Path.DirectorySeparatorChar]) + 1;
         return name > 0 && place[name..].StartsWith(StepPrefix, StringComparison.Ordinal)
             && long.TryParse(place[(name + StepPrefix.Length)..], NumberStyles.None, CultureInfo.InvariantCulture, out long step)
                 ? (place[..(name - 1)], step)

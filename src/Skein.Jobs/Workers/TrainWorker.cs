@@ -2,6 +2,7 @@ using System.Runtime.InteropServices;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
+using Skein.Core.Platform;
 using Skein.Core.Runs;
 using Skein.Hosting;
 using Skein.Hosting.Observability;
@@ -57,7 +58,7 @@ internal static class TrainWorker
             if (options.Strategy.HasGroup) group ??= await ProcessGroup.InitializeAsync(place, interruption.Token);
             await using WorkerTraining training =
                 await WorkerTraining.JoinAsync(options, place, group, device, data, isSuccessor: false, interruption.Token);
-            using PosixSignalRegistration? save = SaveOnSignal(training.Trainer.RequestCheckpoint, interruption);
+            using IDisposable? save = SaveOnSignal(training.Trainer.RequestCheckpoint, interruption);
             TrainingReport report = await training.FitAsync(interruption.Token);
             return await training.ReportAsync(report, null, interruption.Token);
         }
@@ -98,7 +99,7 @@ internal static class TrainWorker
             Redundancy = options.Redundancy ?? (options.Strategy.DividesState ? new Redundancy(1) : null),
             Released = _ => training!.DisposeAsync(),
         };
-        using PosixSignalRegistration? save = SaveOnSignal(trainer.RequestCheckpoint, interruption);
+        using IDisposable? save = SaveOnSignal(trainer.RequestCheckpoint, interruption);
         TrainSummary? summary = null;
         await trainer.FitAsync(
             data.Train, options.Epochs, async report => summary = await training!.ReportAsync(report, trainer.Report, interruption.Token),
@@ -138,15 +139,9 @@ internal static class TrainWorker
         (options.RunDirectory ?? RunFiles.LauncherDirectory) is { } run && File.Exists(Path.Combine(run, RunFiles.Membership));
 
     /// <summary>Saves on a SIGUSR1, and on a SIGTERM before it ends.</summary>
-    private static PosixSignalRegistration? SaveOnSignal(Action save, Interruption interruption)
+    private static IDisposable? SaveOnSignal(Action save, Interruption interruption)
     {
-        const PosixSignal User1 = (PosixSignal)10;
-        if (!HostProcess.HandlesSignals) return null;
         interruption.Terminating = save;
-        return PosixSignalRegistration.Create(User1, context =>
-        {
-            context.Cancel = true;
-            save();
-        });
+        return SystemProcesses.Current.Handle(ProcessSignal.Save, save);
     }
 }

@@ -126,7 +126,7 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
     public void CheckLevel()
     {
         if (CompletedSteps().Any()) return;
-        string name = storage.Name.TrimEnd('/');
+        string name = storage.Name.TrimEnd('/', Path.DirectorySeparatorChar);
         string? parent = storage is FolderStorage && Path.GetFileName(name) == InRunDirectory ? Path.GetDirectoryName(name) : null;
         if ((IsCheckpoint(storage) ? name : parent is not null && IsCheckpoint(new FolderStorage(parent)) ? parent : null) is { } single)
         {

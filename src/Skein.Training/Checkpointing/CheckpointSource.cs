@@ -42,7 +42,8 @@ public sealed class CheckpointSource
     public bool IsIn(CheckpointStorage storage)
     {
         ArgumentNullException.ThrowIfNull(storage);
-        return Storage.Name.TrimEnd('/') == storage.Name.TrimEnd('/') && (folder is null || CheckpointFolder.StepOf(folder) is not null);
+        return Path.TrimEndingDirectorySeparator(Storage.Name) == Path.TrimEndingDirectorySeparator(storage.Name)
+            && (folder is null || CheckpointFolder.StepOf(folder) is not null);
     }
 
     /// <summary>Opens the checkpoint.</summary>

@@ -1,5 +1,6 @@
 using Microsoft.Win32.SafeHandles;
 using Skein.Collectives.Files;
+using Skein.Core.Platform;
 
 namespace Skein.Training.Checkpointing;
 
@@ -68,7 +69,7 @@ public sealed class FolderStorage(string path) : CheckpointStorage
         ArgumentNullException.ThrowIfNull(files);
         string whole = Path.Combine(root, folder);
         if (!Directory.Exists(whole)) return;
-        foreach (string file in files) File.Delete(Path.Combine(whole, file));
+        foreach (string file in files) SystemFiles.Current.Delete(Path.Combine(whole, file));
         if (!Directory.EnumerateFileSystemEntries(whole).Any()) Directory.Delete(whole);
     }
 

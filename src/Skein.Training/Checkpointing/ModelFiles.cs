@@ -3,6 +3,7 @@ using System.Security.Cryptography;
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Collectives.Files;
+using Skein.Core.Platform;
 using Skein.Core.Runs;
 using Skein.Core.Units;
 using static TorchSharp.torch;
@@ -47,7 +48,7 @@ public static class ModelFiles
         }
         finally
         {
-            if (Directory.Exists(staged)) Directory.Delete(staged, recursive: true);
+            if (Directory.Exists(staged)) SystemFiles.Current.DiscardDirectory(staged);
         }
     }
 
@@ -94,7 +95,7 @@ public static class ModelFiles
 
         // Servers store only the rows that were trained, so a table may be larger than any disk.
         long bytes = tensors.Sum(static tensor => tensor.End - tensor.Begin);
-        if (tables.Length > 0 && new DriveInfo(Path.GetDirectoryName(path)!).AvailableFreeSpace is > 0 and var free && free < bytes)
+        if (tables.Length > 0 && SystemFiles.Current.FreeBytes(Path.GetDirectoryName(path)!) is > 0 and var free && free < bytes)
         {
             throw new IOException(
                 $"the model with its embedding tables takes {Quantity.FormatBytes(bytes)}, but its disk has {Quantity.FormatBytes(free)} "
@@ -108,19 +109,19 @@ public static class ModelFiles
     {
         if (!Directory.Exists(folder))
         {
-            Directory.Move(staged, folder);
+            SystemFiles.Current.MoveDirectory(staged, folder);
             return;
         }
 
         string old = Path.ChangeExtension(staged, "old");
-        Directory.Move(folder, old);
-        Directory.Move(staged, folder);
+        SystemFiles.Current.MoveDirectory(folder, old);
+        SystemFiles.Current.MoveDirectory(staged, folder);
         foreach (FileSystemInfo entry in new DirectoryInfo(old).GetFileSystemInfos())
         {
             string kept = Path.Combine(folder, entry.Name);
             if (!Path.Exists(kept) && !obsolete.Contains(entry.Name)) Directory.Move(entry.FullName, kept);
         }
 
-        Directory.Delete(old, recursive: true);
+        SystemFiles.Current.DiscardDirectory(old);
     }
 }

@@ -1,8 +1,8 @@
 using System.Globalization;
 using System.Reflection;
-using System.Runtime.InteropServices;
 using Skein.Collectives.Files;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Platform;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Training;
@@ -15,11 +15,10 @@ internal static class LauncherCheckpoints
 {
     private const int SavedExitCode = 75;
     private const int TerminatedExitCode = 143;
-    private const PosixSignal User1 = (PosixSignal)10;
 
     private static readonly Lock Gate = new();
     private static readonly CancellationTokenSource Terminating = new();
-    private static readonly List<PosixSignalRegistration> Signals = [];
+    private static readonly List<IDisposable> Signals = [];
     private static readonly List<Action> Savers = [];
     private static int trainers;
     private static volatile OperationCanceledException? stop;
@@ -89,19 +88,11 @@ internal static class LauncherCheckpoints
 
     private static void HandleSignals()
     {
-        Signals.Add(PosixSignalRegistration.Create(PosixSignal.SIGTERM, static context =>
+        Signals.Add(SystemProcesses.Current.Handle(ProcessSignal.Terminate, Terminating.Cancel));
+        Signals.Add(SystemProcesses.Current.Handle(ProcessSignal.Save, static () =>
         {
-            context.Cancel = true;
-            Terminating.Cancel();
+            lock (Gate) Savers.ForEach(static save => save());
         }));
-        if (OperatingSystem.IsLinux())
-        {
-            Signals.Add(PosixSignalRegistration.Create(User1, static context =>
-            {
-                context.Cancel = true;
-                lock (Gate) Savers.ForEach(static save => save());
-            }));
-        }
 
         // The runtime prints the stack trace and aborts only after this event.
         AppDomain.CurrentDomain.UnhandledException += static (_, unhandled) =>

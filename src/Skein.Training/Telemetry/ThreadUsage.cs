@@ -1,6 +1,4 @@
-using System.Buffers.Text;
-using System.Runtime.InteropServices;
-using Microsoft.Win32.SafeHandles;
+using Skein.Core.Platform;
 
 namespace Skein.Training.Telemetry;
 
@@ -10,38 +8,13 @@ namespace Skein.Training.Telemetry;
 /// <param name="PageFaults">How often it waited for a page of memory.</param>
 internal readonly record struct ThreadUsage(TimeSpan CoreWait, TimeSpan Kernel, long PageFaults)
 {
-    private const int OfThread = 1;
-
     /// <summary>Reads those of the calling thread since it began, which takes some tens of microseconds.</summary>
-    public static unsafe ThreadUsage Now()
+    public static ThreadUsage Now()
     {
-        // The C library's rusage: seconds and microseconds of the program and of the system, four sizes, minor and major faults, and more.
-        long* usage = stackalloc long[18];
-        return OperatingSystem.IsLinux() && ReadUsage(OfThread, usage) == 0
-            ? new ThreadUsage(ReadCoreWait(), TimeSpan.FromSeconds(usage[2], microseconds: usage[3]), usage[8] + usage[9])
-            : default;
+        (TimeSpan coreWait, TimeSpan kernel, long pageFaults) = SystemCounters.Current.ReadThread();
+        return new ThreadUsage(coreWait, kernel, pageFaults);
     }
 
     /// <summary>Returns what has been added since the same thread had those.</summary>
     public ThreadUsage Since(ThreadUsage before) => new(CoreWait - before.CoreWait, Kernel - before.Kernel, PageFaults - before.PageFaults);
-
-    private static TimeSpan ReadCoreWait()
-    {
-        try
-        {
-            using SafeFileHandle file = File.OpenHandle("/proc/thread-self/schedstat");
-            Span<byte> fields = stackalloc byte[64];
-            fields = fields[..RandomAccess.Read(file, fields, 0)];
-            return Utf8Parser.TryParse(fields[(fields.IndexOf((byte)' ') + 1)..], out long nanoseconds, out _)
-                ? new TimeSpan(nanoseconds / TimeSpan.NanosecondsPerTick)
-                : TimeSpan.Zero;
-        }
-        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
-        {
-            return TimeSpan.Zero;
-        }
-    }
-
-    [DllImport("libc", EntryPoint = "getrusage")]
-    private static extern unsafe int ReadUsage(int who, long* usage);
 }

@@ -2,6 +2,7 @@ using System.IO.Compression;
 using System.Security.Cryptography;
 using Skein.Collectives.Files;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Platform;
 
 namespace Skein.Workloads.Fetching;
 
@@ -117,7 +118,7 @@ internal sealed record PublishedFiles
         {
             string what = $"{Name}, Debian's package {Package}";
             await download.FetchAsync(source, archive, what, UnpackAsync, cancellationToken).ConfigureAwait(false);
-            foreach (string file in Contents.Keys) File.Move(Path.Combine(unpacked, file), Path.Combine(cache, file), overwrite: true);
+            foreach (string file in Contents.Keys) SystemFiles.Current.Replace(Path.Combine(unpacked, file), Path.Combine(cache, file));
         }
         finally
         {

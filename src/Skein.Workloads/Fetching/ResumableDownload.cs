@@ -1,6 +1,7 @@
 using System.Net;
 using System.Net.Http.Headers;
 using Skein.Core;
+using Skein.Core.Platform;
 
 namespace Skein.Workloads.Fetching;
 
@@ -36,7 +37,7 @@ internal sealed class ResumableDownload(TimeSpan silence, IProgress<FetchProgres
             try
             {
                 await check(part).ConfigureAwait(false);
-                File.Move(part, path, overwrite: true);
+                SystemFiles.Current.Replace(part, path);
                 return;
             }
             catch (FetchException)

@@ -1,5 +1,6 @@
 using System.Text;
 using Skein.Collectives.Files;
+using Skein.Core.Platform;
 
 namespace Skein.Workloads.Pretrained;
 
@@ -43,13 +44,13 @@ internal static class ExportFolder
             // Writing may have taken minutes.
             Check(folder, source);
             string old = Path.ChangeExtension(staged, "old");
-            if (Directory.Exists(path)) Directory.Move(path, old);
-            Directory.Move(staged, path);
-            if (Directory.Exists(old)) Directory.Delete(old, recursive: true);
+            if (Directory.Exists(path)) SystemFiles.Current.MoveDirectory(path, old);
+            SystemFiles.Current.MoveDirectory(staged, path);
+            if (Directory.Exists(old)) SystemFiles.Current.DiscardDirectory(old);
         }
         finally
         {
-            if (Directory.Exists(staged)) Directory.Delete(staged, recursive: true);
+            if (Directory.Exists(staged)) SystemFiles.Current.DiscardDirectory(staged);
         }
     }
 

@@ -1,4 +1,4 @@
-using Skein.Collectives.Transports.SharedMemory;
+using Skein.Core.Platform;
 
 namespace Skein.Collectives.Tests.Transports;
 
@@ -7,10 +7,10 @@ public sealed class LeaveCoreTests
     [Fact]
     public void A_thread_that_leaves_its_core_may_still_use_all_of_them()
     {
-        Assert.SkipUnless(OperatingSystem.IsLinux() && Environment.ProcessorCount > 1, "needs Linux and a second core");
+        Assert.SkipUnless(HostSystem.IsLinux && Environment.ProcessorCount > 1, "needs Linux and a second core");
         string before = AllowedCores();
 
-        Assert.True(Posix.LeaveCore());
+        Assert.True(SystemMemory.Current.LeaveCore());
         Assert.Equal(before, AllowedCores());
     }
 

@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using Skein.Core.Platform;
 
 namespace Skein.Collectives.Transports.SharedMemory;
 
@@ -33,20 +34,14 @@ internal unsafe struct EventCount
     /// <summary>Blocks while the counter is at <paramref name="seen"/>, for <paramref name="milliseconds"/> at most.</summary>
     public static void Sleep(EventCount* count, int seen, int milliseconds)
     {
-        if (!Posix.HasFutex)
-        {
-            if (Read(count) == seen) Thread.Sleep(Math.Min(1, milliseconds));
-            return;
-        }
-
         Interlocked.Increment(ref count->sleepers);
-        Posix.Sleep(&count->Value, seen, milliseconds);
+        SystemMemory.Current.Sleep(&count->Value, seen, milliseconds);
         Interlocked.Decrement(ref count->sleepers);
     }
 
     private static void WakeSleepers(EventCount* count)
     {
         // After a full fence, as on the other side: either the sleeper sees the new value, or this side sees the sleeper.
-        if (Volatile.Read(ref count->sleepers) != 0 && Posix.HasFutex) Posix.WakeAll(&count->Value);
+        if (Volatile.Read(ref count->sleepers) is > 0 and var sleepers) SystemMemory.Current.Wake(&count->Value, sleepers);
     }
 }

@@ -1,3 +1,5 @@
+using Skein.Core.Platform;
+
 namespace Skein.Collectives.Transports.SharedMemory;
 
 /// <summary>Streams through rings in memory that all ranks of a host have mapped.</summary>
@@ -37,14 +39,14 @@ internal sealed unsafe class SharedMemoryTransport : Transport
 
     public override void ShowCore()
     {
-        int core = Posix.CurrentCore;
+        int core = SystemMemory.Current.CurrentCore;
         if (core == shown) return;
         shown = core;
         Volatile.Write(ref *SharedLayout.Core(Base, slot), core);
     }
 
     public override bool HasThisCore(int peer) =>
-        Posix.CurrentCore is > 0 and var core && Volatile.Read(ref *SharedLayout.Core(Base, slots[peer])) == core;
+        SystemMemory.Current.CurrentCore is > 0 and var core && Volatile.Read(ref *SharedLayout.Core(Base, slots[peer])) == core;
 
     public override int TrySend(int peer, ReadOnlySpan<byte> header, ReadOnlySpan<byte> payload)
     {

@@ -1,3 +1,5 @@
+using Skein.Core.Platform;
+
 namespace Skein.Collectives.Transports.SharedMemory;
 
 /// <summary>

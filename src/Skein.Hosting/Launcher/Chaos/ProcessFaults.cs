@@ -1,4 +1,5 @@
 using Skein.Collectives.Chaos;
+using Skein.Core.Platform;
 
 namespace Skein.Hosting;
 
@@ -31,16 +32,15 @@ internal sealed class ProcessFaults : IAsyncDisposable
     private void Befall(Fault fault)
     {
         var rank = fault.Rank!.Value;
-        // Signal 0 only asks.
-        if (!workers.Signal(rank, 0)) return;
+        if (!workers.Processes().ContainsKey(rank)) return;
         plan!.Log(directory!, fault, rank);
-        workers.Signal(rank, fault.Kind == FaultKind.Kill ? Signals.Kill : Signals.Stop);
+        workers.Signal(rank, fault.Kind == FaultKind.Kill ? ProcessSignal.Kill : ProcessSignal.Stop);
         if (fault.Length is { } length) _ = ContinueAsync(rank, length);
     }
 
     private async Task ContinueAsync(int rank, TimeSpan length)
     {
         await Task.Delay(length, ending.Token).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
-        workers.Signal(rank, Signals.Continue);
+        workers.Signal(rank, ProcessSignal.Continue);
     }
 }

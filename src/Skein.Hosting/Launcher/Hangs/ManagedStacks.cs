@@ -1,6 +1,6 @@
-using System.Globalization;
-using System.Runtime.InteropServices;
+using System.ComponentModel;
 using Microsoft.Diagnostics.Runtime;
+using Skein.Core.Platform;
 
 namespace Skein.Hosting;
 
@@ -13,22 +13,15 @@ internal sealed record ManagedThread(string Name, IReadOnlyList<string> Frames);
 /// Reads the managed stacks of another process from outside, as a debugger does: it need not answer, and may be stopped. It stands still
 /// meanwhile, for some tenths of a second.
 /// </summary>
-internal static unsafe partial class ManagedStacks
+internal static class ManagedStacks
 {
     private const int FramesTold = 200;
-
-    private const int ChildSignal = 17;
-    private const int NoStoppedChildren = 1;
-
-    // struct sigaction of glibc and musl: a handler, a mask of 1024 bits, the flags.
-    private const int ActionLength = 256;
-    private const int FlagsOffset = 8 + 128;
 
     /// <summary>Returns the process's threads that run managed code.</summary>
     /// <exception cref="InvalidOperationException">It is no .NET process, or this one may not look into it.</exception>
     public static IReadOnlyList<ManagedThread> Of(int processId)
     {
-        HearOnlyOfEnds();
+        SystemProcesses.Current.IgnoreStoppedChildren();
         try
         {
             using DataTarget target = DataTarget.AttachToProcess(processId, suspend: true);
@@ -38,8 +31,8 @@ internal static unsafe partial class ManagedStacks
             }
 
             // What understands a runtime lies beside it, and need not be looked for elsewhere.
-            string reader = Path.Combine(Path.GetDirectoryName(version.ModuleInfo.FileName)!, "libmscordaccore.so");
-            using ClrRuntime runtime = File.Exists(reader) ? version.CreateRuntime(reader, ignoreMismatch: true) : version.CreateRuntime();
+            string? reader = Directory.EnumerateFiles(Path.GetDirectoryName(version.ModuleInfo.FileName)!, "*mscordaccore.*").FirstOrDefault();
+            using ClrRuntime runtime = reader is null ? version.CreateRuntime() : version.CreateRuntime(reader, ignoreMismatch: true);
             return
             [
                 .. runtime.Threads.Where(static thread => thread.IsAlive)
@@ -47,40 +40,15 @@ internal static unsafe partial class ManagedStacks
                     .Where(static thread => thread.Frames.Count > 0),
             ];
         }
-        catch (Exception error) when (error is ClrDiagnosticsException or IOException or UnauthorizedAccessException or ArgumentException)
+        catch (Exception error)
+            when (error is ClrDiagnosticsException or IOException or UnauthorizedAccessException or ArgumentException or Win32Exception)
         {
             throw new InvalidOperationException($"cannot attach to process {processId}: {error.Message}", error);
         }
     }
 
-    /// <summary>
-    /// Lets this process hear only of children that have ended. The same signal also says that a child has stopped, as one does that is
-    /// looked into: the runtime would take it for ended, and the launcher would end the job.
-    /// </summary>
-    private static void HearOnlyOfEnds()
-    {
-        if (!OperatingSystem.IsLinux()) return;
-        byte* action = stackalloc byte[ActionLength];
-        if (SetAction(ChildSignal, null, action) != 0) return;
-        *(int*)(action + FlagsOffset) |= NoStoppedChildren;
-        _ = SetAction(ChildSignal, action, null);
-    }
-
-    [LibraryImport("libc", EntryPoint = "sigaction")]
-    private static partial int SetAction(int signal, byte* action, byte* before);
-
     private static IEnumerable<string> Frames(ClrThread thread) =>
         thread.EnumerateStackTrace().Select(static frame => frame.Method?.Signature).OfType<string>();
 
-    private static string NameOf(int processId, uint thread)
-    {
-        try
-        {
-            return File.ReadAllText(string.Create(CultureInfo.InvariantCulture, $"/proc/{processId}/task/{thread}/comm")).Trim();
-        }
-        catch (IOException)
-        {
-            return string.Create(CultureInfo.InvariantCulture, $"thread {thread}");
-        }
-    }
+    private static string NameOf(int processId, uint thread) => SystemProcesses.Current.ThreadName(processId, thread) ?? $"thread {thread}";
 }

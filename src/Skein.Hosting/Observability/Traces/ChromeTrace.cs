@@ -169,7 +169,7 @@ public static class ChromeTrace
         private static IEnumerable<(long Time, string Name, int Rank)> FaultsIn(string path)
         {
             if (!File.Exists(path)) yield break;
-            foreach (string line in File.ReadLines(path))
+            foreach (string line in BoundedFile.ReadLines(path))
             {
                 using var document = JsonDocument.Parse(line);
                 JsonElement fault = document.RootElement;

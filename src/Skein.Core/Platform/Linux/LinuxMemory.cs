@@ -1,0 +1,106 @@
+using System.Runtime.InteropServices;
+using Microsoft.Win32.SafeHandles;
+
+namespace Skein.Core.Platform;
+
+/// <summary>
+/// A segment is a memory file without a name, which others open through its owner's <c>/proc</c> entry: it can have huge pages and cannot be
+/// left behind, however the job ends. Waiting threads sleep on a futex.
+/// </summary>
+internal sealed unsafe partial class LinuxMemory : PosixMemory
+{
+    private const int FutexWait = 0, FutexWake = 1;
+    private const int DiscardAdvice = 4, HugePageAdvice = 14, PopulateAdvice = 23;
+    private const int MappingThreshold = -3, MostMappings = -4;
+    private const int MaskBytes = 128;
+
+    private static readonly nint FutexCall = RuntimeInformation.ProcessArchitecture switch
+    {
+        Architecture.X64 => 202,
+        Architecture.Arm64 => 98,
+        _ => 0,
+    };
+
+    public override int CurrentCore => sched_getcpu() + 1;
+
+    public override SharedSegment Create(string name, long length)
+    {
+        const int CloseOnExec = 1;
+        int descriptor = memfd_create(name, CloseOnExec);
+        if (descriptor < 0) return base.Create(name, length);
+        var file = new FileStream(new SafeFileHandle(descriptor, ownsHandle: true), FileAccess.ReadWrite, 0);
+        return Map(file, length, $"/proc/{Environment.ProcessId}/fd/{descriptor}");
+    }
+
+    public override void Sleep(int* word, int seen, int milliseconds)
+    {
+        nint* limit = stackalloc nint[] { milliseconds / 1000, milliseconds % 1000 * 1_000_000 };
+        if (FutexCall == 0) base.Sleep(word, seen, milliseconds);
+        else _ = syscall(FutexCall, word, FutexWait, seen, limit, null, 0);
+    }
+
+    public override void Wake(int* word, int sleepers)
+    {
+        if (FutexCall != 0) _ = syscall(FutexCall, word, FutexWake, int.MaxValue, null, null, 0);
+    }
+
+    public override bool LeaveCore()
+    {
+        byte* allowed = stackalloc byte[MaskBytes], others = stackalloc byte[MaskBytes];
+        if (sched_getaffinity(0, MaskBytes, allowed) < 0) return false;
+        new Span<byte>(allowed, MaskBytes).CopyTo(new Span<byte>(others, MaskBytes));
+        int core = sched_getcpu();
+        others[core / 8] &= (byte)~(1 << (core % 8));
+        if (sched_setaffinity(0, MaskBytes, others) != 0) return false;
+        _ = sched_setaffinity(0, MaskBytes, allowed);
+        return true;
+    }
+
+    public override void AdviseHugePages(void* address, nuint length) => _ = madvise(address, length, HugePageAdvice);
+
+    public override void DiscardPages(void* address, nuint length) => _ = madvise(address, length, DiscardAdvice);
+
+    // Before Linux 5.14 they are faulted in on first access.
+    public override void PopulatePages(void* address, nuint length) => _ = madvise(address, length, PopulateAdvice);
+
+    public override void TrimHeap() => WithGlibc(static () => malloc_trim(0));
+
+    public override void MapBlocksFrom(int bytes) => WithGlibc(() => mallopt(MappingThreshold, bytes) + mallopt(MostMappings, 1 << 16));
+
+    private static void WithGlibc(Func<int> call)
+    {
+        try
+        {
+            _ = call();
+        }
+        catch (EntryPointNotFoundException)
+        {
+            // The C library is not glibc.
+        }
+    }
+
+    [LibraryImport("libc")]
+    [SuppressGCTransition]
+    private static partial int sched_getcpu();
+
+    [LibraryImport("libc")]
+    private static partial int sched_getaffinity(int thread, nuint length, byte* mask);
+
+    [LibraryImport("libc")]
+    private static partial int sched_setaffinity(int thread, nuint length, byte* mask);
+
+    [LibraryImport("libc")]
+    private static partial nint syscall(nint number, int* word, int operation, int value, nint* timeout, int* word2, int value3);
+
+    [LibraryImport("libc", StringMarshalling = StringMarshalling.Utf8)]
+    private static partial int memfd_create(string name, uint flags);
+
+    [LibraryImport("libc")]
+    private static partial int madvise(void* address, nuint length, int advice);
+
+    [LibraryImport("libc")]
+    private static partial int malloc_trim(nuint padding);
+
+    [LibraryImport("libc")]
+    private static partial int mallopt(int parameter, int value);
+}

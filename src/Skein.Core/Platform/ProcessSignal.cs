@@ -1,0 +1,29 @@
+namespace Skein.Core.Platform;
+
+/// <summary>A request to a process. The first five have the numbers that POSIX gives them, which exit codes carry.</summary>
+internal enum ProcessSignal
+{
+    /// <summary>SIGHUP; on Windows, the console is being closed.</summary>
+    HangUp = 1,
+
+    /// <summary>SIGINT, which is Ctrl-C except on Windows.</summary>
+    Interrupt = 2,
+
+    /// <summary>SIGQUIT, or Ctrl-Break on Windows. It asks for a dump.</summary>
+    Quit = 3,
+
+    /// <summary>SIGKILL, which cannot be handled.</summary>
+    Kill = 9,
+
+    /// <summary>SIGTERM; on Windows, Ctrl-C or a shutdown.</summary>
+    Terminate = 15,
+
+    /// <summary>SIGUSR1. It asks for a checkpoint.</summary>
+    Save = 100,
+
+    /// <summary>SIGSTOP, which cannot be handled.</summary>
+    Stop,
+
+    /// <summary>SIGCONT.</summary>
+    Continue,
+}

@@ -1,0 +1,119 @@
+using System.Diagnostics;
+using System.Runtime.InteropServices;
+using System.Runtime.Versioning;
+using System.Text;
+using Microsoft.Win32.SafeHandles;
+
+namespace Skein.Core.Platform;
+
+[SupportedOSPlatform("windows")]
+internal sealed partial class WindowsProcesses : SystemProcesses
+{
+    // Named shared memory is visible within one logon session.
+    public override string HostId
+    {
+        get
+        {
+            using Process process = Process.GetCurrentProcess();
+            return $"{Environment.MachineName}-{process.SessionId}";
+        }
+    }
+
+    public override IDisposable Handle(ProcessSignal signal, Action handler)
+    {
+        var released = new TaskCompletionSource();
+        WindowsSignals.Add(signal, handler);
+        PosixSignalRegistration[] console = signal switch
+        {
+            ProcessSignal.Quit => [Register(PosixSignal.SIGQUIT, handler)],
+            ProcessSignal.HangUp => [Register(PosixSignal.SIGHUP, HandleAndLinger)],
+            // A user has no other way to ask for an orderly end, so Ctrl-C saves as SIGTERM does.
+            ProcessSignal.Terminate => [Register(PosixSignal.SIGINT, handler), Register(PosixSignal.SIGTERM, HandleAndLinger)],
+            _ => [],
+        };
+        return new Registration(() =>
+        {
+            WindowsSignals.Remove(signal, handler);
+            released.SetResult();
+            foreach (PosixSignalRegistration registration in console) registration.Dispose();
+        });
+
+        // When a console closes or the system shuts down, the process ends as soon as its handler returns, or after a few seconds.
+        void HandleAndLinger()
+        {
+            handler();
+            released.Task.Wait(TimeSpan.FromSeconds(20));
+        }
+    }
+
+    public override void Send(int process, ProcessSignal signal)
+    {
+        if (!WindowsSignals.TrySend(process, signal)) ApplyDefault(process, signal);
+    }
+
+    // A console of its own, which is not shown, keeps Ctrl-C away from it.
+    public override ProcessTree Start(ProcessStartInfo start)
+    {
+        start.CreateNoWindow = true;
+        return new JobObject(Process.Start(start)!);
+    }
+
+    public override ProcessTree? StartSweeper(string variable, string value) => null;
+
+    // A process that crashes exits with the status of its exception.
+    public override int ExitCodeOf(Process process) => (uint)process.ExitCode switch
+    {
+        uint.MaxValue => SignalExit + (int)ProcessSignal.Kill,     // Stop-Process and Process.Kill
+        0xC000013A => SignalExit + (int)ProcessSignal.Interrupt,
+        0xC000001D => SignalExit + 4,                              // an illegal instruction: SIGILL
+        0xE0434352 or 0xC0000409 or 0x80131623 => SignalExit + 6,  // an unhandled exception, abort or FailFast: SIGABRT
+        0xC0000005 or 0xC00000FD => SignalExit + 11,               // an access violation or stack overflow: SIGSEGV
+        _ => process.ExitCode,
+    };
+
+    // Batch files are run only by their full name, because cmd.exe parses their arguments again.
+    public override string? FindExecutable(string path) =>
+        File.Exists($"{path}.exe") ? $"{path}.exe" : Path.HasExtension(path) && File.Exists(path) ? path : null;
+
+    public override void UseUtf8Console()
+    {
+        var utf8 = new UTF8Encoding(encoderShouldEmitUTF8Identifier: false);
+        if (!Console.IsOutputRedirected || !Console.IsErrorRedirected)
+        {
+            // The code page belongs to the console, which outlives this process.
+            Encoding before = Console.OutputEncoding;
+            Console.OutputEncoding = utf8;
+            AppDomain.CurrentDomain.ProcessExit += (_, _) => Console.OutputEncoding = before;
+        }
+
+        if (Console.IsOutputRedirected) Console.SetOut(new StreamWriter(Console.OpenStandardOutput(), utf8) { AutoFlush = true });
+        if (Console.IsErrorRedirected) Console.SetError(new StreamWriter(Console.OpenStandardError(), utf8) { AutoFlush = true });
+        if (Console.IsInputRedirected) Console.SetIn(new StreamReader(Console.OpenStandardInput(), utf8));
+    }
+
+    /// <summary>Does to a process what POSIX does if it has no handler for the signal.</summary>
+    internal static void ApplyDefault(int process, ProcessSignal signal)
+    {
+        const int Terminate = 1, SuspendAndResume = 0x800;
+        using SafeProcessHandle handle = OpenProcess(Terminate | SuspendAndResume, 0, process);
+        if (handle.IsInvalid) return;
+        _ = signal switch
+        {
+            ProcessSignal.Stop => NtSuspendProcess(handle),
+            ProcessSignal.Continue => NtResumeProcess(handle),
+            _ => TerminateProcess(handle, SignalExit + (int)signal),
+        };
+    }
+
+    [LibraryImport("kernel32")]
+    private static partial SafeProcessHandle OpenProcess(int access, int inherit, int process);
+
+    [LibraryImport("kernel32")]
+    private static partial int TerminateProcess(SafeProcessHandle process, int exitCode);
+
+    [LibraryImport("ntdll")]
+    private static partial int NtSuspendProcess(SafeProcessHandle process);
+
+    [LibraryImport("ntdll")]
+    private static partial int NtResumeProcess(SafeProcessHandle process);
+}

@@ -1,0 +1,71 @@
+using System.Runtime.Versioning;
+
+namespace Skein.Core.Platform;
+
+/// <summary>
+/// Signals between processes, which Windows lacks. While a process handles a signal, it waits on a semaphore that is named after its ID and
+/// the signal. A sender releases it, and learns from its absence that the signal is not handled. Thread-safe.
+/// </summary>
+[SupportedOSPlatform("windows")]
+internal static class WindowsSignals
+{
+    private static readonly Dictionary<ProcessSignal, Listener> Listeners = [];
+    private static readonly Lock Gate = new();
+
+    public static void Add(ProcessSignal signal, Action handler)
+    {
+        lock (Gate)
+        {
+            if (!Listeners.TryGetValue(signal, out Listener? listener)) Listeners[signal] = listener = new Listener(signal);
+            listener.Handlers += handler;
+        }
+    }
+
+    public static void Remove(ProcessSignal signal, Action handler)
+    {
+        lock (Gate)
+        {
+            Listener listener = Listeners[signal];
+            if ((listener.Handlers -= handler) is not null) return;
+            Listeners.Remove(signal);
+            listener.Dispose();
+        }
+    }
+
+    /// <summary>Returns false if the process does not handle the signal.</summary>
+    public static bool TrySend(int process, ProcessSignal signal)
+    {
+        if (!Semaphore.TryOpenExisting(NameOf(process, signal), out Semaphore? arrivals)) return false;
+        using (arrivals) arrivals.Release();
+        return true;
+    }
+
+    private static string NameOf(int process, ProcessSignal signal) => $@"Local\skein-{process}-{signal}";
+
+    private sealed class Listener : IDisposable
+    {
+        private readonly Semaphore arrivals;
+        private readonly RegisteredWaitHandle wait;
+
+        public Listener(ProcessSignal signal)
+        {
+            arrivals = new Semaphore(0, int.MaxValue, NameOf(Environment.ProcessId, signal));
+            wait = ThreadPool.UnsafeRegisterWaitForSingleObject(arrivals, (_, _) => Raise(), null, Timeout.Infinite, executeOnlyOnce: false);
+        }
+
+        public Action? Handlers { get; set; }
+
+        public void Dispose()
+        {
+            wait.Unregister(null);
+            arrivals.Dispose();
+        }
+
+        private void Raise()
+        {
+            Action? handlers;
+            lock (Gate) handlers = Handlers;
+            handlers?.Invoke();
+        }
+    }
+}

@@ -1,0 +1,109 @@
+using System.Text;
+using Skein.Collectives.Files;
+using Skein.Core.Platform;
+
+namespace Skein.Collectives.Tests.Platform;
+
+[Trait("Platform", "Any")]
+public sealed class FileTests : IDisposable
+{
+    private const FileShare ShareAll = FileShare.ReadWrite | FileShare.Delete;
+
+    private readonly string folder = Directory.CreateTempSubdirectory("skein größe 文 ").FullName;
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Fact]
+    public void A_file_is_replaced_while_a_reader_keeps_the_old_content()
+    {
+        string path = Write("latest", "old");
+        using (var reader = new StreamReader(new FileStream(path, FileMode.Open, FileAccess.Read, ShareAll)))
+        {
+            Write("latest", "new");
+
+            Assert.Equal(("new", "old"), (File.ReadAllText(path), reader.ReadToEnd()));
+        }
+
+        Assert.Equal([path], Directory.GetFiles(folder));
+    }
+
+    [Fact]
+    public async Task A_save_outlasts_a_scanner_that_does_not_share_deletion()
+    {
+        string path = Write("latest", "old");
+        Task saving;
+        using (File.OpenRead(path))
+        {
+            saving = Task.Run(() => Write("latest", "new"));
+            // The scanner lets go after a while, or at once on a system where it hinders nobody.
+            await Task.WhenAny(saving, Task.Delay(300));
+        }
+
+        await saving;
+        Assert.Equal("new", File.ReadAllText(path));
+    }
+
+    [Fact]
+    public void A_folder_is_moved_while_a_file_in_it_is_open()
+    {
+        using var reader = new FileStream(Write("model/nested/weights", "1"), FileMode.Open, FileAccess.Read, ShareAll);
+
+        SystemFiles.Current.MoveDirectory(Path.Combine(folder, "model"), Path.Combine(folder, "old"));
+
+        Assert.Equal([Path.Combine(folder, "old")], Directory.GetDirectories(folder));
+        Assert.Equal("1", File.ReadAllText(Path.Combine(folder, "old", "nested", "weights")));
+    }
+
+    [Fact]
+    public void Concurrent_appends_to_an_open_file_lose_no_line()
+    {
+        string path = Path.Combine(folder, "metrics.jsonl");
+        using var open = new FileStream(path, FileMode.Create, FileAccess.ReadWrite, ShareAll);
+
+        Parallel.For(0, 200, line => DurableFile.AppendLine(path, $"{line}"));
+
+        Assert.Equal(Enumerable.Range(0, 200), BoundedFile.ReadLines(path).Select(int.Parse).Order());
+    }
+
+    [Fact]
+    public void Only_a_secret_file_is_private()
+    {
+        string secret = Path.Combine(folder, "secret"), shared = Write("shared", "");
+        DurableFile.Write(secret, static file => file.WriteByte(1), ownerOnly: true);
+        if (OperatingSystem.IsWindows()) LetEveryoneRead(shared);
+        else File.SetUnixFileMode(shared, UnixFileMode.UserRead | UnixFileMode.OtherRead);
+
+        Assert.Null(SystemFiles.Current.FindExposure(secret));
+        Assert.Contains(shared, SystemFiles.Current.FindExposure(shared));
+        Assert.Equal([1], File.ReadAllBytes(secret));
+    }
+
+    [Fact]
+    public void A_lock_is_exclusive_and_its_holder_can_delete_it()
+    {
+        string path = Path.Combine(folder, "lock");
+        using (FileStream? held = FileLock.TryTake(path))
+        {
+            Assert.NotNull(held);
+            Assert.Null(FileLock.TryTake(path));
+            File.Delete(path);
+        }
+
+        Assert.False(File.Exists(path));
+    }
+
+    [System.Runtime.Versioning.SupportedOSPlatform("windows")]
+    private static void LetEveryoneRead(string path)
+    {
+        var security = new FileInfo(path).GetAccessControl();
+        security.SetSecurityDescriptorSddlForm("D:(A;;FA;;;WD)", System.Security.AccessControl.AccessControlSections.Access);
+        new FileInfo(path).SetAccessControl(security);
+    }
+
+    private string Write(string name, string text)
+    {
+        string path = Path.Combine(folder, name);
+        DurableFile.Write(path, file => file.Write(Encoding.UTF8.GetBytes(text)));
+        return path;
+    }
+}
