@@ -4,6 +4,7 @@ using System.Text.Json;
 using k8s;
 using k8s.Autorest;
 using k8s.Exceptions;
+using Skein.Core;
 using Skein.Hosting.Clusters;
 using YamlDotNet.Core;
 
@@ -13,6 +14,8 @@ namespace Skein.Kubernetes;
 internal sealed class ClusterConnection : IDisposable
 {
     private static readonly TimeSpan CallTimeout = TimeSpan.FromSeconds(30);
+
+    private static readonly Retry Backoff = new(TimeSpan.FromSeconds(0.5), TimeSpan.FromSeconds(4));
 
     private readonly k8s.Kubernetes client;
     private readonly string server;
@@ -24,10 +27,11 @@ internal sealed class ClusterConnection : IDisposable
         KubeConfig = files.Length == 0 ? null : string.Join(Path.PathSeparator, files);
         try
         {
-            KubernetesClientConfiguration config = KubeConfigFiles.Load(files, options.Context);
-            (Context, server) = (config.CurrentContext, config.Host);
-            Namespace = options.Namespace ?? (string.IsNullOrEmpty(config.Namespace) ? "default" : config.Namespace);
-            client = new k8s.Kubernetes(config);
+            KubeContext? context = files.Length == 0 ? null : KubeConfigFiles.Load(files, options.Context);
+            KubernetesClientConfiguration? inPod = context is null ? KubernetesClientConfiguration.InClusterConfig() : null;
+            client = context?.Connect() ?? new k8s.Kubernetes(inPod);
+            (Context, server) = (context?.Name, client.BaseUri.OriginalString);
+            Namespace = options.Namespace ?? ((context?.Namespace ?? inPod?.Namespace) is { Length: > 0 } space ? space : "default");
         }
         catch (Exception error) when (error is not OutOfMemoryException)
         {
@@ -71,7 +75,12 @@ internal sealed class ClusterConnection : IDisposable
         limit.CancelAfter(CallTimeout);
         try
         {
-            return await call(client, limit.Token).ConfigureAwait(false);
+            // The server has not acted on a request that it throttled.
+            return await Backoff.RunAsync(
+                () => call(client, limit.Token),
+                static (error, attempts) =>
+                    error is HttpOperationException { Response.StatusCode: HttpStatusCode.TooManyRequests } && attempts < 6,
+                limit.Token).ConfigureAwait(false);
         }
         catch (HttpOperationException error)
         {
@@ -88,7 +97,10 @@ internal sealed class ClusterConnection : IDisposable
                 ? $"no answer within {CallTimeout.TotalSeconds} s"
                 : error.GetBaseException().Message.TrimEnd('.');
             throw new ClusterException(
-                $"cannot reach the Kubernetes API server at {server}: {cause}; check KUBECONFIG and the network", error);
+                $"cannot reach the Kubernetes API server at {server}: {cause}; check KUBECONFIG and the network", error)
+            {
+                IsTemporary = true,
+            };
         }
     }
 
@@ -140,9 +152,12 @@ internal sealed class ClusterConnection : IDisposable
             HttpStatusCode.Forbidden when message.Contains("quota", StringComparison.Ordinal) && !IsPermissionDenied(message) =>
                 ($"{refusal}; adjust the request, or ask for a larger quota", false),
             HttpStatusCode.Forbidden when IsPermissionDenied(message) => ($"{refusal}; ask for an RBAC role that allows it", false),
-            HttpStatusCode.Conflict => ($"{refusal}; pass another --name, or remove the earlier job with skein jobs cancel", true),
+            HttpStatusCode.Conflict =>
+                ($"{refusal}; pass another --name, or if that job is yours, remove it with skein jobs cancel", true),
             _ => (refusal, status is HttpStatusCode.UnprocessableEntity),
         };
-        return new ClusterException(text, error) { IsBadRequest = isBadRequest };
+        bool isTemporary = status is HttpStatusCode.TooManyRequests or >= HttpStatusCode.InternalServerError
+            || message.Contains("exceeded quota", StringComparison.Ordinal);
+        return new ClusterException(text, error) { IsBadRequest = isBadRequest, IsTemporary = isTemporary };
     }
 }

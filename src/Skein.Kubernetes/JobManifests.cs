@@ -18,8 +18,11 @@ internal sealed partial class JobManifests
     /// <summary>The launcher's exit code after SIGTERM.</summary>
     public const int Preempted = 75;
 
+    /// <summary>The exit codes after SIGKILL and an unhandled SIGTERM.</summary>
+    public const int Killed = 137, Terminated = 143;
+
     private const string ManagerLabel = "app.kubernetes.io/managed-by";
-    private const int RendezvousPort = 29500, Killed = 137, Terminated = 143;
+    private const int RendezvousPort = 29500;
 
     // The launcher needs this long beyond its own grace period to stop its workers and inform the other nodes.
     private const int ShutdownSeconds = 10;
@@ -75,7 +78,7 @@ internal sealed partial class JobManifests
                 // Node 0 is the last to finish. A replacement that is still starting then has nothing to join.
                 SuccessPolicy = job.Nodes == 1 ? null : new V1SuccessPolicy { Rules = [new() { SucceededIndexes = "0" }] },
                 TtlSecondsAfterFinished = RetentionSeconds,
-                Template = new V1PodTemplateSpec { Metadata = new V1ObjectMeta { Labels = CreateLabels() }, Spec = CreatePod() },
+                Template = CreateTemplate(),
             },
         };
     }
@@ -97,7 +100,19 @@ internal sealed partial class JobManifests
     /// <summary>Returns the Secret without its data.</summary>
     public V1Secret CreateSecret() => new() { ApiVersion = "v1", Kind = "Secret", Metadata = CreateMetadata(), Type = "Opaque" };
 
-    public V1PodSpec CreatePod()
+    public V1PodTemplateSpec CreateTemplate()
+    {
+        // A service mesh's proxy would outlive the launcher, and does not pass traffic to ports that no Service lists.
+        var metadata = new V1ObjectMeta
+        {
+            Labels = new Dictionary<string, string>(CreateLabels()) { ["sidecar.istio.io/inject"] = "false" },
+            Annotations = new Dictionary<string, string> { ["linkerd.io/inject"] = "disabled" },
+        };
+        var template = new V1PodTemplateSpec { Metadata = metadata, Spec = CreatePod() };
+        return options.PodTemplate is { } text ? PodTemplate.Merge(template, text, CreateLabels().Keys) : template;
+    }
+
+    private V1PodSpec CreatePod()
     {
         var place = new NodePlace("$(JOB_COMPLETION_INDEX)", $"{Name}-0.{Name}:{RendezvousPort}");
         List<string> arguments = [.. NodeCommand.Build(job, place, isRestart: true, Escape).Skip(job.Launcher.Count)];

@@ -6,17 +6,23 @@ using Skein.Hosting.Clusters;
 namespace Skein.Kubernetes;
 
 /// <summary>A Job and its pods at one moment, and their meaning as a <see cref="JobStatus"/>.</summary>
-/// <param name="Job">Null if it has been deleted.</param>
+/// <param name="Job">Null if the cluster does not have it.</param>
 /// <param name="Pods">Its pods, oldest first.</param>
 internal sealed partial record JobSnapshot(V1Job? Job, IReadOnlyList<V1Pod> Pods)
 {
     private const string Batch = "batch.kubernetes.io/";
+
+    // Beyond its grace period, a pod that is still terminating has lost its kubelet.
+    private static readonly TimeSpan LongestRemoval = TimeSpan.FromSeconds(15);
 
     /// <summary>The namespace's warning events, oldest first. They are read only while pods are missing.</summary>
     public IReadOnlyList<Corev1Event> Warnings { get; init; } = [];
 
     /// <summary>Why this snapshot is out of date; null if it is current.</summary>
     public string? Outage { get; init; }
+
+    /// <summary>Whether the Job is known to have been deleted before it ended.</summary>
+    private bool WasDeleted { get; init; }
 
     public bool IsMissingPods => Job is not null && Pods.Count(IsUp) < Job.Spec.Completions;
 
@@ -31,6 +37,14 @@ internal sealed partial record JobSnapshot(V1Job? Job, IReadOnlyList<V1Pod> Pods
 
     public static V1ContainerState? StateOf(V1Pod pod) =>
         pod.Status?.ContainerStatuses?.FirstOrDefault(static status => status.Name == JobManifests.Container)?.State;
+
+    /// <summary>Returns this snapshot of a Job that has disappeared while it was followed, with what is known about its end.</summary>
+    /// <param name="last">The Job as it was last seen, or null.</param>
+    /// <param name="wasJustActive">Whether it had not ended a moment ago.</param>
+    public JobSnapshot AfterRemoval(V1Job? last, bool wasJustActive) =>
+        this with { Job = last } is { Status.State: JobState.Succeeded or JobState.Failed } ended
+            ? ended
+            : this with { WasDeleted = wasJustActive };
 
     private static bool IsUp(V1Pod pod) =>
         pod.Status?.Phase is "Succeeded" || (pod.Status?.Phase is "Running" && pod.DeletionTimestamp() is null);
@@ -49,7 +63,9 @@ internal sealed partial record JobSnapshot(V1Job? Job, IReadOnlyList<V1Pod> Pods
     {
         if (Condition("Complete", "SuccessCriteriaMet") is not null) return new JobStatus(JobState.Succeeded);
         if (Condition("Failed", "FailureTarget") is { } failure) return ExplainFailure(failure);
-        if (Job is null || Job.DeletionTimestamp() is not null) return new JobStatus(JobState.Cancelled, "the Job was deleted");
+        if (WasDeleted || Job?.DeletionTimestamp() is not null) return new JobStatus(JobState.Cancelled, "the Job was deleted");
+        if (Job is null) return new JobStatus(JobState.Unknown, "the cluster has no such Job; it was deleted, or expired after its end");
+        if (Pods.Select(InterpretSidecar).OfType<JobStatus>().MaxBy(static status => status.IsFinal) is { } kept) return kept;
         if (Job.Spec.Suspend is true)
         {
             return Job.GetLabel(JobManifests.QueueLabel) is { } queue
@@ -58,7 +74,48 @@ internal sealed partial record JobSnapshot(V1Job? Job, IReadOnlyList<V1Pod> Pods
         }
 
         bool isRunning = Pods.Count(IsUp) >= Math.Max(1, NumberIn(Job, JobManifests.MinimumPodsAnnotation));
-        return new JobStatus(isRunning ? JobState.Running : JobState.Pending, IsMissingPods ? ExplainMissingPods(Job) : null);
+        string? reason = Pods.Select(ExplainLostNode).FirstOrDefault(static lost => lost is not null)
+            ?? (IsMissingPods ? ExplainMissingPods(Job) : null);
+        return new JobStatus(isRunning ? JobState.Running : JobState.Pending, reason);
+    }
+
+    // Kubernetes judges a pod only when all of its containers have ended, which a sidecar that a webhook has added never does.
+    private static JobStatus? InterpretSidecar(V1Pod pod)
+    {
+        if (pod.Status?.Phase is not "Running" || pod.DeletionTimestamp() is not null || HasCondition(pod, "DisruptionTarget", "True")
+            || StateOf(pod)?.Terminated is not { ExitCode: var code }
+            || pod.Status.ContainerStatuses.FirstOrDefault(static other => other.State?.Running is not null) is not { } sidecar)
+        {
+            return null;
+        }
+
+        return code switch
+        {
+            0 => NumberIn(pod, $"{Batch}job-completion-index") == 0 ? new JobStatus(JobState.Succeeded) : null,
+            JobManifests.Preempted or JobManifests.Killed or JobManifests.Terminated => new JobStatus(
+                JobState.Pending,
+                $"pod {pod.Name()} exited with code {code}, but is not replaced while its container {sidecar.Name} runs: delete the pod"),
+            _ => new JobStatus(JobState.Failed, $"pod {pod.Name()} failed") { ExitCode = code },
+        };
+    }
+
+    private static bool HasCondition(V1Pod pod, string type, string status) =>
+        pod.Status?.Conditions?.Any(condition => condition.Type == type && condition.Status == status) is true;
+
+    // The Job controller replaces a pod only once its kubelet has confirmed its end, because it might otherwise still be running.
+    private static string? ExplainLostNode(V1Pod pod)
+    {
+        if (pod.Status?.Phase is "Succeeded" or "Failed" || pod.Spec?.NodeName is not { } node) return null;
+        if (TimeProvider.System.GetUtcNow().UtcDateTime - pod.DeletionTimestamp()?.ToUniversalTime() > LongestRemoval)
+        {
+            return $"pod {pod.Name()} is stuck terminating on node {node}, and is not replaced until that node answers; if the node is "
+                + $"down, run kubectl delete pod {pod.Name()} --namespace {pod.Namespace()} --force";
+        }
+
+        // The node controller changes only the first of these.
+        return HasCondition(pod, "Ready", "False") && HasCondition(pod, "ContainersReady", "True")
+            ? $"pod {pod.Name()} is not ready; its node {node} may be down"
+            : null;
     }
 
     private V1JobCondition? Condition(params string[] types) =>
@@ -106,10 +163,11 @@ internal sealed partial record JobSnapshot(V1Job? Job, IReadOnlyList<V1Pod> Pods
                 + Sentence(null, unscheduled.Message?.Split(" preemption:")[0] ?? unscheduled.Reason);
         }
 
+        string? image = pod.Spec.Containers.FirstOrDefault(static container => container.Name == JobManifests.Container)?.Image;
         return StateOf(pod)?.Waiting switch
         {
             { Reason: "ErrImagePull" or "ImagePullBackOff" or "InvalidImageName" or "ErrImageNeverPull" } pull =>
-                $"pod {pod.Name()} cannot pull the image {pod.Spec.Containers[0].Image}: {Sentence(pull.Reason, pull.Message)}",
+                $"pod {pod.Name()} cannot pull the image {image}: {Sentence(pull.Reason, pull.Message)}",
             { Reason: not (null or "ContainerCreating" or "PodInitializing") } state =>
                 $"pod {pod.Name()} cannot start: {Sentence(state.Reason, state.Message)}",
             _ => LastWarning(pod.Uid()) is { Reason: not "FailedScheduling" } warning

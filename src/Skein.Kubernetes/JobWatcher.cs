@@ -23,6 +23,12 @@ internal sealed class JobWatcher(ClusterConnection cluster, SubmittedJob job)
     // An API server that has just restarted may refuse valid credentials for a moment.
     private static readonly TimeSpan LongestRefusal = TimeSpan.FromSeconds(15);
 
+    // A Job that disappears between two reads this close together cannot have ended and expired unseen.
+    private static readonly TimeSpan LongestGap = TimeSpan.FromMinutes(1);
+
+    // The Job in the latest watch event, which may be the only trace of one that was removed as soon as it had ended.
+    private volatile V1Job? watched;
+
     private string PodSelector => $"batch.kubernetes.io/controller-uid={job.Id}";
 
     /// <summary>Yields snapshots, at once and after each change, up to the first one whose status is final.</summary>
@@ -39,7 +45,8 @@ internal sealed class JobWatcher(ClusterConnection cluster, SubmittedJob job)
         Task watches = Task.WhenAll(
             WatchAsync(
                 token => cluster.Client.BatchV1.WatchListNamespacedJobAsync(
-                    cluster.Namespace, fieldSelector: $"metadata.name={job.Name}", cancellationToken: token),
+                    cluster.Namespace, fieldSelector: $"metadata.name={job.Name}", cancellationToken: token)
+                    .Select(change => change.Item2?.Uid() == job.Id ? watched = change.Item2 : null),
                 changes.Writer, stop.Token),
             WatchAsync(
                 token => cluster.Client.CoreV1.WatchListNamespacedPodAsync(
@@ -47,6 +54,8 @@ internal sealed class JobWatcher(ClusterConnection cluster, SubmittedJob job)
                 changes.Writer, stop.Token));
         try
         {
+            // Not a Stopwatch, which stands still while the machine sleeps.
+            DateTimeOffset seen = TimeProvider.System.GetUtcNow();
             for (long answered = Stopwatch.GetTimestamp(); !snapshot.Status.IsFinal;)
             {
                 await changes.Reader.ReadAsync(cancellationToken).ConfigureAwait(false);
@@ -54,6 +63,9 @@ internal sealed class JobWatcher(ClusterConnection cluster, SubmittedJob job)
                 try
                 {
                     snapshot = await ReadAsync(cancellationToken).ConfigureAwait(false);
+                    DateTimeOffset now = TimeProvider.System.GetUtcNow();
+                    if (snapshot.Job is null) snapshot = snapshot.AfterRemoval(watched, wasJustActive: now - seen < LongestGap);
+                    seen = now;
                 }
                 catch (ClusterException error)
                 {
@@ -62,7 +74,10 @@ internal sealed class JobWatcher(ClusterConnection cluster, SubmittedJob job)
                     if (Stopwatch.GetElapsedTime(answered) > (isRefusal ? LongestRefusal : LongestOutage))
                     {
                         throw new ClusterException(
-                            $"{error.Message}. The job may still be running: see skein jobs status {job.Name}", error);
+                            $"{error.Message}. The job may still be running: see skein jobs status {job.Name}", error)
+                        {
+                            IsTemporary = error.IsTemporary,
+                        };
                     }
 
                     snapshot = snapshot with { Outage = error.Message };

@@ -1,4 +1,5 @@
 using k8s;
+using k8s.Exceptions;
 using k8s.KubeConfigModels;
 
 namespace Skein.Kubernetes;
@@ -23,36 +24,29 @@ internal static class KubeConfigFiles
     }
 
     /// <summary>Reads the files. The first definition of each name applies.</summary>
-    public static KubernetesClientConfiguration Load(string[] files, string? context)
+    /// <exception cref="KubeConfigException">The context, or its cluster or user, is missing.</exception>
+    public static KubeContext Load(string[] files, string? context)
     {
-        if (files.Length == 0) return KubernetesClientConfiguration.InClusterConfig();
-        K8SConfiguration[] parts = [.. files.Where(static file => new FileInfo(file).Length > 0).Select(Read)];
-        var merged = new K8SConfiguration
-        {
-            CurrentContext = parts.Select(static part => part.CurrentContext).FirstOrDefault(static name => !string.IsNullOrEmpty(name)),
-            Contexts = [.. parts.SelectMany(static part => part.Contexts ?? [])],
-            Clusters = [.. parts.SelectMany(static part => part.Clusters ?? [])],
-            Users = [.. parts.SelectMany(static part => part.Users ?? [])],
-        };
-        return KubernetesClientConfiguration.BuildConfigFromConfigObject(merged, context);
-    }
+        K8SConfiguration[] parts = [.. files.Where(static file => new FileInfo(file).Length > 0)
+            .Select(static file => KubernetesClientConfiguration.LoadKubeConfig(file))];
+        context ??= parts.Select(static part => part.CurrentContext).FirstOrDefault(static name => !string.IsNullOrEmpty(name))
+            ?? throw new KubeConfigException("it has no current-context");
+        // Not the client's look-up, which ignores case and so may choose another user.
+        Context chosen = Named("context", context, static part => part.Contexts, static entry => entry.Name).Entry;
+        return new KubeContext(
+            chosen, Named("cluster", chosen.ContextDetails?.Cluster, static part => part.Clusters, static entry => entry.Name),
+            chosen.ContextDetails?.User is { Length: > 0 } user
+                ? Named("user", user, static part => part.Users, static entry => entry.Name)
+                : null);
 
-    private static K8SConfiguration Read(string file)
-    {
-        K8SConfiguration part = KubernetesClientConfiguration.LoadKubeConfig(file);
-        foreach (ClusterEndpoint cluster in (part.Clusters ?? []).Select(static entry => entry.ClusterEndpoint).OfType<ClusterEndpoint>())
+        (T Entry, string File) Named<T>(string kind, string? name, Func<K8SConfiguration, IEnumerable<T>?> list, Func<T, string> nameOf)
         {
-            cluster.CertificateAuthority = Absolute(cluster.CertificateAuthority);
+            foreach (K8SConfiguration part in parts)
+            {
+                if ((list(part) ?? []).FirstOrDefault(entry => nameOf(entry) == name) is { } found) return (found, part.FileName);
+            }
+
+            throw new KubeConfigException($"it has no {kind} named '{name}'");
         }
-
-        foreach (UserCredentials user in (part.Users ?? []).Select(static entry => entry.UserCredentials).OfType<UserCredentials>())
-        {
-            (user.ClientCertificate, user.ClientKey) = (Absolute(user.ClientCertificate), Absolute(user.ClientKey));
-        }
-
-        return part;
-
-        // A path is relative to the file that names it.
-        string? Absolute(string? path) => string.IsNullOrEmpty(path) ? path : Path.GetFullPath(path, Path.GetDirectoryName(file)!);
     }
 }

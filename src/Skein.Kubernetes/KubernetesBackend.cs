@@ -14,7 +14,7 @@ namespace Skein.Kubernetes;
 /// kubeconfig at the first request, so <see cref="Describe"/> needs no cluster. Thread-safe.
 /// </summary>
 /// <param name="options">The cluster and the pods.</param>
-public sealed class KubernetesBackend(KubernetesOptions options) : IClusterBackend, IDisposable
+public sealed class KubernetesBackend(KubernetesOptions options) : IClusterBackend, IDiscardsLogs, IDisposable
 {
     /// <summary>The <see cref="SubmittedJob.Backend"/> of this back end's jobs.</summary>
     public const string Name = "kubernetes";

@@ -57,6 +57,12 @@ public sealed partial record KubernetesOptions
     /// <summary>The numeric user and group of the pods and their volumes, at least 1. Default: <see cref="DefaultUser"/>.</summary>
     public long User { get; init; } = DefaultUser;
 
+    /// <summary>
+    /// Further settings of the pods, as YAML or JSON with a pod's <c>metadata</c> and <c>spec</c>; null for none. It is merged into the
+    /// generated template: mappings by key, and lists of objects by <c>name</c>. The launcher's container is named <c>skein</c>.
+    /// </summary>
+    public string? PodTemplate { get; init; }
+
     /// <summary>How often each pod is replaced after it was killed, as when out of memory. Evictions do not count. Default: 3.</summary>
     public int Retries { get; init; } = 3;
 

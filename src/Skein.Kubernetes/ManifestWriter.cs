@@ -9,7 +9,7 @@ namespace Skein.Kubernetes;
 /// <summary>Writes objects as YAML. It quotes every string that kubectl's YAML 1.1 could read as another type, such as <c>on</c>.</summary>
 internal static partial class ManifestWriter
 {
-    private static readonly JsonSerializerOptions Json = new() { DefaultIgnoreCondition = JsonIgnoreCondition.WhenWritingNull };
+    public static JsonSerializerOptions Json { get; } = new() { DefaultIgnoreCondition = JsonIgnoreCondition.WhenWritingNull };
 
     public static string Write(params object[] objects)
     {

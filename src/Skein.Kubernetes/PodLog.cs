@@ -52,7 +52,8 @@ internal sealed class PodLog(ClusterConnection cluster, string pod, ChannelWrite
             V1Pod found = await cluster.CallAsync(
                 $"read pod {pod}", (api, token) => api.CoreV1.ReadNamespacedPodAsync(pod, cluster.Namespace, cancellationToken: token),
                 cancellationToken).ConfigureAwait(false);
-            return found.Status?.Phase is "Running";
+            // A sidecar may keep the pod running.
+            return found.Status?.Phase is "Running" && JobSnapshot.StateOf(found)?.Terminated is null;
         }
         catch (ClusterException error)
         {

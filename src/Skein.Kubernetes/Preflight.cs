@@ -62,11 +62,9 @@ internal static class Preflight
 
     private static async Task CheckPodAsync(ClusterConnection cluster, JobManifests manifests, CancellationToken cancellationToken)
     {
-        var pod = new V1Pod
-        {
-            Metadata = new() { GenerateName = $"{manifests.Name}-", Labels = manifests.CreateJob().Spec.Template.Metadata.Labels },
-            Spec = manifests.CreatePod(),
-        };
+        V1PodTemplateSpec template = manifests.CreateTemplate();
+        var pod = new V1Pod { Metadata = template.Metadata, Spec = template.Spec };
+        pod.Metadata.GenerateName = $"{manifests.Name}-";
         try
         {
             await cluster.CallAsync(

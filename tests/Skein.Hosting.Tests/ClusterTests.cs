@@ -63,6 +63,8 @@ public sealed class ClusterTests : IDisposable
     [Theory]
     [InlineData("COMPLETED|0|2", "None", JobState.Succeeded, 0)]
     [InlineData("FAILED|1792|2", "NonZeroExitCode", JobState.Failed, 7)]
+    [InlineData("FAILED|7:0|2", "NonZeroExitCode", JobState.Failed, 7)]
+    [InlineData("FAILED|0:9|2", "RaisedSignal", JobState.Failed, 137)]
     [InlineData("FAILED|9|2", "RaisedSignal", JobState.Failed, 137)]
     [InlineData("FAILED|4021|2", "JobLaunchFailure", JobState.Failed, 1)]
     [InlineData("TIMEOUT|0|2", "TimeLimit", JobState.Failed, 1)]
@@ -108,6 +110,24 @@ public sealed class ClusterTests : IDisposable
     }
 
     [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public async Task The_output_of_a_job_outlives_its_clean_up(bool isDetached)
+    {
+        CancellationToken token = TestContext.Current.CancellationToken;
+        var backend = new Backend(new JobStatus(JobState.Succeeded));
+        var runner = new ClusterRunner(backend) { Registry = new(directory), Output = static _ => { }, Progress = static _ => { } };
+        JobRecord record = await runner.RunAsync(new ClusterJob { Program = "x", Name = "job", Detach = isDetached }, token);
+        await runner.CancelAsync(record.Job, token);
+        List<string> lines = [];
+        await runner.ReadLogsAsync(record.Job, follow: false, lines.Add, token);
+        Assert.Equal(["line"], lines);
+
+        SubmittedJob namesake = await runner.SubmitAsync(new ClusterJob { Program = "x", Name = "job" }, token);
+        Assert.False(await runner.ReadLogsAsync(namesake, follow: false, lines.Add, token));
+    }
+
+    [Theory]
     [InlineData("{")]
     [InlineData("""{"format":"skein-job","version":1}""")]
     [InlineData("""{"format":"skein-job","version":2}""")]
@@ -122,7 +142,7 @@ public sealed class ClusterTests : IDisposable
         Assert.Throws<InvalidDataException>(() => registry.Find("bad"));
     }
 
-    private sealed class Backend(params JobStatus[] statuses) : IClusterBackend
+    private sealed class Backend(params JobStatus[] statuses) : IClusterBackend, IDiscardsLogs
     {
         public bool IsCancelled { get; private set; }
 
@@ -137,8 +157,8 @@ public sealed class ClusterTests : IDisposable
         public async IAsyncEnumerable<string> ReadLogsAsync(
             SubmittedJob job, bool follow, [EnumeratorCancellation] CancellationToken cancellationToken)
         {
+            if (!IsCancelled) yield return "line";
             await Task.Yield();
-            yield return "line";
         }
 
         public Task CancelAsync(SubmittedJob job, CancellationToken cancellationToken) => Task.FromResult(IsCancelled = true);

@@ -24,6 +24,9 @@ internal sealed record BackendSyntax(
     /// <summary>Returns the user's default cluster, to list jobs submitted from elsewhere; null if none is configured.</summary>
     public Func<IClusterBackend?> Discover { get; init; } = static () => null;
 
+    /// <summary>Whether <see cref="Discover"/> finds other users' jobs too, which a command then takes only by name.</summary>
+    public bool ListsOthersJobs { get; init; }
+
     /// <summary>Returns the run directory of a job that names none; null for none.</summary>
     public Func<ClusterJob, string?> DefaultRunDirectory { get; init; } = static _ => null;
 

@@ -26,7 +26,7 @@ internal static class JobReport
     public static string Ending(JobStatus status) => status.State switch
     {
         JobState.Cancelled => $"was {status}",
-        JobState.Pending or JobState.Running => $"is {status}",
+        JobState.Pending or JobState.Running or JobState.Unknown => $"is {status}",
         _ => $"{status}",
     };
 }

@@ -10,7 +10,7 @@ internal static class JobsCommand
 {
     private static readonly Argument<string?> Name = new("NAME")
     {
-        Description = "Job name [default: the latest job; for cancel, the only one that has not ended]",
+        Description = "Job name [default: your latest job; for cancel, your only one that has not ended]",
         Arity = ArgumentArity.ZeroOrOne,
     };
 
@@ -40,7 +40,7 @@ internal static class JobsCommand
     {
         IReadOnlyList<JobRecord> records = parsed.GetValue(Name) is { } name
             ? [await jobs.FindAsync(name, cancellationToken)]
-            : await jobs.ListAsync(cancellationToken);
+            : await jobs.ListAsync(onlyOwn: false, cancellationToken);
         JsonObject[] rows = await Task.WhenAll(records.Select(async record =>
             JobReport.Of(record.Job, await jobs.TryGetStatusAsync(record, cancellationToken))));
         if (parsed.GetValue(CommonOptions.Json)) Console.WriteLine(new JsonObject { ["jobs"] = new JsonArray(rows) }.ToJsonString());
@@ -58,10 +58,12 @@ internal static class JobsCommand
     {
         SubmittedJob job = (await jobs.FindAsync(parsed.GetValue(Name), cancellationToken)).Job;
         JsonArray? lines = parsed.GetValue(CommonOptions.Json) ? [] : null;
-        await foreach (string line in jobs.RunnerOf(job).Backend.ReadLogsAsync(job, parsed.GetValue(Follow), cancellationToken))
+        Action<string> print = lines is null ? Console.WriteLine : line => lines.Add((JsonNode)line);
+        bool hasLines = await jobs.RunnerOf(job).ReadLogsAsync(job, parsed.GetValue(Follow), print, cancellationToken);
+        if (!hasLines && await jobs.TryGetStatusAsync(new JobRecord(job), cancellationToken) is { } status)
         {
-            if (lines is null) Console.WriteLine(line);
-            else lines.Add((JsonNode)line);
+            string cause = status.IsFinal ? "printed nothing, or the cluster has removed its output" : "has printed nothing yet";
+            CommandLine.Report($"job {job.Name} {cause}; it {JobReport.Ending(status)}");
         }
 
         if (lines is not null) Console.WriteLine(new JsonObject { ["name"] = job.Name, ["lines"] = lines }.ToJsonString());

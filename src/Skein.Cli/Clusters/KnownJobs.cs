@@ -6,14 +6,16 @@ namespace Skein.Cli.Clusters;
 /// <summary>The jobs in the user's registry and on the default clusters, with the back ends that reach them.</summary>
 internal sealed class KnownJobs : IDisposable
 {
+    private const string NameOne = "name one from skein jobs list";
+
     private readonly JobRegistry registry = JobRegistry.Default;
     private readonly ConcurrentBag<IDisposable> opened = [];
 
-    /// <summary>Returns all jobs, oldest first. A cluster that cannot be asked is a warning.</summary>
-    public async Task<IReadOnlyList<JobRecord>> ListAsync(CancellationToken cancellationToken)
+    /// <summary>Returns all jobs or only the user's own, oldest first. A cluster that cannot be asked is a warning.</summary>
+    public async Task<IReadOnlyList<JobRecord>> ListAsync(bool onlyOwn, CancellationToken cancellationToken)
     {
         List<JobRecord> records = [.. registry.List(CommandLine.Report)];
-        foreach (BackendSyntax syntax in BackendSyntax.All)
+        foreach (BackendSyntax syntax in BackendSyntax.All.Where(syntax => !(onlyOwn && syntax.ListsOthersJobs)))
         {
             try
             {
@@ -31,18 +33,19 @@ internal sealed class KnownJobs : IDisposable
             .OrderBy(static record => record.Job.SubmittedAt)];
     }
 
-    /// <summary>Returns the latest job of a name, or the latest of all for null.</summary>
+    /// <summary>Returns the latest job of a name, or the user's latest for null.</summary>
     /// <exception cref="UsageException">There is none.</exception>
     public async Task<JobRecord> FindAsync(string? name, CancellationToken cancellationToken) =>
         (name is null ? null : registry.Find(name))
-        ?? (await ListAsync(cancellationToken)).LastOrDefault(record => name is null || record.Job.Name == name)
-        ?? throw new UsageException(name is null ? "no job has been submitted" : $"no job is named '{name}': see skein jobs list");
+        ?? (await ListAsync(onlyOwn: name is null, cancellationToken)).LastOrDefault(record => name is null || record.Job.Name == name)
+        ?? throw new UsageException(
+            name is null ? $"you have submitted no job from this machine: {NameOne}" : $"no job is named '{name}': see skein jobs list");
 
     /// <exception cref="UsageException">No job is active, or several are.</exception>
     public async Task<SubmittedJob> FindOnlyActiveAsync(CancellationToken cancellationToken)
     {
         List<SubmittedJob> active = [];
-        foreach (JobRecord record in await ListAsync(cancellationToken))
+        foreach (JobRecord record in await ListAsync(onlyOwn: true, cancellationToken))
         {
             if (await TryGetStatusAsync(record, cancellationToken) is not { IsFinal: true }) active.Add(record.Job);
         }
@@ -50,7 +53,7 @@ internal sealed class KnownJobs : IDisposable
         return active switch
         {
             [var only] => only,
-            [] => throw new UsageException("no job is pending or running"),
+            [] => throw new UsageException($"no job that you submitted from this machine is pending or running: {NameOne}"),
             _ => throw new UsageException($"name the job to cancel: {string.Join(", ", active.Select(static job => job.Name))}"),
         };
     }

@@ -1,4 +1,5 @@
 using System.CommandLine;
+using Skein.Collectives.Files;
 using Skein.Hosting.Clusters;
 using Skein.Kubernetes;
 
@@ -7,6 +8,8 @@ namespace Skein.Cli.Clusters;
 /// <summary>The options of <c>skein submit kubernetes</c>. Declaring them loads no Kubernetes assembly.</summary>
 internal static class KubernetesSyntax
 {
+    private const int TemplateSizeLimit = 64 << 10;
+
     private static readonly Option<string?> Image = NewOption.Text("--image", "IMAGE", "Container image, with skein on its PATH; required");
     private static readonly Option<string?> Namespace = NewOption.Text("--namespace", "NAME", "Namespace [default: that of the context]");
     private static readonly Option<string?> Context = NewOption.Text(
@@ -25,6 +28,8 @@ internal static class KubernetesSyntax
         "--env-secret", "NAME", "Set the keys of an existing Secret as environment variables, for example S3 credentials");
     private static readonly Option<string?> PullSecret = NewOption.Text("--image-pull-secret", "NAME", "Secret for the image's registry");
     private static readonly Option<string?> Account = NewOption.Text("--service-account", "NAME", "Service account of the pods");
+    private static readonly Option<string?> Template = NewOption.Text(
+        "--pod-template", "FILE|JSON", "Labels, annotations and other pod settings, as the metadata and spec of a pod in YAML or JSON");
     private static readonly Option<long> User = NewOption.WithDefault(
         "--user", "UID", "Non-root user and group of the pods", KubernetesOptions.DefaultUser);
     private static readonly Option<int> Retries = NewOption.WithDefault(
@@ -36,12 +41,13 @@ internal static class KubernetesSyntax
         KubernetesBackend.Name, "Run a program as an indexed Job on Kubernetes, with one pod per node",
         [
             Image, Namespace, Context, Cpu, Memory, Gpus, Volumes, Tolerations, NodeSelector, Queue, Secrets, PullSecret, Account, User,
-            Retries, Wait,
+            Template, Retries, Wait,
         ],
         static (parsed, job) => (new KubernetesBackend(Read(parsed)), job with { Launcher = LauncherOf(job) }),
         static job => KubernetesBackend.Open(job))
     {
         Discover = static () => HasKubeConfig() ? Discover() : null,
+        ListsOthersJobs = true,
         SharesFiles = false,
     };
 
@@ -61,6 +67,7 @@ internal static class KubernetesSyntax
         ImagePullSecret = parsed.GetValue(PullSecret),
         ServiceAccount = parsed.GetValue(Account),
         User = parsed.GetValue(User),
+        PodTemplate = ReadTemplate(parsed.GetValue(Template)),
         Retries = parsed.GetValue(Retries),
         WaitForNodes = TimeSpan.FromSeconds(Usage.Within(Wait.Name, parsed.GetValue(Wait), 1, 604_800)),
     };
@@ -72,6 +79,20 @@ internal static class KubernetesSyntax
         ("dotnet", [var assembly, ..]) when Path.GetFileName(assembly) == "Skein.Cli.dll" => [job.Program, assembly],
         _ => job.Launcher,
     };
+
+    private static string? ReadTemplate(string? value)
+    {
+        if (value is null || value.TrimStart().StartsWith('{')) return value;
+        try
+        {
+            using var reader = new StreamReader(new MemoryStream(BoundedFile.ReadAllBytes(value, TemplateSizeLimit)));
+            return reader.ReadToEnd();
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException or InvalidDataException or ArgumentException)
+        {
+            throw new UsageException($"cannot read the {Template.Name} file {value}: {CommandLine.Describe(error)}");
+        }
+    }
 
     private static Dictionary<string, string> ReadLabels(string[] labels)
     {

@@ -101,8 +101,10 @@ internal static class SubmitCommand
         if (record.Result is { State: not JobState.Succeeded } result) CommandLine.Report($"job {job.Name} {JobReport.Ending(result)}");
         if (json) Console.WriteLine(JobReport.Of(record.Job, record.Result ?? new JobStatus(JobState.Pending)).ToJsonString());
         else if (job.Detach) Console.WriteLine(job.Name);
-        return interruption.Token.IsCancellationRequested ? interruption.ExitCode : record.Result?.ExitCode ?? 0;
+        return interruption.Token.IsCancellationRequested ? interruption.ExitCode : ExitCodeOf(record.Result);
     }
+
+    private static int ExitCodeOf(JobStatus? result) => result is null ? 0 : result.ExitCode ?? CommandLine.Failed;
 
     private static ClusterJob ReadJob(ParseResult parsed)
     {

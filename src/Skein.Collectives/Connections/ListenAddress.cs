@@ -1,7 +1,10 @@
 using System.ComponentModel;
+using System.Diagnostics;
 using System.Net;
 using System.Net.NetworkInformation;
 using System.Net.Sockets;
+using Microsoft.Extensions.Logging;
+using Skein.Core;
 
 namespace Skein.Collectives.Rendezvous;
 
@@ -14,7 +17,15 @@ namespace Skein.Collectives.Rendezvous;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record ListenAddress(IPAddress Address, string Master)
 {
-    /// <summary>Determines the local address that routes to the master, without sending anything to it.</summary>
+    // A resolver may keep a negative answer for 30 seconds after a new pod has got its name. Slurm's nodes have had theirs for long.
+    private static readonly TimeSpan LongestMiss = TimeSpan.FromSeconds(45), LongestNodeMiss = TimeSpan.FromSeconds(3);
+
+    private static readonly Retry Backoff = new(TimeSpan.FromSeconds(0.1), TimeSpan.FromSeconds(2));
+
+    /// <summary>
+    /// Determines the local address that routes to the master, without sending anything to it. A failed look-up of the name is repeated
+    /// for 45 seconds.
+    /// </summary>
     /// <param name="master">The master's name or address, as the other hosts know it; of several, the first says which network.</param>
     /// <param name="withinHost">Whether all processes of the job are on this host.</param>
     /// <param name="setting">What <paramref name="master"/> was read from, for messages.</param>
@@ -22,14 +33,23 @@ public sealed record ListenAddress(IPAddress Address, string Master)
     /// <exception cref="RendezvousException">
     /// The name does not resolve, or no interface leads there; names the setting and its value.
     /// </exception>
-    public static async Task<ListenAddress> FindAsync(
-        string master, bool withinHost, string setting, CancellationToken cancellationToken = default)
+    public static Task<ListenAddress> FindAsync(
+        string master, bool withinHost, string setting, CancellationToken cancellationToken = default) =>
+        FindAsync(master, withinHost, setting, LongestMiss, logger: null, Dns.GetHostAddressesAsync, cancellationToken);
+
+    /// <summary>Does the same within a timeout, and with a given resolver.</summary>
+    internal static async Task<ListenAddress> FindAsync(
+        string master, bool withinHost, string setting, TimeSpan timeout, ILogger? logger,
+        Func<string, CancellationToken, Task<IPAddress[]>> resolve, CancellationToken cancellationToken)
     {
         IPAddress[] found;
         string name = master.Split(',')[0];
+        long start = Stopwatch.GetTimestamp();
+        TimeSpan patience = setting.StartsWith("SLURM_", StringComparison.Ordinal) ? LongestNodeMiss : LongestMiss;
+        if (timeout < patience) patience = timeout;
         try
         {
-            found = await Dns.GetHostAddressesAsync(name, cancellationToken).ConfigureAwait(false);
+            found = await Backoff.RunAsync(() => resolve(name, cancellationToken), ShouldRetry, cancellationToken).ConfigureAwait(false);
         }
         catch (SocketException error)
         {
@@ -67,6 +87,14 @@ public sealed record ListenAddress(IPAddress Address, string Master)
 
         throw new RendezvousException(
             $"{setting} names '{name}' ({reachable[^1]}), to which this host has no route: {last!.Message}", last);
+
+        // At least three attempts, because one that gets no answer can use up the time by itself.
+        bool ShouldRetry(Exception error, int attempts)
+        {
+            if (error is not SocketException || (attempts >= 3 && Stopwatch.GetElapsedTime(start) >= patience)) return false;
+            if (attempts == 6) logger?.LogWarning("{Setting} names '{Name}', which does not resolve yet; still trying", setting, name);
+            return true;
+        }
     }
 
     /// <summary>This host's address in the network that leads out of it, or in the only one it has.</summary>

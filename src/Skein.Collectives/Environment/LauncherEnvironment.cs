@@ -53,7 +53,7 @@ public static class LauncherEnvironment
         // under srun's PMI plug-in they lack the local rank, which Slurm's have.
         var slurm = Slurm.IsTask(read);
         if (read("PMI_RANK") is not null && (read("MPI_LOCALRANKID") is not null || !slurm)) return Launcher.Mpich;
-        return slurm ? Launcher.Slurm : Launcher.None;
+        return slurm && !Slurm.IsAlone(read) ? Launcher.Slurm : Launcher.None;
     }
 
     private static ProcessGroupOptions Torch(Func<string, string?> read)

@@ -10,6 +10,14 @@ internal static class Slurm
         read("SLURM_PROCID") is not null
         && (read("SLURM_STEP_NUM_TASKS") is not null || (read("SLURM_NTASKS") is not null && read("ENVIRONMENT") != "BATCH"));
 
+    /// <summary>
+    /// Tells whether the task has no peers, and may therefore start workers of its own: it is the only one of its step, as with
+    /// <c>srun --pty bash</c>, or it is the shell of <c>salloc</c>, whose step has a reserved ID.
+    /// </summary>
+    public static bool IsAlone(Func<string, string?> read) =>
+        (read("SLURM_PROCID") == "0" && (read("SLURM_STEP_NUM_TASKS") ?? read("SLURM_NTASKS")) == "1")
+        || read("SLURM_STEP_ID") is "4294967290" or "-6";
+
     public static ProcessGroupOptions Read(Func<string, string?> read)
     {
         var sizeName = read("SLURM_STEP_NUM_TASKS") is not null ? "SLURM_STEP_NUM_TASKS" : "SLURM_NTASKS";

@@ -245,8 +245,8 @@ public sealed partial class RankMembership : IAsyncDisposable
             + "(or SKEIN_JOB_SECRET_FILE) to the same value for every rank; make one with: openssl rand -hex 32");
         secret = secret.WithEncryption(Options.Encryption || secret.Encrypts);
         ListenAddress here = await ListenAddress.FindAsync(
-            Options.MasterAddress, Options.LocalWorldSize == Options.WorldSize, Options.MasterAddressSetting,
-            cancellationToken).ConfigureAwait(false);
+            Options.MasterAddress, Options.LocalWorldSize == Options.WorldSize, Options.MasterAddressSetting, Options.Timeout,
+            Options.Logger, Dns.GetHostAddressesAsync, cancellationToken).ConfigureAwait(false);
         Options = Options with { Secret = secret, MasterAddress = here.Master };
         Store = givenStore ?? await FindStoreAsync(here.Address, secret, cancellationToken).ConfigureAwait(false);
         // The processes of an elastic job come and go, so that its id has to be a new one.

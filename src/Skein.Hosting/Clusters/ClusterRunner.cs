@@ -1,3 +1,5 @@
+using Skein.Core.Platform;
+
 namespace Skein.Hosting.Clusters;
 
 /// <summary>Submits and follows jobs on any back end, as <c>skein submit</c> does. Immutable and thread-safe.</summary>
@@ -48,7 +50,7 @@ public sealed record ClusterRunner(IClusterBackend Backend)
         ArgumentNullException.ThrowIfNull(job);
         // Not the caller's token: a cancelled job still prints that it has saved.
         using var stopLogs = new CancellationTokenSource();
-        Task logs = CopyLogsAsync(job, stopLogs.Token);
+        Task logs = Output is null ? Task.CompletedTask : CopyLogsAsync(job, Output, stopLogs.Token);
         JobStatus? result = null;
         try
         {
@@ -66,6 +68,7 @@ public sealed record ClusterRunner(IClusterBackend Backend)
             await logs.ConfigureAwait(false);
         }
 
+        if (result.State is JobState.Unknown) return result;
         Record(new JobRecord(job, result));
         try
         {
@@ -79,7 +82,7 @@ public sealed record ClusterRunner(IClusterBackend Backend)
         return result;
     }
 
-    /// <summary>Returns a job's current status, and records it if it is final.</summary>
+    /// <summary>Returns a job's current status, and records it if the job has ended.</summary>
     /// <exception cref="ClusterException">The cluster could not be reached.</exception>
     public async Task<JobStatus> GetStatusAsync(SubmittedJob job, CancellationToken cancellationToken = default)
     {
@@ -87,7 +90,7 @@ public sealed record ClusterRunner(IClusterBackend Backend)
         JobRecord? known = Registry?.Find(job.Name);
         if (known is { Result: { } result } && known.Job.Id == job.Id) return result;
         JobStatus status = await Backend.WatchAsync(job, cancellationToken).FirstAsync(cancellationToken).ConfigureAwait(false);
-        if (status.IsFinal && known?.Job.Id == job.Id) Record(new JobRecord(job, status));
+        if (status is { IsFinal: true, State: not JobState.Unknown } && known?.Job.Id == job.Id) Record(new JobRecord(job, status));
         return status;
     }
 
@@ -96,11 +99,53 @@ public sealed record ClusterRunner(IClusterBackend Backend)
     public async Task<JobStatus> CancelAsync(SubmittedJob job, CancellationToken cancellationToken = default)
     {
         JobStatus status = await GetStatusAsync(job, cancellationToken).ConfigureAwait(false);
-        await Backend.CancelAsync(job, cancellationToken).ConfigureAwait(false);
+        using var stopLogs = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
+        Task logs = Backend is IDiscardsLogs ? CopyLogsAsync(job, static _ => { }, stopLogs.Token) : Task.CompletedTask;
+        try
+        {
+            // A running job is read while it stops, because it still prints that it has saved.
+            if (status.IsFinal) await Task.WhenAny(logs, Task.Delay(LogDrain, stopLogs.Token)).ConfigureAwait(false);
+            await Backend.CancelAsync(job, cancellationToken).ConfigureAwait(false);
+            await Task.WhenAny(logs, Task.Delay(LogDrain, stopLogs.Token)).ConfigureAwait(false);
+        }
+        finally
+        {
+            await stopLogs.CancelAsync().ConfigureAwait(false);
+            await logs.ConfigureAwait(false);
+        }
+
         if (status.IsFinal) return status;
         status = new JobStatus(JobState.Cancelled) { Restarts = status.Restarts };
         Record(new JobRecord(job, status));
         return status;
+    }
+
+    /// <summary>Passes on a job's output: from the cluster, or else from the copy that was made before the job was removed.</summary>
+    /// <returns>Whether there was any.</returns>
+    internal async Task<bool> ReadLogsAsync(SubmittedJob job, bool follow, Action<string> output, CancellationToken cancellationToken)
+    {
+        string? copy = Registry?.LogOf(job) is { } path && File.Exists(path) && Registry.Find(job.Name)?.Job.Id == job.Id ? path : null;
+        bool hasLines = false;
+        try
+        {
+            await PassOnAsync(Backend.ReadLogsAsync(job, follow, cancellationToken)).ConfigureAwait(false);
+        }
+        catch (ClusterException error) when (!hasLines && copy is not null)
+        {
+            Progress($"{error.Message}; printing the output that was copied earlier");
+        }
+
+        if (!hasLines && copy is not null) await PassOnAsync(File.ReadLinesAsync(copy, cancellationToken)).ConfigureAwait(false);
+        return hasLines;
+
+        async Task PassOnAsync(IAsyncEnumerable<string> lines)
+        {
+            await foreach (string line in lines.ConfigureAwait(false))
+            {
+                hasLines = true;
+                output(line);
+            }
+        }
     }
 
     private async Task<JobStatus> WatchAsync(SubmittedJob job, CancellationToken cancellationToken)
@@ -114,15 +159,26 @@ public sealed record ClusterRunner(IClusterBackend Backend)
         }
 
         cancellationToken.ThrowIfCancellationRequested();
-        throw new ClusterException($"lost track of job {job.Name}, which may still be running: see skein jobs status {job.Name}");
+        throw new ClusterException($"lost track of job {job.Name}, which may still be running: see skein jobs status {job.Name}")
+        {
+            IsTemporary = true,
+        };
     }
 
-    private async Task CopyLogsAsync(SubmittedJob job, CancellationToken cancellationToken)
+    private async Task CopyLogsAsync(SubmittedJob job, Action<string> output, CancellationToken cancellationToken)
     {
-        if (Output is null) return;
+        StreamWriter? copy = null;
+        bool isFirst = true;
         try
         {
-            await foreach (string line in Backend.ReadLogsAsync(job, follow: true, cancellationToken).ConfigureAwait(false)) Output(line);
+            await foreach (string line in Backend.ReadLogsAsync(job, follow: true, cancellationToken).ConfigureAwait(false))
+            {
+                output(line);
+                // Only now, so that a job whose output is gone keeps its earlier copy.
+                if (isFirst && Backend is IDiscardsLogs) copy = TryCreateLog(job);
+                isFirst = false;
+                if (copy is not null) await copy.WriteLineAsync(line).ConfigureAwait(false);
+            }
         }
         catch (OperationCanceledException) when (cancellationToken.IsCancellationRequested)
         {
@@ -131,6 +187,27 @@ public sealed record ClusterRunner(IClusterBackend Backend)
         catch (Exception error) when (error is ClusterException or IOException)
         {
             Progress($"cannot follow the output of job {job.Name}: {error.Message}");
+        }
+        finally
+        {
+            // A full disk must not hide the job's result.
+            if (copy is not null) await copy.DisposeAsync().AsTask().ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+        }
+    }
+
+    private StreamWriter? TryCreateLog(SubmittedJob job)
+    {
+        if (Registry?.LogOf(job) is not { } path) return null;
+        try
+        {
+            Directory.CreateDirectory(Path.GetDirectoryName(path)!);
+            var exclusive = new FileStreamOptions { Mode = FileMode.Create, Access = FileAccess.Write, Share = FileShare.None };
+            return new StreamWriter(SystemFiles.Current.CreatePrivate(path, exclusive));
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+        {
+            // Another skein is following the job and makes the copy, or the registry is read-only, which Record reports.
+            return null;
         }
     }
 

@@ -31,6 +31,9 @@ public interface IClusterBackend
     Task<IReadOnlyList<SubmittedJob>> ListAsync(CancellationToken cancellationToken = default);
 }
 
+/// <summary>A back end whose clean-up removes a job's output, so that <see cref="ClusterRunner"/> keeps a copy.</summary>
+internal interface IDiscardsLogs;
+
 /// <summary>Identifies a job on a back end, also in a later process. Holds no secret. Immutable.</summary>
 /// <param name="Backend">The back end's name in <c>skein submit</c>, such as <c>slurm</c>.</param>
 /// <param name="Name">The <see cref="ClusterJob.Name"/>.</param>

@@ -35,6 +35,8 @@ public sealed class JobRegistry(string directory)
     {
         ArgumentNullException.ThrowIfNull(record);
         if (!ClusterJob.IsValidName(record.Job.Name)) throw new ArgumentException($"'{record.Job.Name}' is not a job name", nameof(record));
+        // The copied output of an earlier job must not pass for that of a new one.
+        if (record.Result is null && File.Exists(LogOf(record.Job))) File.Delete(LogOf(record.Job));
         var stored = new Stored(Format.Name, Format.Version, record.Job, record.Result);
         DurableFile.Write(PathOf(record.Job.Name), file => JsonSerializer.Serialize(file, stored, Json), ownerOnly: true);
     }
@@ -74,6 +76,9 @@ public sealed class JobRegistry(string directory)
         string home = Environment.GetFolderPath(Environment.SpecialFolder.UserProfile);
         return home.Length > 0 ? Path.Combine(home, ".local", "state", "skein") : UserCache.PathOf("state");
     }
+
+    /// <summary>Returns the path of the copy of a job's output, which need not exist.</summary>
+    internal string LogOf(SubmittedJob job) => Path.Combine(directory, $"{job.Name}.log");
 
     private string PathOf(string name) => Path.Combine(directory, $"{name}.json");
 

@@ -5,13 +5,15 @@ namespace Skein.Jobs.Functions;
 
 /// <summary>
 /// Gets a result for each invocation. A failed attempt is repeated with exponential backoff; a slow one gets a duplicate, and the first
-/// answer wins (Dean and Barroso 2013, "The tail at scale"). Thread-safe.
+/// answer wins (Dean and Barroso 2013, "The tail at scale"). A throttled one waits for its turn while the job's other invocations
+/// occupy the platform. Thread-safe.
 /// </summary>
 /// <param name="client">Makes the attempts.</param>
 /// <param name="timeLimit">The platform's limit for one attempt.</param>
 internal sealed class Invoker(FunctionClient client, TimeSpan timeLimit)
 {
     private const int MostAttempts = 12;
+    private const int Throttled = 429;
 
     // A URL that has never answered is probably mistyped.
     private const int MostAttemptsUnanswered = 8;
@@ -22,6 +24,8 @@ internal sealed class Invoker(FunctionClient client, TimeSpan timeLimit)
     private readonly Lock gate = new();
     private TimeSpan slowest;
     private long mostSteps;
+    private long lastSuccess;
+    private int unanswered;
 
     /// <summary>The pause after the first failure. It doubles, up to fifty times this.</summary>
     public TimeSpan FirstPause { get; init; } = TimeSpan.FromMilliseconds(100);
@@ -47,11 +51,12 @@ internal sealed class Invoker(FunctionClient client, TimeSpan timeLimit)
     {
         using var abandon = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
         List<Task<InvocationResult>> running = [];
-        int attempts = 0;
+        int attempts = 0, queued = 0;
+        long start = Stopwatch.GetTimestamp(), lastFailure = start;
         try
         {
             return await new Retry(FirstPause, 50 * FirstPause).RunAsync(
-                AnswerAsync, (error, _) => error is IOException && attempts < AttemptLimit, cancellationToken);
+                AnswerAsync, (error, _) => error is IOException && attempts - queued < AttemptLimit, cancellationToken);
         }
         finally
         {
@@ -65,10 +70,24 @@ internal sealed class Invoker(FunctionClient client, TimeSpan timeLimit)
             InvocationResult? result = await FirstAnswerAsync(running, request.Until.Step - request.From.Step, cancellationToken);
             if (result is { Error: null }) return result;
             if (result is { IsTransient: false }) throw new UsageException($"the function at {client.Name} refused: {result.Error}");
+            if (result is { Status: Throttled } && IsBehindOthers(start, lastFailure)) queued++;
+            lastFailure = Stopwatch.GetTimestamp();
             string reason = result?.Error ?? "no answer in time";
             throw new IOException(
                 $"the function at {client.Name} failed {attempts} times for worker {request.Worker} ({reason}): "
-                + (client.HasAnswered ? "check its logs, its memory and --function-timeout" : "check the URL and the network"));
+                + (result is { Status: Throttled } ? "raise its concurrency limit"
+                    : client.HasAnswered ? "check its logs, its memory and --function-timeout"
+                    : "check the URL and the network"));
+        }
+    }
+
+    // The platform ends an invocation at its time limit, so no turn is coming if none has succeeded for that long.
+    private bool IsBehindOthers(long start, long lastFailure)
+    {
+        lock (gate)
+        {
+            return (unanswered > 0 || lastSuccess > lastFailure)
+                && Stopwatch.GetElapsedTime(Math.Max(start, lastSuccess)) < timeLimit + Patience;
         }
     }
 
@@ -104,6 +123,7 @@ internal sealed class Invoker(FunctionClient client, TimeSpan timeLimit)
     {
         long start = Stopwatch.GetTimestamp();
         InvocationResult? result = null;
+        lock (gate) unanswered++;
         try
         {
             result = await client.SendAsync(request, cancellationToken);
@@ -115,11 +135,13 @@ internal sealed class Invoker(FunctionClient client, TimeSpan timeLimit)
             TimeSpan elapsed = Stopwatch.GetElapsedTime(start);
             lock (gate)
             {
+                unanswered--;
                 Invocations++;
                 if (isRetry) Retries++;
                 Seconds += result is { Seconds: > 0 } ? result.Seconds : Math.Min(elapsed.TotalSeconds, timeLimit.TotalSeconds);
                 if (result is { Error: null })
                 {
+                    lastSuccess = Stopwatch.GetTimestamp();
                     (slowest, mostSteps) = (elapsed > slowest ? elapsed : slowest, Math.Max(mostSteps, result.Steps));
                 }
             }

@@ -76,6 +76,12 @@ public sealed class LauncherEnvironmentTests
         Assert.False(HasRank("SLURM_PROCID=0", "SLURM_NTASKS=4", "ENVIRONMENT=BATCH"));
 
     [Theory]
+    [InlineData("SLURM_STEP_NUM_TASKS=1", "SLURM_NTASKS=4")]
+    [InlineData("SLURM_STEP_NUM_TASKS=1", "PMI_RANK=0", "PMI_SIZE=1")]
+    [InlineData("SLURM_NTASKS=4", "SLURM_STEP_ID=4294967290")]
+    public void An_interactive_slurm_shell_is_no_rank(params string[] variables) => Assert.False(HasRank(["SLURM_PROCID=0", .. variables]));
+
+    [Theory]
     [InlineData("node1", "node1")]
     [InlineData("node1,node2", "node1 node2")]
     [InlineData("tux[08-11]-ib,x", "tux08-ib tux09-ib tux10-ib tux11-ib x")]

@@ -36,6 +36,7 @@ public sealed class InvocationTests
     [Theory]
     [InlineData(400, typeof(UsageException), 1)]
     [InlineData(503, typeof(IOException), 12)]
+    [InlineData(429, typeof(IOException), 12)]
     public async Task A_refusal_is_final_and_failures_are_limited(int status, Type error, int attempts)
     {
         await using LoopbackFunction function = await LoopbackFunction.StartAsync(
@@ -46,6 +47,26 @@ public sealed class InvocationTests
         Assert.Contains("the reason", message, StringComparison.Ordinal);
         Assert.DoesNotContain("hunter2", message, StringComparison.Ordinal);
         Assert.Equal(attempts, invoker.Invocations);
+    }
+
+    [Fact]
+    public async Task A_throttled_worker_waits_for_its_turn_behind_another()
+    {
+        TaskCompletionSource occupied = new(), released = new();
+        var handler = new Handler(async (number, token) =>
+        {
+            if (number == 1) occupied.SetResult();
+            if (number == 1) await released.Task.WaitAsync(token);
+            if (number == 40) released.SetResult();
+            return number is 1 or > 40 ? new() { Content = new ByteArrayContent(OneStep.ToJson()) } : new(HttpStatusCode.TooManyRequests);
+        });
+        using var client = new FunctionClient(new Uri("http://127.0.0.1/"), Secret, null, handler);
+        Invoker invoker = Patient(client);
+        Task<InvocationResult> first = invoker.InvokeAsync(Request, Token);
+        await occupied.Task;
+        Assert.Equal(1, (await invoker.InvokeAsync(Request, Token)).Steps);
+        Assert.Equal(1, (await first).Steps);
+        Assert.Equal(41, invoker.Invocations);
     }
 
     [Fact]

@@ -2,6 +2,7 @@ using System.Diagnostics;
 using System.Globalization;
 using System.Runtime.CompilerServices;
 using Skein.Collectives.Files;
+using Skein.Core;
 
 namespace Skein.Hosting.Clusters;
 
@@ -16,7 +17,7 @@ public sealed class SlurmBackend(SlurmOptions? options = null) : IClusterBackend
     public const string Name = "slurm";
 
     internal const string Log = "log";
-    private const string Configuration = "slurm_conf";
+    private const string Configuration = "slurm_conf", Cluster = "cluster";
 
     private static readonly TimeSpan ShortestPoll = TimeSpan.FromSeconds(0.25), LongestPoll = TimeSpan.FromSeconds(10);
     private static readonly TimeSpan LongestOutage = TimeSpan.FromMinutes(10), LongestCancel = TimeSpan.FromMinutes(5);
@@ -46,14 +47,17 @@ public sealed class SlurmBackend(SlurmOptions? options = null) : IClusterBackend
             };
         }
 
+        // SBATCH_* variables override the script's directives, but not the command line.
+        string[] arguments = ["--parsable", "--ignore-pbs", .. SlurmScript.Arguments(job, options ?? new SlurmOptions())];
         // Not cancellable: a killed sbatch may have submitted a job whose ID nobody knows.
-        var (lines, error) = await client.RunAsync("sbatch", ["--parsable", "--ignore-pbs"], script, CancellationToken.None)
-            .ConfigureAwait(false);
+        var (lines, error) = await client.RunAsync("sbatch", arguments, script, CancellationToken.None).ConfigureAwait(false);
         if (error is not null) throw await RefusalAsync(client, error, cancellationToken).ConfigureAwait(false);
-        string id = lines.Select(static line => line.Split(';')[0]).LastOrDefault(static text => uint.TryParse(text, out _))
+        string[] answer = lines.Select(static line => line.Split(';')).LastOrDefault(static parts => uint.TryParse(parts[0], out _))
             ?? throw new ClusterException($"sbatch printed no job ID: look for {job.Name} in squeue");
+        string id = answer[0];
         var details = new Dictionary<string, string> { [Log] = Path.GetFullPath(SlurmScript.LogName(job.Name, id)) };
         if (Environment.GetEnvironmentVariable("SLURM_CONF") is { Length: > 0 } path) details[Configuration] = Path.GetFullPath(path);
+        if (answer is [_, var cluster]) details[Cluster] = cluster;
         var submitted = new SubmittedJob(Name, job.Name, id) { Details = details };
         if (!cancellationToken.IsCancellationRequested) return submitted;
         await CancelAsync(submitted, CancellationToken.None).ConfigureAwait(false);
@@ -130,7 +134,11 @@ public sealed class SlurmBackend(SlurmOptions? options = null) : IClusterBackend
             // A job that was requeueing itself at that moment is pending again, and needs a second scancel.
             if (cancelled && status.State is JobState.Running) continue;
             var (_, error) = await ClientOf(job).RunAsync("scancel", ["--quiet", job.Id], "", cancellationToken).ConfigureAwait(false);
-            if (error is not null) throw new ClusterException($"cannot cancel Slurm job {job.Id}: {error}");
+            if (error is not null)
+            {
+                throw new ClusterException($"cannot cancel Slurm job {job.Id}: {error}") { IsTemporary = SlurmClient.IsTemporary(error) };
+            }
+
             cancelled = true;
         }
     }
@@ -143,7 +151,8 @@ public sealed class SlurmBackend(SlurmOptions? options = null) : IClusterBackend
             .Select(static entry => entry.Job),
     ];
 
-    private static SlurmClient ClientOf(SubmittedJob job) => new(job.Details.GetValueOrDefault(Configuration));
+    private static SlurmClient ClientOf(SubmittedJob job) =>
+        new(job.Details.GetValueOrDefault(Configuration), job.Details.GetValueOrDefault(Cluster));
 
     // By name as well as ID, because Slurm reuses IDs.
     private static async Task<JobStatus> GetStatusAsync(SubmittedJob job, CancellationToken cancellationToken)
@@ -155,16 +164,33 @@ public sealed class SlurmBackend(SlurmOptions? options = null) : IClusterBackend
             .ConfigureAwait(false);
         return int.TryParse(last?[SlurmScript.ExitLine.Length..], CultureInfo.InvariantCulture, out int code)
             ? new JobStatus(code == 0 ? JobState.Succeeded : JobState.Failed) { ExitCode = code }
-            : new JobStatus(JobState.Failed, $"it was cancelled or killed, and has left the queue; see sacct --jobs={job.Id}");
+            : await FindInAccountingAsync(job, cancellationToken).ConfigureAwait(false)
+                ?? new JobStatus(JobState.Unknown, "Slurm does not list it, and its log has no exit code; is this the right cluster?");
     }
 
-    private static async Task<List<SlurmQueue>> QueueAsync(SlurmClient client, string? filter, CancellationToken cancellationToken)
+    // Accounting is optional, and lags behind the queue.
+    private static async Task<JobStatus?> FindInAccountingAsync(SubmittedJob job, CancellationToken cancellationToken)
+    {
+        if (ProgramPath.TryFind("sacct") is null) return null;
+        string[] arguments =
+            ["--noheader", "--parsable2", "--allocations", "--format=State,ExitCode", $"--jobs={job.Id}", $"--name={job.Name}"];
+        var (lines, _) = await ClientOf(job).RunAsync("sacct", arguments, "", cancellationToken).ConfigureAwait(false);
+        return lines.Select(SlurmQueue.ParseAccounting).LastOrDefault() is { IsFinal: true } status ? status : null;
+    }
+
+    private static Task<List<SlurmQueue>> QueueAsync(SlurmClient client, string? filter, CancellationToken cancellationToken)
     {
         string[] arguments = filter is null ? SlurmQueue.Arguments : [.. SlurmQueue.Arguments, filter];
-        var (lines, error) = await client.RunAsync("squeue", arguments, "", cancellationToken).ConfigureAwait(false);
-        return error is null
-            ? [.. lines.Select(SlurmQueue.Parse).OfType<SlurmQueue>()]
-            : throw new ClusterException($"cannot reach Slurm: {error}");
+        return new Retry(ShortestPoll * 2, LongestPoll).RunAsync(
+            AskAsync, static (error, attempts) => error is ClusterException { IsTemporary: true } && attempts < 3, cancellationToken);
+
+        async Task<List<SlurmQueue>> AskAsync()
+        {
+            var (lines, error) = await client.RunAsync("squeue", arguments, "", cancellationToken).ConfigureAwait(false);
+            return error is null
+                ? [.. lines.Select(SlurmQueue.Parse).OfType<SlurmQueue>()]
+                : throw new ClusterException($"cannot reach Slurm: {error}") { IsTemporary = SlurmClient.IsTemporary(error) };
+        }
     }
 
     private async Task<ClusterException> RefusalAsync(SlurmClient client, string error, CancellationToken cancellationToken)
@@ -176,6 +202,7 @@ public sealed class SlurmBackend(SlurmOptions? options = null) : IClusterBackend
             message = $"Slurm has no partition '{partition}': choose one of {string.Join(", ", names.Distinct())}";
         }
 
-        return new ClusterException(message) { IsBadRequest = !error.Contains("contact slurm controller", StringComparison.Ordinal) };
+        bool isTemporary = SlurmClient.IsTemporary(error);
+        return new ClusterException(message) { IsBadRequest = !isTemporary, IsTemporary = isTemporary };
     }
 }

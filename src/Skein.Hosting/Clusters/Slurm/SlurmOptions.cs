@@ -14,7 +14,7 @@ public sealed partial record SlurmOptions
     /// <summary>The account to charge.</summary>
     public string? Account { get; init; }
 
-    /// <summary>The number of CPUs per node, at least 1. Default: one per worker.</summary>
+    /// <summary>The number of CPUs per node, at least 1. Default: one per worker, unless sbatch gets <c>--cpus-per-gpu</c>.</summary>
     public int? Cpus { get; init; }
 
     /// <summary>The GPUs per node: a number, or <c>TYPE:NUMBER</c>.</summary>
@@ -29,27 +29,31 @@ public sealed partial record SlurmOptions
     /// <summary>How often the job may requeue itself, at least 0. Default: 50.</summary>
     public int MaxRequeues { get; init; } = 50;
 
-    /// <summary>Returns the options of the <c>#SBATCH</c> lines.</summary>
+    /// <summary>Returns the options of sbatch.</summary>
     /// <exception cref="ClusterException">A value is invalid.</exception>
-    internal IEnumerable<string> ToDirectives(ClusterJob job)
+    internal IEnumerable<string> ToArguments(ClusterJob job)
     {
         ClusterJob.Require(
             Time is null || TimePattern().IsMatch(Time), $"--time is '{Time}': expected minutes, HH:MM:SS or DAYS-HH:MM:SS, as in 4:00:00");
         ClusterJob.Require(Cpus is not < 1, $"--cpu is {Cpus}: it must be at least 1");
         ClusterJob.Require(MaxRequeues >= 0, $"--max-requeues is {MaxRequeues}: it must be at least 0");
+        // Slurm refuses both ways of asking for CPUs at once.
+        bool hasCpus = SbatchOptions.Any(static option => option.Split('=')[0] is "--cpus-per-gpu" or "--cpus-per-task")
+            || Environment.GetEnvironmentVariable("SBATCH_CPUS_PER_GPU") is { Length: > 0 };
+        int? cpus = Cpus ?? (hasCpus ? null : job.WorkersPerNode);
         (string Name, string? Value)[] values =
         [
-            ("--partition", Partition), ("--time", Time), ("--account", Account), ("--cpus-per-task", $"{Cpus ?? job.WorkersPerNode}"),
+            ("--partition", Partition), ("--time", Time), ("--account", Account), ("--cpus-per-task", cpus is null ? null : $"{cpus}"),
             ("--gpus-per-node", Gpus), ("--mem", Memory),
         ];
         return
         [
-            .. values.Where(static option => option.Value is not null).Select(static option => Directive(option.Name, option.Value!)),
-            .. SbatchOptions.Select(Extra),
+            .. values.Where(static option => option.Value is not null).Select(static option => $"{option.Name}={option.Value}"),
+            .. SbatchOptions.Select(Checked),
         ];
     }
 
-    private static string Extra(string option)
+    private static string Checked(string option)
     {
         string[] parts = option.Split('=', 2);
         ClusterJob.Require(
@@ -58,12 +62,13 @@ public sealed partial record SlurmOptions
             parts[0] is not ("--job-name" or "--nodes" or "--ntasks" or "--ntasks-per-node" or "--output" or "--error" or "--open-mode"
                 or "--chdir" or "--signal" or "--array" or "--wrap" or "--wait" or "--clusters" or "--test-only"),
             $"--sbatch {parts[0]} conflicts with how Skein starts and follows the job: remove it");
-        return parts is [var name, var value] ? Directive(name, value) : option;
+        return option;
     }
 
-    /// <summary>Returns an option with its value, in quotes if sbatch would split it at a space or end it at a <c>#</c>.</summary>
-    internal static string Directive(string name, string value)
+    /// <summary>Returns an option for a script, in quotes if sbatch would split it at a space or end it at a <c>#</c>.</summary>
+    internal static string Directive(string option)
     {
+        if (option.Split('=', 2) is not [var name, var value]) return option;
         ClusterJob.Require(
             value.Length > 0 && !value.Any(static letter => char.IsControl(letter) || letter is '"' or '\\'),
             $"the value of {name} must not be empty or contain line breaks, double quotes or backslashes");

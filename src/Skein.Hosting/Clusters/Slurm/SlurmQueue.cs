@@ -26,18 +26,30 @@ internal sealed record SlurmQueue(SubmittedJob Job, JobStatus Status, string Com
             Details = new Dictionary<string, string> { [SlurmBackend.Log] = log },
             SubmittedAt = DateTimeOffset.TryParse(time, CultureInfo.InvariantCulture, out DateTimeOffset at) ? at : default,
         };
-        return new SlurmQueue(job, StatusOf(state, reason, Number(wait)) with { Restarts = Number(restarts) }, comment);
-
-        static int Number(string text) => int.TryParse(text, CultureInfo.InvariantCulture, out int number) ? number : 0;
+        return new SlurmQueue(job, StatusOf(state, reason, ExitCode(wait)) with { Restarts = Number(restarts) }, comment);
     }
 
-    // The exit code is a status of wait(2): the code in the second byte, or a signal in the first.
-    private static JobStatus StatusOf(string state, string reason, int wait) => state switch
+    /// <summary>Returns the status in a line of <c>sacct</c>, such as <c>CANCELLED by 1000|0:15</c>; null for another format.</summary>
+    public static JobStatus? ParseAccounting(string line) =>
+        line.Split('|') is [var state, var code] ? StatusOf(state.Split(' ')[0], state, ExitCode(code)) : null;
+
+    private static int Number(string text) => int.TryParse(text, CultureInfo.InvariantCulture, out int number) ? number : 0;
+
+    // CODE:SIGNAL, or before Slurm 23.02 a status of wait(2): the code in the second byte, or a signal in the first.
+    private static int ExitCode(string text)
+    {
+        (int code, int signal) = text.Split(':') is [var first, var second]
+            ? (Number(first), Number(second))
+            : ((Number(text) >> 8) & 0xFF, Number(text) & 0x7F);
+        return signal == 0 ? code : 128 + signal;
+    }
+
+    private static JobStatus StatusOf(string state, string reason, int code) => state switch
     {
         "COMPLETED" => new(JobState.Succeeded),
         "CANCELLED" => new(JobState.Cancelled),
         "FAILED" when reason is "JobLaunchFailure" => new(JobState.Failed, "it could not start; do the nodes share this directory?"),
-        "FAILED" when wait != 0 => new(JobState.Failed) { ExitCode = (wait & 0x7F) == 0 ? (wait >> 8) & 0xFF : 128 + (wait & 0x7F) },
+        "FAILED" when code != 0 => new(JobState.Failed) { ExitCode = code },
         "FAILED" => new(JobState.Failed, $"Slurm reports {reason}"),
         "TIMEOUT" => new(JobState.Failed, "it reached its time limit; raise --time"),
         "OUT_OF_MEMORY" => new(JobState.Failed, "it ran out of memory; raise --memory"),

@@ -14,26 +14,32 @@ internal static class SlurmScript
     /// <summary>The log's name in the directory of submission.</summary>
     public static string LogName(string name, string id) => $"{name}-{id}.log";
 
+    /// <summary>Returns the options of sbatch, which the script has as its directives too.</summary>
+    public static string[] Arguments(ClusterJob job, SlurmOptions options)
+    {
+        job = job.Checked();
+        return
+        [
+            $"--job-name={job.Name}", $"--comment={Comment}",
+            $"--nodes={(job.FewestNodes < job.Nodes ? $"{job.FewestNodes}-" : "")}{job.Nodes}", $"--output={LogPattern(job)}",
+            "--open-mode=append", "--requeue",
+            .. job.CanResume ? [$"--signal=B:USR1@{Math.Min(GraceOf(job), ushort.MaxValue)}"] : (string[])[],
+            .. job.Elastic is null ? (string[])[] : ["--no-kill"],
+            .. options.ToArguments(job),
+        ];
+    }
+
     public static string Write(ClusterJob job, SlurmOptions options)
     {
         job = job.Checked();
-        int grace = (int)Math.Ceiling(job.Grace.TotalSeconds);
-        (bool resumes, int fewestNodes) = (job.CanResume, job.FewestNodes);
-        string[] directives =
-        [
-            $"--job-name={job.Name}", $"--comment={Comment}", $"--nodes={(fewestNodes < job.Nodes ? $"{fewestNodes}-" : "")}{job.Nodes}",
-            SlurmOptions.Directive("--output", LogPattern(job)), "--open-mode=append", "--requeue",
-            .. resumes ? [$"--signal=B:USR1@{Math.Min(grace, ushort.MaxValue)}"] : (string[])[],
-            .. job.Elastic is null ? (string[])[] : ["--no-kill"],
-            .. options.ToDirectives(job),
-        ];
+        int grace = GraceOf(job);
         // The launchers end a failed job themselves, after the ranks have saved. --wait is for one that never saw the others.
         int wait = job.Elastic is null ? grace + 30 : 0;
         // srun exits with the highest code of all nodes, but an elastic job succeeds without those that it has lost.
         string task = job.Elastic is null ? "node \"$1\"" : """((SLURM_NODEID)) || node "$1"; trap : TERM; (node "$1") || true""";
         return string.Create(CultureInfo.InvariantCulture, $$"""
             #!/bin/bash
-            {{string.Join('\n', directives.Select(static directive => $"#SBATCH {directive}"))}}
+            {{string.Join('\n', Arguments(job, options).Select(static option => $"#SBATCH {SlurmOptions.Directive(option)}"))}}
 
             {{Bash.Exports(job)}}
             # Generated here, so that neither this script nor Slurm's records hold it.
@@ -55,7 +61,8 @@ internal static class SlurmScript
             first=$(scontrol show hostnames "$SLURM_JOB_NODELIST" | head -n 1)
             getent hosts "$first" >/dev/null || first=$(sinfo --noheader --nodes="$first" --format=%o | head -n 1)
             port=$((20000 + (SLURM_JOB_ID * 31 + attempt) % 12000))
-            srun --nodes="$SLURM_JOB_NUM_NODES" --ntasks="$SLURM_JOB_NUM_NODES" --cpus-per-task="${SLURM_CPUS_PER_TASK:-1}" \
+            srun --nodes="$SLURM_JOB_NUM_NODES" --ntasks="$SLURM_JOB_NUM_NODES" \
+                ${SLURM_CPUS_PER_TASK:+"--cpus-per-task=$SLURM_CPUS_PER_TASK"} \
                 --export=ALL --kill-on-bad-exit=0 --wait={{wait}} {{(job.Elastic is null ? "" : "--no-kill ")}}--quiet \
                 bash -c "$(declare -f node); "'{{task}}' skein "$first:$port" &
             step=$!
@@ -66,7 +73,7 @@ internal static class SlurmScript
 
             # 75 means that the ranks have saved. Ranks that were stopped in their first two minutes may not have begun to train.
             if [[ -z $terminated ]] && ((code == 75 || (code != 0 && ${timed_out:-0} && SECONDS < 120))); then
-                if ((attempt >= {{(resumes ? options.MaxRequeues : 0)}})); then
+                if ((attempt >= {{(job.CanResume ? options.MaxRequeues : 0)}})); then
                     echo "skein: not requeued after $attempt requeues: submit the job again with --resume"
                 elif [[ $(squeue --noheader --jobs="$SLURM_JOB_ID" --format=%T) == RUNNING ]]; then
                     echo "skein: requeueing job $SLURM_JOB_ID, which will resume from its latest checkpoint"
@@ -80,6 +87,8 @@ internal static class SlurmScript
 
             """);
     }
+
+    private static int GraceOf(ClusterJob job) => (int)Math.Ceiling(job.Grace.TotalSeconds);
 
     // Slurm expands % in the working directory too, unless the path is absolute and escaped.
     private static string LogPattern(ClusterJob job) => Environment.CurrentDirectory is var folder && folder.Contains('%')

@@ -34,7 +34,7 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
     /// <summary>The time without heartbeats after which a host stops an attached job, at least 2 seconds. Default: 30 seconds.</summary>
     public TimeSpan ConnectionTimeout { get; init; } = TimeSpan.FromSeconds(30);
 
-    /// <summary>Receives a line for each host that files are copied to. Default: standard error.</summary>
+    /// <summary>Receives a line for each host that files are copied to, or that is skipped. Default: standard error.</summary>
     public Action<string> Progress { get; init; } = Console.Error.WriteLine;
 
     /// <inheritdoc/>
@@ -77,8 +77,7 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
         }
         catch
         {
-            await StopAsync(submitted, SshScripts.Aborted, removes: true, CancellationToken.None)
-                .ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+            await StopAsync(submitted, SshScripts.Aborted, removes: true, CancellationToken.None).ConfigureAwait(false);
             throw;
         }
     }
@@ -90,20 +89,28 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
         SshNode[] nodes = NodesOf(job);
         bool isElastic = job.Details.ContainsKey(Elastic);
         NodeEnd?[] known = await Task.WhenAll(nodes.Select(node => node.GetEndAsync(cancellationToken))).ConfigureAwait(false);
-        if (known.Contains(null)) yield return new JobStatus(JobState.Running);
+        if (!known.Contains(null))
+        {
+            yield return NodeEnd.StatusOf(known!, isElastic);
+            yield break;
+        }
 
+        yield return new JobStatus(JobState.Running, known.FirstOrDefault(static end => end?.Problem is not null)?.Problem);
         using var stop = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
-        Task<NodeEnd>[] ends = [.. nodes.Select((node, i) => known[i] is { } end ? Task.FromResult(end) : node.WaitAsync(stop.Token))];
+        Task<NodeEnd>[] ends =
+            [.. nodes.Select((node, i) => known[i] is { IsUnreachable: false } end ? Task.FromResult(end) : node.WaitAsync(stop.Token))];
         Task<NodeEnd[]> all = Task.WhenAll(ends);
         try
         {
             // An elastic job outlives any node but the first, which holds its store.
-            NodeEnd first = await (await Task.WhenAny(isElastic ? ends[..1] : ends).ConfigureAwait(false)).ConfigureAwait(false);
-            if (first.ExitCode != 0 && await Task.WhenAny(all, Task.Delay(ToEndAlone, stop.Token)).ConfigureAwait(false) != all)
+            await foreach (Task<NodeEnd> end in Task.WhenEach(isElastic ? ends[..1] : ends).ConfigureAwait(false))
             {
+                if (await end.ConfigureAwait(false) is not { Problem: null, ExitCode: not 0 }) continue;
+                if (await Task.WhenAny(all, Task.Delay(ToEndAlone, stop.Token)).ConfigureAwait(false) == all) break;
                 await Task.WhenAll(nodes.Where((_, i) => !ends[i].IsCompleted)
                     .Select(node => node.StopAsync(SshScripts.Aborted, removes: false, stop.Token)))
                     .ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+                break;
             }
 
             yield return NodeEnd.StatusOf(await all.ConfigureAwait(false), isElastic);
@@ -120,7 +127,9 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
     {
         using var stop = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
         var lines = Channel.CreateBounded<string>(1024);
-        Task reading = ReadAllAsync(NodesOf(job));
+        SshNode[] nodes = NodesOf(job);
+        int unreachable = 0;
+        Task reading = ReadAllAsync();
         try
         {
             await foreach (string line in lines.Reader.ReadAllAsync(cancellationToken).ConfigureAwait(false)) yield return line;
@@ -131,7 +140,7 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
             await stop.CancelAsync().ConfigureAwait(false);
         }
 
-        async Task ReadAllAsync(SshNode[] nodes)
+        async Task ReadAllAsync()
         {
             try
             {
@@ -147,25 +156,33 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
 
         async Task ReadAsync(SshNode node)
         {
-            await foreach (string line in node.ReadLogAsync(follow, stop.Token).ConfigureAwait(false))
+            try
             {
-                await lines.Writer.WriteAsync(line, stop.Token).ConfigureAwait(false);
+                await node.CopyLogAsync(follow, lines.Writer, stop.Token).ConfigureAwait(false);
+            }
+            catch (ClusterException error) when (Interlocked.Increment(ref unreachable) < nodes.Length)
+            {
+                Progress($"the output of one node is missing: {error.Message}");
             }
         }
     }
 
     /// <inheritdoc/>
+    /// <remarks>Stops the job on every host that is reachable. The launchers on the others end when they lose their peers.</remarks>
     public async Task CancelAsync(SubmittedJob job, CancellationToken cancellationToken = default)
     {
-        ArgumentNullException.ThrowIfNull(job);
-        try
+        ClusterException?[] errors = await StopAsync(job, SshScripts.Cancelled, removes: false, cancellationToken).ConfigureAwait(false);
+        // An unreachable host stops an attached job by itself.
+        if (!job.Details.ContainsKey(Detached)) return;
+        if (errors[0] is { } first && (job.Details.ContainsKey(Elastic) || !errors.Contains(null)))
         {
-            await StopAsync(job, SshScripts.Cancelled, removes: false, cancellationToken).ConfigureAwait(false);
+            throw new ClusterException($"job {job.Name} may still be running on its first host: {first.Message}", first)
+            {
+                IsTemporary = first.IsTemporary,
+            };
         }
-        catch (ClusterException) when (!job.Details.ContainsKey(Detached))
-        {
-            // An unreachable host stops an attached job by itself.
-        }
+
+        foreach (ClusterException error in errors.OfType<ClusterException>()) Progress($"skipped a node: {error.Message}");
     }
 
     /// <inheritdoc/>
@@ -209,15 +226,30 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
         return new Deployment(job, LibTorchPackage);
     }
 
-    private async Task StopAsync(SubmittedJob job, string reason, bool removes, CancellationToken cancellationToken)
+    /// <summary>Returns each node's error, or null for a node that has stopped.</summary>
+    private async Task<ClusterException?[]> StopAsync(SubmittedJob job, string reason, bool removes, CancellationToken cancellationToken)
     {
+        SshNode[] nodes = NodesOf(job);
         try
         {
-            await Task.WhenAll(NodesOf(job).Select(node => node.StopAsync(reason, removes, cancellationToken))).ConfigureAwait(false);
+            return await Task.WhenAll(nodes.Select(TryStopAsync)).ConfigureAwait(false);
         }
         finally
         {
             Release(job.Id);
+        }
+
+        async Task<ClusterException?> TryStopAsync(SshNode node)
+        {
+            try
+            {
+                await node.StopAsync(reason, removes, cancellationToken).ConfigureAwait(false);
+                return null;
+            }
+            catch (ClusterException error)
+            {
+                return error;
+            }
         }
     }
 

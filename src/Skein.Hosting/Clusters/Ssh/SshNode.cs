@@ -1,21 +1,34 @@
 using System.Globalization;
-using System.Runtime.CompilerServices;
+using System.Threading.Channels;
+using Skein.Core;
 
 namespace Skein.Hosting.Clusters;
 
 /// <summary>How a node's launcher ended.</summary>
 /// <param name="Host">The node's host.</param>
-/// <param name="ExitCode">Null if the launcher's end was not recorded, or the host cannot be reached.</param>
+/// <param name="ExitCode">Null if the launcher's end was not recorded.</param>
 /// <param name="StopReason">Why it was asked to stop, one of the reasons in <see cref="SshScripts"/>; null if it was not.</param>
 internal sealed record NodeEnd(string Host, int? ExitCode, string? StopReason)
 {
+    /// <summary>Why nothing is known about the node: its host is unreachable, or has no record of the job. Otherwise null.</summary>
+    public string? Problem { get; init; }
+
+    /// <summary>Whether the <see cref="Problem"/> is the connection.</summary>
+    public bool IsUnreachable { get; init; }
+
     /// <summary>Combines the ends of all nodes into the job's final status.</summary>
     /// <param name="ends">The ends.</param>
     /// <param name="isElastic">Whether the job succeeds even if nodes were lost.</param>
+    /// <exception cref="ClusterException">No host is reachable.</exception>
     public static JobStatus StatusOf(IReadOnlyList<NodeEnd> ends, bool isElastic)
     {
+        NodeEnd first = ends[0];
+        if (ends.All(static end => end.IsUnreachable)) throw new ClusterException(first.Problem!) { IsTemporary = true };
+        // The launchers of a fixed job end together, so any of them can speak for one that cannot be asked.
+        ends = [.. ends.Where(static end => end.Problem is null)];
         int succeeded = ends.Count(static end => end.ExitCode == 0);
-        if (succeeded == ends.Count || (isElastic && succeeded > 0)) return new JobStatus(JobState.Succeeded);
+        if (succeeded > 0 && (succeeded == ends.Count || isElastic)) return new JobStatus(JobState.Succeeded);
+        if (ends.Count == 0 || (isElastic && first.Problem is not null)) return new JobStatus(JobState.Unknown, first.Problem);
         if (ends.Any(static end => end.StopReason == SshScripts.Cancelled)) return new JobStatus(JobState.Cancelled);
         if (ends.FirstOrDefault(static end => end.StopReason == SshScripts.Disconnected) is { } lost)
         {
@@ -39,51 +52,71 @@ internal sealed class SshNode(SshClient client, SubmittedJob job, int index, boo
 {
     private const int Reconnections = 10;
 
-    private static readonly TimeSpan ReconnectionDelay = TimeSpan.FromSeconds(5);
+    private static readonly Retry Reconnection = new(TimeSpan.FromSeconds(5), TimeSpan.FromSeconds(5));
+
+    private string Host => client.Host.Destination;
 
     /// <summary>Returns how the node ended, or null if it is running.</summary>
-    /// <exception cref="ClusterException">The host of a detached job is unreachable.</exception>
-    public Task<NodeEnd?> GetEndAsync(CancellationToken cancellationToken) => AskAsync(untilEnd: false, cancellationToken);
-
-    /// <exception cref="ClusterException">The host of a detached job stayed unreachable.</exception>
-    public async Task<NodeEnd> WaitAsync(CancellationToken cancellationToken)
+    public async Task<NodeEnd?> GetEndAsync(CancellationToken cancellationToken)
     {
-        for (int failures = 0; ; await Task.Delay(ReconnectionDelay, cancellationToken).ConfigureAwait(false))
+        try
         {
-            try
-            {
-                if (await AskAsync(untilEnd: true, cancellationToken).ConfigureAwait(false) is { } end) return end;
-            }
-            catch (ClusterException) when (++failures < Reconnections)
-            {
-                // A detached job keeps running meanwhile.
-            }
+            return await AskAsync(untilEnd: false, cancellationToken).ConfigureAwait(false);
+        }
+        catch (ClusterException error)
+        {
+            return Unreachable(error);
         }
     }
 
-    /// <summary>Yields the launcher's output. After a lost connection to a detached job, it continues at the next line.</summary>
-    public async IAsyncEnumerable<string> ReadLogAsync(bool follow, [EnumeratorCancellation] CancellationToken cancellationToken)
+    /// <summary>Waits until the node has ended, or its host has stayed unreachable.</summary>
+    public async Task<NodeEnd> WaitAsync(CancellationToken cancellationToken)
     {
-        for (long lines = 0, failures = 0; ; await Task.Delay(ReconnectionDelay, cancellationToken).ConfigureAwait(false))
+        try
         {
-            string script = SshScripts.Log(job, index, lines, follow);
+            // A detached job keeps running without a connection.
+            return await Reconnection.RunAsync(
+                async () => await AskAsync(untilEnd: true, cancellationToken).ConfigureAwait(false)
+                    ?? throw new ClusterException($"host {Host} did not report the end of the job"),
+                (error, attempts) => error is ClusterException && isDetached && attempts < Reconnections, cancellationToken)
+                .ConfigureAwait(false);
+        }
+        catch (ClusterException error)
+        {
+            return isDetached ? Unreachable(error) : new NodeEnd(Host, null, SshScripts.Disconnected);
+        }
+    }
+
+    /// <summary>Passes on the launcher's output. After a lost connection to a detached job, it continues at the next line.</summary>
+    /// <exception cref="ClusterException">The host is unreachable.</exception>
+    public async Task CopyLogAsync(bool follow, ChannelWriter<string> lines, CancellationToken cancellationToken)
+    {
+        long copied = 0;
+        int failures = 0;
+        try
+        {
+            await Reconnection.RunAsync(
+                CopyAsync, (error, _) => error is ClusterException && follow && isDetached && ++failures < Reconnections, cancellationToken)
+                .ConfigureAwait(false);
+        }
+        catch (ClusterException) when (follow && !isDetached && copied > 0)
+        {
+            // An attached job ends with its connection, and its status says so.
+        }
+
+        async Task<long> CopyAsync()
+        {
+            string script = SshScripts.Log(job, index, copied, follow);
             using ClientProcess process = await client.StartAsync(script, cancellationToken).ConfigureAwait(false);
-            await foreach (string line in SshClient.Output(process, cancellationToken).ConfigureAwait(false))
+            await foreach (string line in process.ReadLinesAsync(cancellationToken).ConfigureAwait(false))
             {
-                (lines, failures) = (lines + 1, 0);
-                yield return line;
+                await lines.WriteAsync(line, cancellationToken).ConfigureAwait(false);
+                copied++;
+                failures = 0;
             }
 
-            try
-            {
-                await client.CheckExitAsync(process, cancellationToken).ConfigureAwait(false);
-                yield break;
-            }
-            catch (ClusterException) when (follow && (!isDetached || ++failures < Reconnections))
-            {
-                // An attached job ends with its connection, and its status says so.
-                if (!isDetached) yield break;
-            }
+            await client.CheckExitAsync(process, cancellationToken).ConfigureAwait(false);
+            return copied;
         }
     }
 
@@ -97,19 +130,14 @@ internal sealed class SshNode(SshClient client, SubmittedJob job, int index, boo
 
     private async Task<NodeEnd?> AskAsync(bool untilEnd, CancellationToken cancellationToken)
     {
-        string host = client.Host.Destination;
-        try
-        {
-            TimeSpan timeout = untilEnd ? Timeout.InfiniteTimeSpan : SshClient.Timeout;
-            List<string> lines = await client.RunAsync(SshScripts.Status(job, index, untilEnd), timeout, cancellationToken)
-                .ConfigureAwait(false);
-            if (lines.LastOrDefault()?.Split(' ') is not ["ended", var code, var reason]) return null;
-            int? exitCode = int.TryParse(code, CultureInfo.InvariantCulture, out int number) ? number : null;
-            return new NodeEnd(host, exitCode, reason is "-" ? null : reason);
-        }
-        catch (ClusterException) when (untilEnd && !isDetached)
-        {
-            return new NodeEnd(host, null, SshScripts.Disconnected);
-        }
+        TimeSpan timeout = untilEnd ? Timeout.InfiniteTimeSpan : SshClient.Timeout;
+        List<string> lines = await client.RunAsync(SshScripts.Status(job, index, untilEnd), timeout, cancellationToken)
+            .ConfigureAwait(false);
+        if (lines is [.., "unknown"]) return new NodeEnd(Host, null, null) { Problem = $"host {Host} has no record of it" };
+        if (lines.LastOrDefault()?.Split(' ') is not ["ended", var code, var reason]) return null;
+        int? exitCode = int.TryParse(code, CultureInfo.InvariantCulture, out int number) ? number : null;
+        return new NodeEnd(Host, exitCode, reason is "-" ? null : reason);
     }
+
+    private NodeEnd Unreachable(ClusterException error) => new(Host, null, null) { Problem = error.Message, IsUnreachable = true };
 }

@@ -22,10 +22,17 @@ internal static class SshScripts
         jobs=${XDG_STATE_HOME:-$HOME/.local/state}/skein/ssh
         """;
 
-    // A non-interactive login often lacks the PATH entries that .NET's installer adds.
+    // A non-interactive login often lacks the PATH entries that .NET's installer adds, or finds the distribution's older .NET first.
     private const string FindDotnet = """
-        if [[ -z ${DOTNET_ROOT-} && -x $HOME/.dotnet/dotnet ]] && ! type -P dotnet >/dev/null; then export DOTNET_ROOT=$HOME/.dotnet; fi
-        PATH=$PATH${DOTNET_ROOT:+:$DOTNET_ROOT}:$HOME/.dotnet/tools
+        is_current() { [[ $("$1" --list-runtimes 2>/dev/null </dev/null) == *'Microsoft.AspNetCore.App 10.'* ]]; }
+        is_current dotnet || for root in "${DOTNET_ROOT-}" "$HOME/.dotnet" /usr/{share,lib,lib64,local/share}/dotnet; do
+            if [[ -n $root ]] && is_current "$root/dotnet"; then export DOTNET_ROOT=$root; PATH=$root:$PATH; break; fi
+        done
+        PATH=$PATH:$HOME/.dotnet/tools
+        """;
+
+    private const string RequireDotnet = """
+        is_current dotnet || { echo 'the ASP.NET Core 10 runtime is neither on the PATH nor in ~/.dotnet: install it' >&2; exit 1; }
         """;
 
     // The client never writes to these scripts, so the end of their input means that it is gone.
@@ -38,6 +45,7 @@ internal static class SshScripts
     public static string Probe(Deployment deployment) => $$"""
         {{Places}}
         {{FindDotnet}}
+        {{(deployment.Job.Launcher[0] == "dotnet" ? RequireDotnet : "")}}
         for command in tar flock setsid {{string.Join(' ', deployment.Commands.Select(Bash.Quote))}}; do
             type -P -- "$command" >/dev/null || { echo "$command is not on the PATH of a non-interactive login: install it" >&2; exit 1; }
         done
@@ -124,10 +132,11 @@ internal static class SshScripts
     /// <summary>The seconds after SIGTERM at which a launcher is killed, after which its sweeper kills the ranks.</summary>
     public static int StopSeconds(ClusterJob job) => (int)job.Grace.TotalSeconds + 15;
 
-    /// <summary>Prints <c>running</c>, or <c>ended EXIT-CODE STOP-REASON</c> with <c>-</c> for a missing file.</summary>
+    /// <summary>Prints <c>unknown</c>, <c>running</c>, or <c>ended EXIT-CODE STOP-REASON</c> with <c>-</c> for a missing file.</summary>
     public static string Status(SubmittedJob job, int node, bool untilEnd) => $$"""
         {{Locate(job, node)}}
         {{Waiting}}
+        [[ -d $node ]] || { echo unknown; exit; }
         {{(untilEnd ? "while running; do pause 0.5 || exit; done" : "if running; then echo running; exit; fi")}}
         echo "ended $(cat "$node/exit" 2>/dev/null || echo -) $(cat "$node/stop" 2>/dev/null || echo -)"
         """;

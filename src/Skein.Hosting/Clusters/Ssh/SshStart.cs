@@ -38,16 +38,16 @@ internal sealed class SshStart(Deployment deployment, IReadOnlyList<SshClient> c
         string secret = JobSecret.Generate().ToHex();
         return Task.WhenAll(clients.Select(async (client, node) =>
         {
-            // Not the caller's token: a node that is starting could miss the request to stop.
-            using var limit = new CancellationTokenSource(SshClient.Timeout);
             string script = SshScripts.Start(deployment, job, node, rendezvous, JsonSerializer.Serialize(job), silence);
-            ClientProcess process = await client.StartAsync(script, limit.Token).ConfigureAwait(false);
+            // Not the caller's token: a node that is starting could miss the request to stop.
+            ClientProcess process = await client.StartAsync(script, CancellationToken.None).ConfigureAwait(false);
+            using var limit = new CancellationTokenSource(SshClient.Timeout);
             using ClientProcess? owned = deployment.Job.Detach ? process : null;
             await process.SendAsync($"{secret}\n", limit.Token).ConfigureAwait(false);
             if (owned is null) keep(new Tether(process, silence));
             try
             {
-                if (await SshClient.Output(process, limit.Token).ContainsAsync("started", null, limit.Token).ConfigureAwait(false)) return;
+                if (await process.ReadLinesAsync(limit.Token).ContainsAsync("started", null, limit.Token).ConfigureAwait(false)) return;
                 await client.CheckExitAsync(process, limit.Token).ConfigureAwait(false);
             }
             catch (OperationCanceledException)
