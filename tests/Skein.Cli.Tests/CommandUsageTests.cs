@@ -50,7 +50,7 @@ public sealed class CommandUsageTests
     [InlineData("--tokenizer … digits …", "train", "digits", "--tokenizer", "bytes")]
     [InlineData("unknown tokenizer 'words'…", "train", "language-model", "--tokenizer", "words")]
     [InlineData("…/none.txt…", "train", "language-model", "--text", "/none.txt", "--workers", "2")]
-    [InlineData("…no config.json…", "generate", "/none", "--prompt", "x")]
+    [InlineData("/none does not exist…", "generate", "/none", "--prompt", "x")]
     [InlineData("--prompt is empty…", "generate", "/none", "--prompt", "")]
     [InlineData("…temperature … -1…", "generate", "/none", "--prompt", "x", "--temperature", "-1")]
     public Task A_language_model_that_makes_no_sense(string message, params string[] arguments) =>

@@ -3,12 +3,12 @@ using System.Diagnostics;
 using System.Text.Json;
 using Skein.Cli.LibTorch;
 using Skein.Collectives.Files;
-using Skein.Core.Runs;
 using Skein.Training.Checkpointing;
 using Skein.Workloads;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Cli.Generate;
@@ -19,7 +19,7 @@ internal static class GenerateCommand
     private static readonly GenerationOptions Defaults = new();
     private static readonly Argument<string> Run = new("RUN_DIR")
     {
-        Description = "Run directory of a trained language model, or a Hugging Face model folder",
+        Description = "Run directory or model folder of a trained language model, or a Hugging Face model folder",
     };
     private static readonly Option<string> Prompt = new("--prompt")
     {
@@ -72,56 +72,61 @@ internal static class GenerateCommand
 
     private static async Task<int> GenerateAsync(Asked asked, CancellationToken cancellationToken)
     {
-        if (await TryPretrainedAsync(asked)) return 0;
-        string directory = asked.Directory;
-        StoredFormat.RunDirectory.CheckFolder(directory);
-        (Workload workload, string modelName) = ReadConfiguration(directory);
-        if (asked.IsChat) throw new UsageException($"--chat needs a chat template, which {modelName} does not have");
-        string file = Path.Combine(directory, ModelFolder.WeightsFile);
-        if (!File.Exists(file))
-        {
-            throw new UsageException($"{directory} has no {ModelFolder.WeightsFile}: the run has not finished training");
-        }
-
-        await LibTorchFetch.EnsureLoadedAsync();
-        using nn.Module<Tensor, Tensor> model = workload.CreateModel(modelName, 0);
-        SafeTensors.Load(file, model);
-        LanguageOptions language = workload.Language!;
-        var tokenizer = TextTokenizer.Create(language.Tokenizer!);
-        Print(asked, new TextGenerator(model, tokenizer, language.Context!.Value), tokenizer.Encode(asked.Prompt), Defaults);
-        return 0;
-    }
-
-    /// <returns>False if the folder holds no pretrained or fine-tuned model.</returns>
-    private static async Task<bool> TryPretrainedAsync(Asked asked)
-    {
         try
         {
-            if (PretrainedModel.Find(asked.Directory) is not { } pretrained) return false;
-            if (pretrained.Family == ModelFamily.Bert)
-            {
-                throw new UsageException($"{asked.Directory} holds BERT, which cannot generate text: run a classifier with skein predict");
-            }
-
-            PretrainedTokenizer tokenizer = pretrained.Tokenizer;
-            IReadOnlyList<int> prompt = asked.IsChat
-                ? tokenizer.Encode(ChatTemplate.Of(pretrained).Render([new("user", asked.Prompt)], addGenerationPrompt: true), false)
-                : tokenizer.Encode(asked.Prompt);
-            if (prompt.Count == 0 || prompt.Count > pretrained.Context)
-            {
-                throw new UsageException($"--prompt has {prompt.Count} tokens, but the model takes from 1 to {pretrained.Context}");
-            }
-
-            GenerationOptions defaults = pretrained.ReadGenerationOptions();
-            await LibTorchFetch.EnsureLoadedAsync();
-            using nn.Module<Tensor, Tensor> model = pretrained.CreateLanguageModel();
-            Print(asked, new TextGenerator(model, tokenizer, pretrained.Context), prompt, defaults);
-            return true;
+            if (PretrainedModel.Find(asked.Directory) is { } pretrained) await GeneratePretrainedAsync(asked, pretrained);
+            else await GenerateBuiltInAsync(asked);
+            return ExitCodes.Done;
         }
-        catch (Exception error) when (error is InvalidDataException or FileNotFoundException or FormatException)
+        catch (Exception error) when (error is InvalidDataException or FileNotFoundException or FormatException or ArgumentException)
         {
             throw new UsageException(Messages.Describe(error));
         }
+    }
+
+    private static async Task GenerateBuiltInAsync(Asked asked)
+    {
+        string directory = asked.Directory;
+        StoredFormat.RunDirectory.CheckFolder(directory);
+        ModelDescription? early = EarlyLanguageRun.Describe(directory);
+        ModelDescription description = early ?? ModelFolder.Describe(directory);
+        (string workload, string name, _) = description.Architecture;
+        if (description.PreprocessingKind != LanguageModel.PreprocessingKind)
+        {
+            throw new UsageException(
+                $"{directory} holds a model of {workload}, which is not a language model: train one with skein train language-model");
+        }
+
+        if (asked.IsChat) throw new UsageException($"--chat needs a chat template, which {name} does not have");
+        await LibTorchFetch.EnsureLoadedAsync();
+        using nn.Module<Tensor, Tensor> model =
+            early is null ? TrainedModel.Load(directory).Module : TaskRegistry.Named(workload).CreateModel(early);
+        if (early is not null) SafeTensors.Load(Path.Combine(directory, ModelFolder.WeightsFile), model);
+        LanguageOptions language = LanguageModel.OptionsOf(description);
+        var tokenizer = TextTokenizer.Create(language.Tokenizer!);
+        Print(asked, new TextGenerator(model, tokenizer, language.Context!.Value), tokenizer.Encode(asked.Prompt), Defaults);
+    }
+
+    private static async Task GeneratePretrainedAsync(Asked asked, PretrainedModel pretrained)
+    {
+        if (pretrained.Family == ModelFamily.Bert)
+        {
+            throw new UsageException($"{asked.Directory} holds BERT, which cannot generate text: run a classifier with skein predict");
+        }
+
+        PretrainedTokenizer tokenizer = pretrained.Tokenizer;
+        IReadOnlyList<int> prompt = asked.IsChat
+            ? tokenizer.Encode(ChatTemplate.Of(pretrained).Render([new("user", asked.Prompt)], addGenerationPrompt: true), false)
+            : tokenizer.Encode(asked.Prompt);
+        if (prompt.Count == 0 || prompt.Count > pretrained.Context)
+        {
+            throw new UsageException($"--prompt has {prompt.Count} tokens, but the model takes from 1 to {pretrained.Context}");
+        }
+
+        GenerationOptions defaults = pretrained.ReadGenerationOptions();
+        await LibTorchFetch.EnsureLoadedAsync();
+        using nn.Module<Tensor, Tensor> model = pretrained.CreateLanguageModel();
+        Print(asked, new TextGenerator(model, tokenizer, pretrained.Context), prompt, defaults);
     }
 
     private static void Print(Asked asked, TextGenerator generator, IReadOnlyList<int> prompt, GenerationOptions defaults)
@@ -144,42 +149,5 @@ internal static class GenerateCommand
             : string.Join("\n\n", texts.Select(text => asked.IsChat ? text : asked.Prompt + text)));
     }
 
-    /// <summary>Returns the workload and model that the run trained.</summary>
-    private static (Workload Workload, string Model) ReadConfiguration(string directory)
-    {
-        string path = Path.Combine(directory, RunFiles.Configuration);
-        if (!File.Exists(path))
-        {
-            throw new UsageException(
-                $"{directory} is neither a run directory nor a Hugging Face model folder (it has no config.json); pass the directory "
-                + "that skein train printed, or a downloaded model");
-        }
-
-        try
-        {
-            Configuration run = JsonSerializer.Deserialize<Configuration>(BoundedFile.ReadAllBytes(path), TrainSummary.Json)
-                ?? throw new JsonException("the file is empty");
-            if (run.Workload is null) throw new UsageException($"{path} names neither a 'model_type' nor the workload of a run");
-            if (run.Workload == FineTuningWorkload.Name)
-            {
-                throw new UsageException($"{directory} has no {ModelFolder.Name} folder: the run has not finished training");
-            }
-
-            Workload workload = Workload.Find(run.Workload) is { Language: not null } known && run.Language is not null
-                ? known
-                : throw new UsageException(
-                    $"the run in {directory} trained {run.Workload}, which is not a language model: train one with skein train "
-                    + "language-model");
-            // The text was for training, and may be gone.
-            return (workload.WithLanguage(run.Model, run.Language with { TextFile = null }), run.Model);
-        }
-        catch (Exception error) when (error is JsonException or ArgumentException)
-        {
-            throw new InvalidDataException($"{path} is damaged: {error.Message}", error);
-        }
-    }
-
     private sealed record Asked(string Directory, string Prompt, bool IsChat, int Texts, ParseResult Parsed);
-
-    private sealed record Configuration(string? Workload, string Model, LanguageOptions? Language);
 }

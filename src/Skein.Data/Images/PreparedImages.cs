@@ -48,8 +48,10 @@ public sealed class PreparedImages
         Func<string, int> classOf = new TargetReader(target).ClassOf;
         all = [.. all.OrderBy(image => classOf(image.Entry.Label!))];
         (ScannedImage[] training, ScannedImage[] validation) = validationPath is null
-            ? Split(all, classes, task.ValidationSplit ?? (testPath is null ? 0.2 : 0.1), task.Seed)
+            ? ValidationSplit.Of([.. classes.Select(static entry => entry.Rows)], task.ValidationSplit, testPath is not null, task.Seed)
+                .Divide(all, image => classOf(image.Entry.Label!), Name)
             : (all, HeldOut(listed[1], validationPath));
+        if (validation.Length == 0) throw new InvalidDataException($"{Name} has one image per class, too few to hold any out: add images");
 
         Preprocessing = task.MatchesImageNet ? ImagePreprocessing.ForImageNet(shape) : Fit(training, shape);
         Training = new(training, Preprocessing.Shape, classOf);
@@ -97,20 +99,6 @@ public sealed class PreparedImages
         return new(shape, mean, [.. variances.Select(static variance => Math.Sqrt(Math.Max(variance, 1e-4)))]);
 
         double Mean(int sum) => images.Sum(image => image.Sums[sum]) / pixels;
-    }
-
-    private (ScannedImage[], ScannedImage[]) Split(ScannedImage[] byClass, (string, long Rows)[] classes, double fraction, long seed)
-    {
-        var split = new ValidationSplit([.. classes.Select(static entry => entry.Rows)], fraction, seed);
-        if (split.ValidationRows == 0)
-        {
-            throw new InvalidDataException($"{Name} has one image per class, too few to hold any out: add images");
-        }
-
-        ILookup<bool, ScannedImage> parts = classes
-            .SelectMany((entry, label) => Enumerable.Range(0, (int)entry.Rows).Select(earlier => split.IsHeldOut(label, earlier)))
-            .Zip(byClass).ToLookup(static pair => pair.First, static pair => pair.Second);
-        return ([.. parts[false]], [.. parts[true]]);
     }
 
     private ImageShape ChooseShape(IReadOnlyList<ImageEntry> images, int? side, bool matchesImageNet)

@@ -24,7 +24,9 @@ internal abstract class EncoderFit
     public virtual void Merge(EncoderFit other) => Counts?.Merge(other.Counts!);
 
     /// <summary>Returns the encoder, or null if it would give the same features for all training rows.</summary>
-    public abstract ColumnEncoder? Fit(long rows, List<string> notices);
+    public ColumnEncoder? Fit(long rows, List<string> notices) => Summarize(rows, notices)?.ToEncoder();
+
+    protected abstract ColumnSummary? Summarize(long rows, List<string> notices);
 
     // The interquartile range, unless more than half of the values are equal.
     private static (float Center, float Spread) ScaleOf(NumberSketch sketch)
@@ -51,7 +53,7 @@ internal abstract class EncoderFit
 
         public override void Merge(EncoderFit other) => sketch.Merge(((Numbers)other).sketch);
 
-        public override ColumnEncoder? Fit(long rows, List<string> notices)
+        protected override ColumnSummary? Summarize(long rows, List<string> notices)
         {
             if (sketch.Count == 0 || (sketch.Minimum == sketch.Maximum && sketch.Missing == 0)) return null;
             (float center, float spread) = ScaleOf(sketch);
@@ -62,12 +64,10 @@ internal abstract class EncoderFit
                 if (knots.Count == 0 || knot - knots[^1] >= NarrowestPiece) knots.Add(knot);
             }
 
-            return new NumberEncoder
+            return new(name, ColumnType.Number)
             {
-                Name = name,
-                Center = center,
-                Spread = spread,
-                FlagsMissing = sketch.Missing > 0,
+                Scales = [(center, spread)],
+                HasMissing = sketch.Missing > 0,
                 Knots = knots.Count > 2 ? knots : [],
             };
         }
@@ -86,13 +86,13 @@ internal abstract class EncoderFit
 
         public override void Merge(EncoderFit other) => seen |= ((Booleans)other).seen;
 
-        public override ColumnEncoder? Fit(long rows, List<string> notices) =>
-            uint.PopCount(seen) > 1 ? new BooleanEncoder { Name = name } : null;
+        protected override ColumnSummary? Summarize(long rows, List<string> notices) =>
+            uint.PopCount(seen) > 1 ? new(name, ColumnType.Boolean) : null;
     }
 
     private sealed class Dates(ColumnProfile profile) : EncoderFit
     {
-        private const double Day = 86_400, Week = 7 * Day, Year = 365.2425 * Day;
+        private const double Day = 86_400;
 
         private double start = double.PositiveInfinity, end = double.NegativeInfinity;
         private bool hasTimes, hasMissing;
@@ -116,23 +116,15 @@ internal abstract class EncoderFit
             (hasTimes, hasMissing) = (hasTimes || dates.hasTimes, hasMissing || dates.hasMissing);
         }
 
-        // A cycle that the data does not repeat, or a trend over a few days, only lets the model memorize when things happened.
-        public override ColumnEncoder? Fit(long rows, List<string> notices)
-        {
-            if (start > end || (start == end && !hasMissing)) return null;
-            double[] periods =
-                [.. ((double[])[Day, Week, Year]).Where(period => end - start >= 1.5 * period && (hasTimes || period > Day))];
-            return new DateTimeEncoder
+        protected override ColumnSummary? Summarize(long rows, List<string> notices) => start > end || (start == end && !hasMissing)
+            ? null
+            : new(profile.Name, ColumnType.DateTime)
             {
-                Name = profile.Name,
-                Start = start,
-                End = Math.Max(end, start + 1),
-                HasTrend = periods.Length == 0 || end - start >= 4 * Week,
-                Periods = periods,
-                FlagsMissing = hasMissing,
+                Dates = (start, end),
+                HasTime = hasTimes,
+                HasMissing = hasMissing,
                 DayFirst = profile.DayFirst,
             };
-        }
     }
 
     private sealed class Vectors : EncoderFit
@@ -175,17 +167,10 @@ internal abstract class EncoderFit
             for (int i = 0; i < sketches.Length; i++) sketches[i].Merge(((Vectors)other).sketches[i]);
         }
 
-        public override ColumnEncoder? Fit(long rows, List<string> notices)
-        {
-            if (!sketches.Any(static sketch => sketch.Minimum < sketch.Maximum)) return null;
-            (float Center, float Spread)[] scales = Array.ConvertAll(sketches, ScaleOf);
-            return new VectorEncoder
-            {
-                Name = name,
-                Centers = [.. scales.Select(static scale => scale.Center)],
-                Spreads = [.. scales.Select(static scale => scale.Spread)],
-            };
-        }
+        protected override ColumnSummary? Summarize(long rows, List<string> notices) =>
+            sketches.Any(static sketch => sketch.Minimum < sketch.Maximum)
+                ? new(name, ColumnType.Vector) { Scales = Array.ConvertAll(sketches, ScaleOf) }
+                : null;
     }
 
     private sealed class Categories(string name) : EncoderFit
@@ -199,12 +184,11 @@ internal abstract class EncoderFit
         }
 
         // Rare values share the id of unseen ones, so that training sees that id.
-        public override ColumnEncoder? Fit(long rows, List<string> notices)
+        protected override ColumnSummary? Summarize(long rows, List<string> notices)
         {
             string[] values = Counts!.MostFrequent(MostValues, minimumCount: rows < 50 ? 1 : rows < 1000 ? 2 : 3);
-            return values.Length == 0 || Counts.MostFrequent(1, rows).Length > 0
-                ? null
-                : new CategoryEncoder { Name = name, Values = values };
+            bool isUseless = values.Length == 0 || Counts.MostFrequent(1, rows).Length > 0;
+            return isUseless ? null : new(name, ColumnType.Category) { Values = values };
         }
     }
 
@@ -233,17 +217,13 @@ internal abstract class EncoderFit
             lengths.Merge(((Tokens)other).lengths);
         }
 
-        public override ColumnEncoder? Fit(long rows, List<string> notices)
+        protected override ColumnSummary? Summarize(long rows, List<string> notices)
         {
             string[] vocabulary = Counts!.MostFrequent(MostTokens, minimumCount: rows < 50 ? 1 : 2);
             if (vocabulary.Length == 0) return null;
-            bool isText = profile.Type == ColumnType.Text;
-            int usual = (int)lengths.Quantiles(0.99)[0], limit = isText ? LongestText : TokenEncoder.LongestInput;
+            int usual = (int)lengths.Quantiles(0.99)[0], limit = profile.Type == ColumnType.Text ? LongestText : TokenEncoder.LongestInput;
             if (usual > limit) notices.Add($"column '{profile.Name}' has long values: the model reads their first {limit} tokens");
-            int length = Math.Clamp(usual, 1, limit);
-            return isText
-                ? new TextEncoder { Name = profile.Name, Length = length, Vocabulary = vocabulary }
-                : new SequenceEncoder { Name = profile.Name, Length = length, Vocabulary = vocabulary };
+            return new(profile.Name, profile.Type) { Length = Math.Clamp(usual, 1, limit), Values = vocabulary };
         }
     }
 }

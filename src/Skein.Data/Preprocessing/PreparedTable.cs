@@ -12,8 +12,6 @@ public sealed class PreparedTable
     /// <summary>The share of rows that is held out if neither a split nor test data is given.</summary>
     public const double DefaultSplit = 0.2;
 
-    private const double DefaultSplitBesideTestData = 0.1;
-
     private readonly List<string> notices = [], warnings = [];
     private readonly TargetReader targets;
 
@@ -43,7 +41,7 @@ public sealed class PreparedTable
         IEnumerable<TableBatch> labels = table.Read(table.Options.SkipBadRows ? Columns : [targetSpec]);
         (Target target, long[] classRows) = TargetFit.Count(targetSpec, labels, table, notices);
         targets = new TargetReader(target);
-        Split = new(classRows, task.ValidationSplit ?? (TestData is null ? DefaultSplit : DefaultSplitBesideTestData), task.Seed);
+        Split = ValidationSplit.Of(classRows, task.ValidationSplit, TestData is not null, task.Seed);
         if (Profile.Rows > classRows.Sum()) notices.Add($"skipped {Profile.Rows - classRows.Sum()} row(s) without a value in '{name}'");
         if (inputs.Length == 0) throw NoInputs();
 
@@ -84,11 +82,11 @@ public sealed class PreparedTable
     public IEnumerable<(EncodedRows Rows, bool[] IsHeldOut)> Read()
     {
         int[] used = [.. Preprocessor.Inputs.Select(input => Columns.Index().First(column => column.Item.Name == input.Name).Index)];
-        var seen = new long[Preprocessor.Target.Width];
+        Func<double, bool> isHeldOut = Split.StartPass(Table.Name);
         foreach (LabeledRows rows in ReadLabeled(Columns).SelectMany(batch => batch.Chunks(Preprocessor.Width)))
         {
             float[] features = Preprocessor.Encode(Array.ConvertAll(used, index => rows.Columns[index]));
-            yield return (new EncodedRows(features, rows.Targets), HeldOut(rows, seen));
+            yield return (new EncodedRows(features, rows.Targets), [.. rows.Targets.Select(isHeldOut)]);
         }
     }
 
@@ -113,19 +111,9 @@ public sealed class PreparedTable
     private IEnumerable<LabeledRows> ReadLabeled(IReadOnlyList<ColumnSpec> columns) =>
         Table.Read(columns).Select(batch => LabeledRows.Of(batch, targets, Table.Options));
 
-    /// <param name="rows">The next rows of a pass.</param>
-    /// <param name="seen">The number of earlier rows of each class, which is updated.</param>
-    private bool[] HeldOut(LabeledRows rows, long[] seen) => Array.ConvertAll(rows.Targets, value =>
-    {
-        int label = targets.Spec.Kind == ColumnKind.Text ? (int)value : 0;
-        return label >= 0 && seen[label] < Split.RowsOf(label)
-            ? Split.IsHeldOut(label, seen[label]++)
-            : throw new InvalidDataException($"{Table.Name} changed while it was being read: wait until it is complete");
-    });
-
     private TablePreprocessor Fit(ColumnProfile[] inputs, Target target, int classes, ReadingGroup group)
     {
-        FittedColumns[] shares = group.Run(() => FitShare(group.ShareOf(inputs), inputs.Length, target, classes));
+        FittedColumns[] shares = group.Run(() => FitShare(group.ShareOf(inputs), inputs.Length, target));
         notices.AddRange(shares.SelectMany(static share => share.Notices));
         warnings.AddRange(shares.SelectMany(static share => share.Warnings));
         (double count, double mean, double squares) = (shares[0].Count, shares[0].Mean, shares[0].Squares);
@@ -138,7 +126,7 @@ public sealed class PreparedTable
     }
 
     // A column's encoder depends only on that column and the target, so processes can divide the columns.
-    private FittedColumns FitShare(ColumnProfile[] inputs, int allInputs, Target target, int classes)
+    private FittedColumns FitShare(ColumnProfile[] inputs, int allInputs, Target target)
     {
         var statistics = new TableStatistics(inputs);
         var leakage = new LeakageCheck(Split.TrainingRows, inputs.Length, allInputs);
@@ -183,9 +171,9 @@ public sealed class PreparedTable
 
         IEnumerable<(LabeledRows Rows, int[] Training)> TrainingRows()
         {
-            var seen = new long[classes];
+            Func<double, bool> isHeldOut = Split.StartPass(Table.Name);
             return ReadLabeled([.. inputs.Select(static column => column.ToSpec()), Columns[^1]])
-                .Select(rows => (rows, HeldOut(rows, seen).Index().Where(row => !row.Item).Select(row => row.Index).ToArray()));
+                .Select(rows => (rows, rows.Targets.Index().Where(row => !isHeldOut(row.Item)).Select(row => row.Index).ToArray()));
         }
     }
 

@@ -6,6 +6,8 @@ namespace Skein.Data.Preprocessing;
 /// </summary>
 public sealed class ValidationSplit
 {
+    private const double DefaultBesideTestData = 0.1;
+
     private readonly long[] rows, heldOut;
     private readonly long seed;
 
@@ -61,6 +63,36 @@ public sealed class ValidationSplit
         return earlier - start == (long)(random % (ulong)(Start(block + 1) - start));
 
         long Start(long index) => (long)((((Int128)index * count) + blocks - 1) / blocks);
+    }
+
+    /// <summary>Plans the split of a run. A null <paramref name="fraction"/> holds out 0.2, or 0.1 beside test data.</summary>
+    internal static ValidationSplit Of(IReadOnlyList<long> classRows, double? fraction, bool hasTestData, long seed) =>
+        new(classRows, fraction ?? (hasTestData ? DefaultBesideTestData : PreparedTable.DefaultSplit), seed);
+
+    /// <summary>Returns the number of rows of each class, given their targets; one class stands for a regression.</summary>
+    internal static long[] CountClasses(IEnumerable<double> targets, int classes)
+    {
+        var counts = new long[classes];
+        foreach (double target in targets.Where(target => classes == 1 || target >= 0)) counts[classes == 1 ? 0 : (int)target]++;
+        return counts;
+    }
+
+    /// <summary>Starts a pass over the rows. The result takes each row's target in order, and returns whether it is held out.</summary>
+    /// <param name="source">Names the data in the <see cref="InvalidDataException"/> for a row that was not counted.</param>
+    internal Func<double, bool> StartPass(string source)
+    {
+        var seen = new long[rows.Length];
+        return target => (rows.Length == 1 ? 0 : (int)target) is >= 0 and var label && seen[label] < rows[label]
+            ? IsHeldOut(label, seen[label]++)
+            : throw new InvalidDataException($"{source} has changed since it was split: it has new rows or labels");
+    }
+
+    /// <summary>Divides all rows, keeping their order.</summary>
+    internal (T[] Training, T[] Validation) Divide<T>(IEnumerable<T> all, Func<T, double> targetOf, string source)
+    {
+        Func<double, bool> isHeldOut = StartPass(source);
+        ILookup<bool, T> parts = all.ToLookup(row => isHeldOut(targetOf(row)));
+        return ([.. parts[false]], [.. parts[true]]);
     }
 
     /// <summary>The finalizer of SplitMix64.</summary>

@@ -94,6 +94,11 @@ public sealed record DataSchema
         Labels = Target.Type == ColumnType.Category ? Target.Values : [],
         PositiveClass = Target.Values is [var first, _] && first == PositiveLabel ? 0 : 1,
     };
+
+    /// <summary>Describes a label that the schema lacks, for an error message.</summary>
+    internal string UnknownLabel(string label) =>
+        $"'{label[..Math.Min(label.Length, 60)]}', which is not among the schema's labels "
+        + $"({string.Join(", ", Target.Values.Take(20))}): correct it, or have it added to the schema";
 }
 
 /// <summary>A column of a <see cref="DataSchema"/>.</summary>
@@ -118,6 +123,9 @@ public sealed record SchemaColumn(string Name, ColumnType Type)
 
     /// <summary>Whether the time of day of a date column is a feature.</summary>
     public bool HasTime { get; init; }
+
+    /// <summary>Whether the model reads 01/02/2024 as 1 February in a file that allows both orders; null refuses it.</summary>
+    internal bool? DayFirst { get; init; }
 
     /// <summary>Returns the different tokens among the first <see cref="Length"/> of a text or a sequence.</summary>
     public IReadOnlyCollection<string> TokensOf(string? text)

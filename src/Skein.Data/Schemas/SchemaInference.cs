@@ -90,6 +90,7 @@ internal static class SchemaInference
             }
 
             if (profile.Type == ColumnType.Vector) plain = plain with { Length = profile.MaxLength };
+            if (profile.Type == ColumnType.DateTime) plain = plain with { DayFirst = profile.DayFirst };
             if (sketch.Count == 0) return plain;
             (double minimum, double maximum) = RoundedRange();
             return plain with { Minimum = minimum, Maximum = maximum, HasTime = hasTime && profile.Type == ColumnType.DateTime };

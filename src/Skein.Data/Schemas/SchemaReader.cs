@@ -113,7 +113,12 @@ internal sealed class SchemaReader(string source)
         }
 
         // Fields of another type are accepted, so that changing a type is a one-word edit.
-        var column = new SchemaColumn(name, types[found]) { Values = fields.Texts("values") ?? [], HasTime = fields.Flag("has_time") };
+        var column = new SchemaColumn(name, types[found])
+        {
+            Values = fields.Texts("values") ?? [],
+            HasTime = fields.Flag("has_time") ?? false,
+            DayFirst = fields.Flag("day_first"),
+        };
         int? length = fields.Integer("length", 1, column.Type == ColumnType.Vector ? LongestVector : TokenEncoder.LongestInput);
         column = column.Type switch
         {
@@ -182,8 +187,8 @@ internal sealed class SchemaReader(string source)
 
         public string? Text(string name) => Take(name) is { } value ? TextOf(value, name) : null;
 
-        public bool Flag(string name) =>
-            Text(name) is { } text && (bool.TryParse(text, out bool flag) ? flag : throw Wrong(name, "true or false"));
+        public bool? Flag(string name) =>
+            Text(name) is not { } text ? null : bool.TryParse(text, out bool flag) ? flag : throw Wrong(name, "true or false");
 
         public int? Integer(string name, int least, int most) => Text(name) is not { } text ? null
             : decimal.TryParse(text, NumberStyles.Float, CultureInfo.InvariantCulture, out decimal value) && decimal.IsInteger(value)

@@ -39,6 +39,7 @@ internal static class SchemaWriter
         [
             ("name", column.Name), ("type", column.Type.ToName()), ("length", column.Length > 0 ? column.Length : null),
             ("min", Bound(column.Minimum)), ("max", Bound(column.Maximum)), ("has_time", column.HasTime ? true : null),
+            ("day_first", column.DayFirst),
             ("values", column.Type is ColumnType.Category or ColumnType.Text or ColumnType.Sequence ? ListOf(column.Values) : null),
         ];
 

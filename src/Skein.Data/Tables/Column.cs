@@ -126,6 +126,14 @@ public sealed class Column
         _ => Take(As<double[]?>(), rows, null),
     });
 
+    /// <summary>Joins one or more columns of the same name and kind.</summary>
+    internal static Column Concat(IReadOnlyList<Column> parts)
+    {
+        var all = Array.CreateInstanceFromArrayType(parts[0].values.GetType(), parts.Sum(static part => part.Length));
+        for (int part = 0, start = 0; part < parts.Count; start += parts[part++].Length) parts[part].values.CopyTo(all, start);
+        return new(parts[0].Name, parts[0].Kind, all);
+    }
+
     private static T[] Take<T>(T[] all, int[] rows, T missing) => Array.ConvertAll(rows, row => row < 0 ? missing : all[row]);
 
     private static string FormatNumber(double value) => value.ToString(System.Globalization.CultureInfo.InvariantCulture);

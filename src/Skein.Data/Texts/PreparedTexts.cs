@@ -11,8 +11,6 @@ public readonly record struct LabeledText(string Text, double Target);
 /// <summary>One text column of a table with its target, checked, split and held in memory. Immutable.</summary>
 public sealed class PreparedTexts
 {
-    private const double DefaultSplitBesideTestData = 0.1;
-
     private readonly List<string> notices = [];
 
     /// <summary>
@@ -34,17 +32,8 @@ public sealed class PreparedTexts
         (Target target, long[] classRows) = TargetFit.Count(spec, table.Read(spec), table, notices);
         if (profile.Rows > classRows.Sum()) notices.Add($"skipped {profile.Rows - classRows.Sum()} row(s) without a value in '{name}'");
 
-        double fraction = task.ValidationSplit ?? (task.TestData is null ? PreparedTable.DefaultSplit : DefaultSplitBesideTestData);
-        var split = new ValidationSplit(classRows, fraction, task.Seed);
-        var seen = new long[classRows.Length];
-        ILookup<bool, LabeledText> parts = Read(table, target).ToLookup(row =>
-        {
-            int label = isClassification ? (int)row.Target : 0;
-            return label >= 0 && seen[label] < classRows[label]
-                ? split.IsHeldOut(label, seen[label]++)
-                : throw new InvalidDataException($"{Name} changed while it was being read: wait until it is complete");
-        });
-        (Training, Validation) = ([.. parts[false]], [.. parts[true]]);
+        var split = ValidationSplit.Of(classRows, task.ValidationSplit, task.TestData is not null, task.Seed);
+        (Training, Validation) = split.Divide(Read(table, target), static row => row.Target, Name);
         Target = Fit(target, split);
         int empty = Training.Concat(Validation).Count(static row => row.Text.Length == 0);
         if (empty == classRows.Sum()) throw new InvalidDataException($"the column '{Column}' of {Name} is empty in every row");

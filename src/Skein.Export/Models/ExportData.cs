@@ -1,5 +1,6 @@
 using System.Text.Json;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Export.Models;
 
@@ -36,12 +37,8 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
         limit = (int)Math.Clamp(fineTunes || work == 1 ? MostValues / 4 / format.Width : CalibrationRows, FewestRows, limit);
         try
         {
-            RecordedJob job = RecordedJob.Beside(model.Folder) with { SelectsTrainingRows = true };
-            return data with
-            {
-                Training = await format.ReadHeldOutAsync(job, WorkloadOf(model, options), limit, options.CancellationToken)
-                    .ConfigureAwait(false),
-            };
+            RunSplit training = HeldOutOf(model, options) with { IsTraining = true };
+            return data with { Training = await format.ReadSplitAsync(training, limit, options.CancellationToken).ConfigureAwait(false) };
         }
         catch (Exception error) when (IsUnreadable(error))
         {
@@ -49,11 +46,12 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
         }
     }
 
-    private static Workload? WorkloadOf(TrainedModel model, ModelExportOptions options) =>
-        options.Workload ?? Workload.Find(model.Description.Architecture.Workload);
+    private static RunSplit HeldOutOf(TrainedModel model, ModelExportOptions options) =>
+        new(TaskOptions.OfRun(model.Folder), options.Workload ?? Workload.Find(model.Description.Architecture.Workload));
 
     private static bool IsUnreadable(Exception error) =>
-        error is IOException or InvalidDataException or UnauthorizedAccessException or JsonException or ArgumentException;
+        error is IOException or InvalidDataException or UnauthorizedAccessException or JsonException or ArgumentException
+            or FormatException;
 
     private static async Task<ExportData> LoadMeasuredAsync(TrainedModel model, InputFormat format, ModelExportOptions options, int limit)
     {
@@ -69,10 +67,8 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
         string reason = "";
         try
         {
-            Workload? workload = WorkloadOf(model, options);
-            List<Batch> heldOut = await format.ReadHeldOutAsync(
-                RecordedJob.Beside(model.Folder), workload, limit, options.CancellationToken)
-                .ConfigureAwait(false);
+            List<Batch> heldOut =
+                await format.ReadSplitAsync(HeldOutOf(model, options), limit, options.CancellationToken).ConfigureAwait(false);
             if (heldOut.Count > 0) return new(heldOut, synthetic, []);
         }
         catch (Exception error) when (IsUnreadable(error))

@@ -58,23 +58,15 @@ internal sealed class ImageFormat(ModelDescription description) : TensorFormat(d
         return Task.FromResult(batches);
     }
 
-    public override Task<List<Batch>> ReadHeldOutAsync(RecordedJob job, Workload? workload, int limit, CancellationToken cancellationToken)
+    public override Task<List<Batch>> ReadSplitAsync(RunSplit split, int limit, CancellationToken cancellationToken)
     {
-        if (workload is not null || job.Data is null) return base.ReadHeldOutAsync(job, workload, limit, cancellationToken);
-        var images = new PreparedImages(job.Data, new ImageTask
-        {
-            TestData = job.TestData,
-            ValidationSplit = job.ValidationSplit,
-            Size = job.ImageSize,
-            MatchesImageNet = preprocessing.MatchesImageNet,
-            SkipBadImages = job.SkipBadRows,
-            Seed = job.Seed,
-            CacheBytes = 0,
-        });
+        if (split.Workload is not null || split.Run.Data is "") return base.ReadSplitAsync(split, limit, cancellationToken);
+        ImageTask settings = ImageClassificationTask.SettingsOf(split.Run);
+        var images = new PreparedImages(split.Run.Data, settings with { MatchesImageNet = preprocessing.MatchesImageNet, CacheBytes = 0 });
         return images.Preprocessing.ToJson().ToJsonString() == preprocessing.ToJson().ToJsonString()
             && images.Target.Labels.SequenceEqual(Description.Labels)
-            ? base.ReadHeldOutAsync(job, ImageWorkload.Create(images), limit, cancellationToken)
-            : throw new InvalidDataException($"{job.Data} has changed since the training");
+            ? base.ReadSplitAsync(split with { Workload = ImageWorkload.Create(images) }, limit, cancellationToken)
+            : throw new InvalidDataException($"{split.Run.Data} has changed since the training");
     }
 
     public override Data.Prediction.Predictor? CreatePredictor(OnnxModel model)

@@ -1,10 +1,9 @@
 using System.Text.Json;
-using Skein.Data.Images;
 using Skein.Data.Preprocessing;
 using Skein.Edge;
 using Skein.Export.Graphs;
 using Skein.Workloads;
-using Skein.Workloads.FineTuning;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 using Predictor = Skein.Data.Prediction.Predictor;
 
@@ -28,6 +27,12 @@ internal sealed record Sidecar(string Suffix, byte[] Content, string Reason)
     public string PathBeside(string model) => Path.ChangeExtension(model, Suffix);
 }
 
+/// <summary>The rows that a run trained on, or those that it held out.</summary>
+/// <param name="Run">The run's options.</param>
+/// <param name="Workload">The workload that was trained, if it has a name.</param>
+/// <param name="IsTraining">Whether the training rows are meant.</param>
+internal sealed record RunSplit(TaskOptions Run, Workload? Workload, bool IsTraining = false);
+
 /// <summary>One kind of raw input: how the file declares and preprocesses it, and how data becomes batches of it.</summary>
 internal abstract class InputFormat
 {
@@ -46,18 +51,20 @@ internal abstract class InputFormat
     {
         try
         {
-            return description.PreprocessingKind switch
+            LearningTask task = TaskRegistry.Of(description);
+            return task.ExportedInput switch
             {
-                TablePreprocessor.Kind => new TableFormat(TablePreprocessor.FromJson(description.Preprocessing!)),
+                _ when description.PreprocessingKind is { } kind && kind != task.PreprocessingKind =>
+                    throw new InvalidDataException($"the model's preprocessing '{kind}' is unknown: upgrade Skein"),
+                ExportedInput.Table => new TableFormat(TablePreprocessor.FromJson(description.Preprocessing!)),
                 _ when description.Input is null => throw new InvalidDataException(
                     $"the model's {ModelFolder.DescriptionFile} does not state its input: use {nameof(OnnxExporter)} with an example"),
-                ImagePreprocessing.Kind => new ImageFormat(description),
-                TextPreprocessing.Kind => new TextFormat(description, folder),
-                FineTuningWorkload.Name => throw new InvalidDataException(
+                ExportedInput.Image => new ImageFormat(description),
+                ExportedInput.Text => new TextFormat(description, folder),
+                ExportedInput.Tokens => new TokenFormat(description),
+                ExportedInput.Tensor => new TensorFormat(description),
+                _ => throw new InvalidDataException(
                     "a fine-tuned language model is not exported to ONNX: pass --format huggingface or --format peft"),
-                "tokens" => new TokenFormat(description),
-                "standardize" or null => new TensorFormat(description),
-                var other => throw new InvalidDataException($"the model's preprocessing '{other}' is unknown: upgrade Skein"),
             };
         }
         catch (JsonException error)
@@ -79,12 +86,8 @@ internal abstract class InputFormat
     /// <exception cref="InvalidDataException">The data does not fit the model.</exception>
     public abstract Task<List<Batch>> ReadAsync(string data, int limit, CancellationToken cancellationToken);
 
-    /// <summary>Reads at most <paramref name="limit"/> of the rows that the run did not train on; none if they are unknown.</summary>
-    /// <param name="job">The run's settings.</param>
-    /// <param name="workload">The workload that was trained, if it is known.</param>
-    /// <param name="limit">The most rows.</param>
-    /// <param name="cancellationToken">Stops the reading.</param>
-    public abstract Task<List<Batch>> ReadHeldOutAsync(RecordedJob job, Workload? workload, int limit, CancellationToken cancellationToken);
+    /// <summary>Reads at most <paramref name="limit"/> rows of one of the run's splits; none if they are unknown.</summary>
+    public abstract Task<List<Batch>> ReadSplitAsync(RunSplit split, int limit, CancellationToken cancellationToken);
 
     public virtual IEnumerable<Sidecar> Sidecars(string modelFolder) => [];
 

@@ -6,6 +6,7 @@ using Skein.Data.Preprocessing;
 using Skein.Edge;
 using Skein.Export.Graphs;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 using Predictor = Skein.Data.Prediction.Predictor;
 
@@ -52,31 +53,20 @@ internal sealed class TableFormat : InputFormat
     public override Task<List<Batch>> ReadAsync(string data, int limit, CancellationToken cancellationToken) =>
         Task.FromResult(Read(Table.Open(data), limit, static _ => true, cancellationToken));
 
-    public override Task<List<Batch>> ReadHeldOutAsync(RecordedJob job, Workload? workload, int limit, CancellationToken cancellationToken)
+    public override Task<List<Batch>> ReadSplitAsync(RunSplit split, int limit, CancellationToken cancellationToken)
     {
-        TableOptions options = job.Reading;
-        string? whole = job.TestData is not null && job.SelectsTrainingRows ? job.Data : job.TestData;
-        if (whole is not null) return Task.FromResult(Read(Table.Open(whole, options), limit, static _ => true, cancellationToken));
-        if (job.Data is null) return Task.FromResult<List<Batch>>([]);
+        TaskOptions run = split.Run;
+        string? whole = run.TestData is not null && split.IsTraining ? run.Data : run.TestData;
+        if (whole is not null) return Task.FromResult(Read(Table.Open(whole, run.Reading), limit, static _ => true, cancellationToken));
+        if (run.Data is "") return Task.FromResult<List<Batch>>([]);
 
-        // The split follows from the seed and the number of rows of each class, as it did in training.
-        Table table = Table.Open(job.Data, options);
-        var (counts, seen) = (new long[preprocessor.Target.Width], new long[preprocessor.Target.Width]);
+        Table table = Table.Open(run.Data, run.Reading);
         var reader = new TargetReader(preprocessor.Target);
-        foreach (TableBatch batch in table.Read(job.SkipBadRows ? [reader.Spec, .. preprocessor.Inputs] : [reader.Spec]))
-        {
-            cancellationToken.ThrowIfCancellationRequested();
-            foreach (double truth in reader.Read(batch[0]).Where(static truth => !double.IsNaN(truth))) counts[ClassOf(truth)]++;
-        }
-
-        var split = new ValidationSplit(counts, job.ValidationSplit ?? PreparedTable.DefaultSplit, job.Seed);
-        return Task.FromResult(Read(table, limit, IsSelected, cancellationToken));
-
-        bool IsSelected(double truth) => split.IsHeldOut(ClassOf(truth), seen[ClassOf(truth)]++) != job.SelectsTrainingRows;
-
-        int ClassOf(double truth) => !preprocessor.Target.IsClassification ? 0
-            : truth >= 0 ? (int)truth
-            : throw new InvalidDataException($"{job.Data} has changed since the training: it has new labels");
+        IEnumerable<double> targets = table.Read(run.SkipBadRows ? [reader.Spec, .. preprocessor.Inputs] : [reader.Spec])
+            .TakeWhile(_ => !cancellationToken.IsCancellationRequested).SelectMany(batch => reader.Read(batch[0]));
+        long[] counts = ValidationSplit.CountClasses(targets.Where(static truth => !double.IsNaN(truth)), preprocessor.Target.Width);
+        Func<double, bool> isHeldOut = ValidationSplit.Of(counts, run.ValidationSplit, hasTestData: false, run.Seed).StartPass(run.Data);
+        return Task.FromResult(Read(table, limit, truth => isHeldOut(truth) != split.IsTraining, cancellationToken));
     }
 
     public override IEnumerable<Sidecar> Sidecars(string modelFolder)
@@ -129,13 +119,6 @@ internal sealed class TableFormat : InputFormat
         : throw new InvalidDataException(
             $"column '{encoder.Name}' has a list of {vector.Length} numbers, but the model takes {encoder.Width}");
 
-    private static Column Take(Column column, int[] rows) => column.Kind switch
-    {
-        ColumnKind.Text => Column.FromTexts(column.Name, Array.ConvertAll(rows, row => column.Texts[row])),
-        ColumnKind.Vector => Column.FromVectors(column.Name, Array.ConvertAll(rows, row => column.Vectors[row])),
-        _ => Column.FromNumbers(column.Name, Array.ConvertAll(rows, row => column.Numbers[row])),
-    };
-
     private Batch ToBatch(Column[] columns, double[]? truth) =>
         new(Feed(columns), () => tensor(preprocessor.Encode(columns), [columns[0].Length, preprocessor.Width]), truth);
 
@@ -151,7 +134,7 @@ internal sealed class TableFormat : InputFormat
                 .Where(row => truth is null || (!double.IsNaN(truth[row]) && keeps(truth[row])));
             foreach (int[] rows in kept.Take(limit).Chunk(BatchRows))
             {
-                Column[] columns = [.. batch.Columns.Take(Names.Count).Select(column => Take(column, rows))];
+                Column[] columns = [.. batch.Columns.Take(Names.Count).Select(column => column.Take(rows))];
                 batches.Add(ToBatch(columns, truth is null ? null : Array.ConvertAll(rows, row => truth[row])));
                 limit -= rows.Length;
             }

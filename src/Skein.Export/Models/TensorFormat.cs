@@ -58,18 +58,17 @@ internal class TensorFormat : InputFormat
         $"a model of the workload '{Description.Architecture.Workload}' reads no data files, so it cannot use {data}: omit it, and the "
         + "workload's test split is used");
 
-    public override async Task<List<Batch>> ReadHeldOutAsync(
-        RecordedJob job, Workload? workload, int limit, CancellationToken cancellationToken)
+    public override async Task<List<Batch>> ReadSplitAsync(RunSplit split, int limit, CancellationToken cancellationToken)
     {
         // An export does not start a download.
-        if (workload is null || (workload.External is { } external && external.Find() is null)) return [];
+        if (split.Workload is not { } workload || (workload.External is { } external && external.Find() is null)) return [];
         using TrainingData data = await workload.LoadAsync(cancellationToken).ConfigureAwait(false);
         List<Batch> batches = [];
-        var split = job.SelectsTrainingRows ? data.Train : data.Test;
-        foreach (long[] samples in Spread(split.Count, limit).Chunk(BatchRows))
+        var rows = split.IsTraining ? data.Train : data.Test;
+        foreach (long[] samples in Spread(rows.Count, limit).Chunk(BatchRows))
         {
             using var scope = NewDisposeScope();
-            (Tensor features, Tensor labels) = split.Gather(samples, CPU);
+            (Tensor features, Tensor labels) = rows.Gather(samples, CPU);
             // A further column, such as a federated client's number, is not an input.
             if (Shape is [var width] && features.dim() == 2 && features.shape[1] > width) features = features.narrow(1, 0, width);
             Tensor truth = labels.to(float64);

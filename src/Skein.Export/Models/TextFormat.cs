@@ -68,20 +68,13 @@ internal sealed class TextFormat(ModelDescription description, string? folder) :
         return Task.FromResult(ToBatches(rows, limit, hasTruth: targets is not null));
     }
 
-    public override Task<List<Batch>> ReadHeldOutAsync(RecordedJob job, Workload? workload, int limit, CancellationToken cancellationToken)
+    public override Task<List<Batch>> ReadSplitAsync(RunSplit split, int limit, CancellationToken cancellationToken)
     {
-        if (job.Data is null) return Task.FromResult<List<Batch>>([]);
-        var texts = new PreparedTexts(Table.Open(job.Data, job.Reading), new TableTask(target.Name)
-        {
-            IsClassification = target.IsClassification,
-            ColumnTypes = new Dictionary<string, ColumnType> { [preprocessing.Column] = ColumnType.Text },
-            TestData = job.TestData is null ? null : Table.Open(job.TestData, job.Reading),
-            ValidationSplit = job.ValidationSplit,
-            Seed = job.Seed,
-        });
+        if (split.Run.Data is "") return Task.FromResult<List<Batch>>([]);
+        PreparedTexts texts = TextClassificationTask.Preparing(split.Run)();
         return texts.Target.Labels.SequenceEqual(target.Labels)
-            ? Task.FromResult(ToBatches(job.SelectsTrainingRows ? texts.Training : texts.Test ?? texts.Validation, limit, hasTruth: true))
-            : throw new InvalidDataException($"{job.Data} has changed since the training");
+            ? Task.FromResult(ToBatches(split.IsTraining ? texts.Training : texts.Test ?? texts.Validation, limit, hasTruth: true))
+            : throw new InvalidDataException($"{split.Run.Data} has changed since the training");
     }
 
     public override IEnumerable<Sidecar> Sidecars(string modelFolder) =>

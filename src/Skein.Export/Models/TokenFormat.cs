@@ -32,14 +32,18 @@ internal sealed class TokenFormat(ModelDescription description) : TensorFormat(d
     public override Tensor Example(Batch synthetic) => synthetic.Features().narrow(1, 0, Math.Min(Context, TracedLength));
 
     public override Task<List<Batch>> ReadAsync(string data, int limit, CancellationToken cancellationToken) =>
-        ReadHeldOutAsync(new RecordedJob { Text = data }, Workload.Find(Description.Architecture.Workload), limit, cancellationToken);
+        ReadSplitAsync(new(new(data, static _ => null), Workload.Find(Description.Architecture.Workload)), limit, cancellationToken);
 
-    public override Task<List<Batch>> ReadHeldOutAsync(RecordedJob job, Workload? workload, int limit, CancellationToken cancellationToken)
+    public override Task<List<Batch>> ReadSplitAsync(RunSplit split, int limit, CancellationToken cancellationToken)
     {
-        var options =
-            new LanguageOptions { TextFile = job.Text ?? job.Data, Tokenizer = Field<string>("tokenizer"), Context = (int)Context };
-        workload = workload?.Language is null ? workload : workload.WithLanguage(Description.Architecture.Model, options);
-        return base.ReadHeldOutAsync(job, workload, limit, cancellationToken);
+        if (split.Workload is { Language: not null } workload)
+        {
+            string? text = split.Run.Data is [_, ..] data ? data : split.Run.Get<string>("--text");
+            LanguageOptions options = LanguageModel.OptionsOf(Description) with { TextFile = text };
+            split = split with { Workload = workload.WithLanguage(Description.Architecture.Model, options) };
+        }
+
+        return base.ReadSplitAsync(split, limit, cancellationToken);
     }
 
     public override IEnumerable<Sidecar> Sidecars(string modelFolder) => Directory.EnumerateFiles(modelFolder, "tokenizer.*")

@@ -18,7 +18,7 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
     public async Task<FederatedServer> StartAsync(FederatedServerOptions options, CancellationToken cancellationToken)
     {
         // Edge devices have no tokenizer, and their traced loss cannot have a weight that depends on the batch.
-        if (job.CreateTrainingPackage is not null && task.Custom?.Objective.Sum is null && task is not TextSchemaTask)
+        if (job.CreateTrainingPackage is not null && task.Custom?.Objective.Sum is null && task is not SchemaTask { IsPretrained: true })
         {
             options = options with { CreateTrainingPackage = CreateTrainingPackage };
         }

@@ -94,7 +94,7 @@ public sealed record DeviceJob
             null => new WorkloadTask(null, Model),
             WorkloadTask named when Model is not null => new WorkloadTask(named.Workload, Model).With(named.Lora),
             SchemaTask when Data is null => throw new UsageException("the coordinator trains on its partners' own data: pass --data"),
-            SchemaTask own and not TextSchemaTask when Model is not null && Model != own.Model =>
+            SchemaTask { IsPretrained: false } own when Model is not null && Model != own.Model =>
                 throw new UsageException($"the coordinator trains the model {own.Model}: omit --model"),
             var task => task,
         };

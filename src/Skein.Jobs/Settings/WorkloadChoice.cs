@@ -1,8 +1,6 @@
 using System.ComponentModel;
 using Skein.Data;
 using Skein.Workloads;
-using Skein.Workloads.FineTuning;
-using Skein.Workloads.Language;
 
 namespace Skein.Jobs;
 
@@ -29,29 +27,27 @@ public static class WorkloadChoice
     /// <summary>Returns a job's workload, configured by the job's options. Loads no data.</summary>
     internal static Workload Of(JobSpec spec, ReadingGroup? group = null)
     {
-        bool namesData = DataChoice.NamesData(spec);
-        Workload workload = namesData ? DataChoice.Of(spec, group ?? ReadingGroup.Alone) : Find(spec.Workload ?? Default);
-        if (!namesData && DataChoice.Options.FirstOrDefault(spec.Has) is { } option)
+        if (DataChoice.NamesData(spec)) return DataChoice.Of(spec, group ?? ReadingGroup.Alone);
+        Workload workload = Find(spec.Workload ?? Default);
+        if (DataChoice.Options.FirstOrDefault(spec.Has) is { } option)
         {
             throw new UsageException(
                 $"{option} applies only to your own data, and {workload.Name} is a workload: name a file, such as ./data.csv");
         }
 
-        if (!namesData && Directory.Exists(spec.Model) && workload.Models.All(known => known.Name != spec.Model))
+        if (Directory.Exists(spec.Model) && workload.Models.All(known => known.Name != spec.Model))
         {
             throw new UsageException(
                 $"--model {spec.Model} is fine-tuned on your own data, and {workload.Name} is a workload: name a file");
         }
 
         string model = ModelOf(workload, spec);
-        if (namesData && workload.Name == FineTuningWorkload.Name) return workload;
         if (workload.Language is not null)
         {
-            return namesData ? workload : workload.WithLanguage(
-                model, new LanguageOptions { TextFile = spec.Text, Tokenizer = spec.Tokenizer, Context = spec.Context });
+            return workload.WithLanguage(model, new() { TextFile = spec.Text, Tokenizer = spec.Tokenizer, Context = spec.Context });
         }
 
-        return ((string[])["--text", "--tokenizer", "--context"]).FirstOrDefault(spec.Has) is { } given
+        return DataChoice.LanguageOptions.FirstOrDefault(spec.Has) is { } given
             ? throw new UsageException($"{given} applies only to language models, and {workload.Name} is not one")
             : workload;
     }

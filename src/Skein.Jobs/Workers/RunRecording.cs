@@ -78,6 +78,9 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
     /// <summary>Records a step that a non-finite value has ended.</summary>
     public void AddUnfinished(long step) => recorder?.AddUnfinished(step);
 
+    /// <summary>Records a step of a learner without gradients.</summary>
+    public void Add(StepInfo step) => recorder?.AddStep(step);
+
     /// <summary>Records the final evaluation.</summary>
     public void Add(EvaluationReport evaluation, long totalSteps) => recorder?.AddEvaluation(evaluation, totalSteps);
 

@@ -2,6 +2,7 @@ using Skein.Data.Prediction;
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
@@ -39,29 +40,9 @@ internal sealed record SavedModel(string Folder, string Task, Evaluation? Evalua
             return null;
         }
 
-        // A whole float32 copy is what skein predict will run, and needs no other rank, whatever the strategy.
-        using nn.Module<Tensor, Tensor> whole = options.Workload.CreateModel(options.Model, options.Seed);
-        DeferredWeights.Load(whole);
-        LoraSettings.Apply(options.Lora, whole);
-        Dictionary<string, Tensor> state = whole.state_dict();
-        foreach ((string name, Tensor value) in strategy.FullState(worker.Model))
-        {
-            using var noGradient = no_grad();
-            state[name].copy_(value);
-        }
-
-        foreach ((string name, nn.Module module) in worker.Model.named_modules())
-        {
-            if (module is not RemoteEmbedding table) continue;
-            using var noGradient = no_grad();
-            for (long first = 0; first < table.Spec.Rows; first += RowsPerPull)
-            {
-                using var scope = NewDisposeScope();
-                Tensor ids = arange(first, Math.Min(table.Spec.Rows, first + RowsPerPull));
-                state[$"{name}.weight"].narrow(0, first, ids.numel()).copy_(table.forward(ids));
-            }
-        }
-
+        // A learner's model is whole already, and its state need not be tensors.
+        using nn.Module<Tensor, Tensor>? copy = TaskRegistry.Named(options.Workload.Name) is ILearnerTask ? null : Gather(worker, strategy);
+        nn.Module<Tensor, Tensor> whole = copy ?? worker.Model;
         Evaluation evaluation = ModelScoring.Score(whole, data);
         ModelFolder.Write(folder, description.WithTarget(evaluation.Target), whole);
         return new(folder, description.Task, evaluation)
@@ -87,5 +68,34 @@ internal sealed record SavedModel(string Folder, string Task, Evaluation? Evalua
             TestAccuracy = metrics.TryGetValue("accuracy", out double accuracy) ? accuracy : null,
             DecisionThreshold = Evaluation.Target.Threshold,
         };
+    }
+
+    // A whole float32 copy is what skein predict will run, and needs no other rank, whatever the strategy.
+    private static nn.Module<Tensor, Tensor> Gather(Worker worker, Strategy strategy)
+    {
+        TrainOptions options = worker.Options;
+        nn.Module<Tensor, Tensor> whole = options.Workload.CreateModel(options.Model, options.Seed);
+        DeferredWeights.Load(whole);
+        LoraSettings.Apply(options.Lora, whole);
+        Dictionary<string, Tensor> state = whole.state_dict();
+        foreach ((string name, Tensor value) in strategy.FullState(worker.Model))
+        {
+            using var noGradient = no_grad();
+            state[name].copy_(value);
+        }
+
+        foreach ((string name, nn.Module module) in worker.Model.named_modules())
+        {
+            if (module is not RemoteEmbedding table) continue;
+            using var noGradient = no_grad();
+            for (long first = 0; first < table.Spec.Rows; first += RowsPerPull)
+            {
+                using var scope = NewDisposeScope();
+                Tensor ids = arange(first, Math.Min(table.Spec.Rows, first + RowsPerPull));
+                state[$"{name}.weight"].narrow(0, first, ids.numel()).copy_(table.forward(ids));
+            }
+        }
+
+        return whole;
     }
 }

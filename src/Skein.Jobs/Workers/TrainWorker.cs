@@ -58,7 +58,7 @@ internal static class TrainWorker
             if (options.Strategy.HasGroup) group ??= await ProcessGroup.InitializeAsync(place, interruption.Token);
             await using WorkerTraining training =
                 await WorkerTraining.JoinAsync(options, place, group, device, data, isSuccessor: false, interruption.Token);
-            using IDisposable? save = SaveOnSignal(training.Trainer.RequestCheckpoint, interruption);
+            using IDisposable? save = SaveOnSignal(training.RequestCheckpoint, interruption);
             TrainingReport report = await training.FitAsync(interruption.Token);
             return await training.ReportAsync(report, null, interruption.Token);
         }

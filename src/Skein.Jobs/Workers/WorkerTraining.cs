@@ -4,6 +4,7 @@ using Skein.Hosting;
 using Skein.Training;
 using Skein.Training.Elastic;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -21,6 +22,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
     private readonly DivergenceGuard? guard;
     private readonly QuantizationAwareTraining? quantization;
     private readonly GradualPruning? pruning;
+    private readonly LearnerFit? learner;
     private readonly long parameterCount;
     private readonly long? trainableCount;
     private readonly long bytesBefore;
@@ -85,6 +87,12 @@ internal sealed class WorkerTraining : IAsyncDisposable
                 [.. new ITrainerCallback?[] { quantization, pruning, pause, recording, progress, guard }.OfType<ITrainerCallback>()],
         };
         job.Configure?.Invoke(Trainer);
+        // The trainer then only evaluates, and never creates its optimizer.
+        if (TaskRegistry.Named(options.Workload.Name) is ILearnerTask task)
+        {
+            learner = new LearnerFit(task, worker, job.Strategy, recording, Trainer.Checkpoints!);
+        }
+
         bytesBefore = job.BytesSent();
     }
 
@@ -126,7 +134,14 @@ internal sealed class WorkerTraining : IAsyncDisposable
     /// <summary>Trains to the end.</summary>
     /// <exception cref="NonFiniteValueException">A value became NaN or infinite; the metrics record the step.</exception>
     public Task<TrainingReport> FitAsync(CancellationToken cancellationToken) =>
-        Trainer.FitAsync(data.Train, worker.Options.Epochs, cancellationToken);
+        learner?.RunAsync(data, cancellationToken) ?? Trainer.FitAsync(data.Train, worker.Options.Epochs, cancellationToken);
+
+    /// <summary>Saves a checkpoint after the current step. Thread-safe.</summary>
+    public void RequestCheckpoint()
+    {
+        if (learner is null) Trainer.RequestCheckpoint();
+        else learner.RequestCheckpoint();
+    }
 
     /// <summary>Evaluates and saves the trained model. All workers call it; rank 0 writes and returns the summary.</summary>
     /// <param name="report">The report of the whole fit.</param>
@@ -143,7 +158,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         EvaluationReport? validation = heldOut is null ? null : await Trainer.EvaluateAsync(heldOut.Test, cancellationToken);
         EvaluationReport evaluation = await Trainer.EvaluateAsync(data.Test, cancellationToken);
         guard?.Check(evaluation, report.Steps);
-        recording.Add(evaluation, Trainer.Position.TotalSteps);
+        recording.Add(evaluation, learner is null ? Trainer.Position.TotalSteps : report.Steps);
 
         // Before the next collective, so that the other ranks are still there.
         IReadOnlyDictionary<string, double>? metrics = directory is null ? null : Measure(data);
@@ -161,7 +176,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         if (directory is null) return null;
 
         var summary = TrainSummary.Of(options, worker.Group, parameterCount, report, evaluation, metrics, usage, checksum, directory);
-        summary = saved!.AddTo(summary.WithCheckpoints(Trainer));
+        summary = saved!.AddTo(learner?.AddTo(summary) ?? summary.WithCheckpoints(Trainer));
         summary = summary with { TrainableParameters = trainableCount };
         if (Trainer.MixedPrecision == MixedPrecision.Float16) summary = summary with { SkippedSteps = Trainer.OverflowSteps };
         if (validation is not null) summary = HeldOutSamples.AddTo(summary, validation, heldOutMetrics, saved.Validation);

@@ -134,6 +134,14 @@ public sealed class RunRecorder : IRunRecorder
     /// <param name="totalSteps">The step's number across the trainer's fits, from 1.</param>
     public void AddUnfinished(long totalSteps) => log.AddUnfinished(StepOffset + totalSteps);
 
+    /// <summary>Records a step that no trainer took.</summary>
+    internal void AddStep(StepInfo info)
+    {
+        lastStep = info.Step;
+        log.Add(info);
+        Flush();
+    }
+
     private void Add(TrainingGeneration generation)
     {
         hasMembership = true;

@@ -1,9 +1,7 @@
 using System.Text.Json.Nodes;
 using Skein.Data.Prediction;
-using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.Pretrained;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.FineTuning;
 
@@ -13,13 +11,11 @@ namespace Skein.Workloads.FineTuning;
 /// </summary>
 internal static class FineTunedModel
 {
-    /// <summary>The subfolder with the LoRA adapters in peft's format, if the run trained any.</summary>
-    public const string AdapterFolder = "adapter";
-
     private const string BaseModel = "base_model";
 
-    public static bool Is(ModelDescription description) =>
-        description.Architecture is { Workload: FineTuningWorkload.Name, Options: { } options } && options[BaseModel] is not null;
+    /// <summary>Returns the folder of the model that was fine-tuned; null for a model of another kind.</summary>
+    public static string? BaseOf(ModelDescription description) =>
+        description.Architecture.Workload == FineTuningWorkload.Name ? description.Architecture.Options?[BaseModel]?.ToString() : null;
 
     /// <summary>Describes a language model that was trained on data of the given format.</summary>
     public static ModelDescription Describe(PretrainedModel model, int context, string format) => new()
@@ -39,53 +35,6 @@ internal static class FineTunedModel
         Labels = target.Labels,
         Input = new("int64", [3, context]),
     }.WithTarget(target);
-
-    public static nn.Module<Tensor, Tensor> Load(string folder, ModelDescription description)
-    {
-        var model = PretrainedModel.Open(folder);
-        if (description.Task == ModelTasks.LanguageModel) return model.CreateLanguageModel();
-        int outputs = Math.Max(1, description.Labels.Count);
-        return model.NewModules(outputs).Count == 0
-            ? model.CreateClassifier(outputs)
-            : throw new InvalidDataException($"{folder} is damaged: its weights have no head for the {outputs} output(s) in model.json");
-    }
-
-    /// <summary>Returns the files of an earlier fine-tuned model in a folder, which a new model must not inherit.</summary>
-    public static string[] FilesIn(string folder)
-    {
-        try
-        {
-            return Is(ModelFolder.Describe(folder))
-                ? [PretrainedModel.ConfigFile, GenerationConfig.Name, AdapterFolder, .. PretrainedTokenizer.Files]
-                : [];
-        }
-        catch (Exception error) when (error is FileNotFoundException or InvalidDataException)
-        {
-            return [];
-        }
-    }
-
-    /// <summary>Writes the folder.</summary>
-    /// <param name="folder">The model folder.</param>
-    /// <param name="description">Names the base model.</param>
-    /// <param name="model">The trained model.</param>
-    /// <param name="state">Returns its state; called a second time if the model has adapters.</param>
-    public static void Write(
-        string folder, ModelDescription description, nn.Module model, Func<IEnumerable<(string Name, Tensor Value)>> state)
-    {
-        var source = PretrainedModel.Open(description.Architecture.Options![BaseModel]!.ToString());
-        string[] labels = description.Task == ModelTasks.Regression ? [description.ReadTarget().Name] : [.. description.Labels];
-        ModelWriter writer = Writer();
-        ModelFiles.Write(folder, description.ToFields(), writer.Tensors(), null, AddFiles, FilesIn(folder));
-
-        ModelWriter Writer() => new(source, model, new() { Labels = labels, State = state() });
-
-        void AddFiles(string staged)
-        {
-            writer.WriteSettings(staged);
-            if (Lora.IsApplied(model)) new AdapterWriter(source, Writer()).Write(Path.Combine(staged, AdapterFolder));
-        }
-    }
 
     private static ModelArchitecture ArchitectureOf(PretrainedModel model) =>
         new(FineTuningWorkload.Name, model.ModelType, new JsonObject { [BaseModel] = model.Folder });

@@ -2,6 +2,7 @@ using Skein.Data.Texts;
 using Skein.Training;
 using Skein.Workloads.Pretrained;
 using Skein.Workloads.Tables;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.FineTuning;
@@ -40,7 +41,7 @@ public static class FineTuningWorkload
             ConfigureLora = lora =>
                 WithOwnNames(model, lora.Targets is [] or [AllLinear] ? lora with { Targets = ["attention.*", "mlp.*"] } : lora),
         };
-        return Deferred(outline, () =>
+        return outline.FittedBy(() =>
         {
             var prepared = new PreparedSequences(model, data, context);
             IEnumerable<int> lengths = prepared.Training.Concat(prepared.Test).Select(static sequence => sequence.Tokens.Length - 1);
@@ -75,7 +76,7 @@ public static class FineTuningWorkload
             ConfigureLora = lora =>
                 WithOwnNames(model, lora with { Trainable = [.. lora.Trainable.Union([.. NewPooler(model), "classifier"])] }),
         };
-        return Deferred(outline, () =>
+        return outline.FittedBy(() =>
         {
             PreparedTexts texts = prepare();
             var encoder = new TextEncoder(model, context);
@@ -90,8 +91,9 @@ public static class FineTuningWorkload
                 LoadDataAsync = _ => Task.FromResult(new WorkloadData(splits[0].InMemory(), splits[texts.Test is null ? 1 : 2].InMemory())),
             };
             TextDataset validation = new(splits[1], length), test = texts.Test is null ? validation : new(splits[2], length);
+            int truncated = splits.Sum(static split => split.Truncated);
             return Fit(
-                fitted, DataReport.Of(texts, model, lengths.Average(), splits.Sum(static split => split.Truncated), context),
+                fitted, DataReport.Of(texts, $"{model.Folder} ({model.ModelType})", lengths.Average(), truncated, context, model.Context),
                 new(new TextDataset(splits[0], length), test) { Validation = new(validation), Target = texts.Target });
         });
     }
@@ -150,17 +152,6 @@ public static class FineTuningWorkload
         Defaults = defaults with { MaxGradientNorm = 1 },
         LearningRateSchedule = static (step, steps) => Math.Max(0, 1 - ((double)step / steps)),
     };
-
-    private static Workload Deferred(Workload outline, Func<Workload> fit)
-    {
-        var fitted = new Lazy<Workload>(fit);
-        return outline with
-        {
-            InspectData = () => fitted.Value.InspectData!(),
-            PrepareAsync = cancellationToken => fitted.Value.PrepareAsync!(cancellationToken),
-            LoadDataAsync = cancellationToken => fitted.Value.LoadDataAsync(cancellationToken),
-        };
-    }
 
     private static Workload Fit(Workload workload, IReadOnlyList<string> report, TrainingData data)
     {

@@ -28,10 +28,10 @@ internal sealed class PreparedSequences
         double fraction = data.ValidationSplit ?? DefaultSplit;
         if (fraction is not (> 0 and < 1)) throw new ArgumentException($"the validation split is {fraction}, not between 0 and 1");
         (Format, List<TokenSequence> all) = Read(data.Path, data.Table);
-        (List<TokenSequence> training, List<TokenSequence> test) = data.TestData == data.Path ? (all, all)
+        (IReadOnlyList<TokenSequence> training, IReadOnlyList<TokenSequence> test) = data.TestData == data.Path ? (all, all)
             : data.TestData is { } path ? (all, Read(path, data.Table).Rows)
             : Format == PlainText ? SplitText(all[0].Tokens, fraction)
-            : SplitRows(all, fraction, data.Seed);
+            : new ValidationSplit([all.Count], fraction, data.Seed).Divide(all, static _ => 0, data.Path);
         (Training, Test) = ([.. training.SelectMany(Windows)], [.. test.SelectMany(Windows)]);
         if (Training.Count == 0 || Test.Count == 0)
         {
@@ -67,16 +67,10 @@ internal sealed class PreparedSequences
     private static bool IsPlainText(string path) =>
         File.Exists(path) && Path.GetExtension(path).ToUpperInvariant() is ".TXT" or ".TEXT" or ".MD" or ".RST" or "";
 
-    private static (List<TokenSequence>, List<TokenSequence>) SplitText(int[] tokens, double fraction)
+    private static (IReadOnlyList<TokenSequence>, IReadOnlyList<TokenSequence>) SplitText(int[] tokens, double fraction)
     {
         int test = Math.Min(tokens.Length, Math.Max(2, (int)(tokens.Length * fraction)));
         return ([new(tokens[..^test], null)], [new(tokens[^test..], null)]);
-    }
-
-    private static (List<TokenSequence>, List<TokenSequence>) SplitRows(List<TokenSequence> rows, double fraction, long seed)
-    {
-        var split = new ValidationSplit([rows.Count], fraction, seed);
-        return ([.. rows.Where((_, row) => !split.IsHeldOut(0, row))], [.. rows.Where((_, row) => split.IsHeldOut(0, row))]);
     }
 
     // Consecutive windows share one token, so that every token but the first is predicted once.

@@ -1,6 +1,7 @@
 using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Workloads.Tables;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Images;
@@ -20,7 +21,7 @@ public static class ImageWorkload
     /// <param name="prepare">Reads the images; called at most once.</param>
     /// <param name="augmentation">The random changes to training images.</param>
     public static Workload Create(Func<PreparedImages> prepare, ImageAugmentation augmentation = ImageAugmentation.Shift) =>
-        Deferred(new(() => Create(prepare(), augmentation)), start: null);
+        Deferred(() => Create(prepare(), augmentation), start: null);
 
     /// <summary>
     /// Returns a workload that fine-tunes a ResNet, and reads no image until it is inspected or loaded. Its one model is named
@@ -33,7 +34,7 @@ public static class ImageWorkload
         ResNetWeights start, Func<PreparedImages> prepare, ImageAugmentation augmentation = ImageAugmentation.Shift)
     {
         ArgumentNullException.ThrowIfNull(start);
-        return Deferred(new(() => Fit(prepare(), augmentation, start)), start);
+        return Deferred(() => Fit(prepare(), augmentation, start), start);
     }
 
     /// <summary>Returns the workload for prepared images, with defaults that suit their number.</summary>
@@ -72,12 +73,9 @@ public static class ImageWorkload
     /// <summary>Turns bytes [n, height, width, channels] into the model's input [n, channels, height, width].</summary>
     public static Tensor Standardize(Tensor pixels, ImagePreprocessing preprocessing) => ImageDataset.Standardize(pixels, preprocessing);
 
-    private static Workload Deferred(Lazy<Workload> fitted, ResNetWeights? start) =>
-        Outline(static _ => throw new InvalidOperationException("an image model depends on its data: use the fitted workload"), start) with
-        {
-            InspectData = () => fitted.Value.InspectData!(),
-            PrepareAsync = cancellationToken => fitted.Value.PrepareAsync!(cancellationToken),
-        };
+    private static Workload Deferred(Func<Workload> fit, ResNetWeights? start) =>
+        Outline(static _ => throw new InvalidOperationException("an image model depends on its data: use the fitted workload"), start)
+            .FittedBy(fit);
 
     private static Workload Fit(PreparedImages images, ImageAugmentation augmentation, ResNetWeights? start)
     {

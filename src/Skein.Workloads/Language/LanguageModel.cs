@@ -1,5 +1,4 @@
 using System.Text.Json;
-using Skein.Collectives.Files;
 using Skein.Training;
 using static TorchSharp.torch;
 
@@ -8,7 +7,7 @@ namespace Skein.Workloads.Language;
 /// <summary>A <see cref="Gpt"/> that learns to continue a text: the King James Bible, or any other.</summary>
 internal static class LanguageModel
 {
-    internal const string PreprocessingKind = "tokens", TokenizerFile = "tokenizer.tiktoken";
+    internal const string PreprocessingKind = "tokens";
 
     private static readonly Size[] Sizes =
     [
@@ -23,14 +22,14 @@ internal static class LanguageModel
             new Hyperparameters(Epochs: 3, BatchSize: 24, Optimizer: "adamw", LearningRate: 6e-4, WarmupSteps: 100, WeightDecay: 0.1)),
     ];
 
-    internal static Workload Workload { get; } = Create(Sizes[0].Name, new LanguageOptions());
+    internal static Workload Workload { get; } = Create(null, new LanguageOptions());
 
-    /// <summary>The workload whose data are what <paramref name="model"/> is to read.</summary>
+    /// <summary>Returns the workload whose data suits a model. A null or unknown name selects the first model.</summary>
     /// <exception cref="ArgumentException">An option makes no sense.</exception>
-    internal static Workload Create(string model, LanguageOptions options)
+    internal static Workload Create(string? model, LanguageOptions options)
     {
         options.Validate();
-        LanguageOptions chosen = Array.Find(Sizes, size => size.Name == model)!.Fill(options);
+        LanguageOptions chosen = (Array.Find(Sizes, size => size.Name == model) ?? Sizes[0]).Fill(options);
         return new Workload
         {
             Name = "language-model",
@@ -57,21 +56,7 @@ internal static class LanguageModel
             ? options with { TextFile = null }
             : throw new JsonException("'preprocessing' lacks the tokenizer or the context length");
 
-    /// <summary>Writes the vocabulary into a model folder, so that other programs can tokenize. Bytes need none.</summary>
-    internal static void WriteTokenizer(ModelDescription description, string folder)
-    {
-        if (OptionsOf(description).Tokenizer != "gpt2") return;
-        DurableFile.Write(Path.Combine(folder, TokenizerFile), static file =>
-        {
-            using var lines = new StreamWriter(file, leaveOpen: true);
-            foreach ((ReadOnlyMemory<byte> token, int rank) in BytePairEncoder.ReadGpt2().OrderBy(static entry => entry.Value))
-            {
-                lines.Write($"{Convert.ToBase64String(token.Span)} {rank}\n");
-            }
-        });
-    }
-
-    private static ModelDescription Describe(string model, LanguageOptions options) => new()
+    internal static ModelDescription Describe(string model, LanguageOptions options) => new()
     {
         Architecture = new("language-model", model),
         Task = ModelTasks.LanguageModel,

@@ -8,6 +8,9 @@ namespace Skein.Workloads.Pretrained;
 /// <summary>Writes a model's LoRA adapters, and the modules that differ from the base model as a whole, in peft's format.</summary>
 internal sealed class AdapterWriter
 {
+    /// <summary>The subfolder of a fine-tuned model with its LoRA adapters, if the run trained any.</summary>
+    public const string FolderName = "adapter";
+
     public const string WeightsFile = "adapter_model.safetensors", ConfigFile = "adapter_config.json";
 
     private const string Prefix = "base_model.model.";

@@ -1,6 +1,5 @@
 using Skein.Collectives.Files;
 using Skein.Training.Checkpointing;
-using Skein.Workloads.FineTuning;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Pretrained;
@@ -40,7 +39,7 @@ public static class PretrainedExporter
     public static void ExportAdapter(PretrainedModel model, string folder)
     {
         ArgumentNullException.ThrowIfNull(model);
-        string adapter = Path.Combine(model.Folder, FineTunedModel.AdapterFolder);
+        string adapter = Path.Combine(model.Folder, AdapterWriter.FolderName);
         if (!File.Exists(Path.Combine(adapter, AdapterWriter.WeightsFile)) || !File.Exists(Path.Combine(adapter, AdapterWriter.ConfigFile)))
         {
             throw new InvalidDataException($"{model.Folder} has no LoRA adapters: train with --lora RANK, or export the whole model");

@@ -80,7 +80,7 @@ public sealed class PretrainedModel
         PretrainedModel model = Open(folder);
         if (File.Exists(Path.Combine(folder, ModelFolder.DescriptionFile)))
         {
-            TrainedModel.VerifyChecksum(Path.Combine(folder, ModelFolder.WeightsFile), ModelFolder.Describe(folder));
+            ModelDescription.Read(folder).VerifyChecksum(Path.Combine(folder, ModelFolder.WeightsFile));
         }
 
         return model;

@@ -35,7 +35,7 @@ public static class TableModels
         {
             Mlp => new TableMlp(preprocessor, Size("width", 1, 4096), Size("blocks", 0, 64)),
             Linear => new LinearModel(preprocessor),
-            var other => throw new ArgumentException($"unknown table model '{other}'; choose one of: {string.Join(", ", Names)}"),
+            var other => throw Unknown(other),
         };
 
         int Size(string name, int least, int limit) =>
@@ -68,6 +68,9 @@ public static class TableModels
         ArgumentNullException.ThrowIfNull(labels);
         return labels.is_floating_point() ? nn.functional.mse_loss(output.squeeze(1), labels) : nn.functional.cross_entropy(output, labels);
     }
+
+    internal static ArgumentException Unknown(string model) =>
+        new($"unknown table model '{model}'; choose one of: {string.Join(", ", Names)}");
 
     /// <summary>Returns whether all inputs are text or sequences, whose convolutions overfit under further hidden layers.</summary>
     internal static bool HasOnlyTokens(TablePreprocessor preprocessor) => preprocessor.Columns.All(static column => column is TokenEncoder);

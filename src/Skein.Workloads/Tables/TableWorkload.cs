@@ -1,4 +1,5 @@
 using Skein.Data.Preprocessing;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tables;
@@ -14,15 +15,9 @@ public static class TableWorkload
     /// <summary>Returns a workload that reads no data until it is inspected or loaded.</summary>
     /// <param name="prepare">Reads the table; called at most once, and not at all if its rows are in the cache.</param>
     /// <param name="streaming">Null for the defaults.</param>
-    public static Workload Create(Func<PreparedTable> prepare, TableStreaming? streaming = null)
-    {
-        var fitted = new Lazy<Workload>(() => Create(EncodedTable.Open(prepare, streaming ?? new())));
-        return Outline(static _ => throw new InvalidOperationException("a table's model depends on its data: use the fitted workload")) with
-        {
-            InspectData = () => fitted.Value.InspectData!(),
-            PrepareAsync = cancellationToken => fitted.Value.PrepareAsync!(cancellationToken),
-        };
-    }
+    public static Workload Create(Func<PreparedTable> prepare, TableStreaming? streaming = null) =>
+        Outline(static _ => throw new InvalidOperationException("a table's model depends on its data: use the fitted workload"))
+            .FittedBy(() => Create(EncodedTable.Open(prepare, streaming ?? new())));
 
     /// <summary>Returns the workload for a prepared table, with defaults that suit its size. A large table is streamed.</summary>
     public static Workload Create(PreparedTable table)

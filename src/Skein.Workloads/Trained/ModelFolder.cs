@@ -2,8 +2,7 @@ using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Training;
 using Skein.Training.Checkpointing;
-using Skein.Workloads.FineTuning;
-using Skein.Workloads.Language;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads;
@@ -28,11 +27,7 @@ public static class ModelFolder
     public static void Write(string folder, ModelDescription description, nn.Module model)
     {
         ArgumentNullException.ThrowIfNull(model);
-        ArgumentNullException.ThrowIfNull(description);
-        if (FineTunedModel.Is(description)) FineTunedModel.Write(folder, description, model, State);
-        else WriteFiles(folder, description, Lora.MergedState(model, State()), model);
-
-        IEnumerable<(string, Tensor)> State() => model.state_dict().Select(static entry => (entry.Key, entry.Value));
+        Save(folder, description, model, () => model.state_dict().Select(static entry => (entry.Key, entry.Value)));
     }
 
     /// <summary>
@@ -49,15 +44,14 @@ public static class ModelFolder
         ArgumentNullException.ThrowIfNull(model);
         ArgumentNullException.ThrowIfNull(strategy);
         ArgumentNullException.ThrowIfNull(description);
-        bool isFineTuned = FineTunedModel.Is(description);
-        if (folder is null)
+        if (folder is not null)
         {
-            // A fine-tuned model's adapters are gathered in a second pass.
-            int passes = isFineTuned && Lora.IsApplied(model) ? 2 : 1;
-            foreach (var _ in Enumerable.Range(0, passes).SelectMany(_ => strategy.FullState(model))) { }
+            Save(folder, description, model, () => strategy.FullState(model));
+            return;
         }
-        else if (isFineTuned) FineTunedModel.Write(folder, description, model, () => strategy.FullState(model));
-        else WriteFiles(folder, description, Lora.MergedState(model, strategy.FullState(model)), model);
+
+        int passes = TaskRegistry.Of(description).CountStatePasses(description, model);
+        foreach (var _ in Enumerable.Range(0, passes).SelectMany(_ => strategy.FullState(model))) { }
     }
 
     /// <summary>
@@ -68,18 +62,8 @@ public static class ModelFolder
     /// <param name="description">The content of <c>model.json</c>.</param>
     /// <param name="state">The parameters and buffers by name, enumerated once.</param>
     /// <exception cref="IOException">The folder cannot be written, or holds another program's model; it is unchanged.</exception>
-    public static void Write(string folder, ModelDescription description, IEnumerable<(string Name, Tensor Value)> state)
-    {
-        ArgumentNullException.ThrowIfNull(description);
-        if (FineTunedModel.Is(description))
-        {
-            using nn.Module withoutAdapters = nn.Identity();
-            FineTunedModel.Write(folder, description, withoutAdapters, () => state);
-            return;
-        }
-
-        WriteFiles(folder, description, state, null);
-    }
+    public static void Write(string folder, ModelDescription description, IEnumerable<(string Name, Tensor Value)> state) =>
+        Save(folder, description, null, () => state);
 
     /// <summary>Throws if writing a model to <paramref name="folder"/> would overwrite something else. Call it before training.</summary>
     /// <exception cref="IOException">The path is a file, or holds the weights of a model that Skein did not write.</exception>
@@ -111,21 +95,23 @@ public static class ModelFolder
     /// <summary>Reads the description of the model in a run directory or model folder, without loading LibTorch.</summary>
     /// <exception cref="FileNotFoundException">There is no model.</exception>
     /// <exception cref="InvalidDataException">The file is damaged, of another format, or from a newer version of Skein.</exception>
-    public static ModelDescription Describe(string path)
+    public static ModelDescription Describe(string path) => ModelDescription.Read(Find(path));
+
+    private static void Save(string folder, ModelDescription description, nn.Module? model, Func<IEnumerable<(string, Tensor)>> state)
     {
-        string file = Path.Combine(Find(path), DescriptionFile);
-        return ModelDescription.Parse(BoundedFile.ReadAllBytes(file, ModelDescription.SizeLimit), file);
+        ArgumentNullException.ThrowIfNull(description);
+        TaskRegistry.Of(description).Write(new(folder, description, model, state, FilesOfEarlierModel(folder)));
     }
 
-    private static void WriteFiles(
-        string folder, ModelDescription description, IEnumerable<(string Name, Tensor Value)> state, nn.Module? model)
+    private static string[] FilesOfEarlierModel(string folder)
     {
-        string[] obsolete = [LanguageModel.TokenizerFile, .. FineTunedModel.FilesIn(folder)];
-        ModelFiles.Write(folder, description.ToFields(), state, model, AddTokenizer, obsolete);
-
-        void AddTokenizer(string staged)
+        try
         {
-            if (description.PreprocessingKind == LanguageModel.PreprocessingKind) LanguageModel.WriteTokenizer(description, staged);
+            return [.. TaskRegistry.Of(Describe(folder)).Files];
+        }
+        catch (Exception error) when (error is FileNotFoundException or InvalidDataException or NotSupportedException)
+        {
+            return [];
         }
     }
 }

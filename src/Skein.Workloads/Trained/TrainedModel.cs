@@ -1,13 +1,12 @@
 using System.Text.Json;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
 using Skein.Data.Texts;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Images;
-using Skein.Workloads.Language;
 using Skein.Workloads.Tables;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads;
@@ -33,7 +32,8 @@ public sealed class TrainedModel : IDisposable
     /// <exception cref="InvalidDataException">
     /// The folder is damaged or from a newer version of Skein, a weight is NaN or infinite, or the architecture is unknown.
     /// </exception>
-    public static TrainedModel Load(string path) => Load(path, Build);
+    public static TrainedModel Load(string path) =>
+        Load(path, static stored => KeepingGenerator(() => TaskRegistry.Named(stored.Architecture.Workload).CreateModel(stored)));
 
     /// <summary>Loads a model of your own workload.</summary>
     /// <param name="path">A run directory, or its <c>model</c> folder.</param>
@@ -42,7 +42,7 @@ public sealed class TrainedModel : IDisposable
     public static TrainedModel Load(string path, Workload workload)
     {
         ArgumentNullException.ThrowIfNull(workload);
-        return Load(path, description => Build(workload, description.Architecture.Model));
+        return Load(path, description => KeepingGenerator(() => workload.CreateModel(description.Architecture.Model, seed: 0)));
     }
 
     /// <summary>Loads the weights into your own module.</summary>
@@ -55,11 +55,11 @@ public sealed class TrainedModel : IDisposable
         string folder = ModelFolder.Find(path), weights = Path.Combine(folder, ModelFolder.WeightsFile);
         ModelDescription description = ModelFolder.Describe(folder);
         if (!File.Exists(weights)) throw new InvalidDataException($"{folder} is incomplete: {ModelFolder.WeightsFile} is missing");
-        nn.Module<Tensor, Tensor> module;
-        bool isFineTuned = FineTunedModel.Is(description);
+        nn.Module<Tensor, Tensor>? loaded, module;
         try
         {
-            module = isFineTuned ? KeepingGenerator(() => FineTunedModel.Load(folder, description)) : create(description);
+            loaded = KeepingGenerator(() => TaskRegistry.Of(description).Load(folder, description));
+            module = loaded ?? create(description);
         }
         catch (Exception error) when (error is ArgumentException or JsonException)
         {
@@ -68,7 +68,7 @@ public sealed class TrainedModel : IDisposable
 
         try
         {
-            if (!isFineTuned) SafeTensors.Load(weights, module);
+            if (loaded is null) SafeTensors.Load(weights, module);
             Verify(weights, description, module);
             module.eval();
             return new TrainedModel(folder, description, module);
@@ -88,9 +88,11 @@ public sealed class TrainedModel : IDisposable
     public static Predictor LoadPredictor(string path)
     {
         ModelDescription description = ModelFolder.Describe(path);
-        if (description.PreprocessingKind == TablePreprocessor.Kind) return Load(path).ToTablePredictor();
-        if (description.PreprocessingKind == ImagePreprocessing.Kind) return Load(path).ToImagePredictor();
-        if (description.PreprocessingKind == TextPreprocessing.Kind) return Load(path).ToTextPredictor();
+        if (TaskRegistry.Of(description) is { PredictsFiles: true } task)
+        {
+            return Load(path).Into(model => task.CreatePredictor(model.Folder, model.Description, model.Module));
+        }
+
         throw new InvalidDataException(description.Task == ModelTasks.LanguageModel
             ? $"{path} holds a language model: use skein generate"
             : $"{path} holds a model of the workload '{description.Architecture.Workload}', which names no input columns: pass that "
@@ -109,89 +111,41 @@ public sealed class TrainedModel : IDisposable
         TrainedModel model = ModelFolder.Describe(path).Architecture.Workload == workload.Name && workload.Language is null
             ? Load(path, workload)
             : Load(path);
-        try
-        {
-            return new TestSplitPredictor(
-                model.Description, workload, (features, target) => ModelScoring.Predict(model.Module, features, target), model);
-        }
-        catch
-        {
-            model.Dispose();
-            throw;
-        }
+        return model.Into(_ => new TestSplitPredictor(
+            model.Description, workload, (features, target) => ModelScoring.Predict(model.Module, features, target), model));
     }
 
     /// <summary>Returns a predictor for a table model. Disposing it disposes this model.</summary>
     /// <exception cref="InvalidDataException">The model was not trained on a table.</exception>
-    public TablePredictor ToTablePredictor()
-    {
-        if (Description.PreprocessingKind != TablePreprocessor.Kind) throw new InvalidDataException($"{Folder} holds no table model");
-        var preprocessor = TablePreprocessor.FromJson(Description.Preprocessing!);
-        return new TablePredictor(preprocessor, Predict, this);
-
-        float[] Predict(IReadOnlyList<Data.Column> columns)
-        {
-            using Tensor features = tensor(preprocessor.Encode(columns), [columns[0].Length, preprocessor.Width]);
-            return ModelScoring.Predict(Module, features, preprocessor.Target);
-        }
-    }
+    public TablePredictor ToTablePredictor() => new TabularTask().CreatePredictor(Folder, Description, Module);
 
     /// <summary>Returns a predictor for an image classifier. Disposing it disposes this model.</summary>
     /// <exception cref="InvalidDataException">The model was not trained on images.</exception>
-    public ImagePredictor ToImagePredictor()
-    {
-        var preprocessing = ImagePreprocessing.FromJson(Description.Preprocessing);
-        (ImageShape shape, Target target) = (preprocessing.Shape, Description.ReadTarget());
-        return new ImagePredictor(shape, target, Predict, this);
-
-        float[] Predict(byte[] pixels)
-        {
-            using var scope = NewDisposeScope();
-            Tensor images = tensor(pixels, [pixels.Length / shape.Length, shape.Height, shape.Width, shape.Channels]);
-            return ModelScoring.Predict(Module, ImageDataset.Standardize(images, preprocessing), target);
-        }
-    }
+    public ImagePredictor ToImagePredictor() => new ImageClassificationTask().CreatePredictor(Folder, Description, Module);
 
     /// <summary>Returns a predictor for a fine-tuned BERT model. Disposing it disposes this model.</summary>
     /// <exception cref="InvalidDataException">The model is of another kind, or its tokenizer is missing or has changed.</exception>
-    public TextPredictor ToTextPredictor()
-    {
-        (TextPreprocessing preprocessing, Target target) = (TextPreprocessing.Of(Description), Description.ReadTarget());
-        var encoder = FineTuning.TextEncoder.Open(Path.Combine(Folder, Pretrained.TokenizerFile.Name), preprocessing);
-        return new TextPredictor(preprocessing.Column, target, Predict, this);
-
-        float[] Predict(IReadOnlyList<string> texts)
-        {
-            (long[] values, int length) = encoder.Encode(texts);
-            using Tensor features = tensor(values, [texts.Count, 3, length]);
-            return ModelScoring.Predict(Module, features, target);
-        }
-    }
+    public TextPredictor ToTextPredictor() => new TextClassificationTask().CreatePredictor(Folder, Description, Module);
 
     /// <summary>Frees the network.</summary>
     public void Dispose() => Module.Dispose();
 
-    private static nn.Module<Tensor, Tensor> Build(ModelDescription description)
+    // The predictor owns this model, which must not outlive a failure to create it.
+    private Predictor Into(Func<TrainedModel, Predictor> create)
     {
-        (string name, string model, _) = description.Architecture;
-        if (name == TableModels.WorkloadName) return KeepingGenerator(() => TableModels.Create(description));
-        if (name == ImageWorkload.Name)
+        try
         {
-            ImageShape shape = ImagePreprocessing.FromJson(description.Preprocessing).Shape;
-            return KeepingGenerator(() => ImageModels.Create(model, shape, description.Labels.Count));
+            return create(this);
         }
-
-        Workload workload = Workload.Find(name) ?? throw new ArgumentException(
-            $"its architecture '{name}' is defined by the program that trained it: load it there, with TrainedModel.Load(path, workload) "
-            + "or TrainedModel.Load(path, _ => new YourModule())");
-        return Build(workload.Language is null ? workload : workload.WithLanguage(model, LanguageModel.OptionsOf(description)), model);
+        catch
+        {
+            Dispose();
+            throw;
+        }
     }
 
-    private static nn.Module<Tensor, Tensor> Build(Workload workload, string model) =>
-        KeepingGenerator(() => workload.CreateModel(model, seed: 0));
-
     // Loading must not change the random numbers that the caller's program draws afterwards.
-    private static nn.Module<Tensor, Tensor> KeepingGenerator(Func<nn.Module<Tensor, Tensor>> create)
+    private static T KeepingGenerator<T>(Func<T> create)
     {
         using Tensor generator = random.get_rng_state();
         try
@@ -216,17 +170,6 @@ public sealed class TrainedModel : IDisposable
             }
         }
 
-        VerifyChecksum(weights, description);
-    }
-
-    /// <exception cref="InvalidDataException">The weights are not those that the description was written for.</exception>
-    internal static void VerifyChecksum(string weights, ModelDescription description)
-    {
-        if (description.WeightsSha256 is { } expected && ModelFiles.Sha256(weights) != expected)
-        {
-            throw new InvalidDataException(
-                $"{weights} is damaged or belongs to another model: its checksum differs from 'weights_sha256' in "
-                + $"{ModelFolder.DescriptionFile}. If you changed the weights on purpose, remove that field");
-        }
+        description.VerifyChecksum(weights);
     }
 }

@@ -4,6 +4,7 @@ using Skein.Federated.Devices;
 using Skein.Federated.Statistics;
 using Skein.Training.Data;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
@@ -65,14 +66,15 @@ internal sealed record DeviceData(
     /// <summary>Checks the data against the schema, takes part in the column statistics, and applies the agreed preprocessing.</summary>
     private static async Task<DeviceData> PrepareAsync(DeviceJob job, SchemaTask task, OwnFiles files, CancellationToken cancellationToken)
     {
-        OwnSamples train = task.Read(files.Train, job.TableOptions);
-        OwnSamples? test = files.Test is null ? null : task.Read(files.Test, job.TableOptions);
-        ModelDescription description = task.Plan is null ? task.Describe(null) : ModelDescription.Parse(
-            Encoding.UTF8.GetBytes(await DeviceStatistics.ContributeAsync(job.Options, train.ColumnsOf(train.All), cancellationToken)),
+        PartySamples train = task.Read(files.Train, job.TableOptions);
+        PartySamples? test = files.Test is null ? null : task.Read(files.Test, job.TableOptions);
+        LocalColumns? columns = task.Plan is null ? null : ColumnPooling.ColumnsOf(task.Schema, train.Rows!, train.All);
+        ModelDescription description = columns is null ? task.Describe(null) : ModelDescription.Parse(
+            Encoding.UTF8.GetBytes(await DeviceStatistics.ContributeAsync(job.Options, columns, cancellationToken)),
             "the coordinator's model description");
-        return new DeviceData(
+        return BadInput.Refuse(() => new DeviceData(
             task.CreateModel(description, job.Seed), description, train.Encode(description, train.All),
-            test?.Encode(description, test.All));
+            test?.Encode(description, test.All)));
     }
 
     /// <summary>Has the coordinator check the credentials and the model, and returns the federation's order of the features.</summary>

@@ -3,6 +3,7 @@ using Skein.Data.Preprocessing;
 using Skein.Federated.Privacy;
 using Skein.Federated.Statistics;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
@@ -12,8 +13,6 @@ namespace Skein.Jobs;
 /// </summary>
 internal sealed class OwnSimulationData(SchemaTask task, Selection train, Selection test, IReadOnlyList<string>? names) : SimulationData
 {
-    private const double DefaultSplit = 0.2;
-
     private ModelDescription? description;
     private WorkloadData? samples;
     private bool isPrivate;
@@ -32,20 +31,20 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
             throw new UsageException("epsilon does not cover results on rows held out from private data: pass public data as --test-data");
         }
 
-        OwnSamples all = task.Read(files.Train, job.TableOptions, split.Column);
+        PartySamples all = task.Read(files.Train, job.TableOptions, split.Column);
         (Selection train, Selection test) = files.Test is null || job.ValidationSplit is not null
-            ? HoldOut(all, task.Schema.ToTarget().Width, job.ValidationSplit ?? DefaultSplit, job.Seed)
+            ? HoldOut(all, task.Schema.ToTarget().Width, job)
             : (new Selection(all), new Selection(task.Read(files.Test, job.TableOptions)));
         if (split.Column is null)
         {
-            long[] classes = [.. train.Rows.Select(row => all.Classes[row])];
             bool areClasses = task.Schema.ToTarget().IsClassification;
+            long[] classes = Array.ConvertAll(train.Rows, row => areClasses ? (long)all.Targets[row] : 0);
             return new(task, train, test, null) { Clients = split.Divide(classes, areClasses), TestClients = null };
         }
 
         ILookup<string, int> trained = train.BySource();
         string[] names = [.. trained.Select(static source => source.Key).Order(StringComparer.Ordinal)];
-        ILookup<string, int>? tested = test.Samples.Sources is null ? null : test.BySource();
+        ILookup<string, int>? tested = test.Samples.Rows!.Sources is null ? null : test.BySource();
         return new(task, train, test, names)
         {
             Clients = [.. names.Select(name => trained[name].ToArray())],
@@ -56,10 +55,13 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
     public override void Prepare(DifferentialPrivacy? privacy, bool secureAggregation)
     {
         PooledStatistics? statistics = task.Plan is not { } plan ? null : Usage.Of(() => SimulatedStatistics.Compute(
-            plan, [.. Clients.Select(own => train.Samples.ColumnsOf([.. own.Select(place => train.Rows[place])]))], privacy,
-            secureAggregation));
+            plan, [.. Clients.Select(ColumnsOf)], privacy, secureAggregation));
         (description, isPrivate) = (Usage.Of(() => task.Describe(statistics)), privacy is not null);
-        samples = new WorkloadData(train.Samples.Encode(description, train.Rows), test.Samples.Encode(description, test.Rows));
+        samples = BadInput.Refuse(
+            () => new WorkloadData(train.Samples.Encode(description, train.Rows), test.Samples.Encode(description, test.Rows)));
+
+        LocalColumns ColumnsOf(IReadOnlyList<int> own) =>
+            ColumnPooling.ColumnsOf(task.Schema, train.Samples.Rows!, [.. own.Select(place => train.Rows[place])]);
     }
 
     public override nn.Module<Tensor, Tensor> CreateModel(long seed) => task.CreateModel(description!, seed);
@@ -72,7 +74,7 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
         if (target.IsClassification && !isPrivate)
         {
             var shares = new double[target.Width];
-            foreach (int row in train.Rows) shares[train.Samples.Classes[row]] += 1.0 / train.Rows.Count;
+            foreach (int row in train.Rows) shares[(int)train.Samples.Targets[row]] += 1.0 / train.Rows.Length;
             target = target with { Shares = shares };
         }
 
@@ -89,26 +91,26 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
 
     public override void Dispose() => samples?.Dispose();
 
-    private static (Selection Train, Selection Test) HoldOut(OwnSamples all, int classes, double fraction, long seed)
+    private static (Selection Train, Selection Test) HoldOut(PartySamples all, int classes, SimulationJob job)
     {
-        long[] rows = new long[classes], seen = new long[classes];
-        foreach (long label in all.Classes) rows[label]++;
-        ValidationSplit split = Usage.Of(() => new ValidationSplit(rows, fraction, seed));
-        ILookup<bool, int> parts = all.All.ToLookup(row => split.IsHeldOut((int)all.Classes[row], seen[all.Classes[row]]++));
-        return parts.Contains(true)
-            ? (new Selection(all, [.. parts[false]]), new Selection(all, [.. parts[true]]))
+        long[] counts = ValidationSplit.CountClasses(all.Targets, classes);
+        (int[] kept, int[] heldOut) = Usage.Of(() => ValidationSplit.Of(counts, job.ValidationSplit, hasTestData: false, job.Seed))
+            .Divide(all.All, row => all.Targets[row], job.Data!);
+        return heldOut.Length > 0
+            ? (new Selection(all, kept), new Selection(all, heldOut))
             : throw new UsageException("the data has too few samples to hold any out: add more, or pass --test-data");
     }
 }
 
 /// <summary>Some of a party's samples, in a given order.</summary>
-internal sealed record Selection(OwnSamples Samples, IReadOnlyList<int> Rows)
+internal sealed record Selection(PartySamples Samples, int[] Rows)
 {
-    public Selection(OwnSamples samples)
+    public Selection(PartySamples samples)
         : this(samples, samples.All)
     {
     }
 
     /// <summary>Returns the places in <see cref="Rows"/> by the client that each sample names.</summary>
-    public ILookup<string, int> BySource() => Rows.Index().ToLookup(row => Samples.Sources![row.Item], static row => row.Index);
+    public ILookup<string, int> BySource() =>
+        Rows.Index().ToLookup(row => Samples.Rows!.Sources!.Texts[row.Item]!, static row => row.Index);
 }

@@ -3,35 +3,56 @@ using Skein.Data;
 using Skein.Data.Schemas;
 using Skein.Federated;
 using Skein.Federated.Statistics;
-using Skein.Training.Data;
+using Skein.Training;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
-/// <summary>A model of the partners' own tables or images, which an agreed schema describes.</summary>
-internal abstract class SchemaTask(DataSchema schema) : FederatedTask
+/// <summary>A model of the partners' own data, which an agreed schema describes. A registered task supplies its recipe.</summary>
+internal sealed class SchemaTask : FederatedTask
 {
-    protected const string SchemaSource = "the coordinator's schema";
+    private const string SchemaSource = "the coordinator's schema";
 
-    public DataSchema Schema => schema;
+    private readonly LearningTask task;
+    private readonly FederatedRecipe recipe;
 
-    protected override PublishedTask Published => new(null, Model, schema.ToJson());
+    private SchemaTask(string json, string source, string? model, string? pretrained)
+    {
+        Schema = BadInput.Refuse(() => DataSchema.Parse(json, source));
+        (task, recipe) = PretrainedChoice.Opening(() => TaskRegistry.All
+            .Select(one => (one, Recipe: one.Federate(Schema, model, pretrained)!)).First(static offer => offer.Recipe is not null));
+        Plan = recipe.PoolsStatistics ? ColumnPooling.PlanOf(Schema) : null;
+    }
+
+    public DataSchema Schema { get; }
+
+    public override string Name => task.Name;
+
+    public override string Model => recipe.Model;
+
+    public override StatisticsPlan? Plan { get; }
+
+    public override string DefaultOptimizer => recipe.Defaults.Optimizer;
+
+    public override Func<Tensor, Tensor, Tensor> Loss => recipe.Loss;
+
+    /// <summary>Whether every party loads the model from a folder of its own.</summary>
+    public bool IsPretrained => recipe.Tokenizer is not null;
+
+    protected override PublishedTask Published =>
+        new(null, IsPretrained ? Describe(null).Architecture.Model : Model, Schema.ToJson()) { Tokenizer = recipe.Tokenizer };
 
     /// <summary>Returns the task of a schema.</summary>
     /// <exception cref="UsageException">The schema is invalid, or the model is unknown.</exception>
-    public static SchemaTask Of(DataSchema schema, string? model) => PretrainedChoice.PathOf(model) is { } folder
-        ? new TextSchemaTask(ParseSchema(schema.ToJson(), "the schema"), folder)
-        : Of(schema.ToJson(), model, "the schema");
+    public static SchemaTask Of(DataSchema schema, string? model) =>
+        new(schema.ToJson(), "the schema", model, PretrainedChoice.PathOf(model));
 
-    /// <inheritdoc cref="Of(DataSchema, string)"/>
-    public static SchemaTask Of(string json, string? model, string source = SchemaSource)
-    {
-        DataSchema schema = ParseSchema(json, source);
-        return schema.Image is null ? new TableSchemaTask(schema, model) : new ImageSchemaTask(schema, model);
-    }
+    /// <summary>Returns the task of a coordinator, whose model is never a path on this device.</summary>
+    public static SchemaTask Of(string json, string? model) => new(json, SchemaSource, model, pretrained: null);
 
-    /// <summary>Returns the task of a coordinator that fine-tunes a pretrained model. A coordinator never names a device's path.</summary>
+    /// <summary>Returns the task of a coordinator that fine-tunes a pretrained model.</summary>
     /// <param name="json">The coordinator's schema.</param>
     /// <param name="tokenizer">The checksum of the coordinator's tokenizer.</param>
     /// <param name="model">The device's <c>--model</c>.</param>
@@ -40,8 +61,8 @@ internal abstract class SchemaTask(DataSchema schema) : FederatedTask
     {
         string folder = PretrainedChoice.PathOf(model)
             ?? throw new UsageException("the coordinator fine-tunes a pretrained model: pass your copy of its folder as --model FOLDER");
-        var task = new TextSchemaTask(ParseSchema(json, SchemaSource), folder);
-        return task.Tokenizer == tokenizer
+        var task = new SchemaTask(json, SchemaSource, model, folder);
+        return task.recipe.Tokenizer == tokenizer
             ? task
             : throw new UsageException($"the tokenizer of {folder} differs from the coordinator's: use a copy of the same model folder");
     }
@@ -49,57 +70,30 @@ internal abstract class SchemaTask(DataSchema schema) : FederatedTask
     /// <summary>Converts a model's description to the text that devices receive.</summary>
     public static string TextOf(ModelDescription description) => Encoding.UTF8.GetString(description.ToJson());
 
-    /// <summary>Reads and checks labeled data.</summary>
-    /// <param name="path">A file, a folder or a pattern.</param>
-    /// <param name="options">How to read tables, and whether to skip bad rows or images.</param>
-    /// <param name="source">A column that names each row's client in a simulation; null for none.</param>
+    /// <summary>Reads and checks labeled data; <see cref="PartyFile"/> describes the arguments.</summary>
     /// <exception cref="UsageException">A column is missing, a label is unknown, or a row is bad; names the file.</exception>
-    public abstract OwnSamples Read(string path, TableOptions options, string? source = null);
+    public PartySamples Read(string path, TableOptions options, string? sourceColumn = null) =>
+        BadInput.Refuse(() => recipe.Read(new(path, options, sourceColumn, Messages.Report)));
 
-    /// <summary>
-    /// Returns the content of <c>model.json</c>, given the statistics of <see cref="FederatedTask.Plan"/> if there is one.
-    /// </summary>
-    public abstract ModelDescription Describe(PooledStatistics? statistics);
+    /// <summary>Returns the content of <c>model.json</c>, given the statistics of <see cref="Plan"/> if there is one.</summary>
+    public ModelDescription Describe(PooledStatistics? statistics) =>
+        recipe.Describe(statistics is null ? null : ColumnPooling.Fit(Schema, statistics));
 
     /// <summary>Builds the model, with parameters that depend only on the seed.</summary>
     public nn.Module<Tensor, Tensor> CreateModel(ModelDescription description, long seed) => CreateAdapted(
         chosen =>
         {
             random.manual_seed(chosen);
-            return CreateModel(description);
+            return recipe.CreateModel is { } create ? PretrainedChoice.Opening(create) : task.CreateModel(description);
         },
         seed);
 
-    public override LocalTraining LocalDefaults(string optimizer) =>
-        new(Epochs: 2, BatchSize: 32, optimizer switch { LocalTraining.Sgd => SgdRate, "momentum" => SgdRate / 5, _ => AdamRate });
+    public override LoraOptions Configure(LoraOptions lora) => recipe.ConfigureLora(lora);
 
-    private static DataSchema ParseSchema(string json, string source) => BadInput.Refuse(() => DataSchema.Parse(json, source));
-
-    protected abstract double SgdRate { get; }
-
-    protected abstract double AdamRate { get; }
-
-    protected abstract nn.Module<Tensor, Tensor> CreateModel(ModelDescription description);
-
-    protected string UnknownLabel(string label) =>
-        $"'{label[..Math.Min(label.Length, 60)]}', which is not among the schema's labels "
-        + $"({string.Join(", ", schema.Target.Values.Take(20))}): correct it, or have it added to the schema";
-}
-
-/// <summary>One party's labeled rows or images, checked against a schema but not yet preprocessed.</summary>
-internal abstract class OwnSamples
-{
-    /// <summary>Each sample's class; all 0 for a regression.</summary>
-    public abstract IReadOnlyList<long> Classes { get; }
-
-    /// <summary>Each sample's client in a simulation that splits by a column; otherwise null.</summary>
-    public virtual IReadOnlyList<string>? Sources => null;
-
-    public IReadOnlyList<int> All => [.. Enumerable.Range(0, Classes.Count)];
-
-    /// <summary>Returns these samples' values for the column statistics.</summary>
-    public virtual LocalColumns ColumnsOf(IReadOnlyList<int> samples) => new(samples.Count);
-
-    /// <summary>Preprocesses these samples as the model's description says.</summary>
-    public abstract InMemoryDataset Encode(ModelDescription description, IReadOnlyList<int> samples);
+    public override LocalTraining LocalDefaults(string optimizer) => new(recipe.Defaults.Epochs, recipe.Defaults.BatchSize, optimizer switch
+    {
+        LocalTraining.Sgd => recipe.SgdRate,
+        "momentum" => recipe.SgdRate / 5,
+        _ => (Lora is null ? null : recipe.LoraRate) ?? recipe.Defaults.LearningRate,
+    });
 }

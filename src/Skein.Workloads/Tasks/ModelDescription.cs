@@ -131,6 +131,24 @@ public sealed record ModelDescription
     public byte[] ToJson() => ModelFiles.Serialize(ToFields());
 
     internal JsonObject ToFields() => JsonSerializer.SerializeToNode(this, Json)!.AsObject();
+
+    /// <summary>Reads the description in a model folder.</summary>
+    internal static ModelDescription Read(string folder)
+    {
+        string file = Path.Combine(folder, ModelFolder.DescriptionFile);
+        return Parse(BoundedFile.ReadAllBytes(file, SizeLimit), file);
+    }
+
+    /// <exception cref="InvalidDataException">The weights are not those that this description was written for.</exception>
+    internal void VerifyChecksum(string weights)
+    {
+        if (WeightsSha256 is { } expected && ModelFiles.Sha256(weights) != expected)
+        {
+            throw new InvalidDataException(
+                $"{weights} is damaged or belongs to another model: its checksum differs from 'weights_sha256' in "
+                + $"{ModelFolder.DescriptionFile}. If you changed the weights on purpose, remove that field");
+        }
+    }
 }
 
 /// <summary>Identifies the code that builds a network.</summary>

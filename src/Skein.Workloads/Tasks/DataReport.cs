@@ -3,7 +3,6 @@ using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Texts;
-using Skein.Workloads.Pretrained;
 
 namespace Skein.Workloads;
 
@@ -40,14 +39,14 @@ internal static class DataReport
         ]);
     }
 
-    public static IReadOnlyList<string> Of(PreparedTexts texts, PretrainedModel model, double meanTokens, int truncated, int context)
+    public static IReadOnlyList<string> Of(PreparedTexts texts, string model, double meanTokens, int truncated, int context, int longest)
     {
         string test = texts.Test is null ? "" : $"; {texts.Test.Count:N0} test rows";
-        string cut = $"warning: {truncated:N0} text(s) are truncated to {context:N0} tokens; --context allows up to {model.Context:N0}";
+        string cut = $"warning: {truncated:N0} text(s) are truncated to {context:N0} tokens; --context allows up to {longest:N0}";
         return Printable(
         [
             $"{texts.Name}: {texts.Training.Count:N0} training and {texts.Validation.Count:N0} validation rows{test}",
-            $"  {"model",-11} {model.Folder} ({model.ModelType})",
+            $"  {"model",-11} {model}",
             $"  {"target",-11} {texts.Target.Name} ({TaskOf(texts.Target)})",
             $"  {"text",-11} {texts.Column} ({meanTokens:N0} tokens on average)",
             .. texts.Notices.Select(static notice => $"note: {notice}"),

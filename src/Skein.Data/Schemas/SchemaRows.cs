@@ -1,0 +1,57 @@
+using Skein.Data.Preprocessing;
+
+namespace Skein.Data.Schemas;
+
+/// <summary>A table's labeled rows in memory, checked against a schema.</summary>
+/// <param name="Inputs">The cells of <see cref="DataSchema.Inputs"/>.</param>
+/// <param name="Targets">Each row's class index or number.</param>
+/// <param name="Sources">Each row's client, in a simulation that splits by a column; otherwise null.</param>
+internal sealed record SchemaRows(Column[] Inputs, double[] Targets, Column? Sources)
+{
+    /// <summary>Reads a table that has the schema's columns in any order, and perhaps others.</summary>
+    /// <exception cref="InvalidDataException">A column is missing, a label is unknown, or a row is bad.</exception>
+    public static SchemaRows Read(DataSchema schema, Table table, string? sourceColumn, Action<string> notice)
+    {
+        SchemaColumn[] inputs = [.. schema.Inputs];
+        var reader = new TargetReader(schema.ToTarget());
+        List<ColumnSpec> specs = [.. inputs.Select(static column => new ColumnSpec(column.Name, column.Type.ToKind())), reader.Spec];
+        if (sourceColumn is not null) specs.Add(new ColumnSpec(sourceColumn, ColumnKind.Text));
+        List<Column[]> parts = [];
+        List<double> targets = [];
+        long skipped = 0;
+        foreach (TableBatch batch in table.Read(specs))
+        {
+            double[] values = reader.Read(batch[inputs.Length]);
+            int[] kept = [.. Enumerable.Range(0, values.Length).Where(row => !table.Options.SkipBadRows || !double.IsNaN(values[row]))];
+            foreach (int row in kept)
+            {
+                if (ProblemOf(batch, row, values[row]) is { } problem) throw new InvalidDataException($"{batch.Locate(row)}: {problem}");
+            }
+
+            skipped += batch.SkippedRows + values.Length - kept.Length;
+            parts.Add([.. batch.Columns.Select(column => column.Take(kept))]);
+            targets.AddRange(kept.Select(row => values[row]));
+        }
+
+        if (targets.Count == 0) throw new InvalidDataException($"{table.Name} has no row with a value in '{schema.Target.Name}'");
+        foreach (string line in table.Notices) notice(line);
+        if (skipped > 0) notice($"skipped {skipped} bad row(s) of {table.Name}");
+        Column[] all = [.. specs.Select((_, index) => Column.Concat(parts.ConvertAll(part => part[index])))];
+        return new(all[..inputs.Length], [.. targets], sourceColumn is null ? null : all[^1]);
+
+        string? ProblemOf(TableBatch batch, int row, double target)
+        {
+            Column labels = batch[inputs.Length];
+            if (double.IsNaN(target)) return $"the target '{labels.Name}' is missing or out of range; correct it, or pass --skip-bad-rows";
+            bool isUnknown = labels.Kind == ColumnKind.Text && target < 0;
+            if (isUnknown) return $"the target '{labels.Name}' is {schema.UnknownLabel(labels.Texts[row]!)}";
+            for (int i = 0; i < inputs.Length; i++)
+            {
+                int length = inputs[i].Type == ColumnType.Vector ? batch[i].Vectors[row]?.Length ?? 0 : 0;
+                if (length > 0 && length != inputs[i].Length) return $"'{inputs[i].Name}' has {length} numbers, not {inputs[i].Length}";
+            }
+
+            return sourceColumn is not null && batch.Columns[^1].Texts[row] is null ? $"'{sourceColumn}' is missing" : null;
+        }
+    }
+}

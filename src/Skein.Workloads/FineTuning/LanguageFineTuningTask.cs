@@ -1,0 +1,32 @@
+using Skein.Workloads.Tasks;
+
+namespace Skein.Workloads.FineTuning;
+
+/// <summary>Fine-tunes a pretrained causal language model.</summary>
+internal sealed class LanguageFineTuningTask : FineTuningTask
+{
+    public override string Summary =>
+        "a causal language model learns from text, prompts and completions, or messages; to classify text, use a BERT model";
+
+    public override IReadOnlyList<string> Goals => [ModelTasks.LanguageModel];
+
+    public override IReadOnlyList<string> Options => [.. TaskOptions.OfTables.Except(["--target", "--ignore", "--column"]), "--context"];
+
+    public override string PreprocessingKind => FineTuningWorkload.Name;
+
+    public override ExportedInput ExportedInput => ExportedInput.None;
+
+    public override bool Claims(TaskOptions options) => options.Pretrained is not null;
+
+    public override Workload Create(TaskOptions options)
+    {
+        var data = new LanguageData(options.Data)
+        {
+            TestData = options.TestData,
+            ValidationSplit = options.ValidationSplit,
+            Seed = options.Seed,
+            Table = options.Reading,
+        };
+        return FineTuningWorkload.ForLanguageModel(Open(options), data, SettingsOf(options));
+    }
+}

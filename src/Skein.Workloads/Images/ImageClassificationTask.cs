@@ -1,0 +1,141 @@
+using Skein.Collectives.Files;
+using Skein.Data.Images;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using Skein.Data.Schemas;
+using Skein.Training.Data;
+using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Images;
+
+/// <summary>Classifies images, from scratch or from a pretrained ResNet.</summary>
+internal sealed class ImageClassificationTask : LearningTask
+{
+    // Pixels have a known range, so a federation scales them by constants and pools no statistics.
+    private const double FederatedMean = 0.5, FederatedDeviation = 0.25;
+
+    public override string Name => ImageWorkload.Name;
+
+    public override string Summary => "its images are labeled by their class folders or shards";
+
+    public override IReadOnlyList<string> Goals => [ModelTasks.Classification];
+
+    public override IReadOnlyList<string> Options => ["--test-data", "--validation-split", "--skip-bad-rows", "--image-size", "--augment"];
+
+    public override string PreprocessingKind => ImagePreprocessing.Kind;
+
+    public override ExportedInput ExportedInput => ExportedInput.Image;
+
+    public override bool PredictsFiles => true;
+
+    /// <summary>Returns how a job's images are read and split.</summary>
+    public static ImageTask SettingsOf(TaskOptions options) => new()
+    {
+        TestData = options.TestData,
+        ValidationSplit = options.ValidationSplit,
+        Group = options.Group,
+        Size = options.Get<int?>("--image-size"),
+        MatchesImageNet = options.Pretrained is not null,
+        SkipBadImages = options.SkipBadRows,
+        Seed = options.Seed,
+    };
+
+    // A target implies a table, so that validating a job needs no request to its storage.
+    public override bool Claims(TaskOptions options) =>
+        (options.ValueOf("--target") is null || LocalPath.SchemeOf(options.Data) is null) && ImageSet.Holds(options.Data);
+
+    public override Workload Create(TaskOptions options)
+    {
+        var augmentation = Enum.Parse<ImageAugmentation>(options.Get<string>("--augment") ?? "shift", ignoreCase: true);
+        return options.Pretrained is { } weights
+            ? ImageWorkload.FineTune(ResNetWeights.Open(weights), Prepare, augmentation)
+            : ImageWorkload.Create(Prepare, augmentation);
+
+        PreparedImages Prepare() => new(options.Data, SettingsOf(options));
+    }
+
+    public override FederatedRecipe? Federate(DataSchema schema, string? model, string? pretrained)
+    {
+        if (schema.Image is not { } shape || pretrained is not null) return null;
+        // ResNet-18 has batch normalization, whose running statistics clients cannot share.
+        if (model is not (null or ImageModels.Cnn)) throw new ArgumentException($"unknown federated image model '{model}'; choose cnn");
+        var preprocessing = new ImagePreprocessing(
+            shape, [.. Enumerable.Repeat(FederatedMean, shape.Channels)], [.. Enumerable.Repeat(FederatedDeviation, shape.Channels)]);
+        return new(
+            ImageModels.Cnn, static (output, labels) => nn.functional.cross_entropy(output, labels),
+            file => Read(schema, preprocessing, file), _ => ImageWorkload.Describe(preprocessing, schema.ToTarget(), ImageModels.Cnn))
+        {
+            Defaults = new(Epochs: 2, BatchSize: 32, "sgd", 1e-3),
+            SgdRate = 0.03,
+        };
+    }
+
+    public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) => ImageWorkload.CreateModel(description);
+
+    public override ImagePredictor CreatePredictor(string folder, ModelDescription description, nn.Module<Tensor, Tensor> module)
+    {
+        var preprocessing = ImagePreprocessing.FromJson(description.Preprocessing);
+        (ImageShape shape, Target target) = (preprocessing.Shape, description.ReadTarget());
+        return new ImagePredictor(shape, target, Predict, module);
+
+        float[] Predict(byte[] pixels)
+        {
+            using var scope = NewDisposeScope();
+            Tensor images = tensor(pixels, [pixels.Length / shape.Length, shape.Height, shape.Width, shape.Channels]);
+            return ModelScoring.Predict(module, ImageDataset.Standardize(images, preprocessing), target);
+        }
+    }
+
+    private static PartySamples Read(DataSchema schema, ImagePreprocessing preprocessing, PartyFile file)
+    {
+        if (file.SourceColumn is not null)
+        {
+            throw new InvalidDataException("images have no columns to split by: use --partition iid or dirichlet:ALPHA");
+        }
+
+        ImageShape shape = preprocessing.Shape;
+        var labels = new TargetReader(schema.ToTarget());
+        IReadOnlyList<ImageEntry> images = ImageSet.Open(file.Path);
+        if (images.FirstOrDefault(image => image.Label is null || labels.ClassOf(image.Label) < 0) is { } stray)
+        {
+            throw new InvalidDataException(stray.Label is null
+                ? $"{stray.Path} has no label: put each image into a folder that is named after its class"
+                : $"{stray.Path} has the class {schema.UnknownLabel(stray.Label)}");
+        }
+
+        (long Class, byte[]? Pixels)[] decoded = [.. images.Select(image => ((long)labels.ClassOf(image.Label!), Decode(image)))];
+        var usable = Array.FindAll(decoded, static image => image.Pixels is not null);
+        if (usable.Length < images.Count) file.Notice($"skipped {images.Count - usable.Length} bad image(s) of {file.Path}");
+        return usable.Length > 0
+            ? new([.. usable.Select(static image => (double)image.Class)], (_, samples) => Encode(samples))
+            : throw new InvalidDataException($"{file.Path} has no image that can be decoded");
+
+        byte[]? Decode(ImageEntry image)
+        {
+            try
+            {
+                var pixels = new byte[shape.Length];
+                image.Decode(shape, pixels);
+                return pixels;
+            }
+            catch (InvalidDataException) when (file.Options.SkipBadRows)
+            {
+                return null;
+            }
+        }
+
+        InMemoryDataset Encode(int[] samples)
+        {
+            Tensor bytes = empty([samples.Length, shape.Height, shape.Width, shape.Channels], uint8);
+            for (int i = 0; i < samples.Length; i++)
+            {
+                using Tensor image = bytes[i];
+                usable[samples[i]].Pixels.CopyTo(image.bytes);
+            }
+
+            Tensor classes = tensor(Array.ConvertAll(samples, sample => usable[sample].Class));
+            return new InMemoryDataset(bytes, classes, batch => ImageDataset.Standardize(batch, preprocessing));
+        }
+    }
+}

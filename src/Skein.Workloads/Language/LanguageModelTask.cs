@@ -1,0 +1,47 @@
+using Skein.Collectives.Files;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Workloads.Language;
+
+/// <summary>Trains a built-in transformer from scratch to continue a text file.</summary>
+internal sealed class LanguageModelTask : LearningTask
+{
+    private const string TokenizerFile = "tokenizer.tiktoken";
+
+    public override string Name => ModelTasks.LanguageModel;
+
+    public override string Summary => "a built-in language model learns from the whole text, and is tested on its last tenth";
+
+    public override IReadOnlyList<string> Goals => [ModelTasks.LanguageModel];
+
+    public override IReadOnlyList<string> Options => ["--tokenizer", "--context"];
+
+    public override string PreprocessingKind => LanguageModel.PreprocessingKind;
+
+    public override ExportedInput ExportedInput => ExportedInput.Tokens;
+
+    public override IReadOnlyList<string> Files => [TokenizerFile];
+
+    public override bool Claims(TaskOptions options) => options is { Goal: ModelTasks.LanguageModel, Pretrained: null };
+
+    public override Workload Create(TaskOptions options) => LanguageModel.Create(options.Get<string>("--model"), new LanguageOptions
+    {
+        TextFile = LocalPath.Checked(options.Data, "the text of a language model"),
+        Tokenizer = options.Get<string>("--tokenizer"),
+        Context = options.Get<int?>("--context"),
+    });
+
+    // The vocabulary lets other programs tokenize. Bytes need none.
+    protected override void AddFiles(ModelToSave saved, string staged)
+    {
+        if (LanguageModel.OptionsOf(saved.Description).Tokenizer != "gpt2") return;
+        DurableFile.Write(Path.Combine(staged, TokenizerFile), static file =>
+        {
+            using var lines = new StreamWriter(file, leaveOpen: true);
+            foreach ((ReadOnlyMemory<byte> token, int rank) in BytePairEncoder.ReadGpt2().OrderBy(static entry => entry.Value))
+            {
+                lines.Write($"{Convert.ToBase64String(token.Span)} {rank}\n");
+            }
+        });
+    }
+}

@@ -1,0 +1,103 @@
+using System.Text.Json;
+using Skein.Data;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using Skein.Data.Schemas;
+using Skein.Training.Data;
+using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tables;
+
+/// <summary>Predicts one column of a table from the others, with a network.</summary>
+internal class TabularTask : LearningTask
+{
+    public override string Name => TableModels.WorkloadName;
+
+    public override string Summary => "it is read as a table, whose --target is predicted from the other columns";
+
+    public override IReadOnlyList<string> Options => TaskOptions.OfTables;
+
+    public override string PreprocessingKind => TablePreprocessor.Kind;
+
+    public override ExportedInput ExportedInput => ExportedInput.Table;
+
+    public override bool PredictsFiles => true;
+
+    public override bool Claims(TaskOptions options) => true;
+
+    public override Workload Create(TaskOptions options)
+    {
+        ReadingGroup group = options.SkipBadRows ? ReadingGroup.Alone : options.Group;
+        return TableWorkload.Create(options.PreparingTable((table, task) => new PreparedTable(table, task with { Group = group })), new()
+        {
+            Group = group,
+            LocalWorkers = options.Workers.Local,
+            IsShared = options.Workers.Total > 1,
+            Identify = () => JsonSerializer.Serialize<object?[]>(
+            [
+                options.Seed, options.Goal, .. Options.Select(options.ValueOf), DataVersion.Of(options.Data),
+                options.TestData is null ? null : DataVersion.Of(options.TestData),
+            ]),
+        });
+    }
+
+    public override FederatedRecipe? Federate(DataSchema schema, string? model, string? pretrained)
+    {
+        model ??= TableModels.Names[0];
+        if (!TableModels.Names.Contains(model)) throw TableModels.Unknown(model);
+        return new(model, TableModels.Loss, Read, pooled => TableModels.Describe(pooled!, model))
+        {
+            PoolsStatistics = true,
+            Defaults = new(Epochs: 2, BatchSize: 32, "adam", 3e-3),
+            // The gradient of the squared error is unbounded.
+            SgdRate = schema.Target.Type == ColumnType.Category ? 0.05 : 0.01,
+        };
+
+        PartySamples Read(PartyFile file)
+        {
+            SchemaRows rows = file.ReadTable(schema);
+            return new(rows.Targets, (agreed, samples) => Encode(schema, rows, agreed, samples), rows);
+        }
+    }
+
+    public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) => TableModels.Create(description);
+
+    public override TablePredictor CreatePredictor(string folder, ModelDescription description, nn.Module<Tensor, Tensor> module)
+    {
+        if (description.PreprocessingKind != PreprocessingKind) throw new InvalidDataException($"{folder} holds no table model");
+        var preprocessor = TablePreprocessor.FromJson(description.Preprocessing!);
+        return new TablePredictor(preprocessor, Predict, module);
+
+        float[] Predict(IReadOnlyList<Column> columns)
+        {
+            using Tensor features = tensor(preprocessor.Encode(columns), [columns[0].Length, preprocessor.Width]);
+            return ModelScoring.Predict(module, features, preprocessor.Target);
+        }
+    }
+
+    private static InMemoryDataset Encode(DataSchema schema, SchemaRows rows, ModelDescription agreed, int[] samples)
+    {
+        var preprocessor = TablePreprocessor.FromJson(agreed.Preprocessing!);
+        if (!preprocessor.Columns.Select(static one => (one.Name, one.Type))
+            .SequenceEqual(schema.Inputs.Select(static one => (one.Name, one.Type))))
+        {
+            throw new InvalidDataException("the coordinator's preprocessing does not match its schema: restart this device");
+        }
+
+        using var scope = NewDisposeScope();
+        Tensor features = empty([samples.Length, preprocessor.Width], float32);
+        int start = 0;
+        foreach (int[] chunk in samples.Chunk(Math.Max(1, (1 << 20) / preprocessor.Width)))
+        {
+            float[] encoded = preprocessor.Encode(Array.ConvertAll(rows.Inputs, column => column.Take(chunk)));
+            using Tensor block = tensor(encoded, [chunk.Length, preprocessor.Width]);
+            features.narrow(0, start, chunk.Length).copy_(block);
+            start += chunk.Length;
+        }
+
+        return new InMemoryDataset(features, preprocessor.Target.IsClassification
+            ? tensor(Array.ConvertAll(samples, row => (long)rows.Targets[row]))
+            : tensor(Array.ConvertAll(samples, row => preprocessor.Target.Standardize(rows.Targets[row]))));
+    }
+}

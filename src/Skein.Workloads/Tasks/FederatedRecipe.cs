@@ -1,0 +1,57 @@
+using Skein.Data;
+using Skein.Data.Preprocessing;
+using Skein.Data.Schemas;
+using Skein.Training;
+using Skein.Training.Data;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tasks;
+
+/// <summary>How a federation trains one task on the data of a schema.</summary>
+/// <param name="Model">The model's name, or the folder of a pretrained model.</param>
+/// <param name="Loss">Maps outputs and labels to the mean loss over the batch.</param>
+/// <param name="Read">Reads and checks one party's data.</param>
+/// <param name="Describe">Returns the content of <c>model.json</c>. Its argument is null without <see cref="PoolsStatistics"/>.</param>
+internal sealed record FederatedRecipe(
+    string Model, Func<Tensor, Tensor, Tensor> Loss, Func<PartyFile, PartySamples> Read,
+    Func<TablePreprocessor?, ModelDescription> Describe)
+{
+    /// <summary>Whether the preprocessing of the schema's columns is first fitted on statistics that are pooled over the parties.</summary>
+    public bool PoolsStatistics { get; init; }
+
+    /// <summary>The defaults of local training. The learning rate is that of Adam and AdamW.</summary>
+    public required Hyperparameters Defaults { get; init; }
+
+    /// <summary>The default learning rate of plain SGD.</summary>
+    public double SgdRate { get; init; } = 0.05;
+
+    /// <summary>The default learning rate of Adam with LoRA adapters, if it differs.</summary>
+    public double? LoraRate { get; init; }
+
+    public Func<LoraOptions, LoraOptions> ConfigureLora { get; init; } = static lora => lora;
+
+    /// <summary>Replaces <see cref="LearningTask.CreateModel"/>.</summary>
+    public Func<nn.Module<Tensor, Tensor>>? CreateModel { get; init; }
+
+    /// <summary>The checksum of a pretrained model's tokenizer, which all parties must share.</summary>
+    public string? Tokenizer { get; init; }
+}
+
+/// <summary>One party's labeled data.</summary>
+/// <param name="Path">A file, a folder or a pattern.</param>
+/// <param name="Options">How to read tables, and whether to skip bad rows or images.</param>
+/// <param name="SourceColumn">The column that names each row's client in a simulation; null for none.</param>
+/// <param name="Notice">Takes notes for the user, such as the number of skipped rows.</param>
+internal sealed record PartyFile(string Path, TableOptions Options, string? SourceColumn, Action<string> Notice)
+{
+    public SchemaRows ReadTable(DataSchema schema) => SchemaRows.Read(schema, Table.Open(Path, Options), SourceColumn, Notice);
+}
+
+/// <summary>One party's samples, checked against a schema but not yet preprocessed.</summary>
+/// <param name="Targets">Each sample's class index or number.</param>
+/// <param name="Encode">Preprocesses some of the samples as a model's description says.</param>
+/// <param name="Rows">The cells, if the samples are the rows of a table.</param>
+internal sealed record PartySamples(double[] Targets, Func<ModelDescription, int[], InMemoryDataset> Encode, SchemaRows? Rows = null)
+{
+    public int[] All => [.. Enumerable.Range(0, Targets.Length)];
+}

@@ -1,0 +1,36 @@
+using Skein.Collectives;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tasks;
+
+/// <summary>A <see cref="LearningTask"/> whose models learn without gradients. Its objective only measures them.</summary>
+internal interface ILearnerTask
+{
+    /// <summary>Starts or resumes learning. Every rank calls it.</summary>
+    ILearner Start(LearnerContext context);
+}
+
+/// <summary>One rank's part in fitting a model in steps, such as one tree each. All ranks make the same calls.</summary>
+internal interface ILearner : IDisposable
+{
+    /// <summary>Whether there is no further step; the same on all ranks.</summary>
+    bool IsFinished { get; }
+
+    /// <summary>Takes a step, after which the model is whole and the same on all ranks. Returns the training loss.</summary>
+    double Step();
+
+    /// <summary>Returns the state from which any number of ranks can resume; not empty, and the same on all ranks.</summary>
+    byte[] Save();
+}
+
+/// <summary>What a learner works with. It owns none of it.</summary>
+/// <param name="Options">The job.</param>
+/// <param name="Model">The workload's model, which the learner fits or restores in place.</param>
+/// <param name="Data">All of the data, of which each rank chooses its share.</param>
+/// <param name="Group">The workers, even if there is only one.</param>
+/// <param name="RunDirectory">The run directory on rank 0; null on the others.</param>
+/// <param name="Saved">The result of <see cref="ILearner.Save"/> to resume from; null to start.</param>
+/// <param name="Stopping">Tells a long step that the job will end after it. The step must still complete its collectives.</param>
+internal sealed record LearnerContext(
+    TaskOptions Options, nn.Module<Tensor, Tensor> Model, TrainingData Data, ProcessGroup Group, string? RunDirectory, byte[]? Saved,
+    CancellationToken Stopping);

@@ -1,0 +1,86 @@
+using Skein.Data;
+using Skein.Data.Prediction;
+using Skein.Data.Schemas;
+using Skein.Data.Texts;
+using Skein.Workloads.Pretrained;
+using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.FineTuning;
+
+/// <summary>Fine-tunes BERT to predict the class or the number of a table's text column.</summary>
+internal sealed class TextClassificationTask : FineTuningTask
+{
+    public override string Summary => "BERT learns to predict the --target of a text column, with its own tokenizer";
+
+    public override IReadOnlyList<string> Options => [.. TaskOptions.OfTables, "--context"];
+
+    public override string PreprocessingKind => TextPreprocessing.Kind;
+
+    public override ExportedInput ExportedInput => ExportedInput.Text;
+
+    public override bool PredictsFiles => true;
+
+    /// <summary>Checks the options, and returns the function that reads and splits a job's texts.</summary>
+    public static Func<PreparedTexts> Preparing(TaskOptions options) =>
+        options.PreparingTable(static (table, task) => new PreparedTexts(table, task));
+
+    public override bool Claims(TaskOptions options) => options.Pretrained is not null && Open(options).Family == ModelFamily.Bert;
+
+    public override Workload Create(TaskOptions options) => options.Get<bool>("--sequence-parallel")
+        ? throw new ArgumentException("--sequence-parallel does not work with BERT: remove it")
+        : FineTuningWorkload.ForClassifier(Open(options), Preparing(options), SettingsOf(options));
+
+    // Every party loads its own copy: the coordinator publishes the tokenizer's checksum, and the model's signature covers frozen weights.
+    public override FederatedRecipe? Federate(DataSchema schema, string? model, string? pretrained)
+    {
+        if (pretrained is null) return null;
+        if (schema.Target.Type != ColumnType.Category || schema.Image is not null)
+        {
+            throw new ArgumentException($"--model {pretrained}: in a federation, a pretrained model only classifies the text of a table");
+        }
+
+        SchemaColumn column = TextOf(schema);
+        var classifier = new FederatedClassifier(PretrainedModel.Open(pretrained), column.Name, schema.ToTarget());
+        return new(pretrained, classifier.Whole.Loss, Read, _ => classifier.Description)
+        {
+            Defaults = new(Epochs: 1, BatchSize: 16, "adamw", classifier.Whole.Defaults.LearningRate),
+            LoraRate = classifier.WithLora.Defaults.LearningRate,
+            ConfigureLora = classifier.WithLora.ConfigureLora!,
+            CreateModel = classifier.CreateModel,
+            Tokenizer = TextPreprocessing.Of(classifier.Description).TokenizerSha256,
+        };
+
+        PartySamples Read(PartyFile file)
+        {
+            SchemaRows rows = file.ReadTable(schema with { Columns = [column] });
+            return new(rows.Targets, (_, samples) => classifier.Encode(Array.ConvertAll(samples, TextAt)), rows);
+
+            LabeledText TextAt(int row) => new(rows.Inputs[0].Texts[row] ?? "", rows.Targets[row]);
+        }
+    }
+
+    public override TextPredictor CreatePredictor(string folder, ModelDescription description, nn.Module<Tensor, Tensor> module)
+    {
+        (TextPreprocessing preprocessing, Target target) = (TextPreprocessing.Of(description), description.ReadTarget());
+        var encoder = TextEncoder.Open(Path.Combine(folder, TokenizerFile.Name), preprocessing);
+        return new TextPredictor(preprocessing.Column, target, Predict, module);
+
+        float[] Predict(IReadOnlyList<string> texts)
+        {
+            (long[] values, int length) = encoder.Encode(texts);
+            using Tensor features = tensor(values, [texts.Count, 3, length]);
+            return ModelScoring.Predict(module, features, target);
+        }
+    }
+
+    // Short or repetitive texts are inferred as categories or identifiers, so a table's only column counts whatever its type.
+    private static SchemaColumn TextOf(DataSchema schema)
+    {
+        SchemaColumn[] texts = [.. schema.Columns.Where(one => one.Type == ColumnType.Text || schema.Columns.Count == 1)];
+        return texts is [var only]
+            ? only with { Type = ColumnType.Text }
+            : throw new ArgumentException(
+                $"a pretrained model reads one text column, and the schema has {texts.Length}: give exactly one column the type text");
+    }
+}

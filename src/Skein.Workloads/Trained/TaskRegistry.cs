@@ -1,0 +1,38 @@
+using Skein.Workloads.FineTuning;
+using Skein.Workloads.Images;
+using Skein.Workloads.Language;
+using Skein.Workloads.Tables;
+
+namespace Skein.Workloads.Tasks;
+
+/// <summary>All tasks. Training, federation, loading, prediction and export find theirs here.</summary>
+internal static class TaskRegistry
+{
+    private static readonly LearningTask None = new();
+
+    /// <summary>The first task that claims a job or a schema gets it, so the most general one is last. Only tests set this.</summary>
+    public static IReadOnlyList<LearningTask> All { get; set; } =
+    [
+        new LanguageModelTask(),
+        new ImageClassificationTask(),
+        new TextClassificationTask(),
+        new LanguageFineTuningTask(),
+        new TabularTask(),
+    ];
+
+    /// <summary>The values of <c>--task</c>.</summary>
+    public static IEnumerable<string> Goals => All.Reverse().SelectMany(static task => task.Goals).Distinct();
+
+    /// <summary>The options that some task accepts.</summary>
+    public static IEnumerable<string> Options => All.Reverse().SelectMany(static task => task.Options).Distinct();
+
+    /// <summary>Returns the task that builds an architecture, or else the one that builds the models of named workloads.</summary>
+    public static LearningTask Named(string architecture) => All.FirstOrDefault(task => task.Name == architecture) ?? None;
+
+    /// <summary>Returns the task that stores, runs and exports a model: its own, or else the most general one with its input.</summary>
+    public static LearningTask Of(ModelDescription description)
+    {
+        LearningTask[] readers = [.. All.Where(task => task.PreprocessingKind == description.PreprocessingKind)];
+        return Array.Find(readers, task => task.Name == description.Architecture.Workload) ?? readers.LastOrDefault() ?? None;
+    }
+}

@@ -1,0 +1,136 @@
+using System.Globalization;
+using System.Text.Json;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>The checks that run on every registered task.</summary>
+[Trait("Tier", "Full")]
+public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<CommonTaskTests.Runs>
+{
+    public static TheoryData<string> Registered
+    {
+        get
+        {
+            NewTaskTests.Register();
+            return [.. TaskRegistry.All.Select(static task => task.GetType().Name)];
+        }
+    }
+
+    public static TheoryData<string> Subject(string check) =>
+    [
+        .. from task in Registered
+           where TaskSamples.All.GetValueOrDefault(task.Data)?.Exemptions.ContainsKey(Enum.Parse<TaskCheck>(check)) != true
+           select task.Data,
+    ];
+
+    [Theory]
+    [MemberData(nameof(Registered))]
+    public async Task The_task_has_a_sample_that_it_trains(string task)
+    {
+        Assert.True(TaskSamples.All.ContainsKey(task), $"add a sample of {task} to {nameof(TaskSamples)}");
+        (_, TrainSummary run) = await runs.OfAsync(task);
+        Assert.Equal(task, TaskRegistry.Of(Workloads.ModelFolder.Describe(run.RunDirectory)).GetType().Name);
+        Assert.Equal(Runs.Steps, run.LossHistory.Count);
+    }
+
+    [Theory]
+    [MemberData(nameof(Subject), nameof(TaskCheck.WorkersAgree))]
+    public async Task One_and_three_workers_agree(string task)
+    {
+        (JobSpec job, TrainSummary one) = await runs.OfAsync(task);
+        TrainSummary three = await NewTaskTests.TrainAsync(job with { Workers = 3, RunDirectory = runs.PathOf(task, "three") });
+
+        Assert.Equal(3, three.Workers);
+        Assert.Equal(one.LossHistory, three.LossHistory, static (a, b) => Math.Abs(a - b) <= 1e-4 * Math.Abs(a));
+        Assert.Equal(one.TestLoss, three.TestLoss, 1e-4 * one.TestLoss);
+    }
+
+    [Theory]
+    [MemberData(nameof(Subject), nameof(TaskCheck.KilledRunResumes))]
+    public async Task A_killed_run_resumes_to_the_same_model(string task)
+    {
+        (JobSpec job, TrainSummary whole) = await runs.OfAsync(task);
+        job = job with { RunDirectory = runs.PathOf(task, "killed"), CheckpointEvery = 2, CheckpointSync = true };
+
+        JobResult killed =
+            await NewTaskTests.Runner.RunAsync(job with { Chaos = "kill:rank=0,step=4" }, TestContext.Current.CancellationToken);
+        TrainSummary resumed = await NewTaskTests.TrainAsync(job with { Resume = true });
+
+        Assert.Equal((1, 2), (killed.ExitCode, resumed.ResumedFromStep));
+        Assert.Equal(whole.ParameterChecksum, resumed.ParameterChecksum);
+    }
+
+    [Theory]
+    [MemberData(nameof(Subject), nameof(TaskCheck.ConfigRepeats))]
+    public async Task The_recorded_job_repeats_the_run(string task)
+    {
+        (_, TrainSummary run) = await runs.OfAsync(task);
+        JsonElement again = await NewTaskTests.JsonAsync(
+            "train", "--config", Path.Combine(run.RunDirectory, "job.json"), "--run-dir", runs.PathOf(task, "again"));
+        Assert.Equal(run.ParameterChecksum, again.GetProperty("parameter_checksum").GetString());
+    }
+
+    [Theory]
+    [MemberData(nameof(Subject), nameof(TaskCheck.FolderStandsAlone))]
+    public async Task A_copy_of_the_model_folder_gives_the_same_output(string task)
+    {
+        (JobSpec job, TrainSummary run) = await runs.OfAsync(task);
+        string copy = Directory.CreateDirectory(runs.PathOf(task, "copy")).FullName;
+        foreach (string file in Directory.GetFiles(run.ModelDirectory!)) File.Copy(file, Path.Combine(copy, Path.GetFileName(file)));
+
+        Assert.Equal(await OutputAsync(run.RunDirectory), await OutputAsync(copy));
+
+        async Task<string[]> OutputAsync(string model) => run.Task == Workloads.ModelTasks.LanguageModel
+            ? [$"{(await NewTaskTests.JsonAsync("generate", model, "--prompt", "the", "--tokens", "6")).GetProperty("texts")}"]
+            : await PredictAsync(task, model, job.Workload!);
+    }
+
+    [Theory]
+    [MemberData(nameof(Subject), nameof(TaskCheck.ExportPredictsAlike))]
+    public async Task The_export_predicts_like_the_model_and_is_measured_on_the_runs_test_rows(string task)
+    {
+        (JobSpec job, TrainSummary run) = await runs.OfAsync(task);
+        string onnx = runs.PathOf(task, "model.onnx");
+        JsonElement exported = await NewTaskTests.JsonAsync("export", run.RunDirectory, "--output", onnx);
+
+        Assert.Equal(run.TestRows, exported.GetProperty("rows").GetInt64());
+        Assert.Equal(
+            run.TestMetrics!["log_loss"], exported.GetProperty("metrics").GetProperty("export").GetProperty("log_loss").GetDouble(), 1e-4);
+        Assert.Equal(await PredictAsync(task, run.RunDirectory, job.Workload!), await PredictAsync(task, onnx, job.Workload!), AreAlike);
+
+        static bool AreAlike(string a, string b) => a == b || Math.Abs(NumberIn(a) - NumberIn(b)) < 1e-4;
+
+        static double NumberIn(string cell) => double.TryParse(cell, CultureInfo.InvariantCulture, out double number) ? number : double.NaN;
+    }
+
+    private async Task<string[]> PredictAsync(string task, string model, string data)
+    {
+        string output = runs.PathOf(task, "predictions.csv");
+        JsonElement result = await NewTaskTests.JsonAsync("predict", model, data, "--output", output);
+        Assert.True(result.GetProperty("rows").GetInt32() > 0);
+        return [.. File.ReadLines(output).SelectMany(static line => line.Split(','))];
+    }
+
+    /// <summary>Each task's data and its uninterrupted run on one worker.</summary>
+    public sealed class Runs : IDisposable
+    {
+        public const int Steps = 4;
+
+        private readonly string folder = Directory.CreateTempSubdirectory("skein-tasks-").FullName;
+        private readonly Dictionary<string, (JobSpec, TrainSummary)> finished = [];
+
+        public string PathOf(string task, string name) => Path.Combine(folder, task, name);
+
+        public async Task<(JobSpec Job, TrainSummary Summary)> OfAsync(string task)
+        {
+            if (finished.TryGetValue(task, out (JobSpec, TrainSummary) known)) return known;
+            TaskSample sample = TaskSamples.All[task];
+            string data = sample.Write(Directory.CreateDirectory(PathOf(task, "")).FullName);
+            JobSpec job = sample.Job with { Workload = data, MaxSteps = Steps, Seed = 3, RunDirectory = PathOf(task, "run") };
+            return finished[task] = (job, await NewTaskTests.TrainAsync(job));
+        }
+
+        public void Dispose() => Directory.Delete(folder, recursive: true);
+    }
+}

@@ -1,0 +1,82 @@
+using Skein.TestKit;
+using SkiaSharp;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>The checks that every task must pass, unless its sample says why one does not apply.</summary>
+internal enum TaskCheck { WorkersAgree, KilledRunResumes, ConfigRepeats, FolderStandsAlone, ExportPredictsAlike }
+
+/// <summary>A small job of one task, of at least four steps.</summary>
+/// <param name="Write">Writes the data into a folder, and returns its path.</param>
+/// <param name="Job">The job, without its data.</param>
+internal sealed record TaskSample(Func<string, string> Write, JobSpec Job)
+{
+    public Dictionary<TaskCheck, string> Exemptions { get; init; } = [];
+}
+
+/// <summary>The sample of each registered task, by the name of its class.</summary>
+internal static class TaskSamples
+{
+    public static Dictionary<string, TaskSample> All { get; } = new()
+    {
+        ["TabularTask"] = new(Table, new() { Target = "label", BatchSize = 12 }),
+        ["ImageClassificationTask"] = new(Images, new() { BatchSize = 6 }),
+        ["TextClassificationTask"] = new(Texts, new() { Target = "topic", Model = Pretrained("bert"), BatchSize = 6 })
+        {
+            Exemptions = { [TaskCheck.WorkersAgree] = "BERT has dropout, whose masks each worker draws for itself" },
+        },
+        ["LanguageModelTask"] = new(Prose, new() { Task = "language-model", Context = 8, BatchSize = 6 })
+        {
+            Exemptions = { [TaskCheck.ExportPredictsAlike] = "skein generate takes no ONNX file; the export compares its own logits" },
+        },
+        ["LanguageFineTuningTask"] = new(Completions, new() { Model = Pretrained("llama2"), BatchSize = 6 })
+        {
+            Exemptions = { [TaskCheck.ExportPredictsAlike] = "it is exported as a Hugging Face folder, not as ONNX" },
+        },
+        ["SquaresTask"] = new(Table, new() { Target = "label", Model = "squares", BatchSize = 12 }),
+        ["ClassMeansTask"] = new(Table, new() { Target = "label", Model = "means" }),
+    };
+
+    /// <summary>Writes four classes, each around a corner of a square.</summary>
+    public static string Table(string folder)
+    {
+        var random = new Random(1);
+        return Lines(folder, "table.csv", Enumerable.Range(0, 80)
+            .Select(row => $"{(row % 2 * 100) + random.Next(20)},{(row / 2 % 2 * 100) + random.Next(20)},{"abcd"[row % 4]}")
+            .Prepend("x,y,label"));
+    }
+
+    public static string Lines(string folder, string name, IEnumerable<string> lines)
+    {
+        File.WriteAllLines(Path.Combine(folder, name), lines);
+        return Path.Combine(folder, name);
+    }
+
+    private static string Pretrained(string name) => Repository.PathOf($"tests/Skein.Workloads.Tests/Pretrained/fixtures/{name}");
+
+    private static string Images(string folder)
+    {
+        var random = new Random(1);
+        for (int image = 0; image < 30; image++)
+        {
+            using var bitmap = new SKBitmap(8, 8);
+            bitmap.Pixels = [.. Enumerable.Range(0, 64).Select(_ => new SKColor((byte)random.Next(100 + (image % 2 * 150)), 40, 90))];
+            using SKData png = bitmap.Encode(SKEncodedImageFormat.Png, 100);
+            string label = Directory.CreateDirectory(Path.Combine(folder, "images", image % 2 == 0 ? "dark" : "red")).FullName;
+            File.WriteAllBytes(Path.Combine(label, $"{image}.png"), png.ToArray());
+        }
+
+        return Path.Combine(folder, "images");
+    }
+
+    private static string Texts(string folder)
+    {
+        string[] rows = ["the card is lost,card", "the fox serves tea,tea", "is the card late,card", "tea in the rain,tea", "card,card"];
+        return Lines(folder, "texts.csv", Enumerable.Range(0, 35).Select(row => rows[row % rows.Length]).Prepend("question,topic"));
+    }
+
+    private static string Prose(string folder) => Lines(folder, "text.txt", Enumerable.Range(0, 40).Select(static line => $"line {line}"));
+
+    private static string Completions(string folder) => Lines(folder, "pairs.jsonl", Enumerable.Range(0, 30).Select(static row =>
+        $$"""{"prompt": "the lazy", "completion": " dog{{string.Concat(Enumerable.Repeat(" jumps", row % 4))}}"}"""));
+}
