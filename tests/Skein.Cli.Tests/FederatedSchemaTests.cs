@@ -42,6 +42,19 @@ public sealed class FederatedSchemaTests : IDisposable
         await InProcess.RefusesAsync("… is not a schema…", "data", "inspect", data, "--target", "sick", "--write-schema", data);
     }
 
+    [Fact]
+    public async Task A_federated_model_flags_missing_dates_and_remembers_their_order()
+    {
+        IEnumerable<string> rows = Enumerable.Range(0, 60).Select(static row => row % 5 == 0 ? ",yes" : $"{(row % 28) + 1}/03/2024,no");
+        string data = Write("a.csv", [.. rows], "seen,sick"), run = federation.PathOf("run"), output = federation.PathOf("out.csv");
+        string[] simulate = ["federated", "simulate", data, "--target", "sick", "--clients", "2", "--rounds", "1", "--run-dir", run];
+        Assert.Equal(0, (await InProcess.RunAsync(simulate)).ExitCode);
+
+        var dates = (DateTimeEncoder)TablePreprocessor.FromJson(ModelFolder.Describe(run).Preprocessing!).Columns.Single();
+        Assert.Equal((true, true), (dates.FlagsMissing, dates.DayFirst));
+        Assert.Equal(0, (await InProcess.RunAsync("predict", run, Write("b.csv", ["01/03/2024"], "seen"), "--output", output)).ExitCode);
+    }
+
     [Theory]
     [InlineData("\"version\": 1", "\"version\": 2", "version 2")]
     [InlineData("\"max\"", "\"maximum\"", "blood sugar")]

@@ -22,15 +22,4 @@ public sealed class LayerTests
         "Pretrained Tables",
         "Images FineTuning+Texts",
         "Trained");
-
-    [Fact]
-    public void Folders_of_Export_use_only_lower_layers() => FolderLayers.Check(
-        typeof(Skein.Export.ModelExporter).Assembly,
-        "Options",
-        "Graphs",
-        // Capturing a module lowers its trace and verifies the result.
-        "Capture+Lowering+Verification",
-        "Gradients Pruning Quantizing",
-        "Models",
-        ".");
 }

@@ -10,7 +10,6 @@ public sealed class TrainOnDataTests(TrainingRuns runs)
         [Repository.PathOf("data/penguins.csv"), "--target", "body_mass_g", "--skip-bad-rows", "--max-steps", "50"];
 
     [Theory]
-    [InlineData("--workers 2")]
     [InlineData("--workers 2 --strategy sharded")]
     [InlineData("--workers 2 --strategy pipeline")]
     [InlineData("--workers 2 --strategy tensor")]

@@ -95,8 +95,8 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
         JsonElement exported = await NewTaskTests.JsonAsync("export", run.RunDirectory, "--output", onnx);
 
         Assert.Equal(run.TestRows, exported.GetProperty("rows").GetInt64());
-        Assert.Equal(
-            run.TestMetrics!["log_loss"], exported.GetProperty("metrics").GetProperty("export").GetProperty("log_loss").GetDouble(), 1e-4);
+        JsonElement metrics = exported.GetProperty("metrics").GetProperty("original");
+        Assert.All(run.TestMetrics!, metric => Assert.Equal(metric.Value, metrics.GetProperty(metric.Key).GetDouble(), 1e-6));
         Assert.Equal(await PredictAsync(task, run.RunDirectory, job.Workload!), await PredictAsync(task, onnx, job.Workload!), AreAlike);
 
         static bool AreAlike(string a, string b) => a == b || Math.Abs(NumberIn(a) - NumberIn(b)) < 1e-4;

@@ -215,7 +215,7 @@ public sealed class NewTaskTests : IDisposable
             long[] own = [.. Enumerable.Sequence<long>(context.Group.Rank, context.Data.Train.Count - 1, context.Group.WorldSize)];
             (Tensor features, Tensor labels) = context.Data.Train.Gather(own, CPU);
             Tensor rows = features[labels.eq(Known)].to(float64);
-            double[] sums = [.. rows.sum(0).data<double>(), rows.shape[0]];
+            double[] sums = [.. rows.sum(dim: 0).data<double>(), rows.shape[0]];
             context.Group.AllReduce(sums.AsSpan());
             means.AddRange(sums[..^1].Select(sum => (float)(sum / sums[^1])));
             Publish();
