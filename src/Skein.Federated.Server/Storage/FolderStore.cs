@@ -60,7 +60,9 @@ internal sealed class FolderStore : CoordinatorStore
 
     public override Task DeleteAsync(string name)
     {
-        File.Delete(Path.Combine(Folder, name));
+        // File.Delete ignores a missing file, but not a missing folder, and a folder exists only once something was written into it.
+        string path = Path.Combine(Folder, name);
+        if (File.Exists(path)) File.Delete(path);
         return Task.CompletedTask;
     }
 
