@@ -92,12 +92,13 @@ public sealed class EdgeClient : IDisposable
     /// The model cannot be trained without LibTorch or within the limits, or the coordinator refuses the device or stays unreachable.
     /// </exception>
     /// <exception cref="InvalidDataException">
-    /// A row of a data file does not fit the model; the message names its line and column.
+    /// A row of a data file does not fit the model; the message names its line and column. With a schema, the device has not enrolled.
     /// </exception>
     public async Task<int> RunAsync(CancellationToken cancellationToken = default)
     {
         var data = new LocalData(options.Data, records, connection.Logger);
         await WaitForDataAsync(data, cancellationToken).ConfigureAwait(false);
+        await CheckFilesAsync(cancellationToken).ConfigureAwait(false);
         TrainingPackage package = await DownloadPackageAsync(data, cancellationToken).ConfigureAwait(false);
         SampleEncoder current = await CreateEncoderAsync(package, data, cancellationToken).ConfigureAwait(false);
         using var samples = new LocalSamples(data, current, connection.StateDirectory, package.Width);
@@ -148,6 +149,16 @@ public sealed class EdgeClient : IDisposable
         {
             throw new FederatedException("this device has no training data: name a CSV file with rows, or add records", error);
         }
+    }
+
+    // Before the device enrols, so that the others do not wait for it and its rows do not enter the column statistics.
+    private async Task CheckFilesAsync(CancellationToken cancellationToken)
+    {
+        string[] files = [.. new[] { options.Data, options.TestData }.OfType<string>()];
+        if (files.Length == 0) return;
+        FederationInfo info = await FederationInfo.FetchAsync(connection, cancellationToken: cancellationToken).ConfigureAwait(false);
+        if (PublishedSchema.Find(info.Description) is not { } schema) return;
+        await Task.Run(() => Array.ForEach(files, file => schema.Check(file, cancellationToken)), cancellationToken).ConfigureAwait(false);
     }
 
     private async Task<TrainingPackage> DownloadPackageAsync(LocalData data, CancellationToken cancellationToken)

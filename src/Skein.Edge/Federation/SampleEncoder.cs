@@ -92,25 +92,9 @@ internal sealed class SampleEncoder(TrainingPackage package, int threads) : IDis
         int SizeOf(string column) => (int)RawInputs.Numbers(rows, column)[0];
     }
 
-    private float[] LabelsOf(Rows rows)
-    {
-        if (manifest.Labels.Count == 0)
-        {
-            return
-            [
-                .. RawInputs.Numbers(rows, Target).Select((value, row) => float.IsFinite((float)value)
-                    ? (float)((value - manifest.Center) / manifest.Spread)
-                    : throw rows.Invalid(row, Target, "is missing or out of range, but every training row needs its target")),
-            ];
-        }
-
-        return
-        [
-            .. RawInputs.Texts(rows, Target).Select((label, row) => ClassOf(label) is >= 0 and var index
-                ? index
-                : throw rows.Invalid(row, Target, $"is not one of the federation's classes: {NameLookup.List(manifest.Labels)}")),
-        ];
-    }
+    private float[] LabelsOf(Rows rows) => manifest.Labels.Count == 0
+        ? Array.ConvertAll(RawInputs.Targets(rows, Target), value => (float)((value - manifest.Center) / manifest.Spread))
+        : RawInputs.Classes(rows, Target, manifest.Labels, ClassOf);
 
     // As on a LibTorch client, the data of a model without preprocessing gives each class by its index.
     private int ClassOf(string label) =>

@@ -53,6 +53,22 @@ internal static class RawInputs
         return [.. Enumerable.Range(0, rows.Count).Select(row => cells.Text(row).ToString())];
     }
 
+    /// <summary>Reads a regression's target, which no row may lack.</summary>
+    public static double[] Targets(Rows rows, string column) =>
+    [
+        .. Numbers(rows, column).Select((value, row) => float.IsFinite((float)value)
+            ? value
+            : throw rows.Invalid(row, column, "is missing or out of range, but every training row needs its target")),
+    ];
+
+    /// <summary>Reads a classifier's target as the indices that <paramref name="classOf"/> finds among the labels.</summary>
+    public static float[] Classes(Rows rows, string column, IReadOnlyList<string> labels, Func<string, int> classOf) =>
+    [
+        .. Texts(rows, column).Select((label, row) => classOf(label) is >= 0 and var index
+            ? index
+            : throw rows.Invalid(row, column, $"is not one of the federation's classes: {NameLookup.List(labels)}")),
+    ];
+
     /// <summary>Reads one tensor of features from a column for each element.</summary>
     public static OnnxTensor Positional(OnnxValueInfo input, Rows rows, IReadOnlyList<string> features)
     {
@@ -77,7 +93,8 @@ internal static class RawInputs
         return new OnnxTensor(values, [rows.Count, .. input.Shape.Skip(1)]);
     }
 
-    private static OnnxTensor Column(OnnxValueInfo input, Rows rows) => input switch
+    /// <summary>Reads the column of one input.</summary>
+    public static OnnxTensor Column(OnnxValueInfo input, Rows rows) => input switch
     {
         { Shape.Count: 1 } when input.ElementType == typeof(string) => new(Texts(rows, input.Name), rows.Count),
         { Shape.Count: 1 } when input.ElementType == typeof(double) => new(Dates(rows, input.Name), rows.Count),

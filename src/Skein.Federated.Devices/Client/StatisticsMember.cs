@@ -64,18 +64,28 @@ internal sealed class StatisticsMember(
         }
 
         var sum = new SumMember(coordinator, round, state.Identity, options.Members);
+        bool isReading = false;
         try
         {
-            if (await sum.HideAsync(members => Compute(round.Model, query, members), cancellationToken).ConfigureAwait(false) is { } masked
+            if (await sum.HideAsync(Read, cancellationToken).ConfigureAwait(false) is { } masked
                 && await coordinator.AnswerAsync(round.Round, masked, cancellationToken).ConfigureAwait(false))
             {
                 await sum.RevealAsync(cancellationToken).ConfigureAwait(false);
             }
         }
-        catch (Exception error) when (error is InvalidOperationException or InvalidDataException)
+        catch (Exception error) when (!isReading && error is InvalidOperationException or InvalidDataException)
         {
             // The coordinator has at most the masked vector, which reveals nothing.
             options.Logger.LogWarning("the column statistics continue without this client: {Reason}", error.Message);
+        }
+
+        // A fault in the device's own data would recur in every repetition of the query, so it must stop the device.
+        long[] Read(int members)
+        {
+            isReading = true;
+            long[] answer = Compute(round.Model, query, members);
+            isReading = false;
+            return answer;
         }
     }
 

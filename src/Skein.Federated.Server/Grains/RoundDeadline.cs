@@ -16,7 +16,7 @@ internal sealed class RoundDeadline(TimeSpan roundTime, Func<TimeSpan> now)
 
     private readonly Dictionary<int, (Guid Visit, TimeSpan? MissedSince)> attending = [];
     private readonly Dictionary<Transfer, long> furthest = [];
-    private readonly HashSet<int> revoked = [];
+    private readonly HashSet<int> revoked = [], abandoned = [];
     private TimeSpan end;
 
     /// <summary>Begins a round, and forgets all clients but those that still work for an earlier one.</summary>
@@ -24,6 +24,7 @@ internal sealed class RoundDeadline(TimeSpan roundTime, Func<TimeSpan> now)
     {
         foreach (int client in attending.Keys.Except(working).ToArray()) attending.Remove(client);
         furthest.Clear();
+        abandoned.Clear();
         Extend();
     }
 
@@ -45,6 +46,9 @@ internal sealed class RoundDeadline(TimeSpan roundTime, Func<TimeSpan> now)
         if (isRevoked) revoked.Add(client);
         else attending[client] = (default, now() - LongestReconnect);
     }
+
+    /// <summary>Stops waiting for a client in this round, even if the round then has too few answers.</summary>
+    public void Abandon(int client) => abandoned.Add(client);
 
     /// <summary>Notes that the client works.</summary>
     public void Attend(int client, Guid visit) => attending[client] = (visit, null);
@@ -71,7 +75,7 @@ internal sealed class RoundDeadline(TimeSpan roundTime, Func<TimeSpan> now)
     public bool IsOver(IReadOnlyCollection<int> clients, Func<int, bool> hasCome, int minimum)
     {
         int[] missing = [.. clients.Where(client => !hasCome(client))];
-        if (missing.All(revoked.Contains) || now() >= end) return true;
+        if (missing.All(client => revoked.Contains(client) || abandoned.Contains(client)) || now() >= end) return true;
         // As long as the round could not be applied, everybody may still come back.
         return clients.Count - missing.Length >= minimum
             && missing.All(client => revoked.Contains(client) || now() - attending.GetValueOrDefault(client).MissedSince > LongestAbsence);

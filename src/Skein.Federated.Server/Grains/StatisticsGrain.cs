@@ -108,6 +108,8 @@ internal sealed class StatisticsGrain(
     {
         attendance.Remove(client, isRevoked);
         deadline.Remove(client, isRevoked);
+        // Unlike a round of training, a query can be repeated at no cost, with the devices that are there then.
+        deadline.Abandon(client);
         arrival.Set();
         return Task.CompletedTask;
     }

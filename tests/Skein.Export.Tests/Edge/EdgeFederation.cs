@@ -1,3 +1,4 @@
+using System.Collections.Concurrent;
 using System.Globalization;
 using System.Net;
 using Microsoft.Extensions.Logging;
@@ -43,6 +44,9 @@ internal sealed class EdgeFederation : ILogger, IDisposable
 
     /// <summary>Receives the devices' warnings.</summary>
     public Action<string>? Warned { get; set; }
+
+    /// <summary>The errors that were logged.</summary>
+    public ConcurrentQueue<string> Errors { get; } = [];
 
     /// <summary>Returns the model with fixed parameters. Other tests use LibTorch's global generator at the same time.</summary>
     public static nn.Module<Tensor, Tensor> CreateModel()
@@ -96,18 +100,20 @@ internal sealed class EdgeFederation : ILogger, IDisposable
 
     public Task<FederatedServer> StartAsync(int clients, Func<FederatedServerOptions, FederatedServerOptions>? change = null)
     {
-        var options = new FederatedServerOptions
-        {
-            Rounds = 3,
-            MinimumClients = clients,
-            Clients = clients,
-            Local = new LocalTraining(Epochs: 2, BatchSize: 8, LearningRate: 0.05),
-            State = PathOf($"server-{servers++}"),
-            Listen = new IPEndPoint(IPAddress.Loopback, 0),
-            CreateTrainingPackage = static _ => Package.Value,
-        };
+        FederatedServerOptions options = Options(clients);
         return FederatedServer.StartAsync(CreateModel(), TableModels.Loss, change?.Invoke(options) ?? options);
     }
+
+    public FederatedServerOptions Options(int clients) => new()
+    {
+        Rounds = 3,
+        MinimumClients = clients,
+        Clients = clients,
+        Local = new LocalTraining(Epochs: 2, BatchSize: 8, LearningRate: 0.05),
+        State = PathOf($"server-{servers++}"),
+        Listen = new IPEndPoint(IPAddress.Loopback, 0),
+        CreateTrainingPackage = static _ => Package.Value,
+    };
 
     public FederatedClientOptions Connection(FederatedServer server, int client) => new()
     {
@@ -135,6 +141,7 @@ internal sealed class EdgeFederation : ILogger, IDisposable
     public void Log<TState>(
         LogLevel logLevel, EventId eventId, TState state, Exception? exception, Func<TState, Exception?, string> formatter)
     {
+        if (logLevel >= LogLevel.Error) Errors.Enqueue(formatter(state, exception));
         if (logLevel == LogLevel.Warning) Warned?.Invoke(formatter(state, exception));
     }
 
