@@ -12,10 +12,11 @@ public sealed class OnnxModel : IDisposable
 
     private readonly InferenceSession session;
     private readonly string[] outputNames;
+    private readonly bool isRecurrent;
 
-    private OnnxModel(string name, InferenceSession session)
+    private OnnxModel(string name, InferenceSession session, bool isRecurrent)
     {
-        (Name, this.session, outputNames) = (name, session, [.. session.OutputNames]);
+        (Name, this.session, outputNames, this.isRecurrent) = (name, session, [.. session.OutputNames], isRecurrent);
         try
         {
             Inputs = [.. session.InputNames.Select(input => Describe(input, session.InputMetadata[input]))];
@@ -53,8 +54,9 @@ public sealed class OnnxModel : IDisposable
         ArgumentException.ThrowIfNullOrEmpty(path);
         if (Directory.Exists(path)) throw new InvalidDataException($"{path} is a folder: name an .onnx file");
         byte[] content = BoundedFile.ReadAllBytes(path, LargestFileBytes);
-        bool hasExternalData = OnnxFileCheck.Run(content, path, Path.GetDirectoryName(Path.GetFullPath(path)));
-        return new OnnxModel(path, hasExternalData ? Sessions.Open(path, threads) : Sessions.Open(content, path, threads));
+        var check = OnnxFileCheck.Run(content, path, Path.GetDirectoryName(Path.GetFullPath(path)));
+        return new OnnxModel(
+            path, check.HasExternalData ? Sessions.Open(path, threads) : Sessions.Open(content, path, threads), check.IsRecurrent);
     }
 
     /// <summary>Loads a serialized model that has no external data.</summary>
@@ -65,22 +67,31 @@ public sealed class OnnxModel : IDisposable
     public static OnnxModel FromBytes(byte[] content, string name = "the model", int threads = 0)
     {
         ArgumentNullException.ThrowIfNull(content);
-        OnnxFileCheck.Run(content, name, folder: null);
-        return new OnnxModel(name, Sessions.Open(content, name, threads));
+        bool isRecurrent = OnnxFileCheck.Run(content, name, folder: null).IsRecurrent;
+        return new OnnxModel(name, Sessions.Open(content, name, threads), isRecurrent);
     }
 
     /// <summary>Runs the model.</summary>
     /// <param name="inputs">A tensor for each of <see cref="Inputs"/>, by name. Other entries are ignored.</param>
-    /// <returns>All outputs, by name.</returns>
-    /// <exception cref="ArgumentException">An input is missing, or has another type or shape than the model declares.</exception>
-    /// <exception cref="InvalidDataException">An operator fails on these inputs, for example on an index out of range.</exception>
+    /// <returns>All outputs, by name. A batch of no rows gives outputs of no rows.</returns>
+    /// <exception cref="ArgumentException">
+    /// An input is missing, has another type or shape than the model declares, or is empty although the model needs values.
+    /// </exception>
+    /// <exception cref="InvalidDataException">
+    /// An operator fails on these inputs, for example on an index out of range, or a size is outside the range that the export verified.
+    /// </exception>
     public IReadOnlyDictionary<string, OnnxTensor> Run(IReadOnlyDictionary<string, OnnxTensor> inputs)
     {
         ArgumentNullException.ThrowIfNull(inputs);
+        foreach (OnnxValueInfo input in Inputs)
+        {
+            if (Select(inputs, input) is { Values.Length: 0 } && AnswerEmpty(inputs, input) is { } empty) return empty;
+        }
+
         var values = new List<OrtValue>(Inputs.Count);
         try
         {
-            foreach (OnnxValueInfo input in Inputs) values.Add(Select(inputs, input).ToNative());
+            foreach (OnnxValueInfo input in Inputs) values.Add(inputs[input.Name].ToNative());
             using var options = new RunOptions();
             using IDisposableReadOnlyCollection<OrtValue> results = session.Run(options, session.InputNames, values, outputNames);
             return outputNames.Zip(results).ToDictionary(static one => one.First, static one => OnnxTensor.CopyOf(one.Second));
@@ -97,6 +108,35 @@ public sealed class OnnxModel : IDisposable
 
     /// <summary>Frees the model's native memory.</summary>
     public void Dispose() => session.Dispose();
+
+    // Some kernels abort the process on an empty tensor, so empty outputs are made from the declared shapes. Returns null if the model must
+    // run, as it must for an empty cache of keys and values.
+    private Dictionary<string, OnnxTensor>? AnswerEmpty(IReadOnlyDictionary<string, OnnxTensor> inputs, OnnxValueInfo empty)
+    {
+        Dictionary<string, long> sizes = [];
+        foreach (OnnxValueInfo input in Inputs)
+        {
+            foreach ((string name, long size) in session.InputMetadata[input.Name].SymbolicDimensions.Zip(Select(inputs, input).Shape))
+            {
+                if (name.Length == 0 || sizes.TryAdd(name, size) || (sizes[name] == 0) == (size == 0)) continue;
+                throw new ArgumentException($"the size '{name}' of {Name} is {size} in '{input.Name}', but {sizes[name]} in another input");
+            }
+        }
+
+        long[][] shapes = [.. Outputs.Select(ShapeOf)];
+        if (shapes.All(static shape => shape.Contains(0) && !shape.Contains(-1)))
+        {
+            return Outputs.Zip(shapes).ToDictionary(
+                static one => one.First.Name, static one => new OnnxTensor(Array.CreateInstance(one.First.ElementType, 0), one.Second));
+        }
+
+        return isRecurrent && empty.Shape.Contains(-1)
+            ? throw new ArgumentException($"the input '{empty.Name}' is empty, but {Name} needs at least one row and one step")
+            : null;
+
+        long[] ShapeOf(OnnxValueInfo output) => session.OutputMetadata[output.Name].SymbolicDimensions
+            .Zip(output.Shape, (name, size) => sizes.GetValueOrDefault(name, size)).ToArray();
+    }
 
     private OnnxTensor Select(IReadOnlyDictionary<string, OnnxTensor> inputs, OnnxValueInfo input)
     {

@@ -16,19 +16,23 @@ internal sealed class OnnxFileCheck
 
     private readonly string name;
     private readonly string? folder;
-    private bool hasExternalData;
 
     private OnnxFileCheck(string name, string? folder) => (this.name, this.folder) = (name, folder);
 
     private enum Message { None, Model, Function, Graph, Node, Attribute, SparseTensor, Constant, Weight }
 
+    public bool HasExternalData { get; private set; }
+
+    /// <summary>Whether the model has an RNN, LSTM or GRU, whose kernels abort the process on an empty input.</summary>
+    public bool IsRecurrent { get; private set; }
+
     /// <summary>Checks a serialized model.</summary>
     /// <param name="content">The model.</param>
     /// <param name="name">Its name in messages.</param>
     /// <param name="folder">The full path of the folder that may hold its external data; null if it may have none.</param>
-    /// <returns>Whether the model has external data.</returns>
+    /// <returns>What the check found.</returns>
     /// <exception cref="InvalidDataException">The model is refused.</exception>
-    public static bool Run(ReadOnlySpan<byte> content, string name, string? folder)
+    public static OnnxFileCheck Run(ReadOnlySpan<byte> content, string name, string? folder)
     {
         var check = new OnnxFileCheck(name, folder);
         try
@@ -43,7 +47,7 @@ internal sealed class OnnxFileCheck
 
             if (!hasVersion || !hasGraph || !hasOperatorSet) throw new FormatException();
             check.Walk(Message.Model, content, depth: 0);
-            return check.hasExternalData;
+            return check;
         }
         catch (FormatException)
         {
@@ -68,6 +72,8 @@ internal sealed class OnnxFileCheck
         if (depth > DeepestNesting) throw new InvalidDataException($"{name} nests its graphs more than {DeepestNesting / 3} deep");
         for (var field = new ProtoFields(message); field.MoveNext();)
         {
+            IsRecurrent |= (kind, field.Number) is (Message.Node, 4)
+                && (field.Bytes.EndsWith("LSTM"u8) || field.Bytes.SequenceEqual("GRU"u8) || field.Bytes.SequenceEqual("RNN"u8));
             Message child = ChildOf(kind, field.Number);
             if (child is Message.Weight or Message.Constant) CheckTensor(field.Bytes, child == Message.Weight);
             else if (child != Message.None) Walk(child, field.Bytes, depth + 1);
@@ -108,7 +114,7 @@ internal sealed class OnnxFileCheck
 
     private bool ExternalDataHasNaN(string tensor, Dictionary<string, string> entries, ulong type)
     {
-        hasExternalData = true;
+        HasExternalData = true;
         string location = entries.GetValueOrDefault("location", "");
         string stored = $"{name} keeps the tensor '{tensor}' in '{location}'";
         if (folder is null) throw new InvalidDataException($"{stored}: open a model with external data by its path");

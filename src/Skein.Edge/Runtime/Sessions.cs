@@ -43,6 +43,8 @@ internal static class Sessions
             LogSeverityLevel = OrtLoggingLevel.ORT_LOGGING_LEVEL_FATAL,
         };
         options.AddSessionConfigEntry("session.intra_op.allow_spinning", "0");
+        // On x64 without VNNI, the default int8 kernels saturate at 16 bits. This selects exact ones there, and changes nothing elsewhere.
+        options.AddSessionConfigEntry("session.x64quantprecision", "1");
         try
         {
             return create(options);
