@@ -39,7 +39,7 @@ public static class ChannelPruner
         }
 
         using var scope = NewDisposeScope();
-        CapturedModel captured = ModelCapture.Run(module, examples, new() { DynamicAxes = [] });
+        CapturedModel captured = ModelCapture.Run(module, examples, new() { DynamicAxes = [] }, sweeps: false);
         var surgery = new ModuleSurgery(module);
         long before = CountParameters(module);
         try

@@ -19,7 +19,7 @@ public sealed record OnnxExportOptions
     public IReadOnlyList<string>? OutputNames { get; init; }
 
     /// <summary>
-    /// The axes that accept any size; all others keep the example's size. The export is refused if one of them cannot be dynamic. Default
+    /// The axes whose size may vary; all others keep the example's size. The export is refused if one of them cannot be dynamic. Default
     /// null: every axis for which the module accepts other sizes and the graph can follow them.
     /// </summary>
     public IReadOnlyList<DynamicAxis>? DynamicAxes { get; init; }
@@ -46,9 +46,12 @@ public sealed record OnnxExportOptions
     public bool AllowUnusedValues { get; init; }
 }
 
-/// <summary>An axis of an input that accepts any size. Axes with the same name always have the same size.</summary>
+/// <summary>An axis of an input whose size may vary. Axes with the same name always have the same size.</summary>
 /// <param name="Input">The position of the input, from 0.</param>
 /// <param name="Axis">The axis, from 0.</param>
 /// <param name="Name">The name of the size in the file, such as <c>batch</c>.</param>
-/// <param name="Maximum">The largest size that the export must support, such as a context length. Default null: no limit.</param>
+/// <param name="Maximum">
+/// The largest size that the export must support, such as a context length; the file refuses larger ones. Default null: as far as
+/// verification reaches, which <see cref="OnnxExportResult.SizeRanges"/> reports.
+/// </param>
 public sealed record DynamicAxis(int Input, int Axis, string Name, long? Maximum = null);

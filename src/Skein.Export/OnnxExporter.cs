@@ -10,8 +10,9 @@ namespace Skein.Export;
 
 /// <summary>Exports any TorchSharp module to ONNX (opset 20), and verifies the result in ONNX Runtime before writing it.</summary>
 /// <remarks>
-/// The module runs in evaluation mode a few dozen times, on the example and on inputs of other sizes and values derived from it. Its mode,
-/// parameters, buffers and gradients are left as they were. No other thread may use it meanwhile. Needs Linux x64 and LibTorch 2.10.
+/// The module runs in evaluation mode up to several hundred times, on the example and on inputs of other sizes and values derived from it.
+/// Its mode, parameters, buffers and gradients are left as they were. No other thread may use it meanwhile.
+/// Needs Linux x64 and LibTorch 2.10.
 /// </remarks>
 public static class OnnxExporter
 {
@@ -20,6 +21,8 @@ public static class OnnxExporter
     /// for larger ones, which float32 cannot represent to that absolute precision.
     /// </summary>
     public const double Tolerance = 1e-4;
+
+    private const int MeasuredBatches = 8;
 
     /// <inheritdoc cref="Export(nn.Module, string, IReadOnlyList{Tensor}, OnnxExportOptions)"/>
     public static OnnxExportResult Export(nn.Module module, string path, params Tensor[] examples) =>
@@ -32,7 +35,7 @@ public static class OnnxExporter
     /// <param name="options">The settings.</param>
     /// <exception cref="ExportException">The module cannot be exported, or the export differs from it.</exception>
     /// <exception cref="ArgumentException">The examples or the options do not fit the module.</exception>
-    /// <exception cref="InvalidDataException">The calibration data is empty, or has NaN or infinite values.</exception>
+    /// <exception cref="InvalidDataException">The calibration data is empty or constant, or has NaN or infinite values.</exception>
     /// <exception cref="PlatformNotSupportedException">The loaded LibTorch has no tracer that Skein can drive.</exception>
     /// <exception cref="IOException">The file cannot be written.</exception>
     public static OnnxExportResult Export(nn.Module module, string path, IReadOnlyList<Tensor> examples, OnnxExportOptions options)
@@ -40,25 +43,52 @@ public static class OnnxExporter
         ArgumentException.ThrowIfNullOrEmpty(path);
         CapturedModel captured = ModelCapture.Run(module, examples, options);
         List<string> notices = [.. captured.Notices];
-        IEnumerable<OnnxTensor[]> batches = (options.CalibrationData ?? [[.. examples]])
-            .Select(static batch => Array.ConvertAll(batch, OnnxFormat.ToRuntime));
-        byte[] content = OnnxFormat.Serialize(
-            Quantizer.Apply(captured.Model, options.Quantization, new(batches, options.ActivationRanges), notices));
-        double? loss = options.Quantization == Quantization.None ? null : Compare(OnnxFormat.Serialize(captured.Model), content, examples);
+        // Quantization is measured on typical values, which an example of zeros does not have.
+        List<OnnxTensor[]> calibrated = [];
+        var calibration = new Calibration(CalibrationBatches(examples, options, calibrated), options.ActivationRanges);
+        byte[] content = OnnxFormat.Serialize(Quantizer.Apply(captured.Model, options.Quantization, calibration, notices));
+        double? loss = options.Quantization == Quantization.None ? null : Compare(
+            OnnxFormat.Serialize(captured.Model), content,
+            [[.. examples.Select(OnnxFormat.ToRuntime)], .. calibrated.DefaultIfEmpty(captured.Sample)]);
         DurableFile.Write(path, file => file.Write(content));
         return new OnnxExportResult(content.Length, captured.MaxDifference, captured.Inputs, captured.Outputs, notices)
         {
             QuantizedDifference = loss,
+            SizeRanges = captured.SizeRanges,
         };
     }
 
-    private static double Compare(byte[] unquantized, byte[] quantized, IReadOnlyList<Tensor> examples)
+    private static IEnumerable<OnnxTensor[]> CalibrationBatches(
+        IReadOnlyList<Tensor> examples, OnnxExportOptions options, List<OnnxTensor[]> kept)
+    {
+        using (NewDisposeScope())
+        {
+            if (options.CalibrationData is null && examples.All(static one => one.numel() == 0 || InputSampler.IsConstant(one)))
+            {
+                throw new InvalidDataException(
+                    "static int8 cannot be calibrated on an example whose values are all equal: set "
+                    + $"{nameof(options.CalibrationData)} to typical inputs, or use dynamic int8");
+            }
+        }
+
+        foreach (Tensor[] tensors in options.CalibrationData ?? [[.. examples]])
+        {
+            OnnxTensor[] batch = Array.ConvertAll(tensors, OnnxFormat.ToRuntime);
+            bool isTypical = options.CalibrationData is not null && batch.All(static input => input.Values.Length > 0);
+            if (isTypical && kept.Count < MeasuredBatches) kept.Add(batch);
+            yield return batch;
+        }
+    }
+
+    private static double Compare(byte[] unquantized, byte[] quantized, IEnumerable<OnnxTensor[]> batches)
     {
         using OnnxModel before = Verifier.Open(unquantized), after = Verifier.Open(quantized);
-        var inputs = before.Inputs.Zip(examples)
-            .ToDictionary(static pair => pair.First.Name, static pair => OnnxFormat.ToRuntime(pair.Second));
-        IReadOnlyDictionary<string, OnnxTensor> results = after.Run(inputs);
-        double difference = before.Run(inputs).Max(output => Difference.Between(output.Value, results[output.Key]));
+        double difference = batches.Max(batch =>
+        {
+            var inputs = before.Inputs.Zip(batch).ToDictionary(static pair => pair.First.Name, static pair => pair.Second);
+            IReadOnlyDictionary<string, OnnxTensor> results = after.Run(inputs);
+            return before.Run(inputs).Max(output => Difference.Between(output.Value, results[output.Key]));
+        });
         return double.IsFinite(difference)
             ? difference
             : throw new ExportException(ExportFailure.Mismatch, "quantization changes the shape of an output, or makes it NaN or infinite");
@@ -75,6 +105,18 @@ public sealed record OnnxExportResult(
     long Bytes, double MaxDifference, IReadOnlyList<OnnxValueInfo> Inputs, IReadOnlyList<OnnxValueInfo> Outputs,
     IReadOnlyList<string> Notices)
 {
-    /// <summary>The largest difference that quantization causes on the examples, measured like the tolerance; null without it.</summary>
+    /// <summary>
+    /// The largest difference that quantization causes, measured like the tolerance; null without it. The inputs are the examples and the
+    /// first eight calibration batches, or without those, random inputs derived from the examples.
+    /// </summary>
     public double? QuantizedDifference { get; init; }
+
+    /// <summary>The verified sizes of each dynamic axis. The file fails on any other size.</summary>
+    public IReadOnlyList<SizeRange> SizeRanges { get; init; } = [];
 }
+
+/// <summary>The sizes that a dynamic axis of an export accepts. <see cref="DynamicAxis.Maximum"/> asks for a larger range.</summary>
+/// <param name="Name">The name of the size in the file, such as <c>length</c>.</param>
+/// <param name="Minimum">The smallest size, usually 1.</param>
+/// <param name="Maximum">The largest size; null for a batch whose rows do not affect each other.</param>
+public sealed record SizeRange(string Name, long Minimum, long? Maximum);

@@ -10,11 +10,12 @@ internal sealed class InputSampler
 {
     private readonly Tensor[] examples;
     private readonly Generator random;
-    private readonly bool[] variesFreely;
+    private readonly bool[] masks, variesFreely;
 
     public InputSampler(Tensor[] examples, ModuleRunner runner, Generator random)
     {
         (this.examples, this.random) = (examples, random);
+        using (NewDisposeScope()) masks = Array.ConvertAll(examples, IsMask);
         // An example of zeros, or of one row, has too few values to draw from. It is varied freely if the module accepts that.
         variesFreely = new bool[examples.Length];
         for (int input = 0; input < examples.Length; input++)
@@ -30,6 +31,9 @@ internal sealed class InputSampler
     public long[][] Shapes => [.. examples.Select(static example => example.shape)];
 
     public static bool IsFinite(Tensor tensor) => !tensor.is_floating_point() || tensor.isfinite().all().item<bool>();
+
+    /// <summary>Returns the size that a group's axes have in the examples.</summary>
+    public long SizeOf(AxisGroup group) => examples[group.Members[0].Input].shape[group.Members[0].Axis];
 
     /// <summary>Creates inputs in the caller's dispose scope.</summary>
     /// <param name="axes">The axes to resize and shuffle.</param>
@@ -51,9 +55,10 @@ internal sealed class InputSampler
 
     private static Tensor IsFractional(Tensor values) => values.isfinite() & values.ne(values.round());
 
-    private static bool IsConstant(Tensor values) => values.eq(values.flatten()[0]).all().item<bool>();
+    public static bool IsConstant(Tensor values) => values.eq(values.flatten()[0]).all().item<bool>();
 
-    private static bool IsMask(Tensor values) => values.dim() > 1 && values.numel() > 0 && !IsConstant(values)
+    /// <summary>Returns whether a tensor has just two levels: 0 and 1, or 0 and a large magnitude.</summary>
+    public static bool IsMask(Tensor values) => values.dim() > 1 && values.numel() > 0 && !IsConstant(values)
         && (values.eq(0) | values.eq(1) | values.to(float64).abs().ge(1e4)).all().item<bool>()
         && (values.is_floating_point() || values.to(int64).max().item<long>() == 1);
 
@@ -64,7 +69,7 @@ internal sealed class InputSampler
     {
         using var scope = NewDisposeScope();
         Tensor values = examples[input];
-        bool isMask = IsMask(values);
+        bool isMask = masks[input];
         for (int axis = 0; axis < shape.Length; axis++)
         {
             if (!isDynamic(axis)) continue;
@@ -91,5 +96,6 @@ internal sealed class InputSampler
         return values.clone().MoveToOuterDisposeScope();
     }
 
-    private Tensor Below(long bound, long[] shape) => (rand(shape, float64, generator: random) * bound).to(int64);
+    /// <summary>Returns random integers from 0 to before the bound.</summary>
+    public Tensor Below(long bound, long[] shape) => (rand(shape, float64, generator: random) * bound).to(int64);
 }

@@ -17,18 +17,32 @@ namespace Skein.Export.Capture;
 /// <param name="Notices">Limits that the user should know.</param>
 internal sealed record CapturedModel(
     ModelProto Model, IReadOnlyDictionary<string, long[]> Shapes, double MaxDifference, IReadOnlyList<OnnxValueInfo> Inputs,
-    IReadOnlyList<OnnxValueInfo> Outputs, IReadOnlyList<string> Notices);
+    IReadOnlyList<OnnxValueInfo> Outputs, IReadOnlyList<string> Notices)
+{
+    /// <summary>The verified sizes of each dynamic axis, which the model enforces.</summary>
+    public IReadOnlyList<SizeRange> SizeRanges { get; init; } = [];
+
+    /// <summary>Inputs of the examples' shapes with other values, which vary even if an example is all zeros.</summary>
+    public OnnxTensor[] Sample { get; init; } = [];
+}
 
 /// <summary>The export's main path: find the dynamic axes, trace at several sizes, lower to ONNX, and verify on other inputs.</summary>
-internal sealed class ModelCapture(ModuleRunner runner, Tensor[] examples, OnnxExportOptions options, Generator random)
+internal sealed class ModelCapture(ModuleRunner runner, Tensor[] examples, OnnxExportOptions options, Generator random, bool sweeps)
 {
     // Inputs far from the example's range, which may take the other side of a branch.
     private static readonly Func<Tensor, Tensor>[] Distortions = [x => x.abs(), x => -x.abs(), x => x * 1000, x => x / 1000];
 
     private readonly InputSampler sampler = new(examples, runner, random);
 
+    private InputVariants Variants => new(examples, options.InputNames!, sampler);
+
+    /// <summary>Captures a module.</summary>
+    /// <param name="module">The module.</param>
+    /// <param name="examples">A typical value for each input.</param>
+    /// <param name="options">The settings.</param>
+    /// <param name="sweeps">Whether to verify on a sweep of sizes and values, and guard the sizes. False for a graph to analyze.</param>
     /// <inheritdoc cref="OnnxExporter.Export(nn.Module, string, IReadOnlyList{Tensor}, OnnxExportOptions)" path="/exception"/>
-    public static CapturedModel Run(nn.Module module, IReadOnlyList<Tensor> examples, OnnxExportOptions options)
+    public static CapturedModel Run(nn.Module module, IReadOnlyList<Tensor> examples, OnnxExportOptions options, bool sweeps = true)
     {
         ArgumentNullException.ThrowIfNull(module);
         ArgumentNullException.ThrowIfNull(examples);
@@ -55,7 +69,7 @@ internal sealed class ModelCapture(ModuleRunner runner, Tensor[] examples, OnnxE
         string[] names = [.. options.InputNames, .. options.OutputNames];
         return names.Any(string.IsNullOrEmpty) || names.Distinct().Count() < names.Length
             ? throw new ArgumentException($"inputs and outputs need distinct names, but have {string.Join(", ", names)}", nameof(options))
-            : new ModelCapture(runner, inputs, options, random).Capture();
+            : new ModelCapture(runner, inputs, options, random, sweeps).Capture();
     }
 
     private static IReadOnlyList<string> Names(IReadOnlyList<string>? given, string kind, int count) =>
@@ -105,16 +119,35 @@ internal sealed class ModelCapture(ModuleRunner runner, Tensor[] examples, OnnxE
         List<Trace> traces = Record(axes);
         var lowering = new TraceLowering(traces, runner.StateOf, options.InputNames!, options.OutputNames!);
         ModelProto model = lowering.Lower(axes).Build(options.Metadata);
-        using OnnxModel runtime = Verifier.Open(OnnxFormat.Serialize(model));
-        double difference = new Verifier(runtime, runner, sampler, axes).Verify(examples);
-        return new CapturedModel(model, lowering.Shapes, difference, runtime.Inputs, runtime.Outputs, lowering.Notices);
+        List<string> notices = [.. lowering.Notices];
+        CapturedModel captured;
+        using (OnnxModel runtime = Verifier.Open(OnnxFormat.Serialize(model)))
+        {
+            var verifier = new Verifier(runtime, runner, sampler, axes);
+            verifier.Verify(examples);
+            captured = new(model, lowering.Shapes, verifier.MaxDifference, runtime.Inputs, runtime.Outputs, notices);
+            if (!sweeps) return captured;
+            ValueSweep.Run(verifier, runner, traces[0], Variants.Of(Inputs(axes, 0), includesExtremes: false));
+            captured = captured with
+            {
+                SizeRanges = SizeSweep.Run(verifier, runner, sampler, axes, lowering.RoundsSizes, notices),
+                Sample = Array.ConvertAll(sampler.Create(axes, [.. axes.Select(sampler.SizeOf)]), OnnxFormat.ToRuntime),
+            };
+        }
+
+        ModelProto guarded = SizeGuard.Apply(model, captured.SizeRanges);
+        if (ReferenceEquals(guarded, model)) return captured;
+        using OnnxModel final = Verifier.Open(OnnxFormat.Serialize(guarded));
+        new Verifier(final, runner, sampler, axes).Require(examples, ExportFailure.Mismatch);
+        return captured with { Model = guarded };
     }
 
     private List<Trace> Record(List<AxisGroup> axes)
     {
-        Trace first = runner.Trace(Inputs(0));
+        Trace first = runner.Trace(Inputs(axes, 0));
         TraceLowering.RequireRules(first);
         if (!options.AllowUnusedValues) TraceChecks.RequireNoEscapingValue(first);
+        if (sweeps) TraceChecks.RequireInputsRead(first, options.InputNames!);
 
         // Sizes alternate, so that a module that caches a table for the last size rebuilds it in every trace.
         List<Trace> resized = [], revalued = [];
@@ -122,37 +155,30 @@ internal sealed class ModelCapture(ModuleRunner runner, Tensor[] examples, OnnxE
         {
             try
             {
-                resized.Add(runner.Trace(Inputs(round)));
+                resized.Add(runner.Trace(Inputs(axes, round)));
             }
             catch (ExportException error) when (error.Failure == ExportFailure.InvalidModel && axes.Count > 0)
             {
                 throw new ExportException(ExportFailure.SizeDependent, error.Message, error);
             }
 
-            Tensor[] distorted = InputSampler.Distort(Inputs(0), Distortions[round - 1]);
-            if (TryTrace(distorted) is { } trace) revalued.Add(trace);
+            Tensor[] distorted = InputSampler.Distort(Inputs(axes, 0), Distortions[round - 1]);
+            if (runner.TryTrace(distorted) is { } trace) revalued.Add(trace);
+        }
+
+        // A number of selected elements must vary in the traces, or it would pass for a constant or for the size of an input.
+        if (first.SelectsByValue)
+        {
+            IEnumerable<Tensor[]> variants = Variants.Of(Inputs(axes, 0), includesExtremes: true).Select(static one => one.Inputs);
+            revalued.AddRange(variants.Select(runner.TryTrace).OfType<Trace>());
         }
 
         // Values come first: a branch on them also makes traces of other sizes differ.
         foreach (Trace trace in revalued) TraceChecks.RequireSameGraph(first, trace, sameSizes: true);
         foreach (Trace trace in resized) TraceChecks.RequireSameGraph(first, trace, sameSizes: axes.Count == 0);
         return [first, .. resized, .. revalued];
-
-        Tensor[] Inputs(int round) => sampler.Create(axes, [.. axes.Select(group => group.Sizes[round % group.Sizes.Length])]);
     }
 
-    // Returns null for inputs outside the module's domain. NaN is outside too: it changes the path through LibTorch's attention.
-    private Trace? TryTrace(Tensor[] inputs)
-    {
-        try
-        {
-            Trace trace = runner.Trace(inputs);
-            using var scope = NewDisposeScope();
-            return runner.Run(inputs).All(static output => !output.isnan().any().item<bool>()) ? trace : null;
-        }
-        catch (ExportException error) when (error.Failure == ExportFailure.InvalidModel)
-        {
-            return null;
-        }
-    }
+    private Tensor[] Inputs(List<AxisGroup> axes, int round) =>
+        sampler.Create(axes, [.. axes.Select(group => group.Sizes[round % group.Sizes.Length])]);
 }

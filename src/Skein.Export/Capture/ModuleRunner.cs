@@ -1,4 +1,5 @@
 using System.Reflection;
+using Skein.Export.Graphs;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -17,13 +18,15 @@ internal sealed class ModuleRunner : IDisposable
     {
         this.forward = forward;
         modules = [.. module.named_modules().Prepend((name: "", module)).Select(static one => (one.name, one.module, one.module.training))];
-        state =
+        (string Name, Tensor Tensor)[] tensors =
         [
             .. module.named_parameters().Select(static one => (one.name, Tensor: (Tensor)one.parameter)).Concat(module.named_buffers())
                 .Where(static one => one.Item2 is { IsInvalid: false })
-                .DistinctBy(static one => IdentityOf(one.Item2))
-                .Select(static one => (one.name, one.Item2, Checked(one.name, one.Item2).detach().clone())),
+                .DistinctBy(static one => IdentityOf(one.Item2)),
         ];
+        // Before the copies, which double the memory.
+        OnnxFormat.RequireFits(tensors.Sum(static one => one.Tensor.numel() * one.Tensor.element_size()));
+        state = [.. tensors.Select(static one => (one.Name, one.Tensor, Checked(one.Name, one.Tensor).detach().clone()))];
         module.eval();
     }
 
@@ -86,6 +89,17 @@ internal sealed class ModuleRunner : IDisposable
         }
 
         return trace;
+    }
+
+    /// <summary>Returns null for inputs outside the module's domain. NaN is outside too: it changes the path through attention.</summary>
+    public Trace? TryTrace(Tensor[] inputs)
+    {
+        using (NewDisposeScope())
+        {
+            if (TryRun(inputs)?.All(static output => !output.isnan().any().item<bool>()) != true) return null;
+        }
+
+        return Trace(inputs);
     }
 
     /// <summary>Returns the value that a parameter or buffer had before the export.</summary>

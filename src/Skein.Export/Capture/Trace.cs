@@ -6,7 +6,34 @@ namespace Skein.Export.Capture;
 /// <param name="Nodes">The nodes in execution order, starting with the inputs.</param>
 /// <param name="Types">The type of each value; null where it is not a tensor.</param>
 /// <param name="Outputs">The values that the pass returned.</param>
-internal sealed record Trace(IReadOnlyList<TraceNode> Nodes, IReadOnlyList<TracedType?> Types, IReadOnlyList<int> Outputs);
+internal sealed record Trace(IReadOnlyList<TraceNode> Nodes, IReadOnlyList<TracedType?> Types, IReadOnlyList<int> Outputs)
+{
+    /// <summary>Whether the size of some tensor depends on values, as that of <c>x[mask]</c> does.</summary>
+    public bool SelectsByValue => Nodes.Any(node => node is { Kind: NodeKind.Operator, Name: "nonzero" or "masked_select" }
+        || (node is { Kind: NodeKind.Operator, Name: "index" } && Nodes.First(list => list.Outputs.Contains(node.Inputs[1])).Inputs
+            .Any(index => Types[index]?.Element is ScalarType.Bool or ScalarType.Byte)));
+
+    /// <summary>Whether the pass uses the positions of sorted or extreme values.</summary>
+    public bool OrdersValues => LiveValues() is var live && Nodes.Any(node => node.Kind == NodeKind.Operator && node.Name switch
+    {
+        "argmax" or "argmin" or "argsort" => live.Contains(node.Outputs[0]),
+        "topk" or "sort" or "max" or "min" => node.Outputs.Skip(1).Any(live.Contains),
+        _ => node.Name.Contains("max_pool", StringComparison.Ordinal) && node.Outputs.Skip(1).Any(live.Contains),
+    });
+
+    /// <summary>Returns the values that the outputs depend on. A write may reach an output through any view, so it always counts.</summary>
+    public HashSet<int> LiveValues()
+    {
+        HashSet<int> live = [.. Outputs];
+        foreach (TraceNode node in Nodes.Reverse().Where(node => node.IsInPlace || node.Outputs.Any(live.Contains)))
+        {
+            live.UnionWith(node.Inputs);
+            if (node.IsInPlace) live.UnionWith(node.Outputs);
+        }
+
+        return live;
+    }
+}
 
 /// <summary>The element type, sizes and memory layout of a traced tensor.</summary>
 internal sealed record TracedType(ScalarType Element, long[] Shape, bool IsContiguous)

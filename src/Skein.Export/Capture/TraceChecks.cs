@@ -1,3 +1,4 @@
+using System.Collections;
 using static TorchSharp.torch;
 
 namespace Skein.Export.Capture;
@@ -41,6 +42,34 @@ internal static class TraceChecks
                 : new ExportException(
                     ExportFailure.SizeDependent,
                     $"an operand of {OperatorAt(first, index)} is built in C# for each size: build it with operators such as arange");
+        }
+    }
+
+    /// <summary>Requires that two traces of the same graph and sizes pass the same numbers to their operators.</summary>
+    public static void RequireSameArguments(Trace first, Trace other)
+    {
+        foreach ((int index, TraceNode node) in first.Nodes.Index().Where(static node => node.Item.Kind == NodeKind.Literal))
+        {
+            if (StructuralComparisons.StructuralEqualityComparer.Equals(node.Literal, other.Nodes[index].Literal)) continue;
+            throw FollowsValues(OperatorAt(first, index));
+        }
+    }
+
+    public static ExportException FollowsValues(TraceNode user) => new(
+        ExportFailure.DataDependent,
+        $"an argument of {user} changes with the input's values, so C# code reads them, as with item(). Keep the values in tensors");
+
+    /// <summary>Refuses an input that no output depends on. The file would ignore it, although C# code may have read it.</summary>
+    public static void RequireInputsRead(Trace trace, IReadOnlyList<string> names)
+    {
+        HashSet<int> live = trace.LiveValues();
+        foreach ((string name, TraceNode input) in names.Zip(trace.Nodes))
+        {
+            if (live.Contains(input.Outputs[0])) continue;
+            throw new ExportException(
+                ExportFailure.DataDependent,
+                $"no operator reads the input '{name}', so the file would ignore it. If C# code reads it, as with item(), keep its values "
+                + $"in tensors; otherwise leave it out of the examples, and pass it in {nameof(OnnxExportOptions.Forward)}");
         }
     }
 

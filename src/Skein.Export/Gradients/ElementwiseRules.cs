@@ -16,7 +16,8 @@ internal static class ElementwiseRules
         ["Pow"] = Pow,
         ["Neg"] = static (n, _) => -n.G,
         ["Abs"] = static (n, _) => n.G * n.X.Op("Sign"),
-        ["Exp"] = static (n, _) => n.G * n.Y,
+        // The exponential in a saturated sigmoid overflows, and its zero gradient times infinity would be NaN.
+        ["Exp"] = static (n, _) => n.G * n.Y.Op("Min", n.Y.Like(float.MaxValue)),
         ["Log"] = static (n, _) => n.G / n.X,
         ["Sqrt"] = static (n, _) => n.G / (n.Y * 2),
         ["Reciprocal"] = static (n, _) => -(n.G * n.Y * n.Y),

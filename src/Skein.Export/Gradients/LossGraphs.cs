@@ -41,7 +41,7 @@ internal sealed record LossGraphs(byte[] Evaluation, byte[] Gradient, OrderedDic
         {
             Forward = Forward,
             DynamicAxes = [new(0, 0, Batch), new(1, 0, Batch)],
-        }).Model;
+        }, sweeps: false).Model;
 
         ModelProto evaluation = WithParameterInput(captured, trained, features.shape[1..], OnnxFormat.TypeOf(labels.dtype));
         var graph = new GraphBuilder("mean_loss", "gradient");

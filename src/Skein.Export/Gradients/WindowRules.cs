@@ -30,7 +30,6 @@ internal static class WindowRules
                 n.X.Shape[axis + 2] + pads[axis] + pads[axis + kernel.Length]
                 - (((n.Y.Shape[axis + 2] - 1) * strides[axis]) + ((size - 1) * dilations[axis]) + 1)),
         ];
-        if (uncovered.Any(static size => size < 0)) throw n.Unsupported("with ceil_mode");
         return n.Graph.Op(
             "ConvTranspose", [gradient, filters],
             ("strides", strides), ("dilations", dilations), ("pads", pads), ("group", groups), ("output_padding", uncovered));

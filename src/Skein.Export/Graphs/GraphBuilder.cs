@@ -9,6 +9,9 @@ internal sealed class GraphBuilder
 {
     public const int Opset = 20;
 
+    /// <summary>The oldest ONNX Runtime that supports the IR version and the operator sets, and its key in a file's metadata.</summary>
+    public const string OldestRuntime = "1.17", OldestRuntimeKey = "skein.minimum_onnxruntime";
+
     private const int IrVersion = 9, MachineLearningOpset = 4;
     private const string MachineLearningDomain = "ai.onnx.ml";
 
@@ -16,6 +19,7 @@ internal sealed class GraphBuilder
     private readonly HashSet<string> names = [];
     private readonly Dictionary<string, NodeProto> producers = [];
     private readonly Dictionary<string, Value> smallConstants = [];
+    private readonly Dictionary<string, string> properties = new() { [OldestRuntimeKey] = OldestRuntime };
 
     /// <param name="reserved">The names of the inputs and outputs, which no other tensor may take.</param>
     public GraphBuilder(params IEnumerable<string> reserved) => names.UnionWith(reserved);
@@ -92,7 +96,9 @@ internal sealed class GraphBuilder
     /// <summary>Returns the node whose first output is <paramref name="value"/>; null for inputs and initializers.</summary>
     public NodeProto? ProducerOf(Value value) => producers.GetValueOrDefault(value.Name);
 
-    /// <summary>Copies another model's graph into this one, keeping its names where they are free.</summary>
+    public bool IsConstant(Value value) => graph.Initializer.Any(tensor => tensor.Name == value.Name);
+
+    /// <summary>Copies another model's graph and metadata into this one, keeping its names where they are free.</summary>
     /// <param name="model">A model without subgraphs. It is not modified.</param>
     /// <param name="inputs">What to feed its inputs, in their order.</param>
     /// <returns>Its outputs.</returns>
@@ -100,6 +106,7 @@ internal sealed class GraphBuilder
     {
         var renamed = model.Graph.Input.Zip(inputs).ToDictionary(static p => p.First.Name, static p => p.Second.Name);
         renamed[""] = "";
+        foreach (StringStringEntryProto entry in model.MetadataProps) properties[entry.Key] = entry.Value;
         foreach (TensorProto tensor in model.Graph.Initializer) renamed[tensor.Name] = Constant(tensor.Clone(), tensor.Name).Name;
         foreach (NodeProto node in model.Graph.Node.Select(static node => node.Clone()))
         {
@@ -123,8 +130,8 @@ internal sealed class GraphBuilder
             model.OpsetImport.Add(new OperatorSetIdProto { Domain = MachineLearningDomain, Version = MachineLearningOpset });
         }
 
-        model.MetadataProps.Add(
-            (metadata ?? []).Select(static entry => new StringStringEntryProto { Key = entry.Key, Value = entry.Value }));
+        model.MetadataProps.Add((metadata ?? []).Concat(properties).DistinctBy(static entry => entry.Key)
+            .Select(static entry => new StringStringEntryProto { Key = entry.Key, Value = entry.Value }));
         return model;
     }
 

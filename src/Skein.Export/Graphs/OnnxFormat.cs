@@ -34,7 +34,7 @@ internal static class OnnxFormat
     {
         using var scope = NewDisposeScope();
         Tensor dense = (tensor.is_complex() ? tensor.detach().resolve_conj().view_as_real() : tensor.detach()).contiguous();
-        if (dense.numel() * dense.element_size() > LargestFileBytes) throw TooLarge(dense.numel() * dense.element_size());
+        RequireFits(dense.numel() * dense.element_size());
         ByteString bytes = dense.numel() == 0 ? ByteString.Empty : ByteString.CopyFrom(dense.bytes);
         return new TensorProto { DataType = (int)TypeOf(dense.dtype), Dims = { dense.shape }, RawData = bytes };
     }
@@ -78,10 +78,16 @@ internal static class OnnxFormat
     /// <exception cref="ExportException">The model exceeds the 2 GiB that Protocol Buffers can represent.</exception>
     public static byte[] Serialize(ModelProto model)
     {
-        long bytes = model.Graph.Initializer.Sum(static tensor => (long)tensor.RawData.Length);
-        return bytes <= LargestFileBytes ? model.ToByteArray() : throw TooLarge(bytes);
+        RequireFits(model.Graph.Initializer.Sum(static tensor => (long)tensor.RawData.Length));
+        return model.ToByteArray();
     }
 
-    private static ExportException TooLarge(long bytes) =>
-        new(ExportFailure.Unsupported, $"the model has {bytes:N0} bytes of weights, but one ONNX file holds at most 2 GiB");
+    /// <inheritdoc cref="Serialize" path="/exception"/>
+    public static void RequireFits(long bytes)
+    {
+        if (bytes <= LargestFileBytes) return;
+        throw new ExportException(
+            ExportFailure.Unsupported,
+            $"the model has {bytes:N0} bytes of weights, but one ONNX file holds at most 2 GiB: export its parts separately");
+    }
 }

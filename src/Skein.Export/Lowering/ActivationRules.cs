@@ -7,10 +7,10 @@ internal static class ActivationRules
 {
     public static void AddTo(OperatorTable table)
     {
-        table.Add("relu", c => c.Type.IsFloat() ? c.X.Op("Relu") : c.X.Op("Max", c.X.Like(0)));
+        table.Add("relu", c => c.Type.IsFloat() ? c.X.Op("Relu") : Formulas.Extreme("Max", c.X, c.X.Like(0)));
         table.Add("relu6", c => c.X.Op("Clip", c.X.Like(0), c.X.Like(6)));
         table.Add("hardtanh", c => ArithmeticRules.Clamp(c, 1, 2));
-        table.Add("sigmoid special_expit", c => c.Promoted.Op("Sigmoid"));
+        table.Add("sigmoid special_expit", c => Formulas.Sigmoid(c.Promoted));
         table.Add("log_sigmoid", c => -(-c.X).Op("Softplus"));
         table.Add("silu", c => c.X * c.X.Op("Sigmoid"));
         table.Add("mish", c => c.X * c.X.Op("Softplus").Op("Tanh"));
@@ -60,6 +60,6 @@ internal static class ActivationRules
     private static Value Glu(Call call)
     {
         Value[] halves = call.Graph.Op("Split", 2, [call.X], ("axis", call.Axis(1)), ("num_outputs", 2));
-        return halves[0] * halves[1].Op("Sigmoid");
+        return halves[0] * Formulas.Sigmoid(halves[1]);
     }
 }

@@ -5,27 +5,33 @@ namespace Skein.Export.Lowering;
 /// <summary>Elementwise arithmetic, comparisons and logic.</summary>
 internal static class ArithmeticRules
 {
-    private const string SameName = "Abs Neg Exp Log Sqrt Sin Cos Tan Asin Acos Atan Sinh Cosh Tanh Asinh Acosh Atanh Erf Sign Reciprocal";
-
     public static void AddTo(OperatorTable table)
     {
-        foreach (string op in SameName.Split(' ')) table.Add(op.ToLowerInvariant(), c => c.Promoted.Op(op));
-        foreach (string op in "Asin Acos Atan Asinh Acosh Atanh".Split(' ')) table.Add($"arc{op[1..]}", c => c.Promoted.Op(op));
-        table.Add("absolute", c => c.X.Op("Abs"));
-        table.Add("negative", c => -c.X);
-        table.Add("sgn", c => c.X.Op("Sign"));
-        table.Add("special_erf", c => c.Promoted.Op("Erf"));
-        table.Add("erfc special_erfc", c => 1 - c.Promoted.Op("Erf"));
+        foreach (string op in "Exp Log Sqrt Sin Cos Tan Sinh Cosh Tanh Reciprocal".Split(' '))
+        {
+            table.Add(op.ToLowerInvariant(), c => c.Promoted.Op(op));
+        }
+
+        foreach (string op in "Asin Acos Atan Asinh Acosh Atanh".Split(' '))
+        {
+            table.Add($"a{op[1..]} arc{op[1..]}", c => c.Promoted.Op(op));
+        }
+
+        table.Add("abs absolute", c => c.Promoted.Op("Abs"));
+        table.Add("neg negative", c => -c.X);
+        table.Add("sign sgn", c => Formulas.Sign(c.X));
+        table.Add("erf special_erf", c => c.Promoted.Op("Erf"));
+        table.Add("erfc special_erfc", c => Formulas.Erfc(c.Promoted));
         table.Add("rsqrt", c => c.Promoted.Op("Sqrt").Op("Reciprocal"));
         table.Add("square", c => c.X * c.X);
-        table.Add("exp2 special_exp2", c => (c.Promoted * Math.Log(2)).Op("Exp"));
-        table.Add("expm1 special_expm1", c => c.Promoted.Op("Exp") - 1);
-        table.Add("log1p special_log1p", c => (c.Promoted + 1).Op("Log"));
+        table.Add("exp2 special_exp2", c => c.Promoted.Like(2).Op("Pow", c.Promoted));
+        table.Add("expm1 special_expm1", c => Formulas.Expm1(c.Promoted));
+        table.Add("log1p special_log1p", c => Formulas.Log1p(c.Promoted));
         table.Add("log2", c => c.Promoted.Op("Log") / Math.Log(2));
         table.Add("log10", c => c.Promoted.Op("Log") / Math.Log(10));
         table.Add("floor", c => c.Type.IsFloat() ? c.X.Op("Floor") : c.X);
         table.Add("ceil", c => c.Type.IsFloat() ? c.X.Op("Ceil") : c.X);
-        table.Add("round", c => c.Type.IsFloat() ? (c.X * Math.Pow(10, c.Number(1))).Op("Round") / Math.Pow(10, c.Number(1)) : c.X);
+        table.Add("round", c => c.Type.IsFloat() ? Round(c.X, c.Number(1)) : c.X);
         table.Add("trunc fix", c => Truncate(c.X));
         table.Add("frac", c => c.X - Truncate(c.X));
 
@@ -35,21 +41,19 @@ internal static class ArithmeticRules
         table.Add("mul multiply", Multiply);
         table.Add("div divide true_divide", c => Divide(c, c[2] as string));
         table.Add("floor_divide", c => Divide(c, "floor"));
-        table.Add("remainder", c => Remainder(c.Promoted, c.Operand(1)));
-        table.Add("fmod", c => c.Graph.Op("Mod", [c.Promoted, c.Operand(1)], ("fmod", 1)));
-        table.Add("pow", c => c.Promoted.Op("Pow", c.Operand(1)));
-        table.Add("maximum", c => c.Promoted.Op("Max", c.Operand(1)));
-        table.Add("minimum", c => c.Promoted.Op("Min", c.Operand(1)));
-        table.Add("addcmul", c => c.Promoted + Scaled(c, c.Operand(1) * c.Operand(2), 3));
-        table.Add("addcdiv", c => c.Promoted + Scaled(c, c.Operand(1) / c.Operand(2), 3));
-        table.Add("lerp", c => c.Promoted + (c.Operand(2) * (c.Operand(1) - c.Promoted)));
-        table.Add("xlogy special_xlogy", c => c.Promoted.EqualTo(0).Where(c.Promoted, c.Promoted * c.Operand(1).Op("Log")));
-        table.Add("hypot", c => ((c.Promoted * c.Promoted) + (c.Operand(1) * c.Operand(1))).Op("Sqrt"));
-        table.Add("logaddexp", c => c.Promoted.Op("Max", c.Operand(1)) + (-(c.Promoted - c.Operand(1)).Op("Abs")).Op("Softplus"));
-        table.Add("atan2 arctan2", c => Atan2(c.Promoted, c.Operand(1)));
+        table.Add("remainder", c => Formulas.Remainder(c.Promoted, c.Operand(1)));
+        table.Add("fmod", c => Formulas.Fmod(c.Promoted, c.Operand(1)));
+        table.Add("pow", Power);
+        table.Add("maximum clamp_min", c => Formulas.Extreme("Max", c.Promoted, c.Operand(1)));
+        table.Add("minimum clamp_max", c => Formulas.Extreme("Min", c.Promoted, c.Operand(1)));
+        table.Add("addcmul", c => c.Promoted + (Scaled(c, c.Operand(1), 3) * c.Operand(2)));
+        table.Add("addcdiv", c => c.Promoted + (Scaled(c, c.Operand(1), 3) / c.Operand(2)));
+        table.Add("lerp", c => Formulas.Lerp(c.Promoted, c.Operand(1), c.Operand(2)));
+        table.Add("xlogy special_xlogy", c => XLogY(c.Promoted, c.Operand(1)));
+        table.Add("hypot", c => Formulas.Hypot(c.Promoted, c.Operand(1)));
+        table.Add("logaddexp", c => Formulas.LogAddExp(c.Promoted, c.Operand(1)));
+        table.Add("atan2 arctan2", c => Formulas.Atan2(c.Promoted, c.Operand(1)));
         table.Add("clamp clip", c => Clamp(c, 1, 2));
-        table.Add("clamp_min", c => c.Promoted.Op("Max", c.Operand(1)));
-        table.Add("clamp_max", c => c.Promoted.Op("Min", c.Operand(1)));
         table.Add("nan_to_num", NanToNumber);
 
         table.Add("eq", c => Compare(c, "Equal"));
@@ -89,9 +93,16 @@ internal static class ArithmeticRules
 
     public static Value Clamp(Call call, int low, int high)
     {
-        if (call[low] is not Value && call[high] is not Value) return call.Promoted.Op("Clip", call.Optional(low), call.Optional(high));
-        Value raised = call.Optional(low) is { } minimum ? call.Promoted.Op("Max", minimum) : call.Promoted;
-        return call.Optional(high) is { } maximum ? raised.Op("Min", maximum) : raised;
+        // An omitted bound of Clip is the largest finite number, which would replace infinities.
+        if (call.Type.IsFloat() && call[low] is not Value && call[high] is not Value)
+        {
+            return call.Promoted.Op(
+                "Clip", call.Optional(low) ?? call.Graph.Scalar(double.NegativeInfinity, call.Type),
+                call.Optional(high) ?? call.Graph.Scalar(double.PositiveInfinity, call.Type));
+        }
+
+        Value raised = call.Optional(low) is { } minimum ? Formulas.Extreme("Max", call.Promoted, minimum) : call.Promoted;
+        return call.Optional(high) is { } maximum ? Formulas.Extreme("Min", raised, maximum) : raised;
     }
 
     private static Value Real(Value x) => x.Type.IsFloat() ? x : x.Cast(DataType.Float);
@@ -124,17 +135,24 @@ internal static class ArithmeticRules
         {
             null => a / b,
             "trunc" => Truncate(a / b),
-            _ => call.Type.IsFloat() ? (a / b).Op("Floor") : (a - a.Op("Mod", b)) / b,
+            _ => Formulas.FloorDivide(a, b),
         };
     }
 
-    private static Value Remainder(Value a, Value b) => a.Type.IsFloat() ? a - ((a / b).Op("Floor") * b) : a.Op("Mod", b);
+    // An infinite factor times 0 is NaN, except that PyTorch defines 0 * log(y) as 0 unless y is NaN.
+    private static Value XLogY(Value x, Value y) => (x.EqualTo(0) & !y.Op("IsNaN")).Where(x.Like(0), x * y.Op("Log"));
 
-    private static Value Atan2(Value y, Value x)
+    private static Value Round(Value x, double decimals) => decimals >= 0
+        ? (x * Math.Pow(10, decimals)).Op("Round") / Math.Pow(10, decimals)
+        : (x / Math.Pow(10, -decimals)).Op("Round") * Math.Pow(10, -decimals);
+
+    // PyTorch computes these exponents as roots, which differ from pow for negative infinity and zero.
+    private static Value Power(Call call) => call[1] switch
     {
-        Value angle = (y.EqualTo(0) & x.EqualTo(0)).Where(y, (y / x).Op("Atan"));
-        return (x < 0).Where(angle + (y < 0).Where(y.Like(-Math.PI), y.Like(Math.PI)), angle);
-    }
+        0.5 => call.Promoted.Op("Sqrt"),
+        -0.5 => call.Promoted.Op("Sqrt").Op("Reciprocal"),
+        _ => call.Promoted.Op("Pow", call.Operand(1)),
+    };
 
     private static Value NanToNumber(Call call)
     {

@@ -92,9 +92,9 @@ internal sealed record Call(GraphBuilder Graph, object?[] Arguments, DataType Ty
 
     public ExportException Unsupported(string reason) => new(ExportFailure.Unsupported, $"{Description} cannot be exported: {reason}");
 
+    public ExportException NeedsConstant() => new(ExportFailure.SizeDependent, $"{Description} needs a constant size in ONNX");
+
     private static long Normalize(long axis, int rank) => axis < 0 ? axis + Math.Max(rank, 1) : axis;
 
     private object? Constant(object? argument) => argument is DynamicNumber ? throw NeedsConstant() : argument;
-
-    private ExportException NeedsConstant() => new(ExportFailure.SizeDependent, $"{Description} needs a constant size in ONNX");
 }

@@ -3,7 +3,7 @@ using static Skein.Export.Graphs.GraphBuilder;
 
 namespace Skein.Export.Lowering;
 
-/// <summary>Convolutions, padding and resampling.</summary>
+/// <summary>Convolutions, padding and rearrangements of pixels.</summary>
 internal static class ConvolutionRules
 {
     private static readonly string[] PaddingModes = ["reflect", "replicate", "circular", "constant"];
@@ -17,10 +17,6 @@ internal static class ConvolutionRules
         table.Add("constant_pad_nd", c => Pad(c, "constant", c.Operand(2)));
         table.Add("reflection_pad1d reflection_pad2d reflection_pad3d", c => Pad(c, "reflect", null));
         table.Add("replication_pad1d replication_pad2d replication_pad3d", c => Pad(c, "replicate", null));
-        table.Add("upsample_nearest1d upsample_nearest2d upsample_nearest3d", c => Resize(c, "nearest", "asymmetric"));
-        table.Add("_upsample_nearest_exact1d _upsample_nearest_exact2d _upsample_nearest_exact3d", c => Resize(c, "nearest", "half_pixel"));
-        table.Add("upsample_linear1d upsample_bilinear2d upsample_trilinear3d", c => Resize(c, "linear", Alignment(c)));
-        table.Add("upsample_bicubic2d", c => Resize(c, "cubic", Alignment(c)));
         table.Add("pixel_shuffle", c => c.X.With("DepthToSpace", ("blocksize", c.Int(1)), ("mode", "CRD")));
         table.Add("pixel_unshuffle", PixelUnshuffle);
         table.Add("channel_shuffle", c =>
@@ -69,21 +65,6 @@ internal static class ConvolutionRules
             [.. pairs.Where(static (_, i) => i % 2 == 0).Reverse(), .. pairs.Where(static (_, i) => i % 2 == 1).Reverse()]);
         string name = mode switch { "replicate" => "edge", "circular" => "wrap", _ => mode };
         return call.Graph.Op("Pad", [call.X, pads, mode == "constant" ? fill : null], ("mode", name));
-    }
-
-    private static string Alignment(Call call) => call.Flag(2) ? "align_corners" : "half_pixel";
-
-    // (input, size, [align_corners,] scales), where the scales are one list or one argument for each axis.
-    private static Value Resize(Call call, string mode, string coordinates)
-    {
-        float[] scales =
-            [.. call.Arguments[2..].SelectMany(static one => one as object?[] ?? [one]).OfType<double>().Select(static s => (float)s)];
-        Value?[] target = scales.Length == call.X.Rank - 2
-            ? [call.Graph.Floats([1, 1, .. scales])]
-            : [null, call.Vector([call.X.Sizes(0, 2), .. call.List(1)])];
-        return call.Graph.Op(
-            "Resize", [call.X, null, .. target], ("mode", mode), ("coordinate_transformation_mode", coordinates),
-            ("nearest_mode", coordinates == "asymmetric" ? "floor" : "round_prefer_ceil"));
     }
 
     private static Value PixelUnshuffle(Call call)

@@ -108,10 +108,10 @@ internal static class IndexingRules
         // Each offset starts a bag, so the running number of starts is an element's bag.
         Value starts = call.Graph.Op("ScatterElements", [indices.Like(0).Expand(count + 1), offsets, ones], ("reduction", "add"));
         Value bags = (starts.Op("CumSum", indices.Like(0)) - 1).Slice(0, 0, -1).Unsqueeze(1);
-        Value weights = (!indices.EqualTo(call.Number(8, -1))).Cast(call.Type).Unsqueeze(1);
-        Value rows = call.X.Gather(indices, 0) * (call.Optional(6) is { } given ? weights * given.Unsqueeze(1) : weights);
-        Value sums = Sum(rows, call.X.Shape[1]);
-        return call.Int(4) == Mean ? sums / Sum(weights, 1).Op("Max", sums.Like(1)) : sums;
+        Value counts = (!indices.EqualTo(call.Number(8, -1))).Unsqueeze(1), rows = call.X.Gather(indices, 0);
+        if (call.Optional(6) is { } weights) rows *= weights.Unsqueeze(1);
+        Value sums = Sum(counts.Where(rows, rows.Like(0)), call.X.Shape[1]);
+        return call.Int(4) == Mean ? sums / Sum(counts.Cast(call.Type), 1).Op("Max", sums.Like(1)) : sums;
 
         Value Sum(Value values, long width) =>
             call.Graph.Op("ScatterND", [values.Like(0).Expand(call.Vector(offsets.Sizes(), width)), bags, values], ("reduction", "add"));

@@ -6,7 +6,7 @@ namespace Skein.Export.Lowering;
 internal delegate Value?[] Rule(Call call);
 
 /// <summary>
-/// The rule for each ATen operator. To support another one, add a line to the fitting <c>Rules</c> class and a case to the operator tests.
+/// The rule for each ATen operator. To support another one, add a line to the fitting <c>Rules</c> class and one to operator-rules.txt.
 /// An in-place operator such as <c>add_</c> uses the rule of <c>add</c>.
 /// </summary>
 internal sealed class OperatorTable
@@ -24,6 +24,7 @@ internal sealed class OperatorTable
         FactoryRules.AddTo(this);
         MatrixRules.AddTo(this);
         ConvolutionRules.AddTo(this);
+        ResamplingRules.AddTo(this);
         PoolingRules.AddTo(this);
         NormalizationRules.AddTo(this);
         RecurrentRules.AddTo(this);

@@ -140,8 +140,11 @@ internal static class ShapeRules
         int axis = call.Axis(2);
         long[] lengths = [.. call.Shapes.Select(shape => shape[axis])];
         if (!lengths.Contains(-1)) return call.Graph.Op("Split", lengths.Length, [call.X, call.Graph.Ints(lengths)], ("axis", axis));
-        Value length = dynamicLength();
-        return [.. lengths.Select((_, index) => call.X.Slice(axis, length * index, length * (index + 1)))];
+
+        // Split fails unless the lengths add up, so the file refuses a size at which the module would get more pieces.
+        (Value length, Value size) = (dynamicLength(), call.X.Sizes(axis, axis + 1));
+        Value pieces = (size - (length * call.Graph.Ints(Axes(0, lengths.Length)))).Op("Max", size.Like(0)).Op("Min", length);
+        return call.Graph.Op("Split", lengths.Length, [call.X, pieces], ("axis", axis));
     }
 
     private static Value Concatenate(Call call) => call.Graph.Concat(

@@ -14,6 +14,9 @@ internal sealed class SizeSolver
 
     private readonly List<Term> sizes = [];
 
+    /// <summary>Whether a formula so far has an integer division or a remainder.</summary>
+    public bool RoundsSizes { get; private set; }
+
     /// <summary>Offers the size of an axis, as observed in each trace.</summary>
     public void Add(long[] observed, Value tensor, int axis)
     {
@@ -32,7 +35,9 @@ internal sealed class SizeSolver
             long run = term.Observed[other] - term.Observed[0];
             if (run == 0) continue;
             long slope = (observed[other] - observed[0]) / run, offset = observed[0] - (slope * term.Observed[0]);
-            if (observed.SequenceEqual(term.Observed.Select(value => (slope * value) + offset))) return (term.Build() * slope) + offset;
+            if (!observed.SequenceEqual(term.Observed.Select(value => (slope * value) + offset))) continue;
+            RoundsSizes |= term.IsRounded;
+            return (term.Build() * slope) + offset;
         }
 
         return null;
@@ -89,13 +94,14 @@ internal sealed class SizeSolver
         }
     }
 
-    private sealed record Term(long[] Observed, Func<Value> Build)
+    private sealed record Term(long[] Observed, Func<Value> Build, bool IsRounded = false)
     {
         public static Term Product(Term a, Term b) => Combine(a, b, static (x, y) => x * y, static (x, y) => x * y);
 
         public static Term Combine(Term a, Term b, Func<long, long, long> evaluate, Func<Value, Value, Value> build) =>
-            new([.. a.Observed.Zip(b.Observed, evaluate)], () => build(a.Build(), b.Build()));
+            new([.. a.Observed.Zip(b.Observed, evaluate)], () => build(a.Build(), b.Build()), a.IsRounded || b.IsRounded);
 
-        public Term Map(Func<long, long> evaluate, Func<Value, Value> build) => new([.. Observed.Select(evaluate)], () => build(Build()));
+        public Term Map(Func<long, long> evaluate, Func<Value, Value> build) =>
+            new([.. Observed.Select(evaluate)], () => build(Build()), IsRounded: true);
     }
 }

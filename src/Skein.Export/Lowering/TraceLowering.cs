@@ -27,10 +27,13 @@ internal sealed class TraceLowering(
 
     public IReadOnlyList<string> Notices => [.. notices.Distinct()];
 
+    /// <inheritdoc cref="SizeSolver.RoundsSizes"/>
+    public bool RoundsSizes => solver.RoundsSizes;
+
     /// <summary>Names all operators that an output needs and that have no rule. Call it before <see cref="Lower"/>.</summary>
     public static void RequireRules(Trace trace)
     {
-        HashSet<int> live = LiveValues(trace);
+        HashSet<int> live = trace.LiveValues();
         string missing = string.Join(", ", trace.Nodes.Where(node => node.Kind == NodeKind.Operator && node.Outputs.Any(live.Contains))
             .Where(static node => OperatorTable.Instance.Find(node.Function) is null).DistinctBy(static node => node.Name));
         if (missing.Length == 0) return;
@@ -40,7 +43,7 @@ internal sealed class TraceLowering(
     /// <exception cref="ExportException">An operator's arguments have no translation, or a number has no formula.</exception>
     public GraphBuilder Lower(IReadOnlyList<AxisGroup> axes)
     {
-        HashSet<int> live = LiveValues(first);
+        HashSet<int> live = first.LiveValues();
         foreach ((int index, TraceNode node) in first.Nodes.Index())
         {
             if (node.Kind != NodeKind.Input && !node.Outputs.Any(live.Contains)) continue;
@@ -71,19 +74,6 @@ internal sealed class TraceLowering(
 
         foreach ((string name, int id) in outputNames.Zip(first.Outputs)) graph.Output(name, (Value)Read(id)!, Declared(id, name, axes));
         return graph;
-    }
-
-    // A write may reach an output through any view, so it is always live.
-    private static HashSet<int> LiveValues(Trace trace)
-    {
-        HashSet<int> live = [.. trace.Outputs];
-        foreach (TraceNode node in trace.Nodes.Reverse().Where(node => node.IsInPlace || node.Outputs.Any(live.Contains)))
-        {
-            live.UnionWith(node.Inputs);
-            if (node.IsInPlace) live.UnionWith(node.Outputs);
-        }
-
-        return live;
     }
 
     private void Apply(TraceNode node)
@@ -211,11 +201,10 @@ internal sealed class TraceLowering(
         bool followsValues = traces.Zip(observed).Any(other => !Equals(other.Second, observed[0])
             && inputNames.Index().All(input => other.First.Types[input.Index]!.Shape.SequenceEqual(first.Types[input.Index]!.Shape)));
         throw followsValues
-            ? new ExportException(
-                ExportFailure.DataDependent,
-                $"an argument of {user} changes with the input's values, so C# code reads them, as with item(). Keep the values in tensors")
+            ? TraceChecks.FollowsValues(user)
             : new ExportException(
                 ExportFailure.SizeDependent,
-                $"an argument of {user} follows the input's size ({string.Join(", ", observed.Distinct())}) by no known formula");
+                $"an argument of {user} ({string.Join(", ", observed.Distinct())}) depends on the input size in a way that ONNX export "
+                + "cannot express: fix that axis's size");
     }
 }

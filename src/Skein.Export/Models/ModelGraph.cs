@@ -2,6 +2,7 @@ using System.Text;
 using System.Text.Json;
 using Google.Protobuf;
 using Onnx;
+using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Edge;
 using Skein.Export.Graphs;
@@ -16,6 +17,10 @@ internal sealed class ModelGraph
 
     /// <summary>The metadata key that holds <c>model.json</c>.</summary>
     public const string DescriptionKey = "skein.model";
+
+    // Another filter gives the network other pixels than it was trained on.
+    private const string ImageResize =
+        "stretch the whole image to the input's size with antialiased bilinear filtering: Pillow's BILINEAR, or PyTorch's antialias=True";
 
     private static readonly JsonSerializerOptions Json = new() { PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower };
 
@@ -93,6 +98,7 @@ internal sealed class ModelGraph
 
         var metadata = new Dictionary<string, string> { [DescriptionKey] = Encoding.UTF8.GetString(description.ToJson()) };
         if (Target is { IsClassification: true }) metadata["labels"] = JsonSerializer.Serialize(Target.Labels);
+        if (description.PreprocessingKind == ImagePreprocessing.Kind) metadata["skein.image_resize"] = ImageResize;
         return graph.Build(metadata);
     }
 

@@ -14,7 +14,7 @@ internal sealed class ChannelFlow
     private static readonly HashSet<string> Elementwise =
     [
         "Identity", "Cast", "Relu", "LeakyRelu", "Elu", "Selu", "Celu", "Gelu", "Sigmoid", "HardSigmoid", "HardSwish", "Tanh", "Softplus",
-        "Clip", "Neg", "Abs",
+        "Clip", "Neg", "Abs", "Exp", "Reciprocal",
     ];
 
     private readonly CapturedModel model;

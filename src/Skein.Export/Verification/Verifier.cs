@@ -5,10 +5,36 @@ using static TorchSharp.torch;
 
 namespace Skein.Export.Verification;
 
+/// <summary>The result of running an export and its module on the same inputs.</summary>
+internal enum Outcome
+{
+    Equal,
+
+    /// <summary>The module refuses the inputs, so the export was not run.</summary>
+    Refused,
+
+    /// <summary>ONNX Runtime reports an error.</summary>
+    Fails,
+
+    /// <summary>The export silently returns something else.</summary>
+    Differs,
+}
+
+/// <param name="Outcome">What happened.</param>
+/// <param name="Difference">The largest difference of an output; infinite if a shape differs.</param>
+/// <param name="Message">Describes a failure or a difference.</param>
+internal sealed record Comparison(Outcome Outcome, double Difference = 0, string Message = "");
+
 /// <summary>Compares an export in ONNX Runtime with its module, on inputs and at sizes that were not traced.</summary>
 internal sealed class Verifier(OnnxModel export, ModuleRunner runner, InputSampler sampler, IReadOnlyList<AxisGroup> axes)
 {
-    private double largest;
+    private readonly Dictionary<AxisGroup, long> reached = [];
+
+    /// <summary>The largest difference of the required checks.</summary>
+    public double MaxDifference { get; private set; }
+
+    /// <summary>The sizes that the other axes have while one axis varies.</summary>
+    public long[] Smallest => field ??= FindSmallest();
 
     /// <exception cref="ExportException">ONNX Runtime refuses the model.</exception>
     public static OnnxModel Open(byte[] content)
@@ -23,49 +49,62 @@ internal sealed class Verifier(OnnxModel export, ModuleRunner runner, InputSampl
         }
     }
 
-    /// <summary>Returns the largest difference.</summary>
+    /// <summary>Requires equal results on the examples, at size 1, and at a few sizes up to several times the example's.</summary>
     /// <exception cref="ExportException">A difference exceeds the tolerance.</exception>
-    public double Verify(Tensor[] examples)
+    public void Verify(Tensor[] examples)
     {
         // A failure at a traced size is the graph's fault, and at any other size an axis's fault.
-        CheckAt([.. axes.Select(static group => group.Sizes[0])], ExportFailure.Mismatch);
+        RequireAt([.. axes.Select(static group => group.Sizes[0])], ExportFailure.Mismatch);
         ExportFailure resized = axes.Count == 0 ? ExportFailure.Mismatch : ExportFailure.SizeDependent;
-        Check(examples, resized);
+        Require(examples, resized);
         for (int round = AxisSearch.TracedSizes; round < AxisSearch.TracedSizes + 2; round++)
         {
-            CheckAt([.. axes.Select(group => group.Sizes[round % group.Sizes.Length])], resized);
+            RequireAt([.. axes.Select(group => group.Sizes[round % group.Sizes.Length])], resized);
         }
 
         foreach (AxisGroup group in axes)
         {
             // Beyond twice any size that the module has seen, a table that it grows on demand is too short in the export.
-            (int input, int axis) = group.Members[0];
-            long seen = Math.Max(group.Sizes.Max(), 2 * examples[input].shape[axis]);
+            long seen = Math.Max(group.Sizes.Max(), 2 * sampler.SizeOf(group));
             long[] far = group.Maximum is { } maximum ? [maximum] : [(2 * seen) + 3, 3 * seen];
-            _ = far.Any(size => CheckAt(Only(group, size), resized));
-            CheckAt(Only(group, 1), resized);
+            long accepted = far.FirstOrDefault(size => RequireAt(Only(group, size), resized), group.Sizes.Max());
+            reached[group] = Math.Max(accepted, sampler.SizeOf(group));
+            RequireAt(Only(group, 1), resized);
         }
-
-        return largest;
     }
 
-    private static string Format(IEnumerable<long> shape) => $"[{string.Join(", ", shape)}]";
+    /// <summary>Returns the largest size of an axis that <see cref="Verify"/> has checked.</summary>
+    public long Reached(AxisGroup group) => reached[group];
 
-    private long[] Only(AxisGroup changed, long size) => [.. axes.Select(group => group == changed ? size : group.Sizes.Min())];
+    /// <summary>Returns the sizes of all axes, of which one is changed.</summary>
+    public long[] Only(AxisGroup changed, long size) => [.. axes.Zip(Smallest, (group, least) => group == changed ? size : least)];
 
-    private bool CheckAt(long[] sizes, ExportFailure failure)
+    /// <summary>Requires equal results. Returns false if the module itself refuses the inputs.</summary>
+    /// <exception cref="ExportException">The export fails or differs.</exception>
+    public bool Require(Tensor[] inputs, ExportFailure failure)
     {
-        using var scope = NewDisposeScope();
-        return Check(sampler.Create(axes, sizes), failure);
+        Comparison result = Compare(inputs);
+        if (result.Outcome is Outcome.Fails or Outcome.Differs) throw Refusal(result, failure);
+        MaxDifference = Math.Max(MaxDifference, result.Difference);
+        return result.Outcome == Outcome.Equal;
     }
 
-    // Returns false if the module itself refuses the inputs.
-    private bool Check(Tensor[] inputs, ExportFailure failure)
+    /// <inheritdoc cref="Require"/>
+    public bool RequireAt(long[] sizes, ExportFailure failure)
     {
         using var scope = NewDisposeScope();
-        if (runner.TryRun(inputs) is not { } expected) return false;
+        return Require(sampler.Create(axes, sizes), failure);
+    }
+
+    public static ExportException Refusal(Comparison result, ExportFailure failure) => new(
+        failure,
+        result.Message + (failure == ExportFailure.SizeDependent ? ": forward may branch on a size, or cache a table for one size" : ""));
+
+    public Comparison Compare(Tensor[] inputs)
+    {
+        using var scope = NewDisposeScope();
+        if (runner.TryRun(inputs) is not { } expected) return new(Outcome.Refused);
         string where = $"for inputs of shape {string.Join(", ", inputs.Select(static input => Format(input.shape)))}";
-        string hint = failure == ExportFailure.SizeDependent ? ": forward may branch on a size, or cache a table for the traced size" : "";
         IReadOnlyDictionary<string, OnnxTensor> results;
         try
         {
@@ -74,31 +113,41 @@ internal sealed class Verifier(OnnxModel export, ModuleRunner runner, InputSampl
         }
         catch (InvalidDataException error)
         {
-            throw new ExportException(failure, $"the export fails {where}{hint} ({error.Message})", error);
+            return new(Outcome.Fails, double.PositiveInfinity, $"the export fails {where} ({error.Message})");
         }
 
-        if (expected.Length != results.Count) throw new ExportException(failure, $"forward returns {expected.Length} tensors {where}");
+        if (expected.Length != results.Count) return Differs($"forward returns {expected.Length} tensors");
+        double largest = 0;
         foreach ((OnnxValueInfo output, Tensor tensor) in export.Outputs.Zip(expected))
         {
             // squeeze() also drops a dynamic axis whose size happens to be 1; the export keeps it.
             OnnxTensor actual = results[output.Name];
             if (!actual.Shape.Where(static size => size != 1).SequenceEqual(tensor.shape.Where(static size => size != 1)))
             {
-                throw new ExportException(
-                    failure, $"'{output.Name}' of the export is {Format(actual.Shape)} instead of {Format(tensor.shape)} {where}{hint}");
+                return Differs($"'{output.Name}' of the export is {Format(actual.Shape)} instead of {Format(tensor.shape)}");
             }
 
-            double difference = Difference.Between(OnnxFormat.ToRuntime(tensor), actual);
-            if (difference > OnnxExporter.Tolerance)
+            largest = Math.Max(largest, Difference.Between(OnnxFormat.ToRuntime(tensor), actual));
+            if (largest > OnnxExporter.Tolerance)
             {
-                throw new ExportException(
-                    failure,
-                    $"'{output.Name}' of the export differs by {difference:G3} (limit {OnnxExporter.Tolerance}) {where}{hint}");
+                return Differs($"'{output.Name}' of the export differs by {largest:G3} (limit {OnnxExporter.Tolerance})", largest);
             }
-
-            largest = Math.Max(largest, difference);
         }
 
-        return true;
+        return new(Outcome.Equal, largest);
+
+        Comparison Differs(string what, double by = double.PositiveInfinity) => new(Outcome.Differs, by, $"{what} {where}");
+    }
+
+    private static string Format(IEnumerable<long> shape) => $"[{string.Join(", ", shape)}]";
+
+    // Each axis accepts its own smallest size, but the module may refuse all of them together.
+    private long[] FindSmallest()
+    {
+        using var scope = NewDisposeScope();
+        long[] sizes = [.. axes.Select(static group => group.Sizes.Min())];
+        return axes.Count < 2 || runner.TryRun(sampler.Create(axes, sizes)) is not null
+            ? sizes
+            : [.. axes.Select(static group => group.Sizes[0])];
     }
 }

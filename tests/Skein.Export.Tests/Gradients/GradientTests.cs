@@ -20,6 +20,10 @@ public sealed class GradientTests
             AdaptiveAvgPool2d(1), Flatten())),
         ["pooling"] = ([2, 13, 12], static () => Sequential(
             Conv2d(2, 3, 1), MaxPool2d(3, 2, 1), AvgPool2d(2), ZeroPad2d(1), Conv2d(3, 3, 2), AdaptiveMaxPool2d([1, 1]), Flatten())),
+        ["pooling with ceil_mode"] = ([2, 7, 7], static () => Sequential(
+            Conv2d(2, 3, 1), MaxPool2d(2, 2, 1, 1, true), AvgPool2d(3, 3, 1, true), Flatten(), Linear(12, 3))),
+        ["saturated sigmoid and small logarithms"] = ([3], static () => new Function([3], static (x, w) =>
+            ((x + w) * 200).sigmoid() * w + (x * w).abs().log1p() + (x * w).expm1())),
         ["frozen batch norm"] = ([2, 9], static () => Sequential(Conv1d(2, 3, 3), Frozen(BatchNorm1d(3)), ELU(), Flatten(), Linear(21, 3))),
         ["activations"] = ([5], static () => Sequential(
             Linear(5, 6), GELU(), LayerNorm(6), LeakyReLU(0.1), Linear(6, 6), Tanh(), Softplus(), Sigmoid(), ReLU6(), Linear(6, 3))),

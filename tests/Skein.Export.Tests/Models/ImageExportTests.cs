@@ -31,6 +31,7 @@ public sealed class ImageExportTests : ExportTest
         Assert.Equal((4, 20), (heldOut.Rows, given.Rows));
         Assert.Equal(("image", typeof(byte)), (given.Inputs.Single().Name, given.Inputs[0].ElementType));
         Assert.Equal([-1, 10, 14, 3], given.Inputs[0].Shape);
+        using (var file = Skein.Edge.OnnxModel.Open(OnnxPath)) Assert.Contains("antialiased bilinear", file.Metadata["skein.image_resize"]);
         using var original = (ImagePredictor)TrainedModel.LoadPredictor(run);
         using var exported = (ImagePredictor)OnnxPredictor.Open(OnnxPath);
         Assert.Equal(original.Evaluate(data).Metrics()["accuracy"], given.Metrics.Export["accuracy"]);

@@ -39,6 +39,11 @@ public abstract class ExportTest : IDisposable
     protected void AssertComputes(Tensor[] inputs, params Tensor[] expected)
     {
         using OnnxModel model = OnnxModel.Open(OnnxPath, threads: 1);
+        AssertComputes(model, inputs, expected);
+    }
+
+    protected static void AssertComputes(OnnxModel model, Tensor[] inputs, params Tensor[] expected)
+    {
         var results = model.Run(model.Inputs.Zip(inputs).ToDictionary(pair => pair.First.Name, pair => OnnxFormat.ToRuntime(pair.Second)));
         Assert.Equal(expected.Length, results.Count);
         foreach ((OnnxValueInfo output, Tensor wanted) in model.Outputs.Zip(expected))

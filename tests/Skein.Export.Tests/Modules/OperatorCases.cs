@@ -112,10 +112,13 @@ internal static class OperatorCases
             ["pooling 1d"] = Of(Signal, x =>
                 Joined(F.max_pool1d(x, 2), F.avg_pool1d(x, 3, 2, 1), F.adaptive_avg_pool1d(x, 3), F.adaptive_max_pool1d(x, 1))),
             ["pooling 2d"] = Of(Image, x => Joined(
+                F.max_pool2d(x, 2, 2, 1, ceil_mode: true), F.avg_pool2d(x, 3, 3, 1, ceil_mode: true),
                 F.max_pool2d(x, 3, 2, 1), F.max_pool2d(x, 2, ceil_mode: true), F.max_pool2d_with_indices(x, [2, 2]).indices,
                 F.avg_pool2d(x, 2),
                 F.avg_pool2d(x, 3, 2, 1, count_include_pad: false), F.adaptive_avg_pool2d(x, [3, 2]), F.adaptive_max_pool2d(x, [2, 3]),
                 F.lp_pool2d(x, 2, 2))),
+            ["ceil_mode at a fixed size"] = Layers([-1, 2, 7, 7], () =>
+                [nn.MaxPool2d(2, 2, 1, 1, true), nn.AvgPool2d(3, 3, 1, true), nn.Flatten(), nn.Linear(8, 3)]),
             ["convolutions 1d"] = Layers(Signal, () =>
                 [nn.Conv1d(4, 6, 3, stride: 2, padding: 2), nn.BatchNorm1d(6), nn.PReLU(6), nn.ConvTranspose1d(6, 2, 3, 2)]),
             ["convolutions 2d"] = Layers(Image, () =>
@@ -157,8 +160,9 @@ internal static class OperatorCases
         // TorchSharp leaves the parameters of some normalization layers uninitialized.
         var random = new Generator(1);
         foreach (Tensor parameter in module.parameters()) parameter.copy_(randn(parameter.shape, generator: random) * 0.3);
+        // With a maximum, a difference at any size up to it refuses the export instead of narrowing its range.
         DynamicAxis[] axes =
-            [.. All[name].Shape.Index().Where(axis => axis.Item < 0).Select(axis => new DynamicAxis(0, axis.Index, $"d{axis.Index}"))];
+            [.. All[name].Shape.Index().Where(axis => axis.Item < 0).Select(axis => new DynamicAxis(0, axis.Index, $"d{axis.Index}", 24))];
         OnnxExporter.Export(module, path, [Input(name, 7)], new() { DynamicAxes = axes });
         module.eval();
         return module;

@@ -85,14 +85,44 @@ public sealed class QuantizationTests : ExportTest
         Dictionary<string, ActivationRange> ranges = new() { ["0"] = new(-1, 24.5f), ["2"] = new(0, 25.5f) };
         OnnxExporter.Export(
             model, OnnxPath, [Noise(2, 4)], new() { Quantization = Quantization.Int8, ActivationRanges = ranges, CalibrationData = [] });
-        Tensor input = Noise(9, 4), hidden = nn.functional.linear(Round(input.clamp_min(-1)), Levels(first.weight), first.bias).relu();
-        Tensor expected = nn.functional.linear(Round(hidden), Levels(second.weight), second.bias);
-        Assert.InRange((Run(input) - expected).abs().median().item<float>(), 0, 1e-3);
+        Tensor input = Noise(9, 4), expected = Simulate(second, Simulate(first, input.clamp_min(-1)).relu());
+        Assert.InRange((Run(input) - expected).abs().max().item<float>(), 0, 1e-5);
         Assert.InRange((Run(input) - model.call(input)).abs().median().item<float>(), 1e-2, 1);
 
-        static Tensor Round(Tensor values) => (values * 10).round() / 10;
+        // Inputs have steps of 0.1, weights 127 steps in each row, and biases steps of the product of the two.
+        static Tensor Simulate(TorchSharp.Modules.Linear layer, Tensor x)
+        {
+            Tensor step = layer.weight.abs().amax([1], true) / 127, biasStep = step.squeeze(1) / 10;
+            return nn.functional.linear(
+                (x * 10).round() / 10, (layer.weight / step).round() * step, (layer.bias! / biasStep).round() * biasStep);
+        }
+    }
 
-        static Tensor Levels(Tensor weight) => (weight / weight.abs().amax([1], true) * 127).round() * weight.abs().amax([1], true) / 127;
+    [Theory]
+    [InlineData(Quantization.Int8)]
+    [InlineData(Quantization.DynamicInt8)]
+    public void The_reported_error_does_not_come_from_an_example_of_zeros(Quantization format)
+    {
+        using var model = Networks.Seeded(nn.Linear(16, 8, hasBias: false));
+        Tensor rows = Noise(64, 16);
+
+        double? reported = OnnxExporter.Export(model, OnnxPath, [zeros(8, 16)], new() { Quantization = format, CalibrationData = [[rows]] })
+            .QuantizedDifference;
+
+        Tensor expected = model.call(rows);
+        double actual = ((Run(rows) - expected).abs() / expected.abs().clamp_min(1)).max().item<float>();
+        // Dynamic int8 is measured on random rows of the example's shape instead.
+        double factor = format == Quantization.Int8 ? 1.01 : 3;
+        Assert.InRange(reported!.Value, actual / factor, actual * factor);
+    }
+
+    [Fact]
+    public void Static_int8_is_not_calibrated_on_an_example_of_zeros()
+    {
+        using var model = nn.Linear(4, 4);
+        Assert.Throws<InvalidDataException>(
+            () => OnnxExporter.Export(model, OnnxPath, [zeros(2, 4)], new() { Quantization = Quantization.Int8 }));
+        Assert.False(File.Exists(OnnxPath));
     }
 
     [Theory]

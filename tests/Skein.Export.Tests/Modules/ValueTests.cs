@@ -1,0 +1,73 @@
+using static TorchSharp.torch;
+
+namespace Skein.Export.Tests.Modules;
+
+/// <summary>A file never keeps a value of its example in place of its input's.</summary>
+public sealed class ValueTests : ExportTest
+{
+    [Theory]
+    [InlineData("position")]
+    [InlineData("flag")]
+    [InlineData("unused")]
+    [InlineData("position that an operator reads too")]
+    [InlineData("task that an operator reads too")]
+    [InlineData("temperature that an operator reads too")]
+    [InlineData("branch on a mask")]
+    public void Input_that_managed_code_reads_is_refused(string kind)
+    {
+        using var scope = NewDisposeScope();
+        Tensor table = Noise(100, 4);
+        (Tensor Example, Func<Tensor, Tensor, Tensor> Forward) model = kind switch
+        {
+            "position" => (tensor(new[] { 5L }), (x, at) => x + table.narrow(0, at.item<long>(), 6)),
+            "flag" => (tensor(true), (x, flag) => flag.item<bool>() ? x.tanh() : x.relu()),
+            "unused" => (Noise(3), (x, _) => x.tanh()),
+            "position that an operator reads too" => (tensor(0L), (x, at) => x + table.narrow(0, at.item<long>() / 8, 6) + at),
+            "task that an operator reads too" => (tensor(0L), (x, task) => (task.item<long>() == 5 ? x.tanh() : x.relu()) + table[task]),
+            "temperature that an operator reads too" => (tensor(1f), (x, t) => t.item<float>() == 0 ? x + t : x / t),
+            _ => (arange(6).lt(4).view(1, 6), (x, mask) => (mask.data<bool>()[0] ? x : x.flip(1)) * mask.unsqueeze(2)),
+        };
+        OnnxExportOptions options = new() { Forward = inputs => [model.Forward(inputs[0], inputs[1])], AllowUnusedValues = true };
+
+        var error = Assert.Throws<ExportException>(
+            () => OnnxExporter.Export(nn.Identity(), OnnxPath, [Noise(1, 6, 4), model.Example], options));
+
+        Assert.True(error.Failure == ExportFailure.DataDependent, error.Message);
+    }
+
+    [Theory]
+    [InlineData(0f)]
+    [InlineData(float.NaN)]
+    public void Number_of_selected_values_is_not_taken_for_the_size_of_the_input(float dropped)
+    {
+        using var scope = NewDisposeScope();
+        using var module = new Lambda(x => x.masked_select(dropped == 0 ? x.ne(0) : x.isnan().logical_not()) is var kept
+            ? kept.cumsum(0) / kept.shape[0]
+            : x);
+
+        OnnxExporter.Export(module, OnnxPath, Noise(10));
+
+        Tensor input = tensor(new[] { 1, dropped, 2, dropped, dropped, 3, 6 });
+        AssertComputes([input], tensor(new[] { 0.25f, 0.75f, 1.5f, 3 }));
+    }
+
+    [Fact]
+    public void Export_that_differs_only_for_another_mask_is_refused()
+    {
+        using var scope = NewDisposeScope();
+        Tensor mask = arange(6).lt(4).expand(2, 6);
+
+        var error = Assert.Throws<ExportException>(
+            () => OnnxExporter.Export(nn.Identity(), OnnxPath, [Noise(2, 6), mask], new() { Forward = Forward }));
+
+        Assert.Equal(ExportFailure.Mismatch, error.Failure);
+
+        // A write through the tensor's memory is invisible to the tracer.
+        static Tensor[] Forward(Tensor[] inputs)
+        {
+            Tensor y = inputs[0] * inputs[1];
+            if (!inputs[1].data<bool>()[0]) System.Runtime.InteropServices.MemoryMarshal.Cast<byte, float>(y.bytes)[0] = 1;
+            return [y];
+        }
+    }
+}
