@@ -48,7 +48,9 @@ public static class ModelExporter
             options = options with { CalibrationData = null };
         }
 
-        InputFormat format = InputFormat.Of(model.Description, model.Folder);
+        InputFormat format = model is { Module: MultiTensorModel packed, Description.PreprocessingKind: null }
+            ? new PackedFormat(model.Description, packed)
+            : InputFormat.Of(model.Description, model.Folder);
         ExportData data = await ExportData.LoadAsync(model, format, options).ConfigureAwait(false);
         return Export(model, format, data, path, options);
     }

@@ -67,8 +67,9 @@ public sealed record JobRunner
 
     /// <summary>
     /// Runs a job to its end. If a launcher started this process, it joins as one rank. Otherwise a job of one worker runs in this process,
-    /// and any other is launched with <see cref="Command"/>. A process can run only one job at a time, because LibTorch's random generator
-    /// is global; see <see cref="RunIsolatedAsync"/>.
+    /// and any other is launched with <see cref="Command"/>, except that the data-parallel workers of a workload that only this process has
+    /// registered are threads. A process can run only one job at a time, because LibTorch's random generator is global; see
+    /// <see cref="RunIsolatedAsync"/>.
     /// </summary>
     /// <returns>
     /// The outcome. A failure in this process is thrown; one in a launched worker is returned. A cancelled job returns
@@ -150,12 +151,18 @@ public sealed record JobRunner
         CheckpointSettings.CheckUnused(options);
         // Faults, traces and hang detection all need a launcher process.
         bool isWatched = options.Faults is not null || options.Trace is not null || options.Hangs is not null;
-        bool isLaunched = isWatched || options.Elastic is not null || options.Strategy.IsLaunched(options.WorldSize);
-        if (isLaunched) return await JobLaunch.RunAsync(options, cancellationToken);
+        if (isWatched || options.Elastic is not null) return await JobLaunch.RunAsync(options, cancellationToken);
+        if (options.Strategy.IsLaunched(options.WorldSize))
+        {
+            options = options with { UsesThreads = ThreadWorkers.AreNeededBy(options) };
+            if (!options.UsesThreads) return await JobLaunch.RunAsync(options, cancellationToken);
+        }
+
         // A worker that joins a running parameter-server job does not own the run directory.
         if (options.Strategy is ServerTraining) return await WorkAsync(options, cancellationToken);
         string? directory = options.RunDirectory ?? RunFiles.LauncherDirectory;
-        using var rollback = StartRollback.For(options, directory, options.Strategy.HasGroup ? 1 : 0);
+        int ranks = options.UsesThreads ? options.WorldSize : 1;
+        using var rollback = StartRollback.For(options, directory, options.Strategy.HasGroup ? ranks : 0);
         try
         {
             return await WorkAsync(options with { RunDirectory = rollback.RunDirectory }, cancellationToken);

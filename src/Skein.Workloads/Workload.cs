@@ -1,3 +1,4 @@
+using System.Collections.Frozen;
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads.Language;
@@ -9,7 +10,7 @@ namespace Skein.Workloads;
 /// <summary>A dataset with suitable models and default hyperparameters. Immutable and thread-safe.</summary>
 public sealed record Workload
 {
-    private static readonly Lock Registration = new();
+    private static readonly Lock Registration = new(), Seeding = new();
 
     /// <summary>All built-in workloads.</summary>
     public static IReadOnlyList<Workload> All { get; } =
@@ -103,6 +104,34 @@ public sealed record Workload
     /// </summary>
     public Func<string, ModelDescription>? DescribeModel { get; init; }
 
+    /// <summary>The current values of the settings that <see cref="Configurable"/> has declared; empty for other workloads.</summary>
+    public IReadOnlyDictionary<string, object> Settings { get; internal init; } = FrozenDictionary<string, object>.Empty;
+
+    private Func<IReadOnlyDictionary<string, object>, Workload>? Factory { get; init; }
+
+    /// <summary>
+    /// Creates a workload with settings of its own, which <c>--set NAME=VALUE</c> changes and <c>skein tune</c> searches. Runs and model
+    /// folders record them.
+    /// </summary>
+    /// <param name="defaults">Each setting's default: an int, double, bool or string. Names are simple words.</param>
+    /// <param name="create">
+    /// Returns the whole workload for the settings, which have the types of their defaults. It must not load data, and may refuse a value
+    /// with an <see cref="ArgumentException"/>. Its result replaces the workload, including any later change made with <c>with</c>.
+    /// </param>
+    /// <exception cref="ArgumentException">A name or the type of a default is not valid.</exception>
+    public static Workload Configurable(Dictionary<string, object> defaults, Func<IReadOnlyDictionary<string, object>, Workload> create)
+    {
+        ArgumentNullException.ThrowIfNull(defaults);
+        ArgumentNullException.ThrowIfNull(create);
+        if (defaults.FirstOrDefault(static one => !IsWord(one.Key) || one.Value is not (int or double or bool or string)).Key is { } name)
+        {
+            throw new ArgumentException($"the setting '{name}' needs a simple word as its name, and an int, double, bool or string");
+        }
+
+        OrderedDictionary<string, object> settings = new(defaults);
+        return create(settings) with { Settings = settings, Factory = create };
+    }
+
     /// <summary>Returns the built-in or registered workload with the given name, or null.</summary>
     public static Workload? Find(string name) => All.Concat(Registered).FirstOrDefault(workload => workload.Name == name);
 
@@ -112,7 +141,7 @@ public sealed record Workload
     {
         ArgumentNullException.ThrowIfNull(workload);
         string name = workload.Name;
-        if (name is not [not '-', ..] || !name.All(static letter => char.IsLetterOrDigit(letter) || letter is '-' or '_'))
+        if (!IsWord(name))
         {
             throw new ArgumentException($"the workload name '{name}' is not valid: use letters, digits, dashes and underscores");
         }
@@ -145,6 +174,8 @@ public sealed record Workload
     public nn.Module<Tensor, Tensor> CreateModel(string name, long seed, Func<EmbeddingSpec, nn.Module<Tensor, Tensor>>? embedding = null)
     {
         ModelChoice choice = Choice(name);
+        // Workers may be threads, which share the generator.
+        using Lock.Scope seeding = Seeding.EnterScope();
         random.manual_seed(seed);
         if (cuda.is_available()) cuda.manual_seed_all(seed);
         return choice.Create(embedding ?? LocalEmbedding.Create);
@@ -171,6 +202,21 @@ public sealed record Workload
     public ModelChoice Choice(string name) => Models.FirstOrDefault(model => model.Name == name)
         ?? throw new ArgumentException(
             $"{Name} has no model '{name}', only {string.Join(", ", Models.Select(model => model.Name))}", nameof(name));
+
+    /// <summary>Returns this workload with settings changed by <c>NAME=VALUE</c> assignments.</summary>
+    /// <exception cref="ArgumentException">A setting is not declared, or its value is not valid.</exception>
+    internal Workload With(IReadOnlyList<string>? assignments)
+    {
+        if (assignments is not { Count: > 0 }) return this;
+        OrderedDictionary<string, object> settings = WorkloadSettings.Parse(this, assignments);
+        return (Factory?.Invoke(settings) ?? this) with { Name = Name, Settings = settings, Factory = Factory };
+    }
+
+    /// <summary>Returns this workload with the settings that a model was trained with.</summary>
+    internal Workload AsIn(ModelDescription description) => Factory is null ? this : With(description.Settings);
+
+    private static bool IsWord(string name) =>
+        name is [not '-', ..] && name.All(static letter => char.IsLetterOrDigit(letter) || letter is '-' or '_');
 
     private async Task<WorkloadData> LoadPreparedAsync(CancellationToken cancellationToken) => PrepareAsync is null
         ? throw new InvalidOperationException($"the workload '{Name}' has no data: set {nameof(LoadDataAsync)} or {nameof(PrepareAsync)}")

@@ -34,7 +34,7 @@ internal static class PlanSyntax
         string[] shared =
         [
             "--model", "--workers", "--batch-size", "--optimizer", "--text", "--tokenizer", "--context", "--target", "--task", "--ignore",
-            "--column", "--skip-bad-rows", .. Skein.Data.TableOptions.Flags,
+            "--column", "--skip-bad-rows", "--set", .. Skein.Data.TableOptions.Flags,
         ];
         foreach (Option option in JobFlags.Named(shared)) command.Add(option);
         command.SetAction(Read, (options, _) => run(options));

@@ -6,7 +6,7 @@ namespace Skein.Export.Models;
 
 /// <summary>The rows on which an export is verified and measured.</summary>
 /// <param name="Real">The calibration data or the run's held-out rows; empty if neither is available.</param>
-/// <param name="Synthetic">Made-up rows with missing, extreme and unseen values.</param>
+/// <param name="Synthetic">Made-up rows with missing, extreme and unseen values, or a custom workload's own.</param>
 /// <param name="Notices">Says so if there are no labeled rows.</param>
 internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IReadOnlyList<string> Notices)
 {
@@ -46,8 +46,9 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
         }
     }
 
-    private static RunSplit HeldOutOf(TrainedModel model, ModelExportOptions options) =>
-        new(TaskOptions.OfRun(model.Folder), options.Workload ?? Workload.Find(model.Description.Architecture.Workload));
+    private static RunSplit HeldOutOf(TrainedModel model, ModelExportOptions options) => new(
+        TaskOptions.OfRun(model.Folder),
+        (options.Workload ?? Workload.Find(model.Description.Architecture.Workload))?.AsIn(model.Description));
 
     private static bool IsUnreadable(Exception error) =>
         error is IOException or InvalidDataException or UnauthorizedAccessException or JsonException or ArgumentException
@@ -69,7 +70,10 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
         {
             List<Batch> heldOut =
                 await format.ReadSplitAsync(HeldOutOf(model, options), limit, options.CancellationToken).ConfigureAwait(false);
-            if (heldOut.Count > 0) return new(heldOut, synthetic, []);
+            // Only its author knows what a custom workload's features mean: a column may hold ids, which random numbers are not.
+            bool isCustom = format is TensorFormat and not (ImageFormat or TokenFormat)
+                && Workload.All.All(known => known.Name != model.Description.Architecture.Workload);
+            if (heldOut.Count > 0) return new(heldOut, isCustom ? heldOut[0] with { Truth = null } : synthetic, []);
         }
         catch (Exception error) when (IsUnreadable(error))
         {

@@ -44,6 +44,9 @@ internal abstract class InputFormat
 
     public virtual IReadOnlyList<DynamicAxis> DynamicAxes => [new(0, 0, ModelGraph.BatchAxis)];
 
+    /// <summary>The tensors that are packed into the network's output; null if it is one tensor.</summary>
+    public virtual TensorLayout? Outputs => null;
+
     public virtual IEnumerable<string> Notices => [];
 
     /// <exception cref="InvalidDataException">The description is damaged, or does not state the model's input.</exception>

@@ -106,8 +106,11 @@ internal sealed class ModelComparison(nn.Module<Tensor, Tensor> module, OnnxMode
         IReadOnlyDictionary<string, OnnxTensor> outputs = export.Run(batch.Inputs);
         if (graph.Target is not { IsClassification: true } target)
         {
-            OnnxTensor only = outputs.Values.Single();
-            return only.Values as float[] ?? Array.ConvertAll(Difference.ToDoubles(only), static value => (float)value);
+            if (outputs.Count == 1) return Floats(outputs.Values.Single());
+            // Several outputs are packed row by row, as the module returns them.
+            float[][][] parts =
+                [.. graph.RawOutputs.Select(name => Floats(outputs[name])).Select(all => all.Chunk(all.Length / batch.Rows).ToArray())];
+            return [.. Enumerable.Range(0, batch.Rows).SelectMany(row => parts.SelectMany(part => part[row]))];
         }
 
         float[] probabilities = outputs[ModelGraph.Probabilities].As<float>();
@@ -116,6 +119,9 @@ internal sealed class ModelComparison(nn.Module<Tensor, Tensor> module, OnnxMode
             ? probabilities
             : throw new ExportException(ExportFailure.Mismatch, "the export's predictions do not follow from its probabilities");
     }
+
+    private static float[] Floats(OnnxTensor tensor) =>
+        tensor.Values as float[] ?? Array.ConvertAll(Difference.ToDoubles(tensor), static value => (float)value);
 
     private sealed class Score(ModelGraph graph)
     {

@@ -39,7 +39,7 @@ internal sealed class ModelGraph
         }
 
         (this.description, this.format) = (description, format);
-        Target? target = TargetOf(description);
+        Target? target = format.Outputs is null ? TargetOf(description) : null;
         Target = target is not null && outputShape.Skip(1).Aggregate(1L, static (a, b) => a * b) == target.Width ? target : null;
     }
 
@@ -48,8 +48,9 @@ internal sealed class ModelGraph
 
     public bool IsLanguageModel => description.Task == ModelTasks.LanguageModel;
 
-    /// <summary>The name of the file's only output if there is no <see cref="Target"/>.</summary>
-    public string RawOutput => IsLanguageModel ? "logits" : "output";
+    /// <summary>The names of the file's outputs if there is no <see cref="Target"/>.</summary>
+    public string[] RawOutputs =>
+        format.Outputs?.Parts.Select(static part => part.Name).ToArray() ?? [IsLanguageModel ? "logits" : "output"];
 
     /// <summary>Returns what a model predicts; null unless it classifies or regresses.</summary>
     public static Target? TargetOf(ModelDescription description) => description.Task switch
@@ -74,13 +75,21 @@ internal sealed class ModelGraph
     /// <summary>Returns the complete model for a network with one input and one output. The network is not modified.</summary>
     public ModelProto Around(ModelProto network)
     {
-        string[] outputs = Target is null ? [RawOutput] : Target.IsClassification ? [Prediction, Probabilities] : [Prediction];
+        string[] outputs = Target is null ? RawOutputs : Target.IsClassification ? [Prediction, Probabilities] : [Prediction];
         var graph = new GraphBuilder([.. format.Names, .. outputs]) { Scope = "preprocessing" };
         Value result = graph.Inline(network, format.Preprocess(graph))[0];
         graph.Scope = "decoding";
-        if (Target is null)
+        if (format.Outputs is { } layout)
         {
-            graph.Output(RawOutput, result, network.Graph.Output[0].Type.TensorType.Shape.Dim.Select(static size =>
+            foreach ((string name, var dtype, long[] shape, long offset, long width) in layout.Parts)
+            {
+                Value part = result.Slice(1, offset, offset + width).Reshape([-1, .. shape]).Cast(OnnxFormat.TypeOf(dtype));
+                graph.Output(name, part, [BatchAxis, .. shape.Cast<object>()]);
+            }
+        }
+        else if (Target is null)
+        {
+            graph.Output(RawOutputs[0], result, network.Graph.Output[0].Type.TensorType.Shape.Dim.Select(static size =>
                 size.DimParam.Length > 0 ? (object)size.DimParam : size.DimValue));
         }
         else if (Target.IsClassification)

@@ -80,7 +80,8 @@ internal class TensorFormat : InputFormat
     }
 
     /// <summary>Returns the file's inputs that give the network these features, in the caller's dispose scope.</summary>
-    public Dictionary<string, OnnxTensor> ToInputs(Tensor features) => new() { [Names[0]] = OnnxFormat.ToRuntime(ToRaw(features)) };
+    public virtual Dictionary<string, OnnxTensor> ToInputs(Tensor features) =>
+        new() { [Names[0]] = OnnxFormat.ToRuntime(ToRaw(features)) };
 
     /// <summary>Returns at most <paramref name="limit"/> evenly spaced indices, since data is often sorted by class.</summary>
     public static IEnumerable<long> Spread(int count, int limit) =>

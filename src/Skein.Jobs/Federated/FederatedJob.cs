@@ -108,7 +108,9 @@ public abstract record FederatedJob
     internal static T Of<T>(JobSpec spec) where T : FederatedJob, new() => new()
     {
         Spec = spec,
-        Workload = spec.Workload is { } name ? WorkloadChoice.Find(name) : null,
+        Workload = (spec.Workload, spec.Set) is (null, null)
+            ? null
+            : Usage.Of(() => WorkloadChoice.Find(spec.Workload ?? WorkloadChoice.Default).With(spec.Set)),
         Schema = spec.Schema is { } path ? SchemaFiles.Load(path) : null,
         Strategy = spec.Strategy?.Split(':', 2) is [_, var algorithm] ? algorithm : DefaultStrategy,
         Lora = LoraSettings.Read(spec),

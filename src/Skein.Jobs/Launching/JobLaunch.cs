@@ -59,10 +59,11 @@ internal static class JobLaunch
         if (outcome.ExitCode == ExitCodes.Done) return result with { Summary = TrainSummary.Read(directory) };
         if (outcome.ExitCode == ExitCodes.Saved || outcome.IsInterrupted) return result;
         bool isRefused = rollback.RestoreIfRefused(outcome);
+        string failure = ReportFailure(outcome, isRefused ? null : directory, launch.Servers is not null);
         return result with
         {
             ExitCode = outcome.ExitCode == ExitCodes.BadUsage ? ExitCodes.BadUsage : ExitCodes.Failed,
-            Failure = ReportFailure(outcome, isRefused ? null : directory, launch.Servers is not null),
+            Failure = ThreadWorkers.Explain(failure, runner, options.Spec),
         };
 
         void Show(string line)

@@ -79,7 +79,7 @@ internal static class JobProcess
             ExitCodes.Saved or ExitCodes.Interrupted => result,
             // The last message of a killed process is an earlier warning, not the cause.
             > SignalExit => result with { Failure = $"skein train was killed by signal {exitCode - SignalExit}" },
-            _ => result with { Failure = error ?? $"skein train exited with code {exitCode}" },
+            _ => result with { Failure = ThreadWorkers.Explain(error ?? $"skein train exited with code {exitCode}", runner, spec) },
         };
     }
 

@@ -29,7 +29,7 @@ internal static class Measurements
     {
         int processes = Math.Min(spec.Workers!.Value, Environment.ProcessorCount);
         return JsonSerializer.Deserialize<ModelProfile>(
-            await RunAsync([.. runner.Command, "plan", spec.Workload!], spec, processes, PlanWorker.ProfileFile))!;
+            await RunAsync(runner, ["plan", spec.Workload!], spec, processes, PlanWorker.ProfileFile))!;
     }
 
     /// <summary>Measures the collectives at a small size and at about <paramref name="modelBytes"/>.</summary>
@@ -43,7 +43,7 @@ internal static class Measurements
             {
                 string sizes = $"{SmallKib}KiB,{Math.Clamp(modelBytes >> 10, LeastLargeKib, MostLargeKib)}KiB";
                 string[] arguments = ["bench", name, "--sizes", sizes, "--iterations", Iterations, "--buffers", buffers];
-                string json = await RunAsync([.. runner.Command, .. arguments], new JobSpec(), workers, "bench.json");
+                string json = await RunAsync(runner, arguments, new JobSpec(), workers, "bench.json");
                 BenchReport report = JsonSerializer.Deserialize<BenchReport>(json, TrainSummary.Json)!;
                 // What each rank contributes is a part of what an all-gather collects.
                 double factor = kind == CollectiveKind.AllGather ? workers : 1;
@@ -57,15 +57,15 @@ internal static class Measurements
         return CollectiveCosts.Measured(workers, sharedMemory, measured);
     }
 
-    private static async Task<string> RunAsync(string[] command, JobSpec spec, int processes, string file)
+    private static async Task<string> RunAsync(JobRunner runner, string[] arguments, JobSpec spec, int processes, string file)
     {
         string directory = Directory.CreateTempSubdirectory("skein-plan-").FullName;
         try
         {
             LaunchOutcome outcome = await Launcher.RunAsync(new LaunchOptions
             {
-                Program = command[0],
-                Arguments = command[1..],
+                Program = runner.Command[0],
+                Arguments = [.. runner.Command.Skip(1), .. arguments],
                 Environment = new Dictionary<string, string> { [JobSpec.Variable] = spec.ToJson() },
                 ProcessesPerNode = processes,
                 RunDirectory = directory,
@@ -76,6 +76,7 @@ internal static class Measurements
             {
                 string cause = (outcome.FailedRank is { } failed ? Messages.LastIn(outcome.LastLines[failed]) : null)
                     ?? $"the measurement run failed: {outcome.Failure}";
+                cause = ThreadWorkers.Explain(cause, runner, spec);
                 throw outcome.ExitCode == ExitCodes.BadUsage ? new UsageException(cause) : new InvalidOperationException(cause);
             }
 

@@ -312,6 +312,9 @@ public sealed record TrainSummary
     /// <summary>The same metrics for always predicting the training data's most frequent class, or its mean.</summary>
     public IReadOnlyDictionary<string, double>? BaselineMetrics { get; init; }
 
+    /// <summary>The metrics of a custom workload's <see cref="Workloads.Workload.Evaluate"/> on the test data, by name.</summary>
+    public IReadOnlyDictionary<string, double>? WorkloadMetrics { get; init; }
+
     /// <summary>With <see cref="JobSpec.ValidationMetrics"/>, the loss and the other metrics on the validation split.</summary>
     public IReadOnlyDictionary<string, double>? ValidationMetrics { get; init; }
 
@@ -376,12 +379,14 @@ public sealed record TrainSummary
     /// <summary>Adds the workload's own test metrics, if any.</summary>
     public TrainSummary WithMetrics(IReadOnlyDictionary<string, double>? metrics)
     {
+        string[] withFields = ["test_rmse", "baseline_rmse_global_mean", "baseline_rmse_biases", "recall_at_10"];
         return this with
         {
             TestRmse = Metric("test_rmse"),
             BaselineRmseGlobalMean = Metric("baseline_rmse_global_mean"),
             BaselineRmseBiases = Metric("baseline_rmse_biases"),
             RecallAt10 = Metric("recall_at_10"),
+            WorkloadMetrics = metrics?.Keys.Except(withFields).Any() == true ? metrics : null,
         };
 
         double? Metric(string name) => metrics is not null && metrics.TryGetValue(name, out double value) ? value : null;
@@ -423,8 +428,9 @@ public sealed record TrainSummary
         CompressionError = statistics.RelativeError,
     };
 
-    private string Recommendation => TestRmse is null
-        ? ""
+    private string OwnMetrics =>
+        WorkloadMetrics is { } own ? $"\ntest {string.Join(", ", own.Select(static m => $"{m.Key} {m.Value:G6}"))}"
+        : TestRmse is null ? ""
         : $"\ntest RMSE {TestRmse:0.0000} (global-mean baseline {BaselineRmseGlobalMean:0.0000}, biases only {BaselineRmseBiases:0.0000}), "
             + $"recall at 10 {RecallAt10:0.0000}";
 
@@ -470,7 +476,7 @@ public sealed record TrainSummary
             : $", test loss {TestLoss:0.0000}{accuracy}{(TestData == "devices" ? " on the devices' test data" : "")}";
         return $"""
             {Workload} {Model}, {Strategy} on {workers}: {Steps} steps in {WallSeconds:0.00} s, {SamplesPerSecond:0} samples/s
-            train loss {TrainLoss:0.0000}{test}{Recommendation}{Language}{Federation}{Functions}{Quality}{Tuning}
+            train loss {TrainLoss:0.0000}{test}{OwnMetrics}{Language}{Federation}{Functions}{Quality}{Tuning}
             results in {RunDirectory}
             """;
     }

@@ -96,6 +96,7 @@ internal static class JobResolver
     private static TrainOptions WithDefaults(TrainOptions job, Workload workload)
     {
         JobSpec spec = job.Spec;
+        if (job.Workload.Settings.Count > workload.Settings.Count) workload = workload with { Settings = job.Workload.Settings };
         job = Unsized(job) with { Workload = workload };
         Hyperparameters defaults = workload.DefaultsOf(job.Model);
         if (job.HasOwnData && defaults.Optimizer == "adamw")
@@ -131,8 +132,13 @@ internal static class JobResolver
         return ElasticSettings.Checked(job.Spec, job.StrategyKind.Read(job.Spec, job).Checked());
     }
 
-    private static TrainOptions Unsized(TrainOptions job) =>
-        (job.Unsized ?? job) with { WorldSize = job.WorldSize, Runner = job.Runner, RunDirectory = job.RunDirectory };
+    private static TrainOptions Unsized(TrainOptions job) => (job.Unsized ?? job) with
+    {
+        WorldSize = job.WorldSize,
+        Runner = job.Runner,
+        RunDirectory = job.RunDirectory,
+        UsesThreads = job.UsesThreads,
+    };
 
     private static void CheckSparsity(JobSpec spec, StrategyKind strategy)
     {

@@ -105,6 +105,9 @@ internal sealed record TrainOptions
     /// <summary>Whether the job trains on the user's own data, from which Skein chooses the default hyperparameters.</summary>
     public bool HasOwnData => Workload.InspectData is not null;
 
+    /// <summary>Whether the workers are threads of this process; see <see cref="ThreadWorkers"/>.</summary>
+    public bool UsesThreads { get; init; }
+
     /// <summary>These options before the world size and the strategy adjusted them; see <see cref="JobResolver.Resize"/>.</summary>
     public TrainOptions? Unsized { get; init; }
 
@@ -117,6 +120,7 @@ internal sealed record TrainOptions
         Workers = WorldSize,
         Elastic = Elastic?.ToString(),
         Seed = Seed,
+        Set = WorkloadSettings.Format(Workload),
         // Resuming from the run's own checkpoint gives the result of an uninterrupted run.
         ResumeFrom = Checkpoints.ResumeFrom?.IsIn(Checkpoints.StorageOf(directory)) == true ? null : Spec.ResumeFrom,
     }).ToRepeatable();

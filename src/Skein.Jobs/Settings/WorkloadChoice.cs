@@ -27,8 +27,8 @@ public static class WorkloadChoice
     /// <summary>Returns a job's workload, configured by the job's options. Loads no data.</summary>
     internal static Workload Of(JobSpec spec, ReadingGroup? group = null)
     {
-        if (DataChoice.NamesData(spec)) return DataChoice.Of(spec, group ?? ReadingGroup.Alone);
-        Workload workload = Find(spec.Workload ?? Default);
+        if (DataChoice.NamesData(spec)) return DataChoice.Of(spec, group ?? ReadingGroup.Alone).With(spec.Set);
+        Workload workload = Find(spec.Workload ?? Default).With(spec.Set);
         if (DataChoice.Options.FirstOrDefault(spec.Has) is { } option)
         {
             throw new UsageException(

@@ -102,6 +102,12 @@ internal sealed class JobFile(string source)
             return node.Items.Select(static item => item.Text!).ToArray();
         }
 
+        if (option.ValueName is "NAME=VALUE" or "KEY=VALUE"
+            && node.Entries?.All(static entry => (entry.Key.Text, entry.Value.Text) is ({ }, { })) == true)
+        {
+            return node.Entries.Select(static entry => $"{entry.Key.Text}={entry.Value.Text}").ToArray();
+        }
+
         if (option.ValueIsOptional && node.Text is not null && JobOption.ParseFlag(node.Text) is { } isOn) return isOn ? "" : null;
         bool isMistyped = node is { IsQuoted: false, Text: "true" or "false" } && option.ValueType == typeof(string)
             && option.ValueName != JobOptionAttribute.TrueOrFalse;

@@ -32,14 +32,23 @@ public sealed partial record JobSpec
     }
 
     /// <summary>Returns a copy with one option changed.</summary>
-    /// <param name="option">The option's name: <c>learning-rate</c>, <c>--learning-rate</c> or <c>learning_rate</c>.</param>
+    /// <param name="option">
+    /// The option's name: <c>learning-rate</c>, <c>--learning-rate</c> or <c>learning_rate</c>; <c>set.NAME</c> for a workload's setting.
+    /// </param>
     /// <param name="value">A value of the option's type, or its text as on the command line. Null restores the default.</param>
     /// <exception cref="UsageException">The option is unknown, or the value has the wrong type.</exception>
     public JobSpec With(string option, object? value)
     {
+        ArgumentNullException.ThrowIfNull(option);
+        if (option.StartsWith(SettingPrefix, StringComparison.Ordinal))
+        {
+            return With("set", FormattableString.Invariant($"{option[SettingPrefix.Length..]}={value}"));
+        }
+
         JobSpec copy = this with { };
         JobOption.Get(option).SetValue(copy, value);
-        return copy;
+        // Changing one of the workload's settings keeps the others.
+        return Set is null || copy.Set is null || copy.Set == Set ? copy : copy with { Set = [.. Set, .. copy.Set] };
     }
 
     /// <summary>Checks the options against each other and the workload, without loading LibTorch or data.</summary>

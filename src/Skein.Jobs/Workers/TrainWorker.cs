@@ -35,13 +35,16 @@ internal static class TrainWorker
         NativeLibTorch.Load();
         Device device = DeviceChoice.Find(options.Device, place.LocalRank);
 
-        if (place.Elastic is null) return await TrainAsync(options, place, device, interruption);
+        if (place.Elastic is null && !options.UsesThreads) return await TrainAsync(options, place, device, null, interruption);
         using TrainingData data = await WorkerData.LoadAsync(options, interruption.Token);
-        return await TrainElasticAsync(await FitToAsync(options, data), place, device, data, interruption);
+        options = await FitToAsync(options, data);
+        return options.UsesThreads
+            ? await ThreadWorkers.RunAsync(options.WorldSize, place, rank => TrainAsync(options, rank, device, data, interruption))
+            : await TrainElasticAsync(options, place, device, data, interruption);
     }
 
     private static async Task<TrainSummary?> TrainAsync(
-        TrainOptions options, ProcessGroupOptions place, Device device, Interruption interruption)
+        TrainOptions options, ProcessGroupOptions place, Device device, TrainingData? shared, Interruption interruption)
     {
         ProcessGroup? group = null;
         try
@@ -53,11 +56,11 @@ internal static class TrainWorker
             }
 
             // Otherwise before the rendezvous, so that every rank reports missing data at once.
-            using TrainingData data = await WorkerData.LoadAsync(options, interruption.Token);
-            options = await FitToAsync(options, data);
+            using TrainingData? own = shared is null ? await WorkerData.LoadAsync(options, interruption.Token) : null;
+            if (own is not null) options = await FitToAsync(options, own);
             if (options.Strategy.HasGroup) group ??= await ProcessGroup.InitializeAsync(place, interruption.Token);
             await using WorkerTraining training =
-                await WorkerTraining.JoinAsync(options, place, group, device, data, isSuccessor: false, interruption.Token);
+                await WorkerTraining.JoinAsync(options, place, group, device, own ?? shared!, isSuccessor: false, interruption.Token);
             using IDisposable? save = SaveOnSignal(training.RequestCheckpoint, interruption);
             TrainingReport report = await training.FitAsync(interruption.Token);
             return await training.ReportAsync(report, null, interruption.Token);
@@ -119,7 +122,19 @@ internal static class TrainWorker
     {
         // Embedding tables that belong on parameter servers may not fit into this process.
         if (!Workload.Registered.Any(known => known.Name == options.Workload.Name) || options.Strategy.Embedding is not null) return;
+        if (options.Workload.Evaluate is not null && (data.Train, data.Test) is not (InMemoryDataset, InMemoryDataset))
+        {
+            throw new UsageException($"{options.Workload.Name} sets Evaluate, which needs both splits as {nameof(InMemoryDataset)}s");
+        }
+
         using nn.Module<Tensor, Tensor> model = options.Workload.CreateModel(options.Model, options.Seed);
+        if (model is MultiTensorModel && TrainConfiguration.Of(options).Schedule is not null)
+        {
+            throw new UsageException(
+                $"the pipeline of --strategy {options.Strategy.Name} passes one tensor from layer to layer, but the model {options.Model} "
+                + $"is a {nameof(MultiTensorModel)}: use --strategy ddp or sharded");
+        }
+
         var trainer = new Trainer(model, parameters => OptimizerChoice.Create(options, parameters), options.Workload.Objective);
         using Strategy strategy = trainer.Strategy;
         try

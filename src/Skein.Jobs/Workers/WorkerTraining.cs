@@ -61,6 +61,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         quantization = spec.QuantizationAware ? new() : null;
         pruning = spec.Sparsity is { } sparsity ? new(sparsity) : null;
         PlannedPause? pause = spec.PauseAt is { } fraction ? new(fraction) : null;
+        GeneratorTurns? turns = options.UsesThreads ? new(options.Seed, rank) : null;
         Objective objective = options.Workload.Objective;
         // Anomaly detection must be the first to see a non-finite loss, to find its origin.
         if (guard is not null && !spec.DetectAnomaly) objective = objective.Watched(guard.Watch);
@@ -84,7 +85,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
             StepCompleted = account is null ? null : account.Add,
             // The guard is last, so that the step that ends the run is recorded.
             Callbacks =
-                [.. new ITrainerCallback?[] { quantization, pruning, pause, recording, progress, guard }.OfType<ITrainerCallback>()],
+                [.. new ITrainerCallback?[] { turns, quantization, pruning, pause, recording, progress, guard }.OfType<ITrainerCallback>()],
         };
         job.Configure?.Invoke(Trainer);
         // The trainer then only evaluates, and never creates its optimizer.
@@ -214,6 +215,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
     private IReadOnlyDictionary<string, double>? Measure(TrainingData splits)
     {
         worker.Model.eval();
+        using var noGradients = no_grad();
         return worker.Options.Workload.Evaluate?.Invoke(worker.Model, splits.InMemory());
     }
 }

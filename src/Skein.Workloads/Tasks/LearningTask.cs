@@ -57,7 +57,7 @@ internal class LearningTask
             $"its architecture '{name}' is defined by the program that trained it: load it there, with TrainedModel.Load(path, workload) "
             + "or TrainedModel.Load(path, _ => new YourModule())");
         if (workload.Language is not null) workload = workload.WithLanguage(model, Language.LanguageModel.OptionsOf(description));
-        return workload.CreateModel(model, seed: 0);
+        return workload.AsIn(description).CreateModel(model, seed: 0);
     }
 
     /// <summary>Loads a model that has a format of its own; null if its weights are to be loaded into <see cref="CreateModel"/>.</summary>

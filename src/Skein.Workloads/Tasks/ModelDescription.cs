@@ -56,6 +56,11 @@ public sealed record ModelDescription
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal string? WeightsSha256 { get; init; }
 
+    /// <summary>The <see cref="Workload.Settings"/> that the model was trained with, each as <c>NAME=VALUE</c>; null for none.</summary>
+    [JsonInclude]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    internal IReadOnlyList<string>? Settings { get; init; }
+
     /// <summary>Describes one of a workload's models.</summary>
     /// <param name="workload">A built-in workload or your own.</param>
     /// <param name="model">The name of one of its models.</param>
@@ -63,9 +68,9 @@ public sealed record ModelDescription
     public static ModelDescription Of(Workload workload, string model, WorkloadData? data = null)
     {
         ArgumentNullException.ThrowIfNull(workload);
-        if (workload.DescribeModel is { } describe) return describe(model);
-        var description = new ModelDescription { Architecture = new(workload.Name, model) };
-        if (data is null) return description;
+        ModelDescription description = workload.DescribeModel?.Invoke(model) ?? new() { Architecture = new(workload.Name, model) };
+        description = description with { Settings = WorkloadSettings.Format(workload) };
+        if (data is null || workload.DescribeModel is not null) return description;
 
         using var scope = NewDisposeScope();
         (Tensor features, Tensor labels) = data.Train.Gather([0L], CPU);
@@ -94,7 +99,9 @@ public sealed record ModelDescription
 
             Format.Check(source, json);
             ModelDescription description = fields.Deserialize<ModelDescription>(Json)!;
-            return description.Labels.Contains(null) ? throw new JsonException("a label is null") : description;
+            return description.Labels.Concat(description.Settings ?? []).Contains(null)
+                ? throw new JsonException("a label or setting is null")
+                : description;
         }
         catch (Exception error) when (error is JsonException or InvalidOperationException)
         {

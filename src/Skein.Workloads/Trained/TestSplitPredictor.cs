@@ -40,7 +40,7 @@ public sealed class TestSplitPredictor : Predictor
                 + (description.Task == ModelTasks.LanguageModel ? ": use skein generate" : ": run it with TrainedModel.Load"));
         }
 
-        (this.workload, this.predict, this.model) = (workload, predict, model);
+        (this.workload, this.predict, this.model) = (workload.AsIn(description), predict, model);
         Target = description.ReadTarget();
     }
 

@@ -42,7 +42,7 @@ public sealed class TrainedModel : IDisposable
     public static TrainedModel Load(string path, Workload workload)
     {
         ArgumentNullException.ThrowIfNull(workload);
-        return Load(path, description => KeepingGenerator(() => workload.CreateModel(description.Architecture.Model, seed: 0)));
+        return Load(path, stored => KeepingGenerator(() => workload.AsIn(stored).CreateModel(stored.Architecture.Model, seed: 0)));
     }
 
     /// <summary>Loads the weights into your own module.</summary>

@@ -15,6 +15,8 @@ internal static class JobSpace
     /// <exception cref="UsageException">A parameter is not an option that can be tuned.</exception>
     public static SearchSpace Fit(SearchSpace space) => space.Select(static dimension =>
     {
+        // The workload checks its own settings.
+        if (dimension.Name.StartsWith(JobSpec.SettingPrefix, StringComparison.Ordinal)) return dimension;
         JobOption option = JobOption.Find(dimension.Name) ?? throw new UsageException(
             $"--space has '{dimension.Name}', which is not an option of skein train; did you mean "
             + $"'{JobOption.Nearest(dimension.Name).Name[2..]}'?");

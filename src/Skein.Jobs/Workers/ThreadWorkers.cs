@@ -1,0 +1,49 @@
+using System.Net;
+using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
+using Skein.Workloads;
+
+namespace Skein.Jobs;
+
+/// <summary>Runs a job's workers as threads, for a workload whose code and data exist only in this process.</summary>
+internal static class ThreadWorkers
+{
+    /// <summary>Returns whether a job needs threads and can use them: its forward pass, in which they take turns, is local.</summary>
+    public static bool AreNeededBy(TrainOptions job) =>
+        IsOnlyHere(job.Runner, job.Spec)
+        && job is { Device: "cpu", Strategy: { HasGroup: true, DividesState: false } and not ServerTraining };
+
+    /// <summary>Returns the failure of a started process, with the real cause if it did not know the workload.</summary>
+    public static string Explain(string failure, JobRunner runner, JobSpec spec) =>
+        IsOnlyHere(runner, spec) && failure.Contains("unknown workload", StringComparison.Ordinal)
+            ? $"the workload {spec.Workload} is registered only in this process, but this job needs other processes: call "
+                + $"{nameof(JobRunner.RunAsync)} on the CPU with the strategy ddp, local-sgd or gossip and without --elastic, --chaos, "
+                + $"--trace or --hang-after, or add --workloads and its assembly to {nameof(JobRunner)}.{nameof(JobRunner.Command)}"
+            : failure;
+
+    /// <summary>Runs <paramref name="work"/> once for each rank, and returns rank 0's result.</summary>
+    public static async Task<T> RunAsync<T>(int worldSize, ProcessGroupOptions place, Func<ProcessGroupOptions, Task<T>> work)
+    {
+        var secret = JobSecret.Generate();
+        await using var store = TcpStoreServer.Start(new IPEndPoint(IPAddress.Loopback, 0), secret);
+        place = place with
+        {
+            WorldSize = worldSize,
+            LocalWorldSize = worldSize,
+            JobId = Guid.NewGuid().ToString("N"),
+            Secret = secret,
+            MasterAddress = $"{IPAddress.Loopback}",
+            MasterPort = store.Endpoint.Port,
+            StoreHostedByLauncher = true,
+        };
+        Task<T[]> ranks = Task.WhenAll(
+            Enumerable.Range(0, worldSize).Select(rank => Task.Run(() => work(place with { Rank = rank, LocalRank = rank }))));
+        await ((Task)ranks).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+        // The other ranks report only that the failed one has left.
+        Exception? cause = ranks.Exception?.InnerExceptions.FirstOrDefault(static error => error is not SkeinException);
+        return cause is null ? (await ranks)[0] : await Task.FromException<T>(cause);
+    }
+
+    private static bool IsOnlyHere(JobRunner runner, JobSpec spec) => runner.WorkerCommand is null
+        && !runner.Command.Contains("--workloads") && Workload.Registered.Any(known => known.Name == spec.Workload);
+}
