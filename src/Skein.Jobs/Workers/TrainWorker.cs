@@ -156,6 +156,7 @@ internal static class TrainWorker
     /// <summary>Saves on a SIGUSR1, and on a SIGTERM before it ends.</summary>
     private static IDisposable? SaveOnSignal(Action save, Interruption interruption)
     {
+        if (!HostProcess.HandlesSignals) return null;
         interruption.Terminating = save;
         return SystemProcesses.Current.Handle(ProcessSignal.Save, save);
     }
