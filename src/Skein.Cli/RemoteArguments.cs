@@ -1,6 +1,7 @@
 using System.CommandLine;
 using System.Runtime.CompilerServices;
 using Skein.Cli.Checkpoints;
+using Skein.Core.Runs;
 using Skein.Jobs.RemoteRuns;
 
 namespace Skein.Cli;
@@ -22,11 +23,24 @@ internal static class RemoteArguments
         return copy.Path;
     }
 
-    /// <summary>Returns a local path with a model; a path is returned unchanged. A command downloads its one model once.</summary>
-    public static string Model(ParseResult parsed, string model) => RunUrl.Of(model) is null
-        ? model
-        : (Copies.GetOrCreateValue(parsed).FirstOrDefault()
-            ?? Keep(parsed, RunCopy.OfModel(model, parsed.GetValue(CheckpointPlace.Endpoint)))).Path;
+    /// <summary>Returns a local path with a model, which for a study is its best trial. A command downloads its one model once.</summary>
+    /// <exception cref="UsageException">A study has no model.</exception>
+    public static string Model(ParseResult parsed, string model)
+    {
+        try
+        {
+            model = StudyFiles.ResolveBestTrial(model);
+        }
+        catch (Exception error) when (error is FileNotFoundException or InvalidDataException)
+        {
+            throw new UsageException(error.Message);
+        }
+
+        return RunUrl.Of(model) is null
+            ? model
+            : (Copies.GetOrCreateValue(parsed).FirstOrDefault()
+                ?? Keep(parsed, RunCopy.OfModel(model, parsed.GetValue(CheckpointPlace.Endpoint)))).Path;
+    }
 
     /// <summary>Deletes a command's copies.</summary>
     public static void Release(ParseResult parsed)

@@ -39,6 +39,17 @@ public sealed class KubernetesBackend(KubernetesOptions options) : IClusterBacke
         });
     }
 
+    bool IClusterBackend.KeepsFiles(string directory)
+    {
+        V1PodSpec pod = new JobManifests(new ClusterJob { Program = "skein" }, options).CreateTemplate().Spec;
+        V1VolumeMount? innermost = pod.Containers[0].VolumeMounts
+            ?.Where(mount => $"{directory}/".StartsWith($"{mount.MountPath?.TrimEnd('/')}/", StringComparison.Ordinal))
+            .MaxBy(static mount => mount.MountPath?.Length);
+        return innermost is { ReadOnlyProperty: not true }
+            && pod.Volumes?.FirstOrDefault(volume => volume.Name == innermost.Name)
+                is { EmptyDir: null, Ephemeral: null, ConfigMap: null, Secret: null };
+    }
+
     /// <inheritdoc/>
     public string Describe(ClusterJob job)
     {

@@ -20,6 +20,7 @@ public sealed class SubmitSshTests
         await File.WriteAllTextAsync(
             Path.Combine(cluster.Work, "hosts"), "h1\nroot@10.98.0.2:2222\n", TestContext.Current.CancellationToken);
         await TrainsAsync(cluster);
+        await ParallelTrialsUseBothHostsAsync(cluster);
         await CopiesOnlyTheNewProgramAndPassesArgumentsAsDataAsync(cluster);
         await SigtermReachesTheRanksAsync(cluster, SkeinProcess.Terminate);
         await SigtermReachesTheRanksAsync(cluster, SkeinProcess.Kill);
@@ -42,6 +43,17 @@ public sealed class SubmitSshTests
         JsonElement summary = TrainingResult.Parse(output[^1]);
         Assert.Equal((2, 5), (summary.GetProperty("world_size").GetInt32(), summary.GetProperty("steps").GetInt32()));
         Assert.NotEmpty(Directory.GetFiles(cluster.PathOf("h2/.cache/skein/programs"), "Skein.Cli.dll", SearchOption.AllDirectories));
+    }
+
+    private static async Task ParallelTrialsUseBothHostsAsync(TestCluster cluster)
+    {
+        (string[] output, _) = await cluster.SkeinAsync(
+            0, "tune", "digits", "--space", "seed=int(0,1)", "--max-steps", "2", "--scheduler", "none", "--parallel", "2", "--json",
+            "--run-dir", "study", "--submit", "ssh --hosts hosts --nodes 1 --connection-timeout 200");
+        Assert.Equal(4, TrainingResult.Parse(output[^1]).GetProperty("steps").GetInt32());
+        Assert.All(["h1", "h2"], host => Assert.Single(
+            Directory.GetFiles(cluster.PathOf($"{host}/.local/state/skein/ssh"), "job.json", SearchOption.AllDirectories),
+            static record => File.ReadAllText(record).Contains("\"tune-", StringComparison.Ordinal)));
     }
 
     private static async Task CopiesOnlyTheNewProgramAndPassesArgumentsAsDataAsync(TestCluster cluster)

@@ -1,4 +1,6 @@
 using System.Text.Json;
+using Skein.Jobs;
+using Skein.Jobs.Tuning;
 
 namespace Skein.EndToEnd;
 
@@ -38,6 +40,23 @@ public sealed class TuneTests : IDisposable
         Assert.DoesNotContain(resumed.Errors, static line => line.StartsWith("trial 0", StringComparison.Ordinal));
         Assert.Equal(["completed", "running", "running"], File.ReadLines(Path.Combine(Study, "study.jsonl")).Skip(2)
             .Select(static line => TrainingResult.Parse(line).GetProperty("state").GetString()));
+    }
+
+    [Fact]
+    public async Task A_local_trial_outlasts_signals_and_a_full_disk()
+    {
+        const string Faults = """
+            mkdir "$0/killed" 2>/dev/null && kill -KILL $$
+            mkdir "$0/terminated" 2>/dev/null && kill -TERM $$
+            mkdir "$0/full" 2>/dev/null && echo 'skein: No space left on device' >&2 && exit 1
+            exec dotnet "$@"
+            """;
+        var tuner = new JobTuner { Runner = new() { Command = ["sh", "-c", Faults, folder, SkeinProcess.Program] }, FirstPause = default };
+        StudyResult result = await tuner.RunAsync(
+            new(SearchSpace.Parse("max-steps=choice(3)")), new JobSpec { RunDirectory = Study }, TestContext.Current.CancellationToken);
+
+        Assert.Equal((TrialState.Completed, 3), (Assert.Single(result.Trials).State, result.Steps));
+        Assert.True(Directory.Exists(Path.Combine(folder, "full")));
     }
 
     [Fact]

@@ -124,6 +124,11 @@ internal static class TuneCommand
             return isTerminated ? CommandLine.Saved : CommandLine.Interrupted;
         }
 
+        if (result.Trials.Count < (asked.Study.Trials ?? asked.Study.TrialCount))
+        {
+            Console.Error.WriteLine($"the space is used up: it has only {result.Trials.Count} combinations, and none is trained twice");
+        }
+
         Console.WriteLine(asked.Json ? JsonSerializer.Serialize(result, TrainSummary.Json) : StudyReport.Of(result));
         if (result.Failure is { } failure) CommandLine.Report(failure);
         return result.Failure is null ? 0 : CommandLine.Failed;

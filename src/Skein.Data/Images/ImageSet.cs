@@ -119,7 +119,7 @@ public static partial class ImageSet
             folders.FirstOrDefault(folder => names.Contains(Path.GetFileName(folder), StringComparer.OrdinalIgnoreCase));
     }
 
-    private static IEnumerable<string> Expand(string path)
+    internal static IEnumerable<string> Expand(string path)
     {
         if (Path.Exists(path) || Range().Match(path) is not { Success: true } range) return [path];
         string first = range.Groups[1].Value;

@@ -72,6 +72,9 @@ public sealed partial record ClusterJob
     /// <summary>The number of nodes that must run for the job to make progress.</summary>
     internal int FewestNodes => Elastic is { } size ? ((size.Least - 1) / WorkersPerNode) + 1 : Nodes;
 
+    /// <summary>The number of listed hosts that <see cref="SshBackend"/> skips, so that parallel jobs use different ones.</summary>
+    internal int FirstHost { get; init; }
+
     /// <summary>Returns whether a text is a valid <see cref="Name"/>.</summary>
     public static bool IsValidName(string name) => name is { Length: <= MaxNameLength } && NamePattern().IsMatch(name);
 

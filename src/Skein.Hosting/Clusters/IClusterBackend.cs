@@ -29,6 +29,9 @@ public interface IClusterBackend
 
     /// <summary>Lists the Skein jobs that the engine knows, including those submitted from other machines.</summary>
     Task<IReadOnlyList<SubmittedJob>> ListAsync(CancellationToken cancellationToken = default);
+
+    /// <summary>Returns whether the files that a job writes below an absolute path outlive the job.</summary>
+    internal bool KeepsFiles(string directory) => true;
 }
 
 /// <summary>A back end whose clean-up removes a job's output, so that <see cref="ClusterRunner"/> keeps a copy.</summary>

@@ -1,3 +1,4 @@
+using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Hosting.Clusters;
 
@@ -28,8 +29,14 @@ public sealed record JobTuner
     /// </summary>
     public ClusterJob ClusterJob { get; init; } = new() { Program = "skein", Arguments = ["train"] };
 
-    /// <summary>The folder or <c>s3://</c> prefix of the trials' run directories, as the trials see it. Default: the study's.</summary>
+    /// <summary>
+    /// The folder or <c>s3://</c> prefix of the trials' run directories, as the trials see it. Studies can share it: each gets its own
+    /// subfolder, <c>study-ID</c>. Default: the study's directory.
+    /// </summary>
     public string? TrialDirectory { get; init; }
+
+    /// <summary>The pause after the first failure of the environment. Later ones are up to 30 times as long.</summary>
+    internal TimeSpan FirstPause { get; init; } = TimeSpan.FromSeconds(1);
 
     /// <summary>Returns whether the job's workers can pause at a common step, which <see cref="Asha"/> needs.</summary>
     /// <exception cref="UsageException">The space or the job is invalid.</exception>
@@ -40,18 +47,24 @@ public sealed record JobTuner
         return JobSpace.Check(JobSpace.Fit(space), Shared(spec)).All(static job => job.Strategy.CanValidate);
     }
 
-    /// <summary>Runs a study to its end. Trials that diverge or fail are recorded, and do not end it.</summary>
+    /// <summary>
+    /// Runs a study to its end. Trials that diverge or fail are recorded, and do not end it. A trial that its environment interrupts is
+    /// resumed, and a busy cluster is waited for.
+    /// </summary>
     /// <param name="study">The search. Without a directory, it uses the job's, or else a new one under <c>runs</c>.</param>
     /// <param name="spec">The options that all trials share. Its <see cref="JobSpec.Resume"/> resumes the study.</param>
     /// <param name="cancellationToken">Stops the running trials, which save a checkpoint; the study can then be resumed.</param>
     /// <exception cref="UsageException">
-    /// The study, the job or its data is invalid, or the directory has another study or is in use. No file has changed.
+    /// The study, the job or its data is invalid, the trials would not be comparable, or the directory has another study or is in use.
+    /// No file has changed, unless the data changed while the study ran.
     /// </exception>
-    /// <exception cref="ClusterException">The cluster refused a trial, or could not be reached.</exception>
+    /// <exception cref="ClusterException">The cluster refused a trial, or stayed unavailable.</exception>
+    /// <exception cref="IOException">The environment interrupted a trial again and again. The study can be resumed.</exception>
     public async Task<StudyResult> RunAsync(Study study, JobSpec spec, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(study);
         ArgumentNullException.ThrowIfNull(spec);
+        JobHost.Enter(Runner);
         study = study with
         {
             Space = JobSpace.Fit(study.Space),
@@ -72,6 +85,18 @@ public sealed record JobTuner
             throw new UsageException($"--metrics-port cannot serve {study.Parallel} trials at once: use --otlp, or --parallel 1");
         }
 
+        if (study.Directory is "" || TrialDirectory is "" || spec.CheckpointDirectory is "")
+        {
+            throw new UsageException("a directory's name is empty: pass a directory");
+        }
+
+        if ((Comparability.FindProblem(jobs) ?? FindLostStorage(study, spec)) is { } problem)
+        {
+            // Release a0b70537 accepted such studies, and they must still resume.
+            if (!study.Resume || !StudyFiles.IsStudy(study.Directory!)) throw new UsageException(problem);
+            Messages.Report($"warning: {problem}");
+        }
+
         // A cluster's nodes may see data that this machine does not.
         TrainOptions first = jobs[0];
         if (Cluster is null || Path.Exists(spec.Workload)) first = JobResolver.FillDefaults(first, JobResolver.PrepareData(first).Fitted);
@@ -82,10 +107,29 @@ public sealed record JobTuner
             await ExternalFiles.FetchAsync(first.Workload, cancellationToken);
         }
 
+        var data = new StudyData(spec, isOnCluster: Cluster is not null);
         study = study with { Directory = study.Directory ?? RunWriter.CreateDefaultDirectory($"tune-{first.Workload.Name}") };
-        if (study.Directory is "" || TrialDirectory is "") throw new UsageException("a directory's name is empty: pass a directory");
-        TrialRunner trials = Cluster is null ? new LocalTrials(this, study, spec, metric) : new ClusterTrials(this, study, spec, metric);
+        // SSH hosts may have disks of their own, where a deleted study of the same path has left its trials.
+        JobTuner tuner = Cluster?.Backend is SshBackend ? this with { TrialDirectory = TrialDirectory ?? study.Directory } : this;
+        TrialRunner trials = Cluster is null
+            ? new LocalTrials(tuner, study, spec, metric, data)
+            : new ClusterTrials(tuner, study, spec, metric, data);
         return await StudyLoop.RunAsync(study, trials, cancellationToken);
+    }
+
+    private string? FindLostStorage(Study study, JobSpec spec)
+    {
+        (string, string?)[] folders =
+            [("--trial-dir", TrialDirectory ?? study.Directory ?? "runs"), ("--checkpoint-dir", spec.CheckpointDirectory)];
+        foreach ((string option, string? folder) in folders)
+        {
+            if (Cluster is null || folder is null || LocalPath.SchemeOf(folder) is not null) continue;
+            if (Cluster.Backend.KeepsFiles(Path.GetFullPath(folder))) continue;
+            return $"the trials would write to {Path.GetFullPath(folder)} inside their pods, and lose their checkpoints and models: pass "
+                + $"{option} with an s3:// prefix, or with a folder on a --volume of --submit";
+        }
+
+        return null;
     }
 
     private JobSpec Shared(JobSpec spec)

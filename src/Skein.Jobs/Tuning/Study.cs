@@ -9,7 +9,10 @@ public sealed record Study(SearchSpace Space)
 {
     private const int DefaultTrials = 20, MostTrials = 100_000, MostParallel = 1024;
 
-    /// <summary>The number of trials, from 1 to 100,000, including those before a resume. Default: 20, or the whole grid.</summary>
+    /// <summary>
+    /// The number of trials, from 1 to 100,000, including those before a resume. Default: 20, or the whole grid. No combination is tried
+    /// twice, so a small discrete space gives fewer.
+    /// </summary>
     public int? Trials { get; init; }
 
     /// <summary>The number of trials that run at once, from 1 to 1,024. With 1, the default, the seed determines the whole study.</summary>

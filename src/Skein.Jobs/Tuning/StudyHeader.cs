@@ -1,18 +1,59 @@
+using System.Security.Cryptography;
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Collectives.Files;
+using Skein.Core.Runs;
 
 namespace Skein.Jobs.Tuning;
 
 /// <summary>The first line of a journal: everything that must stay the same for its trials to be comparable.</summary>
 internal static class StudyHeader
 {
-    private const string JobKey = "job";
+    public const string DataKey = "data_sha256", CheckpointDirectoryKey = "checkpoint_dir";
 
-    public static JsonObject Of(Study study, TrialRunner runner) => new()
+    private const string JobKey = "job";
+    private const int IdLength = 8;
+
+    /// <summary>Returns the header of a new study, with a new identity.</summary>
+    public static JsonObject Of(Study study, TrialRunner runner)
+    {
+        JsonObject header = Settings(study, runner);
+        runner.AddTo(header);
+        return header;
+    }
+
+    /// <summary>Returns a study's identity; null for one of release a0b70537.</summary>
+    /// <exception cref="FormatException">It is not an identity, and so not safe in a path or a job's name.</exception>
+    public static string? IdOf(JsonObject header) => (string?)header[StudyFiles.IdKey] is not { } id ? null
+        : id.Length == IdLength && id.All(char.IsAsciiHexDigitLower) ? id
+        : throw new FormatException();
+
+    /// <summary>Checks that a stored study has the settings and the data that are asked for now.</summary>
+    /// <exception cref="UsageException">It does not.</exception>
+    public static void CheckSame(JsonObject stored, JsonObject asked, string directory)
+    {
+        // Release a0b70537 did not record where the trials are.
+        string[] unknown = IdOf(stored) is null ? [StudyFiles.TrialDirectoryKey, CheckpointDirectoryKey] : [];
+        if (FindDifference(stored, asked, [StudyFiles.IdKey, DataKey, .. unknown]) is { } difference)
+        {
+            throw new UsageException(
+                $"the study in {directory} has {difference}: resume it with its own settings, or choose another --run-dir");
+        }
+
+        foreach ((string key, JsonNode? digest) in asked[DataKey]?.AsObject() ?? [])
+        {
+            if (digest is not null && stored[DataKey]?[key] is { } before && Text(before) != Text(digest))
+            {
+                throw StudyData.Changed((string)asked[JobKey]![key]!);
+            }
+        }
+    }
+
+    private static JsonObject Settings(Study study, TrialRunner runner) => new()
     {
         ["format"] = StoredFormat.Study.Name,
         ["version"] = StoredFormat.Study.Version,
+        [StudyFiles.IdKey] = RandomNumberGenerator.GetHexString(IdLength, lowercase: true),
         ["space"] = study.Space.ToString(),
         ["sampler"] = JsonNamingPolicy.SnakeCaseLower.ConvertName(study.Sampler.ToString()),
         ["scheduler"] = study.Scheduler is null ? "none" : "asha",
@@ -32,13 +73,13 @@ internal static class StudyHeader
     };
 
     /// <summary>Describes the first setting that differs, such as <c>sampler "tpe", not "grid"</c>; null if none does.</summary>
-    public static string? FindDifference(JsonObject stored, JsonObject asked)
+    private static string? FindDifference(JsonObject stored, JsonObject asked, string[] ignored)
     {
-        foreach (string key in asked.Concat(stored).Select(static entry => entry.Key).Except(["format", "version"]))
+        foreach (string key in asked.Concat(stored).Select(static entry => entry.Key).Except(["format", "version", .. ignored]))
         {
             if (stored[key] is JsonObject before && asked[key] is JsonObject now)
             {
-                if (FindDifference(before, now) is { } difference) return difference;
+                if (FindDifference(before, now, []) is { } difference) return difference;
             }
             else if (Text(stored[key]) != Text(asked[key]))
             {

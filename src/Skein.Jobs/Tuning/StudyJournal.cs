@@ -26,10 +26,14 @@ internal sealed class StudyJournal : IDisposable
     private FileStream? file;
     private bool isUnused;
 
-    private StudyJournal(string directory) => Directory = Path.TrimEndingDirectorySeparator(Path.GetFullPath(directory));
+    private StudyJournal(string directory, JsonObject header) =>
+        (Directory, Header) = (Path.TrimEndingDirectorySeparator(Path.GetFullPath(directory)), header);
 
     /// <summary>The study's absolute path.</summary>
     public string Directory { get; }
+
+    /// <summary>The journal's first line: the stored one if the study is resumed.</summary>
+    public JsonObject Header { get; private set; }
 
     /// <summary>The trials that the journal had when it was opened, by number.</summary>
     public IReadOnlyList<Trial> Trials => trials;
@@ -41,7 +45,7 @@ internal sealed class StudyJournal : IDisposable
     public static StudyJournal Open(Study study, JsonObject header)
     {
         if (study.Directory is "") throw new UsageException("--run-dir is empty: pass a directory");
-        var journal = new StudyJournal(Usage.Of(() => LocalPath.Checked(study.Directory!, "--run-dir")));
+        var journal = new StudyJournal(Usage.Of(() => LocalPath.Checked(study.Directory!, "--run-dir")), header);
         try
         {
             RunDirectoryLock.CheckAvailable(study.Directory!);
@@ -147,12 +151,11 @@ internal sealed class StudyJournal : IDisposable
         return bytes.Length;
     }
 
-    private static void CheckHeader(JsonNode? line, Study study, JsonObject header)
+    private void CheckHeader(JsonNode? line, Study study, JsonObject header)
     {
         if (line is not JsonObject stored || (string?)stored["format"] != StoredFormat.Study.Name) throw new JsonException();
-        if (StudyHeader.FindDifference(stored, header) is not { } difference) return;
-        throw new UsageException(
-            $"the study in {study.Directory} has {difference}: resume it with its own settings, or choose another --run-dir");
+        StudyHeader.CheckSame(stored, header, study.Directory!);
+        Header = stored;
     }
 
     private void Add(Trial? trial, Study study)

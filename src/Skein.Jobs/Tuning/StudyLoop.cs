@@ -5,6 +5,8 @@ internal sealed class StudyLoop(Study study, TrialRunner runner, StudyJournal? j
 {
     private readonly List<Trial> trials = [.. (journal?.Trials ?? []).Select(runner.Locate)];
     private readonly Dictionary<int, Task<Trial>> running = [];
+    private readonly HashSet<string> tried = [.. (journal?.Trials ?? []).Select(static trial => trial.DescribeParameters())];
+    private bool isExhausted;
 
     private StudyResult Result => new(runner.Metric, runner.Direction, trials, journal?.Directory);
 
@@ -16,12 +18,13 @@ internal sealed class StudyLoop(Study study, TrialRunner runner, StudyJournal? j
         using StudyJournal? journal = study.Directory is null ? null : StudyJournal.Open(study, StudyHeader.Of(study, runner));
         try
         {
+            if (journal is not null) runner.Open(journal);
             return await new StudyLoop(study, runner, journal).RunAsync(cancellationToken);
         }
         catch (Exception error) when (error is not OperationCanceledException)
         {
             // Such as a cluster that refuses the first job: the corrected command must not find a study in its way.
-            journal?.DiscardIfUnused();
+            if (!runner.HasSubmitted) journal?.DiscardIfUnused();
             throw;
         }
     }
@@ -36,8 +39,9 @@ internal sealed class StudyLoop(Study study, TrialRunner runner, StudyJournal? j
                 cancellationToken.ThrowIfCancellationRequested();
                 while (running.Count < study.Parallel && Next() is { } trial)
                 {
+                    bool isInterrupted = trials.ElementAtOrDefault(trial.Number)?.State == TrialState.Running;
                     Record(trial);
-                    running[trial.Number] = Task.Run(() => runner.RunAsync(trial, stop.Token), stop.Token);
+                    running[trial.Number] = Task.Run(() => runner.RunAsync(trial, isInterrupted, stop.Token), stop.Token);
                 }
 
                 if (running.Count == 0) break;
@@ -62,14 +66,23 @@ internal sealed class StudyLoop(Study study, TrialRunner runner, StudyJournal? j
             return interrupted;
         }
 
-        bool isFull = trials.Count >= study.TrialCount;
-        Asha? scheduler = study.Scheduler;
-        Trial? promoted = scheduler?.FindPromotion(trials, Cost, isEnding: false)
-            ?? (isFull && running.Count == 0 ? scheduler?.FindPromotion(trials, Cost, isEnding: true) : null);
-        if (promoted is not null) return promoted with { State = TrialState.Running, Budget = scheduler!.BudgetOf(promoted.Values.Count) };
-        return isFull
-            ? null
-            : runner.Locate(new Trial(trials.Count, Sampling.Next(study, Result)) { Budget = scheduler?.BudgetOf(0) ?? 1 });
+        return Promote(isEnding: false) ?? Sample() ?? (running.Count == 0 ? Promote(isEnding: true) : null);
+    }
+
+    private Trial? Promote(bool isEnding) => study.Scheduler?.FindPromotion(trials, Cost, isEnding) is { } promoted
+        ? promoted with { State = TrialState.Running, Budget = study.Scheduler.BudgetOf(promoted.Values.Count) }
+        : null;
+
+    private Trial? Sample()
+    {
+        if (isExhausted || trials.Count >= study.TrialCount) return null;
+        IReadOnlyDictionary<string, object>? parameters = Sampling.Next(study, Result, tried);
+        isExhausted = parameters is null;
+        if (parameters is null) return null;
+        Trial trial = runner.Locate(new Trial(trials.Count, parameters) { Budget = study.Scheduler?.BudgetOf(0) ?? 1 });
+        runner.CheckUnused(trial);
+        tried.Add(trial.DescribeParameters());
+        return trial;
     }
 
     private double Cost(double value) => runner.Maximizes ? -value : value;

@@ -23,7 +23,7 @@ public enum TrialState
     [JsonStringEnumMemberName("diverged")]
     Diverged,
 
-    /// <summary>Crashed, was killed, or had an invalid combination of options.</summary>
+    /// <summary>Crashed, was killed repeatedly, or had an invalid combination of options.</summary>
     [JsonStringEnumMemberName("failed")]
     Failed,
 }

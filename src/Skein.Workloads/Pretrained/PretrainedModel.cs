@@ -73,6 +73,7 @@ public sealed class PretrainedModel
     /// <exception cref="InvalidDataException">As for <see cref="Open"/>, or the checksum differs.</exception>
     public static PretrainedModel? Find(string path)
     {
+        path = StudyFiles.ResolveBestTrial(path);
         string inRun = Path.Combine(LocalPath.Checked(path), ModelFolder.Name);
         // A run directory has a config.json of its own.
         string folder = File.Exists(Path.Combine(path, RunFiles.Metrics)) || IsFolder(inRun) ? inRun : path;

@@ -69,11 +69,11 @@ public static class ModelFolder
     /// <exception cref="IOException">The path is a file, or holds the weights of a model that Skein did not write.</exception>
     public static void CheckReplaceable(string folder) => ModelFiles.CheckReplaceable(folder);
 
-    /// <summary>Returns the model folder of a run directory, or <paramref name="path"/> itself if it is a model folder.</summary>
+    /// <summary>Returns the model folder of a run directory or of a study's best trial. A model folder is returned unchanged.</summary>
     /// <exception cref="FileNotFoundException">There is no model; the message says why.</exception>
     public static string Find(string path)
     {
-        LocalPath.Checked(path);
+        path = LocalPath.Checked(StudyFiles.ResolveBestTrial(LocalPath.Checked(path)), "the best trial");
         if (File.Exists(path) && Path.GetFileName(path) is DescriptionFile or WeightsFile)
         {
             path = Path.GetDirectoryName(Path.GetFullPath(path))!;

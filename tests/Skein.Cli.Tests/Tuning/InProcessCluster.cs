@@ -6,7 +6,7 @@ namespace Skein.Cli.Tests.Tuning;
 /// <summary>A back end that runs each submitted command to its end in this process, one at a time.</summary>
 internal sealed class InProcessCluster : IClusterBackend
 {
-    private readonly Dictionary<string, (int ExitCode, string[] Log)> results = [];
+    private readonly Dictionary<string, (JobStatus Status, string[] Log)> results = [];
 
     public List<ClusterJob> Submitted { get; } = [];
 
@@ -16,21 +16,51 @@ internal sealed class InProcessCluster : IClusterBackend
     /// <summary>Called once a job has run; it may throw.</summary>
     public Action<ClusterJob> Ran { get; set; } = static _ => { };
 
-    public JobTuner Tuner => new() { Cluster = new ClusterRunner(this) { Registry = null, Progress = static _ => { } } };
+    /// <summary>Returns the error with which a submission is refused, or null.</summary>
+    public Func<ClusterJob, ClusterException?> Refuses { get; set; } = static _ => null;
+
+    /// <summary>Returns the status and the last message of a job that ends without training, or null.</summary>
+    public Func<ClusterJob, (JobStatus Status, string? Error)?> Ends { get; set; } = static _ => null;
+
+    /// <summary>Called when a job's status is asked for; it may throw.</summary>
+    public Action Watched { get; set; } = static () => { };
+
+    public JobTuner Tuner => new()
+    {
+        Cluster = new ClusterRunner(this) { Registry = null, Progress = static _ => { } },
+        FirstPause = TimeSpan.Zero,
+    };
 
     public string Describe(ClusterJob job) => job.Name;
 
     public async Task<SubmittedJob> SubmitAsync(ClusterJob job, CancellationToken cancellationToken = default)
     {
+        if (Refuses(job) is { } refusal) throw refusal;
         Submitted.Add(job);
-        (int code, string[] output, string[] errors) = await InProcess.RunAsync([.. job.Arguments.Select(OnNode)]);
-        results[job.Name] = (code, [.. errors.Concat(output).Select(static line => $"node-0: {line}")]);
+        if (Ends(job) is var (status, error))
+        {
+            results[job.Name] = (status, error is null ? [] : [$"node-0: skein: {error}"]);
+        }
+        else
+        {
+            // The node shares this process, but its messages belong in its log and not in the tuner's.
+            JobHost.Enter(new JobRunner { UseConsole = true });
+            string[] resume = job.Resume ? ["--resume"] : [];
+            (int code, string[] output, string[] errors) = await InProcess.RunAsync([.. job.Arguments.Select(OnNode), .. resume]);
+            results[job.Name] = (
+                new JobStatus(code == 0 ? JobState.Succeeded : JobState.Failed) { ExitCode = code },
+                [.. errors.Concat(output).Select(static line => $"node-0: {line}")]);
+        }
+
         Ran(job);
         return new SubmittedJob("test", job.Name, job.Name);
     }
 
-    public IAsyncEnumerable<JobStatus> WatchAsync(SubmittedJob job, CancellationToken cancellationToken = default) =>
-        new[] { new JobStatus(results[job.Name].ExitCode == 0 ? JobState.Succeeded : JobState.Failed) }.ToAsyncEnumerable();
+    public IAsyncEnumerable<JobStatus> WatchAsync(SubmittedJob job, CancellationToken cancellationToken = default)
+    {
+        Watched();
+        return new[] { results[job.Name].Status }.ToAsyncEnumerable();
+    }
 
     public IAsyncEnumerable<string> ReadLogsAsync(SubmittedJob job, bool follow, CancellationToken cancellationToken = default) =>
         results[job.Name].Log.ToAsyncEnumerable();

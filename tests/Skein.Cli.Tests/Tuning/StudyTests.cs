@@ -28,6 +28,8 @@ public sealed class StudyTests : IDisposable
     [Theory]
     [InlineData(Sampler.Grid, 100)]
     [InlineData(Sampler.Tpe, 18)]
+    [InlineData(Sampler.Tpe, 100)]
+    [InlineData(Sampler.Random, 100)]
     public async Task A_discrete_space_is_covered_without_repeats(Sampler sampler, int trials)
     {
         var study = new Study(SearchSpace.Parse("a=log(0.01,1,3) b=int(1,5,2) c=choice(x,y)")) { Sampler = sampler, Trials = trials };
@@ -37,6 +39,16 @@ public sealed class StudyTests : IDisposable
             from a in (string[])["0.01", "0.1", "1"] from b in "135" from c in "xy" select $"a={a} b={b} c={c}";
         Assert.Equal(all.Order(), result.Trials.Select(static trial => trial.DescribeParameters()).Order());
         Assert.Equal(5, result.Best!.Value);
+    }
+
+    [Fact]
+    public async Task Random_search_finds_the_rarest_values_before_it_stops_and_ASHA_still_completes_a_trial()
+    {
+        var study = new Study(SearchSpace.Parse("n=logint(1,300)")) { Sampler = Sampler.Random, Trials = 400, Scheduler = new() };
+        StudyResult result = await study.MinimizeAsync(static trial => trial["n"], Token);
+
+        Assert.Equal(Enumerable.Range(1, 300), result.Trials.Select(static trial => (int)trial["n"]).Order());
+        Assert.Equal(1, result.Best!.Value);
     }
 
     [Fact]

@@ -37,6 +37,8 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
     /// <summary>Receives a line for each host that files are copied to, or that is skipped. Default: standard error.</summary>
     public Action<string> Progress { get; init; } = Console.Error.WriteLine;
 
+    internal IReadOnlyList<SshHost> Listed => hosts;
+
     /// <inheritdoc/>
     public string Describe(ClusterJob job)
     {
@@ -59,7 +61,7 @@ public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBa
     {
         Deployment deployment = Plan(job);
         string? configuration = ConfigurationFile is null ? null : Path.GetFullPath(ConfigurationFile);
-        SshClient[] clients = [.. hosts.Take(job.Nodes).Select(host => new SshClient(host, configuration))];
+        SshClient[] clients = [.. hosts.Skip(job.FirstHost).Take(job.Nodes).Select(host => new SshClient(host, configuration))];
         var start = new SshStart(deployment, clients, ConnectionTimeout);
         string rendezvous = await start.PrepareAsync(Progress, cancellationToken).ConfigureAwait(false);
 

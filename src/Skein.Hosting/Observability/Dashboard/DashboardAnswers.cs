@@ -47,7 +47,7 @@ internal sealed class DashboardAnswers(RunLibrary library)
     public IReadOnlyDictionary<string, object?> First()
     {
         var first = new Dictionary<string, object?> { ["runs"] = Answer("runs", new QueryCollection()) };
-        IEnumerable<RunFolder> runs = library.Runs.Where(static run => !StudyAnswers.IsStudy(run.Directory));
+        IEnumerable<RunFolder> runs = library.Runs.Where(static run => !StudyFiles.IsStudy(run.Directory));
         if (runs.MaxBy(static run => run.State.Changed) is not { } newest) return first;
         var query = new QueryCollection(new Dictionary<string, StringValues> { ["run"] = newest.Name });
         foreach (string question in (string[])["run", "names"]) first[question] = Answer(question, query);
@@ -60,7 +60,7 @@ internal sealed class DashboardAnswers(RunLibrary library)
     {
         try
         {
-            if (StudyAnswers.IsStudy(run.Directory)) return StudyAnswers.Describe(run);
+            if (StudyFiles.IsStudy(run.Directory)) return StudyAnswers.Describe(run);
             RunState state = run.State;
             return new
             {

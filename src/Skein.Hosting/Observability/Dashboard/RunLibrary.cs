@@ -1,4 +1,5 @@
 using System.Diagnostics;
+using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;
 
@@ -49,7 +50,7 @@ internal sealed class RunLibrary(IReadOnlyList<string> folders)
         try
         {
             bool isRun = RunState.IsRun(folder);
-            if (isRun || StudyAnswers.IsStudy(folder))
+            if (isRun || StudyFiles.IsStudy(folder))
             {
                 string name = folder == root ? Path.GetFileName(folder) : Path.GetRelativePath(root, folder);
                 // Folders of one name are told apart by where they are.

@@ -9,7 +9,7 @@ public enum Sampler
     /// <summary>The tree-structured Parzen estimator, which learns from earlier trials. The first ten trials are random.</summary>
     Tpe,
 
-    /// <summary>Independent draws (Bergstra and Bengio 2012, "Random search for hyper-parameter optimization").</summary>
+    /// <summary>Random draws without repeats (Bergstra and Bengio 2012, "Random search for hyper-parameter optimization").</summary>
     Random,
 
     /// <summary>Every combination once, in an order that spreads over the grid. All ranges must be discrete.</summary>
@@ -20,21 +20,37 @@ public enum Sampler
 internal static class Sampling
 {
     private const long LargestGrid = 1_000_000_000;
+    private const int Redraws = 1000;
     private const double GoldenSection = 0.6180339887498949;
 
-    /// <summary>Returns the parameters of the next trial.</summary>
-    public static IReadOnlyDictionary<string, object> Next(Study study, StudyResult soFar)
+    /// <summary>Returns the parameters of the next trial, or null if every combination has been tried.</summary>
+    /// <param name="study">The settings.</param>
+    /// <param name="soFar">The earlier trials.</param>
+    /// <param name="tried">Their <see cref="Trial.DescribeParameters"/>. A repeated trial would only repeat its result.</param>
+    public static IReadOnlyDictionary<string, object>? Next(Study study, StudyResult soFar, IReadOnlySet<string> tried)
     {
         IReadOnlyList<Trial> earlier = soFar.Trials;
         // Consecutive streams start one state apart, which is far from each other in the generator's sequence.
         var random = new SplitMix64(study.Seed, earlier.Count);
         SearchSpace space = study.Space;
-        return space.At(study.Sampler switch
+        IReadOnlyDictionary<string, object> parameters = space.At(study.Sampler switch
         {
             Sampler.Grid => GridPoint(space, earlier.Count),
             Sampler.Random => RandomPoint(space, ref random),
             _ => Tpe.Next(space, earlier, soFar.Rank(), ref random),
         });
+        for (int draw = 0; draw < Redraws; draw++)
+        {
+            if (IsNew(parameters)) return parameters;
+            parameters = space.At(RandomPoint(space, ref random));
+        }
+
+        // So few combinations are left that drawing misses them.
+        return space.Dimensions.Any(static dimension => dimension.Count is null)
+            ? null
+            : Enumerable.Range(0, (int)GridSize(space)).Select(number => space.At(GridPoint(space, number))).FirstOrDefault(IsNew);
+
+        bool IsNew(IReadOnlyDictionary<string, object> candidate) => !tried.Contains(new Trial(0, candidate).DescribeParameters());
     }
 
     /// <summary>Returns the number of combinations.</summary>

@@ -1,3 +1,4 @@
+using System.Diagnostics;
 using System.Security.Cryptography;
 using System.Text;
 using System.Text.Json;
@@ -6,51 +7,131 @@ using Skein.Hosting.Clusters;
 namespace Skein.Jobs.Tuning;
 
 /// <summary>Submits trials to a cluster. A job outlives a killed tuner, so a resumed study follows it rather than repeat it.</summary>
-internal sealed class ClusterTrials(JobTuner tuner, Study study, JobSpec spec, TuningMetric metric) : JobTrials(tuner, study, spec, metric)
+internal sealed class ClusterTrials(JobTuner tuner, Study study, JobSpec spec, TuningMetric metric, StudyData data)
+    : JobTrials(tuner, study, spec, metric, data)
 {
-    protected override async Task<(TrainSummary? Summary, string? Failure)> TrainAsync(
-        Trial trial, JobSpec job, CancellationToken cancellationToken)
+    // A cluster that has never accepted a job is more likely misconfigured than busy.
+    private static readonly TimeSpan FirstPatience = TimeSpan.FromMinutes(1), Patience = TimeSpan.FromHours(1);
+
+    private readonly HostPool? hosts =
+        tuner.Cluster!.Backend is SshBackend ssh ? new(Math.Max(1, ssh.Listed.Count / tuner.ClusterJob.Nodes)) : null;
+
+    private volatile bool hasSubmitted;
+    private int following;
+    private long lastEnded;
+
+    public override bool HasSubmitted => hasSubmitted;
+
+    protected override async Task<JobEnd> TrainAsync(Trial trial, JobSpec job, bool isInterrupted, CancellationToken cancellationToken)
     {
         ClusterJob template = Tuner.ClusterJob;
         int workers = JobResolver.Validate(job).WorldSize;
-        if (workers % template.Nodes != 0) return (null, $"--workers is {workers}, which is not a multiple of the {template.Nodes} nodes");
-        var output = new JobLog();
-        ClusterRunner cluster = Tuner.Cluster! with { Output = output.Add };
-        string name = NameOf(trial);
-        if (Study.Resume && await FindUnfinishedAsync(cluster, name, cancellationToken) is { } earlier)
+        if (workers % template.Nodes != 0)
         {
-            JobStatus ended = await cluster.FollowAsync(earlier, cancellationToken);
-            if (ended.State == JobState.Succeeded && (FindSummary(job) ?? output.Summary) is { } summary) return (summary, null);
-            cancellationToken.ThrowIfCancellationRequested();
-            output.Clear();
+            return new(null, $"--workers is {workers}, which is not a multiple of the {template.Nodes} nodes");
         }
 
-        IEnumerable<string> options = JobOption.All.Where(static option => option.Name != "--workload")
-            .SelectMany(option => option.ToArguments(job));
-        JobRecord record = await cluster.RunAsync(
-            template with
-            {
-                Name = name,
-                RunDirectory = job.RunDirectory,
-                Arguments = [.. template.Arguments, job.Workload!, .. options, "--json"],
-                WorkersPerNode = workers / template.Nodes,
-                Detach = false,
-            },
-            cancellationToken);
-        if (record.Result!.State == JobState.Succeeded) return (FindSummary(job) ?? output.Summary, null);
-        cancellationToken.ThrowIfCancellationRequested();
-        return (null, $"job {name}: {output.Error ?? record.Result.ToString()}");
+        string name = NameOf(trial);
+        // SSH hosts stop the jobs of a tuner that has died.
+        SubmittedJob? earlier = isInterrupted && hosts is null
+            ? await WhenAvailableAsync(() => FindUnfinishedAsync(name, cancellationToken), submits: false, cancellationToken)
+            : null;
+        if (earlier is not null && await FollowAsync(earlier, job, cancellationToken) is { Summary: not null } end) return end;
+
+        ClusterJob request = (template with { Name = name, WorkersPerNode = workers / template.Nodes, Detach = false }).WithTraining(job);
+        request = request with { Arguments = [.. request.Arguments, "--json"] };
+        return await WhenAvailableAsync(
+            () => hosts is null ? SubmitAsync(request, job, cancellationToken) : PlaceAsync(trial, request, job, cancellationToken),
+            submits: true, cancellationToken);
     }
 
-    private static async Task<SubmittedJob?> FindUnfinishedAsync(ClusterRunner cluster, string name, CancellationToken cancellationToken) =>
-        cluster.Registry?.Find(name) is { Result: null } known
+    private async Task<JobEnd> PlaceAsync(Trial trial, ClusterJob request, JobSpec job, CancellationToken cancellationToken)
+    {
+        int group = hosts!.Take(trial.Number, stays: IsLocal(job.RunDirectory!) && !Directory.Exists(job.RunDirectory));
+        JobEnd? end = null;
+        try
+        {
+            request = request with { FirstHost = group * request.Nodes };
+            SshHost? first = ((SshBackend)Tuner.Cluster!.Backend).Listed.ElementAtOrDefault(request.FirstHost);
+            Tuner.Cluster.Progress($"trial {trial.Number} runs on {first?.Destination}");
+            return end = await SubmitAsync(request, job, cancellationToken);
+        }
+        finally
+        {
+            hosts.Release(group, hasFailed: end?.Cause is null or EndCause.Environment);
+        }
+    }
+
+    private async Task<JobEnd> SubmitAsync(ClusterJob request, JobSpec job, CancellationToken cancellationToken) =>
+        await FollowAsync(await Tuner.Cluster!.SubmitAsync(request, cancellationToken), job, cancellationToken);
+
+    private async Task<JobEnd> FollowAsync(SubmittedJob submitted, JobSpec job, CancellationToken cancellationToken)
+    {
+        var output = new JobLog();
+        ClusterRunner cluster = Tuner.Cluster! with { Output = output.Add };
+        JobStatus status;
+        hasSubmitted = true;
+        Interlocked.Increment(ref following);
+        try
+        {
+            status = await (hosts is null ? WhenAvailableAsync(Follow, submits: false, cancellationToken) : Follow());
+        }
+        catch (ClusterException error) when (error.IsTemporary)
+        {
+            // An SSH host stops a job that has lost its connection. Any other may still run, so it must not be submitted again.
+            if (hosts is null) throw new ClusterException($"{error.Message}; continue the study with --resume", error);
+            return new(null, error.Message, EndCause.Environment);
+        }
+        finally
+        {
+            Interlocked.Decrement(ref following);
+            Volatile.Write(ref lastEnded, Stopwatch.GetTimestamp());
+        }
+
+        // A job that the cluster has forgotten may have finished.
+        if ((FindSummary(job) ?? output.Summary) is { } summary) return new(summary);
+        cancellationToken.ThrowIfCancellationRequested();
+        string failure = $"job {submitted.Name}: " + (output.Error is null ? $"{status}"
+            : status.Reason is null ? output.Error
+            : $"{output.Error} ({status.Reason})");
+        return status.State == JobState.Failed
+            ? JobEnd.Failed(job, status.ExitCode!.Value, failure)
+            : new(null, status.State == JobState.Succeeded ? $"{failure}, but its result was lost" : failure, EndCause.Environment);
+
+        Task<JobStatus> Follow() => cluster.FollowAsync(submitted, cancellationToken);
+    }
+
+    /// <summary>Repeats a request while the cluster is busy or unreachable.</summary>
+    private Task<T> WhenAvailableAsync<T>(Func<Task<T>> request, bool submits, CancellationToken cancellationToken)
+    {
+        (long firstFailure, long lastFailure) = (0, 0);
+        return Backoff.RunAsync(request, (error, _) =>
+        {
+            if (error is not ClusterException { IsTemporary: true }) return false;
+            // Following a job can take days, with many separate outages.
+            if (lastFailure == 0 || Stopwatch.GetElapsedTime(lastFailure) > Patience / 4)
+            {
+                firstFailure = Stopwatch.GetTimestamp();
+                Tuner.Cluster!.Progress($"waiting for the cluster: {error.Message}");
+            }
+
+            lastFailure = Stopwatch.GetTimestamp();
+            // A limit on queued jobs may last as long as the study's other jobs do.
+            if (submits && Volatile.Read(ref following) > 0) return true;
+            long since = submits ? Math.Max(firstFailure, Volatile.Read(ref lastEnded)) : firstFailure;
+            return Stopwatch.GetElapsedTime(since) < (hasSubmitted ? Patience : FirstPatience);
+        }, cancellationToken);
+    }
+
+    private async Task<SubmittedJob?> FindUnfinishedAsync(string name, CancellationToken cancellationToken) =>
+        Tuner.Cluster!.Registry?.Find(name) is { Result: null } known
             ? known.Job
-            : (await cluster.Backend.ListAsync(cancellationToken)).LastOrDefault(job => job.Name == name);
+            : (await Tuner.Cluster.Backend.ListAsync(cancellationToken)).LastOrDefault(job => job.Name == name);
 
     private string NameOf(Trial trial)
     {
-        byte[] hash = SHA256.HashData(Encoding.UTF8.GetBytes(Path.TrimEndingDirectorySeparator(Path.GetFullPath(Study.Directory!))));
-        return $"tune-{Convert.ToHexStringLower(hash, 0, 4)}-{trial.Number}-{trial.Values.Count}";
+        byte[] path = Encoding.UTF8.GetBytes(Path.TrimEndingDirectorySeparator(Path.GetFullPath(Study.Directory!)));
+        return $"tune-{Id ?? Convert.ToHexStringLower(SHA256.HashData(path), 0, 4)}-{trial.Number}-{trial.Values.Count}";
     }
 
     /// <summary>Finds a job's summary and error in its output, since the tuner may not see its run directory.</summary>
@@ -87,7 +168,5 @@ internal sealed class ClusterTrials(JobTuner tuner, Study study, JobSpec spec, T
                 if (Error is null || !isLaunchers) Error = message;
             }
         }
-
-        public void Clear() => (json, Error) = (null, null);
     }
 }

@@ -1,13 +1,17 @@
+using System.Text.Json.Nodes;
 using Skein.Collectives.Files;
+using Skein.Core;
 using Skein.Core.Runs;
 
 namespace Skein.Jobs.Tuning;
 
 /// <summary>Evaluates trials as <c>skein train</c> jobs, one job per rung. Subclasses decide where a job runs.</summary>
-internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, TuningMetric metric)
+internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, TuningMetric metric, StudyData data)
     : TrialRunner(metric.Name, metric.Maximizes)
 {
-    private readonly string root = tuner.TrialDirectory ?? study.Directory!;
+    private const int MostUnclear = 3, MostLosses = 6, MostPreemptions = 50;
+
+    private readonly string? shared = Absolute(tuner.TrialDirectory);
 
     public override JobSpec Job => spec;
 
@@ -15,9 +19,40 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
 
     protected Study Study => study;
 
-    public override Trial Locate(Trial trial) => trial with { RunDirectory = Below(root, trial) };
+    /// <summary>The study's identity; null for one of release a0b70537, whose folders and jobs keep their names.</summary>
+    protected string? Id { get; private set; }
 
-    public override async Task<Trial> RunAsync(Trial trial, CancellationToken cancellationToken)
+    protected Retry Backoff { get; } = new(tuner.FirstPause, tuner.FirstPause * 30);
+
+    public override void AddTo(JsonObject header)
+    {
+        header[StudyFiles.TrialDirectoryKey] = shared;
+        header[StudyHeader.CheckpointDirectoryKey] = Absolute(spec.CheckpointDirectory);
+        header[StudyHeader.DataKey] = data.ToJson();
+    }
+
+    public override void Open(StudyJournal journal)
+    {
+        Id = StudyHeader.IdOf(journal.Header);
+        if (journal.Trials.Count == 0) return;
+        foreach (string path in data.Unverifiable(journal.Header[StudyHeader.DataKey] as JsonObject))
+        {
+            Messages.Report($"warning: this study has no checksum of {path} to compare with; if the data has changed, start a new study");
+        }
+    }
+
+    public override Trial Locate(Trial trial) =>
+        trial with { RunDirectory = StudyFiles.TrialFolder(shared ?? study.Directory!, shared is null ? null : Id, trial.Number) };
+
+    // A copy of a study has the same identity, and those of release a0b70537 have none.
+    public override void CheckUnused(Trial trial)
+    {
+        if (!IsLocal(trial.RunDirectory!) || !File.Exists(Path.Combine(trial.RunDirectory!, RunFiles.Job))) return;
+        throw new UsageException($"{trial.RunDirectory} holds a run that is not this study's: move it away, and pass --resume");
+    }
+
+    /// <exception cref="IOException">The environment keeps failing. The trial stays running, so a resumed study continues it.</exception>
+    public override async Task<Trial> RunAsync(Trial trial, bool isInterrupted, CancellationToken cancellationToken)
     {
         JobSpec job;
         try
@@ -25,8 +60,8 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
             job = trial.ApplyTo(spec) with
             {
                 RunDirectory = trial.RunDirectory,
-                CheckpointDirectory = spec.CheckpointDirectory is { } checkpoints ? Below(checkpoints, trial) : null,
-                Resume = study.Resume || trial.Values.Count > 0,
+                CheckpointDirectory = spec.CheckpointDirectory is { } root ? StudyFiles.TrialFolder(root, Id, trial.Number) : null,
+                Resume = isInterrupted || trial.Values.Count > 0,
                 PauseAt = trial.Budget < 1 ? trial.Budget : null,
             };
             job.Validate();
@@ -36,10 +71,7 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
             return trial with { State = TrialState.Failed, Failure = error.Message };
         }
 
-        // The job may have ended just before its tuner was killed.
-        TrainSummary? summary = study.Resume ? FindSummary(job) : null;
-        string? failure = null;
-        if (summary is null) (summary, failure) = await TrainAsync(trial, job, cancellationToken);
+        (TrainSummary? summary, string? failure, _) = await TrainDespiteLossesAsync(trial, job, isInterrupted, cancellationToken);
         if (summary is not null) return Measured(trial with { Steps = summary.Steps }, metric.ValueIn(summary), summary.PausedAt is null);
         failure ??= $"the job ended without writing {RunFiles.Summary}";
         return trial with
@@ -50,9 +82,8 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
         };
     }
 
-    /// <summary>Runs one job, and returns its summary or else the cause of its failure.</summary>
-    protected abstract Task<(TrainSummary? Summary, string? Failure)> TrainAsync(
-        Trial trial, JobSpec job, CancellationToken cancellationToken);
+    /// <summary>Runs one job, or follows the one that an earlier tuner has left if the trial <paramref name="isInterrupted"/>.</summary>
+    protected abstract Task<JobEnd> TrainAsync(Trial trial, JobSpec job, bool isInterrupted, CancellationToken cancellationToken);
 
     /// <summary>Returns the summary in a job's directory, unless it is that of an earlier rung.</summary>
     protected static TrainSummary? FindSummary(JobSpec job) =>
@@ -63,9 +94,46 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
 
     protected static bool IsLocal(string path) => LocalPath.SchemeOf(path) is null;
 
-    private static string Below(string folder, Trial trial) => IsLocal(folder)
-        ? Path.GetFullPath(Path.Combine(folder, RunFiles.Trial(trial.Number)))
-        : $"{folder.TrimEnd('/')}/{RunFiles.Trial(trial.Number)}";
+    /// <summary>Resumes a job until it ends for a reason of its own.</summary>
+    private Task<JobEnd> TrainDespiteLossesAsync(Trial trial, JobSpec job, bool isInterrupted, CancellationToken cancellationToken)
+    {
+        (int unclear, int losses, int preemptions) = (0, 0, 0);
+        return Backoff.RunAsync(AttemptAsync, ShouldRetry, cancellationToken);
+
+        async Task<JobEnd> AttemptAsync()
+        {
+            if (data.FindChange() is { } changed) throw StudyData.Changed(changed);
+            // The job may have ended just before its tuner was killed, or its cluster may have forgotten it.
+            JobEnd end = job.Resume && FindSummary(job) is { } summary
+                ? new(summary)
+                : await TrainAsync(trial, job, isInterrupted, cancellationToken);
+            if (end.Summary is null) cancellationToken.ThrowIfCancellationRequested();
+            // A job may wait in a queue for hours before it reads its data.
+            if (data.FindChange() is { } read) throw StudyData.Changed(read, trial);
+            if (end.Cause == EndCause.Trial || (end.Cause == EndCause.Unclear && ++unclear == MostUnclear)) return end;
+            if (end.Cause == EndCause.Preemption && ++preemptions < MostPreemptions) losses--;
+            throw new IOException(end.Failure);
+        }
+
+        bool ShouldRetry(Exception error, int attempts)
+        {
+            if (error is not IOException) return false;
+            if (++losses == MostLosses)
+            {
+                throw new IOException(
+                    $"the study was stopped, because trial {trial.Number} was interrupted {attempts} times: {error.Message}. It does not "
+                    + "count as failed: fix the cause, and continue with --resume", error);
+            }
+
+            Messages.Report($"trial {trial.Number} was interrupted, and will resume: {error.Message}");
+            (job, isInterrupted) = (job with { Resume = true }, false);
+            return true;
+        }
+    }
+
+    private static string? Absolute(string? folder) => folder is null ? null
+        : IsLocal(folder) ? Path.TrimEndingDirectorySeparator(Path.GetFullPath(folder))
+        : folder.TrimEnd('/');
 
     private static long LastStep(string directory)
     {

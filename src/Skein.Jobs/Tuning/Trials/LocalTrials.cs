@@ -5,16 +5,14 @@ using Skein.Hosting;
 namespace Skein.Jobs.Tuning;
 
 /// <summary>Runs trials as child processes that share this machine's cores.</summary>
-internal sealed class LocalTrials(JobTuner tuner, Study study, JobSpec spec, TuningMetric metric) : JobTrials(tuner, study, spec, metric)
+internal sealed class LocalTrials(JobTuner tuner, Study study, JobSpec spec, TuningMetric metric, StudyData data)
+    : JobTrials(tuner, study, spec, metric, data)
 {
     private const string ThreadsVariable = "OMP_NUM_THREADS";
-    private const int MostPreemptions = 10;
 
-    private static readonly TimeSpan SignalDelay = TimeSpan.FromSeconds(5), LockTimeout = TimeSpan.FromMinutes(1);
-    private static readonly TimeSpan LockInterval = TimeSpan.FromMilliseconds(100);
+    private static readonly TimeSpan LockTimeout = TimeSpan.FromMinutes(1), LockInterval = TimeSpan.FromMilliseconds(100);
 
-    protected override async Task<(TrainSummary? Summary, string? Failure)> TrainAsync(
-        Trial trial, JobSpec job, CancellationToken cancellationToken)
+    protected override async Task<JobEnd> TrainAsync(Trial trial, JobSpec job, bool isInterrupted, CancellationToken cancellationToken)
     {
         // The processes of a tuner that has just been killed may not be gone yet.
         for (long start = Stopwatch.GetTimestamp(); IsLocal(job.RunDirectory!) && RunDirectoryLock.IsHeld(job.RunDirectory!);)
@@ -23,20 +21,10 @@ internal sealed class LocalTrials(JobTuner tuner, Study study, JobSpec spec, Tun
             await Task.Delay(LockInterval, cancellationToken);
         }
 
-        for (int preemptions = 0; ; preemptions++)
-        {
-            JobResult result = await Tuner.Runner.RunIsolatedAsync(job, ThreadsOf(job), cancellationToken);
-            if (result.Summary is not null) return (result.Summary, null);
-            // Ctrl-C and a batch system's SIGTERM reach the trials too, and possibly first. That is not the trial's failure.
-            bool isSignalled = result.ExitCode is ExitCodes.Interrupted or ExitCodes.Terminated or ExitCodes.Saved;
-            await Task.Delay(isSignalled ? SignalDelay : TimeSpan.Zero, cancellationToken);
-            if (result.ExitCode != ExitCodes.Saved || preemptions == MostPreemptions)
-            {
-                return (null, result.Failure ?? (isSignalled ? "skein train was interrupted by a signal" : null));
-            }
-
-            job = job with { Resume = true };
-        }
+        JobResult result = await Tuner.Runner.RunIsolatedAsync(job, ThreadsOf(job), cancellationToken);
+        return result.ExitCode == ExitCodes.Done
+            ? new(result.Summary)
+            : JobEnd.Failed(job, result.ExitCode, result.Failure ?? "skein train was stopped by a signal");
     }
 
     private Dictionary<string, string> ThreadsOf(JobSpec job)

@@ -1,3 +1,5 @@
+using System.Text.Json.Nodes;
+
 namespace Skein.Jobs.Tuning;
 
 /// <summary>Evaluates the trials of a study. Thread-safe.</summary>
@@ -16,11 +18,27 @@ internal abstract class TrialRunner(string metric, bool maximizes)
     /// <summary>The job whose options the trials vary; null for a function.</summary>
     public virtual JobSpec? Job => null;
 
+    /// <summary>Whether a job may exist outside the study's folder, so that the journal must outlive an error.</summary>
+    public virtual bool HasSubmitted => false;
+
+    /// <summary>Adds the runner's settings to the first line of a journal.</summary>
+    public virtual void AddTo(JsonObject header) { }
+
+    /// <summary>Receives the study's journal, before any trial is located or run.</summary>
+    public virtual void Open(StudyJournal journal) { }
+
     /// <summary>Returns a trial with its run directory, if it has one.</summary>
     public virtual Trial Locate(Trial trial) => trial;
 
+    /// <summary>Refuses a new trial whose folder holds another study's run.</summary>
+    /// <exception cref="UsageException">It does.</exception>
+    public virtual void CheckUnused(Trial trial) { }
+
     /// <summary>Runs a trial up to its budget, and returns its new state. An exception ends the study.</summary>
-    public abstract Task<Trial> RunAsync(Trial trial, CancellationToken cancellationToken);
+    /// <param name="trial">The trial.</param>
+    /// <param name="isInterrupted">Whether an earlier tuner has begun this rung.</param>
+    /// <param name="cancellationToken">Stops the trial.</param>
+    public abstract Task<Trial> RunAsync(Trial trial, bool isInterrupted, CancellationToken cancellationToken);
 
     /// <summary>Returns a trial with the value of the rung that it has just reached.</summary>
     protected Trial Measured(Trial trial, double value, bool isComplete) => double.IsFinite(value)
@@ -34,7 +52,7 @@ internal sealed class FunctionTrials(Func<Trial, double> objective, bool maximiz
     private readonly Func<Trial, double> objective = objective ?? throw new ArgumentNullException(nameof(objective));
 
     // On a thread of its own, because the function may block for long.
-    public override Task<Trial> RunAsync(Trial trial, CancellationToken cancellationToken) => Task.Factory.StartNew(
+    public override Task<Trial> RunAsync(Trial trial, bool isInterrupted, CancellationToken cancellationToken) => Task.Factory.StartNew(
         () =>
         {
             try

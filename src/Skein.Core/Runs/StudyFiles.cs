@@ -1,0 +1,73 @@
+using System.Text.Json;
+using Skein.Collectives.Files;
+
+namespace Skein.Core.Runs;
+
+/// <summary>Locates the trials of a hyperparameter study, and reads its journal for programs other than the tuner.</summary>
+internal static class StudyFiles
+{
+    /// <summary>Keys of the journal's first line. Studies of release a0b70537 have neither.</summary>
+    public const string IdKey = "id", TrialDirectoryKey = "trial_dir";
+
+    public static bool IsStudy(string directory) => File.Exists(Path.Combine(directory, RunFiles.Study));
+
+    /// <summary>Returns the journal's first line, and the latest line of each trial by number. A torn last line is skipped.</summary>
+    /// <exception cref="InvalidDataException">The journal is unreadable or has a newer format.</exception>
+    public static (JsonElement Header, SortedDictionary<int, JsonElement> Trials) Read(string directory)
+    {
+        string path = Path.Combine(directory, RunFiles.Study);
+        JsonElement[] lines =
+            [.. RunReader.ReadLog<JsonElement>(directory, RunFiles.Study).Where(static line => line.ValueKind == JsonValueKind.Object)];
+        if (lines is not [var header, ..] || Text(header, "format") != StoredFormat.Study.Name)
+        {
+            throw new InvalidDataException($"{path}, line 1 is damaged: restore the file");
+        }
+
+        StoredFormat.Study.Check(path, int.CreateSaturating(Number(header, "version") ?? 1));
+        var trials = new SortedDictionary<int, JsonElement>();
+        foreach (JsonElement line in lines)
+        {
+            if (Number(line, "number") is { } number) trials[int.CreateSaturating(number)] = line;
+        }
+
+        return (header, trials);
+    }
+
+    /// <summary>Returns a trial's folder below a path or URL.</summary>
+    /// <param name="root">The study's own folder, or one that other studies may use too.</param>
+    /// <param name="id">The study's identity, which keeps its trials apart from others; null for the study's own folder.</param>
+    /// <param name="number">The trial's number.</param>
+    public static string TrialFolder(string root, string? id, int number)
+    {
+        string name = id is null ? RunFiles.Trial(number) : $"study-{id}/{RunFiles.Trial(number)}";
+        return LocalPath.SchemeOf(root) is null ? Path.GetFullPath(Path.Combine(root, name)) : $"{root.TrimEnd('/')}/{name}";
+    }
+
+    /// <summary>Returns the run directory of a trial of the study in <paramref name="directory"/>; it may be a URL.</summary>
+    public static string TrialFolder(string directory, JsonElement header, int number) => Text(header, TrialDirectoryKey) is { } root
+        ? TrialFolder(root, Text(header, IdKey), number)
+        : TrialFolder(directory, id: null, number);
+
+    /// <summary>Returns the path or URL of a study's best completed trial. Any other path is returned unchanged.</summary>
+    /// <exception cref="FileNotFoundException">No trial has completed, or its folder is not on this machine.</exception>
+    /// <exception cref="InvalidDataException">The journal is unreadable or has a newer format.</exception>
+    public static string ResolveBestTrial(string path)
+    {
+        if (!IsStudy(path)) return path;
+        (JsonElement header, SortedDictionary<int, JsonElement> trials) = Read(path);
+        int sign = Text(header, "direction") == "maximize" ? -1 : 1;
+        int best = trials.Where(static trial => Text(trial.Value, "state") == "completed" && Number(trial.Value, "value") is not null)
+            .OrderBy(trial => sign * Number(trial.Value, "value"))
+            .Select(static trial => (int?)trial.Key).FirstOrDefault()
+            ?? throw new FileNotFoundException($"the study {path} has no completed trial: continue it with skein tune --resume");
+        string folder = TrialFolder(path, header, best);
+        return LocalPath.SchemeOf(folder) is not null || Directory.Exists(folder) ? folder : throw new FileNotFoundException(
+            $"the best trial of the study {path} is trial {best}, but {folder} is not on this machine: pass that trial's run directory");
+    }
+
+    private static string? Text(JsonElement line, string name) =>
+        line.TryGetProperty(name, out JsonElement value) && value.ValueKind == JsonValueKind.String ? value.GetString() : null;
+
+    private static double? Number(JsonElement line, string name) =>
+        line.TryGetProperty(name, out JsonElement value) && value.ValueKind == JsonValueKind.Number ? value.GetDouble() : null;
+}
