@@ -1,8 +1,8 @@
 using System.ComponentModel;
-using Skein.Core.Runs;
 using Skein.Data;
 using Skein.Federated;
 using Skein.Training;
+using Skein.Training.Recording;
 using Skein.Workloads;
 
 namespace Skein.Jobs;
@@ -81,7 +81,7 @@ public sealed record DeviceJob
         var result = new DeviceResult(
             client.Client!.Value, data.Samples?.Count ?? data.Train.Count, rounds, ParameterChecksum.Of(client.Model), client.Epsilon,
             directory.FullPath, folder);
-        directory.Write(RunFiles.Summary, result);
+        RunResults.WriteSummary(directory.Writer, result);
         return result;
     }
 

@@ -1,8 +1,10 @@
 using System.Diagnostics;
+using System.Text.Json.Nodes;
 using Skein.Core.Runs;
 using Skein.Federated;
 using Skein.Training;
 using Skein.Training.Compression;
+using Skein.Training.Recording;
 using Skein.Workloads;
 using static TorchSharp.torch;
 
@@ -16,8 +18,8 @@ internal sealed class SimulationRun(
 
     public async Task<FederatedResult> RunAsync(CancellationToken cancellationToken)
     {
-        var configuration = SimulateConfiguration.Of(job, task, simulation.Local, data);
-        directory.Write(RunFiles.Configuration, configuration);
+        JsonObject configuration = RunJson.ConfigurationOf(SimulateConfiguration.Of(job, task, simulation.Local, data));
+        RunResults.WriteConfiguration(directory.Writer, configuration);
         job.Specification?.Save(Path.Combine(directory.FullPath, RunFiles.Job));
         using var results = new PublishedResults(directory, configuration);
         foreach (string warning in PrivacyWarnings.OfSimulation(job, simulation, data.Clients.Count)) Messages.Report(warning);

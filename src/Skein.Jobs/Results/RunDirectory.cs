@@ -8,18 +8,19 @@ namespace Skein.Jobs;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class RunDirectory : IDisposable
 {
-    private readonly RunWriter writer;
     private readonly Stream metrics;
 
     private RunDirectory(string path, bool resumes)
     {
-        writer = new RunWriter(path);
-        writer.Begin(resumes);
-        metrics = writer.OpenMetrics(RunFiles.Metrics, resumes);
+        Writer = new RunWriter(path);
+        Writer.Begin(resumes);
+        metrics = Writer.OpenMetrics(RunFiles.Metrics, resumes);
     }
 
     /// <summary>The absolute path.</summary>
-    public string FullPath => writer.FullPath;
+    public string FullPath => Writer.FullPath;
+
+    internal RunWriter Writer { get; }
 
     /// <summary>Locks the requested directory, the launcher's, or a new one under <c>runs</c>, and removes the previous results.</summary>
     /// <param name="requested">The directory, or null.</param>
@@ -32,12 +33,12 @@ public sealed class RunDirectory : IDisposable
     public void AddMetrics<T>(T line) => metrics.Write([.. JsonSerializer.SerializeToUtf8Bytes(line, TrainSummary.Json), (byte)'\n']);
 
     /// <summary>Writes a file of one JSON object atomically.</summary>
-    public void Write<T>(string name, T content) => writer.Write(name, content, TrainSummary.Json);
+    public void Write<T>(string name, T content) => Writer.Write(name, content, TrainSummary.Json);
 
     /// <inheritdoc/>
     public void Dispose()
     {
         metrics.Dispose();
-        writer.Dispose();
+        Writer.Dispose();
     }
 }

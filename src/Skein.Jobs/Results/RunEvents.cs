@@ -1,7 +1,9 @@
 using System.ComponentModel;
 using System.Text.Json;
+using System.Text.Json.Nodes;
 using Skein.Hosting.Observability;
 using Skein.Training;
+using Skein.Training.Recording;
 
 namespace Skein.Jobs;
 
@@ -13,13 +15,14 @@ public sealed class RunEvents : IDisposable
     /// <param name="directory">The run's folder.</param>
     /// <param name="configuration">Its settings; null for none.</param>
     public RunEvents(string directory, RunEnvironment? configuration)
+        : this(JsonSerializer.SerializeToNode<object?>(configuration, TrainSummary.Json)?.AsObject(), directory) { }
+
+    internal RunEvents(JsonObject? configuration, string directory)
     {
         Writer = new TensorBoardWriter(directory);
         if (configuration is null) return;
-        JsonElement settings = JsonSerializer.SerializeToElement(configuration, configuration.GetType(), TrainSummary.Json);
-        Writer.AddHyperparameters(
-            settings.EnumerateObject().Select(static setting => KeyValuePair.Create(setting.Name, ValueOf(setting.Value))));
-        Writer.AddText(0, "command", $"    skein {string.Join(' ', configuration.Command)}");
+        RunResults.AddHyperparameters(Writer, configuration);
+        Writer.AddText(0, "command", $"    skein {string.Join(' ', configuration["command"]!.AsArray())}");
     }
 
     internal TensorBoardWriter Writer { get; }
@@ -39,12 +42,4 @@ public sealed class RunEvents : IDisposable
     {
         if (value is { } known) Writer.AddScalars(step, (tag, known));
     }
-
-    private static object? ValueOf(JsonElement value) => value.ValueKind switch
-    {
-        JsonValueKind.String => value.GetString(),
-        JsonValueKind.Number => value.GetDouble(),
-        JsonValueKind.True or JsonValueKind.False => value.GetBoolean(),
-        _ => null,
-    };
 }

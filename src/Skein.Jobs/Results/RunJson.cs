@@ -1,4 +1,6 @@
+using System.Text.Json.Nodes;
 using System.Text.Json.Serialization;
+using Skein.Training.Recording;
 
 namespace Skein.Jobs;
 
@@ -6,4 +8,9 @@ namespace Skein.Jobs;
 [JsonSerializable(typeof(TrainConfiguration))]
 [JsonSerializable(typeof(TrainSummary))]
 [JsonSerializable(typeof(RankUsage))]
-internal sealed partial class RunJson : JsonSerializerContext;
+internal sealed partial class RunJson : JsonSerializerContext
+{
+    /// <summary>Returns the content of <c>config.json</c> for a job's settings.</summary>
+    public static JsonObject ConfigurationOf(object settings) =>
+        RunResults.Configuration(settings, Jobs.TrainSummary.Json, ThisCommand.Read().Arguments[ThisCommand.HostArguments..]);
+}

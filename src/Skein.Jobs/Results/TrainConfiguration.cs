@@ -5,7 +5,7 @@ using Skein.Workloads.Language;
 namespace Skein.Jobs;
 
 /// <summary>The options of a run as they are kept in <c>config.json</c>, in this order. What does not apply is null.</summary>
-internal sealed record TrainConfiguration : RunEnvironment
+internal sealed record TrainConfiguration
 {
     public required string Workload { get; init; }
     public required string Model { get; init; }

@@ -41,28 +41,22 @@ internal sealed class MeshTraining : TrainStrategy
     private readonly ZeroStage? zero;
     private readonly PipelineSchedule? schedule;
     private readonly IReadOnlyList<int>? split;
-    private readonly PipelineBalance balance;
-    private readonly bool sequenceParallel;
-    private readonly bool checkpointing;
-    private readonly bool offloadOptimizer;
+    private readonly JobSpec spec;
 
     private MeshTraining(string name, MeshShape shape, JobSpec spec, TrainOptions asked)
         : base(name)
     {
         this.shape = shape;
+        this.spec = spec;
         zero = (ZeroStage?)spec.Zero ?? (name == Sharded ? ZeroStage.Parameters : null);
         bool pipelined = shape[MeshShape.Pipeline] > 1 || name == Pipeline;
         DividesLayers = shape[MeshShape.Tensor] > 1 || name == Tensor;
-        CheckNeeded(spec, pipelined, ["--schedule", "--micro-batches", "--split"]);
-        CheckNeeded(spec, DividesLayers, ["--sequence-parallel"]);
-        CheckNeeded(spec, zero is not null, ["--offload-optimizer"]);
+        CheckNeeded(pipelined, ["--schedule", "--micro-batches", "--split"]);
+        CheckNeeded(DividesLayers, ["--sequence-parallel"]);
+        CheckNeeded(zero is not null, ["--offload-optimizer"]);
         schedule = pipelined ? PipelineSchedule.Parse(spec.Schedule ?? "1f1b") : null;
         string? layers = spec.Split;
         split = layers is null or Estimated or Profiled ? null : ReadSplit(layers, shape[MeshShape.Pipeline], schedule!.Chunks);
-        balance = layers == Profiled ? PipelineBalance.Profiled : PipelineBalance.Estimated;
-        sequenceParallel = spec.SequenceParallel;
-        checkpointing = spec.ActivationCheckpointing;
-        offloadOptimizer = spec.OffloadOptimizer;
         LeavesOutNonFinite = DataParallelTraining.Compresses(asked);
         if (LeavesOutNonFinite && zero is not null)
         {
@@ -95,9 +89,9 @@ internal sealed class MeshTraining : TrainStrategy
         Zero = zero,
         Schedule = schedule?.ToString(),
         Split = split,
-        SequenceParallel = sequenceParallel,
-        ActivationCheckpointing = checkpointing,
-        OffloadOptimizer = offloadOptimizer,
+        SequenceParallel = spec.SequenceParallel,
+        ActivationCheckpointing = spec.ActivationCheckpointing,
+        OffloadOptimizer = spec.OffloadOptimizer,
     };
 
     public override async Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken)
@@ -123,15 +117,15 @@ internal sealed class MeshTraining : TrainStrategy
     }
 
     private static StrategyKind KindOf(string name, Strategies flag, Func<JobSpec, int, MeshShape> shapeOf) =>
-        new(name, flag, (spec, asked) => Read(new MeshTraining(name, shapeOf(spec, asked.WorldSize), spec, asked), spec, asked));
+        new(name, flag, (spec, asked) => Read(new MeshTraining(name, shapeOf(spec, asked.WorldSize), spec, asked), asked));
 
-    private static TrainOptions Read(MeshTraining training, JobSpec spec, TrainOptions asked)
+    private static TrainOptions Read(MeshTraining training, TrainOptions asked)
     {
         training.CheckModel(asked);
         return OptimizerChoice.MoveMomentum(asked, training.shape[MeshShape.Data]) with
         {
             Strategy = training,
-            GradientAccumulation = training.schedule is null ? asked.GradientAccumulation : training.ReadMicroBatches(spec, asked),
+            GradientAccumulation = training.schedule is null ? asked.GradientAccumulation : training.ReadMicroBatches(asked),
         };
     }
 
@@ -173,7 +167,7 @@ internal sealed class MeshTraining : TrainStrategy
     }
 
     /// <summary>Returns the number of micro-batches into which each data-parallel worker's samples of a step are split.</summary>
-    private int ReadMicroBatches(JobSpec spec, TrainOptions asked)
+    private int ReadMicroBatches(TrainOptions asked)
     {
         int share = asked.ShareOf(shape[MeshShape.Data]);
         int accumulation = asked.GradientAccumulation;
@@ -211,7 +205,7 @@ internal sealed class MeshTraining : TrainStrategy
         return shape;
     }
 
-    private static void CheckNeeded(JobSpec spec, bool has, ReadOnlySpan<string> options)
+    private void CheckNeeded(bool has, ReadOnlySpan<string> options)
     {
         foreach (string option in options)
         {
@@ -241,17 +235,18 @@ internal sealed class MeshTraining : TrainStrategy
     private MeshOptions Options(Worker worker)
     {
         TrainOptions asked = worker.Options;
+        PipelineBalance balance = spec.Split == Profiled ? PipelineBalance.Profiled : PipelineBalance.Estimated;
         return new MeshOptions
         {
             Data = DataParallelTraining.Options(asked),
-            Sharded = zero is { } stage ? new ShardedOptions { Stage = stage, OffloadOptimizer = offloadOptimizer } : null,
+            Sharded = zero is { } stage ? new ShardedOptions { Stage = stage, OffloadOptimizer = spec.OffloadOptimizer } : null,
             Tensor = DividesLayers
-                ? asked.Workload.Choice(asked.Model).TensorPlan!(worker.Model) with { SequenceParallel = sequenceParallel }
+                ? asked.Workload.Choice(asked.Model).TensorPlan!(worker.Model) with { SequenceParallel = spec.SequenceParallel }
                 : null,
             Pipeline = schedule is null
                 ? null
                 : new PipelineOptions { Schedule = schedule, LayersPerChunk = split, Balance = balance, Sample = MicroBatch(worker) },
-            ActivationCheckpointing = checkpointing,
+            ActivationCheckpointing = spec.ActivationCheckpointing,
         };
     }
 

@@ -1,3 +1,4 @@
+using System.Text.Json.Nodes;
 using Skein.Core.Runs;
 using Skein.Jobs.RemoteRuns;
 using Skein.Training;
@@ -54,14 +55,14 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
         {
             if (isSuccessor && options.RunUrl is { } url) new StagedRun(url, options.Spec.S3Endpoint).Inherit(run);
             writer!.Begin(appends, worker.Group?.Processes ?? (options.WorldSize > 1 ? Enumerable.Range(0, options.WorldSize) : []));
-            var configuration = TrainConfiguration.Of(options) with { TrainSamples = worker.Data.Count };
+            JsonObject configuration = RunJson.ConfigurationOf(TrainConfiguration.Of(options) with { TrainSamples = worker.Data.Count });
             if (!isSuccessor || !File.Exists(writer.PathOf(RunFiles.Job)))
             {
                 options.ToRecord(run).Save(writer.PathOf(RunFiles.Job));
-                writer.Write(RunFiles.Configuration, configuration, TrainSummary.Json);
+                RunResults.WriteConfiguration(writer, configuration);
             }
 
-            events = new RunEvents(run, configuration);
+            events = new RunEvents(configuration, run);
         }
 
         metrics = writer?.OpenMetrics(OwnedDirectory is null ? RunFiles.RankMetrics(worker.Place.Rank) : RunFiles.Metrics, appends);
@@ -88,7 +89,7 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
     public void Finish(IEnumerable<RankUsage> usage, TrainSummary summary)
     {
         foreach (RankUsage rank in usage) writer!.Append(RunFiles.Metrics, rank, TrainSummary.Json);
-        writer!.Write(RunFiles.Summary, summary, TrainSummary.Json);
+        RunResults.WriteSummary(writer!, summary, TrainSummary.Json);
     }
 
     public void Dispose()

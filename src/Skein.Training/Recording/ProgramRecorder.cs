@@ -1,6 +1,4 @@
 using System.Collections.Concurrent;
-using System.Text.Json;
-using System.Text.Json.Nodes;
 using Microsoft.Extensions.Logging;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
@@ -177,7 +175,7 @@ internal sealed class ProgramRecorder(string directory, ProcessGroupOptions plac
         recorder!.StepOffset = steps.Offset;
         recorder.OnFitStart(fit);
         if (results?.Describe(fit, steps.Offset) is not { } settings || !opens) return;
-        events?.AddHyperparameters(settings.Select(static setting => KeyValuePair.Create(setting.Key, ValueOf(setting.Value))));
+        if (events is not null) RunResults.AddHyperparameters(events, settings);
     }
 
     private void Open(FitContext fit, int? rank)
@@ -203,9 +201,6 @@ internal sealed class ProgramRecorder(string directory, ProcessGroupOptions plac
             Transport = groups is [var group, ..] ? group.TransportName : null,
         };
     }
-
-    private static object? ValueOf(JsonNode? value) =>
-        value?.GetValueKind() == JsonValueKind.Number ? value.Deserialize<double>() : value?.ToString();
 
     // Readers find the checkpoints in the run directory by themselves.
     private void NoteCheckpoint(FitContext fit)

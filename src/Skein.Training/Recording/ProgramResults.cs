@@ -1,6 +1,5 @@
 using System.Diagnostics;
 using System.Reflection;
-using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 using System.Text.Json;
 using System.Text.Json.Nodes;
@@ -32,12 +31,11 @@ internal sealed class ProgramResults(RunWriter run, int worldSize)
     private static readonly string Program = Assembly.GetEntryAssembly()?.GetName().Name ?? "program";
 
     private readonly long start = Stopwatch.GetTimestamp();
-    private readonly Dictionary<string, JsonObject> pending = [];
     private readonly List<float> losses = [];
     private (string Name, Tensor Value)[] pendingState = [];
     private WeakReference<nn.Module>? summarized;
     private JsonObject settings = [];
-    private JsonObject? summary;
+    private JsonObject? summary, pendingSummary, pendingConfiguration;
     private TimeSpan writing;
     private DateTime modelWritten;
     private long modelBytes;
@@ -59,8 +57,7 @@ internal sealed class ProgramResults(RunWriter run, int worldSize)
     /// <returns>The settings.</returns>
     public JsonObject Describe(FitContext fit, long stepOffset)
     {
-        (summary, summarized, gathered) = (null, null, null);
-        pending.Remove(RunFiles.Summary);
+        (summary, pendingSummary, summarized, gathered) = (null, null, null, null);
         if (IsOurs(RunFiles.Summary)) File.Delete(run.PathOf(RunFiles.Summary));
         settings = new JsonObject
         {
@@ -70,20 +67,12 @@ internal sealed class ProgramResults(RunWriter run, int worldSize)
             ["world_size"] = fit.Generation?.WorldSize ?? worldSize,
             ["epochs"] = fit.Steps == 0 ? fit.Position.Epoch + fit.Epochs : Math.Max(fit.Epochs, fit.Position.Epoch),
         };
-        Write(RunFiles.Configuration, With(settings, new
-        {
-            PlannedSteps = stepOffset + fit.Position.TotalSteps - fit.Steps + fit.PlannedSteps,
-            fit.BatchSize,
-            Optimizer = fit.Optimizer.GetType().Name.ToLowerInvariant(),
-            fit.Optimizer.ParamGroups.FirstOrDefault()?.LearningRate,
-            fit.Seed,
-            SkeinVersion = typeof(ProgramResults).Assembly.GetName().Version?.ToString(3),
-            Runtime = RuntimeInformation.FrameworkDescription,
-            OperatingSystem = RuntimeInformation.OSDescription,
-            Environment.ProcessorCount,
-            ThreadsPerWorker = get_num_threads(),
-        }));
-        return With(settings, new { fit.BatchSize, fit.Optimizer.ParamGroups.FirstOrDefault()?.LearningRate, fit.Seed });
+        var plannedSteps = stepOffset + fit.Position.TotalSteps - fit.Steps + fit.PlannedSteps;
+        JsonObject chosen = With(settings, new { fit.BatchSize, fit.Optimizer.ParamGroups.FirstOrDefault()?.LearningRate, fit.Seed });
+        JsonObject all = With(chosen, new { PlannedSteps = plannedSteps, Optimizer = fit.Optimizer.GetType().Name.ToLowerInvariant() });
+        pendingConfiguration = RunResults.Configuration(all, RunWriter.Json);
+        if (IsDue) Flush();
+        return chosen;
     }
 
     /// <summary>Writes the model and summary of a fit that has ended normally.</summary>
@@ -143,12 +132,13 @@ internal sealed class ProgramResults(RunWriter run, int worldSize)
         long began = Stopwatch.GetTimestamp();
         try
         {
-            foreach ((string name, JsonObject content) in pending.Where(file => IsOurs(file.Key))) run.Write(name, content);
+            if (pendingConfiguration is { } content && IsOurs(RunFiles.Configuration)) RunResults.WriteConfiguration(run, content);
+            if (pendingSummary is not null && IsOurs(RunFiles.Summary)) RunResults.WriteSummary(run, pendingSummary);
             if (pendingState.Length > 0) WriteModel(pendingState, null);
         }
         finally
         {
-            pending.Clear();
+            (pendingConfiguration, pendingSummary) = (null, null);
             KeepState([]);
             writing += Stopwatch.GetElapsedTime(began);
         }
@@ -178,13 +168,10 @@ internal sealed class ProgramResults(RunWriter run, int worldSize)
 
     private bool IsOurs(string name) => ProgramFiles.IsReplaceable(run, name, name == RunFiles.Summary ? SummaryMark : ConfigurationMark);
 
-    private void Summarize(EvaluationReport? evaluation) => Write(
-        RunFiles.Summary,
-        With(summary!, new { TestLoss = evaluation?.Loss, TestAccuracy = evaluation?.Accuracy, CustomMetrics = evaluation?.Metrics }));
-
-    private void Write(string name, JsonObject content)
+    private void Summarize(EvaluationReport? evaluation)
     {
-        pending[name] = content;
+        pendingSummary =
+            With(summary!, new { TestLoss = evaluation?.Loss, TestAccuracy = evaluation?.Accuracy, CustomMetrics = evaluation?.Metrics });
         if (IsDue) Flush();
     }
 

@@ -5,6 +5,7 @@ using Skein.Core.Runs;
 using Skein.Federated;
 using Skein.Federated.Privacy;
 using Skein.Training;
+using Skein.Training.Recording;
 using Skein.Workloads;
 using static TorchSharp.torch;
 
@@ -14,7 +15,7 @@ namespace Skein.Jobs;
 /// Writes a federated run's metrics, models and result. Under differential privacy, only fields known to be covered by epsilon keep
 /// their values, so a new field is withheld until it is listed here. The exact figures go to <see cref="RunFiles.OutsideGuarantee"/>.
 /// </summary>
-internal sealed class PublishedResults(RunDirectory directory, RunEnvironment? configuration) : IDisposable
+internal sealed class PublishedResults(RunDirectory directory, JsonObject? configuration) : IDisposable
 {
     /// <summary>The folder of a simulation's personal models.</summary>
     public const string ClientFolder = "clients";
@@ -36,7 +37,7 @@ internal sealed class PublishedResults(RunDirectory directory, RunEnvironment? c
         "largest_update_client", "largest_update_times_median",
     ];
 
-    private readonly RunEvents events = new(directory.FullPath, configuration);
+    private readonly RunEvents events = new(configuration, directory.FullPath);
 
     /// <summary>Removes the personal models that an earlier simulation left in a run directory, and nothing else.</summary>
     public static void RemovePersonalModels(string run)
@@ -90,7 +91,7 @@ internal sealed class PublishedResults(RunDirectory directory, RunEnvironment? c
             result = fields;
         }
 
-        directory.Write(RunFiles.Summary, result);
+        RunResults.WriteSummary(directory.Writer, result, TrainSummary.Json);
         return new FederatedResult(
             summary, JsonSerializer.Serialize(result, TrainSummary.Json),
             privacy is null ? summary.ForPeople() : Describe(summary, privacy));

@@ -12,25 +12,19 @@ namespace Skein.Jobs;
 internal sealed class RunClaim : IDisposable
 {
     private readonly string name;
-    private readonly List<string> files = [];
-    private readonly List<string> folders = [];
+    private readonly string[] newMarkers;
+    private NewFolders? newFolders;
     private RunDirectoryLock? held;
 
     private RunClaim(string? requested, string name)
     {
         this.name = name;
-        requested ??= RunFiles.LauncherDirectory;
-        bool isNew = string.IsNullOrEmpty(requested);
-        for (string? folder = Path.GetFullPath(isNew ? "runs" : requested!); folder is not null && !Path.Exists(folder);)
-        {
-            folders.Add(folder);
-            folder = Path.GetDirectoryName(folder);
-        }
-
-        FullPath = Path.GetFullPath(isNew ? RunWriter.CreateDefaultDirectory(name) : requested!);
-        if (isNew) folders.Insert(0, FullPath);
-        files.AddRange(((string[])[StoredFormat.MarkerName, RunFiles.Lock]).Select(file => Path.Combine(FullPath, file))
-            .Where(path => isNew || !File.Exists(path)));
+        requested = (requested ?? RunFiles.LauncherDirectory) is [_, ..] named ? named : null;
+        newFolders = new NewFolders(requested ?? "runs");
+        FullPath = Path.GetFullPath(requested ?? RunWriter.CreateDefaultDirectory(name));
+        if (requested is null) newFolders.Add(FullPath);
+        newMarkers = [.. ((string[])[StoredFormat.MarkerName, RunFiles.Lock]).Select(file => Path.Combine(FullPath, file))
+            .Where(static path => !File.Exists(path))];
     }
 
     /// <summary>The directory's absolute path.</summary>
@@ -58,8 +52,7 @@ internal sealed class RunClaim : IDisposable
     /// <summary>Takes the directory over, which removes an earlier run's results.</summary>
     public RunDirectory Begin()
     {
-        files.Clear();
-        folders.Clear();
+        newFolders = null;
         held?.Dispose();
         RunDirectory directory = RunDirectory.Create(FullPath, name, goesOn: false);
         PublishedResults.RemovePersonalModels(FullPath);
@@ -69,10 +62,8 @@ internal sealed class RunClaim : IDisposable
     public void Dispose()
     {
         held?.Dispose();
-        foreach (string file in files.Where(File.Exists)) File.Delete(file);
-        foreach (string folder in folders.Where(static path => Directory.Exists(path) && Directory.GetFileSystemEntries(path).Length == 0))
-        {
-            Directory.Delete(folder);
-        }
+        if (newFolders is null) return;
+        foreach (string file in newMarkers.Where(File.Exists)) File.Delete(file);
+        newFolders.TryPrune();
     }
 }

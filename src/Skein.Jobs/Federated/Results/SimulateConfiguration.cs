@@ -7,7 +7,7 @@ namespace Skein.Jobs;
 internal sealed record SimulateConfiguration(
     string Workload, string Model, string Strategy, string Partition, int Clients, double Fraction, int Rounds, int LocalEpochs,
     int BatchSize, double LearningRate, double Dropout, string Selection, double Speeds, double Availability, double LocalWork,
-    double OverSelection, string? Compression, string? ModelCompression, long Seed, int Workers) : RunEnvironment
+    double OverSelection, string? Compression, string? ModelCompression, long Seed, int Workers)
 {
     // More fit on no screen.
     private const int MostClientsShown = 1000;

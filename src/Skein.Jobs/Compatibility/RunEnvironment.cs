@@ -6,8 +6,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
-/// <summary>The settings and the machine of a run, as the last fields of its <c>config.json</c>.</summary>
-/// <remarks>LibTorch is asked only when the record is written: options are checked before it has been downloaded.</remarks>
+/// <summary>The settings and the machine of a run, for programs that create a <see cref="RunEvents"/> themselves.</summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public abstract record RunEnvironment
 {

@@ -1,0 +1,109 @@
+using System.Globalization;
+using System.Text.Json;
+using Skein.Cli.Train;
+using Skein.TestKit;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>What follows from an option's declaration holds for every option.</summary>
+public sealed class OptionDeclarationTests : IDisposable
+{
+    // The options whose text skein submit parses, or compares with the nodes.
+    private static readonly Dictionary<string, string> Samples =
+        new() { ["workload"] = "hospitals", ["strategy"] = "sharded", ["elastic"] = "1:3", ["trace"] = "steps=1..2" };
+
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-options-").FullName;
+
+    public static TheoryData<string> Options => [.. JobOption.All.Select(static option => option.Key)];
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Theory]
+    [MemberData(nameof(Options))]
+    public async Task A_flag_and_a_config_key_give_the_same_job_file_and_the_same_dry_runs(string key)
+    {
+        JobOption option = JobOption.Get(key);
+        string value = SampleOf(option), config = Path.Combine(folder, "job.yaml"), hosts = Path.Combine(folder, "hosts");
+        await File.WriteAllTextAsync(config, $"{key}: {value}\n");
+        await File.WriteAllTextAsync(hosts, "a\n");
+        string[] flag = key == "workload" ? [value] : option.ValueType == typeof(bool) ? [option.Name] : [option.Name, value];
+        string[] run = key == "run_dir" ? [] : ["--run-dir", "/runs/a"];
+        string[] withFlag = ["train", .. flag, .. run], withFile = ["train", "--config", config, .. run];
+
+        string recorded = JobFileOf(withFlag);
+        Assert.Equal(recorded, JobFileOf(withFile));
+        Assert.Equal(option.IsRecorded && key != "s3_endpoint", recorded.Contains($"\"{key}\":", StringComparison.Ordinal));
+        foreach (string[] backend in (string[][])[["slurm"], ["ssh", "--hosts", hosts], ["kubernetes", "--image", "i"]])
+        {
+            string script = await DryRunAsync(backend, withFlag);
+            Assert.Equal(script, await DryRunAsync(backend, withFile));
+            Assert.All(flag, word => Assert.Contains(word, script, StringComparison.Ordinal));
+        }
+    }
+
+    [Fact]
+    public void The_reference_lists_exactly_the_options_that_are_not_recorded()
+    {
+        string page = File.ReadAllText(Repository.PathOf("docs/reference/job-specification.md"));
+        string sentence = page.Split("belong to one execution:")[1].Split('.')[0];
+        Assert.Equal(
+            JobOption.All.Where(static option => !option.IsRecorded).Select(static option => option.Key).Order(),
+            sentence.Split('`').Where(static (_, place) => place % 2 == 1).Order());
+    }
+
+    [Theory]
+    [InlineData("epochs", "0", "--epochs is 0: it must be at least 1")]
+    [InlineData("sparsity", "1", "--sparsity is 1: it must be greater than 0 and below 1")]
+    [InlineData("device", "tpu", "unknown device 'tpu'; choose one of: cpu, cuda")]
+    [InlineData("lora_dropout", "0.1", "--lora-dropout needs --lora RANK")]
+    [InlineData("rounds", "3", "--rounds needs --strategy federated")]
+    [InlineData("learning_rate", double.NaN, "--learning-rate is NaN: it must be greater than 0 and at most 1E+30")]
+    public void A_declaration_words_its_refusal(string key, object value, string message) =>
+        Assert.Equal(message, Assert.Throws<UsageException>(new JobSpec().With(key, value).Validate).Message);
+
+    [Fact]
+    public void The_federated_dictionary_and_section_are_views_of_the_typed_options()
+    {
+        var typed = new JobSpec { Clients = 4, LocalWork = 0.5, Compare = true };
+        var values = new Dictionary<string, string> { ["clients"] = "4", ["local-work"] = "0.5", ["compare"] = "true" };
+
+        Assert.Equal(values, typed.Federated);
+        Assert.Equal(typed, new JobSpec { Rounds = 9 } with { Federated = values });
+        Assert.Equal(typed, JobSpec.Parse("""{"federated": {"clients": "4", "local_work": "0.5", "compare": "true"}}"""));
+        Assert.Equal(typed, JobSpec.Parse("clients: 4\ncompare: true\nfederated:\n  local-work: 0.5"));
+        Assert.Equal("0.5", JsonElement.Parse(typed.ToJson()).GetProperty("federated").GetProperty("local_work").GetString());
+        Assert.Null(new JobSpec { Epochs = 1 }.Federated);
+        Assert.Matches("line 3.*line 1", Assert.Throws<UsageException>(() => JobSpec.Parse("rounds: 1\nfederated:\n  rounds: 2")).Message);
+        Assert.Matches("line 2.*'epochs'", Assert.Throws<UsageException>(() => JobSpec.Parse("federated:\n  epochs: 2")).Message);
+    }
+
+    [Fact]
+    public async Task An_option_without_effect_is_named()
+    {
+        (int code, _, string[] errors) = await InProcess.RunAsync("train", "--max-steps", "1", "--transport", "tcp", "--run-dir", folder);
+        Assert.Equal(0, code);
+        Assert.Single(errors, static line => line == "skein: --transport has no effect with --strategy single");
+    }
+
+    private static string SampleOf(JobOption option)
+    {
+        JobOptionAttribute declared = option.Declared;
+        double number = Math.Max(declared.AtLeast, 3) is var usual && usual <= declared.AtMost && usual < declared.Below ? usual : 0.25;
+        return Samples.GetValueOrDefault(option.Key) ?? declared.Choices?[^1] ?? Type.GetTypeCode(option.ValueType) switch
+        {
+            TypeCode.Boolean => "true",
+            TypeCode.String or TypeCode.Object => "/some/text",
+            _ => number.ToString(CultureInfo.InvariantCulture),
+        };
+    }
+
+    private static string JobFileOf(string[] arguments) => TrainSyntax.Read(InProcess.Root.Parse(arguments)).ToRepeatable().ToJson();
+
+    private static async Task<string> DryRunAsync(string[] backend, string[] train)
+    {
+        (int code, string[] output, string[] errors) =
+            await InProcess.RunAsync(["submit", .. backend, "--name", "a", "-n", "3", "--dry-run", "--", "skein", .. train]);
+        Assert.True(code == 0, string.Join('\n', errors));
+        return string.Join('\n', output);
+    }
+}
