@@ -18,7 +18,7 @@ public sealed class FederatedWorkloadTests : IDisposable
     {
         Workload workload = LinearProblem.Named("summed") with
         {
-            Objective = new Objective(static (output, labels) => new LossSum((output - labels).square().sum(), labels.shape[0])),
+            Objective = new Objective(static (output, labels) => LossSum.OfMean(LinearProblem.Loss(output, labels), labels.numel())),
             LearningRateSchedule = static (_, _) => 0,
         };
         Workload.Register(workload);

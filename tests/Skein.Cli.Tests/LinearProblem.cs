@@ -33,10 +33,10 @@ internal static class LinearProblem
             Defaults = new Hyperparameters(Steps, Rows, "sgd", Rate),
         };
 
-        static InMemoryDataset Data() => new(tensor(Features, [Rows, 2]), tensor(Labels, [Rows, 1]));
+        static InMemoryDataset Data() => new(tensor(Features, [Rows, 2]), tensor(Labels));
     }
 
-    public static Tensor Loss(Tensor output, Tensor labels) => nn.functional.mse_loss(output, labels);
+    public static Tensor Loss(Tensor output, Tensor labels) => nn.functional.mse_loss(output.squeeze(1), labels);
 
     /// <summary>Asserts that a run saved the weights of PyTorch's usual loop with these settings.</summary>
     public static void AssertTrained(string run, Workload workload, string optimizer, double decay, double? norm)
@@ -53,7 +53,7 @@ internal static class LinearProblem
         for (int step = 0; step < Steps; step++)
         {
             update.zero_grad();
-            Loss(model.call(tensor(Features, [Rows, 2])), tensor(Labels, [Rows, 1])).backward();
+            Loss(model.call(tensor(Features, [Rows, 2])), tensor(Labels)).backward();
             if (norm is { } most) nn.utils.clip_grad_norm_(model.parameters(), most);
             update.step();
         }

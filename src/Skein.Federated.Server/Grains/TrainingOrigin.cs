@@ -47,12 +47,11 @@ internal sealed record TrainingOrigin(string Text)
         var clients = privacy as ClientPrivacy;
         // Later settings extend a line only when they are used, so that the texts of older runs still match.
         string optimizer = options.Local.Optimizer == LocalTraining.Sgd ? "" : $" for {options.Local.Optimizer}";
-        if (options.Local.WeightDecay is { } decay) optimizer += Invariant($" with weight decay {decay}");
-        if (options.Local.MaxGradientNorm is { } norm) optimizer += Invariant($" with gradients clipped to {norm}");
         string statistics = privacy?.StatisticsNoiseMultiplier is { } multiplier ? Invariant($", and statistics noise {multiplier}") : "";
         double? population = privacy is SamplePrivacy ? options.SamplesPerClient
             : clients is null ? null
             : clients.Population ?? options.Clients;
+        double? maxNorm = options.Local.MaxGradientNorm;
         double? budget = privacy?.Budget is < double.PositiveInfinity ? privacy.Budget : null;
         return new TrainingOrigin(TextWith(privacy?.NoiseMultiplier))
         {
@@ -79,6 +78,8 @@ internal sealed record TrainingOrigin(string Text)
                 $"privacy for {(privacy is null ? "nobody" : clients is null ? "samples" : clients.IsLocal ? "updates" : "clients")}",
                 $"noise multiplier {noise}, clip {privacy?.Clip} and delta {privacy?.Delta}{statistics}",
                 $"noise for a population of {population}",
+                // Last, because only the lines that a stored text has are compared.
+                $"weight decay {(object?)options.Local.WeightDecay ?? "unset"} and gradient norm {(object?)maxNorm ?? "unlimited"}",
             ];
             return string.Join('\n', settings.Select(Invariant));
         }
