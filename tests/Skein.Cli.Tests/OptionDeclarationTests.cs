@@ -1,5 +1,6 @@
 using System.Globalization;
 using System.Text.Json;
+using System.Text.RegularExpressions;
 using Skein.Cli.Train;
 using Skein.TestKit;
 
@@ -14,31 +15,32 @@ public sealed class OptionDeclarationTests : IDisposable
 
     private readonly string folder = Directory.CreateTempSubdirectory("skein-options-").FullName;
 
-    public static TheoryData<string> Options => [.. JobOption.All.Select(static option => option.Key)];
-
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
-    [Theory]
-    [MemberData(nameof(Options))]
-    public async Task A_flag_and_a_config_key_give_the_same_job_file_and_the_same_dry_runs(string key)
+    [Fact]
+    public void Each_flag_and_its_config_key_give_the_same_job_file() => Assert.All(JobOption.All, option =>
     {
-        JobOption option = JobOption.Get(key);
-        string value = SampleOf(option), config = Path.Combine(folder, "job.yaml"), hosts = Path.Combine(folder, "hosts");
-        await File.WriteAllTextAsync(config, $"{key}: {value}\n");
-        await File.WriteAllTextAsync(hosts, "a\n");
-        string[] flag = key == "workload" ? [value] : option.ValueType == typeof(bool) ? [option.Name] : [option.Name, value];
-        string[] run = key == "run_dir" ? [] : ["--run-dir", "/runs/a"];
-        string[] withFlag = ["train", .. flag, .. run], withFile = ["train", "--config", config, .. run];
+        string recorded = JobFileOf(FlagOf(option));
+        Assert.Equal(recorded, JobFileOf(ConfigOf([option])));
+        // An endpoint is recorded only with data on S3.
+        Assert.Equal(option.IsRecorded && option.Key != "s3_endpoint", recorded.Contains($"\"{option.Key}\":", StringComparison.Ordinal));
+    });
 
-        string recorded = JobFileOf(withFlag);
-        Assert.Equal(recorded, JobFileOf(withFile));
-        Assert.Equal(option.IsRecorded && key != "s3_endpoint", recorded.Contains($"\"{key}\":", StringComparison.Ordinal));
-        foreach (string[] backend in (string[][])[["slurm"], ["ssh", "--hosts", hosts], ["kubernetes", "--image", "i"]])
-        {
-            string script = await DryRunAsync(backend, withFlag);
-            Assert.Equal(script, await DryRunAsync(backend, withFile));
-            Assert.All(flag, word => Assert.Contains(word, script, StringComparison.Ordinal));
-        }
+    [Theory]
+    [InlineData("slurm")]
+    [InlineData("ssh --hosts HOSTS")]
+    [InlineData("kubernetes --image i")]
+    public async Task All_flags_and_their_config_keys_give_the_same_dry_run(string arguments)
+    {
+        string hosts = Path.Combine(folder, "hosts");
+        await File.WriteAllTextAsync(hosts, "a\n");
+        string[] backend = [.. arguments.Split(' ').Select(word => word == "HOSTS" ? hosts : word)];
+        string[] flags = [.. JobOption.All.SelectMany(FlagOf)];
+
+        string script = await DryRunAsync(backend, flags);
+
+        Assert.Equal(script, await DryRunAsync(backend, ConfigOf(JobOption.All)));
+        Assert.All(flags, word => Assert.Matches($"{Regex.Escape(word)}(?![a-z-])", script));
     }
 
     [Fact]
@@ -92,17 +94,28 @@ public sealed class OptionDeclarationTests : IDisposable
         return Samples.GetValueOrDefault(option.Key) ?? declared.Choices?[^1] ?? Type.GetTypeCode(option.ValueType) switch
         {
             TypeCode.Boolean => "true",
-            TypeCode.String or TypeCode.Object => "/some/text",
+            TypeCode.String or TypeCode.Object => $"/some/{option.Key}",
             _ => number.ToString(CultureInfo.InvariantCulture),
         };
     }
 
-    private static string JobFileOf(string[] arguments) => TrainSyntax.Read(InProcess.Root.Parse(arguments)).ToRepeatable().ToJson();
+    private static string[] FlagOf(JobOption option) => option.Key == "workload" ? [SampleOf(option)]
+        : option.ValueType == typeof(bool) ? [option.Name]
+        : [option.Name, SampleOf(option)];
+
+    private string[] ConfigOf(IEnumerable<JobOption> options)
+    {
+        string file = Path.Combine(folder, "job.yaml");
+        File.WriteAllLines(file, options.Select(static option => $"{option.Key}: {SampleOf(option)}"));
+        return ["--config", file];
+    }
+
+    private static string JobFileOf(string[] train) => TrainSyntax.Read(InProcess.Root.Parse(["train", .. train])).ToRepeatable().ToJson();
 
     private static async Task<string> DryRunAsync(string[] backend, string[] train)
     {
         (int code, string[] output, string[] errors) =
-            await InProcess.RunAsync(["submit", .. backend, "--name", "a", "-n", "3", "--dry-run", "--", "skein", .. train]);
+            await InProcess.RunAsync(["submit", .. backend, "--name", "a", "-n", "3", "--dry-run", "--", "skein", "train", .. train]);
         Assert.True(code == 0, string.Join('\n', errors));
         return string.Join('\n', output);
     }

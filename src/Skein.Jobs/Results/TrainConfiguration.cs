@@ -24,6 +24,7 @@ internal sealed record TrainConfiguration
     public string? LrSchedule { get; init; }
     public LoraOptions? Lora { get; init; }
     public required double? WeightDecay { get; init; }
+    public double? MaxGradientNorm { get; init; }
     public required string Precision { get; init; }
     public required int GradientAccumulation { get; init; }
     public string? Mesh { get; init; }
@@ -69,6 +70,7 @@ internal sealed record TrainConfiguration
         LrSchedule = asked.Spec.LrSchedule,
         Lora = asked.Lora,
         WeightDecay = asked.Defaults.WeightDecay,
+        MaxGradientNorm = asked.Strategy is ServerTraining ? null : asked.Defaults.MaxGradientNorm,
         Precision = asked.Precision,
         GradientAccumulation = asked.GradientAccumulation,
         Device = asked.Device,
