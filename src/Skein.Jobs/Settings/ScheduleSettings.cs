@@ -3,12 +3,12 @@ using Skein.Workloads;
 
 namespace Skein.Jobs;
 
-/// <summary>Reads the options of the learning-rate schedule.</summary>
+/// <summary>Reads the options of the learning-rate schedule, and the others that override a workload's hyperparameters.</summary>
 internal static class ScheduleSettings
 {
     private const string Constant = "constant", Linear = "linear", Cosine = "cosine";
 
-    /// <summary>Returns the workload's defaults with the job's warm-up.</summary>
+    /// <summary>Returns the workload's defaults with the job's warm-up, weight decay and gradient clipping.</summary>
     /// <exception cref="UsageException">Two options conflict.</exception>
     public static Hyperparameters Read(JobSpec spec, Hyperparameters defaults)
     {
@@ -24,7 +24,12 @@ internal static class ScheduleSettings
             }
         }
 
-        return defaults with { WarmupSteps = warmup };
+        return defaults with
+        {
+            WarmupSteps = warmup,
+            WeightDecay = spec.WeightDecay ?? defaults.WeightDecay,
+            MaxGradientNorm = spec.MaxGradientNorm ?? defaults.MaxGradientNorm,
+        };
     }
 
     /// <summary>Returns the learning rate by zero-based step, for a training split of <paramref name="samples"/>.</summary>

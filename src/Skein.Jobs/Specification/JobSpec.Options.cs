@@ -81,6 +81,19 @@ public sealed partial record JobSpec
         "Number of micro-batches that each worker accumulates per optimizer step [default: 1]", AtLeast = 1)]
     public int? GradientAccumulation { get; init; }
 
+    /// <summary>Weight decay, 0 or more: decoupled for adamw, and an L2 penalty for the other optimizers, as in PyTorch.</summary>
+    [JobOption(
+        HelpGroup.Training, "--weight-decay", "W",
+        "Weight decay: decoupled for adamw, an L2 penalty for other optimizers [default: set by the workload, or 0.01 for adamw]",
+        AtLeast = 0, For = Strategies.All & ~Strategies.ParameterServer)]
+    public double? WeightDecay { get; init; }
+
+    /// <summary>The norm, above 0, to which each step's gradient is clipped, as by PyTorch's <c>clip_grad_norm_</c>.</summary>
+    [JobOption(
+        HelpGroup.Training, "--max-gradient-norm", "N", "Clip each step's gradient to this norm [default: set by the workload, or none]",
+        Above = 0, For = Strategies.All & ~Strategies.ParameterServer)]
+    public double? MaxGradientNorm { get; init; }
+
     /// <summary>Compute precision: fp32, bf16-mixed, fp16-mixed, or bf16 with fp32 master weights.</summary>
     [JobOption(
         HelpGroup.Training, "--precision", "P",
