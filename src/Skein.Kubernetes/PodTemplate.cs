@@ -22,6 +22,7 @@ internal static class PodTemplate
         [
             ("metadata.name", given.Metadata?.Name), ("spec.restartPolicy", given.Spec?.RestartPolicy),
             ("spec.hostname", given.Spec?.Hostname), ("spec.subdomain", given.Spec?.Subdomain),
+            ("spec.terminationGracePeriodSeconds (see --grace)", given.Spec?.TerminationGracePeriodSeconds),
             ("the command of the container skein", launcher?.Command ?? launcher?.Args),
             .. ownLabels.Intersect(given.Metadata?.Labels?.Keys ?? []).Select(static label => ($"the label {label}", (object?)label)),
         ];

@@ -142,6 +142,7 @@ public sealed class KubernetesClientTests : IDisposable
     [Theory]
     [InlineData("{spec: {priorityClass: low}}", "--pod-template is invalid: line 1: …priorityClass…")]
     [InlineData("{spec: [", "--pod-template is invalid: …")]
+    [InlineData("{spec: {terminationGracePeriodSeconds: 5}}", "--pod-template sets …--grace…")]
     [InlineData("{spec: {restartPolicy: Always}}", "--pod-template sets spec.restartPolicy…")]
     [InlineData("{metadata: {labels: {app.kubernetes.io/instance: b}}}", "--pod-template sets the label app.kubernetes.io/instance…")]
     [InlineData("{spec: {containers: [{name: proxy}]}}", "--pod-template has a container …initContainers…")]
