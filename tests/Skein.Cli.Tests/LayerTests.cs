@@ -22,4 +22,22 @@ public sealed class LayerTests
         "Pretrained Tables",
         "Images FineTuning+Texts",
         "Trained");
+
+    [Fact]
+    public void Folders_of_Export_use_only_lower_layers() => FolderLayers.Check(
+        typeof(Skein.Export.ModelExporter).Assembly,
+        "Options",
+        "Graphs",
+        // Capturing a module lowers its trace and verifies the result.
+        "Capture+Lowering+Verification",
+        "Gradients Pruning Quantizing",
+        "Models",
+        ".");
+
+    [Fact]
+    public void Folders_of_Jobs_use_only_lower_layers() => FolderLayers.Check(
+        typeof(JobSpec).Assembly,
+        // A specification validates itself against every strategy, and a resolved job carries its runner.
+        ".+Commands+Specification+Settings+Strategies+Results+Workers+Launching+RemoteRuns+Functions+Federated",
+        "Planning Replay Tuning");
 }
