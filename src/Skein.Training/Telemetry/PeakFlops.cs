@@ -13,7 +13,7 @@ public static class PeakFlops
     private const int AcceleratorSize = 8192;
     private const int Products = 8;
     private const int Tries = 4;
-    private static readonly TimeSpan Duration = TimeSpan.FromSeconds(0.5);
+    private static readonly TimeSpan Duration = TimeSpan.FromSeconds(0.5), ShortProduct = TimeSpan.FromMilliseconds(5);
 
     /// <summary>
     /// Returns the peak FLOP/s of <paramref name="device"/>: the best of a few multiplications of square float32 matrices, using this
@@ -23,27 +23,35 @@ public static class PeakFlops
     {
         ArgumentNullException.ThrowIfNull(device);
         using var noGradient = no_grad();
-        using var scope = NewDisposeScope();
-        int size = device.type == DeviceType.CPU ? ProcessorSize : AcceleratorSize;
-        int products = device.type == DeviceType.CPU ? 1 : Products;
-        Tensor left = ones([size, size], float32, device), right = ones_like(left);
+        if (device.type == DeviceType.CPU) return Best(device, ProcessorSize, products: 1);
+
+        // A fast GPU reaches its peak only on large matrices, on which a slow one would spend minutes. The first product warms it up.
+        int size = ProcessorSize;
+        Time(device, size, products: 1);
+        while (size < AcceleratorSize && Time(device, size, products: 1) < ShortProduct) size *= 2;
+        return Best(device, size, Products);
+    }
+
+    private static double Best(Device device, int size, int products)
+    {
         double shortest = double.PositiveInfinity;
         long start = Stopwatch.GetTimestamp();
         for (int tried = 0; tried < Tries && Stopwatch.GetElapsedTime(start) < Duration; tried++)
         {
-            long begin = Stopwatch.GetTimestamp();
-            for (int i = 0; i < products; i++)
-            {
-                using Tensor product = left.matmul(right);
-                if (i < products - 1) continue;
-                // An accelerator still works when the call has returned: reading a number waits for it.
-                using Tensor first = product[0, 0];
-                _ = first.item<float>();
-            }
-
-            shortest = Math.Min(shortest, Stopwatch.GetElapsedTime(begin).TotalSeconds);
+            shortest = Math.Min(shortest, Time(device, size, products).TotalSeconds);
         }
 
         return 2.0 * size * size * size * products / shortest;
+    }
+
+    private static TimeSpan Time(Device device, int size, int products)
+    {
+        using Tensor left = ones([size, size], float32, device), right = ones_like(left);
+        long begin = Stopwatch.GetTimestamp();
+        for (int i = 1; i < products; i++) left.matmul(right).Dispose();
+        // An accelerator is still working when the call returns: reading a number waits for it.
+        using Tensor product = left.matmul(right), first = product[0, 0];
+        _ = first.item<float>();
+        return Stopwatch.GetElapsedTime(begin);
     }
 }
