@@ -9,6 +9,7 @@ using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
 using Skein.Workloads.Tasks;
+using TorchSharp;
 using static TorchSharp.torch;
 
 namespace Skein.Cli.Generate;
@@ -47,7 +48,7 @@ internal static class GenerateCommand
     {
         var command = new Command("generate", "Generate text with a trained or pretrained language model")
         {
-            Run, Prompt, Chat, Tokens, Temperature, TopK, TopP, Texts,
+            Run, Prompt, Chat, Tokens, Temperature, TopK, TopP, Texts, DeviceOption.Option,
         };
         command.SetAction(Read, GenerateAsync);
         return command;
@@ -98,13 +99,13 @@ internal static class GenerateCommand
         }
 
         if (asked.IsChat) throw new UsageException($"--chat needs a chat template, which {name} does not have");
-        await LibTorchFetch.EnsureLoadedAsync();
+        Device device = await DeviceOption.LoadAsync(asked.Parsed);
         using nn.Module<Tensor, Tensor> model =
             early is null ? TrainedModel.Load(directory).Module : TaskRegistry.Named(workload).CreateModel(early);
         if (early is not null) SafeTensors.Load(Path.Combine(directory, ModelFolder.WeightsFile), model);
         LanguageOptions language = LanguageModel.OptionsOf(description);
         var tokenizer = TextTokenizer.Create(language.Tokenizer!);
-        Print(asked, new TextGenerator(model, tokenizer, language.Context!.Value), tokenizer.Encode(asked.Prompt), Defaults);
+        Print(asked, new TextGenerator(model.to(device), tokenizer, language.Context!.Value), tokenizer.Encode(asked.Prompt), Defaults);
     }
 
     private static async Task GeneratePretrainedAsync(Asked asked, PretrainedModel pretrained)
@@ -124,9 +125,9 @@ internal static class GenerateCommand
         }
 
         GenerationOptions defaults = pretrained.ReadGenerationOptions();
-        await LibTorchFetch.EnsureLoadedAsync();
+        Device device = await DeviceOption.LoadAsync(asked.Parsed);
         using nn.Module<Tensor, Tensor> model = pretrained.CreateLanguageModel();
-        Print(asked, new TextGenerator(model, tokenizer, pretrained.Context), prompt, defaults);
+        Print(asked, new TextGenerator(model.to(device), tokenizer, pretrained.Context), prompt, defaults);
     }
 
     private static void Print(Asked asked, TextGenerator generator, IReadOnlyList<int> prompt, GenerationOptions defaults)

@@ -9,6 +9,8 @@ using Skein.Data.Prediction;
 using Skein.Export;
 using Skein.Workloads;
 using Skein.Workloads.FineTuning;
+using TorchSharp;
+using Device = TorchSharp.torch.Device;
 
 namespace Skein.Cli.Predict;
 
@@ -35,7 +37,10 @@ internal static class PredictCommands
 
     public static Command CreatePredict()
     {
-        var command = new Command("predict", "Write a trained model's predictions for new data") { Model, Data, Output, Workers, Copy };
+        var command = new Command("predict", "Write a trained model's predictions for new data")
+        {
+            Model, Data, Output, Workers, Copy, DeviceOption.Option,
+        };
         foreach (Option option in TableFlags.Layout.Append(CheckpointPlace.Endpoint)) command.Add(option);
         command.SetAction(static (parsed, _) => RunAsync(parsed, OpenAsync, (predictor, data, options) =>
         {
@@ -50,10 +55,10 @@ internal static class PredictCommands
 
     public static Command CreateEvaluate()
     {
-        var command = new Command("evaluate", "Measure a trained model on labeled data") { Model, Data, Workers };
+        var command = new Command("evaluate", "Measure a trained model on labeled data") { Model, Data, Workers, DeviceOption.Option };
         foreach (Option option in TableFlags.All.Append(CheckpointPlace.Endpoint)) command.Add(option);
         command.SetAction(static (parsed, _) => IsFineTunedLanguageModel(RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model)))
-            ? RunAsync(parsed, static (model, _) => LoadAsync(model), EvaluateLanguage)
+            ? RunAsync(parsed, static (parsed, model, _) => LoadAsync(parsed, model), EvaluateLanguage)
             : RunAsync(parsed, OpenAsync, Evaluate));
         return command;
     }
@@ -93,30 +98,35 @@ internal static class PredictCommands
         }
     }
 
-    private static async Task<TrainedModel> LoadAsync(string model)
+    private static async Task<TrainedModel> LoadAsync(ParseResult parsed, string path)
     {
-        await LibTorchFetch.EnsureLoadedAsync();
-        return TrainedModel.Load(model);
+        Device device = await DeviceOption.LoadAsync(parsed);
+        TrainedModel model = TrainedModel.Load(path);
+        model.Module.to(device);
+        return model;
     }
 
-    private static async Task<Predictor> OpenAsync(string model, Workload? workload)
+    private static async Task<Predictor> OpenAsync(ParseResult parsed, string model, Workload? workload)
     {
         bool isOnnx = OnnxPredictor.IsOnnx(model) && !Directory.Exists(model);
+        if (!DeviceOption.IsCpu(parsed) && isOnnx)
+        {
+            throw new UsageException("--device cuda needs a run directory or a model folder, because exported files run on the CPU");
+        }
+
         if (isOnnx && (workload is null || !File.Exists(model))) return OnnxPredictor.Open(model);
 
         // A wrong path is reported before LibTorch is downloaded or loaded.
         if (!isOnnx) ModelFolder.Describe(model);
-        await LibTorchFetch.EnsureLoadedAsync();
+        Device device = await DeviceOption.LoadAsync(parsed);
 
         // The workers are the parallelism, and one thread each keeps the results independent of their number.
-        TorchSharp.torch.set_num_threads(1);
-        return workload is null ? TrainedModel.LoadPredictor(model)
-            : isOnnx ? OnnxPredictor.Open(model, workload)
-            : TrainedModel.LoadPredictor(model, workload);
+        torch.set_num_threads(1);
+        return isOnnx ? OnnxPredictor.Open(model, workload!) : TrainedModel.LoadPredictor(model, workload, device);
     }
 
     private static async Task<int> RunAsync<TModel>(
-        ParseResult parsed, Func<string, Workload?, Task<TModel>> open,
+        ParseResult parsed, Func<ParseResult, string, Workload?, Task<TModel>> open,
         Func<TModel, string, PredictionOptions, (object Json, string Text)> run)
         where TModel : IDisposable
     {
@@ -127,7 +137,7 @@ internal static class PredictCommands
         {
             S3Data.Register(parsed.GetValue(CheckpointPlace.Endpoint));
             Workload? workload = Workload.Find(parsed.GetRequiredValue(Data));
-            using TModel model = await open(RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model)), workload);
+            using TModel model = await open(parsed, RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model)), workload);
             using var interruption = new Interruption(InterruptGrace);
             if (workload is not null) await Skein.Jobs.ExternalFiles.FetchAsync(workload, interruption.Token);
             (object json, string text) = run(model, parsed.GetRequiredValue(Data), new PredictionOptions

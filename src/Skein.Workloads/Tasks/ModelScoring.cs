@@ -25,17 +25,20 @@ public static class ModelScoring
         return Evaluate(model, data.Test, target);
     }
 
-    /// <summary>Runs a network without gradients, and returns the probabilities or unscaled numbers of the rows. Thread-safe.</summary>
+    /// <summary>Runs a network on its device without gradients, and returns probabilities or unscaled numbers. Thread-safe.</summary>
     public static float[] Predict(nn.Module<Tensor, Tensor> model, Tensor features, Target target)
     {
         ArgumentNullException.ThrowIfNull(model);
         ArgumentNullException.ThrowIfNull(target);
         using var scope = NewDisposeScope();
         using var noGradient = no_grad();
-        float[] outputs = model.call(features).to(float32).contiguous().data<float>().ToArray();
+        float[] outputs = model.call(features.to(DeviceOf(model))).to(float32).cpu().contiguous().data<float>().ToArray();
         target.Decode(outputs);
         return outputs;
     }
+
+    /// <summary>Returns the device of a network's parameters; the CPU if it has none.</summary>
+    internal static Device DeviceOf(nn.Module model) => model.parameters().FirstOrDefault()?.device ?? CPU;
 
     private static Evaluation Evaluate(nn.Module<Tensor, Tensor> model, Dataset<(Tensor Features, Tensor Labels)> data, Target target)
     {

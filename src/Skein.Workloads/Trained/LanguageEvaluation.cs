@@ -31,12 +31,13 @@ public sealed record LanguageEvaluation(int Sequences, long Tokens, double Loss)
         foreach (string note in prepared.Notes) options.Notice?.Invoke(note.Split(": ", 2)[1]);
         var dataset = new SequenceDataset(prepared.Test, fixedLength: null);
         (double sum, double tokens) = (0, 0);
+        Device device = ModelScoring.DeviceOf(model.Module);
         using var noGradient = no_grad();
         for (long sequence = 0; sequence < dataset.Count; sequence++)
         {
             options.CancellationToken.ThrowIfCancellationRequested();
             using var scope = NewDisposeScope();
-            (Tensor features, Tensor labels) = dataset.Gather([sequence], CPU);
+            (Tensor features, Tensor labels) = dataset.Gather([sequence], device);
             LossSum loss = LossSum.CrossEntropy(model.Module.call(features), labels);
             (sum, tokens) = (sum + loss.Sum.item<float>(), tokens + loss.Weight);
             options.Progress?.Invoke(sequence + 1);

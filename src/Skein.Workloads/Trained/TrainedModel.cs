@@ -7,6 +7,7 @@ using Skein.Workloads.FineTuning;
 using Skein.Workloads.Images;
 using Skein.Workloads.Tables;
 using Skein.Workloads.Tasks;
+using TorchSharp;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads;
@@ -85,19 +86,7 @@ public sealed class TrainedModel : IDisposable
     /// <returns>A predictor for tables, images or texts. The caller disposes it.</returns>
     /// <exception cref="FileNotFoundException">There is no model; the message says why.</exception>
     /// <exception cref="InvalidDataException">The folder cannot be loaded, or its model does not read data files.</exception>
-    public static Predictor LoadPredictor(string path)
-    {
-        ModelDescription description = ModelFolder.Describe(path);
-        if (TaskRegistry.Of(description) is { PredictsFiles: true } task)
-        {
-            return Load(path).Into(model => task.CreatePredictor(model.Folder, model.Description, model.Module));
-        }
-
-        throw new InvalidDataException(description.Task == ModelTasks.LanguageModel
-            ? $"{path} holds a language model: use skein generate"
-            : $"{path} holds a model of the workload '{description.Architecture.Workload}', which names no input columns: pass that "
-                + "name as DATA to test a classifier, or train on your own file with skein train DATA --target COLUMN");
-    }
+    public static Predictor LoadPredictor(string path) => LoadPredictor(path, null, CPU);
 
     /// <summary>Loads a classifier to predict or evaluate the test split of its workload.</summary>
     /// <param name="path">A run directory, or its <c>model</c> folder.</param>
@@ -108,11 +97,36 @@ public sealed class TrainedModel : IDisposable
     public static Predictor LoadPredictor(string path, Workload workload)
     {
         ArgumentNullException.ThrowIfNull(workload);
-        TrainedModel model = ModelFolder.Describe(path).Architecture.Workload == workload.Name && workload.Language is null
-            ? Load(path, workload)
-            : Load(path);
-        return model.Into(_ => new TestSplitPredictor(
-            model.Description, workload, (features, target) => ModelScoring.Predict(model.Module, features, target), model));
+        return LoadPredictor(path, workload, CPU);
+    }
+
+    /// <summary>Loads a predictor whose network runs on a device, such as <c>torch.CUDA</c>. Preprocessing runs on the CPU.</summary>
+    /// <param name="path">A run directory, or its <c>model</c> folder.</param>
+    /// <param name="workload">The workload whose test split to predict; null for a model of your own data.</param>
+    /// <param name="device">The device of the network.</param>
+    /// <returns>The caller disposes it.</returns>
+    /// <exception cref="FileNotFoundException">There is no model; the message says why.</exception>
+    /// <exception cref="InvalidDataException">The folder cannot be loaded, or its model does not read such data.</exception>
+    public static Predictor LoadPredictor(string path, Workload? workload, Device device)
+    {
+        ArgumentNullException.ThrowIfNull(device);
+        ModelDescription description = ModelFolder.Describe(path);
+        if (workload is not null)
+        {
+            bool isOfWorkload = description.Architecture.Workload == workload.Name && workload.Language is null;
+            return (isOfWorkload ? Load(path, workload) : Load(path)).Into(device, model => new TestSplitPredictor(
+                model.Description, workload, (features, target) => ModelScoring.Predict(model.Module, features, target), model));
+        }
+
+        if (TaskRegistry.Of(description) is { PredictsFiles: true } task)
+        {
+            return Load(path).Into(device, model => task.CreatePredictor(model.Folder, model.Description, model.Module));
+        }
+
+        throw new InvalidDataException(description.Task == ModelTasks.LanguageModel
+            ? $"{path} holds a language model: use skein generate"
+            : $"{path} holds a model of the workload '{description.Architecture.Workload}', which names no input columns: pass that "
+                + "name as DATA to test a classifier, or train on your own file with skein train DATA --target COLUMN");
     }
 
     /// <summary>Returns a predictor for a table model. Disposing it disposes this model.</summary>
@@ -131,10 +145,11 @@ public sealed class TrainedModel : IDisposable
     public void Dispose() => Module.Dispose();
 
     // The predictor owns this model, which must not outlive a failure to create it.
-    private Predictor Into(Func<TrainedModel, Predictor> create)
+    private Predictor Into(Device device, Func<TrainedModel, Predictor> create)
     {
         try
         {
+            Module.to(device);
             return create(this);
         }
         catch
