@@ -36,3 +36,34 @@ jobs:
         with:
           name: test-results
           path: artifacts/test-results
+
+  # These jobs have never run: Windows has been tested only under Wine, and macOS not at all. Remove continue-on-error once they pass.
+  other-systems:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [windows-2025, macos-15]
+    runs-on: ${{ matrix.os }}
+    continue-on-error: true
+    timeout-minutes: 45
+    # PowerShell resolves ./skein to skein.cmd on Windows.
+    defaults:
+      run:
+        shell: pwsh
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-dotnet@v4
+        with:
+          global-json-file: global.json
+      - run: ./skein doctor
+      - run: ./skein train data/penguins.csv --target species --workers 2 --run-dir artifacts/run
+      - run: ./skein predict artifacts/run data/penguins.csv --output artifacts/species.csv
+      - if: runner.os == 'Windows'
+        run: ./skein export artifacts/run --output artifacts/penguins.onnx
+      - run: ./skein install
+      - run: ./test
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: test-results-${{ matrix.os }}
+          path: artifacts/test-results
