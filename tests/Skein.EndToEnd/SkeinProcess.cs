@@ -71,7 +71,7 @@ internal sealed class SkeinProcess : IAsyncDisposable
         // The tests may themselves run under a launcher.
         foreach (var name in start.Environment.Keys.Where(name => name.StartsWith("SKEIN_", StringComparison.Ordinal)).ToList())
         {
-            if (name is not ("SKEIN_DATA_DIR" or Mark)) start.Environment.Remove(name);
+            if (name is not ("SKEIN_DATA_DIR" or "SKEIN_LIBTORCH" or Mark)) start.Environment.Remove(name);
         }
 
         // None of these runs is long enough to gain from compiling anything twice.

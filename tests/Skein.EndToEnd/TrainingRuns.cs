@@ -81,6 +81,9 @@ public sealed class TrainingRuns : IDisposable
     /// <summary>What a command on one process has written to its end, which has to be a good one.</summary>
     public Task<string[]> CommandAsync(params string[] arguments) => workers.RunAsync(1, arguments);
 
+    /// <summary>Runs a command as the ranks of one job, and returns the output of rank 0.</summary>
+    public Task<string[]> CommandAsync(int ranks, string[] arguments) => workers.RunAsync(ranks, arguments);
+
     private string[] Language(string options) => [.. TenOfLanguage, "--text", Text, .. Words(options)];
 
     private static string[] Words(string options) => options.Split(' ', StringSplitOptions.RemoveEmptyEntries);

@@ -167,7 +167,8 @@ public static class NativeLibTorch
 
     private static bool Has(string folder, string library) => File.Exists(Path.Combine(folder, Platform.FileName(library)));
 
-    private static string? FindOwn(string library) =>
-        (AppContext.GetData("NATIVE_DLL_SEARCH_DIRECTORIES") as string)?.Split(Path.PathSeparator, StringSplitOptions.RemoveEmptyEntries)
-            .FirstOrDefault(folder => Has(folder, library));
+    // The places where the runtime looks for a program's native libraries.
+    private static string? FindOwn(string library) => $"{AppContext.GetData("NATIVE_DLL_SEARCH_DIRECTORIES")}"
+        .Split(Path.PathSeparator, StringSplitOptions.RemoveEmptyEntries).Append(AppContext.BaseDirectory)
+        .FirstOrDefault(folder => Has(folder, library));
 }

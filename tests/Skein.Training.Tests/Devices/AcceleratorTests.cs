@@ -10,6 +10,7 @@ namespace Skein.Training.Tests.Devices;
 /// Training on accelerators (<see cref="TestDevices"/>) gives the results of the CPU. <c>./test gpu</c> runs this class on CUDA devices.
 /// </summary>
 [Trait("Tier", "Full")]
+[Trait("Device", "Gpu")]
 public sealed class AcceleratorTests : IDisposable
 {
     private static readonly Func<int, Device> OnCpu = static _ => CPU;

@@ -7,6 +7,7 @@ namespace Skein.Training.Tests;
 public sealed class IntraOpThreadsTests
 {
     [Fact]
+    [Trait("Platform", "Any")]
     public void Each_thread_of_the_team_does_one_share()
     {
         using IntraOpThreads.Limit limit = IntraOpThreads.Use(3);
@@ -33,6 +34,7 @@ public sealed class IntraOpThreadsTests
     }
 
     [Fact]
+    [Trait("Platform", "Any")]
     public void A_limit_applies_until_it_is_disposed()
     {
         int seen;

@@ -2,6 +2,7 @@ using System.Globalization;
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 using Skein.Collectives.Files;
+using Skein.Core.Platform;
 using Skein.Training.Planning;
 
 namespace Skein.Training.LibTorch;
@@ -19,7 +20,7 @@ internal sealed unsafe class LinuxPlatform : NativePlatform
 
     public override CppAbi? Abi { get; } = IsX64 ? new GccAbi() : null;
 
-    public override ProcessMemory Memory { get; } = new LinuxMemory();
+    public override ProcessMemory Memory { get; } = new LinuxProcessMemory();
 
     public override string FileName(string library) => $"lib{library}.so";
 
@@ -43,6 +44,13 @@ internal sealed unsafe class LinuxPlatform : NativePlatform
     public override void Overwrite(byte* address, ReadOnlySpan<byte> content)
     {
         const int privateAnonymous = 0x22, mayMoveFixed = 3;
+        if (!HostSystem.IsLinux)
+        {
+            // The tests run the POSIX implementations on Linux.
+            new MacPlatform().Overwrite(address, content);
+            return;
+        }
+
         (nint first, byte[] pages) = ChangedPages(address, content);
         var length = (nuint)pages.Length;
         nint copy = Map(0, length, Read | Write, privateAnonymous, -1, 0);

@@ -22,7 +22,7 @@ internal sealed unsafe class WindowsPlatform : NativePlatform
 
     public override CppAbi? Abi { get; } = IsX64 ? new MsvcAbi() : null;
 
-    public override ProcessMemory? Memory { get; } = IsX64 ? new WindowsMemory() : null;
+    public override ProcessMemory? Memory { get; } = IsX64 ? new WindowsProcessMemory() : null;
 
     public override string FileName(string library) => $"{library}.dll";
 

@@ -5,7 +5,7 @@ using Skein.Collectives.Memory;
 namespace Skein.Training.Planning;
 
 /// <summary>Reads this process's use of memory, as Linux and the GNU C library count it.</summary>
-internal sealed class LinuxMemory : ProcessMemory
+internal sealed class LinuxProcessMemory : ProcessMemory
 {
     private const string ResetPeak = "5";
 

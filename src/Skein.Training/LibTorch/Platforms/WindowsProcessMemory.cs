@@ -8,7 +8,7 @@ namespace Skein.Training.Planning;
 /// Measures memory on x64 Windows. LibTorch has a private heap there, and the system cannot reset a process's peak, so this class counts
 /// the calls of LibTorch's CPU allocator. It counts tensors only, and only after <see cref="ProcessMemory.Start"/>.
 /// </summary>
-internal sealed unsafe class WindowsMemory : ProcessMemory
+internal sealed unsafe class WindowsProcessMemory : ProcessMemory
 {
     // Slots in the virtual table of c10::Allocator, and words of a c10::DataPtr.
     private const int AllocateSlot = 1, RawDeleterSlot = 3, DeleterWord = 1, ContextWord = 2;

@@ -1,0 +1,167 @@
+using System.Text.Json;
+using Skein.TestKit;
+using SkiaSharp;
+
+namespace Skein.EndToEnd.Platforms;
+
+/// <summary>The commands with <c>--device cuda</c>. Only <c>./test gpu</c> runs this class, on real or simulated GPUs.</summary>
+[Trait("Device", "Gpu")]
+public sealed class GpuTests : IDisposable
+{
+    // The kernels of a real GPU round differently from the CPU's, and some differ from run to run.
+    private const double Tolerance = 1e-3;
+
+    private const string Fixtures = "tests/Skein.Workloads.Tests/Pretrained/fixtures";
+    private const string WithDropout = "{texts} --model {gpt2} --lora 4 --lora-dropout 0.5 --learning-rate 0.05";
+
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-gpu-").FullName;
+    private readonly TrainingRuns runs;
+    private int count;
+
+    public GpuTests(TrainingRuns runs)
+    {
+        Assert.SkipUnless(Environment.GetEnvironmentVariable("SKEIN_TEST_DEVICE") == "cuda", "./test gpu runs this class");
+        this.runs = runs;
+        string[] words = ["the", "lazy", "dog", "fox", "card", "tea", "rain"];
+        string[] texts = [.. Enumerable.Range(0, 60).Select(row => string.Join(' ', new Random(row).GetItems(words, 8)))];
+        File.WriteAllLines(PathOf("texts.jsonl"), texts.Select(static text => JsonSerializer.Serialize(new { text })));
+        File.WriteAllLines(PathOf("topics.csv"), ["text,topic", .. texts.Select(static text => $"{text},{text.Contains("the t")}")]);
+        for (int index = 0; index < 40; index++)
+        {
+            using var bitmap = new SKBitmap(16, 16);
+            bitmap.Erase(new SKColor((byte)(index % 2 * 200), (byte)(index * 6), 0));
+            using SKData png = bitmap.Encode(SKEncodedImageFormat.Png, 100);
+            File.WriteAllBytes($"{Directory.CreateDirectory(PathOf($"images/class{index % 2}")).FullName}/{index}.png", png.ToArray());
+        }
+    }
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Theory]
+    [InlineData("digits --workers 2")]
+    [InlineData("digits --workers 2 --strategy sharded --precision bf16-mixed")]
+    [InlineData("digits --workers 2 --strategy local-sgd --local-steps 2")]
+    [InlineData("digits --workers 2 --strategy gossip")]
+    [InlineData("digits --workers 2 --strategy parameter-server")]
+    [InlineData("lecture-ratings --workers 2")]
+    [InlineData("language-model --text {text} --context 8 --workers 2 --strategy pipeline")]
+    [InlineData("language-model --text {text} --context 8 --workers 2 --strategy tensor")]
+    [InlineData("language-model --text {text} --context 8 --workers 2 --strategy mesh --mesh dp=2 --zero 1")]
+    [InlineData("{texts} --model {llama3} --workers 2 --lora 2")]
+    [InlineData("{texts} --model {llama3} --workers 2 --lora 2 --strategy sharded --activation-checkpointing")]
+    public async Task Resumed_run_has_the_loss_of_an_uninterrupted_run_on_the_cpu(string job)
+    {
+        double onCpu = LossOf(await TrainAsync($"{job} --max-steps 4"));
+        Assert.Equal(onCpu, LossOf(await ResumeAsync(job)), onCpu * Tolerance * (job.Contains("bf16") ? 10 : 1));
+    }
+
+    // Some of these models have dropout, which draws other masks on a GPU than on the CPU.
+    [Theory]
+    [InlineData("{penguins}", "--target species")]
+    [InlineData("{penguins}", "--target year --task regression")]
+    [InlineData("{images}", "")]
+    [InlineData("{topics}", "--target topic --model {bert} --lora 2")]
+    [InlineData("{texts}", "--model {gpt2} --lora 2")]
+    public async Task Task_resumes_and_its_model_scores_the_same_on_both_devices(string data, string options)
+    {
+        string job = $"{data} {options} --workers 2";
+        double whole = LossOf(await TrainAsync($"{job} --max-steps 4 --device cuda"));
+        Assert.Equal(whole, LossOf(await ResumeAsync(job)), whole * Tolerance);
+
+        JsonElement onCpu = (await JsonAsync($"evaluate {{resumed}} {data}")).GetProperty("metrics");
+        JsonElement onGpu = (await JsonAsync($"evaluate {{resumed}} {data} --device cuda")).GetProperty("metrics");
+        Assert.NotEmpty(onCpu.EnumerateObject());
+        Assert.All(onCpu.EnumerateObject(), metric => Assert.Equal(
+            metric.Value.GetDouble(), onGpu.GetProperty(metric.Name).GetDouble(), Tolerance * (1 + Math.Abs(metric.Value.GetDouble()))));
+    }
+
+    [Fact]
+    public async Task Predictions_are_those_of_the_cpu()
+    {
+        await JsonAsync("train {penguins} --target species --epochs 3 --run-dir {run}");
+        await JsonAsync("predict {run} {penguins} --output {cpu.jsonl}");
+        await JsonAsync("predict {run} {penguins} --output {gpu.jsonl} --device cuda");
+        Assert.All(Read("cpu.jsonl").Zip(Read("gpu.jsonl")), static row => Assert.Equal(row.First, row.Second, Tolerance));
+        Assert.Equal(344, Read("gpu.jsonl").Length);
+
+        double[] Read(string name) =>
+            [.. File.ReadLines(PathOf(name)).Select(static line => JsonElement.Parse(line).GetProperty("probability_Adelie").GetDouble())];
+    }
+
+    [Theory]
+    [InlineData("gpt2")]
+    [InlineData("qwen2")]
+    public async Task Generated_text_is_the_greedy_text_of_transformers(string family)
+    {
+        string model = Repository.PathOf($"{Fixtures}/{family}");
+        string[] output = await runs.CommandAsync(
+            "generate", model, "--prompt", "the lazy dog", "--temperature", "0", "--tokens", "24", "--device", "cuda", "--json");
+        Assert.Equal(
+            JsonElement.Parse(File.ReadAllText($"{model}/expected.json")).GetProperty("text").GetString(),
+            "the lazy dog" + JsonElement.Parse(output[^1]).GetProperty("text").GetString());
+    }
+
+    [Fact]
+    public async Task Seed_repeats_the_dropout_masks_of_the_gpu()
+    {
+        double first = LossOf(await TrainAsync($"{WithDropout} --max-steps 4 --device cuda"));
+        Assert.Equal(first, LossOf(await TrainAsync($"{WithDropout} --max-steps 4 --device cuda")), 1e-5);
+        // The masks matter, and they come from the GPU's generator.
+        Assert.NotEqual(first, LossOf(await TrainAsync($"{WithDropout} --max-steps 4")), 1e-5);
+    }
+
+    [Fact]
+    public async Task Workers_that_see_one_gpu_each_use_that_one()
+    {
+        await using var process = SkeinProcess.Start(
+            [("CUDA_VISIBLE_DEVICES", "0")], Expand("train digits --max-steps 4 --workers 2 --device cuda --run-dir {run} --json"));
+        Assert.Equal(LossOf(await TrainAsync("digits --max-steps 4")), LossOf(await TrainingResult.OfAsync(process)), Tolerance);
+    }
+
+    [Theory]
+    [InlineData("0", "ok", "1 visible")]
+    [InlineData("-1", "absent", "CUDA_VISIBLE_DEVICES='-1'")]
+    public async Task Doctor_names_the_cuda_build_and_its_gpus(string visible, string status, string detail)
+    {
+        await using var process = SkeinProcess.Start([("CUDA_VISIBLE_DEVICES", visible)], "doctor", "--json");
+        Dictionary<string, JsonElement> checks = (await TrainingResult.OfAsync(process)).GetProperty("checks").EnumerateArray()
+            .ToDictionary(static check => $"{check.GetProperty("name")}");
+        Assert.Contains("CUDA build from SKEIN_LIBTORCH", $"{checks["libtorch"].GetProperty("detail")}");
+        Assert.Equal(status, checks["gpu"].GetProperty("status").GetString());
+        Assert.Contains(detail, $"{checks["gpu"].GetProperty("detail")}");
+    }
+
+    private static double LossOf(JsonElement summary) => summary.GetProperty("test_loss").GetDouble();
+
+    /// <summary>Trains on GPUs for two steps, then resumes from the checkpoint for two more.</summary>
+    private async Task<JsonElement> ResumeAsync(string job)
+    {
+        string command = $"train {job} --device cuda --run-dir {{resumed}} --checkpoint-every 2 --resume";
+        await JsonAsync($"{command} --max-steps 2");
+        JsonElement summary = await JsonAsync($"{command} --max-steps 4");
+        Assert.Equal(2, summary.GetProperty("resumed_from_step").GetInt32());
+        return summary;
+    }
+
+    private Task<JsonElement> TrainAsync(string job) => JsonAsync($"train {job} --run-dir {{run-{++count}}}");
+
+    private async Task<JsonElement> JsonAsync(string command) =>
+        JsonElement.Parse((await runs.CommandAsync(command.Contains("--workers 2") ? 2 : 1, Expand($"{command} --json")))[^1]);
+
+    /// <summary>Splits a command into words, and replaces each <c>{name}</c> by a path.</summary>
+    private string[] Expand(string command) =>
+    [
+        .. command.Split(' ', StringSplitOptions.RemoveEmptyEntries).Select(word => word switch
+        {
+            "{penguins}" => Repository.PathOf("data/penguins.csv"),
+            "{text}" => runs.Text,
+            "{texts}" => PathOf("texts.jsonl"),
+            "{topics}" => PathOf("topics.csv"),
+            "{bert}" or "{gpt2}" or "{llama3}" => Repository.PathOf($"{Fixtures}/{word[1..^1]}"),
+            ['{', .. var name, '}'] => PathOf(name),
+            _ => word,
+        }),
+    ];
+
+    private string PathOf(string name) => Path.Combine(folder, name);
+}

@@ -1,0 +1,198 @@
+// Gives the CPU build of LibTorch 2.10 four simulated CUDA devices. ./test gpu compiles it as libtorch_cuda.so.
+//
+// Operators run on the CPU, but as on a real GPU:
+// - an operator refuses tensors from different devices;
+// - reading device memory through a pointer crashes;
+// - each device has its own random generator, whose unseeded numbers differ from run to run;
+// - the backward pass runs on a separate thread for each device;
+// - CUDA_VISIBLE_DEVICES sets the number of devices.
+// It says nothing about CUDA kernels, streams, memory limits or speed.
+#include <ATen/CPUGeneratorImpl.h>
+#include <ATen/EmptyTensor.h>
+#include <ATen/core/dispatch/Dispatcher.h>
+#include <ATen/detail/CUDAHooksInterface.h>
+#include <ATen/native/CPUFallback.h>
+#include <ATen/ops/from_blob.h>
+#include <c10/core/DeviceGuard.h>
+#include <c10/core/impl/alloc_cpu.h>
+#include <torch/library.h>
+
+#include <algorithm>
+#include <cstdlib>
+#include <cstring>
+#include <mutex>
+#include <set>
+#include <string_view>
+
+namespace {
+using namespace at;
+
+thread_local DeviceIndex currentDevice = 0;
+
+DeviceIndex CountDevices() {
+  const char* variable = std::getenv("CUDA_VISIBLE_DEVICES");
+  if (variable == nullptr) return 4;
+  std::string_view visible = variable;
+  return visible.empty() || visible[0] == '-' ? 0 : 1 + std::count(visible.begin(), visible.end(), ',');
+}
+
+void SetDevice(Device device) {
+  TORCH_CHECK(device.index() < CountDevices(), "CUDA error: invalid device ordinal ", device);
+  if (device.has_index()) currentDevice = device.index();
+}
+
+// A device address is a host address with a bit set that makes the processor refuse it.
+constexpr uintptr_t DeviceBit = uintptr_t{1} << 62;
+
+void* HostAddress(const void* address) { return reinterpret_cast<void*>(reinterpret_cast<uintptr_t>(address) & ~DeviceBit); }
+
+struct DeviceMemory final : c10::Allocator {
+  DataPtr allocate(size_t bytes) override {
+    void* host = c10::alloc_cpu(bytes);
+    void* address = host == nullptr ? nullptr : reinterpret_cast<void*>(reinterpret_cast<uintptr_t>(host) | DeviceBit);
+    return {address, host, &c10::free_cpu, Device(kCUDA, currentDevice)};
+  }
+
+  void copy_data(void* to, const void* from, size_t bytes) const override { std::memcpy(HostAddress(to), HostAddress(from), bytes); }
+} memory;
+REGISTER_ALLOCATOR(kCUDA, &memory)
+
+// Every operator is complete when it returns, so streams and events have nothing to do.
+struct DeviceSwitch final : c10::impl::DeviceGuardImplInterface {
+  DeviceType type() const override { return kCUDA; }
+  DeviceIndex deviceCount() const noexcept override { return CountDevices(); }
+  Device getDevice() const override { return {kCUDA, currentDevice}; }
+  void setDevice(Device device) const override { SetDevice(device); }
+  void uncheckedSetDevice(Device device) const noexcept override { currentDevice = device.index(); }
+
+  Device exchangeDevice(Device device) const override {
+    Device before = getDevice();
+    SetDevice(device);
+    return before;
+  }
+
+  Stream getStream(Device device) const override { return Stream(Stream::DEFAULT, device); }
+  Stream getDefaultStream(Device device) const override { return getStream(device); }
+  Stream exchangeStream(Stream stream) const override { return stream; }
+  void record(void**, const Stream&, DeviceIndex, c10::EventFlag) const override {}
+  void block(void*, const Stream&) const override {}
+  bool queryEvent(void*) const override { return true; }
+  bool queryStream(const Stream&) const override { return true; }
+  void synchronizeStream(const Stream&) const override {}
+  void synchronizeDevice(DeviceIndex) const override {}
+};
+C10_REGISTER_GUARD_IMPL(CUDA, DeviceSwitch)
+
+const Generator& GeneratorOf(DeviceIndex index) {
+  static const std::vector<Generator> generators = [] {
+    std::vector<Generator> all;
+    for (int i = 0; i < CountDevices(); i++) all.push_back(at::detail::createCPUGenerator(c10::detail::getNonDeterministicRandom()));
+    return all;
+  }();
+  return generators.at(index < 0 ? currentDevice : index);
+}
+
+Tensor HostView(const Tensor& tensor) {
+  if (tensor.is_cpu()) return tensor;
+  Tensor view = from_blob(HostAddress(tensor.const_data_ptr()), tensor.sizes(), tensor.strides(), TensorOptions().dtype(tensor.dtype()));
+  view._set_conj(tensor.is_conj());
+  view._set_neg(tensor.is_neg());
+  return view;
+}
+
+Tensor CopyFrom(const Tensor& from, const Tensor& to, bool) {
+  if (to.numel() != 0) HostView(to).copy_(HostView(from));
+  return to;
+}
+
+Tensor& Copy(Tensor& to, const Tensor& from, bool) {
+  CopyFrom(from, to, false);
+  return to;
+}
+
+Tensor CopyAndResize(const Tensor& from, const Tensor& to) {
+  if (to.sizes() != from.sizes()) to.resize_(from.sizes());
+  return CopyFrom(from, to, false);
+}
+
+Tensor Empty(IntArrayRef size, std::optional<ScalarType> type, std::optional<Layout>, std::optional<Device> device, std::optional<bool>,
+             std::optional<MemoryFormat> format) {
+  c10::DeviceGuard guard(device.value_or(kCUDA));
+  return at::detail::empty_generic(size, &memory, DispatchKeySet(DispatchKey::CUDA), c10::dtype_or_default(type), format);
+}
+
+Tensor EmptyStrided(IntArrayRef size, IntArrayRef stride, std::optional<ScalarType> type, std::optional<Layout>,
+                    std::optional<Device> device, std::optional<bool>) {
+  c10::DeviceGuard guard(device.value_or(kCUDA));
+  return at::detail::empty_strided_generic(size, stride, &memory, DispatchKeySet(DispatchKey::CUDA), c10::dtype_or_default(type));
+}
+
+// Returns the device of an operator's tensors. As in CUDA, a CPU tensor without dimensions may be combined with any device.
+std::optional<Device> CommonDevice(const c10::OperatorHandle& op, const torch::jit::Stack& stack) {
+  std::optional<Device> device;
+  auto include = [&](const Tensor& tensor) {
+    if (!tensor.defined() || (tensor.is_cpu() && tensor.dim() == 0)) return;
+    TORCH_CHECK(!device || *device == tensor.device(), "Expected all tensors to be on the same device, but found at least two devices, ",
+                *device, " and ", tensor.device(), " in ", op.schema().name());
+    device = tensor.device();
+  };
+  for (const c10::IValue& argument : torch::jit::last(stack, op.schema().arguments().size())) {
+    if (argument.isTensor()) include(argument.toTensor());
+    if (!argument.isTensorList()) continue;
+    for (const Tensor& tensor : argument.toTensorVector()) include(tensor);
+  }
+
+  return device;
+}
+
+// The CPU's kernels draw from the CPU generator, so it holds the device's state while they run.
+void RunWithDeviceGenerator(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
+  static std::recursive_mutex borrowing;
+  std::lock_guard lock(borrowing);
+  Generator host = at::detail::getDefaultCPUGenerator(), own = GeneratorOf(currentDevice);
+  Tensor before = host.get_state();
+  host.set_state(own.get_state());
+  native::cpu_fallback(op, stack);
+  own.set_state(host.get_state());
+  host.set_state(before);
+}
+
+void RunOnCpu(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
+  static const std::set<std::string> touchNoData = {"aten::as_strided",   "aten::view",            "aten::_reshape_alias",
+                                                    "aten::unfold",       "aten::view_as_real",    "aten::view_as_complex",
+                                                    "aten::set_",         "aten::is_set_to",       "aten::resize_"};
+  c10::OptionalDeviceGuard guard(CommonDevice(op, *stack));
+  if (touchNoData.count(op.schema().name()) > 0) op.callBoxedForDispatchKey(DispatchKey::CPU, *stack);
+  else if (op.hasTag(Tag::nondeterministic_seeded)) RunWithDeviceGenerator(op, stack);
+  else native::cpu_fallback(op, stack);
+}
+
+TORCH_LIBRARY_IMPL(aten, CUDA, library) {
+  library.impl("empty.memory_format", Empty);
+  library.impl("empty_strided", EmptyStrided);
+  library.impl("copy_", Copy);
+  library.impl("_copy_from", CopyFrom);
+  library.impl("_copy_from_and_resize", CopyAndResize);
+}
+
+TORCH_LIBRARY_IMPL(_, CUDA, library) { library.fallback(torch::CppFunction::makeFromBoxedFunction<&RunOnCpu>()); }
+}  // namespace
+
+// LibTorch looks this class up by its name.
+namespace at {
+struct CUDAHooks final : CUDAHooksInterface {
+  explicit CUDAHooks(CUDAHooksArgs) {}
+  void init() const override {}
+  bool isBuilt() const override { return true; }
+  bool hasCUDA() const override { return CountDevices() > 0; }
+  bool isAvailable() const override { return hasCUDA(); }
+  bool hasPrimaryContext(DeviceIndex) const override { return true; }
+  int getNumGPUs() const override { return CountDevices(); }
+  DeviceIndex deviceCount() const override { return CountDevices(); }
+  DeviceIndex current_device() const override { return currentDevice; }
+  DeviceIndex getCurrentDevice() const override { return currentDevice; }
+  void deviceSynchronize(DeviceIndex) const override {}
+  const Generator& getDefaultGenerator(DeviceIndex index) const override { return GeneratorOf(index); }
+};
+REGISTER_CUDA_HOOKS(CUDAHooks);
+}  // namespace at
