@@ -1,6 +1,7 @@
 using Skein.Data;
 using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
+using Skein.Export;
 using Skein.Federated;
 using Skein.TestKit;
 using Skein.Training;
@@ -57,6 +58,19 @@ public sealed class FederatedBertTests : IDisposable
         Assert.Equal(0, (await InProcess.RunAsync("predict", job.RunDirectory, data, "--output", output)).ExitCode);
         double[] ofTea = Table.Open(output).Read(new ColumnSpec("probability_tea", ColumnKind.Number)).Single()[0].Numbers.ToArray();
         Assert.Equal(summary.TestLoss, ofTea.Select(static (tea, row) => -Math.Log(row % 2 == 1 ? tea : 1 - tea)).Average(), 1e-4);
+    }
+
+    [Fact]
+    public async Task An_export_is_measured_on_the_rows_that_a_simulation_with_a_schema_held_out()
+    {
+        string file = federation.PathOf("schema.json"), run = federation.PathOf("run");
+        schema.Save(file);
+        var spec = new JobSpec { Workload = data, Strategy = "federated", Schema = file, Model = Bert, Clients = 2, Rounds = 1 };
+        await new JobRunner().RunAsync(spec with { RunDirectory = run });
+
+        ModelExportResult result = await ModelExporter.ExportAsync(run, federation.PathOf("model.onnx"));
+
+        Assert.Equal(8, result.Rows);
     }
 
     [Fact]

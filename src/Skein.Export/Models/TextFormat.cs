@@ -71,7 +71,12 @@ internal sealed class TextFormat(ModelDescription description, string? folder) :
     public override Task<List<Batch>> ReadSplitAsync(RunSplit split, int limit, CancellationToken cancellationToken)
     {
         if (split.Run.Data is "") return Task.FromResult<List<Batch>>([]);
-        PreparedTexts texts = TextClassificationTask.Preparing(split.Run)();
+        // A federation's job names its columns only in its schema.
+        PreparedTexts texts = split.Run.PreparingTable((table, task) => new PreparedTexts(table, task with
+        {
+            IsClassification = target.IsClassification,
+            ColumnTypes = new Dictionary<string, ColumnType> { [preprocessing.Column] = ColumnType.Text },
+        }), target.Name)();
         return texts.Target.Labels.SequenceEqual(target.Labels)
             ? Task.FromResult(ToBatches(split.IsTraining ? texts.Training : texts.Test ?? texts.Validation, limit, hasTruth: true))
             : throw new InvalidDataException($"{split.Run.Data} has changed since the training");

@@ -21,15 +21,12 @@ internal sealed class TextClassificationTask : FineTuningTask
 
     public override bool PredictsFiles => true;
 
-    /// <summary>Checks the options, and returns the function that reads and splits a job's texts.</summary>
-    public static Func<PreparedTexts> Preparing(TaskOptions options) =>
-        options.PreparingTable(static (table, task) => new PreparedTexts(table, task));
-
     public override bool Claims(TaskOptions options) => options.Pretrained is not null && Open(options).Family == ModelFamily.Bert;
 
     public override Workload Create(TaskOptions options) => options.Get<bool>("--sequence-parallel")
         ? throw new ArgumentException("--sequence-parallel does not work with BERT: remove it")
-        : FineTuningWorkload.ForClassifier(Open(options), Preparing(options), SettingsOf(options));
+        : FineTuningWorkload.ForClassifier(
+            Open(options), options.PreparingTable(static (table, task) => new PreparedTexts(table, task)), SettingsOf(options));
 
     // Every party loads its own copy: the coordinator publishes the tokenizer's checksum, and the model's signature covers frozen weights.
     public override FederatedRecipe? Federate(DataSchema schema, string? model, string? pretrained)
