@@ -25,6 +25,8 @@ internal static class JobFlags
     public static JobSpec Read(ParseResult parsed, JobSpec? spec = null)
     {
         spec ??= new JobSpec();
+        // They are two names for one setting of a federation, so either flag overrides both keys.
+        if (Named("--epochs", "--rounds").Any(parsed.IsWritten)) spec = spec with { Epochs = null, Rounds = null };
         foreach ((JobOption option, Option flag) in Flags.Concat(FederatedFlags))
         {
             if (parsed.GetResult(flag) is not { Implicit: false } written) continue;

@@ -105,10 +105,17 @@ public sealed record JobRunner
     private async Task<JobResult> ResolveAndRunAsync(JobSpec spec, CancellationToken cancellationToken)
     {
         JobHost.Enter(this);
+        // A rank must still join its peers, which would otherwise wait for it.
+        if (cancellationToken.IsCancellationRequested && !LauncherEnvironment.HasRank()) return new(ExitCodes.Interrupted, null);
         if (StrategyTable.IsFederated(spec.Strategy)) return await FederatedTraining.RunAsync(spec, this, cancellationToken);
         TrainOptions options = JobResolver.Validate(spec) with { Runner = this };
         StrategyTable.ReportUnused(spec, options.StrategyKind);
         if (!SharedReading.AppliesTo(options)) options = WorkerData.Prepare(options);
+        if (options is { Strategy: ServerTraining, Defaults.MaxGradientNorm: { } norm } && WorkerData.SpeaksForJob)
+        {
+            Messages.Report($"parameter servers cannot clip gradients, so the workload's maximum gradient norm of {norm} has no effect");
+        }
+
         if (options.RunUrl is not { } url) return await StartAsync(options, cancellationToken);
 
         JobResult? result = null;

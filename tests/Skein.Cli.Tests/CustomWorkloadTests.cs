@@ -1,5 +1,6 @@
 using Skein.Edge;
 using Skein.Jobs.Tuning;
+using Skein.TestKit;
 using Skein.Training.Data;
 using Skein.Training.LibTorch;
 using Skein.Workloads;
@@ -122,6 +123,35 @@ public sealed class CustomWorkloadTests : IDisposable
     [InlineData("shops", "width", "--set is 'width': expected NAME=VALUE")]
     public Task A_bad_setting_is_refused(string workload, string setting, string message) =>
         InProcess.RefusesAsync(message, "train", workload, "--set", setting);
+
+    [Fact]
+    public void Null_restores_the_default_of_one_setting() =>
+        Assert.Equal(["dropout=0.5"], new JobSpec { Set = ["width=9", "dropout=0.5"] }.With("set.width", null).Set);
+
+    [Fact]
+    public async Task Resuming_with_other_settings_names_the_earlier_ones()
+    {
+        var logger = new RecordingLogger();
+        var runner = new JobRunner { Logger = logger };
+        var spec = new JobSpec { Workload = "shops", Set = ["dropout=0.5"], CheckpointEvery = 1, RunDirectory = folder };
+        await runner.RunAsync(spec with { MaxSteps = 1 }, TestContext.Current.CancellationToken);
+        await runner.RunAsync(spec with { MaxSteps = 2, Resume = true }, TestContext.Current.CancellationToken);
+        Assert.Empty(logger.Warnings);
+
+        await runner.RunAsync(spec with { Set = null, Resume = true }, TestContext.Current.CancellationToken);
+        Assert.EndsWith("resume with --set dropout=0.5", Assert.Single(logger.Warnings), StringComparison.Ordinal);
+    }
+
+    [Theory]
+    [InlineData(true, "skein")]
+    [InlineData(false, "skein", "--workloads=Shops.dll")]
+    [InlineData(false, "dotnet", "bin/Skein.Cli.Tests.dll")]
+    [InlineData(false, "bin/Skein.Cli.Tests")]
+    public void Workers_are_threads_only_if_the_command_cannot_know_the_workload(bool areThreads, params string[] command)
+    {
+        TrainOptions job = JobResolver.Validate(new JobSpec { Workload = "shops", Workers = 2 });
+        Assert.Equal(areThreads, ThreadWorkers.AreNeededBy(job with { Runner = new() { Command = command } }));
+    }
 
     [Fact]
     public void A_search_varies_a_setting()

@@ -36,6 +36,65 @@ public sealed class FederatedWorkloadTests : IDisposable
         Assert.Equal(spec, JobSpec.Load(Path.Combine(result.RunDirectory!, "job.json")));
     }
 
+    [Fact]
+    public async Task The_weight_decay_of_adamw_does_not_become_the_penalty_of_sgd()
+    {
+        Workload workload = LinearProblem.Named("decoupled");
+        Workload.Register(workload with { Defaults = workload.Defaults with { Optimizer = "adamw", WeightDecay = 3 } });
+        var spec = new JobSpec { Workload = "decoupled", Strategy = "federated:fedsgd", Clients = 2, Rounds = LinearProblem.Steps };
+        var host = new Host();
+
+        JobResult result = await new JobRunner { Logger = host }
+            .RunAsync(spec with { LearningRate = LinearProblem.Rate, RunDirectory = federation.PathOf("run") });
+
+        LinearProblem.AssertTrained(result.RunDirectory!, workload, "sgd", decay: 0, norm: null);
+        Assert.Contains(host.Lines, static line => line.EndsWith("the weight decay of adamw", StringComparison.Ordinal));
+    }
+
+    [Theory]
+    [InlineData("ddp")]
+    [InlineData("federated")]
+    public async Task The_summary_has_the_metrics_of_the_objective_beside_those_of_Evaluate(string strategy)
+    {
+        Workload.Register(LinearProblem.Named($"measured-{strategy}") with
+        {
+            Objective = new Objective(static (output, labels) => LossSum.OfMean(LinearProblem.Loss(output, labels), labels.numel())
+                .WithMetric("mean_label", () => (labels.sum().item<float>(), labels.numel()))),
+            Evaluate = static (_, data) => new Dictionary<string, double> { ["rows"] = data.Test.Count },
+        });
+        var spec = new JobSpec { Workload = $"measured-{strategy}", Strategy = strategy, Workers = 2, Epochs = 1 };
+        if (strategy == "federated") spec = spec with { Clients = 2 };
+
+        JobResult result = await new JobRunner().RunAsync(spec with { RunDirectory = federation.PathOf("run") });
+
+        IReadOnlyDictionary<string, double> metrics = TrainSummary.Read(result.RunDirectory!)!.WorkloadMetrics!;
+        Assert.Equal((2, 4.0, 2.75), (metrics.Count, metrics["rows"], metrics["mean_label"]));
+    }
+
+    [Theory]
+    [InlineData("rounds", "--epochs")]
+    [InlineData("epochs", "--rounds")]
+    public async Task A_flag_overrides_the_rounds_of_a_file_under_their_other_name(string key, string flag)
+    {
+        Workload.Register(LinearProblem.Named(key));
+        string config = federation.PathOf("job.yaml"), run = federation.PathOf("run");
+        await File.WriteAllTextAsync(config, $"workload: {key}\nstrategy: federated\nclients: 2\n{key}: 5\n");
+        Assert.Equal(0, (await InProcess.RunAsync("train", "--config", config, flag, "2", "--run-dir", run)).ExitCode);
+        Assert.Equal(2, TrainSummary.Read(run)!.Rounds);
+    }
+
+    [Fact]
+    public async Task A_draft_schema_names_an_option_that_does_not_suit_the_data()
+    {
+        string table = federation.PathOf("rows.csv");
+        await File.WriteAllLinesAsync(table, LinearProblem.Table);
+        (int code, _, string[] errors) = await InProcess.RunAsync(
+            "data", "inspect", table, "--write-schema", federation.PathOf("schema.json"), "--target", "label", "--task", "regression",
+            "--image-size", "32");
+        Assert.Equal(0, code);
+        Assert.Contains($"skein: --image-size has no effect, because {table} holds a table", errors);
+    }
+
     [Theory]
     [InlineData("momentum")]
     [InlineData("adamw")]

@@ -50,6 +50,14 @@ public sealed class JobHostTests : IDisposable
     public async Task Cancelling_saves_and_stops_launched_workers() => Assert.Equal(ExitCodes.Saved, await CancelAsync(workers: 2));
 
     [Fact]
+    public async Task A_job_that_is_cancelled_before_it_starts_changes_no_file()
+    {
+        JobResult result = await Runner.RunAsync(Job(workers: 1), new CancellationToken(canceled: true));
+        Assert.Equal(ExitCodes.Interrupted, result.ExitCode);
+        Assert.Empty(Directory.GetFileSystemEntries(folder));
+    }
+
+    [Fact]
     public async Task A_host_can_ask_for_the_console_and_the_signals()
     {
         Assert.SkipUnless(OperatingSystem.IsLinux(), "reads /proc");

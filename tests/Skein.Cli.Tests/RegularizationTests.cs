@@ -1,5 +1,6 @@
 using System.Text.Json;
 using Skein.Cli.Federated;
+using Skein.TestKit;
 using Skein.Workloads;
 
 namespace Skein.Cli.Tests;
@@ -56,6 +57,18 @@ public sealed class RegularizationTests : IDisposable
             "train", table, "--target", "y", "--optimizer", "sgd", "--weight-decay", "0.25", "--max-steps", "1", "--run-dir", run);
         JsonElement configuration = JsonElement.Parse(await File.ReadAllTextAsync(Path.Combine(run, "config.json")));
         Assert.Equal(0.25, configuration.GetProperty("weight_decay").GetDouble());
+    }
+
+    [Fact]
+    public async Task Parameter_servers_name_the_clipping_of_a_workload()
+    {
+        Workload.Register(Problem with { Name = "clipped", Defaults = Problem.Defaults with { MaxGradientNorm = 2 } });
+        var logger = new RecordingLogger();
+        // The warning precedes the launch, which a missing program ends at once.
+        var runner = new JobRunner { Logger = logger, Command = [federation.PathOf("missing")] };
+        var spec = new JobSpec { Workload = "clipped", Strategy = "parameter-server", RunDirectory = federation.PathOf("run") };
+        await Record.ExceptionAsync(() => runner.RunAsync(spec));
+        Assert.Contains(logger.Warnings, static line => line.EndsWith("gradient norm of 2 has no effect", StringComparison.Ordinal));
     }
 
     [Theory]

@@ -43,7 +43,7 @@ internal static class DataCommand
                 : null;
         }
 
-        string[] ignored = parsed.GetValue(Ignore) is { } names ? [names] : [];
+        string[]? ignored = parsed.GetValue(Ignore) is { } names ? [names] : null;
         DataSchema schema = SchemaFiles.Draft(JobFlags.Read(parsed) with { Ignore = ignored }, parsed.GetRequiredValue(Source));
         SchemaFiles.Write(schema, path);
         return schema;

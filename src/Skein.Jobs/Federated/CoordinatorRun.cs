@@ -89,9 +89,9 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
             ModelDirectory = results.WriteModel(description, server.Model),
         };
         summary = await DeviceResults.AddAsync(summary, server, cancellationToken);
-        if (task is WorkloadTask { Workload.Evaluate: { } evaluate } && !server.DevicesHaveOwnData)
+        if (task is WorkloadTask workload && !server.DevicesHaveOwnData)
         {
-            using (no_grad()) summary = summary.WithMetrics(evaluate(server.Model, data!));
+            using (no_grad()) summary = workload.AddMetrics(summary, server.Model, data!);
         }
 
         // An audit compares the ledger with the summary.

@@ -134,8 +134,10 @@ public abstract record FederatedJob
         bool needsSgd = Usage.Of(() => AlgorithmChoice.Create(Strategy, clients: 1)).NeedsSgd is not null;
         string optimizer = Optimizer ?? (needsSgd ? LocalTraining.Sgd : task.DefaultOptimizer);
         LocalTraining usual = task.LocalDefaults(optimizer);
-        Hyperparameters settings = ScheduleSettings.Read(
-            Spec, task.Custom?.DefaultsOf(task.Model) ?? new(usual.Epochs, usual.BatchSize, optimizer, usual.LearningRate));
+        Hyperparameters settings = task.Custom?.DefaultsOf(task.Model) ?? new(usual.Epochs, usual.BatchSize, optimizer, usual.LearningRate);
+        // AdamW's decoupled weight decay would be far too strong as another optimizer's L2 penalty.
+        if (settings.Optimizer == "adamw" && optimizer != "adamw") settings = settings with { WeightDecay = null };
+        settings = ScheduleSettings.Read(Spec, settings);
         return Usage.Of(() => new LocalTraining(
             LocalEpochs ?? usual.Epochs, BatchSize ?? usual.BatchSize, LearningRate ?? usual.LearningRate)
         {
@@ -153,6 +155,7 @@ public abstract record FederatedJob
         (bool IsSet, string Name)[] members =
         [
             (Optimizer is null && defaults.Optimizer != local.Optimizer, $"optimizer {defaults.Optimizer} (clients use {local.Optimizer})"),
+            (defaults.WeightDecay > 0 && local.WeightDecay is null, "the weight decay of adamw"),
             (defaults.WarmupSteps > 0, "warm-up"),
             (workload.LearningRateSchedule is not null, nameof(workload.LearningRateSchedule)),
             (workload.InspectData is not null, nameof(workload.InspectData)),

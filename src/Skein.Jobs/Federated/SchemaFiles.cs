@@ -1,7 +1,6 @@
-using Skein.Data;
 using Skein.Data.Images;
-using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
@@ -18,26 +17,18 @@ internal static class SchemaFiles
     /// <exception cref="UsageException">The data is bad, or an option does not suit it.</exception>
     public static DataSchema Draft(JobSpec spec, string data) => Refusing(() =>
     {
-        TableOptions options = DataChoice.ReadingOptions(spec);
-        if (ImageSet.Holds(data))
+        bool hasImages = ImageSet.Holds(data);
+        string[] unused = hasImages ? ["--target", "--ignore", "--column"] : ["--image-size"];
+        foreach (string option in unused.Where(spec.Has))
         {
-            return DataSchema.Infer(data, new ImageTask { Size = spec.ImageSize, SkipBadImages = options.SkipBadRows });
+            Messages.Report($"{option} has no effect, because {data} holds {(hasImages ? "images" : "a table")}");
         }
 
-        Table table = Table.Open(data, options);
-        string target = spec.Target
-            ?? throw new UsageException(
-                $"pass --target with the column of {data} to predict: {string.Join(", ", table.ColumnNames.Take(40))}");
-        return DataSchema.Infer(table, new TableTask(target)
-        {
-            IsClassification = spec.Task is { } task
-                ? Usage.OneOf("task", task, ["classification", "regression"]) == "classification"
-                : null,
-            Ignore = [.. (spec.Ignore ?? []).SelectMany(names => table.FindColumn(names) is null ? Split(names) : [names])],
-            ColumnTypes = ColumnTypes.ParseOverrides(spec.Columns ?? []),
-        });
-
-        static string[] Split(string names) => names.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries);
+        Usage.OneOf("task", spec.Task ?? "classification", hasImages ? ["classification"] : ["classification", "regression"]);
+        TaskOptions options = DataChoice.ValuesOf(spec with { Workload = data, TestData = null });
+        return hasImages
+            ? DataSchema.Infer(data, new ImageTask { Size = spec.ImageSize, SkipBadImages = spec.SkipBadRows })
+            : options.PreparingTable(static (table, task) => DataSchema.Infer(table, task))();
     });
 
     /// <summary>Writes a schema, unless that would replace a file of another kind, and says what it discloses.</summary>

@@ -312,7 +312,7 @@ public sealed record TrainSummary
     /// <summary>The same metrics for always predicting the training data's most frequent class, or its mean.</summary>
     public IReadOnlyDictionary<string, double>? BaselineMetrics { get; init; }
 
-    /// <summary>The metrics of a custom workload's <see cref="Workloads.Workload.Evaluate"/> on the test data, by name.</summary>
+    /// <summary>A custom workload's test metrics by name, from its objective and its <see cref="Workloads.Workload.Evaluate"/>.</summary>
     public IReadOnlyDictionary<string, double>? WorkloadMetrics { get; init; }
 
     /// <summary>With <see cref="JobSpec.ValidationMetrics"/>, the loss and the other metrics on the validation split.</summary>
@@ -373,8 +373,12 @@ public sealed record TrainSummary
             Algorithm = group?.AlgorithmName,
             Compression = "none",
             RunDirectory = directory,
-        }.WithMetrics(metrics);
+        }.WithMetrics(evaluation, metrics);
     }
+
+    /// <summary>Adds the metrics of the workload's objective, and those of its <see cref="Workloads.Workload.Evaluate"/>.</summary>
+    internal TrainSummary WithMetrics(EvaluationReport evaluation, IReadOnlyDictionary<string, double>? evaluated) =>
+        WithMetrics((evaluated?.ToArray() ?? []).UnionBy(evaluation.Metrics, static metric => metric.Key).ToDictionary());
 
     /// <summary>Adds the workload's own test metrics, if any.</summary>
     public TrainSummary WithMetrics(IReadOnlyDictionary<string, double>? metrics)

@@ -2,6 +2,7 @@ using Skein.Core.Runs;
 using Skein.Hosting;
 using Skein.Jobs.RemoteRuns;
 using Skein.Training.Checkpointing;
+using Skein.Workloads;
 
 namespace Skein.Jobs;
 
@@ -56,6 +57,7 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
             throw new UsageException(error.Message);
         }
 
+        if (settings.Resume) WarnOfChangedSettings(options);
         if (options is not { Checkpoints.Storage: null, RunDirectory: { } run } || settings.Continues(run)) return;
         if (Checkpoint.CompletedSteps(settings.StorageOf(run)) is not [> 0 and var last, ..]) return;
 
@@ -104,6 +106,16 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
             Messages.Report(
                 $"the checkpoint for step {index.Step} was saved, but could not be recorded in the run directory: {error.Message}");
         }
+    }
+
+    // A setting can change what a model computes without changing the shapes by which a checkpoint is checked.
+    private static void WarnOfChangedSettings(TrainOptions options)
+    {
+        if (options.RunDirectory is not { } run || WorkloadSettings.Format(options.Workload) is not { } current) return;
+        string file = Path.Combine(run, RunFiles.Job);
+        string[] earlier = [.. (File.Exists(file) ? JobSpec.Load(file).Set : null)?.Except(current) ?? []];
+        if (earlier.Length == 0) return;
+        Messages.Report($"{run} was trained with other settings: to keep them, resume with --set {string.Join(" --set ", earlier)}");
     }
 
     private static string? RunOf(string? requested) => requested ?? RunFiles.LauncherDirectory;

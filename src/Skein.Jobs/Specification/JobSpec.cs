@@ -42,7 +42,10 @@ public sealed partial record JobSpec
         ArgumentNullException.ThrowIfNull(option);
         if (option.StartsWith(SettingPrefix, StringComparison.Ordinal))
         {
-            return With("set", FormattableString.Invariant($"{option[SettingPrefix.Length..]}={value}"));
+            string name = $"{option[SettingPrefix.Length..]}=";
+            return value is null
+                ? this with { Set = Set?.Where(other => !other.StartsWith(name, StringComparison.Ordinal)).ToArray() }
+                : With("set", FormattableString.Invariant($"{name}{value}"));
         }
 
         JobSpec copy = this with { };

@@ -1,4 +1,5 @@
 using System.Net;
+using System.Reflection;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Workloads;
@@ -17,8 +18,9 @@ internal static class ThreadWorkers
     public static string Explain(string failure, JobRunner runner, JobSpec spec) =>
         IsOnlyHere(runner, spec) && failure.Contains("unknown workload", StringComparison.Ordinal)
             ? $"the workload {spec.Workload} is registered only in this process, but this job needs other processes: call "
-                + $"{nameof(JobRunner.RunAsync)} on the CPU with the strategy ddp, local-sgd or gossip and without --elastic, --chaos, "
-                + $"--trace or --hang-after, or add --workloads and its assembly to {nameof(JobRunner)}.{nameof(JobRunner.Command)}"
+                + $"{nameof(JobRunner.RunAsync)} on the CPU with the strategy ddp, local-sgd or gossip and without --gossip push, "
+                + "--elastic, --chaos, --trace or --hang-after, or add --workloads and its assembly to "
+                + $"{nameof(JobRunner)}.{nameof(JobRunner.Command)}"
             : failure;
 
     /// <summary>Runs <paramref name="work"/> once for each rank, and returns rank 0's result.</summary>
@@ -45,5 +47,10 @@ internal static class ThreadWorkers
     }
 
     private static bool IsOnlyHere(JobRunner runner, JobSpec spec) => runner.WorkerCommand is null
-        && !runner.Command.Contains("--workloads") && Workload.Registered.Any(known => known.Name == spec.Workload);
+        && !runner.Command.Any(BringsWorkloads) && Workload.Registered.Any(known => known.Name == spec.Workload);
+
+    // A program that starts itself as its workers registers its workloads again in each.
+    private static bool BringsWorkloads(string word) => word.StartsWith("--workloads", StringComparison.Ordinal)
+        || (Assembly.GetEntryAssembly()?.GetName().Name is { } program
+            && (Path.GetFileName(word) == program || Path.GetFileNameWithoutExtension(word) == program));
 }

@@ -164,7 +164,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         // Before the next collective, so that the other ranks are still there.
         IReadOnlyDictionary<string, double>? metrics = directory is null ? null : Measure(data);
         IReadOnlyDictionary<string, double>? heldOutMetrics = directory is null || heldOut is null ? null : Measure(heldOut);
-        // skein generate reads a language model's weights from the top of the run directory.
+        // Released programs read a language model's weights from the top of the run directory.
         string? file = options.Workload.Language is null || directory is null ? null : Path.Combine(directory, RunFiles.ModelWeights);
         string checksum = ParameterChecksum.Agree(job.Strategy, worker.Model, file);
         double peak = LanguageUsage.MeasurePeak(job.Strategy, options.Workload, worker.Device);

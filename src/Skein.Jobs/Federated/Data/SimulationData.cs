@@ -50,7 +50,7 @@ internal abstract class SimulationData : IDisposable
         public override ModelDescription Describe(bool isPrivate) => task.Describe(samples, hasOwnData: false, isPrivate);
 
         public override TrainSummary AddMetrics(TrainSummary summary, nn.Module<Tensor, Tensor> model) =>
-            summary.WithMetrics(task.Workload.Evaluate?.Invoke(model, samples));
+            task.AddMetrics(summary, model, samples);
 
         public override void Dispose() => samples.Dispose();
     }

@@ -1,5 +1,6 @@
 using System.Text.Json;
 using System.Text.Json.Serialization;
+using Skein.Collectives;
 using Skein.Federated;
 using Skein.Federated.Statistics;
 using Skein.Training;
@@ -128,6 +129,18 @@ internal sealed class WorkloadTask(Workload? workload, string? model) : Federate
     {
         await ExternalFiles.FetchAsync(Workload, cancellationToken);
         return await Usage.OfDataAsync(() => Workload.LoadDataAsync(cancellationToken));
+    }
+
+    /// <summary>Adds the workload's own test metrics. The model is in evaluation mode.</summary>
+    public TrainSummary AddMetrics(TrainSummary summary, nn.Module<Tensor, Tensor> model, WorkloadData data)
+    {
+        IReadOnlyDictionary<string, double>? evaluated = Workload.Evaluate?.Invoke(model, data);
+        if (Custom?.Objective is not { Sum: not null } objective) return summary.WithMetrics(evaluated);
+        // Rounds see only the mean of each batch, which drops the objective's metrics and weights all batches by their samples.
+        var trainer = new Trainer(model, static parameters => optim.SGD(parameters, 1), objective);
+        using Strategy strategy = trainer.Strategy;
+        EvaluationReport evaluation = trainer.EvaluateAsync(data.Test).Block();
+        return summary.WithMetrics(evaluation, evaluated) with { TestLoss = evaluation.Loss };
     }
 
     /// <summary>Returns the content of <c>model.json</c>.</summary>
