@@ -41,6 +41,31 @@ public sealed class SlurmClientTests : IDisposable
     }
 
     [Theory]
+    [InlineData("RUNNING", false)]
+    [InlineData("RUNNING", true)]
+    [InlineData("COMPLETED", true)]
+    public async Task A_job_that_Slurm_queues_without_answering_is_found_and_not_submitted_again(string state, bool appearsLate)
+    {
+        string queue = box.PathOf("queue"), accepted = $"12|{state}|0:0|0|N/A|a|None|skein|/work|";
+        await File.WriteAllLinesAsync(queue, ["11|FAILED|1:0|0|N/A|a|None|skein|/work|"]);
+        box.Script("bin/squeue", "cat \"$box/queue\"");
+        box.Script("bin/sbatch", $"""
+            echo submitted >>"$box/sbatch"
+            {(appearsLate ? "" : $"echo '{accepted}' >>\"$box/queue\"")}
+            echo 'sbatch: error: Batch job submission failed: Socket timed out on send/recv operation' >&2; exit 1
+            """);
+        (var backend, var job) = (new SlurmBackend(), new ClusterJob { Name = "a", Program = "true" });
+        if (appearsLate)
+        {
+            Assert.True((await Assert.ThrowsAsync<ClusterException>(() => backend.SubmitAsync(job))).IsTemporary);
+            await File.AppendAllLinesAsync(queue, [accepted]);
+        }
+
+        Assert.Equal("12", (await backend.SubmitAsync(job)).Id);
+        Assert.Single(await File.ReadAllLinesAsync(box.PathOf("sbatch")));
+    }
+
+    [Theory]
     [InlineData("QOSMaxSubmitJobPerUserLimit", true)]
     [InlineData("Batch job submission failed: Unable to contact slurm controller (connect failure)", true)]
     [InlineData("Batch job submission failed: Invalid account or account/partition combination specified", false)]

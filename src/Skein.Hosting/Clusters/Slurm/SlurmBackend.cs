@@ -1,3 +1,4 @@
+using System.Collections.Concurrent;
 using System.Diagnostics;
 using System.Globalization;
 using System.Runtime.CompilerServices;
@@ -22,6 +23,9 @@ public sealed class SlurmBackend(SlurmOptions? options = null) : IClusterBackend
     private static readonly TimeSpan ShortestPoll = TimeSpan.FromSeconds(0.25), LongestPoll = TimeSpan.FromSeconds(10);
     private static readonly TimeSpan LongestOutage = TimeSpan.FromMinutes(10), LongestCancel = TimeSpan.FromMinutes(5);
 
+    // For each script that sbatch failed to confirm, the jobs that had its name before. The controller may still have queued it.
+    private readonly ConcurrentDictionary<string, string[]> unconfirmed = [];
+
     /// <inheritdoc/>
     public string Describe(ClusterJob job)
     {
@@ -38,22 +42,7 @@ public sealed class SlurmBackend(SlurmOptions? options = null) : IClusterBackend
             UserCache.CanWrite(Environment.CurrentDirectory) && !Environment.CurrentDirectory.Contains('\\'),
             $"Slurm cannot write the job's log into {Environment.CurrentDirectory}: submit from another directory that the nodes share");
         var client = new SlurmClient(null);
-        if ((await QueueAsync(client, $"--name={job.Name}", cancellationToken).ConfigureAwait(false))
-            .Find(static entry => !entry.Status.IsFinal) is { } other)
-        {
-            throw new ClusterException($"Slurm job {other.Job.Id} is already named {job.Name}: cancel it, or choose another --name")
-            {
-                IsBadRequest = true,
-            };
-        }
-
-        // SBATCH_* variables override the script's directives, but not the command line.
-        string[] arguments = ["--parsable", "--ignore-pbs", .. SlurmScript.Arguments(job, options ?? new SlurmOptions())];
-        // Not cancellable: a killed sbatch may have submitted a job whose ID nobody knows.
-        var (lines, error) = await client.RunAsync("sbatch", arguments, script, CancellationToken.None).ConfigureAwait(false);
-        if (error is not null) throw await RefusalAsync(client, error, cancellationToken).ConfigureAwait(false);
-        string[] answer = lines.Select(static line => line.Split(';')).LastOrDefault(static parts => uint.TryParse(parts[0], out _))
-            ?? throw new ClusterException($"sbatch printed no job ID: look for {job.Name} in squeue");
+        string[] answer = await EnqueueAsync(client, job, script, cancellationToken).ConfigureAwait(false);
         string id = answer[0];
         var details = new Dictionary<string, string> { [Log] = Path.GetFullPath(SlurmScript.LogName(job.Name, id)) };
         if (Environment.GetEnvironmentVariable("SLURM_CONF") is { Length: > 0 } path) details[Configuration] = Path.GetFullPath(path);
@@ -191,6 +180,53 @@ public sealed class SlurmBackend(SlurmOptions? options = null) : IClusterBackend
                 ? [.. lines.Select(SlurmQueue.Parse).OfType<SlurmQueue>()]
                 : throw new ClusterException($"cannot reach Slurm: {error}") { IsTemporary = SlurmClient.IsTemporary(error) };
         }
+    }
+
+    /// <summary>Submits a script once, also if an overloaded controller queues it but does not answer.</summary>
+    /// <returns>The job's ID, followed by its cluster if sbatch names one.</returns>
+    private async Task<string[]> EnqueueAsync(SlurmClient client, ClusterJob job, string script, CancellationToken cancellationToken)
+    {
+        List<SlurmQueue> named = await QueueAsync(client, $"--name={job.Name}", cancellationToken).ConfigureAwait(false);
+        if (unconfirmed.TryRemove(script, out string[]? earlier) && FindNew(named, earlier) is { } late) return [late];
+        if (named.Find(static entry => !entry.Status.IsFinal) is { } other)
+        {
+            throw new ClusterException($"Slurm job {other.Job.Id} is already named {job.Name}: cancel it, or choose another --name")
+            {
+                IsBadRequest = true,
+            };
+        }
+
+        // SBATCH_* variables override the script's directives, but not the command line.
+        string[] arguments = ["--parsable", "--ignore-pbs", .. SlurmScript.Arguments(job, options ?? new SlurmOptions())];
+        try
+        {
+            // Not cancellable: a killed sbatch may have submitted a job whose ID nobody knows.
+            var (lines, error) = await client.RunAsync("sbatch", arguments, script, CancellationToken.None).ConfigureAwait(false);
+            if (error is not null) throw await RefusalAsync(client, error, cancellationToken).ConfigureAwait(false);
+            return lines.Select(static line => line.Split(';')).LastOrDefault(static parts => uint.TryParse(parts[0], out _))
+                ?? throw new ClusterException($"sbatch printed no job ID: look for {job.Name} in squeue");
+        }
+        catch (ClusterException error) when (error.IsTemporary)
+        {
+            unconfirmed[script] = earlier = [.. named.Select(static entry => entry.Job.Id)];
+            try
+            {
+                named = await QueueAsync(client, $"--name={job.Name}", CancellationToken.None).ConfigureAwait(false);
+            }
+            catch (ClusterException)
+            {
+                throw new ClusterException($"{error.Message}; it may be queued all the same: look for {job.Name} in squeue", error)
+                {
+                    IsTemporary = true,
+                };
+            }
+
+            if (FindNew(named, earlier) is not { } id) throw;
+            unconfirmed.TryRemove(script, out _);
+            return [id];
+        }
+
+        static string? FindNew(List<SlurmQueue> jobs, string[] known) => jobs.Find(entry => !known.Contains(entry.Job.Id))?.Job.Id;
     }
 
     private async Task<ClusterException> RefusalAsync(SlurmClient client, string error, CancellationToken cancellationToken)
