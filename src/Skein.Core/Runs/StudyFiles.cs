@@ -45,7 +45,7 @@ internal static class StudyFiles
 
     /// <summary>Returns the run directory of a trial of the study in <paramref name="directory"/>; it may be a URL.</summary>
     public static string TrialFolder(string directory, JsonElement header, int number) => Text(header, TrialDirectoryKey) is { } root
-        ? TrialFolder(root, Text(header, IdKey), number)
+        ? TrialFolder(LocalPath.SchemeOf(root) is null ? Path.Combine(directory, root) : root, Text(header, IdKey), number)
         : TrialFolder(directory, id: null, number);
 
     /// <summary>Returns the path or URL of a study's best completed trial. Any other path is returned unchanged.</summary>

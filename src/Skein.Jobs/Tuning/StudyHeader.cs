@@ -34,18 +34,24 @@ internal static class StudyHeader
     {
         // Release a0b70537 did not record where the trials are.
         string[] unknown = IdOf(stored) is null ? [StudyFiles.TrialDirectoryKey, CheckpointDirectoryKey] : [];
-        if (FindDifference(stored, asked, [StudyFiles.IdKey, DataKey, .. unknown]) is { } difference)
+        // Data with a checksum may have moved.
+        string[] hashed =
+        [
+            .. (asked[DataKey]?.AsObject() ?? []).Where(input => input.Value is not null && stored[DataKey]?[input.Key] is not null)
+                .Select(static input => input.Key),
+        ];
+        if (FindDifference(stored, asked, [StudyFiles.IdKey, DataKey, .. unknown, .. hashed]) is { } difference)
         {
             throw new UsageException(
                 $"the study in {directory} has {difference}: resume it with its own settings, or choose another --run-dir");
         }
 
-        foreach ((string key, JsonNode? digest) in asked[DataKey]?.AsObject() ?? [])
+        if (hashed.FirstOrDefault(key => Text(stored[DataKey]![key]) != Text(asked[DataKey]![key])) is { } changed)
         {
-            if (digest is not null && stored[DataKey]?[key] is { } before && Text(before) != Text(digest))
-            {
-                throw StudyData.Changed((string)asked[JobKey]![key]!);
-            }
+            (JsonNode? before, JsonNode? now) = (stored[JobKey]?[changed], asked[JobKey]![changed]);
+            throw Text(before) == Text(now) ? StudyData.Changed((string)now!) : new UsageException(
+                $"the study in {directory} began with {Text(before)}, and {Text(now)} has other content: resume it with its own data, or "
+                + "choose another --run-dir");
         }
     }
 
@@ -79,7 +85,7 @@ internal static class StudyHeader
         {
             if (stored[key] is JsonObject before && asked[key] is JsonObject now)
             {
-                if (FindDifference(before, now, []) is { } difference) return difference;
+                if (FindDifference(before, now, ignored) is { } difference) return difference;
             }
             else if (Text(stored[key]) != Text(asked[key]))
             {

@@ -103,6 +103,30 @@ public sealed class StudyIntegrityTests : IDisposable
         Assert.Equal(journal, await File.ReadAllTextAsync(PathOf("study/study.jsonl"), Token));
     }
 
+    [Theory]
+    [InlineData(null)]
+    [InlineData("study")]
+    [InlineData("study/trials")]
+    public async Task A_study_that_has_moved_with_its_data_resumes_and_finds_its_best_trial(string? trials)
+    {
+        WriteTable("old/data.csv", scale: 1);
+        await TuneAsync("old", count: 2);
+        Directory.Move(PathOf("old"), PathOf("new"));
+
+        StudyResult result = await TuneAsync("new", count: 3);
+
+        Assert.Equal((3, 3), (result.Rank().Count, cluster.Submitted.Count));
+        Assert.Equal(Path.Combine(result.Best!.RunDirectory!, "model"), ModelFolder.Find(PathOf("new/study")));
+        WriteTable("new/data.csv", scale: 2);
+        Assert.Contains("other content", (await Assert.ThrowsAsync<UsageException>(() => TuneAsync("new", count: 3))).Message);
+
+        Task<StudyResult> TuneAsync(string project, int count) =>
+            (cluster.Tuner with { TrialDirectory = trials is null ? null : PathOf($"{project}/{trials}") }).RunAsync(
+                Grid("0.1,0.2,0.3") with { Trials = count, Directory = PathOf($"{project}/study") },
+                Job with { Workload = PathOf($"{project}/data.csv"), Resume = true },
+                Token);
+    }
+
     [Fact]
     public async Task A_study_resumes_only_on_the_same_images_and_labels()
     {

@@ -26,8 +26,8 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
 
     public override void AddTo(JsonObject header)
     {
-        header[StudyFiles.TrialDirectoryKey] = shared;
-        header[StudyHeader.CheckpointDirectoryKey] = Absolute(spec.CheckpointDirectory);
+        header[StudyFiles.TrialDirectoryKey] = Movable(shared);
+        header[StudyHeader.CheckpointDirectoryKey] = Movable(Absolute(spec.CheckpointDirectory));
         header[StudyHeader.DataKey] = data.ToJson();
     }
 
@@ -130,6 +130,13 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
             return true;
         }
     }
+
+    // A folder inside the study moves with it.
+    private string? Movable(string? folder) =>
+        folder is not null && IsLocal(folder) && Path.GetRelativePath(study.Directory!, folder).Replace('\\', '/') is var relative
+        && !Path.IsPathRooted(relative) && relative.Split('/')[0] != ".."
+            ? relative
+            : folder;
 
     private static string? Absolute(string? folder) => folder is null ? null
         : IsLocal(folder) ? Path.TrimEndingDirectorySeparator(Path.GetFullPath(folder))
