@@ -11,15 +11,15 @@ internal static class ReductionRules
         table.Add("sum", c => Reduce(c, c.Promoted, "ReduceSum", c.Count > 2));
         table.Add("mean", c => Reduce(c, c.Promoted, "ReduceMean", c.Count > 2));
         table.Add("prod", c => Reduce(c, c.Promoted, "ReduceProd", c.Count > 2));
-        table.Add("amax", c => Reduce(c, Comparable(c.X), "ReduceMax"));
-        table.Add("amin", c => Reduce(c, Comparable(c.X), "ReduceMin"));
+        table.Add("amax", c => Reduce(c, Ordered(c.X), "ReduceMax"));
+        table.Add("amin", c => Reduce(c, Ordered(c.X), "ReduceMin"));
         table.Add("logsumexp special_logsumexp", c => Reduce(c, c.Promoted, "ReduceLogSumExp"));
         table.Add("any", c => Reduce(c, Indicator(c.X), "ReduceMax"));
         table.Add("all", c => Reduce(c, Indicator(c.X), "ReduceMin"));
         table.Add("count_nonzero", c => Reduce(c, Indicator(c.X), "ReduceSum"));
         table.AddMany("max", c => Extreme(c, "Max"));
         table.AddMany("min", c => Extreme(c, "Min"));
-        table.AddMany("aminmax", c => [Reduce(c, Comparable(c.X), "ReduceMin"), Reduce(c, Comparable(c.X), "ReduceMax")]);
+        table.AddMany("aminmax", c => [Reduce(c, Ordered(c.X), "ReduceMin"), Reduce(c, Ordered(c.X), "ReduceMax")]);
         table.Add("argmax", c => Position(c, "ArgMax"));
         table.Add("argmin", c => Position(c, "ArgMin"));
         table.Add("cumsum", c => c.Promoted.Op("CumSum", c.Graph.Scalar(c.Axis(1))));
@@ -49,18 +49,29 @@ internal static class ReductionRules
 
     private static Value Ordered(Value x) => x.Type == DataType.Bool ? x.Cast(DataType.Int32) : x;
 
-    // Its reductions compare some int64 values by their lower halves. Float64 is exact up to 2^53.
-    private static Value Comparable(Value x) => x.Type == DataType.Int64 ? x.Cast(DataType.Double) : Ordered(x);
+    private static Value Reduce(Call call, Value x, string op, bool hasAxes = true)
+    {
+        if (call.X.Rank == 0) return x;
+        (long[] axes, bool keep) = (hasAxes ? call.Axes(1) : [], hasAxes && call.Flag(2));
+        if (call.X.Type != DataType.Int64 || x.Type != DataType.Int64 || op == "ReduceProd") return x.Reduce(op, axes, keep);
 
-    private static Value Reduce(Call call, Value x, string op, bool hasAxes = true) =>
-        call.X.Rank == 0 ? x : x.Reduce(op, hasAxes ? call.Axes(1) : [], hasAxes && call.Flag(2));
+        // ONNX Runtime sums int64 values in float64, and compares some by their lower halves. Each half is exact in float64.
+        const double Half = 1L << 32;
+        Value upper = x / Half, high = upper.Cast(DataType.Double), low = (x - (upper * Half)).Cast(DataType.Double);
+        if (op != "ReduceSum")
+        {
+            low = high.Op("Equal", high.Reduce(op, axes, keep: true)).Where(low, low.Like(op == "ReduceMax" ? -Half : Half));
+        }
+
+        return (high.Reduce(op, axes, keep).Cast(x.Type) * Half) + low.Reduce(op, axes, keep).Cast(x.Type);
+    }
 
     // (x), (x, other) or (x, dim, keepdim)
     private static Value[] Extreme(Call call, string op) => call.Count switch
     {
         2 => [Formulas.Extreme(op, call.Promoted, call.Operand(1))],
-        1 => [Comparable(call.X).Reduce($"Reduce{op}", [])],
-        _ => [Reduce(call, Comparable(call.X), $"Reduce{op}"), Position(call, $"Arg{op}")],
+        1 => [Reduce(call, Ordered(call.X), $"Reduce{op}", hasAxes: false)],
+        _ => [Reduce(call, Ordered(call.X), $"Reduce{op}"), Position(call, $"Arg{op}")],
     };
 
     private static Value Position(Call call, string op) => call[1] is null

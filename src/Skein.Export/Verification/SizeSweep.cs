@@ -68,6 +68,7 @@ internal sealed class SizeSweep
             if (sweep.reason is not null) notices.Add($"{SizeGuard.Describe(ranges[^1])}, because {sweep.reason}");
         }
 
+        if (smallest is not null) new JointSweep(verifier, runner, sampler, axes, ranges).Run(smallest, notices);
         return ranges;
     }
 

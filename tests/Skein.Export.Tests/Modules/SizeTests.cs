@@ -94,6 +94,31 @@ public sealed class SizeTests : ExportTest
         Assert.Throws<InvalidDataException>(() => AssertComputes([Noise(101, 10)]));
     }
 
+    [Theory]
+    [InlineData("area", 160, 192)]
+    [InlineData("shorter side", 40, 48)]
+    [InlineData("capped count", 160, 192)]
+    public void Limit_that_only_two_large_sizes_reach_bounds_both(string kind, long height, long width)
+    {
+        using var scope = NewDisposeScope();
+        using var module = new Lambda(x => kind switch
+        {
+            "area" => x.numel() > 100_000 ? x.mean() : x.max(),
+            "shorter side" => x.max() * (x.shape.Min() > 64 ? 2 : 1),
+            _ => x.flatten().narrow(0, 0, Math.Min(x.numel(), 100_000)).abs().sum(),
+        });
+
+        OnnxExportResult result = OnnxExporter.Export(module, OnnxPath, Noise(10, 12));
+
+        Assert.Equal([height, width], result.SizeRanges.Select(range => range.Maximum ?? 0));
+        AssertComputes([Noise(height, width)], module.call(Noise(height, width)));
+        Assert.Throws<InvalidDataException>(() => AssertComputes([Noise(400, 400)]));
+        OnnxExportOptions larger = new() { DynamicAxes = [new(0, 0, "height", 400), new(0, 1, "width", 400)] };
+        Assert.Equal(
+            ExportFailure.SizeDependent,
+            Assert.Throws<ExportException>(() => OnnxExporter.Export(module, OnnxPath, [Noise(10, 12)], larger)).Failure);
+    }
+
     [Fact]
     public void Pooling_with_ceil_mode_feeds_a_linear_layer()
     {

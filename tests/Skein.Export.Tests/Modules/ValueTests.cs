@@ -1,3 +1,4 @@
+using Skein.Edge;
 using static TorchSharp.torch;
 
 namespace Skein.Export.Tests.Modules;
@@ -49,6 +50,23 @@ public sealed class ValueTests : ExportTest
 
         Tensor input = tensor(new[] { 1, dropped, 2, dropped, dropped, 3, 6 });
         AssertComputes([input], tensor(new[] { 0.25f, 0.75f, 1.5f, 3 }));
+    }
+
+    [Fact]
+    public void Sums_and_extremes_of_large_integers_are_exact()
+    {
+        using var scope = NewDisposeScope();
+        const long Now = 1_798_000_000_123_456_789;
+        long[][] rows = [[Now, Now + 2, Now - 1], [-Now, -Now - 2, 1 - Now], [-1, (1L << 32) - 1, 1L << 32], [-5, 0, 3]];
+        OnnxExportOptions options = new() { Forward = x => [x[0].sum(dim: 1), x[0].amax([1]), x[0].min(1).values, x[0].max()] };
+        OnnxExporter.Export(nn.Identity(), OnnxPath, [arange(12).view(4, 3)], options with { DynamicAxes = [] });
+
+        using var model = OnnxModel.Open(OnnxPath, threads: 1);
+        var results = model.Run(new Dictionary<string, OnnxTensor> { ["input"] = new(rows.SelectMany(row => row).ToArray(), 4, 3) });
+
+        Assert.Equal<long>(
+            [.. rows.Select(row => row.Sum()), .. rows.Select(row => row.Max()), .. rows.Select(row => row.Min()), Now + 2],
+            model.Outputs.SelectMany(output => results[output.Name].Values.Cast<long>()));
     }
 
     [Fact]
