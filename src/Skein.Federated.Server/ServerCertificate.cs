@@ -20,12 +20,21 @@ internal static class ServerCertificate
     /// <summary>Returns the coordinator's own, which is made the first time.</summary>
     public static async Task<X509Certificate2> LoadAsync(CoordinatorStore store, IPAddress address)
     {
-        byte[] identity = await store.ReadAsync(Name).ConfigureAwait(false)
-            ?? await store.AddAsync(Name, Create(address)).ConfigureAwait(false);
-        string text = Encoding.ASCII.GetString(identity);
-        using X509Certificate2 read = X509Certificate2.CreateFromPem(text, text);
-        // Some systems use keys only that were imported with their certificate.
-        return X509CertificateLoader.LoadPkcs12(read.Export(X509ContentType.Pkcs12), null);
+        try
+        {
+            byte[] identity = await store.ReadAsync(Name).ConfigureAwait(false)
+                ?? await store.AddAsync(Name, Create(address)).ConfigureAwait(false);
+            string text = Encoding.ASCII.GetString(identity);
+            using X509Certificate2 read = X509Certificate2.CreateFromPem(text, text);
+            // Some systems use keys only that were imported with their certificate.
+            return X509CertificateLoader.LoadPkcs12(read.Export(X509ContentType.Pkcs12), null);
+        }
+        catch (CryptographicException error)
+        {
+            throw new FederatedException(
+                $"the coordinator's TLS key, {Name}, cannot be created or loaded ({error.Message}): it must be undamaged, and the system "
+                + "must support ECDSA keys, which Wine does not", error);
+        }
     }
 
     /// <summary>Writes the file that devices are given.</summary>

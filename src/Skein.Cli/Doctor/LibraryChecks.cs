@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using Skein.Core.Platform;
 using Skein.Training.LibTorch;
 
 namespace Skein.Cli.Doctor;
@@ -32,6 +33,7 @@ internal static class LibraryChecks
     public static Finding Mpi()
     {
         const string Name = "mpi";
+        if (HostSystem.Refusal("the MPI transport", "use --transport tcp") is { } refusal) return Finding.Absent(Name, "not used", refusal);
         return Array.Find(MpiNames, name => NativeLibrary.TryLoad(name, out _)) is { } loaded
             ? Finding.Ok(Name, $"{loaded} can be loaded")
             : Finding.Absent(Name, "libmpi.so cannot be loaded", "needed by --transport mpi: apt-get install openmpi-bin libopenmpi-dev");

@@ -13,7 +13,7 @@ internal static class TransportChecks
     private static readonly TimeSpan Patience = TimeSpan.FromSeconds(2);
 
     public static Finding Tcp() => Exercise(
-        "tcp", TransportKind.Tcp, () => "two ranks exchanged data over loopback", "bring the loopback interface up: ip link set lo up");
+        "tcp", TransportKind.Tcp, () => "two ranks exchanged data over loopback", "bring the loopback interface up, or check the firewall");
 
     public static Finding SharedMemory() => Exercise(
         "shm", TransportKind.SharedMemory, static () => $"two ranks exchanged data{FreeSharedMemory()}", "train with --transport tcp");
@@ -61,7 +61,7 @@ internal static class TransportChecks
         {
             return Finding.Absent(
                 Name, $"no server at {Address}",
-                "for a rendezvous store that survives rank 0: apt-get install redis-server, and set SKEIN_REDIS_STORE=HOST:PORT");
+                "for a rendezvous store that survives rank 0: install Redis (Debian: redis-server), and set SKEIN_REDIS_STORE=HOST:PORT");
         }
     }
 

@@ -18,5 +18,5 @@ internal static class HostSystem
     /// <summary>Returns the one-line refusal of a feature that needs Linux; null on Linux.</summary>
     /// <param name="feature">The sentence's subject, such as "the MPI transport".</param>
     /// <param name="remedy">What to do instead.</param>
-    public static string? Refusal(string feature, string remedy) => IsLinux ? null : $"{feature} needs Linux: {remedy}";
+    public static string? Refusal(string feature, string remedy) => OperatingSystem.IsLinux() ? null : $"{feature} needs Linux: {remedy}";
 }

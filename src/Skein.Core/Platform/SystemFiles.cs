@@ -57,8 +57,11 @@ internal abstract class SystemFiles
     {
     }
 
-    /// <summary>Returns the time of the last change to a file's inode, which no program can set; zero where it is unknown.</summary>
-    public virtual (long Seconds, long Nanoseconds) ChangeTime(SafeFileHandle file) => default;
+    /// <summary>
+    /// Returns a timestamp that changes even if a file is replaced by a copy that keeps its modification time: that of the last change to
+    /// its metadata, or else that of its creation.
+    /// </summary>
+    public virtual (long Whole, long Fraction) ChangeTime(SafeFileHandle file) => (File.GetCreationTimeUtc(file).Ticks, 0);
 
     /// <summary>Returns whether this process has an existing file open, as far as the system tells.</summary>
     public virtual bool IsOpen(string path)

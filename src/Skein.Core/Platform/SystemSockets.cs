@@ -47,6 +47,6 @@ internal abstract class SystemSockets
     /// <summary>Returns whether a socket's last bytes arrived on this thread's core, as those of a local sender on it do.</summary>
     public virtual bool ArrivesOnThisCore(nint socket) => false;
 
-    /// <summary>Returns the bytes that a connection has delivered and the time that this took; null where the system does not tell.</summary>
+    /// <summary>Returns the bytes that a connection has delivered and the time that this took; null if they are unknown.</summary>
     public virtual (long Bytes, long BusyNanoseconds)? ReadSendStatistics(Socket socket) => null;
 }

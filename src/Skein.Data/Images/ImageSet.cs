@@ -49,7 +49,7 @@ public static partial class ImageSet
             int depth = (remote is null ? FindSplits(root) : FindSplits(remote)) is null ? 0 : 1;
             foreach (string name in names)
             {
-                string file = Path.Join(root, name);
+                string file = remote is null ? LocalFiles.Join(root, name) : Path.Join(root, name);
                 string[] folders = name.Split('/')[..^1];
                 (DataFile? stored, string? label) = (remote?.Describe(name), folders.ElementAtOrDefault(depth));
                 if (TarShard.IsShard(file)) images.AddRange(TarShard.Read(file, stored?.Open ?? (() => File.OpenRead(file)), ref unpacked));

@@ -13,10 +13,10 @@ public static class DataVersion
     public static string Of(string path) =>
         string.Join('\n', LocalFiles.Find(path, []).Select(static file => $"{file.Name} {file.Length} {file.Version}"));
 
-    /// <summary>On Linux this includes the inode's change time, since tools such as <c>cp -p</c> restore the modification time.</summary>
+    /// <summary>This includes the metadata's change time, since tools such as <c>cp -p</c> restore the modification time.</summary>
     internal static string Of(FileStream file)
     {
-        (long seconds, long nanoseconds) = SystemFiles.Current.ChangeTime(file.SafeFileHandle);
-        return $"{file.Name} {File.GetLastWriteTimeUtc(file.SafeFileHandle).Ticks} {seconds}.{nanoseconds}";
+        (long whole, long fraction) = SystemFiles.Current.ChangeTime(file.SafeFileHandle);
+        return $"{file.Name} {File.GetLastWriteTimeUtc(file.SafeFileHandle).Ticks} {whole}.{fraction}";
     }
 }

@@ -44,7 +44,7 @@ internal static partial class LocalFiles
             notices.Add($"ignored {isTable[false].Count()} other file(s) in {path}, such as {isTable[false].First()}");
         }
 
-        return [.. isTable[true].Select(name => remote?.Describe(name) ?? Describe(Path.Join(root, name), FolderOf(name)))];
+        return [.. isTable[true].Select(name => remote?.Describe(name) ?? Describe(Join(root, name), FolderOf(name)))];
     }
 
     /// <summary>
@@ -56,11 +56,15 @@ internal static partial class LocalFiles
         // The root may have a question mark of its own, as in \\?\C:\data, and need not end with a separator, as in C:*.csv.
         string slashed = path.Replace(Path.DirectorySeparatorChar, '/');
         int start = Path.GetPathRoot(path.AsSpan()).Length, wildcard = Directory.Exists(path) ? -1 : path.IndexOfAny(['*', '?'], start);
-        string root = wildcard < 0 ? path : path[..Math.Max(start, slashed.LastIndexOf('/', wildcard) + 1)], folder = root == "" ? "." : root;
+        string root = wildcard < 0 ? path : path[..Math.Max(start, slashed.LastIndexOf('/', wildcard) + 1)];
+        string folder = root == "" ? "." : root;
         if (!Directory.Exists(folder)) throw new FileNotFoundException($"{path} does not exist", path);
         string[] pattern = wildcard < 0 ? ["**", "*"] : slashed[root.Length..].Replace("**.", "**/*.").Split('/');
         return (root, InNaturalOrder(Match(folder, "", pattern, isHidden, 0).Distinct()));
     }
+
+    /// <summary>Returns the path of a name from <see cref="List"/>, with this system's separators.</summary>
+    public static string Join(string root, string name) => Path.Join(root, name.Replace('/', Path.DirectorySeparatorChar));
 
     public static string[] InNaturalOrder(IEnumerable<string> names) =>
         [.. names.OrderBy(NaturalKey, StringComparer.Ordinal).ThenBy(static name => name, StringComparer.Ordinal)];
@@ -76,7 +80,7 @@ internal static partial class LocalFiles
         if (depth > 32) throw new InvalidDataException($"{Path.Join(root, relative)} is over 32 folders deep; look for a loop of links");
         if (pattern is ["**"]) pattern = ["**", "*"];
         List<string> found = pattern[0] == "**" ? Match(root, relative, pattern[1..], isHidden, depth) : [];
-        foreach (FileSystemInfo entry in new DirectoryInfo(Path.Join(root, relative)).GetFileSystemInfos())
+        foreach (FileSystemInfo entry in new DirectoryInfo(Join(root, relative)).GetFileSystemInfos())
         {
             string name = entry.Name, child = relative == "" ? name : $"{relative}/{name}";
             if (isHidden(name) || !FileSystemName.MatchesSimpleExpression(pattern[0], name, ignoreCase: false)) continue;

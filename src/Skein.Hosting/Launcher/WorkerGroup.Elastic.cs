@@ -61,7 +61,10 @@ internal sealed partial class WorkerGroup
     private static async Task EndWaitingAsync(NodeRendezvous nodes, IReadOnlyList<WorkerProcess> running)
     {
         var ranks = await nodes.ProcessesAsync().ConfigureAwait(false);
-        foreach (var worker in running.Where(worker => !ranks.Contains((worker.Rank!.Value, worker.Restarts)))) worker.Signal(ProcessSignal.Kill);
+        foreach (var worker in running.Where(worker => !ranks.Contains((worker.Rank!.Value, worker.Restarts))))
+        {
+            worker.Signal(ProcessSignal.Kill);
+        }
     }
 
     /// <summary>Lets an elastic job go on without this node, whose workers have ended, or end if they have saved.</summary>

@@ -39,7 +39,10 @@ internal sealed partial class WorkerGroup : IDisposable
     /// <summary>Passes a SIGUSR1 on to one rank, which tells the others; it would end one that does not know what to do with it.</summary>
     public void AskToSave()
     {
-        lock (gate) workers.Find(static worker => worker.Rank is not null && !worker.Exited.IsCompleted)?.SignalHandlers(ProcessSignal.Save);
+        lock (gate)
+        {
+            workers.Find(static worker => worker.Rank is not null && !worker.Exited.IsCompleted)?.SignalHandlers(ProcessSignal.Save);
+        }
     }
 
     /// <summary>Sends a signal to a rank of this node.</summary>

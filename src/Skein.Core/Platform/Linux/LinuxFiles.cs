@@ -16,7 +16,7 @@ internal sealed unsafe partial class LinuxFiles : PosixFiles
         _ = sync_file_range(file, offset, length, Write);
     }
 
-    public override (long Seconds, long Nanoseconds) ChangeTime(SafeFileHandle file)
+    public override (long Whole, long Fraction) ChangeTime(SafeFileHandle file)
     {
         const int OfDescriptor = 0x1000, Mask = 0x80, Index = 12, StatusLength = 32;
         long* status = stackalloc long[StatusLength];

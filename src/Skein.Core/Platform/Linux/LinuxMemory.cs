@@ -4,8 +4,8 @@ using Microsoft.Win32.SafeHandles;
 namespace Skein.Core.Platform;
 
 /// <summary>
-/// A segment is a memory file without a name, which others open through its owner's <c>/proc</c> entry: it can have huge pages and cannot be
-/// left behind, however the job ends. Waiting threads sleep on a futex.
+/// A segment is a memory file without a name, which others open through its owner's <c>/proc</c> entry: it can have huge pages and cannot
+/// be left behind, however the job ends. Waiting threads sleep on a futex.
 /// </summary>
 internal sealed unsafe partial class LinuxMemory : PosixMemory
 {

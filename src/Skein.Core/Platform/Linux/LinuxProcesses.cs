@@ -47,5 +47,6 @@ internal sealed unsafe class LinuxProcesses : PosixProcesses
     protected override IDisposable? Announce(ProcessSignal signal) => null;
 
     protected override bool Handles(int process, ProcessSignal signal) =>
-        KernelFile.Line($"/proc/{process}/status", "SigCgt:") is { } mask && ((Convert.ToUInt64(mask, 16) >> (NumberOf(signal) - 1)) & 1) != 0;
+        KernelFile.Line($"/proc/{process}/status", "SigCgt:") is { } mask
+        && ((Convert.ToUInt64(mask, 16) >> (NumberOf(signal) - 1)) & 1) != 0;
 }

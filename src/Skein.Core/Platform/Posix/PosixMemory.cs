@@ -10,14 +10,10 @@ internal unsafe class PosixMemory : SystemMemory
     public override SharedSegment Create(string name, long length)
     {
         string path = Path.Combine(Path.GetTempPath(), $"skein-{Guid.NewGuid():N}");
-        var options = new FileStreamOptions
-        {
-            Mode = FileMode.CreateNew,
-            Access = FileAccess.ReadWrite,
-            Share = ShareAll,
-            Options = FileOptions.DeleteOnClose,
-        };
-        return Map(SystemFiles.Current.CreatePrivate(path, options), length, path);
+        var options = new FileStreamOptions { Mode = FileMode.CreateNew, Access = FileAccess.ReadWrite, Share = ShareAll };
+        SharedSegment segment = Map(SystemFiles.Current.CreatePrivate(path, options), length, path);
+        segment.IsTemporary = true;
+        return segment;
     }
 
     public override SharedSegment Open(string location, long length) =>

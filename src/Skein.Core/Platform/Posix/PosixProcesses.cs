@@ -20,7 +20,7 @@ internal unsafe partial class PosixProcesses : SystemProcesses
     protected virtual string[] SessionCommand =>
         [FindTool("perl", "install Perl"), "-MPOSIX=setsid", "-e", "setsid; exec { $ARGV[0] } @ARGV; die \"$ARGV[0]: $!\\n\"", "--"];
 
-    /// <summary>A shell pipeline that prints the IDs of the processes whose environment has the variable <c>$1</c> set to <c>$2</c>.</summary>
+    /// <summary>A shell pipeline that prints the IDs of the processes that have the variable <c>$1</c> set to <c>$2</c>.</summary>
     protected virtual string ListMarked =>
         """ps axeww -o pid= -o command= | awk -v name="$1" -v value="$2" 'index($0, name "=" value) { print $1 }'""";
 
@@ -80,7 +80,8 @@ internal unsafe partial class PosixProcesses : SystemProcesses
         return Start(start);
     }
 
-    public override string? FindExecutable(string path) => File.Exists(path) && (File.GetUnixFileMode(path) & AnyExecute) != 0 ? path : null;
+    public override string? FindExecutable(string path) =>
+        File.Exists(path) && (File.GetUnixFileMode(path) & AnyExecute) != 0 ? path : null;
 
     // The runtime keeps its own copy of the environment, which native code does not see.
     public override bool SetNativeVariable(string name, string value) => base.SetNativeVariable(name, value) && setenv(name, value, 1) == 0;

@@ -24,7 +24,8 @@ internal sealed unsafe partial class JobObject : ProcessTree
         int length = Environment.Is64BitProcess ? 144 : 112;
         int* limits = stackalloc int[length / sizeof(int)];
         limits[FlagsIndex] = KillOnClose;
-        if (SetInformationJobObject(job, ExtendedLimits, limits, length) != 0 && AssignProcessToJobObject(job, process.SafeHandle) != 0) return;
+        bool killsOnClose = SetInformationJobObject(job, ExtendedLimits, limits, length) != 0;
+        if (killsOnClose && AssignProcessToJobObject(job, process.SafeHandle) != 0) return;
         int error = Marshal.GetLastPInvokeError();
         if (process.HasExited) return;
         process.Kill();
@@ -38,8 +39,14 @@ internal sealed unsafe partial class JobObject : ProcessTree
         lock (gate)
         {
             if (job.IsClosed) return;
-            if (signal is ProcessSignal.Stop or ProcessSignal.Continue) Array.ForEach(Members(), id => WindowsProcesses.ApplyDefault(id, signal));
-            else if (!TrySend(signal)) _ = TerminateJobObject(job, SystemProcesses.SignalExit + (int)signal);
+            if (signal is ProcessSignal.Stop or ProcessSignal.Continue)
+            {
+                foreach (int id in Members()) WindowsProcesses.ApplyDefault(id, signal);
+            }
+            else if (!TrySend(signal))
+            {
+                _ = TerminateJobObject(job, SystemProcesses.SignalExit + (int)signal);
+            }
         }
     }
 

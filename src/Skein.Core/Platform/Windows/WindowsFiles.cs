@@ -67,6 +67,8 @@ internal sealed unsafe partial class WindowsFiles : SystemFiles
 
     public override void Replace(string source, string destination) => Repeat(Patience, waited =>
     {
+        // Windows would answer "access denied", which is waited for.
+        if (Directory.Exists(destination)) throw new IOException($"{destination} is a directory");
         if (TryRenameOverReaders(source, destination)) return;
         if (waited > ShortRead && File.Exists(destination)) MoveAsideAndReplace(source, destination);
         else File.Move(source, destination, overwrite: true);
@@ -106,6 +108,16 @@ internal sealed unsafe partial class WindowsFiles : SystemFiles
         return GetDiskFreeSpaceExW(Path.TrimEndingDirectorySeparator(Path.GetFullPath(directory)) + '\\', &free, null, null) != 0
             ? free
             : throw new IOException($"cannot read the free space of {directory}: {Marshal.GetLastPInvokeErrorMessage()}");
+    }
+
+    public override (long Whole, long Fraction) ChangeTime(SafeFileHandle file)
+    {
+        // FILE_BASIC_INFO: the times of creation, access, writing and change, and the attributes.
+        const int BasicInformation = 0, Words = 5;
+        long* information = stackalloc long[Words];
+        return GetFileInformationByHandleEx(file, BasicInformation, information, Words * sizeof(long)) != 0
+            ? (information[3], 0)
+            : base.ChangeTime(file);
     }
 
     // FILE_APPEND_DATA would be atomic on a local disk only.
@@ -163,7 +175,8 @@ internal sealed unsafe partial class WindowsFiles : SystemFiles
         const int RenameInformation = 22, ReplaceIfExists = 1, PosixSemantics = 2;
         const uint Delete = 0x10000, Synchronize = 0x100000, WriteThrough = 0x80000000;
         int lengthOffset = 2 * sizeof(nint), nameOffset = lengthOffset + sizeof(int);
-        using SafeFileHandle file = CreateFileW(Path.GetFullPath(source), Delete | Synchronize, ShareAll, 0, FileMode.Open, WriteThrough, 0);
+        using SafeFileHandle file = CreateFileW(
+            Path.GetFullPath(source), Delete | Synchronize, ShareAll, 0, FileMode.Open, WriteThrough, 0);
         if (file.IsInvalid) return false;
         ReadOnlySpan<byte> name = MemoryMarshal.AsBytes(Path.GetFullPath(destination).AsSpan());
         byte[] information = new byte[nameOffset + name.Length + sizeof(int)];
@@ -194,11 +207,11 @@ internal sealed unsafe partial class WindowsFiles : SystemFiles
 
     private void MoveEntries(string source, string destination)
     {
-        string[] names = [.. Directory.GetFiles(source, "*", SearchOption.AllDirectories).Select(file => Path.GetRelativePath(source, file))];
+        string[] files = Directory.GetFiles(source, "*", SearchOption.AllDirectories);
         var moved = new Stack<string>();
         try
         {
-            foreach (string name in names)
+            foreach (string name in files.Select(file => Path.GetRelativePath(source, file)))
             {
                 Directory.CreateDirectory(Path.GetDirectoryName(Path.Combine(destination, name))!);
                 Replace(Path.Combine(source, name), Path.Combine(destination, name));
@@ -221,6 +234,9 @@ internal sealed unsafe partial class WindowsFiles : SystemFiles
     [LibraryImport("kernel32", StringMarshalling = StringMarshalling.Utf16)]
     private static partial SafeFileHandle CreateFileW(
         string path, uint access, FileShare share, nint security, FileMode mode, uint flags, nint template);
+
+    [LibraryImport("kernel32")]
+    private static partial int GetFileInformationByHandleEx(SafeFileHandle file, int kind, long* information, int length);
 
     [LibraryImport("kernel32")]
     private static partial int SetFileInformationByHandle(SafeFileHandle file, int kind, byte* information, int length);

@@ -50,7 +50,8 @@ internal static class WindowsSignals
         public Listener(ProcessSignal signal)
         {
             arrivals = new Semaphore(0, int.MaxValue, NameOf(Environment.ProcessId, signal));
-            wait = ThreadPool.UnsafeRegisterWaitForSingleObject(arrivals, (_, _) => Raise(), null, Timeout.Infinite, executeOnlyOnce: false);
+            wait = ThreadPool.UnsafeRegisterWaitForSingleObject(
+                arrivals, (_, _) => Raise(), null, Timeout.Infinite, executeOnlyOnce: false);
         }
 
         public Action? Handlers { get; set; }

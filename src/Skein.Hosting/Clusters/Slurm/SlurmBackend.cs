@@ -4,6 +4,7 @@ using System.Globalization;
 using System.Runtime.CompilerServices;
 using Skein.Collectives.Files;
 using Skein.Core;
+using Skein.Core.Platform;
 
 namespace Skein.Hosting.Clusters;
 
@@ -36,6 +37,11 @@ public sealed class SlurmBackend(SlurmOptions? options = null) : IClusterBackend
     /// <inheritdoc/>
     public async Task<SubmittedJob> SubmitAsync(ClusterJob job, CancellationToken cancellationToken = default)
     {
+        if (HostSystem.Refusal("submitting to Slurm", "run this on a login node of the cluster") is { } refusal)
+        {
+            throw new ClusterException(refusal) { IsBadRequest = true };
+        }
+
         string script = Describe(job);
         // Slurm would accept the job, and then fail it without a word.
         ClusterJob.Require(

@@ -1,4 +1,5 @@
 using System.Formats.Tar;
+using Skein.Core.Platform;
 
 namespace Skein.Hosting.Clusters;
 
@@ -17,6 +18,12 @@ internal sealed class Deployment
     /// <param name="libTorchPackage">LibTorch's folder in a NuGet package cache, or null.</param>
     public Deployment(ClusterJob job, string? libTorchPackage)
     {
+        // The hosts run a copy of this machine's program, with its native libraries.
+        if (HostSystem.Refusal("submitting over SSH", "submit from a Linux machine, or run skein launch on each host") is { } refusal)
+        {
+            throw new ClusterException(refusal) { IsBadRequest = true };
+        }
+
         string[] launcher = Relocate(job.Launcher);
         // A checkout's ./skein script would not work on a host, so any way of starting the tool stands for the launcher.
         IReadOnlyList<string>? own = NodeCommand.SkeinArgumentsOf(job);

@@ -31,7 +31,8 @@ internal static class ManagedStacks
             }
 
             // What understands a runtime lies beside it, and need not be looked for elsewhere.
-            string? reader = Directory.EnumerateFiles(Path.GetDirectoryName(version.ModuleInfo.FileName)!, "*mscordaccore.*").FirstOrDefault();
+            string folder = Path.GetDirectoryName(version.ModuleInfo.FileName)!;
+            string? reader = Directory.EnumerateFiles(folder, "*mscordaccore.*").FirstOrDefault();
             using ClrRuntime runtime = reader is null ? version.CreateRuntime() : version.CreateRuntime(reader, ignoreMismatch: true);
             return
             [
