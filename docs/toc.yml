@@ -17,6 +17,7 @@
 - name: How-to guides
   items:
     - href: how-to/install.md
+    - href: how-to/run-on-windows.md
     - href: how-to/upgrade.md
     - href: how-to/train-on-your-data.md
     - href: how-to/load-data.md

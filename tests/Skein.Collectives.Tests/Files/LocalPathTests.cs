@@ -4,6 +4,7 @@ using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives.Tests.Files;
 
+[Trait("Platform", "Any")]
 public sealed class LocalPathTests
 {
     [Theory]

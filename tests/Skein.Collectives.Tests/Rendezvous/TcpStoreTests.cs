@@ -4,6 +4,7 @@ using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives.Tests.Rendezvous;
 
+[Trait("Platform", "Any")]
 public sealed class TcpStoreTests : StoreContract
 {
     private static readonly TimeSpan Patience = TimeSpan.FromSeconds(20);

@@ -42,6 +42,8 @@ public sealed class PathTests : TableTest
         string root = Path.Join(Folder, Data);
         string[] everywhere = [root, root + Path.DirectorySeparatorChar, Path.GetRelativePath(".", root), root.Replace('\\', '/')];
         string shared = $@"\\localhost\{root[0]}${root[2..]}";
-        return OperatingSystem.IsWindows() ? [.. everywhere, $@"\\?\{root}", .. Directory.Exists(shared) ? [shared] : (string[])[]] : everywhere;
+        if (!OperatingSystem.IsWindows()) return everywhere;
+        // Only administrators can open the share of a drive.
+        return [.. everywhere, $@"\\?\{root}", Directory.Exists(shared) ? shared : root];
     }
 }

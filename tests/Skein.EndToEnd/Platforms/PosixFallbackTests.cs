@@ -1,0 +1,39 @@
+using Skein.TestKit;
+
+namespace Skein.EndToEnd.Platforms;
+
+/// <summary>The implementations that macOS takes, on Linux.</summary>
+public sealed class PosixFallbackTests : IDisposable
+{
+    private const int User1 = 10;
+    private static readonly (string, string?)[] Portable = [("SKEIN_PORTABLE", "1")];
+
+    private readonly string run = Directory.CreateTempSubdirectory("skein-posix-").FullName;
+
+    public void Dispose() => Directory.Delete(run, recursive: true);
+
+    [Fact]
+    public async Task Portable_unit_tests_pass()
+    {
+        string tests = Repository.PathOf("artifacts/bin/Skein.Collectives.Tests/release/Skein.Collectives.Tests.dll");
+        await using var process = SkeinProcess.StartIn(run, "dotnet", Portable, tests, "--filter-trait", "Platform=Any", "--no-ansi");
+
+        Assert.True(await process.ExitAsync() == 0, string.Join('\n', process.Output));
+    }
+
+    [Fact]
+    public async Task Workers_share_a_temporary_file_and_save_on_signals()
+    {
+        await using var job = SkeinProcess.Start(Portable, "train", "digits", "--epochs", "100000", "--workers", "2", "--run-dir", run);
+        await TrainingResult.FirstStepAsync(run);
+        Assert.Matches(@"/skein-[0-9a-f]{32} \(deleted\)", await File.ReadAllTextAsync($"/proc/{job.Worker(1)}/maps"));
+
+        job.Signal(User1);
+        using var limit = new CancellationTokenSource(TimeSpan.FromSeconds(120));
+        while (!File.Exists($"{run}/checkpoints/latest")) await Task.Delay(20, limit.Token);
+        job.Signal(SkeinProcess.Terminate);
+
+        Assert.Equal(75, await job.ExitAsync());
+        Assert.Empty(job.Descendants);
+    }
+}

@@ -1,0 +1,93 @@
+#!/bin/bash
+# Runs programs of this checkout's last Release build as Windows x64 programs under Wine. The assemblies are portable, so nothing is
+# compiled: they are copied to artifacts/wine, beside the Windows runtime and native libraries.
+#   wine.sh prepare PROJECT...      creates the prefix if necessary, and lays out the projects' programs
+#   wine.sh run PROJECT ARGUMENT... runs one of them, as in: wine.sh run Skein.Cli doctor
+#   wine.sh stop                    ends the prefix's processes
+set -euo pipefail
+root=$(realpath "$(dirname "$0")/../..")
+work=$root/artifacts/wine
+export WINEPREFIX=$work/prefix WINEARCH=win64 WINEDEBUG=${WINEDEBUG:--all} WINEDLLOVERRIDES='mshtml=;winemenubuilder.exe=' LC_ALL=C.UTF-8
+
+create_prefix() {
+    rm -rf "$WINEPREFIX"
+    # Without mscoree, Wine does not offer to download Mono. .NET needs it afterwards, to load assemblies.
+    WINEDLLOVERRIDES="$WINEDLLOVERRIDES;mscoree=" wineboot --init
+    wine winecfg -v win10
+    # Wine 8 lacks a random number function that the tokenizers' library imports.
+    printf 'LIBRARY bcryptprimitives.dll\nEXPORTS\nProcessPrng = advapi32.SystemFunction036\n' >"$work/random.def"
+    ld -m i386pep --shared -e 0 -o "$WINEPREFIX/drive_c/windows/system32/bcryptprimitives.dll" "$work/random.def"
+    # The share that Windows has for each drive, so that tests can use UNC paths.
+    mkdir -p "$WINEPREFIX/dosdevices/unc/localhost"
+    ln -s "$WINEPREFIX/drive_c" "$WINEPREFIX/dosdevices/unc/localhost/c\$"
+    wineserver -k || true
+    wineserver -w
+    touch "$WINEPREFIX/complete"
+}
+
+link_runtime() {
+    rm -rf "$work/dotnet"
+    for framework in Microsoft.NETCore.App Microsoft.AspNetCore.App; do
+        local pack=$cache/${framework,,}.runtime.win-x64/$version/runtimes/win-x64 shared=$work/dotnet/shared/$framework/$version
+        mkdir -p "$shared"
+        find "$pack" -type f -exec ln -s -t "$shared" {} +
+    done
+    mkdir -p "$work/dotnet/host/fxr/$version"
+    mv "$work/dotnet/shared/Microsoft.NETCore.App/$version/hostfxr.dll" "$work/dotnet/host/fxr/$version"
+}
+
+copy_project() {
+    local built=$root/artifacts/bin/$1/release folder=$work/$1
+    rm -rf "$folder"
+    mkdir -p "$folder/runtimes/win-x64/native"
+    # A copy, because other tests may build meanwhile.
+    tar -c -C "$built" --exclude='*.so' . | tar -x -C "$folder"
+    # The runtime takes the folders of native libraries from this file.
+    sed -i 's/linux-x64/win-x64/g' "$folder"/*.deps.json
+    while read -r package; do
+        # The command's project takes Skia's library for its own system only.
+        for library in "$cache/${package/#skiasharp\//skiasharp.nativeassets.win32/}"/runtimes/win-x64/native/*.dll; do
+            [ ! -f "$library" ] || ln -sf "$library" "$folder/runtimes/win-x64/native"
+        done
+    done < <(sed -n 's/^ *"path": "\(.*\)",$/\1/p' "$built/$1.deps.json")
+    # An executable is the stub, with its assembly's name in the place of the SHA-256 of "foobar".
+    for configuration in "$built"/*.runtimeconfig.json; do
+        name=$(basename "$configuration" .runtimeconfig.json)
+        NAME=$name.dll perl -0777 -pe 's/c3ab8ff13720e8ad9047dd39466b3c8974e592c2fa383d4a3960714caef0c4f2/pack("a64", $ENV{NAME})/e' \
+            "$cache/microsoft.netcore.app.host.win-x64/$version/runtimes/win-x64/native/apphost.exe" >"$folder/$name.exe"
+    done
+}
+
+case ${1-} in
+    prepare)
+        mkdir -p "$work"
+        # Wine's background processes would keep the caller's pipes open.
+        if [ ! -f "$WINEPREFIX/complete" ]; then create_prefix </dev/null >"$work/prefix.log" 2>&1 & fi
+        version=$(dotnet msbuild "$root/tests/wine/Runtime.proj" -t:Restore -nodeReuse:false -getProperty:BundledNETCoreAppPackageVersion)
+        cache=$(dotnet nuget locals global-packages --list | sed -n 's/^global-packages: //p')
+        ln -sfn "$cache" "$work/packages"
+        link_runtime
+        for project in "${@:2}"; do copy_project "$project"; done
+        wait
+        [ -f "$WINEPREFIX/complete" ] || { cat "$work/prefix.log" >&2 && exit 1; }
+        # Started here, the server stays for ten minutes after the last program instead of three seconds.
+        { wineserver -p600 || true; wine cmd /c exit; } </dev/null >/dev/null 2>&1
+        ;;
+    run)
+        # Wine 8 lacks a function that OpenMP calls to place its threads, and .NET 10's protection of generated code fails under it.
+        export KMP_AFFINITY=disabled DOTNET_EnableWriteXorExecute=0 DOTNET_ROOT_X64="Z:${work//\//\\}\\dotnet" \
+            NUGET_PACKAGES="Z:${work//\//\\}\\packages"
+        # On a busy machine, Wine 8 sometimes breaks a thread that .NET suspends. With these settings, short programs are not suspended.
+        export DOTNET_GCgen0size=20000000 DOTNET_GCgen0MaxBudget=20000000 DOTNET_GCLOHThreshold=1000000 DOTNET_gcConcurrent=0 \
+            DOTNET_TC_DeleteCallCountingStubsAfter=0
+        exec wine "$work/$2/$2.exe" "${@:3}"
+        ;;
+    stop)
+        wineserver -k || true
+        wineserver -w
+        ;;
+    *)
+        sed -n '2,6s/^# //p' "$0" >&2
+        exit 2
+        ;;
+esac
