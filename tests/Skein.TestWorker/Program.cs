@@ -12,7 +12,7 @@ if (args is ["commands", string program])
 
 if (args is ["signals", .. string[] child])
 {
-    return Signals.Serve(child);
+    return child is ["close-console"] ? Signals.CloseConsole() : Signals.Serve(child);
 }
 
 try

@@ -1,4 +1,5 @@
 using System.Diagnostics;
+using System.Runtime.InteropServices;
 using Skein.Core.Platform;
 
 namespace Skein.TestWorker;
@@ -24,4 +25,19 @@ internal static class Signals
         Console.WriteLine("ready");
         return terminated.Wait(TimeSpan.FromMinutes(5)) ? 75 : 1;
     }
+
+    /// <summary>Does to this process what Windows does when its console closes, and prints "saved" if two handlers are called.</summary>
+    public static int CloseConsole()
+    {
+        const int CloseEvent = 2;
+        using var calls = new CountdownEvent(2);
+        using IDisposable first = SystemProcesses.Current.Handle(ProcessSignal.Terminate, () => calls.Signal());
+        using IDisposable second = SystemProcesses.Current.Handle(ProcessSignal.Terminate, () => calls.Signal());
+        nint routine = NativeLibrary.GetExport(NativeLibrary.Load("kernel32"), "CtrlRoutine");
+        new Thread(() => Marshal.GetDelegateForFunctionPointer<ConsoleEvent>(routine)(CloseEvent)) { IsBackground = true }.Start();
+        Console.WriteLine(calls.Wait(TimeSpan.FromSeconds(15)) ? "saved" : "not saved");
+        return 0;
+    }
+
+    private delegate int ConsoleEvent(nint kind);
 }

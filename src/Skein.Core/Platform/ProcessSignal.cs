@@ -3,7 +3,7 @@ namespace Skein.Core.Platform;
 /// <summary>A request to a process. The first five have the numbers that POSIX gives them, which exit codes carry.</summary>
 internal enum ProcessSignal
 {
-    /// <summary>SIGHUP; on Windows, the console is being closed.</summary>
+    /// <summary>SIGHUP, which Windows does not have.</summary>
     HangUp = 1,
 
     /// <summary>SIGINT, which is Ctrl-C except on Windows.</summary>
@@ -15,7 +15,7 @@ internal enum ProcessSignal
     /// <summary>SIGKILL, which cannot be handled.</summary>
     Kill = 9,
 
-    /// <summary>SIGTERM; on Windows, Ctrl-C or a shutdown.</summary>
+    /// <summary>SIGTERM; on Windows, Ctrl-C, closing the console, or a shutdown.</summary>
     Terminate = 15,
 
     /// <summary>SIGUSR1. It asks for a checkpoint.</summary>

@@ -91,7 +91,7 @@ internal abstract class SystemProcesses
     /// <summary>Counts the NVIDIA GPUs that this process may use, without loading CUDA; 0 where only CUDA can tell.</summary>
     public virtual int CountGpus() => 0;
 
-    protected static PosixSignalRegistration Register(PosixSignal signal, Action handler) => PosixSignalRegistration.Create(
+    internal static PosixSignalRegistration Register(PosixSignal signal, Action handler) => PosixSignalRegistration.Create(
         signal, context =>
         {
             context.Cancel = true;

@@ -43,6 +43,15 @@ public sealed class ProcessTests
         Assert.Equal("", await owner.Process.StandardError.ReadToEndAsync().WaitAsync(Limit));
     }
 
+    [Fact]
+    public async Task Closing_the_console_reaches_every_handler_of_termination()
+    {
+        Assert.SkipUnless(OperatingSystem.IsWindows(), "needs Windows or Wine");
+        using ProcessTree tree = Start("close-console");
+
+        Assert.Equal("saved", await ReadLineAsync(tree));
+    }
+
     [Theory]
     [UnsupportedOSPlatform("windows")]
     [InlineData(false, 10, 19, 18)]

@@ -21,29 +21,8 @@ internal sealed partial class WindowsProcesses : SystemProcesses
 
     public override IDisposable Handle(ProcessSignal signal, Action handler)
     {
-        var released = new TaskCompletionSource();
         WindowsSignals.Add(signal, handler);
-        PosixSignalRegistration[] console = signal switch
-        {
-            ProcessSignal.Quit => [Register(PosixSignal.SIGQUIT, handler)],
-            ProcessSignal.HangUp => [Register(PosixSignal.SIGHUP, HandleAndLinger)],
-            // A user has no other way to ask for an orderly end, so Ctrl-C saves as SIGTERM does.
-            ProcessSignal.Terminate => [Register(PosixSignal.SIGINT, handler), Register(PosixSignal.SIGTERM, HandleAndLinger)],
-            _ => [],
-        };
-        return new Registration(() =>
-        {
-            WindowsSignals.Remove(signal, handler);
-            released.SetResult();
-            foreach (PosixSignalRegistration registration in console) registration.Dispose();
-        });
-
-        // When a console closes or the system shuts down, the process ends as soon as its handler returns, or after a few seconds.
-        void HandleAndLinger()
-        {
-            handler();
-            released.Task.Wait(TimeSpan.FromSeconds(20));
-        }
+        return new Registration(() => WindowsSignals.Remove(signal, handler));
     }
 
     public override void Send(int process, ProcessSignal signal)

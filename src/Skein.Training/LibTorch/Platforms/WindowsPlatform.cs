@@ -30,6 +30,8 @@ internal sealed unsafe class WindowsPlatform : NativePlatform
 
     public override nint Load(string path)
     {
+        // OpenMP's library contains Intel's Fortran runtime, which would abort the process on Ctrl-C before any earlier handler runs.
+        Environment.SetEnvironmentVariable("FOR_DISABLE_CONSOLE_CTRL_HANDLER", "1");
         try
         {
             nint library = NativeLibrary.Load(path);
