@@ -33,6 +33,34 @@ public static partial class LocalPath
     /// <summary>Replaces the password of every URL in <paramref name="text"/> with <c>***</c>.</summary>
     public static string HidePasswords(string text) => Password().Replace(text, "${before}***");
 
+    /// <summary>Returns the absolute form of a path, which need not exist, after following the links in every component.</summary>
+    internal static string Resolve(string path)
+    {
+        path = Path.TrimEndingDirectorySeparator(Path.GetFullPath(path));
+        if (Path.GetDirectoryName(path) is not { } folder) return path;
+        path = Path.Combine(Resolve(folder), Path.GetFileName(path));
+        FileSystemInfo entry = Directory.Exists(path) ? new DirectoryInfo(path) : new FileInfo(path);
+        return entry.LinkTarget is null ? path : Resolve(entry.ResolveLinkTarget(returnFinalTarget: true)!.FullName);
+    }
+
+    /// <summary>Returns whether two paths name one file or folder, also through links or on a file system that ignores case.</summary>
+    internal static bool IsSame(string one, string other)
+    {
+        (one, other) = (Resolve(one), Resolve(other));
+        if (!one.Equals(other, StringComparison.OrdinalIgnoreCase)) return false;
+        return one == other || (Path.Exists(one) && Path.Exists(other) && !AreListedApart(one, other));
+    }
+
+    // Each volume, on any system, decides whether case matters. Where it does, a folder lists both spellings.
+    private static bool AreListedApart(string one, string other)
+    {
+        if (Path.GetDirectoryName(one) is not { } folder) return false;
+        string[] names = [Path.GetFileName(one), Path.GetFileName(other)];
+        if (AreListedApart(folder, Path.GetDirectoryName(other)!)) return true;
+        return names[0] != names[1]
+            && !names.Except(new DirectoryInfo(folder).EnumerateFileSystemInfos().Select(static entry => entry.Name)).Any();
+    }
+
     [GeneratedRegex(@"(?<=^\s*)[A-Za-z][A-Za-z0-9+._:-]+(?=:/)")]
     private static partial Regex Scheme();
 

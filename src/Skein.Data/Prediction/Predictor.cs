@@ -1,4 +1,5 @@
 using System.Globalization;
+using Skein.Collectives.Files;
 
 namespace Skein.Data.Prediction;
 
@@ -29,7 +30,7 @@ public abstract class Predictor : IDisposable
         TableWriter.CheckPath(output);
         if (options.Table.SkipBadRows) throw new ArgumentException("predictions have one row for each input row, so none can be skipped");
         PredictionInput input = Open(data, options, withTarget: false);
-        if (input.Files.Any(file => RealPath(file) == RealPath(output)))
+        if (input.Files.Any(file => LocalPath.IsSame(file, output)))
         {
             throw new ArgumentException($"the output {output} is part of the input: choose another file");
         }
@@ -122,14 +123,6 @@ public abstract class Predictor : IDisposable
             options.Progress?.Invoke(done);
             return task.Result.Result;
         }
-    }
-
-    // Follows links in the file's name and in its folders.
-    private static string RealPath(string path)
-    {
-        path = Path.GetFullPath(path);
-        if (Path.GetDirectoryName(path) is { } folder) path = Path.Combine(RealPath(folder), Path.GetFileName(path));
-        return new FileInfo(path).LinkTarget is null ? path : RealPath(File.ResolveLinkTarget(path, returnFinalTarget: true)!.FullName);
     }
 
     // The double with the float's shortest digits: 0.1, not 0.10000000149011612.

@@ -1,3 +1,5 @@
+using Skein.Collectives.Files;
+
 namespace Skein.Training.Checkpointing;
 
 /// <summary>Identifies the checkpoint to load, for <see cref="CheckpointOptions.ResumeFrom"/>. Immutable.</summary>
@@ -42,8 +44,10 @@ public sealed class CheckpointSource
     public bool IsIn(CheckpointStorage storage)
     {
         ArgumentNullException.ThrowIfNull(storage);
-        return Path.TrimEndingDirectorySeparator(Storage.Name) == Path.TrimEndingDirectorySeparator(storage.Name)
-            && (folder is null || CheckpointFolder.StepOf(folder) is not null);
+        bool isSame = Storage is FolderStorage && storage is FolderStorage
+            ? LocalPath.IsSame(Storage.Name, storage.Name)
+            : Path.TrimEndingDirectorySeparator(Storage.Name) == Path.TrimEndingDirectorySeparator(storage.Name);
+        return isSame && (folder is null || CheckpointFolder.StepOf(folder) is not null);
     }
 
     /// <summary>Opens the checkpoint.</summary>

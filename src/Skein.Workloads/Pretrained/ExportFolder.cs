@@ -16,9 +16,13 @@ internal static class ExportFolder
     public static string Check(string folder, string source)
     {
         ArgumentException.ThrowIfNullOrEmpty(folder);
-        string path = Resolve(LocalPath.Checked(folder));
+        string path = LocalPath.Resolve(LocalPath.Checked(folder));
         if (File.Exists(path)) throw new IOException($"{folder} is a file, but the model is written as a folder: choose another name");
-        if (path == Resolve(source)) throw new IOException($"{folder} holds the model that is being exported: choose another folder");
+        if (LocalPath.IsSame(path, source))
+        {
+            throw new IOException($"{folder} holds the model that is being exported: choose another folder");
+        }
+
         if (!Directory.Exists(path)) return path;
 
         string manifest = Path.Combine(path, Manifest);
@@ -52,14 +56,5 @@ internal static class ExportFolder
         {
             if (Directory.Exists(staged)) SystemFiles.Current.DiscardDirectory(staged);
         }
-    }
-
-    // Follows the symbolic links in every component.
-    private static string Resolve(string path)
-    {
-        path = Path.TrimEndingDirectorySeparator(Path.GetFullPath(path));
-        if (Path.GetDirectoryName(path) is not { } parent) return path;
-        var folder = new DirectoryInfo(Path.Combine(Resolve(parent), Path.GetFileName(path)));
-        return folder.LinkTarget is null ? folder.FullName : Resolve(folder.ResolveLinkTarget(returnFinalTarget: true)!.FullName);
     }
 }

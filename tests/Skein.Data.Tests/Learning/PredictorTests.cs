@@ -61,6 +61,20 @@ public sealed class PredictorTests : TableTest
         Assert.Equal(["x,z", "0.5,a"], File.ReadAllLines(Input));
     }
 
+    [Fact]
+    [Trait("Platform", "Any")]
+    public void The_input_is_never_overwritten_under_a_name_that_differs_in_case()
+    {
+        File.WriteAllLines(Input, ["x,z", "0.5,a"]);
+        string output = Path.Combine(Folder, "IN.csv");
+        using TablePredictor predictor = Classifier();
+
+        if (File.Exists(output)) Assert.Throws<ArgumentException>(() => predictor.Predict(Input, output));
+        else Assert.Equal(1, predictor.Predict(Input, output));
+
+        Assert.Equal(["x,z", "0.5,a"], File.ReadAllLines(Input));
+    }
+
     // The input is the probability of the second class.
     private static TablePredictor Classifier() => new(
         new(Columns, new("y") { Labels = ["-1", "1"] }),

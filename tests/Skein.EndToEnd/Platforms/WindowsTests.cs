@@ -73,6 +73,29 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
         await OnLinuxAsync($"checkpoint verify run/checkpoints/{File.ReadAllText(PathOf("run/checkpoints/latest")).Trim()}");
     }
 
+    // Without a launcher, the process that receives Ctrl-C has loaded LibTorch, whose OpenMP library has a handler of its own.
+    [Fact]
+    public async Task Ctrl_C_saves_a_single_process()
+    {
+        await using SkeinProcess process = await StartAsync("train digits --epochs 100000 --run-dir run");
+        await UntilAsync(process, () => new FileInfo(PathOf("run/metrics.jsonl")) is { Exists: true, Length: > 0 });
+        process.Signal(SkeinProcess.Interrupt);
+
+        Assert.Equal(75, await process.ExitAsync());
+        await OnLinuxAsync("checkpoint verify run/checkpoints");
+    }
+
+    [Fact]
+    public async Task A_run_recognizes_its_own_checkpoints_in_another_case()
+    {
+        const string Train = "train digits --checkpoint-every 2 --run-dir run --json";
+        await OnLinuxAsync($"{Train} --max-steps 4");
+
+        JsonElement resumed = Last(await OnWindowsAsync($@"{Train} --max-steps 4 --resume-from RUN\checkpoints\step-00000002"));
+
+        Assert.Equal(2, resumed.GetProperty("resumed_from_step").GetInt32());
+    }
+
     [Fact]
     public async Task A_killed_worker_is_named_and_an_elastic_job_over_TCP_continues()
     {
