@@ -2,6 +2,7 @@ using System.CommandLine;
 using System.Text.Json;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Core.Platform;
 using Skein.Hosting;
 
 namespace Skein.Cli.Bench;
@@ -80,7 +81,7 @@ internal static class BenchCommand
         }
         finally
         {
-            Directory.Delete(directory, recursive: true);
+            SystemFiles.Current.DiscardDirectory(directory);
         }
     }
 

@@ -2,6 +2,7 @@ using System.ComponentModel;
 using System.Diagnostics;
 using System.Text.Json;
 using Skein.Collectives.Files;
+using Skein.Core.Platform;
 using Skein.Training.LibTorch;
 using Skein.Workloads;
 
@@ -59,7 +60,7 @@ internal sealed class LibTorchRestore : IDisposable
     {
         // Inside the locked folder, so that waiting processes see it grow. A killed process may have left one behind.
         string download = Path.Combine(cache, name, ".download"), content = Path.Combine(cache, name, LibTorchPackage.Version);
-        if (Directory.Exists(download)) Directory.Delete(download, recursive: true);
+        if (Directory.Exists(download)) SystemFiles.Current.DiscardDirectory(download);
         ProcessStartInfo command = Command("--packages", cache);
         command.Environment["NUGET_HTTP_CACHE_PATH"] = download;
         try
@@ -72,7 +73,7 @@ internal sealed class LibTorchRestore : IDisposable
         }
         finally
         {
-            if (Directory.Exists(download)) Directory.Delete(download, recursive: true);
+            if (Directory.Exists(download)) SystemFiles.Current.DiscardDirectory(download);
         }
 
         // NuGet reports no progress, so the bytes on disk are counted.
@@ -86,7 +87,7 @@ internal sealed class LibTorchRestore : IDisposable
         }
     }
 
-    public void Dispose() => Directory.Delete(work, recursive: true);
+    public void Dispose() => SystemFiles.Current.DiscardDirectory(work);
 
     private ProcessStartInfo Command(string option, string value)
     {

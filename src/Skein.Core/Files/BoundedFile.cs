@@ -68,6 +68,7 @@ public static class BoundedFile
         if (line.Length > 0) yield return line.ToString();
     }
 
-    private static FileStream Open(string path) =>
+    /// <summary>Opens a file for reading, even if a program such as Excel has it open for writing.</summary>
+    internal static FileStream Open(string path) =>
         new(LocalPath.Checked(path), FileMode.Open, FileAccess.Read, FileShare.ReadWrite | FileShare.Delete);
 }

@@ -1,5 +1,6 @@
 using System.ComponentModel;
 using Skein.Collectives.Files;
+using Skein.Core.Platform;
 using Skein.Core.Runs;
 
 namespace Skein.Hosting;
@@ -105,7 +106,7 @@ public sealed class RunDirectoryLock : IDisposable
             if (own.Contains(rank)) continue;
             try
             {
-                File.Move(path, $"{path}.earlier", overwrite: true);
+                SystemFiles.Current.Replace(path, $"{path}.earlier");
             }
             catch (FileNotFoundException)
             {

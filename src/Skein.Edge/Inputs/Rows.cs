@@ -32,7 +32,7 @@ internal sealed record Rows(int Count, IReadOnlyList<string> Names, Func<string,
     /// <exception cref="InvalidDataException">The file is empty or malformed; the message names the line.</exception>
     public static IEnumerable<Rows> ReadCsv(string path, int batchSize)
     {
-        using var reader = new CsvReader(File.OpenRead(LocalPath.Checked(path)), path);
+        using var reader = new CsvReader(BoundedFile.Open(path), path);
         var table = new CsvTable(reader, path);
         var names = new NameLookup(table.Header.Names);
         Dictionary<string, bool?> dateOrders = [];

@@ -137,7 +137,7 @@ public sealed class StartRollback : IDisposable
         using RunDirectoryLock? held = IsFirstNode ? RunDirectoryLock.Take(directory) : null;
         foreach (string path in before.Where(path => Owns(path) && !File.Exists(path) && File.Exists(path + Earlier)))
         {
-            if (!File.Exists(Path.Combine(aside, Path.GetFileName(path)))) File.Move(path + Earlier, path);
+            if (!File.Exists(Path.Combine(aside, Path.GetFileName(path)))) SystemFiles.Current.Replace(path + Earlier, path);
         }
 
         foreach (string path in Directory.GetFiles(directory).Except(before).Where(Owns))

@@ -1,5 +1,6 @@
 using System.ComponentModel;
 using Skein.Collectives;
+using Skein.Core.Platform;
 using Skein.Core.Runs;
 using Skein.Training.Planning;
 
@@ -118,7 +119,7 @@ public sealed class JobPlanner
         }
         finally
         {
-            Directory.Delete(directory, recursive: true);
+            SystemFiles.Current.DiscardDirectory(directory);
         }
     }
 

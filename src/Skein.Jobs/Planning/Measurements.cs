@@ -1,4 +1,5 @@
 using System.Text.Json;
+using Skein.Core.Platform;
 using Skein.Hosting;
 using Skein.Training.Planning;
 
@@ -84,7 +85,7 @@ internal static class Measurements
         }
         finally
         {
-            Directory.Delete(directory, recursive: true);
+            SystemFiles.Current.DiscardDirectory(directory);
         }
     }
 

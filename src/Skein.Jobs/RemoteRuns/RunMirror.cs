@@ -111,7 +111,7 @@ internal sealed partial class RunMirror : IDisposable
     {
         try
         {
-            System.IO.Directory.Delete(temporary, recursive: true);
+            SystemFiles.Current.DiscardDirectory(temporary);
         }
         catch (IOException)
         {

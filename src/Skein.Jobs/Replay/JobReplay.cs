@@ -2,6 +2,7 @@ using System.Globalization;
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Collectives.Files;
+using Skein.Core.Platform;
 using Skein.Core.Runs;
 using Skein.Training.Elastic;
 
@@ -85,7 +86,7 @@ public sealed class JobReplay
         }
         finally
         {
-            if (Directory.Exists(checkpoints)) Directory.Delete(checkpoints, recursive: true);
+            if (Directory.Exists(checkpoints)) SystemFiles.Current.DiscardDirectory(checkpoints);
             // A replay that its workers refused leaves nothing behind.
             if (!wasMarked && Directory.GetFileSystemEntries(directory).Length == 1)
             {

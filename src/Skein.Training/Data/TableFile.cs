@@ -16,7 +16,7 @@ public static class TableFile
     /// <exception cref="InvalidDataException">The file is malformed; the message names the line.</exception>
     public static InMemoryDataset Read(string path, string label = "label", params ReadOnlySpan<long> shape)
     {
-        using FileStream file = File.OpenRead(LocalPath.Checked(path));
+        using FileStream file = BoundedFile.Open(path);
         using var reader = new CsvReader(file, path);
         var table = new CsvTable(reader, path);
         IReadOnlyList<string> names = table.Header.Names;

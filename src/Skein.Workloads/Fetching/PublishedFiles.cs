@@ -123,7 +123,7 @@ internal sealed record PublishedFiles
         finally
         {
             File.Delete(archive);
-            if (Directory.Exists(unpacked)) Directory.Delete(unpacked, recursive: true);
+            if (Directory.Exists(unpacked)) SystemFiles.Current.DiscardDirectory(unpacked);
         }
 
         async Task UnpackAsync(string part)

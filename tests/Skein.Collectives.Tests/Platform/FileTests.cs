@@ -1,6 +1,8 @@
 using System.Text;
 using Skein.Collectives.Files;
 using Skein.Core.Platform;
+using Skein.Core.Runs;
+using Skein.Hosting;
 
 namespace Skein.Collectives.Tests.Platform;
 
@@ -44,6 +46,57 @@ public sealed class FileTests : IDisposable
     }
 
     [Fact]
+    public void A_file_that_stays_open_in_Excel_can_be_read_and_is_named_when_it_cannot_be_replaced()
+    {
+        Assert.SkipUnless(OperatingSystem.IsWindows(), "needs Windows or Wine");
+        string path = Write("out.csv", "old"), next = Write("next", "new");
+        using var excel = new FileStream(path, FileMode.Open, FileAccess.ReadWrite, FileShare.Read);
+
+        IOException error = Assert.Throws<IOException>(() =>
+        {
+            if (OperatingSystem.IsWindows()) new WindowsFiles { Patience = TimeSpan.Zero }.Replace(next, path);
+        });
+
+        Assert.Contains(path, error.Message);
+        Assert.Equal(["old"], BoundedFile.ReadLines(path));
+    }
+
+    [Fact]
+    public async Task Files_of_earlier_ranks_are_set_aside_despite_a_scanner()
+    {
+        string path = Write(RunFiles.RankMetrics(1), "old");
+        Task moving;
+        using (File.OpenRead(path))
+        {
+            moving = Task.Run(() => RunDirectoryLock.ForgetOthers(folder, [0]));
+            await Task.WhenAny(moving, Task.Delay(300));
+        }
+
+        await moving;
+        Assert.Equal([$"{path}.earlier"], Directory.GetFiles(folder));
+    }
+
+    [Fact]
+    public void A_file_is_replaced_beyond_260_characters()
+    {
+        string name = Path.Combine([.. Enumerable.Repeat(new string('x', 90), 3), "latest"]), path = Write(name, "old");
+        using (new FileStream(path, FileMode.Open, FileAccess.Read, ShareAll)) Write(name, "new");
+
+        Assert.Equal("new", File.ReadAllText(Assert.Single(Directory.GetFiles(Path.GetDirectoryName(path)!))));
+        Assert.True(SystemFiles.Current.FreeBytes(Path.GetDirectoryName(path)!) > 0);
+    }
+
+    [Theory]
+    [InlineData("data/A.csv")]
+    [InlineData("DATA/a.csv")]
+    public void Paths_that_differ_in_case_are_the_same_if_writing_one_changes_the_other(string name)
+    {
+        string first = Write("data/a.csv", "first"), second = Write(name, "second");
+
+        Assert.Equal(File.ReadAllText(first) == "second", LocalPath.IsSame(first, second));
+    }
+
+    [Fact]
     public void A_folder_is_moved_while_a_file_in_it_is_open()
     {
         using var reader = new FileStream(Write("model/nested/weights", "1"), FileMode.Open, FileAccess.Read, ShareAll);
@@ -75,6 +128,7 @@ public sealed class FileTests : IDisposable
 
         Assert.Null(SystemFiles.Current.FindExposure(secret));
         Assert.Contains(shared, SystemFiles.Current.FindExposure(shared));
+        Assert.Contains(OperatingSystem.IsWindows() ? "/remove:g *S-1-1-0" : "chmod 600", SystemFiles.Current.FindExposure(shared));
         Assert.Equal([1], File.ReadAllBytes(secret));
     }
 

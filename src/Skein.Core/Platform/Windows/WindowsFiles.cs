@@ -17,7 +17,7 @@ internal sealed unsafe partial class WindowsFiles : SystemFiles
     private const long AppendLock = 1L << 62;
 
     private static readonly Retry Backoff = new(TimeSpan.FromMilliseconds(2), TimeSpan.FromMilliseconds(50));
-    private static readonly TimeSpan Patience = TimeSpan.FromSeconds(30), PatienceToDelete = TimeSpan.FromSeconds(3);
+    private static readonly TimeSpan PatienceToDelete = TimeSpan.FromSeconds(3);
 
     // Most readers are done by then, so the moves that are not atomic are rarely needed.
     private static readonly TimeSpan ShortRead = TimeSpan.FromSeconds(1);
@@ -27,6 +27,9 @@ internal sealed unsafe partial class WindowsFiles : SystemFiles
         WellKnownSidType.WorldSid, WellKnownSidType.AuthenticatedUserSid, WellKnownSidType.BuiltinUsersSid,
         WellKnownSidType.BuiltinGuestsSid, WellKnownSidType.InteractiveSid,
     ];
+
+    /// <summary>How long a write waits for another program to close a file.</summary>
+    public TimeSpan Patience { get; init; } = TimeSpan.FromSeconds(30);
 
     public override FileShare LockSharing => FileShare.Delete;
 
@@ -59,20 +62,39 @@ internal sealed unsafe partial class WindowsFiles : SystemFiles
     {
         const FileSystemRights Content = FileSystemRights.ReadData | FileSystemRights.WriteData;
         using var file = new FileStream(path, FileMode.Open, FileAccess.Read, ShareAll);
-        bool isExposed = file.GetAccessControl().GetAccessRules(true, true, typeof(SecurityIdentifier)).Cast<FileSystemAccessRule>()
-            .Any(static rule => rule.AccessControlType == AccessControlType.Allow && (rule.FileSystemRights & Content) != 0
-                && Others.Any(((SecurityIdentifier)rule.IdentityReference).IsWellKnown));
-        return isExposed ? $"icacls \"{path}\" /inheritance:r /grant:r \"{Environment.UserName}:F\"" : null;
+        string[] exposedTo =
+        [
+            .. file.GetAccessControl().GetAccessRules(true, true, typeof(SecurityIdentifier)).Cast<FileSystemAccessRule>()
+                .Where(static rule => rule.AccessControlType == AccessControlType.Allow && (rule.FileSystemRights & Content) != 0
+                    && Others.Any(((SecurityIdentifier)rule.IdentityReference).IsWellKnown))
+                .Select(static rule => $"*{rule.IdentityReference}").Distinct(),
+        ];
+        // Ending the inheritance leaves the file's own entries.
+        return exposedTo.Length == 0
+            ? null
+            : $"icacls \"{path}\" /inheritance:r /remove:g {string.Join(' ', exposedTo)} /grant:r \"{Environment.UserName}:F\"";
     }
 
-    public override void Replace(string source, string destination) => Repeat(Patience, waited =>
+    public override void Replace(string source, string destination)
     {
         // Windows would answer "access denied", which is waited for.
         if (Directory.Exists(destination)) throw new IOException($"{destination} is a directory");
-        if (TryRenameOverReaders(source, destination)) return;
-        if (waited > ShortRead && File.Exists(destination)) MoveAsideAndReplace(source, destination);
-        else File.Move(source, destination, overwrite: true);
-    });
+        try
+        {
+            Repeat(Patience, waited =>
+            {
+                if (TryRenameOverReaders(source, destination)) return;
+                if (waited > ShortRead && File.Exists(destination)) MoveAsideAndReplace(source, destination);
+                else File.Move(source, destination, overwrite: true);
+            });
+        }
+        catch (Exception error) when (IsInUse(error))
+        {
+            // The system's message names no file.
+            string open = File.Exists(destination) ? destination : source;
+            throw new IOException($"{open} is open in another program, or is protected: close it there, and try again", error.HResult);
+        }
+    }
 
     // A directory cannot be renamed while a file in it is open, but the file can if its reader shares deletion.
     public override void MoveDirectory(string source, string destination)
@@ -105,7 +127,7 @@ internal sealed unsafe partial class WindowsFiles : SystemFiles
     public override long FreeBytes(string directory)
     {
         long free;
-        return GetDiskFreeSpaceExW(Path.TrimEndingDirectorySeparator(Path.GetFullPath(directory)) + '\\', &free, null, null) != 0
+        return GetDiskFreeSpaceExW(Path.TrimEndingDirectorySeparator(NativePath(directory)) + '\\', &free, null, null) != 0
             ? free
             : throw new IOException($"cannot read the free space of {directory}: {Marshal.GetLastPInvokeErrorMessage()}");
     }
@@ -157,6 +179,14 @@ internal sealed unsafe partial class WindowsFiles : SystemFiles
     private static bool IsInUse(Exception error) => error is IOException or UnauthorizedAccessException
         && (error.HResult & 0xFFFF) is AccessDenied or SharingViolation or LockViolation or DirectoryNotEmpty or MappedFile;
 
+    /// <summary>Returns a full path, with the prefix that .NET adds to its own calls to lift the limit of 260 characters.</summary>
+    private static string NativePath(string path) => Path.GetFullPath(path) switch
+    {
+        ({ Length: < 240 } or ['\\', '\\', '?' or '.', '\\', ..]) and var usable => usable,
+        ['\\', '\\', .. var shared] => $@"\\?\UNC\{shared}",
+        var local => $@"\\?\{local}",
+    };
+
     private static T OwnerOnly<T>(T security, InheritanceFlags inheritance)
         where T : FileSystemSecurity
     {
@@ -173,12 +203,12 @@ internal sealed unsafe partial class WindowsFiles : SystemFiles
     {
         // FILE_RENAME_INFO: flags, a directory's handle, the length of the name, and the name.
         const int RenameInformation = 22, ReplaceIfExists = 1, PosixSemantics = 2;
-        const uint Delete = 0x10000, Synchronize = 0x100000, WriteThrough = 0x80000000;
+        const uint Delete = 0x10000, Synchronize = 0x100000, WriteThrough = 0x80000000, NotLinkTarget = 0x200000;
         int lengthOffset = 2 * sizeof(nint), nameOffset = lengthOffset + sizeof(int);
         using SafeFileHandle file = CreateFileW(
-            Path.GetFullPath(source), Delete | Synchronize, ShareAll, 0, FileMode.Open, WriteThrough, 0);
+            NativePath(source), Delete | Synchronize, ShareAll, 0, FileMode.Open, WriteThrough | NotLinkTarget, 0);
         if (file.IsInvalid) return false;
-        ReadOnlySpan<byte> name = MemoryMarshal.AsBytes(Path.GetFullPath(destination).AsSpan());
+        ReadOnlySpan<byte> name = MemoryMarshal.AsBytes(NativePath(destination).AsSpan());
         byte[] information = new byte[nameOffset + name.Length + sizeof(int)];
         MemoryMarshal.Write(information, ReplaceIfExists | PosixSemantics);
         MemoryMarshal.Write(information.AsSpan(lengthOffset), name.Length);
@@ -202,7 +232,7 @@ internal sealed unsafe partial class WindowsFiles : SystemFiles
         }
 
         // It disappears when its last reader closes it.
-        _ = DeleteFileW(aside);
+        _ = DeleteFileW(NativePath(aside));
     }
 
     private void MoveEntries(string source, string destination)
