@@ -5,7 +5,6 @@ using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Edge;
 using Skein.Export.Graphs;
-using Skein.Workloads;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 using Predictor = Skein.Data.Prediction.Predictor;

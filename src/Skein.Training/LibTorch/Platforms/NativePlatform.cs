@@ -62,7 +62,9 @@ internal abstract unsafe class NativePlatform
 
     protected static IOException Refused() => new($"cannot change a loaded library in memory: {Marshal.GetLastPInvokeErrorMessage()}");
 
-    /// <summary>Returns the first of the pages around an address, and a copy of those pages with <paramref name="content"/> in it.</summary>
+    /// <summary>
+    /// Returns the first of the pages around an address, and a copy of those pages with <paramref name="content"/> in it.
+    /// </summary>
     protected static (nint First, byte[] Pages) ChangedPages(byte* address, ReadOnlySpan<byte> content)
     {
         nint page = Environment.SystemPageSize, first = (nint)address & -page, end = ((nint)address + content.Length + page - 1) & -page;
