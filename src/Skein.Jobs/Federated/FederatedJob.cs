@@ -65,6 +65,12 @@ public abstract record FederatedJob
     /// <summary>The learning rate of local training, above 0. Default null: one that suits the model and the optimizer.</summary>
     public double? LearningRate { get => Spec.LearningRate; init => Spec = Spec with { LearningRate = value }; }
 
+    /// <summary>The weight decay of local training, 0 or more. Default null: that of the workload or the optimizer.</summary>
+    public double? WeightDecay { get => Spec.WeightDecay; init => Spec = Spec with { WeightDecay = value }; }
+
+    /// <summary>The norm to which clients clip their gradients, above 0. Default null: that of the workload, or no clipping.</summary>
+    public double? MaxGradientNorm { get => Spec.MaxGradientNorm; init => Spec = Spec with { MaxGradientNorm = value }; }
+
     /// <summary>Differential privacy and secure aggregation. Default: neither.</summary>
     public PrivacySettings Privacy { get; init; } = new();
 
