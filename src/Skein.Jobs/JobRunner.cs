@@ -111,7 +111,7 @@ public sealed record JobRunner
         TrainOptions options = JobResolver.Validate(spec) with { Runner = this };
         StrategyTable.ReportUnused(spec, options.StrategyKind);
         if (!SharedReading.AppliesTo(options)) options = WorkerData.Prepare(options);
-        if (options is { Strategy: ServerTraining, Defaults.MaxGradientNorm: { } norm } && WorkerData.SpeaksForJob)
+        if (options is { Strategy: ServerTraining, Defaults.MaxGradientNorm: { } norm } && LaunchSettings.SpeaksForJob)
         {
             Messages.Report($"parameter servers cannot clip gradients, so the workload's maximum gradient norm of {norm} has no effect");
         }

@@ -35,9 +35,45 @@ public sealed class LayerTests
         ".");
 
     [Fact]
-    public void Folders_of_Jobs_use_only_lower_layers() => FolderLayers.Check(
-        typeof(JobSpec).Assembly,
-        // A specification validates itself against every strategy, and a resolved job carries its runner.
-        ".+Commands+Specification+Settings+Strategies+Results+Workers+Launching+RemoteRuns+Functions+Federated",
-        "Planning Replay Tuning");
+    public void Folders_of_Jobs_use_only_lower_layers()
+    {
+        string[] upward = FolderLayers.Violations(
+            typeof(JobSpec).Assembly,
+            "Commands",
+            "Specification",
+            "Settings",
+            // A resolved job holds its strategy, which reads the job and adds to its configuration and summary.
+            "RemoteRuns Resolving+Strategies+Results",
+            "Workers",
+            "Launching Functions",
+            "Federated",
+            ".",
+            "Planning Replay Tuning");
+        string[] allowed =
+        [
+            // JobRunner is both the entry point and the host's settings, which the layers below it read.
+            "Commands/JobHost uses ./JobRunner",
+            "Federated/FederatedTraining uses ./JobRunner",
+            "Launching/JobLaunch uses ./JobRunner",
+            "Launching/JobProcess uses ./JobRunner",
+            "Resolving/TrainOptions uses ./JobRunner",
+            "Strategies/MeshTraining uses ./JobRunner",
+            "Workers/ThreadWorkers uses ./JobRunner",
+            "Workers/TrainProgress uses ./JobRunner",
+            "Workers/TrainWorker uses ./JobRunner",
+            "Workers/WorkerTraining uses ./JobRunner",
+            // The public JobSpec.Validate runs the first stage.
+            "Specification/JobSpec uses Federated/FederatedTraining",
+            "Specification/JobSpec uses Resolving/JobResolver",
+            "Specification/JobSpec uses Strategies/StrategyTable",
+            // The public JobSpec.ToRepeatable locates the data and the pretrained model.
+            "Specification/JobSpec uses Settings/DataChoice",
+            "Specification/JobSpec uses Settings/PretrainedChoice",
+            // JobOption.AppliesTo finds a strategy by its name.
+            "Specification/JobOption uses Strategies/StrategyKind",
+            "Specification/JobOption uses Strategies/StrategyTable",
+        ];
+        Assert.Empty(upward.Except(allowed));
+        Assert.Empty(allowed.Except(upward));
+    }
 }

@@ -27,7 +27,8 @@ public static partial class FolderLayers
         if (Violations(assembly, layers) is [_, ..] found) throw new InvalidOperationException(string.Join('\n', found));
     }
 
-    private static string[] Violations(Assembly assembly, string[] layers)
+    /// <summary>Returns the violations that <see cref="Check"/> reports, in ordinal order.</summary>
+    public static string[] Violations(Assembly assembly, params string[] layers)
     {
         Dictionary<string, (int Layer, string Unit)> places = (
             from layer in layers.Index()

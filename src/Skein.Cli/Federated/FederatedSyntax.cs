@@ -27,6 +27,6 @@ internal static class FederatedSyntax
     public static JobSpec Read(ParseResult parsed) => JobFlags.Read(parsed) with
     {
         Workload = parsed.GetValue(WorkloadName),
-        Strategy = FederatedTraining.Kind.Name + (parsed.GetValue(Algorithm) is { } algorithm ? $":{algorithm}" : ""),
+        Strategy = StrategyTable.FederatedKind.Name + (parsed.GetValue(Algorithm) is { } algorithm ? $":{algorithm}" : ""),
     };
 }

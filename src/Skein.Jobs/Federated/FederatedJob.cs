@@ -199,9 +199,3 @@ public abstract record FederatedJob
         }
     }
 }
-
-/// <summary>The outcome of a <see cref="FederatedJob"/>.</summary>
-/// <param name="Summary">The exact figures. Under differential privacy, epsilon does not cover all of them: do not publish them.</param>
-/// <param name="Json">The content of <c>summary.json</c>, without the figures that epsilon does not cover.</param>
-/// <param name="Text">The same figures as lines for people.</param>
-public sealed record FederatedResult(TrainSummary Summary, string Json, string Text);

@@ -9,9 +9,6 @@ namespace Skein.Jobs;
 /// <summary><c>--strategy federated</c>: runs a job as a <see cref="SimulationJob"/>, in which an epoch is a round.</summary>
 internal static class FederatedTraining
 {
-    // It has no workers to configure.
-    public static StrategyKind Kind { get; } = new("federated", Strategies.Simulation, static (_, asked) => asked);
-
     /// <summary>Checks a job as far as that is possible without its data.</summary>
     /// <exception cref="UsageException">A value is invalid, or two options conflict.</exception>
     public static void Validate(JobSpec spec)
@@ -25,7 +22,7 @@ internal static class FederatedTraining
         SimulationJob job = Read(spec) with { Verbose = runner.Verbose, InstallLibTorch = LoadLibTorchAsync };
         if (LacksSchema(job)) job = job with { Schema = DraftSchema(job) };
         job.Validate();
-        StrategyTable.ReportUnused(spec, Kind);
+        StrategyTable.ReportUnused(spec, StrategyTable.FederatedKind);
         using var interruption = new Interruption(cancellationToken: cancellationToken);
         using TelemetryExport? export = TelemetrySettings.Of(spec).Start();
         try
@@ -48,7 +45,7 @@ internal static class FederatedTraining
 
     private static SimulationJob Read(JobSpec spec)
     {
-        StrategyTable.Check(spec, Kind);
+        StrategyTable.Check(spec, StrategyTable.FederatedKind);
         Usage.Of(() => LocalPath.Checked(spec.RunDirectory ?? "", "--run-dir"));
         if (spec is { Epochs: not null, Rounds: not null }) throw new UsageException("--epochs and --rounds mean the same: pass only one");
         spec = spec with { Epochs = null, Rounds = spec.Rounds ?? spec.Epochs };

@@ -20,6 +20,10 @@ public static class LaunchSettings
 
     private const double DefaultGrace = 30, MostSlowdown = 1000;
 
+    /// <summary>True in one process of a job: the launching one, or rank 0 if a launcher such as srun started the workers.</summary>
+    internal static bool SpeaksForJob => !LauncherEnvironment.HasRank()
+        || (LauncherEnvironment.Read().Rank == 0 && Environment.GetEnvironmentVariable(JobSpec.Variable) is null);
+
     /// <summary>Returns the range of world sizes; null for a fixed size.</summary>
     /// <param name="spec">The job.</param>
     /// <param name="started">The number of workers that are started, which must be in the range; null skips the check.</param>

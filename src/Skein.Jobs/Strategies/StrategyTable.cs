@@ -3,22 +3,25 @@ namespace Skein.Jobs;
 /// <summary>Lists all strategies of <c>skein train</c>, and checks a job's options against one.</summary>
 internal static class StrategyTable
 {
+    // It has no workers to configure.
+    public static StrategyKind FederatedKind { get; } = new("federated", Strategies.Simulation, static (_, asked) => asked);
+
     public static IReadOnlyList<StrategyKind> All { get; } =
     [
         SingleTraining.Kind, DataParallelTraining.Kind, .. MeshTraining.Kinds, LocalSgdTraining.Kind, GossipTraining.Kind,
-        ServerTraining.Kind, FederatedTraining.Kind,
+        ServerTraining.Kind, FederatedKind,
     ];
 
     /// <exception cref="UsageException">There is none of that name.</exception>
     public static StrategyKind Find(string name)
     {
-        if (IsFederated(name)) return FederatedTraining.Kind;
+        if (IsFederated(name)) return FederatedKind;
         Usage.OneOf("strategy", name, All.Select(static strategy => strategy.Name));
         return All.First(strategy => strategy.Name == name);
     }
 
     /// <summary>Returns whether this is the federated strategy, perhaps with an algorithm after a colon.</summary>
-    public static bool IsFederated(string? name) => name?.Split(':')[0] == FederatedTraining.Kind.Name;
+    public static bool IsFederated(string? name) => name?.Split(':')[0] == FederatedKind.Name;
 
     /// <summary>Checks every option that is set against its declaration.</summary>
     /// <exception cref="UsageException">The strategy does not accept an option, or a value is invalid.</exception>
@@ -35,7 +38,7 @@ internal static class StrategyTable
     /// <summary>Names the options that <see cref="Check"/> has tolerated, once per job.</summary>
     public static void ReportUnused(JobSpec spec, StrategyKind strategy)
     {
-        if (!WorkerData.SpeaksForJob) return;
+        if (!LaunchSettings.SpeaksForJob) return;
         foreach (JobOption option in Unused(spec, strategy))
         {
             Messages.Report($"{option.Name} has no effect with --strategy {strategy.Name}");

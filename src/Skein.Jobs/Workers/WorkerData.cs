@@ -1,5 +1,4 @@
 using Skein.Collectives;
-using Skein.Collectives.Rendezvous;
 using Skein.Workloads;
 
 namespace Skein.Jobs;
@@ -7,16 +6,12 @@ namespace Skein.Jobs;
 /// <summary>Reads a job's data in the processes that train on it.</summary>
 internal static class WorkerData
 {
-    /// <summary>True in one process of a job: the launching one, or rank 0 if a launcher such as srun started the workers.</summary>
-    public static bool SpeaksForJob => !LauncherEnvironment.HasRank()
-        || (LauncherEnvironment.Read().Rank == 0 && Environment.GetEnvironmentVariable(JobSpec.Variable) is null);
-
     /// <summary>Prepares the data, fills in the defaults that suit it, and describes it to the user.</summary>
     public static TrainOptions Prepare(TrainOptions job, ProcessGroup? group = null)
     {
         DataInspection data = JobResolver.PrepareData(job, group);
         job = JobResolver.FillDefaults(job, data.Fitted);
-        foreach (string line in SpeaksForJob ? data.Report : []) Messages.Inform(line);
+        foreach (string line in LaunchSettings.SpeaksForJob ? data.Report : []) Messages.Inform(line);
         return job;
     }
 

@@ -15,17 +15,11 @@ public sealed record JobResult(int ExitCode, string? RunDirectory)
     public FederatedResult? Federated { get; init; }
 }
 
-/// <summary>The latest step of a running job.</summary>
-/// <param name="Step">The number of completed optimizer steps, or of rounds in federated training.</param>
-/// <param name="Loss">That step's training loss; NaN if it is not finite, or if differential privacy withholds it.</param>
-public readonly record struct JobProgress(long Step, double Loss)
-{
-    /// <summary>The zero-based epoch; 0 in federated training.</summary>
-    public int Epoch { get; init; }
-
-    /// <summary>The number of epochs that the job runs unless it stops early; 0 in federated training.</summary>
-    public int Epochs { get; init; }
-}
+/// <summary>The outcome of a <see cref="FederatedJob"/>.</summary>
+/// <param name="Summary">The exact figures. Under differential privacy, epsilon does not cover all of them: do not publish them.</param>
+/// <param name="Json">The content of <c>summary.json</c>, without the figures that epsilon does not cover.</param>
+/// <param name="Text">The same figures as lines for people.</param>
+public sealed record FederatedResult(TrainSummary Summary, string Json, string Text);
 
 /// <summary>The exit codes of <c>skein</c> and of a <see cref="JobResult"/>.</summary>
 public static class ExitCodes

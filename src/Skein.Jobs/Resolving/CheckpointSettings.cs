@@ -23,12 +23,13 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
             spec.CheckpointDirectory is { } directory ? CheckpointLocation.Open(directory, spec.S3Endpoint) : null, spec.Resume,
             spec.ResumeFrom is { } source ? CheckpointLocation.Source(source, spec.S3Endpoint) : null, LaunchSettings.ReadGrace(spec))
         {
-            InRemoteRun = RunUrl.Of(spec) is { } run
+            InRemoteRun = RunUrl.OfJob(spec.RunDirectory) is { } run
                 ? new(() => CheckpointLocation.Open($"{run}/{RunFiles.CheckpointFolder}", spec.S3Endpoint))
                 : null,
         };
         if (spec.S3Endpoint is not null && !DataChoice.IsRemote(spec) && settings.Storage is null or FolderStorage
-            && settings.ResumeFrom?.Storage is null or FolderStorage && (RunUrl.Of(spec) ?? RunUrl.Of(spec.Storage)) is null)
+            && settings.ResumeFrom?.Storage is null or FolderStorage
+            && (RunUrl.OfJob(spec.RunDirectory) ?? RunUrl.Of(spec.Storage)) is null)
         {
             throw new UsageException("--s3-endpoint needs s3:// data, or an s3:// --run-dir, --checkpoint-dir or --storage");
         }

@@ -31,7 +31,7 @@ public static class RunUrl
     }
 
     /// <summary>Returns the URL of a job's run directory, which may be its launcher's; null if the directory is local.</summary>
-    internal static string? Of(JobSpec spec) => spec.RunDirectory is { } directory ? Of(directory) : OfLauncher;
+    internal static string? OfJob(string? directory) => directory is null ? OfLauncher : Of(directory);
 
     internal static void Add(string directory, string url) => OfDirectories[directory] = url;
 

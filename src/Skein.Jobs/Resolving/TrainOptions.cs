@@ -100,7 +100,7 @@ internal sealed record TrainOptions
     public required string? RunDirectory { get; init; }
 
     /// <summary>The run directory's <c>s3://</c> URL, if it has one. <see cref="RunDirectory"/> then becomes a staging directory.</summary>
-    public string? RunUrl => RemoteRuns.RunUrl.Of(Spec);
+    public string? RunUrl => RemoteRuns.RunUrl.OfJob(Spec.RunDirectory);
 
     /// <summary>Whether the job trains on the user's own data, from which Skein chooses the default hyperparameters.</summary>
     public bool HasOwnData => Workload.InspectData is not null;
