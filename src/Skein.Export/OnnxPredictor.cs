@@ -30,6 +30,11 @@ public static class OnnxPredictor
     public static Predictor Open(string path, Workload workload) => Open(path, (model, description) =>
     {
         InputFormat format = InputFormat.Of(description);
+        if (format is TensorFormat && !model.Inputs.Select(static input => input.Name).SequenceEqual(format.Names))
+        {
+            throw new InvalidDataException($"{path} takes named tensors, which only the model can unpack: pass the run directory instead");
+        }
+
         return new TestSplitPredictor(
             description, workload,
             (features, target) => ModelGraph.Predict(model, ((TensorFormat)format).ToInputs(features), target), model);

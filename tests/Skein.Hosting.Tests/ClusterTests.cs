@@ -12,6 +12,14 @@ public sealed class ClusterTests : IDisposable
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Theory]
+    [InlineData("skein train digits", true)]
+    [InlineData("taskset -c 0 dotnet /opt/Skein.Cli.dll train", true)]
+    [InlineData("dotnet My.dll train", false)]
+    [InlineData("train skein", false)]
+    public void An_argument_named_train_is_training_only_after_skein(string command, bool expected) =>
+        Assert.Equal(expected, NodeCommand.RunsTraining(command.Split(' ')));
+
+    [Theory]
     [InlineData("dotnet My.dll", "run", false, "--run-dir run --checkpoint-on-exit -- dotnet My.dll")]
     [InlineData("dotnet My.dll", "s3://b/run", true, "--run-dir s3://b/run --resume -- dotnet My.dll")]
     [InlineData("dotnet My.dll train", null, true, "-- dotnet My.dll train")]

@@ -4,6 +4,7 @@ using Skein.Collectives;
 using Skein.Collectives.Chaos;
 using Skein.Collectives.Rendezvous;
 using Skein.Hosting;
+using Skein.Hosting.Clusters;
 using Skein.Hosting.ParameterServers;
 using Skein.ParameterServer.Control;
 
@@ -94,7 +95,8 @@ internal static class LaunchCommand
     private static async Task<int> RunAsync(LaunchOptions options, CancellationToken cancellationToken)
     {
         // Only skein train is known to write nothing before it accepts a job.
-        using var rollback = options.RunDirectory is not null && options.Arguments.Contains("train") ? new StartRollback(options) : null;
+        bool trains = NodeCommand.RunsTraining([options.Program, .. options.Arguments]);
+        using var rollback = options.RunDirectory is not null && trains ? new StartRollback(options) : null;
         var outcome = await (rollback?.LaunchAsync(options, cancellationToken) ?? Launcher.RunAsync(options, cancellationToken));
         rollback?.RestoreIfRefused(outcome);
         if (outcome.ExitCode == 0 && options.NodeRank == 0) LaunchCheckpointSyntax.WarnIfUnused(options.Environment);

@@ -1,6 +1,7 @@
 using System.CommandLine;
 using Skein.Cli.Checkpoints;
 using Skein.Hosting;
+using Skein.Hosting.Clusters;
 using Skein.Jobs.RemoteRuns;
 
 namespace Skein.Cli.Launch;
@@ -17,7 +18,7 @@ internal static class LaunchStorage
     {
         string[] words = [.. parsed.Tokens.Select(static token => token.Value)];
         string prefix = $"{Endpoint.Name}=";
-        return parsed.GetValue(Endpoint) ?? (words.Contains("train")
+        return parsed.GetValue(Endpoint) ?? (NodeCommand.RunsTraining(words)
             ? words.SkipWhile(static word => word != Endpoint.Name).ElementAtOrDefault(1)
                 ?? words.FirstOrDefault(word => word.StartsWith(prefix, StringComparison.Ordinal))?[prefix.Length..]
             : null);
@@ -36,7 +37,7 @@ internal static class LaunchStorage
             FirstRank = options.NodeRank * options.ProcessesPerNode,
             Ranks = options.ProcessesPerNode,
             // Other programs may never train, and their logs should still arrive.
-            WaitsForTraining = options.Arguments.Contains("train"),
+            WaitsForTraining = NodeCommand.RunsTraining([options.Program, .. options.Arguments]),
         };
         var variables = new Dictionary<string, string>(options.Environment) { [RunUrl.Variable] = url };
         return run.RunAsync(staging => launch(options with { RunDirectory = staging, Environment = variables }));

@@ -83,9 +83,13 @@ public static class NodeCommand
         if (IsSkein(job.Program)) return job.Arguments;
         bool isHosted = Path.GetFileName(job.Program) == "dotnet" && job.Arguments is [var first, ..] && IsSkein(first);
         return isHosted ? [.. job.Arguments.Skip(1)] : null;
-
-        static bool IsSkein(string path) => Path.GetFileName(path) is "skein" or "Skein.Cli" or "Skein.Cli.dll";
     }
+
+    /// <summary>Returns whether a command line runs <c>skein train</c>, perhaps through a wrapper such as <c>taskset</c>.</summary>
+    internal static bool RunsTraining(IEnumerable<string> words) => words.SkipWhile(static word => !IsSkein(word)).Contains("train");
+
+    private static bool IsSkein(string path) =>
+        Path.GetFileName(path) is "skein" or "skein.exe" or "Skein.Cli" or "Skein.Cli.exe" or "Skein.Cli.dll";
 
     private static string Text(double number) => number.ToString(CultureInfo.InvariantCulture);
 }
