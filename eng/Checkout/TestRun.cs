@@ -11,6 +11,9 @@ internal sealed class TestRun(string tier, List<string> options)
     private const string EndToEnd = "Skein.EndToEnd", Training = "Skein.Training.Tests";
     private const string Collectives = "Skein.Collectives.Tests", Timing = "Skein.Timing.Tests";
 
+    // Not a project, but the end-to-end tests that run the Windows build.
+    private const string Wine = "Wine";
+
     private const string Usage = """
         Usage: ./test [all [--skip-quick] | gpu] [--no-build] [XUNIT OPTIONS]
 
@@ -73,6 +76,8 @@ internal sealed class TestRun(string tier, List<string> options)
 
         // Alone: ranks that spin while they wait for each other, and tests that compare with the clock.
         string[] alone = tier == "gpu" ? [] : [Collectives, Timing];
+        // On a busy machine, Wine sometimes breaks a thread that .NET suspends.
+        if (tier is "all" or "rest" && OperatingSystem.IsLinux()) alone = [.. alone, Wine];
         string[] others = tier == "gpu" ? [] : [.. new DirectoryInfo("tests").GetDirectories("*.Tests").Select(static f => f.Name)];
         // Three projects at a time, since each waits often; the two longest first.
         Parallel.ForEach(
@@ -91,10 +96,11 @@ internal sealed class TestRun(string tier, List<string> options)
     private void RunProject(string project)
     {
         var clock = Stopwatch.StartNew();
+        string assembly = project == Wine ? EndToEnd : project;
         // Exit code 8 means that the filters left this project no test.
         string[] arguments =
         [
-            $"artifacts/bin/{project}/release/{project}.dll", "--no-ansi", "--progress", "off", "--ignore-exit-code", "8",
+            $"artifacts/bin/{assembly}/release/{assembly}.dll", "--no-ansi", "--progress", "off", "--ignore-exit-code", "8",
             "--results-directory", results, "--report-xunit-xml", "--report-xunit-xml-filename", $"{project}.xml",
             .. Filters(project), .. options,
         ];
@@ -123,8 +129,9 @@ internal sealed class TestRun(string tier, List<string> options)
             ("gpu", _) => [With, "Device=Gpu"],
             _ when !OperatingSystem.IsLinux() => [With, "Platform=Any"],
             ("quick", EndToEnd) => [With, "Tier=Quick"],
-            ("rest", EndToEnd) => [Without, "Tier=Quick", Without, "Device=Gpu"],
-            (_, EndToEnd) => [Without, "Device=Gpu"],
+            ("rest", EndToEnd) => [Without, "Tier=Quick", Without, "Device=Gpu", Without, "Platform=Wine"],
+            (_, EndToEnd) => [Without, "Device=Gpu", Without, "Platform=Wine"],
+            (_, Wine) => [With, "Platform=Wine"],
             ("quick", _) => [Without, "Tier=Full"],
             ("rest", _) => [With, "Tier=Full"],
             _ => [],

@@ -9,6 +9,9 @@ root=$(realpath "$(dirname "$0")/../..")
 work=$root/artifacts/wine
 export WINEPREFIX=$work/prefix WINEARCH=win64 WINEDEBUG=${WINEDEBUG:--all} WINEDLLOVERRIDES='mshtml=;winemenubuilder.exe=' LC_ALL=C.UTF-8
 
+# Debian's Wine has no preloader, so a randomly placed heap can occupy an address that Windows fixes, and the program then dies silently.
+if (((0x$(</proc/self/personality) & 0x40000) == 0)) && setarch -R true 2>/dev/null; then exec setarch -R "$0" "$@"; fi
+
 create_prefix() {
     rm -rf "$WINEPREFIX"
     # Without mscoree, Wine does not offer to download Mono. .NET needs it afterwards, to load assemblies.

@@ -4,6 +4,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd.Platforms;
 
 /// <summary>The Windows build under Wine, in a folder whose name has spaces and letters beyond ASCII.</summary>
+[Trait("Platform", "Wine")]
 public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
 {
     private const string Prefix = "skein größe 文 ";
@@ -171,7 +172,8 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
     private static async Task<string[]> SucceedAsync(Task<SkeinProcess> starting)
     {
         await using SkeinProcess process = await starting;
-        Assert.True(await process.ExitAsync() == 0, string.Join('\n', [.. process.Output, .. process.Errors]));
+        int code = await process.ExitAsync();
+        Assert.True(code == 0, string.Join('\n', [$"exit code {code}", .. process.Output, .. process.Errors]));
         return process.Output;
     }
 
