@@ -62,7 +62,7 @@ internal sealed class DeviceSessions(
             Optimizers.Custom when strategy.NeedsSgd is { } reason =>
                 $"has an optimizer of its own, but {strategy.GetType().Name} needs plain SGD, because {reason}",
             Optimizers.Custom when options.Local.WeightDecay is not null => "has an optimizer of its own, but this run sets a weight decay",
-            _ when Regularizes && !request.Regularizes => "cannot apply this run's weight decay or gradient clipping: upgrade Skein",
+            _ when !request.Regularizes && Regularizes => "cannot apply this run's weight decay or gradient clipping: upgrade Skein",
             _ => null,
         };
         if (problem is not null) throw await RefusalAsync(client, problem).ConfigureAwait(false);
