@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using Skein.Training.Data;
 using Skein.Training.Optimizers;
 using Skein.Training.Planning;
@@ -35,7 +34,7 @@ public class MemoryTests
                     if (info.Step is not (100 or 1100)) return;
                     group.Barrier();
                     counts.Add(LiveTensors());
-                    bytes.Add(ResidentBytes());
+                    bytes.Add(AllocatedBytes());
                     group.Barrier();
                 },
             };
@@ -56,9 +55,6 @@ public class MemoryTests
         return Tensor.TotalCount;
     }
 
-    private static long ResidentBytes()
-    {
-        using var process = Process.GetCurrentProcess();
-        return process.WorkingSet64;
-    }
+    // Not the resident size, which also grows when the collector commits memory or the kernel reads evicted code again.
+    private static long AllocatedBytes() => ProcessMemory.Current.InUse + GC.GetTotalMemory(forceFullCollection: true);
 }
