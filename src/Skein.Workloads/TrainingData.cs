@@ -37,6 +37,17 @@ public sealed record TrainingData(Dataset<(Tensor Features, Tensor Labels)> Trai
         : throw new NotSupportedException(
             $"federated training and {nameof(Workload)}.{nameof(Workload.Evaluate)} need the data as {nameof(InMemoryDataset)}s");
 
+    /// <summary>Ties the checkpoints of the training split to the preprocessing of a workload that was fitted to it.</summary>
+    internal TrainingData PreprocessedBy(Workload fitted)
+    {
+        if (Target is not null && fitted is { InspectData: not null, DescribeModel: { } describe })
+        {
+            Train.PreprocessingDigest ??= describe(fitted.Models[0].Name).DigestPreprocessing();
+        }
+
+        return this;
+    }
+
     /// <summary>Disposes the datasets.</summary>
     public void Dispose()
     {

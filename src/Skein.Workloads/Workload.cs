@@ -161,7 +161,12 @@ public sealed record Workload
     /// <summary>Loads the data for training, through <see cref="PrepareAsync"/> or else <see cref="LoadDataAsync"/>.</summary>
     public async Task<TrainingData> LoadAsync(CancellationToken cancellationToken = default)
     {
-        if (PrepareAsync is not null) return await PrepareAsync(cancellationToken).ConfigureAwait(false);
+        if (PrepareAsync is not null)
+        {
+            TrainingData prepared = await PrepareAsync(cancellationToken).ConfigureAwait(false);
+            return prepared.PreprocessedBy(prepared.Fitted ?? this);
+        }
+
         WorkloadData data = await LoadDataAsync(cancellationToken).ConfigureAwait(false);
         return new TrainingData(data.Train, data.Test);
     }

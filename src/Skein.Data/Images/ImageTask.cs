@@ -1,4 +1,5 @@
 using System.ComponentModel;
+using Skein.Data.Prediction;
 
 namespace Skein.Data.Images;
 
@@ -25,6 +26,12 @@ public sealed record ImageTask
 
     /// <summary>Whether to skip and count images that cannot be decoded or have no label. By default they are errors.</summary>
     public bool SkipBadImages { get; init; }
+
+    /// <inheritdoc cref="Preprocessing.TableTask.PositiveLabel"/>
+    public string? PositiveLabel { get; init; }
+
+    /// <summary>The input and the classes of the model that training starts from, which are kept; or null.</summary>
+    internal (ImagePreprocessing Preprocessing, Target Target)? Initial { get; init; }
 
     /// <summary>Selects the validation images.</summary>
     public long Seed { get; init; }

@@ -30,7 +30,8 @@ public sealed class PreparedImages
         (validationPath, testPath) = (task.ValidationSplit is null ? validationPath : null, task.TestData ?? testPath);
         IReadOnlyList<ImageEntry>[] listed =
             [.. new[] { Name, validationPath, testPath }.Select(static p => p is null ? [] : ImageSet.Open(p))];
-        ImageShape shape = ChooseShape(listed[0], task.Size, task.MatchesImageNet);
+        ImagePreprocessing? kept = task.Initial?.Preprocessing;
+        ImageShape shape = kept is not null ? kept.Shape with { Channels = 3 } : ChooseShape(listed[0], task.Size, task.MatchesImageNet);
         bool keep = listed.Sum(static images => (long)images.Count) * shape.Length <= task.CacheBytes;
         task.Group.CheckSame(
             path, $"{string.Join(" + ", listed.Select(static images => images.Count).Where(static count => count > 0))} images of {shape}");
@@ -39,25 +40,25 @@ public sealed class PreparedImages
 
         (string Label, long Rows)[] classes = TargetFit.Classes(all.CountBy(static image => image.Entry.Label!).ToDictionary(
             static entry => entry.Key, static entry => (long)entry.Value));
-        if (classes.Length < 2)
+        if (classes.Length < (kept is null ? 2 : 1))
         {
             throw new InvalidDataException($"{Name} has {classes.Length} class(es), and needs two or more: use one folder for each class");
         }
 
-        Target target = TargetFit.Of("label", classes);
+        (Target target, long[] classRows) = TargetFit.Of("label", classes, task.Initial?.Target, task.PositiveLabel, notices);
         Func<string, int> classOf = new TargetReader(target).ClassOf;
         all = [.. all.OrderBy(image => classOf(image.Entry.Label!))];
         (ScannedImage[] training, ScannedImage[] validation) = validationPath is null
-            ? ValidationSplit.Of([.. classes.Select(static entry => entry.Rows)], task.ValidationSplit, testPath is not null, task.Seed)
+            ? ValidationSplit.Of(classRows, task.ValidationSplit, testPath is not null, task.Seed)
                 .Divide(all, image => classOf(image.Entry.Label!), Name)
             : (all, HeldOut(listed[1], validationPath));
         if (validation.Length == 0) throw new InvalidDataException($"{Name} has one image per class, too few to hold any out: add images");
 
-        Preprocessing = task.MatchesImageNet ? ImagePreprocessing.ForImageNet(shape) : Fit(training, shape);
+        Preprocessing = kept ?? (task.MatchesImageNet ? ImagePreprocessing.ForImageNet(shape) : Fit(training, shape));
         Training = new(training, Preprocessing.Shape, classOf);
         Validation = new(validation, Preprocessing.Shape, classOf);
         Test = testPath is null ? null : new(HeldOut(listed[2], testPath), Preprocessing.Shape, classOf);
-        IEnumerable<int> counts = Training.Classes.CountBy(static label => label).Select(static count => count.Value);
+        long[] counts = ValidationSplit.CountClasses(Training.Classes.Select(static label => (double)label), target.Width);
         Target = target with { Shares = [.. counts.Select(count => (double)count / training.Length)] };
 
         ScannedImage[] HeldOut(IReadOnlyList<ImageEntry> images, string name)

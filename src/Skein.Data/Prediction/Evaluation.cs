@@ -140,7 +140,7 @@ public sealed class Evaluation
     {
         Rows++;
         residuals.Add(predicted, actual);
-        baselineResiduals.Add(Target.Center, actual);
+        baselineResiduals.Add(Target.Baseline, actual);
     }
 
     private struct Residuals

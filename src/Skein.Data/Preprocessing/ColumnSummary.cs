@@ -10,6 +10,12 @@ internal sealed record ColumnSummary(string Name, ColumnType Type)
 
     public IReadOnlyList<float> Knots { get; init; } = [];
 
+    /// <inheritdoc cref="NumberEncoder.Offset"/>
+    public double Offset { get; init; }
+
+    /// <inheritdoc cref="NumberEncoder.LogScale"/>
+    public float? LogScale { get; init; }
+
     public bool HasMissing { get; init; }
 
     /// <summary>The first and the last date, in seconds since 1970.</summary>
@@ -27,8 +33,16 @@ internal sealed record ColumnSummary(string Name, ColumnType Type)
 
     public ColumnEncoder ToEncoder() => Type switch
     {
-        ColumnType.Number when Scales is [var (center, spread)] =>
-            new NumberEncoder { Name = Name, Center = center, Spread = spread, FlagsMissing = HasMissing, Knots = Knots },
+        ColumnType.Number when Scales is [var (center, spread)] => new NumberEncoder
+        {
+            Name = Name,
+            Center = center,
+            Spread = spread,
+            FlagsMissing = HasMissing,
+            Knots = Knots,
+            Offset = Offset,
+            LogScale = LogScale,
+        },
         ColumnType.Vector => new VectorEncoder
         {
             Name = Name,

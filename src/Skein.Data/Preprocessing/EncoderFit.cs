@@ -6,12 +6,17 @@ internal abstract class EncoderFit
     /// <summary>The counter of values or tokens, if there is one.</summary>
     public ValueCounts? Counts { get; set; }
 
+    /// <summary>Whether the rows must be added once more, to statistics that <see cref="Follow"/> these.</summary>
+    public virtual bool NeedsSecondPass => Counts?.NeedsRecount == true;
+
     /// <summary>Returns the statistics for a column of any type but identifier.</summary>
-    public static EncoderFit For(ColumnProfile column) => column.Type switch
+    /// <param name="column">The column.</param>
+    /// <param name="hasFirstRules">See <see cref="TableTask.HasFirstRules"/>.</param>
+    public static EncoderFit For(ColumnProfile column, bool hasFirstRules = false) => column.Type switch
     {
-        ColumnType.Number => new Numbers(column.Name),
+        ColumnType.Number => new NumberFit(column.Name, hasFirstRules),
         ColumnType.Boolean => new Booleans(column.Name),
-        ColumnType.DateTime => new Dates(column),
+        ColumnType.DateTime => new DateFit(column, hasFirstRules),
         ColumnType.Vector => new Vectors(column),
         ColumnType.Category => new Categories(column.Name) { Counts = new() },
         _ => new Tokens(column) { Counts = new() },
@@ -23,54 +28,22 @@ internal abstract class EncoderFit
     /// <summary>Adds the statistics of other rows of the same column.</summary>
     public virtual void Merge(EncoderFit other) => Counts?.Merge(other.Counts!);
 
+    /// <summary>Makes these empty statistics the second pass over a column.</summary>
+    public virtual void Follow(EncoderFit first) => Counts = first.Counts?.Recount();
+
     /// <summary>Returns the encoder, or null if it would give the same features for all training rows.</summary>
     public ColumnEncoder? Fit(long rows, List<string> notices) => Summarize(rows, notices)?.ToEncoder();
 
     protected abstract ColumnSummary? Summarize(long rows, List<string> notices);
 
     // The interquartile range, unless more than half of the values are equal.
-    private static (float Center, float Spread) ScaleOf(NumberSketch sketch)
+    protected static (float Center, float Spread) ScaleOf(NumberSketch sketch)
     {
         if (sketch.Count == 0) return (0, 1);
         float[] quartiles = sketch.Quantiles(0.25, 0.5, 0.75);
         double spread = (double)quartiles[2] - quartiles[0], range = (double)sketch.Maximum - sketch.Minimum;
         if (spread == 0) spread = Math.Max(2 * sketch.Moments().Deviation, range / 8);
         return (quartiles[1], (float)spread > 0 ? (float)Math.Min(spread, float.MaxValue) : 1);
-    }
-
-    private sealed class Numbers(string name) : EncoderFit
-    {
-        private const int Pieces = 16;
-        private const float NarrowestPiece = 0.02f;
-
-        private readonly NumberSketch sketch = new();
-
-        public override void Add(Column column, ReadOnlySpan<int> rows)
-        {
-            ReadOnlySpan<double> values = column.Numbers;
-            foreach (int row in rows) sketch.Add((float)values[row]);
-        }
-
-        public override void Merge(EncoderFit other) => sketch.Merge(((Numbers)other).sketch);
-
-        protected override ColumnSummary? Summarize(long rows, List<string> notices)
-        {
-            if (sketch.Count == 0 || (sketch.Minimum == sketch.Maximum && sketch.Missing == 0)) return null;
-            (float center, float spread) = ScaleOf(sketch);
-            List<float> knots = [];
-            foreach (float quantile in sketch.Quantiles([.. Enumerable.Range(0, Pieces + 1).Select(static i => (double)i / Pieces)]))
-            {
-                float knot = NumberEncoder.Squash(quantile, center, spread);
-                if (knots.Count == 0 || knot - knots[^1] >= NarrowestPiece) knots.Add(knot);
-            }
-
-            return new(name, ColumnType.Number)
-            {
-                Scales = [(center, spread)],
-                HasMissing = sketch.Missing > 0,
-                Knots = knots.Count > 2 ? knots : [],
-            };
-        }
     }
 
     private sealed class Booleans(string name) : EncoderFit
@@ -88,43 +61,6 @@ internal abstract class EncoderFit
 
         protected override ColumnSummary? Summarize(long rows, List<string> notices) =>
             uint.PopCount(seen) > 1 ? new(name, ColumnType.Boolean) : null;
-    }
-
-    private sealed class Dates(ColumnProfile profile) : EncoderFit
-    {
-        private const double Day = 86_400;
-
-        private double start = double.PositiveInfinity, end = double.NegativeInfinity;
-        private bool hasTimes, hasMissing;
-
-        public override void Add(Column column, ReadOnlySpan<int> rows)
-        {
-            ReadOnlySpan<double> values = column.Numbers;
-            foreach (int row in rows)
-            {
-                hasMissing |= double.IsNaN(values[row]);
-                if (!double.IsFinite(values[row])) continue;
-                (start, end) = (Math.Min(start, values[row]), Math.Max(end, values[row]));
-                hasTimes |= values[row] % Day != 0;
-            }
-        }
-
-        public override void Merge(EncoderFit other)
-        {
-            var dates = (Dates)other;
-            (start, end) = (Math.Min(start, dates.start), Math.Max(end, dates.end));
-            (hasTimes, hasMissing) = (hasTimes || dates.hasTimes, hasMissing || dates.hasMissing);
-        }
-
-        protected override ColumnSummary? Summarize(long rows, List<string> notices) => start > end || (start == end && !hasMissing)
-            ? null
-            : new(profile.Name, ColumnType.DateTime)
-            {
-                Dates = (start, end),
-                HasTime = hasTimes,
-                HasMissing = hasMissing,
-                DayFirst = profile.DayFirst,
-            };
     }
 
     private sealed class Vectors : EncoderFit

@@ -1,3 +1,5 @@
+using System.Text.Json.Serialization;
+
 namespace Skein.Data.Preprocessing;
 
 /// <summary>
@@ -19,6 +21,20 @@ public sealed class NumberEncoder : ColumnEncoder
     public bool FlagsMissing { get; init; }
 
     /// <summary>
+    /// Is subtracted in float64 before anything else, so that large numbers in a narrow range keep their last digits. <see cref="Center"/>
+    /// is relative to it. Default 0.
+    /// </summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    public double Offset { get; init; }
+
+    /// <summary>
+    /// For a skewed amount, the value above which its scale is logarithmic: <c>asinh(x / LogScale)</c> replaces both the value and
+    /// <see cref="Center"/>, and <see cref="Spread"/> is on that scale. Null (the default) keeps the scale linear.
+    /// </summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public float? LogScale { get; init; }
+
+    /// <summary>
     /// Strictly ascending quantiles of the encoded value, between which a model may learn separate slopes. They do not change the features,
     /// and may be empty.
     /// </summary>
@@ -35,19 +51,24 @@ public sealed class NumberEncoder : ColumnEncoder
         return z / MathF.Sqrt(1 + (z * z / 9));
     }
 
+    /// <summary>Applies a <see cref="LogScale"/>. It computes in float64, so that all platforms round to the same float32.</summary>
+    internal static float OnScale(float value, float? logScale) => logScale is { } scale ? (float)Math.Asinh((double)value / scale) : value;
+
     internal static bool IsScale(float center, float spread) => float.IsFinite(center) && float.IsFinite(spread) && spread > 0;
 
     internal override void Encode(Column column, Span<float> features, int stride)
     {
         ReadOnlySpan<double> values = column.Numbers;
+        float center = OnScale(Center, LogScale);
         for (int row = 0; row < values.Length; row++)
         {
-            features[row * stride] = Squash((float)values[row], Center, Spread);
+            features[row * stride] = Squash(OnScale((float)(values[row] - Offset), LogScale), center, Spread);
             if (FlagsMissing && double.IsNaN(values[row])) features[(row * stride) + 1] = 1;
         }
     }
 
-    internal override bool IsValid() => IsScale(Center, Spread) && Knots.Zip(Knots.Skip(1)).All(static pair => pair.First < pair.Second);
+    internal override bool IsValid() => IsScale(Center, Spread) && IsScale((float)Offset, LogScale ?? 1)
+        && Knots.Zip(Knots.Skip(1)).All(static pair => pair.First < pair.Second);
 
     private protected override int CountFeatures() => FlagsMissing ? 2 : 1;
 }
@@ -96,10 +117,10 @@ public sealed class VectorEncoder : ColumnEncoder
 /// </summary>
 public sealed class DateTimeEncoder : ColumnEncoder
 {
-    /// <summary>The earliest training value.</summary>
+    /// <summary>The earliest training value, leaving out placeholders such as 1900-01-01.</summary>
     public required double Start { get; init; }
 
-    /// <summary>The latest training value, after <see cref="Start"/>.</summary>
+    /// <summary>The latest training value, leaving out placeholders such as 9999-12-31; after <see cref="Start"/>.</summary>
     public required double End { get; init; }
 
     /// <summary>Whether the position between <see cref="Start"/> and <see cref="End"/> is a feature. Default true.</summary>

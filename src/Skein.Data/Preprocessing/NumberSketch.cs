@@ -8,6 +8,9 @@ namespace Skein.Data.Preprocessing;
 /// </summary>
 internal sealed class NumberSketch(int capacity = 2048)
 {
+    /// <summary>The width, relative to their magnitude, below which a range of values is narrow.</summary>
+    public const double NarrowestRange = 1e-5;
+
     private Dictionary<uint, long> counts = [];
     private int shift;
 
@@ -16,6 +19,9 @@ internal sealed class NumberSketch(int capacity = 2048)
 
     /// <summary>The number of values that were NaN.</summary>
     public long Missing { get; private set; }
+
+    /// <summary>The number of different values, up to about the capacity.</summary>
+    public int Distinct => counts.Count;
 
     public float Minimum { get; private set; } = float.PositiveInfinity;
 
@@ -79,6 +85,37 @@ internal sealed class NumberSketch(int capacity = 2048)
         double mean = buckets.Sum(static bucket => (double)bucket.Value * bucket.Count) / Count;
         return (mean, Math.Sqrt(buckets.Sum(bucket => Math.Pow(bucket.Value - mean, 2) * bucket.Count) / Count));
     }
+
+    /// <summary>
+    /// Finds the few values that are <paramref name="gap"/> times as far from the middle as all others. Each distinct value counts once, so
+    /// a placeholder is found however many rows have it.
+    /// </summary>
+    /// <returns>The range of the other values, and the number of rows outside it; null if there are none.</returns>
+    public (float Low, float High, long Outside)? FindBulk(double gap)
+    {
+        const int FewestInside = 5;
+        if (counts.Count <= FewestInside) return null;
+        (float Value, long Count)[] buckets = Buckets();
+        double middle = buckets[buckets.Length / 2].Value;
+        buckets = [.. buckets.OrderBy(Distance)];
+        for (int inside = Math.Max(FewestInside, buckets.Length - Math.Max(3, buckets.Length / 100)); inside < buckets.Length; inside++)
+        {
+            if (Distance(buckets[inside]) <= gap * Distance(buckets[inside - 1])) continue;
+            float[] values = [.. buckets.Take(inside).Select(static bucket => bucket.Value)];
+            return (values.Min(), values.Max(), buckets.Skip(inside).Sum(static bucket => bucket.Count));
+        }
+
+        return null;
+
+        double Distance((float Value, long Count) bucket) => Math.Abs(bucket.Value - middle);
+    }
+
+    /// <summary>Returns whether nearly no value is negative, and the upper tail is so many times as long as the lower one.</summary>
+    public bool IsSkewed(double ratio) =>
+        Quantiles(0.05, 0.5, 0.95) is [>= 0 and var low, var median, var high] && (double)high - median > ratio * ((double)median - low);
+
+    /// <summary>Returns whether float32 has fewer than about 100 values between the first and the last decile.</summary>
+    public bool IsNarrow() => Quantiles(0.1, 0.9) is [var low, var high] && (double)high - low < NarrowestRange * Math.Abs(low);
 
     private (float Value, long Count)[] Buckets() =>
         [.. counts.OrderBy(static entry => entry.Key).Select(entry => (ValueOf(entry.Key), entry.Value))];

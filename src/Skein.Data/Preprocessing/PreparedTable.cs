@@ -25,6 +25,8 @@ public sealed class PreparedTable
         ArgumentNullException.ThrowIfNull(table);
         ArgumentNullException.ThrowIfNull(task);
         (Table, TestData) = (table, task.TestData);
+        TablePreprocessor? initial = task.Initial;
+        if (initial is not null) task = KeptColumns.Select(table, task, initial.Columns.Select(static c => (c.Name, c.Type)), notices);
         string name = table.GetColumn(task.Target);
         Profile = Infer(table, task, name);
         notices.AddRange(Profile.Notices);
@@ -32,21 +34,22 @@ public sealed class PreparedTable
         ColumnProfile[] inputs = [.. Profile.Columns.Where(column => column.Name != name && column.Type != ColumnType.Identifier)
             .OrderBy(static column => LocalFiles.NaturalKey(Csv.NameLookup.Simplify(column.Name)), StringComparer.Ordinal)
             .ThenBy(static column => column.Name, StringComparer.Ordinal)];
+        if (initial is not null) inputs = KeptColumns.ProfilesOf(initial, table, Profile);
         bool isClassification = task.IsClassification
             ?? TargetFit.IsClassification(Profile.Columns.First(column => column.Name == name), Profile.Rows, notices);
         var targetSpec = new ColumnSpec(name, isClassification ? ColumnKind.Text : ColumnKind.Number);
 
         // Every pass must skip the same rows, so it must convert the same columns.
-        Columns = [.. inputs.Select(static column => column.ToSpec()), targetSpec];
+        Columns = [.. initial?.Inputs ?? inputs.Select(static column => column.ToSpec()), targetSpec];
         IEnumerable<TableBatch> labels = table.Read(table.Options.SkipBadRows ? Columns : [targetSpec]);
-        (Target target, long[] classRows) = TargetFit.Count(targetSpec, labels, table, notices);
+        (Target target, long[] classRows) = TargetFit.Count(targetSpec, labels, table, notices, task, warnings);
         targets = new TargetReader(target);
         Split = ValidationSplit.Of(classRows, task.ValidationSplit, TestData is not null, task.Seed);
         if (Profile.Rows > classRows.Sum()) notices.Add($"skipped {Profile.Rows - classRows.Sum()} row(s) without a value in '{name}'");
         if (inputs.Length == 0) throw NoInputs();
 
-        Preprocessor = Fit(inputs, target, classRows.Length, GroupOf(table, task));
-        NoteUnusedColumns();
+        Preprocessor = Fit(inputs, target, classRows.Length, task);
+        if (initial is null) NoteUnusedColumns();
         WarnOfClasses(classRows);
         if (TestData is not null) TestRows = CountTestRows(TestData);
     }
@@ -111,37 +114,33 @@ public sealed class PreparedTable
     private IEnumerable<LabeledRows> ReadLabeled(IReadOnlyList<ColumnSpec> columns) =>
         Table.Read(columns).Select(batch => LabeledRows.Of(batch, targets, Table.Options));
 
-    private TablePreprocessor Fit(ColumnProfile[] inputs, Target target, int classes, ReadingGroup group)
+    private TablePreprocessor Fit(ColumnProfile[] inputs, Target target, int classes, TableTask task)
     {
-        FittedColumns[] shares = group.Run(() => FitShare(group.ShareOf(inputs), inputs.Length, target));
+        ReadingGroup group = GroupOf(Table, task);
+        FittedColumns[] shares = group.Run(() => FitShare(group.ShareOf(inputs), inputs.Length, target, task));
         notices.AddRange(shares.SelectMany(static share => share.Notices));
         warnings.AddRange(shares.SelectMany(static share => share.Warnings));
-        (double count, double mean, double squares) = (shares[0].Count, shares[0].Mean, shares[0].Squares);
-        float deviation = (float)Math.Sqrt(squares / count);
+        double count = Split.TrainingRows;
         target = target.IsClassification
             ? target with { Shares = [.. Enumerable.Range(0, classes).Select(label => Split.TrainingRowsOf(label) / count)] }
-            : target with { Center = (float)mean, Spread = deviation > 0 ? deviation : 1 };
+            : shares[0].Scaled!;
         ColumnEncoder[] encoders = [.. shares.SelectMany(static share => share.Encoders)];
+        if (task.Initial is { } initial) return KeptColumns.Extend(initial, encoders, target, notices);
         return encoders.Length > 0 ? new(encoders, target) : throw NoInputs();
     }
 
     // A column's encoder depends only on that column and the target, so processes can divide the columns.
-    private FittedColumns FitShare(ColumnProfile[] inputs, int allInputs, Target target)
+    private FittedColumns FitShare(ColumnProfile[] inputs, int allInputs, Target target, TableTask task)
     {
-        var statistics = new TableStatistics(inputs);
+        var statistics = new TableStatistics(inputs, task.HasFirstRules);
         var leakage = new LeakageCheck(Split.TrainingRows, inputs.Length, allInputs);
         List<string> found = [];
-        double count = 0, mean = 0, squares = 0;
+        TargetStatistics? scale = target.IsClassification ? null : new(target);
         foreach ((LabeledRows rows, int[] training) in TrainingRows())
         {
             statistics.Add(rows.Columns, training);
             leakage.Add(rows, training);
-            foreach (int row in training)
-            {
-                double step = rows.Targets[row] - mean;    // Welford's update
-                mean += step / ++count;
-                squares += step * (rows.Targets[row] - mean);
-            }
+            foreach (int row in training) scale?.Add(rows.Targets[row]);
         }
 
         if (statistics.NeedsSecondPass)
@@ -167,7 +166,7 @@ public sealed class PreparedTable
                     + "are too good: pass later rows as --test-data"
                 : $"column '{column.Item!.Name}' alone predicts '{target.Name}' almost perfectly, which suggests target leakage; if it is "
                     + $"not known at prediction time, pass --ignore {column.Item.Name}";
-        return new([.. encoders.OfType<ColumnEncoder>()], found, [.. leaks], count, mean, squares);
+        return new([.. encoders.OfType<ColumnEncoder>()], found, [.. leaks], scale?.Fit(task, mayBeSkewed: true));
 
         IEnumerable<(LabeledRows Rows, int[] Training)> TrainingRows()
         {
@@ -223,7 +222,6 @@ public sealed class PreparedTable
         $"{Table.Name} has no column to learn from: all but the target are ignored, constant or identifiers; --column NAME:TYPE overrides "
         + "a type");
 
-    /// <summary>The encoders of some columns, with the target's count, mean and sum of squared deviations.</summary>
-    private sealed record FittedColumns(
-        ColumnEncoder[] Encoders, List<string> Notices, string[] Warnings, double Count, double Mean, double Squares);
+    /// <summary>The encoders of some columns, and a regression's target with its scale.</summary>
+    private sealed record FittedColumns(ColumnEncoder[] Encoders, List<string> Notices, string[] Warnings, Target? Scaled);
 }

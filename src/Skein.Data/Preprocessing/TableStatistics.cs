@@ -4,13 +4,13 @@ namespace Skein.Data.Preprocessing;
 /// Collects the statistics from which encoders are fitted, in bounded memory. The result depends only on the set of rows: not on their
 /// order, their batches, or how statistics were merged. Not thread-safe.
 /// </summary>
-internal sealed class TableStatistics(IReadOnlyList<ColumnProfile> columns)
+internal sealed class TableStatistics(IReadOnlyList<ColumnProfile> columns, bool hasFirstRules = false)
 {
-    private readonly EncoderFit[] fits = [.. columns.Select(EncoderFit.For)];
+    private readonly EncoderFit[] fits = [.. columns.Select(column => EncoderFit.For(column, hasFirstRules))];
     private long rows;
 
-    /// <summary>Whether a column had so many values that <see cref="Fit"/> needs a second pass, into <see cref="Again"/>.</summary>
-    public bool NeedsSecondPass => fits.Any(static fit => fit.Counts?.NeedsRecount == true);
+    /// <summary>Whether <see cref="Fit"/> needs a second pass over the rows, into <see cref="Again"/>.</summary>
+    public bool NeedsSecondPass => fits.Any(static fit => fit.NeedsSecondPass);
 
     /// <summary>Adds the given rows of a batch that starts with the columns of the constructor.</summary>
     public void Add(IReadOnlyList<Column> batch, ReadOnlySpan<int> selected)
@@ -25,11 +25,11 @@ internal sealed class TableStatistics(IReadOnlyList<ColumnProfile> columns)
         for (int i = 0; i < fits.Length; i++) fits[i].Merge(other.fits[i]);
     }
 
-    /// <summary>Returns empty statistics that count the candidates of this pass exactly.</summary>
+    /// <summary>Returns empty statistics that refine those of this pass.</summary>
     public TableStatistics Again()
     {
-        var again = new TableStatistics(columns);
-        for (int i = 0; i < fits.Length; i++) again.fits[i].Counts = fits[i].Counts?.Recount();
+        var again = new TableStatistics(columns, hasFirstRules);
+        for (int i = 0; i < fits.Length; i++) again.fits[i].Follow(fits[i]);
         return again;
     }
 

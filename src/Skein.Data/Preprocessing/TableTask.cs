@@ -1,4 +1,5 @@
 using System.ComponentModel;
+using Skein.Data.Prediction;
 
 namespace Skein.Data.Preprocessing;
 
@@ -22,6 +23,24 @@ public sealed record TableTask(string Target)
 
     /// <summary>The types of columns that are not to be inferred.</summary>
     public IReadOnlyDictionary<string, ColumnType> ColumnTypes { get; init; } = new Dictionary<string, ColumnType>();
+
+    /// <summary>Of two classes, the positive one. Null chooses <c>1</c>, <c>true</c> or <c>yes</c>, or else the rarer label.</summary>
+    public string? PositiveLabel { get; init; }
+
+    /// <summary>
+    /// The preprocessing of the model that training starts from, or null to fit a new one. Its columns, scales and ids are kept, and new
+    /// categories, tokens and classes are appended.
+    /// </summary>
+    public TablePreprocessor? Initial { get; init; }
+
+    /// <summary>The target of the model that training starts from, which need not be a table's; or null.</summary>
+    internal Target? InitialTarget { get => field ?? Initial?.Target; init; }
+
+    /// <summary>The one column that the initial model of a text classifier reads, or null.</summary>
+    internal string? InitialText { get; init; }
+
+    /// <summary>Whether to prepare the table exactly as the first release with tables did, so that its checkpoints resume.</summary>
+    internal bool HasFirstRules { get; init; }
 
     /// <summary>Selects the validation rows.</summary>
     public long Seed { get; init; }

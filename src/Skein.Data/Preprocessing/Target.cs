@@ -20,11 +20,30 @@ public sealed record Target(string Name)
     /// </summary>
     public float? Threshold { get; init; }
 
-    /// <summary>For regression, the mean of the training data. The prediction is <c>output * Spread + Center</c>, in float32.</summary>
+    /// <summary>For regression, usually the training mean. The prediction is <c>output * Spread + Center</c>, in float32.</summary>
     public float Center { get; init; }
 
-    /// <summary>For regression, the standard deviation of the training data. Default 1.</summary>
+    /// <summary>For regression, usually the standard deviation of the training data. Default 1.</summary>
     public float Spread { get; init; } = 1;
+
+    /// <summary>For regression, the mean of the training data; null if that is <see cref="Center"/>.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public float? Mean { get; init; }
+
+    /// <summary>
+    /// Whether the target is an amount: never negative, and with a long upper tail. <see cref="Center"/> is then 0 and
+    /// <see cref="Spread"/> the mean, and a table's network ends in an exponential.
+    /// </summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    public bool IsSkewed { get; init; }
+
+    /// <summary>If a few targets lay far from all others, the lowest of the others. The loss clamps targets to it.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public float? Low { get; init; }
+
+    /// <summary>If a few targets lay far from all others, the highest of the others. The loss clamps targets to it.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public float? High { get; init; }
 
     /// <summary>Whether there are classes.</summary>
     [JsonIgnore]
@@ -33,6 +52,9 @@ public sealed record Target(string Name)
     /// <summary>The number of values that a model returns for a row: one for each class, or 1.</summary>
     [JsonIgnore]
     public int Width => Math.Max(1, Labels.Count);
+
+    /// <summary>The number that a regression's baseline predicts.</summary>
+    internal float Baseline => Mean ?? Center;
 
     /// <summary>Returns the index of the predicted class, given one row's probabilities. The first class wins a tie.</summary>
     public int Decide(ReadOnlySpan<float> probabilities)

@@ -36,8 +36,11 @@ internal static class TargetFit
 
     /// <summary>Reads the last column of the batches, and returns the target with the number of rows of each class, or of all.</summary>
     /// <exception cref="InvalidDataException">A target is missing, all are equal, or nearly all labels differ.</exception>
-    public static (Target Target, long[] Rows) Count(ColumnSpec column, IEnumerable<TableBatch> batches, Table table, List<string> notices)
+    /// <exception cref="ArgumentException">The task's positive label does not apply.</exception>
+    public static (Target Target, long[] Rows) Count(
+        ColumnSpec column, IEnumerable<TableBatch> batches, Table table, List<string> notices, TableTask task, List<string> warnings)
     {
+        var numbers = new NumberSketch();
         Dictionary<string, long> spellings = [];
         (double Least, double Most) range = (double.PositiveInfinity, double.NegativeInfinity);
         long rows = 0;
@@ -55,6 +58,7 @@ internal static class TargetFit
                 rows++;
                 if (column.Kind == ColumnKind.Text) CollectionsMarshal.GetValueRefOrAddDefault(spellings, values.Texts[row]!, out _)++;
                 else range = (Math.Min(range.Least, values.Numbers[row]), Math.Max(range.Most, values.Numbers[row]));
+                if (column.Kind == ColumnKind.Number) numbers.Add((float)values.Numbers[row]);
             }
 
             if (spellings.Count > MostClasses) throw TooMany($"more than the limit of {MostClasses} different values");
@@ -63,16 +67,18 @@ internal static class TargetFit
         if (rows == 0) throw new InvalidDataException($"{table.Name} has no row with a value in the target '{column.Name}'");
         if (column.Kind == ColumnKind.Number)
         {
-            return range.Least < range.Most
-                ? (new(column.Name), [rows])
-                : throw Constant(range.Least.ToString(CultureInfo.InvariantCulture));
+            if (range.Least == range.Most) throw Constant(range.Least.ToString(CultureInfo.InvariantCulture));
+            if (task.PositiveLabel is not null) throw new ArgumentException($"--positive needs classes, but '{column.Name}' is a number");
+            Target target = (task.InitialTarget ?? new(column.Name)) with { Low = null, High = null };
+            return (task.HasFirstRules ? target : TargetStatistics.Check(target, numbers, warnings), [rows]);
         }
 
         (string Label, long Rows)[] classes = Classes(spellings, notices);
-        if (classes.Length == 1) throw Constant(classes[0].Label);
-        if (classes.Length > 0.75 * rows) throw TooMany($"{classes.Length} different values in {rows} rows");
+        if (classes.Length == 1 && task.InitialTarget is null) throw Constant(classes[0].Label);
+        int known = task.InitialTarget?.Width ?? 0;
+        if (classes.Length - known > 0.75 * rows) throw TooMany($"{classes.Length} different values in {rows} rows");
 
-        return (Of(column.Name, classes), [.. classes.Select(static entry => entry.Rows)]);
+        return Of(column.Name, classes, task.InitialTarget, task.PositiveLabel, notices);
 
         InvalidDataException Constant(string value) => new(
             $"the target '{column.Name}' is constant: it is '{value}' in all {rows} rows of {table.Name}, so there is nothing to learn");
@@ -82,12 +88,33 @@ internal static class TargetFit
             + "--task regression if it holds quantities");
     }
 
-    /// <summary>Returns the target that has the given <see cref="Classes"/>.</summary>
-    public static Target Of(string name, (string Label, long Rows)[] classes)
+    /// <summary>Returns the target that has the given <see cref="Classes"/>, and the number of rows of each of its labels.</summary>
+    /// <param name="name">The column.</param>
+    /// <param name="classes">The classes in the data.</param>
+    /// <param name="initial">The target of the model that training starts from, whose classes keep their indices; or null.</param>
+    /// <param name="positive">The positive label that the user chose, or null.</param>
+    /// <param name="notices">Receives the new classes.</param>
+    /// <exception cref="ArgumentException">The positive label does not apply.</exception>
+    public static (Target Target, long[] Rows) Of(
+        string name, (string Label, long Rows)[] classes, Target? initial, string? positive, List<string> notices)
     {
-        // Of two named classes, such as "fraud" and "legitimate", the rarer one is the one to find.
-        bool isFirstPositive = classes is [var first, var second] && LabelLookup.ValueOf(first.Label) is null && first.Rows < second.Rows;
-        return new Target(name) { Labels = [.. classes.Select(static c => c.Label)], PositiveClass = isFirstPositive ? 0 : 1 };
+        string[] labels = [.. classes.Select(static entry => entry.Label)];
+        Target target = initial is null
+            ? new(name) { Labels = labels, PositiveClass = PositiveOf(classes) }
+            : Extend(initial, labels, notices);
+        var lookup = new LabelLookup(target.Labels);
+        var rows = new long[target.Width];
+        foreach ((string label, long count) in classes) rows[lookup.IndexOf(label)] += count;
+        if (positive is null) return (target, rows);
+
+        int index = lookup.IndexOf(positive);
+        string? problem = target.Width != 2 ? $"needs two classes, but '{name}' has {target.Width}"
+            : index < 0 ? $"is not a class of '{name}': choose one of {NameLookup.List(target.Labels)}"
+            : initial is not null && index != initial.PositiveClass ? "contradicts the positive class of --init-from: remove it"
+            : null;
+        return problem is null
+            ? (target with { PositiveClass = index }, rows)
+            : throw new ArgumentException($"--positive {positive} {problem}");
     }
 
     // Numbers and booleans are ordered by value. 1 and 1.0, or Yes and yes, are one class under its most frequent spelling; but letters
@@ -108,5 +135,28 @@ internal static class TargetFit
         }
 
         return [.. classes.Select(static same => (same.MaxBy(static entry => entry.Rows).Label, same.Sum(static entry => entry.Rows)))];
+    }
+
+    // Of two named classes, such as "fraud" and "legitimate", the rarer one is the one to find.
+    private static int PositiveOf((string Label, long Rows)[] classes)
+    {
+        if (classes is not [var first, var second]) return 1;
+        bool isFirstTrue = IsTrue(first.Label, second.Label);
+        return isFirstTrue != IsTrue(second.Label, first.Label) ? (isFirstTrue ? 0 : 1) : (first.Rows < second.Rows ? 0 : 1);
+
+        // The letters T and Y mean true only beside F or N.
+        static bool IsTrue(string label, string other) =>
+            LabelLookup.ValueOf(label) == 1 && (label is not [var letter] || !char.IsLetter(letter) || LabelLookup.ValueOf(other) == 0);
+    }
+
+    private static Target Extend(Target initial, string[] labels, List<string> notices)
+    {
+        var known = new LabelLookup(initial.Labels);
+        string[] added = [.. labels.Where(label => known.IndexOf(label) < 0)];
+        string[] absent = [.. initial.Labels.Except(labels.Except(added).Select(label => initial.Labels[known.IndexOf(label)]))];
+        if (absent.Length > 0) notices.Add($"the data lacks the class(es) {NameLookup.List(absent)}, so the model will unlearn them");
+        if (added.Length == 0) return initial;
+        notices.Add($"added the class(es) {NameLookup.List(added)} to the {initial.Width} of the initial model");
+        return initial with { Labels = [.. initial.Labels, .. added], Shares = [], Threshold = null };
     }
 }

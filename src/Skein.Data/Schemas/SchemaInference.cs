@@ -19,7 +19,7 @@ internal static class SchemaInference
         ColumnProfile own = profile.Columns.First(column => column.Name == name);
         bool isClassification = task.IsClassification ?? TargetFit.IsClassification(own, profile.Rows, []);
         var spec = new ColumnSpec(name, isClassification ? ColumnKind.Text : ColumnKind.Number);
-        (Target target, _) = TargetFit.Count(spec, table.Read(spec), table, []);
+        (Target target, _) = TargetFit.Count(spec, table.Read(spec), table, [], task, []);
 
         Draft[] drafts =
         [

@@ -23,18 +23,19 @@ public sealed class PreparedTexts
     {
         ArgumentNullException.ThrowIfNull(table);
         ArgumentNullException.ThrowIfNull(task);
+        if (task.InitialText is { } kept) task = KeptColumns.Select(table, task, [(kept, ColumnType.Text)], notices);
         string name = table.GetColumn(task.Target);
         (Name, Column) = (table.Name, FindText(table, task, name));
         TableProfile profile = PreparedTable.Infer(table, task with { Ignore = [.. table.ColumnNames.Where(c => c != name)] }, name);
         notices.AddRange(profile.Notices);
         bool isClassification = task.IsClassification ?? TargetFit.IsClassification(profile.Columns[0], profile.Rows, notices);
         var spec = new ColumnSpec(name, isClassification ? ColumnKind.Text : ColumnKind.Number);
-        (Target target, long[] classRows) = TargetFit.Count(spec, table.Read(spec), table, notices);
+        (Target target, long[] classRows) = TargetFit.Count(spec, table.Read(spec), table, notices, task, notices);
         if (profile.Rows > classRows.Sum()) notices.Add($"skipped {profile.Rows - classRows.Sum()} row(s) without a value in '{name}'");
 
         var split = ValidationSplit.Of(classRows, task.ValidationSplit, task.TestData is not null, task.Seed);
         (Training, Validation) = split.Divide(Read(table, target), static row => row.Target, Name);
-        Target = Fit(target, split);
+        Target = Fit(target, split, task);
         int empty = Training.Concat(Validation).Count(static row => row.Text.Length == 0);
         if (empty == classRows.Sum()) throw new InvalidDataException($"the column '{Column}' of {Name} is empty in every row");
         if (empty > 0) notices.Add($"{empty} row(s) have no text in '{Column}'");
@@ -97,16 +98,16 @@ public sealed class PreparedTexts
             .SelectMany(static rows => rows.Targets.Select((value, row) => new LabeledText(rows.Columns[0].Texts[row] ?? "", value)));
     }
 
-    private Target Fit(Target target, ValidationSplit split)
+    private Target Fit(Target target, ValidationSplit split, TableTask task)
     {
         if (target.IsClassification)
         {
             return target with { Shares = [.. target.Labels.Select((_, label) => (double)split.TrainingRowsOf(label) / Training.Count)] };
         }
 
-        double mean = Training.Average(static row => row.Target);
-        float deviation = (float)Math.Sqrt(Training.Average(row => Math.Pow(row.Target - mean, 2)));
-        return target with { Center = (float)mean, Spread = deviation > 0 ? deviation : 1 };
+        var scale = new TargetStatistics(target);
+        foreach (LabeledText row in Training) scale.Add(row.Target);
+        return scale.Fit(task, mayBeSkewed: false);
     }
 
     private List<LabeledText> ReadTest(Table test)

@@ -13,7 +13,7 @@ internal static class SyntheticColumns
         return column switch
         {
             NumberEncoder number => Column.FromNumbers(
-                column.Name, Cells(() => Number(number.Center, number.Spread), double.NaN, -1e30, double.PositiveInfinity)),
+                column.Name, Cells(() => Typical(number), double.NaN, -1e30, double.PositiveInfinity)),
             BooleanEncoder => Column.FromNumbers(column.Name, Cells<double>(() => random.Next(2), double.NaN)),
             DateTimeEncoder date =>
                 Column.FromNumbers(column.Name, Cells(() => Number(date.Start, date.End - date.Start), double.NaN, -1e9)),
@@ -27,6 +27,12 @@ internal static class SyntheticColumns
             [.. Enumerable.Range(0, rows).Select(_ => random.Next(UnusualEvery) == 0 ? unusual[random.Next(unusual.Length)] : typical())];
 
         double Number(double center, double spread) => center + (spread * ((4 * random.NextDouble()) - 2));
+
+        double Typical(NumberEncoder number)
+        {
+            double value = Number(NumberEncoder.OnScale(number.Center, number.LogScale), number.Spread);
+            return number.Offset + ((number.LogScale * Math.Sinh(value)) ?? value);
+        }
 
         string One(IReadOnlyList<string> values) => values.Count == 0 ? "" : values[random.Next(values.Count)];
 

@@ -39,7 +39,9 @@ internal sealed class TableFormat : InputFormat
         .Where(static pair => pair.First.Name != pair.Second)
         .Select(static pair => $"the column '{pair.First.Name}' is the input '{pair.Second}', because an output has its name")
         .Concat(preprocessor.Columns.OfType<DateTimeEncoder>()
-            .Select(static column => $"the input '{column.Name}' takes float64 seconds since 1970-01-01 UTC"));
+            .Select(static column => $"the input '{column.Name}' takes float64 seconds since 1970-01-01 UTC"))
+        .Concat(preprocessor.Columns.Where(static column => column is NumberEncoder { Offset: not 0 })
+            .Select(static column => $"the input '{column.Name}' takes float64, because float32 cannot tell its values apart"));
 
     public override Value Preprocess(GraphBuilder graph) => TableGraph.Encode(graph, preprocessor, Names);
 
@@ -106,7 +108,7 @@ internal sealed class TableFormat : InputFormat
         TokenEncoder tokens when TableGraph.TakesTokens(tokens) =>
             new(column.Texts.ToArray().SelectMany(tokens.Tokenize).ToArray(), column.Length, tokens.Length),
         CategoryEncoder or SequenceEncoder => new(Array.ConvertAll(column.Texts.ToArray(), static text => text ?? ""), column.Length),
-        DateTimeEncoder => new(column.Numbers.ToArray(), column.Length),
+        DateTimeEncoder or NumberEncoder { Offset: not 0 } => new(column.Numbers.ToArray(), column.Length),
         VectorEncoder =>
             new(column.Vectors.ToArray().SelectMany(vector => Elements(encoder, vector)).ToArray(), column.Length, encoder.Width),
         _ => new(Array.ConvertAll(column.Numbers.ToArray(), static value => (float)value), column.Length),

@@ -18,7 +18,7 @@ internal static class TableGraph
         foreach ((ColumnEncoder column, string name) in preprocessor.Columns.Zip(names))
         {
             Value input = Declare(graph, column, name);
-            if (column is NumberEncoder number) numbers.Add((number, input.Unsqueeze(1)));
+            if (column is NumberEncoder number) numbers.Add((number, (input - number.Offset).Cast(DataType.Float).Unsqueeze(1)));
             else blocks.Add((Encode(column, input), Enumerable.Range(preprocessor.OffsetOf(column), column.Width)));
         }
 
@@ -26,8 +26,7 @@ internal static class TableGraph
         {
             Value all = graph.Concat(1, [.. numbers.Select(static one => one.Values)]);
             blocks.Add((
-                Squash(all, numbers.Select(static one => one.Column.Center), numbers.Select(static one => one.Column.Spread)),
-                numbers.Select(one => preprocessor.OffsetOf(one.Column))));
+                Numbers(all, [.. numbers.Select(static one => one.Column)]), numbers.Select(one => preprocessor.OffsetOf(one.Column))));
             // Flags that no feature uses get the position -1.
             blocks.Add((
                 all.Op("IsNaN").Cast(DataType.Float),
@@ -50,7 +49,7 @@ internal static class TableGraph
         _ when TakesTokens(column) => graph.Input(name, DataType.Int64, ModelGraph.BatchAxis, (long)column.Width),
         VectorEncoder => graph.Input(name, DataType.Float, ModelGraph.BatchAxis, (long)column.Width),
         CategoryEncoder or SequenceEncoder => graph.Input(name, DataType.String, ModelGraph.BatchAxis),
-        DateTimeEncoder => graph.Input(name, DataType.Double, ModelGraph.BatchAxis),
+        DateTimeEncoder or NumberEncoder { Offset: not 0 } => graph.Input(name, DataType.Double, ModelGraph.BatchAxis),
         _ => graph.Input(name, DataType.Float, ModelGraph.BatchAxis),
     };
 
@@ -64,6 +63,18 @@ internal static class TableGraph
         BooleanEncoder => input.Op("IsNaN").Where(input.Like(0), input.EqualTo(0).Where(input.Like(-1), input.Like(1))).Unsqueeze(1),
         _ => throw new ExportException(ExportFailure.Unsupported, $"the {column.Type} column '{column.Name}' cannot be exported"),
     };
+
+    private static Value Numbers(Value x, NumberEncoder[] columns)
+    {
+        if (columns.Any(static column => column.LogScale is not null))
+        {
+            Value scales = x.Graph.Floats([.. columns.Select(static column => column.LogScale ?? -1)]);
+            x = (scales > 0).Where((x / scales).Op("Asinh"), x);
+        }
+
+        IEnumerable<float> centers = columns.Select(static column => NumberEncoder.OnScale(column.Center, column.LogScale));
+        return Squash(x, centers, columns.Select(static column => column.Spread));
+    }
 
     private static Value Squash(Value x, IEnumerable<float> centers, IEnumerable<float> spreads)
     {

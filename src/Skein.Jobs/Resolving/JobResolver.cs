@@ -32,6 +32,7 @@ internal static class JobResolver
         bool isAlone = worldSize == 1 && LaunchSettings.ReadElastic(spec, null) is null;
         StrategyKind strategy = StrategyTable.Find(spec.Strategy ?? (isAlone ? SingleTraining.Kind : DataParallelTraining.Kind).Name);
         StrategyTable.Check(spec, strategy);
+        spec = InheritedOptions.Apply(spec);
         Workload workload = WorkloadChoice.Of(spec);
         string model = WorkloadChoice.ModelOf(workload, spec);
         ElasticSize? elastic = ElasticSettings.Read(spec, strategy, worldSize);

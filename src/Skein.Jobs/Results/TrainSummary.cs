@@ -312,6 +312,11 @@ public sealed record TrainSummary
     /// <summary>The same metrics for always predicting the training data's most frequent class, or its mean.</summary>
     public IReadOnlyDictionary<string, double>? BaselineMetrics { get; init; }
 
+    /// <summary>
+    /// The metrics of the <see cref="JobSpec.InitFrom"/> model on the same held-out data; for a language model, its loss and perplexity.
+    /// </summary>
+    public IReadOnlyDictionary<string, double>? InitialMetrics { get; init; }
+
     /// <summary>A custom workload's test metrics by name, from its objective and its <see cref="Workloads.Workload.Evaluate"/>.</summary>
     public IReadOnlyDictionary<string, double>? WorkloadMetrics { get; init; }
 
@@ -461,6 +466,11 @@ public sealed record TrainSummary
         : $"\n{MetricTable.Format($"{TestRows:N0} held-out rows", TestMetrics, BaselineMetrics)}"
             + (DecisionThreshold is { } least ? $"\nthe rare class is predicted from a probability of {least:0.###} (best F1)" : "");
 
+    private string Initial => InitialMetrics is null
+        ? ""
+        : "\ninitial model -> new model: " + string.Join(", ", InitialMetrics.Select(m =>
+            $"{m.Key} {m.Value:G4} -> {TestMetrics?.GetValueOrDefault(m.Key) ?? (m.Key == "loss" ? TestLoss : Perplexity):G4}"));
+
     private string Tuning =>
         (ValidationMetrics is not { } all ? "" : $"\nvalidation {string.Join(", ", all.Select(static m => $"{m.Key} {m.Value:0.0000}"))}")
         + (PausedAt is null ? "" : $"\npaused after step {Steps}: continue with --resume");
@@ -480,7 +490,7 @@ public sealed record TrainSummary
             : $", test loss {TestLoss:0.0000}{accuracy}{(TestData == "devices" ? " on the devices' test data" : "")}";
         return $"""
             {Workload} {Model}, {Strategy} on {workers}: {Steps} steps in {WallSeconds:0.00} s, {SamplesPerSecond:0} samples/s
-            train loss {TrainLoss:0.0000}{test}{OwnMetrics}{Language}{Federation}{Functions}{Quality}{Tuning}
+            train loss {TrainLoss:0.0000}{test}{OwnMetrics}{Language}{Federation}{Functions}{Quality}{Initial}{Tuning}
             results in {RunDirectory}
             """;
     }

@@ -14,14 +14,14 @@ internal static class DataChoice
     [
         "--workload", "--task", "--model", "--strategy", "--workers", "--run-dir", "--seed", "--max-steps", "--validation-metrics",
         "--checkpoint-every", "--checkpoint-dir", "--checkpoint-sync", "--resume", "--resume-from", "--keep", "--keep-every", "--grace",
-        "--s3-endpoint", "--transport", "--algorithm", "--hang-after", "--on-hang", "--chaos", "--chaos-seed",
+        "--s3-endpoint", "--transport", "--algorithm", "--hang-after", "--on-hang", "--chaos", "--chaos-seed", "--init-from",
     ];
 
     /// <summary>The options of a language model, which a named workload may be too.</summary>
     public static IReadOnlyList<string> LanguageOptions { get; } = ["--text", "--tokenizer", "--context"];
 
     /// <summary>The options that describe data, and so do not apply to a built-in or registered workload.</summary>
-    public static IEnumerable<string> Options => TaskRegistry.Options.Prepend("--task").Except(LanguageOptions);
+    public static IEnumerable<string> Options => TaskRegistry.Options.Prepend("--task").Append("--init-from").Except(LanguageOptions);
 
     /// <summary>Returns whether a job names data. A plain word that is neither a workload nor a file is a misspelt workload.</summary>
     public static bool NamesData(JobSpec spec) => spec.Workload is { } name && Workload.Find(name) is null
@@ -44,7 +44,9 @@ internal static class DataChoice
         if (IsRemote(spec)) S3Data.Register(spec.S3Endpoint);
         TaskOptions options = OptionsOf(spec, group);
         PretrainedChoice.CheckKept(options.Pretrained, spec.RunDirectory);
-        LearningTask task = TaskRegistry.All.First(one => one.Claims(options));
+        LearningTask task = options.Initial is { } initial
+            ? TaskRegistry.Of(initial.Description)
+            : TaskRegistry.All.First(one => one.Claims(options));
         return RefusedBy(task, spec) is { } refused
             ? throw new UsageException($"{refused} does not apply to {options.Data}: {task.Summary}")
             : task.Create(options);
@@ -54,7 +56,10 @@ internal static class DataChoice
     public static TableOptions ReadingOptions(JobSpec spec) => Usage.Of(() => ValuesOf(spec).Reading);
 
     /// <summary>Returns a job's options as a task reads them.</summary>
-    public static TaskOptions ValuesOf(JobSpec spec) => new(spec.Workload ?? "", option => JobOption.Get(option).ValueIn(spec));
+    public static TaskOptions ValuesOf(JobSpec spec) => new(spec.Workload ?? "", option => JobOption.Get(option).ValueIn(spec))
+    {
+        Initial = spec.InitFrom is { } model ? InitialModel.Open(model) : null,
+    };
 
     /// <summary>Returns the first of a job's options that a task does not accept, or null.</summary>
     private static string? RefusedBy(LearningTask task, JobSpec spec)

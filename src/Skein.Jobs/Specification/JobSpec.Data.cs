@@ -44,6 +44,15 @@ public sealed partial record JobSpec
         For = Strategies.Train)]
     public bool SkipBadRows { get; init; }
 
+    /// <summary>A run directory or model folder to start from. It supplies the weights, task, target, model and preprocessing.</summary>
+    [JobOption(
+        HelpGroup.Data, "--init-from", "MODEL", "Start from a trained model, with its task, target and preprocessing", IsPath = true)]
+    public string? InitFrom { get; init; }
+
+    /// <summary>Of two classes, the one that F1, average precision and the threshold refer to.</summary>
+    [JobOption(HelpGroup.Data, "--positive", "LABEL", "Positive class of two [default: 1, true or yes, or else the rarer label]")]
+    public string? Positive { get; init; }
+
     /// <summary>Longer side, in pixels, that images are resized to.</summary>
     [JobOption(
         HelpGroup.Data, "--image-size", "PIXELS", "Longer side that images are resized to [default: their median size, at most 96]",

@@ -26,6 +26,7 @@ internal sealed class LearnerFit(ILearnerTask task, Worker worker, Strategy stra
     {
         await using ProcessGroup? alone = worker.Group is null ? await ProcessGroup.InitializeAsync(worker.Place, cancellationToken) : null;
         using TrainingCheckpoints held = checkpoints = TrainingCheckpoints.Begin(saving, strategy, isSuccessor: false, isNew: true);
+        held.Order = SampleOrder.Of(data.Train, data.Train.Count, worker.Options.Seed, shuffle: false);
         using ILearner learner = task.Start(new(
             DataChoice.ValuesOf(worker.Options.Spec), worker.Model, data, worker.Group ?? alone!, recording.OwnedDirectory,
             saving.Resumes ? Restore() : null, cancellationToken));

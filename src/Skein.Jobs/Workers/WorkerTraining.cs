@@ -29,7 +29,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
 
     private WorkerTraining(Worker worker, TrainingData data, JoinedStrategy job, bool isSuccessor)
     {
-        (this.worker, this.data, this.job) = (worker, data, job);
+        (this.worker, this.data, this.job) = (worker, data.PreprocessedBy(worker.Options.Workload), job);
         (TrainOptions options, JobSpec spec, ProcessGroup? group) = (worker.Options, worker.Options.Spec, worker.Group);
         int rank = worker.RankIn(job);
         bool hasRun = options.Strategy.HasRunDirectory, ownsRun = hasRun && rank == 0;
@@ -185,6 +185,8 @@ internal sealed class WorkerTraining : IAsyncDisposable
         if (elastic is not null) summary = summary.WithGenerations(elastic) with { Restarts = restarts };
         summary = LanguageUsage.Add(await job.ReportAsync(summary, usage, cancellationToken), options.Workload, peak);
         if (options.RunUrl is { } url) summary = summary with { RunDirectory = url, ModelDirectory = $"{url}/{ModelFolder.Name}" };
+        summary = await InitialScore.AddToAsync(summary, worker, data);
+        if (DataChoice.NamesData(options.Spec)) TrainedSamples.Write(directory, data.Train);
         recording.Finish(usage, summary);
         await progress!.DisposeAsync();
         if (table is not null) Messages.Inform(table);

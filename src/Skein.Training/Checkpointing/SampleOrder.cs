@@ -1,3 +1,6 @@
+using System.Text.Json.Serialization;
+using Skein.Training.Data;
+
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
@@ -10,10 +13,35 @@ namespace Skein.Training.Checkpointing;
 /// <param name="Fingerprint">A checksum of the data; null for a dataset that has none.</param>
 internal sealed record SampleOrder(long Seed, bool Shuffle, int Samples, uint? Fingerprint)
 {
+    /// <summary>The <see cref="Dataset{TBatch}.PreprocessingDigest"/>.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public string? Preprocessing { get; init; }
+
+    /// <summary>Returns the order of a dataset that has <paramref name="samples"/> on all ranks together.</summary>
+    public static SampleOrder Of<TBatch>(Dataset<TBatch> data, int samples, long seed, bool shuffle) =>
+        new(seed, shuffle, samples, data.Fingerprint()) { Preprocessing = data.PreprocessingDigest };
+
+    /// <summary>Throws unless a checkpoint's weights were trained on features like these.</summary>
+    /// <exception cref="InvalidDataException">The preprocessing has changed, or may have.</exception>
+    public void CheckPreprocessing(Checkpoint checkpoint)
+    {
+        if (Preprocessing is null || checkpoint.Index.Order is not { } saved || saved.Preprocessing == Preprocessing) return;
+        // Equal features are proof enough. A checkpoint with neither a digest nor a checksum has only its seed and count to go by.
+        bool isComparable = Fingerprint is not null || (saved.Preprocessing is null && Seed == saved.Seed);
+        if (isComparable && (Samples, Fingerprint) == (saved.Samples, saved.Fingerprint)) return;
+        throw new InvalidDataException(
+            $"{checkpoint.Name} was trained with other preprocessing, so its weights would misread this data: resume with the same data, "
+            + "seed and data options, or train on new data with --init-from RUN_DIR");
+    }
+
     /// <summary>Returns the warning for resuming in this order from a checkpoint; null if nothing changed, or it does not say.</summary>
     public string? WarningAbout(CheckpointIndex index)
     {
-        if (index.Order is not { } saved) return null;
+        if (index.Order is not { } saved)
+        {
+            return Preprocessing is null ? null : "the checkpoint does not record its preprocessing, so its weights may misread this data";
+        }
+
         var changes = new List<string>();
         if (Seed != saved.Seed) changes.Add($"the seed changed from {saved.Seed} to {Seed}");
         if (Shuffle != saved.Shuffle) changes.Add($"shuffling was turned {(Shuffle ? "on" : "off")}");

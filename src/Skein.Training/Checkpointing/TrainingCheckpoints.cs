@@ -159,7 +159,9 @@ public sealed class TrainingCheckpoints : IDisposable
         long step = choice / 2;
         (ResumedFrom, isNamed) = (step, choice % 2 == 1);
         if (!isNamed || source!.IsIn(options.Storage)) saved = ownResumed = step;
-        return found = isNamed ? named ?? source!.Open(step) : new Checkpoint(options.Storage, latest ?? folder.Read(step));
+        found = isNamed ? named ?? source!.Open(step) : new Checkpoint(options.Storage, latest ?? folder.Read(step));
+        Order?.CheckPreprocessing(found);
+        return found;
     }
 
     /// <summary>Restores a rank's parts from a state, which may be that of the checkpoint from <see cref="Find"/>. Collective.</summary>

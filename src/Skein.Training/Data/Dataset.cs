@@ -22,6 +22,12 @@ public abstract class Dataset<TBatch>
     public uint? Checksum { get; init; }
 
     /// <summary>
+    /// A digest of the preprocessing that was fitted to the samples, or null. A trainer refuses to resume a checkpoint that was saved with
+    /// another, because its weights would misread the features. Set it before the first fit.
+    /// </summary>
+    public string? PreprocessingDigest { get; set; }
+
+    /// <summary>
     /// Collates the samples at the given indices into one batch of new tensors. Prefetching calls this early and from several threads at
     /// once, so random augmentation must use the dataset's own generator.
     /// </summary>

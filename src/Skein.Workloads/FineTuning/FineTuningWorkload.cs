@@ -1,3 +1,4 @@
+using Skein.Data.Prediction;
 using Skein.Data.Texts;
 using Skein.Training;
 using Skein.Workloads.Pretrained;
@@ -86,7 +87,8 @@ public static class FineTuningWorkload
             int? length = FixedLength(options, lengths, context);
             Workload fitted = outline with
             {
-                Models = [outline.Models[0] with { Create = _ => CreateClassifier(model, texts.Target.Width, options) }],
+                Models = [outline.Models[0] with { Create = _ => CreateClassifier(model, texts.Target, options) }],
+                Loss = TableModels.LossFor(texts.Target),
                 DescribeModel = _ => FineTunedModel.Describe(model, context, texts.Column, texts.Target),
                 LoadDataAsync = _ => Task.FromResult(new WorkloadData(splits[0].InMemory(), splits[texts.Test is null ? 1 : 2].InMemory())),
             };
@@ -126,8 +128,9 @@ public static class FineTuningWorkload
     private static IEnumerable<string> NewPooler(PretrainedModel model) =>
         model.NewModules(1).Where(static name => name.EndsWith(".pooler", StringComparison.Ordinal));
 
-    private static nn.Module<Tensor, Tensor> CreateClassifier(PretrainedModel model, int outputs, FineTuningOptions options) =>
-        ForTraining(model, model.CreateClassifier(outputs, options.DefersWeights));
+    private static nn.Module<Tensor, Tensor> CreateClassifier(PretrainedModel model, Target target, FineTuningOptions options) =>
+        ForTraining(
+            model, ClassifierHead.For(model, target, defers => model.CreateClassifier(target.Width, defers && options.DefersWeights)));
 
     internal static nn.Module<Tensor, Tensor> ForTraining(PretrainedModel model, nn.Module<Tensor, Tensor> classifier)
     {

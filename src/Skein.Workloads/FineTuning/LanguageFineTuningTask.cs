@@ -10,13 +10,18 @@ internal sealed class LanguageFineTuningTask : FineTuningTask
 
     public override IReadOnlyList<string> Goals => [ModelTasks.LanguageModel];
 
-    public override IReadOnlyList<string> Options => [.. TaskOptions.OfTables.Except(["--target", "--ignore", "--column"]), "--context"];
+    public override IReadOnlyList<string> Options =>
+        [.. TaskOptions.OfTables.Except(["--target", "--ignore", "--column", "--positive"]), "--context"];
 
     public override string PreprocessingKind => FineTuningWorkload.Name;
 
     public override ExportedInput ExportedInput => ExportedInput.None;
 
     public override bool Claims(TaskOptions options) => options.Pretrained is not null;
+
+    // The model folder is a Hugging Face folder with merged weights.
+    public override IReadOnlyDictionary<string, object?> OptionsFixedBy(InitialModel initial) =>
+        new Dictionary<string, object?> { ["--model"] = initial.Folder };
 
     public override Workload Create(TaskOptions options)
     {

@@ -21,7 +21,8 @@ internal sealed class ImageClassificationTask : LearningTask
 
     public override IReadOnlyList<string> Goals => [ModelTasks.Classification];
 
-    public override IReadOnlyList<string> Options => ["--test-data", "--validation-split", "--skip-bad-rows", "--image-size", "--augment"];
+    public override IReadOnlyList<string> Options =>
+        ["--test-data", "--validation-split", "--skip-bad-rows", "--image-size", "--augment", "--positive"];
 
     public override string PreprocessingKind => ImagePreprocessing.Kind;
 
@@ -39,6 +40,8 @@ internal sealed class ImageClassificationTask : LearningTask
         MatchesImageNet = options.Pretrained is not null,
         SkipBadImages = options.SkipBadRows,
         Seed = options.Seed,
+        PositiveLabel = options.Get<string>("--positive"),
+        Initial = options.Initial?.Description is { } kept ? (ImagePreprocessing.FromJson(kept.Preprocessing), kept.ReadTarget()) : null,
     };
 
     // A target implies a table, so that validating a job needs no request to its storage.
@@ -48,11 +51,23 @@ internal sealed class ImageClassificationTask : LearningTask
     public override Workload Create(TaskOptions options)
     {
         var augmentation = Enum.Parse<ImageAugmentation>(options.Get<string>("--augment") ?? "shift", ignoreCase: true);
+        if (options.Initial is { } initial) return ImageWorkload.Retrain(initial, Prepare, augmentation);
         return options.Pretrained is { } weights
             ? ImageWorkload.FineTune(ResNetWeights.Open(weights), Prepare, augmentation)
             : ImageWorkload.Create(Prepare, augmentation);
 
         PreparedImages Prepare() => new(options.Data, SettingsOf(options));
+    }
+
+    public override IReadOnlyDictionary<string, object?>? OptionsFixedBy(InitialModel initial)
+    {
+        if (initial.Description.Architecture.Workload != Name) return null;
+        ImageShape shape = ImagePreprocessing.FromJson(initial.Description.Preprocessing).Shape;
+        return new Dictionary<string, object?>
+        {
+            ["--model"] = initial.Description.Architecture.Model,
+            ["--image-size"] = Math.Max(shape.Height, shape.Width),
+        };
     }
 
     public override FederatedRecipe? Federate(DataSchema schema, string? model, string? pretrained)

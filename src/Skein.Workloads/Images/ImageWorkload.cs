@@ -73,11 +73,15 @@ public static class ImageWorkload
     /// <summary>Turns bytes [n, height, width, channels] into the model's input [n, channels, height, width].</summary>
     public static Tensor Standardize(Tensor pixels, ImagePreprocessing preprocessing) => ImageDataset.Standardize(pixels, preprocessing);
 
-    private static Workload Deferred(Func<Workload> fit, ResNetWeights? start) =>
-        Outline(static _ => throw new InvalidOperationException("an image model depends on its data: use the fitted workload"), start)
-            .FittedBy(fit);
+    /// <summary>Returns a workload that starts from a trained model. The images must keep that model's preprocessing.</summary>
+    internal static Workload Retrain(InitialModel initial, Func<PreparedImages> prepare, ImageAugmentation augmentation) =>
+        Deferred(() => Fit(prepare(), augmentation, start: null, initial), start: null, initial);
 
-    private static Workload Fit(PreparedImages images, ImageAugmentation augmentation, ResNetWeights? start)
+    private static Workload Deferred(Func<Workload> fit, ResNetWeights? start, InitialModel? initial = null) => Outline(
+        static _ => throw new InvalidOperationException("an image model depends on its data: use the fitted workload"), start, initial)
+        .FittedBy(fit);
+
+    private static Workload Fit(PreparedImages images, ImageAugmentation augmentation, ResNetWeights? start, InitialModel? initial = null)
     {
         (ImagePreprocessing preprocessing, Target target) = (images.Preprocessing, images.Target);
         ImageShape shape = preprocessing.Shape;
@@ -89,10 +93,11 @@ public static class ImageWorkload
         }
 
         int classes = target.Labels.Count;
-        Workload workload = Outline(model => start?.CreateModel(classes) ?? ImageModels.Create(model, shape, classes), start);
+        Workload workload = Outline(model => start?.CreateModel(classes) ?? ImageModels.Create(model, shape, classes), start, initial);
+        Hyperparameters defaults = initial?.Adjust(workload.Defaults, classes) ?? workload.Defaults;
         return workload = workload with
         {
-            Defaults = workload.Defaults with { Epochs = epochs },
+            Defaults = defaults with { Epochs = epochs },
             SampleShape = [shape.Channels, shape.Height, shape.Width],
             DescribeModel = model => Describe(preprocessing, target, start?.Architecture ?? model),
             InspectData = () => new DataInspection(workload, DataReport.Of(images)),
@@ -110,14 +115,16 @@ public static class ImageWorkload
         };
     }
 
-    private static Workload Outline(Func<string, nn.Module<Tensor, Tensor>> create, ResNetWeights? start) => new()
+    private static Workload Outline(Func<string, nn.Module<Tensor, Tensor>> create, ResNetWeights? start, InitialModel? initial) => new()
     {
         Name = Name,
         Description = "classifies images",
-        Models = start is null
-            ? [new(ImageModels.Cnn, _ => create(ImageModels.Cnn)), new(ImageModels.ResNet, _ => create(ImageModels.ResNet))]
-            : [new(start.Path, _ => create(start.Path))],
-        Defaults = start is null ? Unfitted : Unfitted with { LearningRate = FineTuningRate },
+        Models = initial?.Description.Architecture.Model is { } kept ? [new(kept, _ => initial.CopyInto(create(kept)))]
+            : start is not null ? [new(start.Path, _ => create(start.Path))]
+            : [new(ImageModels.Cnn, _ => create(ImageModels.Cnn)), new(ImageModels.ResNet, _ => create(ImageModels.ResNet))],
+        Defaults = start is null && initial?.Description.Architecture.Model is null or ImageModels.Cnn or ImageModels.ResNet
+            ? Unfitted
+            : Unfitted with { LearningRate = FineTuningRate },
         LearningRateSchedule = TableWorkload.CosineDecay,
     };
 }

@@ -24,12 +24,31 @@ internal sealed class LanguageModelTask : LearningTask
 
     public override bool Claims(TaskOptions options) => options is { Goal: ModelTasks.LanguageModel, Pretrained: null };
 
-    public override Workload Create(TaskOptions options) => LanguageModel.Create(options.Get<string>("--model"), new LanguageOptions
+    public override Workload Create(TaskOptions options)
     {
-        TextFile = LocalPath.Checked(options.Data, "the text of a language model"),
-        Tokenizer = options.Get<string>("--tokenizer"),
-        Context = options.Get<int?>("--context"),
-    });
+        Workload workload = LanguageModel.Create(options.Get<string>("--model"), new LanguageOptions
+        {
+            TextFile = LocalPath.Checked(options.Data, "the text of a language model"),
+            Tokenizer = options.Get<string>("--tokenizer"),
+            Context = options.Get<int?>("--context"),
+        });
+        if (options.Initial is not { } initial) return workload;
+        ModelChoice kept = workload.Choice(initial.Description.Architecture.Model);
+        return workload with { Models = [kept with { Create = embedding => initial.CopyInto(kept.Create(embedding)) }] };
+    }
+
+    public override IReadOnlyDictionary<string, object?>? OptionsFixedBy(InitialModel initial)
+    {
+        if (initial.Description.Architecture.Workload != Name) return null;
+        LanguageOptions kept = LanguageModel.OptionsOf(initial.Description);
+        return new Dictionary<string, object?>
+        {
+            ["--task"] = ModelTasks.LanguageModel,
+            ["--model"] = initial.Description.Architecture.Model,
+            ["--tokenizer"] = kept.Tokenizer,
+            ["--context"] = kept.Context,
+        };
+    }
 
     // The vocabulary lets other programs tokenize. Bytes need none.
     protected override void AddFiles(ModelToSave saved, string staged)

@@ -12,6 +12,7 @@ namespace Skein.Workloads.Tables;
 internal sealed class LinearModel : nn.Module<Tensor, Tensor>, IFullPrecisionInput
 {
     private readonly FeatureLayout layout;
+    private readonly bool isSkewed;
     private readonly Parameter bias;
     private readonly Linear? numbers;
     private readonly Embedding? categories;
@@ -21,6 +22,7 @@ internal sealed class LinearModel : nn.Module<Tensor, Tensor>, IFullPrecisionInp
         : base(nameof(LinearModel))
     {
         layout = new FeatureLayout(preprocessor);
+        isSkewed = preprocessor.Target.IsSkewed;
         int outputs = preprocessor.Target.Width;
         if (layout.Numbers > 0) numbers = nn.Linear(layout.Numbers, outputs, hasBias: false);
         if (layout.Categories > 0) categories = nn.Embedding(layout.CategoryIds, outputs);
@@ -48,7 +50,7 @@ internal sealed class LinearModel : nn.Module<Tensor, Tensor>, IFullPrecisionInp
             sum += (tokens[i].call(ids) * present).sum(1);
         }
 
-        return sum;
+        return isSkewed ? Exponential.Of(sum) : sum;
     }
 
     protected override void Dispose(bool disposing)

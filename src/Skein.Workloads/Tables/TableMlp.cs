@@ -25,6 +25,7 @@ internal sealed class TableMlp : nn.Module<Tensor, Tensor>, ILayeredModel, IFull
         layers = nn.ModuleList<nn.Module<Tensor, Tensor>>(
             [columns, .. hidden, nn.Linear(blocks == 0 ? columns.Width : width, preprocessor.Target.Width)]);
         TableModels.SetPriors(((Linear)layers[layers.Count - 1]).bias!, preprocessor.Target);
+        if (preprocessor.Target.IsSkewed) layers.Add(new Exponential());
         RegisterComponents();
     }
 

@@ -1,5 +1,6 @@
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tables;
@@ -69,8 +70,55 @@ public static class TableModels
         return labels.is_floating_point() ? nn.functional.mse_loss(output.squeeze(1), labels) : nn.functional.cross_entropy(output, labels);
     }
 
+    /// <summary>
+    /// Returns the loss that suits a target. Extreme values are clamped. A skewed amount gets the Tweedie deviance with power 1.5, which
+    /// weighs relative errors more than the squared error does, allows zeros, and is still minimized by the mean.
+    /// </summary>
+    internal static Func<Tensor, Tensor, Tensor> LossFor(Target target)
+    {
+        if (target is { IsSkewed: false, Low: null }) return Loss;
+        float low = Math.Max(target.Low is { } least ? target.Standardize(least) : 0, target.IsSkewed ? 0 : float.MinValue);
+        float high = target.High is { } most ? target.Standardize(most) : float.MaxValue;
+        return target.IsSkewed ? Deviance : (output, labels) => Loss(output, labels.clamp(low, high));
+
+        Tensor Deviance(Tensor output, Tensor labels)
+        {
+            Tensor root = output.squeeze(1).to(float32).clamp_min(Exponential.Least).sqrt();
+            return (4 * (labels.clamp(low, high).sqrt() - root).square() / root).mean();
+        }
+    }
+
     internal static ArgumentException Unknown(string model) =>
         new($"unknown table model '{model}'; choose one of: {string.Join(", ", Names)}");
+
+    /// <summary>Gives a network the weights of one whose preprocessing it extends. A new id starts as a copy of the unknown one.</summary>
+    internal static void StartFrom(nn.Module network, TablePreprocessor preprocessor, nn.Module initial, TablePreprocessor kept)
+    {
+        List<long> categories = [];
+        long first = 0;
+        foreach ((CategoryEncoder old, CategoryEncoder now) in Pairs<CategoryEncoder>())
+        {
+            categories.AddRange(Rows(first, old.Values.Count + 1, now.Values.Count + 1, unknown: 0));
+            first += old.Values.Count + 1;
+        }
+
+        Dictionary<string, long[]> rows = [];
+        rows["categories.weight"] = rows["layers.0.categories.weight"] = [.. categories];
+        foreach ((int index, (TokenEncoder old, TokenEncoder now)) in Pairs<TokenEncoder>().Index())
+        {
+            (int before, int after) = (old.Vocabulary.Count + TokenEncoder.FirstId, now.Vocabulary.Count + TokenEncoder.FirstId);
+            IEnumerable<int> positions = Enumerable.Range(0, old is SequenceEncoder ? old.Length : 1);
+            rows[$"tokens.{index}.weight"] = [.. positions.SelectMany(at => Rows((long)at * before, before, after, unknown: 1))];
+            rows[$"layers.0.tokens.{index}.embedding.weight"] = [.. Rows(0, before, after, unknown: 1)];
+        }
+
+        InitialModel.Copy(initial, network, rows);
+
+        IEnumerable<(T, T)> Pairs<T>() => kept.Columns.OfType<T>().Zip(preprocessor.Columns.OfType<T>());
+
+        static IEnumerable<long> Rows(long start, int before, int after, int unknown) =>
+            Enumerable.Range(0, after).Select(id => start + (id < before ? id : unknown));
+    }
 
     /// <summary>Returns whether all inputs are text or sequences, whose convolutions overfit under further hidden layers.</summary>
     internal static bool HasOnlyTokens(TablePreprocessor preprocessor) => preprocessor.Columns.All(static column => column is TokenEncoder);

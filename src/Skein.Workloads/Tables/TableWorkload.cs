@@ -16,32 +16,51 @@ public static class TableWorkload
     /// <param name="prepare">Reads the table; called at most once, and not at all if its rows are in the cache.</param>
     /// <param name="streaming">Null for the defaults.</param>
     public static Workload Create(Func<PreparedTable> prepare, TableStreaming? streaming = null) =>
-        Outline(static _ => throw new InvalidOperationException("a table's model depends on its data: use the fitted workload"))
-            .FittedBy(() => Create(EncodedTable.Open(prepare, streaming ?? new())));
+        Create(prepare, streaming, initial: null);
 
     /// <summary>Returns the workload for a prepared table, with defaults that suit its size. A large table is streamed.</summary>
     public static Workload Create(PreparedTable table)
     {
         ArgumentNullException.ThrowIfNull(table);
-        return Create(EncodedTable.Open(() => table, new()));
+        return Create(EncodedTable.Open(() => table, new()), initial: null);
     }
 
-    private static Workload Create(EncodedTable table)
+    /// <summary>Returns a workload that starts from a model, unless that is null. The table must keep that model's preprocessing.</summary>
+    internal static Workload Create(Func<PreparedTable> prepare, TableStreaming? streaming, InitialModel? initial) =>
+        Outline(static _ => throw new InvalidOperationException("a table's model depends on its data: use the fitted workload"))
+            .FittedBy(() => Create(EncodedTable.Open(prepare, streaming ?? new()), initial));
+
+    private static Workload Create(EncodedTable table, InitialModel? initial)
     {
         TablePreprocessor preprocessor = table.Preprocessor;
         Workload? workload = null;
-        return workload = Outline(model => TableModels.Create(preprocessor, model), table) with
+        return workload = Outline(CreateModel, table, initial) with
         {
-            DescribeModel = model => TableModels.Describe(preprocessor, model),
+            DescribeModel = Describe,
             InspectData = () => new DataInspection(workload!, table.Report),
             PrepareAsync = cancellationToken =>
                 Task.FromResult(table.Load(Patience(workload!.Defaults), cancellationToken) with { Fitted = workload }),
         };
+
+        ModelDescription Describe(string model) => initial is null
+            ? TableModels.Describe(preprocessor, model)
+            : TableModels.Describe(preprocessor, model) with { Architecture = initial.Description.Architecture };
+
+        nn.Module<Tensor, Tensor> CreateModel(string model)
+        {
+            nn.Module<Tensor, Tensor> network = TableModels.Create(Describe(model));
+            if (initial is null) return network;
+            using var trained = TrainedModel.Load(initial.Folder);
+            TableModels.StartFrom(network, preprocessor, trained.Module, initial.Table!);
+            return network;
+        }
     }
 
-    private static Workload Outline(Func<string, nn.Module<Tensor, Tensor>> create, EncodedTable? table = null)
+    private static Workload Outline(
+        Func<string, nn.Module<Tensor, Tensor>> create, EncodedTable? table = null, InitialModel? initial = null)
     {
         Hyperparameters defaults = table is null ? Unfitted : DefaultsFor(table);
+        defaults = initial?.Adjust(defaults, table!.Preprocessor.Target.Width) ?? defaults;
         return new Workload
         {
             Name = TableModels.WorkloadName,
@@ -52,7 +71,7 @@ public static class TableWorkload
                 new("linear", _ => create("linear"), defaults with { LearningRate = 3e-2, WeightDecay = 0.01 }),
             ],
             Defaults = defaults,
-            Loss = TableModels.Loss,
+            Loss = table is null ? TableModels.Loss : TableModels.LossFor(table.Preprocessor.Target),
             LearningRateSchedule = CosineDecay,
         };
     }

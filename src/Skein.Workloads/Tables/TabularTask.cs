@@ -37,9 +37,30 @@ internal class TabularTask : LearningTask
             Identify = () => JsonSerializer.Serialize<object?[]>(
             [
                 options.Seed, options.Goal, .. Options.Select(options.ValueOf), DataVersion.Of(options.Data),
-                options.TestData is null ? null : DataVersion.Of(options.TestData),
+                options.TestData is null ? null : DataVersion.Of(options.TestData), options.Initial?.Identity,
             ]),
-        });
+        }, options.Initial);
+    }
+
+    // A subclass has models of its own, which it must start itself.
+    public override IReadOnlyDictionary<string, object?>? OptionsFixedBy(InitialModel initial) =>
+        initial.Description.Architecture is { Workload: TableModels.WorkloadName, Model: var model }
+            ? initial.SupervisedOptions(model)
+            : null;
+
+    public override Func<Tensor, Tensor> InputOf(InitialModel initial)
+    {
+        TablePreprocessor kept = initial.Table!;
+        float[] last = [.. Enumerable.Repeat(float.PositiveInfinity, kept.Width)], unknown = new float[kept.Width];
+        foreach (ColumnEncoder column in kept.Columns)
+        {
+            if (column is CategoryEncoder category) last[kept.OffsetOf(column)] = category.Values.Count;
+            if (column is not TokenEncoder tokens) continue;
+            last.AsSpan(kept.OffsetOf(column), column.Width).Fill(tokens.Vocabulary.Count + TokenEncoder.FirstId - 1);
+            unknown.AsSpan(kept.OffsetOf(column), column.Width).Fill(1);
+        }
+
+        return features => where(features > tensor(last), tensor(unknown), features);
     }
 
     public override FederatedRecipe? Federate(DataSchema schema, string? model, string? pretrained)

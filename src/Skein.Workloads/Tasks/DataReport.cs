@@ -56,6 +56,8 @@ internal static class DataReport
 
     private static string TaskOf(Target target) => target.IsClassification
         ? $"classification, {target.Labels.Count} classes: {Some([.. target.Labels.Zip(target.Shares, ShareOf)], MostLabels)}"
+        : target.IsSkewed ? $"regression of a skewed amount, mean {target.Baseline:G5}"
+        : target.Mean is { } mean ? $"regression, mean {mean:G5}"
         : $"regression, mean {target.Center:G5}, standard deviation {target.Spread:G5}";
 
     private static string ShareOf(string label, double share) => $"{label} {100 * share:0.#}%";

@@ -43,6 +43,15 @@ internal class LearningTask
     /// <summary>Checks the options, and returns a workload that reads, splits and preprocesses the data when it is first needed.</summary>
     public virtual Workload Create(TaskOptions options) => throw new NotSupportedException();
 
+    /// <summary>
+    /// Returns the options that one of its models fixes for retraining, such as <c>--target</c>; null if it cannot start from that model.
+    /// <see cref="Create"/> then gets them with <see cref="TaskOptions.Initial"/>, whose weights and preprocessing it must keep.
+    /// </summary>
+    public virtual IReadOnlyDictionary<string, object?>? OptionsFixedBy(InitialModel initial) => null;
+
+    /// <summary>Returns the function that turns a retrained model's input into that of its initial model, which knows fewer ids.</summary>
+    public virtual Func<Tensor, Tensor> InputOf(InitialModel initial) => static features => features;
+
     /// <summary>Returns how a federation trains a schema; null if the schema and the model are another task's.</summary>
     /// <param name="schema">The partners' data.</param>
     /// <param name="model">The name of a model, or null for the default.</param>

@@ -1,3 +1,4 @@
+using System.Security.Cryptography;
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using System.Text.Json.Serialization;
@@ -138,6 +139,16 @@ public sealed record ModelDescription
     public byte[] ToJson() => ModelFiles.Serialize(ToFields());
 
     internal JsonObject ToFields() => JsonSerializer.SerializeToNode(this, Json)!.AsObject();
+
+    /// <summary>Returns a digest of what the weights depend on in the preprocessing: the features, the classes and the scale.</summary>
+    internal string DigestPreprocessing()
+    {
+        JsonObject fitted = Preprocessing?.DeepClone().AsObject() ?? [];
+        Target target = ReadTarget();
+        fitted["target"] = JsonSerializer.SerializeToNode<object[]>([target.Labels, target.Center, target.Spread, target.IsSkewed]);
+        fitted.Remove("reading");
+        return Convert.ToHexStringLower(SHA256.HashData(JsonSerializer.SerializeToUtf8Bytes(fitted)));
+    }
 
     /// <summary>Reads the description in a model folder.</summary>
     internal static ModelDescription Read(string folder)

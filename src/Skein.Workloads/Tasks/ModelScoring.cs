@@ -40,7 +40,8 @@ public static class ModelScoring
     /// <summary>Returns the device of a network's parameters; the CPU if it has none.</summary>
     internal static Device DeviceOf(nn.Module model) => model.parameters().FirstOrDefault()?.device ?? CPU;
 
-    private static Evaluation Evaluate(nn.Module<Tensor, Tensor> model, Dataset<(Tensor Features, Tensor Labels)> data, Target target)
+    /// <summary>Evaluates a network, in evaluation mode, on labels that are scaled as the target says.</summary>
+    internal static Evaluation Evaluate(nn.Module<Tensor, Tensor> model, Dataset<(Tensor Features, Tensor Labels)> data, Target target)
     {
         var evaluation = new Evaluation(target);
         IEnumerable<int> order = Enumerable.Range(0, data.Count);

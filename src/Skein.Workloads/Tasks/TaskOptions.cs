@@ -15,10 +15,13 @@ internal sealed record TaskOptions(string Data, Func<string, object?> ValueOf)
 
     /// <summary>The options that <see cref="PreparingTable"/> uses.</summary>
     public static IReadOnlyList<string> OfTables { get; } =
-        ["--target", "--test-data", "--validation-split", "--ignore", "--column", "--skip-bad-rows", .. TableOptions.Flags];
+        ["--target", "--test-data", "--validation-split", "--ignore", "--column", "--skip-bad-rows", "--positive", .. TableOptions.Flags];
 
     /// <summary>The absolute path of the pretrained model that <c>--model</c> names, or null.</summary>
     public string? Pretrained { get; init; }
+
+    /// <summary>The model that training starts from, or null.</summary>
+    public InitialModel? Initial { get; init; }
 
     /// <summary>The processes that prepare the data together.</summary>
     public ReadingGroup Group { get; init; } = ReadingGroup.Alone;
@@ -58,7 +61,11 @@ internal sealed record TaskOptions(string Data, Func<string, object?> ValueOf)
             : [];
         string data = $"{job.GetValueOrDefault("workload")}";
         bool isPath = Path.IsPathRooted(data) || LocalPath.SchemeOf(data) is not null;
-        return new(isPath ? data : "", option => job.GetValueOrDefault(option[2..].Replace('-', '_')));
+        return new(isPath ? data : "", option => job.GetValueOrDefault(option[2..].Replace('-', '_')))
+        {
+            // A retrained model has the columns and the order of classes that its own initial model gave the data.
+            Initial = job.ContainsKey("init_from") ? InitialModel.Open(folder.FullName) : null,
+        };
     }
 
     /// <summary>Returns the value of an option, or the type's default if it is not set.</summary>
@@ -79,6 +86,9 @@ internal sealed record TaskOptions(string Data, Func<string, object?> ValueOf)
             ValidationSplit = ValidationSplit,
             ColumnTypes = ColumnTypes.ParseOverrides(Get<IReadOnlyList<string>>("--column") ?? []),
             Seed = Seed,
+            PositiveLabel = Get<string>("--positive"),
+            Initial = Initial?.Table,
+            InitialTarget = Initial?.Description.ReadTarget(),
         };
         return () =>
         {

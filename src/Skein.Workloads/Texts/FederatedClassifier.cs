@@ -55,7 +55,7 @@ public sealed class FederatedClassifier
         GptConfiguration shape = model.ShapeFor(target.Width);
         EncoderSettings head = shape.Encoder! with { ClassifierDropout = 0 };
         shape = shape with { Dropout = 0, AttentionDropout = 0, EmbeddingDropout = 0, Encoder = head };
-        return FineTuningWorkload.ForTraining(model, model.Create(shape, deferWeights: false));
+        return FineTuningWorkload.ForTraining(model, ClassifierHead.For(model, target, _ => model.Create(shape, deferWeights: false)));
     }
 
     /// <summary>Tokenizes texts with their class indices. Each batch is padded only to its longest text.</summary>

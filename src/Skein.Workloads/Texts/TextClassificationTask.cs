@@ -1,5 +1,6 @@
 using Skein.Data;
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
 using Skein.Data.Texts;
 using Skein.Workloads.Pretrained;
@@ -26,7 +27,14 @@ internal sealed class TextClassificationTask : FineTuningTask
     public override Workload Create(TaskOptions options) => options.Get<bool>("--sequence-parallel")
         ? throw new ArgumentException("--sequence-parallel does not work with BERT: remove it")
         : FineTuningWorkload.ForClassifier(
-            Open(options), options.PreparingTable(static (table, task) => new PreparedTexts(table, task)), SettingsOf(options));
+            Open(options), options.PreparingTable((table, task) => Prepare(table, task, options.Initial)), SettingsOf(options));
+
+    public override IReadOnlyDictionary<string, object?> OptionsFixedBy(InitialModel initial)
+    {
+        Dictionary<string, object?> options = initial.SupervisedOptions(initial.Folder);
+        options["--context"] = TextPreprocessing.Of(initial.Description).Context;
+        return options;
+    }
 
     // Every party loads its own copy: the coordinator publishes the tokenizer's checksum, and the model's signature covers frozen weights.
     public override FederatedRecipe? Federate(DataSchema schema, string? model, string? pretrained)
@@ -70,6 +78,9 @@ internal sealed class TextClassificationTask : FineTuningTask
             return ModelScoring.Predict(module, features, target);
         }
     }
+
+    private static PreparedTexts Prepare(Table table, TableTask task, InitialModel? initial) =>
+        new(table, task with { InitialText = initial is null ? null : TextPreprocessing.Of(initial.Description).Column });
 
     // Short or repetitive texts are inferred as categories or identifiers, so a table's only column counts whatever its type.
     private static SchemaColumn TextOf(DataSchema schema)

@@ -104,6 +104,31 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
         static double NumberIn(string cell) => double.TryParse(cell, CultureInfo.InvariantCulture, out double number) ? number : double.NaN;
     }
 
+    [Theory]
+    [MemberData(nameof(Subject), nameof(TaskCheck.Retrains))]
+    public async Task Retraining_starts_from_the_model_and_measures_it(string task)
+    {
+        (JobSpec job, TrainSummary run) = await runs.OfAsync(task);
+        Workloads.ModelDescription before = Workloads.ModelFolder.Describe(run.RunDirectory);
+        bool takesGradientSteps = TaskRegistry.Of(before) is not ILearnerTask;
+
+        // The same seed holds out the same rows.
+        TrainSummary again = await NewTaskTests.TrainAsync(new()
+        {
+            Workload = job.Workload,
+            InitFrom = run.RunDirectory,
+            Seed = job.Seed,
+            MaxSteps = 1,
+            LearningRate = takesGradientSteps ? 1e-12 : null,
+            RunDirectory = runs.PathOf(task, "retrained"),
+        });
+
+        IReadOnlyDictionary<string, double> expected = run.TestMetrics ?? new Dictionary<string, double> { ["loss"] = run.TestLoss };
+        Assert.All(expected, metric => Assert.Equal(metric.Value, again.InitialMetrics![metric.Key], 1e-5));
+        Assert.Equal(before.DigestPreprocessing(), Workloads.ModelFolder.Describe(again.RunDirectory).DigestPreprocessing());
+        if (takesGradientSteps) Assert.Equal(run.TestLoss, again.TestLoss, 1e-5);
+    }
+
     private async Task<string[]> PredictAsync(string task, string model, string data)
     {
         string output = runs.PathOf(task, "predictions.csv");

@@ -4,7 +4,7 @@ using SkiaSharp;
 namespace Skein.Cli.Tests;
 
 /// <summary>The checks that every task must pass, unless its sample says why one does not apply.</summary>
-internal enum TaskCheck { WorkersAgree, KilledRunResumes, ConfigRepeats, FolderStandsAlone, ExportPredictsAlike }
+internal enum TaskCheck { WorkersAgree, KilledRunResumes, ConfigRepeats, FolderStandsAlone, ExportPredictsAlike, Retrains }
 
 /// <summary>A small job of one task, of at least four steps.</summary>
 /// <param name="Write">Writes the data into a folder, and returns its path.</param>
@@ -33,8 +33,14 @@ internal static class TaskSamples
         {
             Exemptions = { [TaskCheck.ExportPredictsAlike] = "it is exported as a Hugging Face folder, not as ONNX" },
         },
-        ["SquaresTask"] = new(Table, new() { Target = "label", Model = "squares", BatchSize = 12 }),
-        ["ClassMeansTask"] = new(Table, new() { Target = "label", Model = "means" }),
+        ["SquaresTask"] = new(Table, new() { Target = "label", Model = "squares", BatchSize = 12 })
+        {
+            Exemptions = { [TaskCheck.Retrains] = "it shows the least that a task must implement" },
+        },
+        ["ClassMeansTask"] = new(Table, new() { Target = "label", Model = "means" })
+        {
+            Exemptions = { [TaskCheck.Retrains] = "it shows the least that a learner must implement" },
+        },
     };
 
     /// <summary>Writes four classes, each around a corner of a square.</summary>

@@ -33,6 +33,9 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
     /// <summary>The totals of earlier fits, and of an elastic job's earlier trainers.</summary>
     public CheckpointTally Earlier { get; set; } = new(0, default, null);
 
+    /// <summary>Describes the next fit's data if it has fitted preprocessing, which a checkpoint must match; otherwise null.</summary>
+    public Func<SampleOrder>? ExpectedOrder { get; set; }
+
     /// <summary>The totals so far.</summary>
     public CheckpointTally Total => Current is null
         ? Earlier
@@ -51,8 +54,17 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
             ("the checkpoint location", options.Resume || state.Strategy.Others.Groups.Any() ? options.Storage.Name : null));
         (IsSavingToStop, SavedStep) = (false, null);
         (Earlier, Current) = (Total, TrainingCheckpoints.Begin(options, state.Strategy, IsSuccessor, state.IsNew && !IsSuccessor));
-        if (options.Resumes && state.IsNew) ResumeFromLatest();
-        return Current;
+        try
+        {
+            Current.Order = ExpectedOrder?.Invoke();
+            if (options.Resumes && state.IsNew) ResumeFromLatest();
+            return Current;
+        }
+        catch
+        {
+            Current.Dispose();
+            throw;
+        }
     }
 
     /// <summary>Makes the trainer resume from the latest checkpoint, if there is one. Collective.</summary>

@@ -29,6 +29,8 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
 
     public override void Open()
     {
+        State.Checkpoints.ExpectedOrder =
+            data.PreprocessingDigest is null ? null : () => SampleOrder.Of(data, data.Count, trainer.Seed, trainer.Shuffle);
         if (!State.IsNew) return;
         ReleasedCheckpoints.Migrate(State.Checkpoints.Options, strategy, State.Model, () => CreateSampler(data.Count, 0, 1));
     }
@@ -47,7 +49,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
 
     public override FitProgress Start(int epochs)
     {
-        State.Checkpoints.RecordOrder(() => new SampleOrder(trainer.Seed, trainer.Shuffle, count, data.Fingerprint()));
+        State.Checkpoints.RecordOrder(() => SampleOrder.Of(data, count, trainer.Seed, trainer.Shuffle));
         sampler = CreateSampler(count, strategy.Rank, strategy.WorldSize);
         ownShare = data.IsOfThisRank ? OwnShare.Of(data.Count, strategy.Rank, trainer.Seed)
             : trainer.Partition is { } partition ? OwnShare.Of(partition, data, strategy.Rank, strategy.WorldSize, trainer.Seed)

@@ -1,0 +1,75 @@
+using System.Globalization;
+
+namespace Skein.Data.Preprocessing;
+
+/// <summary>
+/// The statistics of a date column. A placeholder such as 9999-12-31 would compress all other dates into one point of the trend, so a
+/// second pass measures the range without it.
+/// </summary>
+internal sealed class DateFit(ColumnProfile profile, bool hasFirstRules) : EncoderFit
+{
+    private const double Day = 86_400, FarGap = 5;
+
+    private readonly NumberSketch sketch = new();
+    private (double From, double To) window = (double.MinValue, double.MaxValue);
+    private double start = double.PositiveInfinity, end = double.NegativeInfinity;
+    private bool hasTimes;
+    private DateFit? all;
+
+    public override bool NeedsSecondPass => !hasFirstRules && sketch.FindBulk(FarGap) is not null;
+
+    public override void Add(Column column, ReadOnlySpan<int> rows)
+    {
+        ReadOnlySpan<double> values = column.Numbers;
+        foreach (int row in rows)
+        {
+            if (values[row] < window.From || values[row] > window.To) continue;
+            sketch.Add((float)values[row]);
+            if (double.IsNaN(values[row])) continue;
+            (start, end) = (Math.Min(start, values[row]), Math.Max(end, values[row]));
+            hasTimes |= values[row] % Day != 0;
+        }
+    }
+
+    public override void Merge(EncoderFit other)
+    {
+        var dates = (DateFit)other;
+        (start, end, hasTimes) = (Math.Min(start, dates.start), Math.Max(end, dates.end), hasTimes || dates.hasTimes);
+        sketch.Merge(dates.sketch);
+    }
+
+    public override void Follow(EncoderFit first)
+    {
+        if (!first.NeedsSecondPass) return;
+        all = (DateFit)first;
+        (double low, double high, _) = all.sketch.FindBulk(FarGap)!.Value;
+        // The sketch rounds, so the window ends within the gap.
+        window = (low - (high - low), high + (high - low));
+    }
+
+    protected override ColumnSummary? Summarize(long rows, List<string> notices)
+    {
+        if (start > end || (start == end && sketch.Missing == 0)) return null;
+        if (all is not null)
+        {
+            notices.Add($"{all.sketch.Count - sketch.Count} date(s) of '{profile.Name}', such as "
+                + $"{Format(all.end > end ? all.end : all.start)}, lie far from all others ({Format(start)} to {Format(end)}), and count "
+                + "as the nearer end of that range");
+        }
+
+        return new(profile.Name, ColumnType.DateTime)
+        {
+            Dates = (start, end),
+            HasTime = hasTimes,
+            HasMissing = sketch.Missing > 0,
+            DayFirst = profile.DayFirst,
+        };
+    }
+
+    /// <summary>Returns the day of an instant in seconds since 1970.</summary>
+    public static string Format(double seconds)
+    {
+        double day = Math.Floor(seconds / Day) + DateOnly.FromDateTime(DateTime.UnixEpoch).DayNumber;
+        return DateOnly.FromDayNumber((int)Math.Clamp(day, 0, DateOnly.MaxValue.DayNumber)).ToString("O", CultureInfo.InvariantCulture);
+    }
+}

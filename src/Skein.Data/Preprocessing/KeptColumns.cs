@@ -1,0 +1,78 @@
+using System.Text.Json.Nodes;
+using Skein.Data.Csv;
+using Skein.Data.Prediction;
+
+namespace Skein.Data.Preprocessing;
+
+/// <summary>Applies the columns of an initial model to a new table, for retraining.</summary>
+internal static class KeptColumns
+{
+    /// <summary>Returns the task that reads exactly the model's columns, with their types, and notes which others it leaves out.</summary>
+    /// <exception cref="InvalidDataException">The table lacks one of the columns.</exception>
+    /// <exception cref="ArgumentException">The task ignores one of them, or gives a column another type.</exception>
+    public static TableTask Select(Table table, TableTask task, IEnumerable<(string Name, ColumnType Type)> columns, List<string> notices)
+    {
+        var types = columns.ToDictionary(column => table.GetColumn(column.Name), static column => column.Type);
+        string[] ignored = [.. task.Ignore.Select(table.GetColumn)];
+        if (ignored.FirstOrDefault(types.ContainsKey) is { } needed)
+        {
+            throw new ArgumentException($"--ignore {needed} contradicts --init-from, whose model reads that column: remove one of them");
+        }
+
+        string target = table.GetColumn(task.Target);
+        foreach ((string column, ColumnType type) in task.ColumnTypes)
+        {
+            string name = table.GetColumn(column);
+            if (name == target || types.GetValueOrDefault(name, ColumnType.Identifier) == type) continue;
+            string use = types.TryGetValue(name, out ColumnType kept) ? $"reads it as {kept.ToName()}" : "does not read it";
+            throw new ArgumentException($"--column {column}:{type.ToName()} contradicts --init-from, whose model {use}: remove the option");
+        }
+
+        string[] others = [.. table.ColumnNames.Except([target, .. types.Keys, .. ignored])];
+        if (others.Length > 0) notices.Add($"left out {NameLookup.List(others)}: the initial model has no such input");
+        return task with { ColumnTypes = types, Ignore = [.. ignored, .. others], IsClassification = task.InitialTarget!.IsClassification };
+    }
+
+    /// <summary>Returns the profiles of the model's columns, in its order and spelling.</summary>
+    public static ColumnProfile[] ProfilesOf(TablePreprocessor initial, Table table, TableProfile profile)
+    {
+        var byName = profile.Columns.ToDictionary(static column => column.Name);
+        return [.. initial.Inputs.Select(own => byName[table.GetColumn(own.Name)] with { Name = own.Name, DayFirst = own.DayFirst })];
+    }
+
+    /// <summary>Returns the initial preprocessing with the new target, and with the categories and tokens that it lacks appended.</summary>
+    /// <param name="initial">The initial model's preprocessing.</param>
+    /// <param name="fitted">The encoders that the new training rows alone would give.</param>
+    /// <param name="target">The extended target.</param>
+    /// <param name="notices">Receives what was added, and what cannot be learned.</param>
+    public static TablePreprocessor Extend(TablePreprocessor initial, ColumnEncoder[] fitted, Target target, List<string> notices)
+    {
+        JsonObject json = initial.ToJson();
+        json["target"] = new TablePreprocessor(initial.Columns, target).ToJson()["target"]!.DeepClone();
+        var byName = fitted.ToDictionary(static column => column.Name);
+        foreach ((int index, ColumnEncoder column) in initial.Columns.Index())
+        {
+            switch (column, byName.GetValueOrDefault(column.Name))
+            {
+                case (CategoryEncoder old, CategoryEncoder found):
+                    Append("values", [.. found.Values.Where(value => old.IdOf(value) == 0)]);
+                    break;
+                case (TokenEncoder old, TokenEncoder found):
+                    Append("vocabulary", [.. found.Vocabulary.Except(old.Vocabulary)]);
+                    break;
+                case (DateTimeEncoder { HasTrend: true } old, DateTimeEncoder found) when found.End > old.End:
+                    notices.Add($"the initial model's trend in '{column.Name}' ends on {DateFit.Format(old.End)}, and later dates count as "
+                        + "that day; to learn a later trend, train without --init-from");
+                    break;
+            }
+
+            void Append(string list, string[] added)
+            {
+                foreach (string value in added) json["columns"]![index]![list]!.AsArray().Add((JsonNode)value);
+                if (added.Length > 0) notices.Add($"added {added.Length} value(s) to '{column.Name}', such as {CellText.Quote(added[0])}");
+            }
+        }
+
+        return TablePreprocessor.FromJson(json);
+    }
+}

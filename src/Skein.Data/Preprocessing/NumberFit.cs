@@ -1,0 +1,80 @@
+namespace Skein.Data.Preprocessing;
+
+/// <summary>
+/// The statistics of a number column. A skewed amount gets a logarithmic scale, and large numbers in a narrow range are read a second time,
+/// relative to their median.
+/// </summary>
+internal sealed class NumberFit(string name, bool hasFirstRules) : EncoderFit
+{
+    private const int Pieces = 16, FewestAmounts = 20;
+    private const float NarrowestPiece = 0.02f;
+
+    // That of a log-normal amount whose logarithm has a standard deviation of 1.
+    private const double SkewRatio = 5;
+
+    private readonly NumberSketch sketch = new();
+    private NumberFit? rounded;
+    private double offset;
+    private bool losesDigits;
+
+    public override bool NeedsSecondPass => !hasFirstRules && losesDigits && sketch.Count > 0 && sketch.IsNarrow();
+
+    public override void Add(Column column, ReadOnlySpan<int> rows)
+    {
+        ReadOnlySpan<double> values = column.Numbers;
+        foreach (int row in rows)
+        {
+            sketch.Add((float)(values[row] - offset));
+            losesDigits |= Math.Abs((float)values[row] - values[row]) > 0;
+        }
+    }
+
+    public override void Merge(EncoderFit other)
+    {
+        sketch.Merge(((NumberFit)other).sketch);
+        losesDigits |= ((NumberFit)other).losesDigits;
+    }
+
+    public override void Follow(EncoderFit first)
+    {
+        if (!first.NeedsSecondPass) return;
+        rounded = (NumberFit)first;
+        offset = rounded.sketch.Quantiles(0.5)[0];
+    }
+
+    protected override ColumnSummary? Summarize(long rows, List<string> notices)
+    {
+        if (rounded is not null && !NeedsOffset()) return rounded.Summarize(rows, notices);
+        if (sketch.Count == 0 || (sketch.Minimum == sketch.Maximum && sketch.Missing == 0)) return null;
+        (float center, float spread) = ScaleOf(sketch);
+        float[] quantiles = sketch.Quantiles([.. Enumerable.Range(0, Pieces + 1).Select(static i => (double)i / Pieces)]);
+        float? logScale = null;
+        if (!hasFirstRules && offset == 0 && sketch.Distinct > FewestAmounts && sketch.IsSkewed(SkewRatio))
+        {
+            logScale = quantiles[1..^1].FirstOrDefault(static value => value > 0, sketch.Quantiles(0.95)[0]);
+            quantiles = Array.ConvertAll(quantiles, value => NumberEncoder.OnScale(value, logScale));
+            float quartiles = quantiles[3 * Pieces / 4] - quantiles[Pieces / 4];
+            spread = quartiles > 0 ? quartiles : (quantiles[^1] - quantiles[0]) / 4;
+        }
+
+        List<float> knots = [];
+        foreach (float quantile in quantiles)
+        {
+            float knot = NumberEncoder.Squash(quantile, NumberEncoder.OnScale(center, logScale), spread);
+            if (knots.Count == 0 || knot - knots[^1] >= NarrowestPiece) knots.Add(knot);
+        }
+
+        return new(name, ColumnType.Number)
+        {
+            Scales = [(center, spread)],
+            HasMissing = sketch.Missing > 0,
+            Knots = knots.Count > 2 ? knots : [],
+            Offset = offset,
+            LogScale = logScale,
+        };
+    }
+
+    // A column that mostly repeats one value only seemed narrow.
+    private bool NeedsOffset() => (sketch.Quantiles(0.1, 0.9) is [var low, var high] && low < high)
+        || (sketch.Minimum < sketch.Maximum && sketch.Maximum - sketch.Minimum < NumberSketch.NarrowestRange * Math.Abs(offset));
+}

@@ -1,0 +1,70 @@
+using System.Globalization;
+using Skein.Data.Prediction;
+
+namespace Skein.Data.Preprocessing;
+
+/// <summary>Chooses the scale of a regression's target from its training values, in bounded memory. Not thread-safe.</summary>
+/// <param name="target">The result of <see cref="TargetFit.Count"/>.</param>
+internal sealed class TargetStatistics(Target target)
+{
+    private const double ExtremeGap = 10, MostExtremeShare = 0.01;
+
+    // That of a log-normal amount whose logarithm has a standard deviation of 2/3.
+    private const double SkewRatio = 3;
+
+    private readonly NumberSketch sketch = new();
+    private double mean, squares;
+
+    /// <summary>Warns of values that would ruin a regression, and returns the target with limits for the extreme ones.</summary>
+    /// <param name="target">A regression's target.</param>
+    /// <param name="values">All of its values. An extreme one among the validation rows would decide when training stops.</param>
+    /// <param name="warnings">Receives the warnings.</param>
+    public static Target Check(Target target, NumberSketch values, List<string> warnings)
+    {
+        if (values.IsNarrow() && values.Maximum - values.Minimum < 10 * NumberSketch.NarrowestRange * Math.Abs(values.Minimum))
+        {
+            warnings.Add($"the values of '{target.Name}' are all close to {Format(values.Minimum)}, but predictions have only 7 "
+                + "significant digits: subtract a constant from the column");
+        }
+
+        if (target is { IsSkewed: true } && values.Minimum < 0)
+        {
+            warnings.Add($"'{target.Name}' has negative values, which the initial model cannot predict: train without --init-from");
+        }
+
+        if (values.FindBulk(ExtremeGap) is not var (low, high, outside)) return target;
+        string extreme = Format((double)values.Maximum - high > (double)low - values.Minimum ? values.Maximum : values.Minimum);
+        // A larger share may be a real group of rows.
+        bool clamps = outside <= Math.Max(2, MostExtremeShare * values.Count);
+        warnings.Add($"{outside} value(s) of '{target.Name}', such as {extreme}, are extreme outliers: all others lie between "
+            + $"{Format(low)} and {Format(high)}. {(clamps ? "Training clamps them to that range" : "They will dominate the training")}, "
+            + "and the metrics count them in full; if they are errors or placeholders, remove their rows");
+        return clamps ? target with { Low = low, High = high } : target;
+    }
+
+    public void Add(double value)
+    {
+        value = Math.Clamp(value, target.Low ?? double.MinValue, target.High ?? double.MaxValue);
+        sketch.Add((float)value);
+        double step = value - mean;    // Welford's update
+        mean += step / sketch.Count;
+        squares += step * (value - mean);
+    }
+
+    /// <summary>Returns the target with its scale. That of an initial model is kept.</summary>
+    /// <param name="task">The task.</param>
+    /// <param name="mayBeSkewed">Whether the model supports <see cref="Target.IsSkewed"/>.</param>
+    public Target Fit(TableTask task, bool mayBeSkewed)
+    {
+        if (task.InitialTarget is not null) return target with { Mean = (float)mean };
+        if (mayBeSkewed && !task.HasFirstRules && sketch.Minimum >= 0 && (float)mean > 0 && sketch.IsSkewed(SkewRatio))
+        {
+            return target with { IsSkewed = true, Spread = (float)mean, Mean = (float)mean };
+        }
+
+        float deviation = (float)Math.Sqrt(squares / sketch.Count);
+        return target with { Center = (float)mean, Spread = deviation > 0 ? deviation : 1 };
+    }
+
+    private static string Format(float value) => value.ToString(CultureInfo.InvariantCulture);
+}

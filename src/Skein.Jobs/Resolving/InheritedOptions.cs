@@ -1,0 +1,64 @@
+using System.Globalization;
+using System.Text.Json;
+using Skein.Data.Csv;
+using Skein.Workloads;
+using Skein.Workloads.FineTuning;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Jobs;
+
+/// <summary>Gives a job with <c>--init-from</c> the options that its initial model fixes.</summary>
+internal static class InheritedOptions
+{
+    /// <summary>Returns the job with those options set. Applying it again changes nothing.</summary>
+    /// <exception cref="UsageException">The model is missing or cannot be retrained, or an option contradicts it.</exception>
+    public static JobSpec Apply(JobSpec spec) => PretrainedChoice.Opening(() =>
+    {
+        if (spec.InitFrom is null) return RefuseAsPretrained(spec);
+        if (!DataChoice.NamesData(spec)) throw new UsageException("--init-from needs your own data: name a file, such as ./march.csv");
+        var initial = InitialModel.Open(spec.InitFrom);
+        PretrainedChoice.CheckKept(initial.Folder, spec.RunDirectory);
+        JobSpec filled = spec;
+        foreach ((string name, object? kept) in FixedBy(initial))
+        {
+            string value = Convert.ToString(kept, CultureInfo.InvariantCulture) ?? "";
+            if (JobOption.Get(name).TextIn(spec) is { } given && !Agrees(name, given, value, initial))
+            {
+                throw new UsageException($"{name} {given} contradicts --init-from {spec.InitFrom}, which has {value}: remove {name}");
+            }
+
+            filled = filled.With(name, kept);
+        }
+
+        return filled;
+    });
+
+    private static IReadOnlyDictionary<string, object?> FixedBy(InitialModel initial)
+    {
+        try
+        {
+            return TaskRegistry.Of(initial.Description).OptionsFixedBy(initial) ?? throw new UsageException(
+                $"--init-from cannot start from {initial.Folder}, a model of '{initial.Description.Architecture.Workload}': pass a model "
+                + "that was trained on your own data, or continue a checkpoint with --resume-from");
+        }
+        catch (JsonException error)
+        {
+            throw new InvalidDataException($"{initial.Folder} is damaged: {error.Message}", error);
+        }
+    }
+
+    // The command of a fine-tuning run may be repeated with its original --model.
+    private static bool Agrees(string option, string given, string kept, InitialModel initial) => given == kept || option switch
+    {
+        "--target" => NameLookup.Simplify(given) == NameLookup.Simplify(kept),
+        "--model" => PretrainedChoice.PathOf(given) is { } path && (path == kept || path == FineTunedModel.BaseOf(initial.Description)),
+        _ => false,
+    };
+
+    // Only a fine-tuned transformer's weights mean the same under newly fitted preprocessing.
+    private static JobSpec RefuseAsPretrained(JobSpec spec) =>
+        PretrainedChoice.PathOf(spec) is { } folder && File.Exists(Path.Combine(folder, ModelFolder.DescriptionFile))
+        && FineTunedModel.BaseOf(ModelFolder.Describe(folder)) is null
+            ? throw new UsageException($"--model {spec.Model} is a trained model with preprocessing of its own: pass it as --init-from")
+            : spec;
+}

@@ -1,0 +1,87 @@
+using Skein.Data.Prediction;
+using Skein.Training;
+using Skein.Workloads;
+using Skein.Workloads.Tasks;
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>Measures the model of <c>--init-from</c> on a new run's held-out samples, and compares the two.</summary>
+internal static class InitialScore
+{
+    private const double Tolerance = 0.01, NotableOverlap = 0.05;
+
+    /// <summary>Returns the summary with the initial model's metrics and any warnings; unchanged if the job has no such model.</summary>
+    public static async Task<TrainSummary> AddToAsync(TrainSummary summary, Worker worker, TrainingData data)
+    {
+        if (worker.Options.Spec.InitFrom is not { } path) return summary;
+        var initial = InitialModel.Open(path);
+        Func<Tensor, Tensor> toInput = TaskRegistry.Of(initial.Description).InputOf(initial);
+        using var model = TrainedModel.Load(initial.Folder);
+        IReadOnlyDictionary<string, double> before = data.Target is null
+            ? await MeasureLossAsync(model.Module.to(worker.Device), worker.Options, data)
+            : Measure(model, toInput, data);
+        string?[] warnings =
+            [WarnOfOverlap(initial, toInput, worker.Options.Spec, data), WarnIfWorse(summary, before, initial, data.Target)];
+        foreach (string warning in warnings.OfType<string>()) Messages.Inform($"warning: {warning}");
+        return summary with { InitialMetrics = before };
+    }
+
+    // With its own classes and threshold, as skein evaluate would measure it.
+    private static IReadOnlyDictionary<string, double> Measure(TrainedModel model, Func<Tensor, Tensor> toInput, TrainingData data)
+    {
+        Target target = model.Description.ReadTarget();
+        return ModelScoring.Evaluate(model.Module, data.Test.Select(AsInitial), target).Metrics();
+
+        (Tensor Features, Tensor Labels) AsInitial((Tensor Features, Tensor Labels) batch) =>
+            (toInput(batch.Features), target.IsClassification ? batch.Labels.masked_fill(batch.Labels >= target.Width, -1) : batch.Labels);
+    }
+
+    private static async Task<IReadOnlyDictionary<string, double>> MeasureLossAsync(
+        nn.Module<Tensor, Tensor> model, TrainOptions options, TrainingData data)
+    {
+        var trainer = new Trainer(model, parameters => OptimizerChoice.Create(options, parameters), options.Workload.Objective)
+        {
+            BatchSize = Math.Max(1, options.BatchSize / (options.WorldSize * options.GradientAccumulation)),
+        };
+        using Strategy strategy = trainer.Strategy;
+        double loss = (await trainer.EvaluateAsync(data.Test)).Loss;
+        return new OrderedDictionary<string, double> { ["loss"] = loss, ["perplexity"] = Math.Exp(loss) };
+    }
+
+    private static string? WarnIfWorse(
+        TrainSummary summary, IReadOnlyDictionary<string, double> before, InitialModel initial, Target? target)
+    {
+        // An AUC over two classes cannot be compared with one over three.
+        string metric = target is null ? "loss"
+            : !target.IsClassification ? "rmse"
+            : target.Width == 2 && before.ContainsKey("auc") ? "auc" : "accuracy";
+        double old = before[metric], now = target is null ? summary.TestLoss : summary.TestMetrics!.GetValueOrDefault(metric, double.NaN);
+        bool isWorse = metric is "loss" or "rmse" ? now > old * (1 + Tolerance) : now < old - (Tolerance / 2);
+        return isWorse
+            ? $"the new model is worse than {initial.Folder} on the held-out data ({metric} {now:G4}, before {old:G4}): keep that model, "
+                + "or retrain with more rows or a lower --learning-rate"
+            : null;
+    }
+
+    private static string? WarnOfOverlap(InitialModel initial, Func<Tensor, Tensor> toInput, JobSpec spec, TrainingData data)
+    {
+        const string Remedy = "so the metrics of both models are too good: pass data that it has not seen as --test-data";
+        if (TrainedSamples.Find(initial.Folder) is { } trained)
+        {
+            double share = trained.ShareOf(data.Test, toInput);
+            return share < NotableOverlap
+                ? null
+                : $"the initial model was trained on about {100 * share:0}% of the held-out rows, {Remedy}";
+        }
+
+        if (TaskOptions.OfRun(initial.Folder).Data == Path.GetFullPath(spec.TestData ?? spec.Workload!))
+        {
+            return $"the initial model was probably trained on held-out rows, because they come from its own training data, {Remedy}";
+        }
+
+        Messages.Inform("note: the initial model has no record of its training rows; if any are held out now, the metrics are too good");
+        return null;
+    }
+}

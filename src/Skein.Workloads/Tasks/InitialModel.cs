@@ -1,0 +1,70 @@
+using Skein.Data.Preprocessing;
+using Skein.Training.Checkpointing;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tasks;
+
+/// <summary>The trained model that <c>--init-from</c> names.</summary>
+/// <param name="Folder">The absolute path of its model folder.</param>
+/// <param name="Description">The content of its <c>model.json</c>.</param>
+internal sealed record InitialModel(string Folder, ModelDescription Description)
+{
+    // A new class starts this far below the mean logit of the old ones: under 1% of the probability, and soon learned.
+    private const double NewClassMargin = 5;
+
+    /// <summary>A text that changes whenever the preprocessing may have.</summary>
+    public string Identity => ModelFiles.Sha256(Path.Combine(Folder, ModelFolder.DescriptionFile));
+
+    /// <summary>The preprocessing of a table model; null for another.</summary>
+    public TablePreprocessor? Table => Description.PreprocessingKind == TablePreprocessor.Kind
+        ? field ??= TablePreprocessor.FromJson(Description.Preprocessing!)
+        : null;
+
+    /// <summary>Reads the description in a run directory or model folder, without loading LibTorch.</summary>
+    /// <exception cref="FileNotFoundException">There is no model.</exception>
+    /// <exception cref="InvalidDataException">The description is damaged.</exception>
+    public static InitialModel Open(string path)
+    {
+        string folder = Path.TrimEndingDirectorySeparator(Path.GetFullPath(ModelFolder.Find(path)));
+        return new(folder, ModelDescription.Read(folder));
+    }
+
+    /// <summary>Returns the options that a model with a target column fixes.</summary>
+    /// <param name="model">The value of <c>--model</c>.</param>
+    public Dictionary<string, object?> SupervisedOptions(string model) =>
+        new() { ["--task"] = Description.Task, ["--target"] = Description.ReadTarget().Name, ["--model"] = model };
+
+    /// <summary>Gives this model's weights to a network of its architecture, which may have more classes, and returns that.</summary>
+    public nn.Module<Tensor, Tensor> CopyInto(nn.Module<Tensor, Tensor> network)
+    {
+        using var initial = TrainedModel.Load(Folder);
+        Copy(initial.Module, network, []);
+        return network;
+    }
+
+    /// <summary>Copies all parameters and buffers. An axis that has grown is that of the classes, whose old logits stay the same.</summary>
+    /// <param name="initial">The trained network.</param>
+    /// <param name="network">The new one.</param>
+    /// <param name="rows">For the embedding tables that have grown, by name, the old row that each new row copies.</param>
+    public static void Copy(nn.Module initial, nn.Module network, Dictionary<string, long[]> rows)
+    {
+        using var noGradient = no_grad();
+        Dictionary<string, Tensor> trained = initial.state_dict();
+        foreach ((string name, Tensor value) in network.state_dict())
+        {
+            using var scope = NewDisposeScope();
+            Tensor old = rows.TryGetValue(name, out long[]? sources) ? trained[name].index_select(0, tensor(sources)) : trained[name];
+            int axis = value.shape.AsSpan().CommonPrefixLength(old.shape);
+            if (axis < value.dim())
+            {
+                value.copy_(old.mean([axis], keepdim: true) - (name.EndsWith("bias", StringComparison.Ordinal) ? NewClassMargin : 0));
+            }
+
+            (axis < value.dim() ? value.narrow(axis, 0, old.shape[axis]) : value).copy_(old);
+        }
+    }
+
+    /// <summary>Returns the default learning rate for continuing: a lower one forgets less, but a new class has all to learn.</summary>
+    public Hyperparameters Adjust(Hyperparameters defaults, int outputs) =>
+        outputs > Math.Max(1, Description.Labels.Count) ? defaults : defaults with { LearningRate = defaults.LearningRate / 3 };
+}

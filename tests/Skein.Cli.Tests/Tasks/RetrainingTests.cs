@@ -1,0 +1,140 @@
+using System.Globalization;
+using System.Text.Json;
+using Skein.Data;
+using Skein.Data.Preprocessing;
+using Skein.Training;
+using Skein.Training.Checkpointing;
+using Skein.Workloads;
+using Skein.Workloads.Tables;
+using static TorchSharp.torch;
+
+namespace Skein.Cli.Tests;
+
+/// <summary><c>--init-from</c>, and the routes by which old weights could meet new preprocessing.</summary>
+public sealed class RetrainingTests : IDisposable
+{
+    private const string Header = "area,plan,amount,note,dna,churn";
+
+    private static readonly string[] OldPlans = ["basic", "basic", "gold", "trial"], NewPlans = ["gold", "gold", "family", "basic"];
+    private static readonly string[] Types = ["--column", "note:text", "--column", "dna:sequence"];
+
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-retraining-").FullName;
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Theory]
+    [InlineData("mlp")]
+    [InlineData("linear")]
+    public async Task New_categories_words_and_classes_leave_the_old_scores_unchanged(string model)
+    {
+        (string february, string march) = (Month("february", NewPlans, 2), Month("march", NewPlans, 3));
+        await TrainOldAsync("--model", model, "--max-steps", "30");
+
+        JsonElement result = await NewTaskTests.JsonAsync(
+            "train", february, "--init-from", At("old"), "--test-data", march, "--max-steps", "1", "--learning-rate", "1e-12",
+            "--run-dir", At("new"));
+
+        var extended = TablePreprocessor.FromJson(ModelFolder.Describe(At("new")).Preprocessing!);
+        Assert.Equal(["no", "yes", "moved"], extended.Target.Labels);
+        Assert.Equal("family", extended.Columns.OfType<CategoryEncoder>().Last().Values[^1]);
+        Assert.All(extended.Columns.OfType<TokenEncoder>(), column => Assert.True(column.Vocabulary[^1] is "family" or "T"));
+        (double[][] before, double[][] after) = (await ProbabilitiesAsync("old", march), await ProbabilitiesAsync("new", march));
+        Assert.All(after, row => Assert.InRange(row[2], 0, 0.005));
+        Assert.Equal(before.Select(row => row[1]), after.Select(row => row[1] / (row[0] + row[1])), (a, b) => Math.Abs(a - b) < 1e-5);
+        JsonElement own = (await NewTaskTests.JsonAsync("evaluate", At("old"), march)).GetProperty("metrics");
+        Assert.All(own.EnumerateObject(), metric =>
+            Assert.Equal(metric.Value.GetDouble(), result.GetProperty("initial_metrics").GetProperty(metric.Name).GetDouble(), 1e-6));
+    }
+
+    [Fact]
+    public async Task Held_out_rows_that_the_model_was_trained_on_and_a_worse_model_get_warnings()
+    {
+        await TrainOldAsync("--max-steps", "40");
+        string[] retrain = ["--init-from", At("old"), "--seed", "1", "--max-steps", "1"];
+
+        string seen = await WarningsAsync(["train", At("january.csv"), .. retrain, "--run-dir", At("seen")]);
+        string fresh = await WarningsAsync(["train", Month("next", OldPlans, 5), .. retrain, "--run-dir", At("fresh")]);
+        string worse = await WarningsAsync(["train", At("next.csv"), .. retrain, "--learning-rate", "50", "--run-dir", At("worse")]);
+
+        Assert.Matches(@"trained on about [6-9]\d% of the held-out rows", seen);
+        Assert.DoesNotMatch("trained on|worse", fresh);
+        Assert.Contains("the new model is worse", worse);
+
+        static async Task<string> WarningsAsync(string[] arguments) => string.Join(
+            '\n', (await InProcess.RunAsync(arguments)).Errors.Where(line => line.StartsWith("warning", StringComparison.Ordinal)));
+    }
+
+    [Fact]
+    public async Task Options_that_contradict_the_model_are_refused_by_name()
+    {
+        await TrainOldAsync("--max-steps", "1");
+        string[] train = ["train", At("january.csv"), "--init-from", At("old")];
+        string[] options = ["--target plan", "--task regression", "--model linear", "--ignore plan", "--column plan:text", "--positive no"];
+
+        foreach (string option in options)
+        {
+            await InProcess.RefusesAsync($"{option} contradicts …", [.. train, .. option.Split(' '), "--run-dir", At("new")]);
+        }
+
+        await InProcess.RefusesAsync("the run would overwrite …", [.. train, "--run-dir", At("old")]);
+        await InProcess.RefusesAsync("--model … pass it as --init-from", "train", At("january.csv"), "--model", At("old"));
+        Assert.False(Path.Exists(At("new")));
+    }
+
+    [Fact]
+    public async Task A_checkpoint_does_not_resume_under_other_preprocessing()
+    {
+        await TrainOldAsync("--max-steps", "2", "--checkpoint-every", "2");
+        string[] train = ["train", Month("next", ["gold", "gold", "basic", "trial"], 2), "--target", "churn", .. Types];
+        byte[] job = await File.ReadAllBytesAsync(At("old/job.json"), TestContext.Current.CancellationToken);
+
+        string[][] routes = [["--resume", "--run-dir", At("old")], ["--resume-from", At("old"), "--run-dir", At("new")]];
+        foreach (string[] route in routes)
+        {
+            (int code, _, string[] errors) = await InProcess.RunAsync([.. train, .. route]);
+            Assert.NotEqual(0, code);
+            Assert.Contains("--init-from", errors[^1]);
+        }
+
+        var task = new TableTask("churn") { ColumnTypes = ColumnTypes.ParseOverrides([Types[1], Types[3]]) };
+        var table = new PreparedTable(Table.Open(At("next.csv")), task);
+        using TrainingData data = await TableWorkload.Create(table).LoadAsync(TestContext.Current.CancellationToken);
+        using nn.Module<Tensor, Tensor> model = TableModels.Create(table.Preprocessor);
+        var trainer = new Trainer(model, parameters => optim.AdamW(parameters), TableModels.Loss)
+        {
+            Checkpoints = new CheckpointOptions(At("own")) { ResumeFrom = new(At("old")) },
+        };
+        InvalidDataException error = await Assert.ThrowsAsync<InvalidDataException>(
+            () => trainer.FitAsync(data.Train, 1, TestContext.Current.CancellationToken));
+        Assert.Contains("other preprocessing", error.Message);
+        Assert.Equal(job, await File.ReadAllBytesAsync(At("old/job.json"), TestContext.Current.CancellationToken));
+    }
+
+    private string At(string name) => Path.Combine(folder, name);
+
+    private Task<JsonElement> TrainOldAsync(params string[] options) =>
+        NewTaskTests.JsonAsync(["train", Month("january", OldPlans, 1), "--target", "churn", .. Types, "--run-dir", At("old"), .. options]);
+
+    private string Month(string name, string[] plans, int seed)
+    {
+        var random = new Random(seed);
+        return TaskSamples.Lines(folder, $"{name}.csv", [Header, .. Enumerable.Range(0, 200).Select(_ => Row())]);
+
+        string Row()
+        {
+            string plan = plans[random.Next(plans.Length)], dna = plan == "family" ? "ACT" : new(random.GetItems<char>("ACG", 3));
+            string churn = plan == "family" ? "moved" : plan == "gold" ^ random.Next(10) == 0 ? "no" : "yes";
+            return $"{(plan == "family" ? "east" : $"area{random.Next(3)}")},{plan},{random.Next(100_000)}.5,a {plan} user,{dna},{churn}";
+        }
+    }
+
+    private async Task<double[][]> ProbabilitiesAsync(string run, string data)
+    {
+        await NewTaskTests.JsonAsync("predict", At(run), data, "--output", At($"{run}.csv"));
+        return
+        [
+            .. File.ReadLines(At($"{run}.csv")).Skip(1)
+                .Select(line => Array.ConvertAll(line.Split(',')[1..], cell => double.Parse(cell, CultureInfo.InvariantCulture))),
+        ];
+    }
+}
