@@ -33,6 +33,7 @@ internal static class SkeinCommand
             TuneCommand.Create(),
             PredictCommands.CreatePredict(),
             PredictCommands.CreateEvaluate(),
+            PredictCommands.CreateExplain(),
             ExportCommand.Create(),
             ReplayCommand.Create(),
             GenerateCommand.Create(),

@@ -42,6 +42,7 @@ public static class ModelExporter
         JitTracer.EnsureAvailable();
         options ??= new();
         ChannelPruner.Check(options.Prune, options.FineTuningSteps);
+        if (options.Threshold is { } threshold) model = model.DecidingAt(threshold);
         // The name of the model's own workload stands for the default data.
         if (options.CalibrationData is { } name && name == model.Description.Architecture.Workload && Workload.Find(name) is not null)
         {

@@ -3,6 +3,7 @@ using System.Text;
 using System.Text.Json;
 using Skein.Cli.Checkpoints;
 using Skein.Cli.LibTorch;
+using Skein.Cli.Predict;
 using Skein.Edge;
 using Skein.Export;
 using Skein.Jobs.RemoteRuns;
@@ -49,7 +50,8 @@ internal static class ExportCommand
     {
         var command = new Command("export", "Write a trained model as one ONNX file, a Hugging Face folder or a peft adapter")
         {
-            Model, Output, Format, FolderExport.Dtype, Quantize, Prune, FineTuneSteps, CalibrationData, CheckpointPlace.Endpoint,
+            Model, Output, Format, FolderExport.Dtype, Quantize, Prune, FineTuneSteps, CalibrationData, PredictCommands.Threshold,
+            CheckpointPlace.Endpoint,
         };
         command.SetAction(static (parsed, _) => RunAsync(parsed));
         return command;
@@ -66,7 +68,8 @@ internal static class ExportCommand
 
         if (kind != Onnx)
         {
-            return Array.Find<Option>([Quantize, Prune, FineTuneSteps, CalibrationData], parsed.IsWritten) is { } other
+            Option[] ofOnnx = [Quantize, Prune, FineTuneSteps, CalibrationData, PredictCommands.Threshold];
+            return Array.Find(ofOnnx, parsed.IsWritten) is { } other
                 ? throw new UsageException($"{other.Name} applies to ONNX files only, not to --format {kind}")
                 : await FolderExport.RunAsync(parsed, model, output, kind);
         }
@@ -88,6 +91,7 @@ internal static class ExportCommand
             result = await ModelExporter.ExportAsync(model, output, new ModelExportOptions
             {
                 CalibrationData = parsed.GetValue(CalibrationData),
+                Threshold = parsed.GetValue(PredictCommands.Threshold),
                 Quantization = format,
                 Prune = prune,
                 FineTuningSteps = steps,

@@ -14,7 +14,7 @@ using Device = TorchSharp.torch.Device;
 
 namespace Skein.Cli.Predict;
 
-/// <summary><c>skein predict</c> and <c>skein evaluate</c>: apply a trained model to data.</summary>
+/// <summary><c>skein predict</c>, <c>skein evaluate</c> and <c>skein explain</c>: apply a trained model to data.</summary>
 internal static class PredictCommands
 {
     private const int MostDefaultWorkers = 8;
@@ -34,12 +34,18 @@ internal static class PredictCommands
         "--workers", "N", $"Number of threads that run the model [default: the number of cores, at most {MostDefaultWorkers}]");
     private static readonly Option<string?> Copy = NewOption.Text(
         "--copy", "A,B", "Input columns to copy to the output, such as an identifier");
+    private static readonly Option<bool> Explain = NewOption.Flag(
+        "--explain", "Add each column's contribution to the prediction, or to its log-odds; for table models");
+
+    /// <summary>The decision threshold, which <c>skein export</c> takes too.</summary>
+    public static Option<float?> Threshold { get; } = NewOption.Number<float?>(
+        "--threshold", "P", "Predict the positive class of two from this probability upwards [default: the model's threshold]");
 
     public static Command CreatePredict()
     {
         var command = new Command("predict", "Write a trained model's predictions for new data")
         {
-            Model, Data, Output, Workers, Copy, DeviceOption.Option,
+            Model, Data, Output, Workers, Copy, Explain, Threshold, DeviceOption.Option,
         };
         foreach (Option option in TableFlags.Layout.Append(CheckpointPlace.Endpoint)) command.Add(option);
         command.SetAction(static (parsed, _) => RunAsync(parsed, OpenAsync, (predictor, data, options) =>
@@ -47,7 +53,7 @@ internal static class PredictCommands
             string output = parsed.GetRequiredValue(Output);
             string[] copied =
                 parsed.GetValue(Copy)?.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries) ?? [];
-            long rows = predictor.Predict(data, output, options with { CopyColumns = copied });
+            long rows = predictor.Predict(data, output, options with { CopyColumns = copied, Explain = parsed.GetValue(Explain) });
             return (new { Rows = rows, Output = Path.GetFullPath(output) }, $"wrote {rows:N0} predictions to {output}");
         }));
         return command;
@@ -55,11 +61,27 @@ internal static class PredictCommands
 
     public static Command CreateEvaluate()
     {
-        var command = new Command("evaluate", "Measure a trained model on labeled data") { Model, Data, Workers, DeviceOption.Option };
+        var command = new Command("evaluate", "Measure a trained model on labeled data")
+        {
+            Model, Data, Workers, Threshold, DeviceOption.Option,
+        };
         foreach (Option option in TableFlags.All.Append(CheckpointPlace.Endpoint)) command.Add(option);
         command.SetAction(static (parsed, _) => IsFineTunedLanguageModel(RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model)))
             ? RunAsync(parsed, static (parsed, model, _) => LoadAsync(parsed, model), EvaluateLanguage)
             : RunAsync(parsed, OpenAsync, Evaluate));
+        return command;
+    }
+
+    public static Command CreateExplain()
+    {
+        var command = new Command("explain", "Rank a table model's columns by importance") { Model, Data, Workers, DeviceOption.Option };
+        foreach (Option option in TableFlags.All.Append(CheckpointPlace.Endpoint)) command.Add(option);
+        command.SetAction(static (parsed, _) => RunAsync(parsed, OpenAsync, (predictor, data, options) =>
+        {
+            ImportanceReport report = (predictor as TablePredictor)?.Explain(data, options)
+                ?? throw new UsageException($"{parsed.GetValue(Model)} is not a table model, so it has no columns to rank");
+            return (report, ImportanceTable.Format(report, predictor.Target));
+        }));
         return command;
     }
 
@@ -79,6 +101,7 @@ internal static class PredictCommands
 
     private static (object Json, string Text) EvaluateLanguage(TrainedModel model, string data, PredictionOptions options)
     {
+        if (options.Threshold is not null) throw DecisionThresholds.Unusable(null);
         (int rows, long tokens, double loss) = LanguageEvaluation.Of(model, data, options);
         return (
             new { Rows = rows, Tokens = tokens, Metrics = new { Loss = loss, Perplexity = Math.Exp(loss) } },
@@ -143,6 +166,7 @@ internal static class PredictCommands
             (object json, string text) = run(model, parsed.GetRequiredValue(Data), new PredictionOptions
             {
                 Workers = workers,
+                Threshold = parsed.GetValue(Threshold),
                 Table = table,
                 Progress = ProgressLines(),
                 Notice = static notice => Console.Error.WriteLine($"note: {notice.ReplaceLineEndings(" ")}"),

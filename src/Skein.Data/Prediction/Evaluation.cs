@@ -120,6 +120,12 @@ public sealed class Evaluation
         static double F1(CurvePoint point) => point.Recall == 0 ? 0 : 2 / ((1 / point.Precision) + (1 / point.Recall));
     }
 
+    /// <summary>Some rows of a regression, for <see cref="ResidualCharts"/>.</summary>
+    internal ResidualSample ResidualSample { get; } = new();
+
+    /// <summary>Returns a point for every distinct probability of a class that has a <see cref="Curve"/>, from the highest.</summary>
+    internal IEnumerable<CurvePoint> Points(int label) => curves[label].Points();
+
     /// <summary>Counts each error for both its true and its predicted class.</summary>
     internal Dictionary<int, long> ErrorsByClass() => confusion.Where(static cell => cell.Key.Actual != cell.Key.Predicted)
         .SelectMany(static cell => ((int Label, long Rows)[])[(cell.Key.Actual, cell.Value), (cell.Key.Predicted, cell.Value)])
@@ -139,6 +145,7 @@ public sealed class Evaluation
     private void AddNumber(float predicted, double actual)
     {
         Rows++;
+        ResidualSample.Add(predicted, actual);
         residuals.Add(predicted, actual);
         baselineResiduals.Add(Target.Baseline, actual);
     }

@@ -10,6 +10,12 @@ public sealed record EvaluationCharts(
 {
     private const int MostClasses = 20, MostCurves = 8, Digits = 4;
 
+    /// <summary>Of two classes, the one that the curves and <see cref="Thresholds"/> refer to; otherwise null.</summary>
+    public string? PositiveLabel { get; init; }
+
+    /// <summary>Of two classes, the results of the model's decision threshold and of round ones, ascending; otherwise null.</summary>
+    public IReadOnlyList<ThresholdResult>? Thresholds { get; init; }
+
     /// <summary>Returns the charts of a classifier's evaluation, or null for regression.</summary>
     public static EvaluationCharts? Of(Evaluation evaluation)
     {
@@ -18,12 +24,19 @@ public sealed record EvaluationCharts(
         IReadOnlyList<string> labels = evaluation.Target.Labels;
         Dictionary<int, long> errors = evaluation.ErrorsByClass();
         int[] worst = [.. Enumerable.Range(0, labels.Count).OrderByDescending(errors.GetValueOrDefault)];
+        int positive = evaluation.Target.PositiveClass;
         int[] shown = [.. worst.Take(MostClasses).Order()];
         return new(
             [.. shown.Select(label => labels[label])],
             [.. shown.Select(actual => shown.Select(predicted => evaluation.Confusion(actual, predicted)).ToArray())],
             labels.Count - shown.Length,
-            [.. worst.Take(MostCurves).Order().Select(CurveOf).Where(static curve => curve.Recall.Count > 0)]);
+            [.. worst.Take(MostCurves).Order().Select(CurveOf).Where(static curve => curve.Recall.Count > 0)])
+        {
+            PositiveLabel = labels.Count == 2 ? labels[positive] : null,
+            Thresholds = labels.Count == 2 && evaluation.Curve(positive).Count > 0
+                ? new RankedRows(evaluation, positive).Thresholds(evaluation.Target.Threshold ?? 0.5f)
+                : null,
+        };
 
         ClassCurve CurveOf(int label)
         {
@@ -32,7 +45,10 @@ public sealed record EvaluationCharts(
                 labels[label],
                 [.. points.Select(static point => Math.Round(point.FalsePositiveRate, Digits))],
                 [.. points.Select(static point => Math.Round(point.Recall, Digits))],
-                [.. points.Select(static point => Math.Round(point.Precision, Digits))]);
+                [.. points.Select(static point => Math.Round(point.Precision, Digits))])
+            {
+                Calibration = points.Count > 0 ? new RankedRows(evaluation, label).Calibration() : null,
+            };
         }
     }
 }
@@ -43,4 +59,22 @@ public sealed record EvaluationCharts(
 /// <param name="Recall">The ROC curve's vertical axis, and the other curve's horizontal one.</param>
 /// <param name="Precision">The precision-recall curve's vertical axis.</param>
 public sealed record ClassCurve(
-    string Label, IReadOnlyList<double> FalsePositiveRate, IReadOnlyList<double> Recall, IReadOnlyList<double> Precision);
+    string Label, IReadOnlyList<double> FalsePositiveRate, IReadOnlyList<double> Recall, IReadOnlyList<double> Precision)
+{
+    /// <summary>Up to ten groups of about equally many rows, by ascending probability. Null in runs of earlier versions.</summary>
+    public IReadOnlyList<CalibrationGroup>? Calibration { get; init; }
+}
+
+/// <summary>The result of predicting the positive class from a probability upwards.</summary>
+/// <param name="Threshold">That probability.</param>
+/// <param name="Rows">The number of rows for which the class is predicted.</param>
+/// <param name="Precision">The share of them that belong to it; null if there are none.</param>
+/// <param name="Recall">The share of the class's rows that are found.</param>
+/// <param name="F1">The harmonic mean of precision and recall.</param>
+public sealed record ThresholdResult(float Threshold, long Rows, double? Precision, double Recall, double F1);
+
+/// <summary>Rows with similar probabilities of a class. A calibrated model's two shares are equal.</summary>
+/// <param name="Rows">Their number.</param>
+/// <param name="Predicted">Their mean probability.</param>
+/// <param name="Observed">The share of them that belong to the class.</param>
+public sealed record CalibrationGroup(long Rows, double Predicted, double Observed);

@@ -9,6 +9,18 @@ public sealed record PredictionOptions
     /// <summary>Input columns to copy to the output, such as an identifier.</summary>
     public IReadOnlyList<string> CopyColumns { get; init; } = [];
 
+    /// <summary>
+    /// Of two classes, the positive one is predicted from this probability upwards: above 0 and below 1. Other models refuse it. Default
+    /// null: the model's own <see cref="Target.Threshold"/>.
+    /// </summary>
+    public float? Threshold { get; init; }
+
+    /// <summary>
+    /// Whether a table model's predictions come with <c>contribution_base</c> and a <c>contribution_COLUMN</c> for each of its inputs (see
+    /// <see cref="RowPrediction.Contributions"/>), which takes about 256 predictions for each row. Other models refuse it.
+    /// </summary>
+    public bool Explain { get; init; }
+
     /// <summary>Settings for reading tables. Only an evaluation can skip bad rows.</summary>
     public TableOptions Table { get; init; } = new();
 
@@ -33,10 +45,26 @@ public sealed record PredictionInput(
 /// <param name="Predictions">For each row, the probability of every class or the predicted number; see <see cref="Target.Decode"/>.</param>
 /// <param name="Truth">For each row, the index of its class (-1 if unknown) or its number. Empty unless it was requested.</param>
 /// <param name="Columns">The values of <see cref="PredictionInput.Columns"/>.</param>
-public sealed record PredictedRows(float[] Predictions, double[] Truth, IReadOnlyList<Column> Columns);
+public sealed record PredictedRows(float[] Predictions, double[] Truth, IReadOnlyList<Column> Columns)
+{
+    /// <summary>The columns that a table model was given.</summary>
+    internal IReadOnlyList<Column> Inputs { get; init; } = [];
+}
 
 /// <summary>The prediction for one row.</summary>
 /// <param name="Label">The predicted class; null for regression.</param>
 /// <param name="Value">The predicted number, or the probability of <paramref name="Label"/>.</param>
 /// <param name="Probabilities">The probabilities in the order of <see cref="Target.Labels"/>; empty for regression.</param>
-public sealed record RowPrediction(string? Label, float Value, IReadOnlyList<float> Probabilities);
+public sealed record RowPrediction(string? Label, float Value, IReadOnlyList<float> Probabilities)
+{
+    /// <summary>
+    /// With <see cref="PredictionOptions.Explain"/>, the score of a reference row: median numbers, unknown categories and empty texts.
+    /// </summary>
+    public double? ContributionBase { get; init; }
+
+    /// <summary>
+    /// With <see cref="PredictionOptions.Explain"/>, the Shapley value of each input column. With <see cref="ContributionBase"/> they add
+    /// up to the row's score: the predicted number, or the log-odds of the positive class of two, or of the predicted class of more.
+    /// </summary>
+    public IReadOnlyDictionary<string, double>? Contributions { get; init; }
+}

@@ -29,6 +29,8 @@ public abstract class Predictor : IDisposable
         options ??= new();
         TableWriter.CheckPath(output);
         if (options.Table.SkipBadRows) throw new ArgumentException("predictions have one row for each input row, so none can be skipped");
+        Target target = Target.DecidingAt(options.Threshold);
+        RowExplainer? explainer = options.Explain ? CreateExplainer(target, options) : null;
         PredictionInput input = Open(data, options, withTarget: false);
         if (input.Files.Any(file => LocalPath.IsSame(file, output)))
         {
@@ -39,13 +41,15 @@ public abstract class Predictor : IDisposable
         [
             new("prediction", Target.IsClassification ? ColumnKind.Text : ColumnKind.Number),
             .. Target.Labels.Select(static label => new ColumnSpec($"probability_{label}", ColumnKind.Number)),
+            .. explainer?.Specs ?? [],
         ];
         if (input.Columns.IntersectBy(own.Select(static column => column.Name), static column => column.Name).FirstOrDefault() is { } twice)
         {
             throw new ArgumentException($"the column '{twice.Name}' cannot be copied, because the output has one of that name");
         }
 
-        return TableWriter.Write(output, [.. input.Columns, .. own], Run(input, options, rows => ColumnsOf(rows, own)));
+        return TableWriter.Write(output, [.. input.Columns, .. own], Run<IReadOnlyList<Column>>(
+            input, options, rows => [.. ColumnsOf(rows, target, own), .. explainer?.ColumnsOf(rows) ?? []]));
     }
 
     /// <summary>Compares the predictions with the data's own labels or values.</summary>
@@ -55,7 +59,7 @@ public abstract class Predictor : IDisposable
     public Evaluation Evaluate(string data, PredictionOptions? options = null)
     {
         options ??= new();
-        var evaluation = new Evaluation(Target);
+        var evaluation = new Evaluation(Target.DecidingAt(options.Threshold));
         foreach (PredictedRows rows in Run(Open(data, options, withTarget: true), options, static rows => rows))
         {
             evaluation.Add(rows.Predictions, rows.Truth);
@@ -79,6 +83,10 @@ public abstract class Predictor : IDisposable
     /// <param name="options">The caller's options.</param>
     /// <param name="withTarget">Whether <see cref="PredictedRows.Truth"/> is needed.</param>
     protected abstract PredictionInput Open(string data, PredictionOptions options, bool withTarget);
+
+    /// <summary>Returns what explains this model's predictions.</summary>
+    private protected virtual RowExplainer CreateExplainer(Target target, PredictionOptions options) =>
+        throw new ArgumentException("--explain needs a table model, and this model has no input columns: remove the option");
 
     /// <summary>Runs the chunks of an input on the requested number of threads, and returns their results in order.</summary>
     private protected IEnumerable<T> Run<T>(PredictionInput input, PredictionOptions options, Func<PredictedRows, T> finish)
@@ -126,21 +134,21 @@ public abstract class Predictor : IDisposable
     }
 
     // The double with the float's shortest digits: 0.1, not 0.10000000149011612.
-    private static double Widen(float value)
+    internal static double Widen(float value)
     {
         Span<char> digits = stackalloc char[32];
         value.TryFormat(digits, out int length, provider: CultureInfo.InvariantCulture);
         return double.Parse(digits[..length], CultureInfo.InvariantCulture);
     }
 
-    private List<Column> ColumnsOf(PredictedRows rows, ColumnSpec[] specs)
+    private static List<Column> ColumnsOf(PredictedRows rows, Target target, ColumnSpec[] specs)
     {
-        int width = Target.Width, count = rows.Predictions.Length / width;
+        int width = target.Width, count = rows.Predictions.Length / width;
         List<Column> columns = [.. rows.Columns];
-        if (Target.IsClassification)
+        if (target.IsClassification)
         {
             var labels = new string?[count];
-            for (int row = 0; row < count; row++) labels[row] = Target.Labels[Target.Decide(rows.Predictions.AsSpan(row * width, width))];
+            for (int row = 0; row < count; row++) labels[row] = target.Labels[target.Decide(rows.Predictions.AsSpan(row * width, width))];
             columns.Add(Column.FromTexts(specs[0].Name, labels));
         }
 
@@ -148,7 +156,7 @@ public abstract class Predictor : IDisposable
         {
             var values = new double[count];
             for (int row = 0; row < count; row++) values[row] = Widen(rows.Predictions[(row * width) + output]);
-            columns.Add(Column.FromNumbers(specs[^(width - output)].Name, values));
+            columns.Add(Column.FromNumbers(specs[target.IsClassification ? output + 1 : 0].Name, values));
         }
 
         return columns;

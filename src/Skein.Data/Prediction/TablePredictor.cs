@@ -20,12 +20,31 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
     {
         ArgumentNullException.ThrowIfNull(table);
         options ??= new();
-        return Run(Open(table, options, withTarget: false), options, static rows => rows.Predictions)
-            .SelectMany(predictions => predictions.Chunk(Target.Width))
-            .Select(row => Target.IsClassification && Target.Decide(row) is var label
-                ? new RowPrediction(Target.Labels[label], row[label], row)
+        Target target = Target.DecidingAt(options.Threshold);
+        RowExplainer? explainer = options.Explain ? CreateExplainer(target, options) : null;
+        return Run(Open(table, options, withTarget: false), options, rows => explainer?.AddTo(Decide(rows), rows) ?? Decide(rows))
+            .SelectMany(static rows => rows);
+
+        IEnumerable<RowPrediction> Decide(PredictedRows rows) => rows.Predictions.Chunk(target.Width)
+            .Select(row => target.IsClassification && target.Decide(row) is var label
+                ? new RowPrediction(target.Labels[label], row[label], row)
                 : new RowPrediction(null, row[0], []));
     }
+
+    /// <summary>Ranks the model's columns by their permutation importance on up to 10,000 random rows. The result is repeatable.</summary>
+    /// <param name="data">A file, a folder or a pattern, best with rows that the model was not trained on. The target is optional.</param>
+    /// <param name="options">Null for the defaults.</param>
+    /// <exception cref="InvalidDataException">The data lacks a column of the model, has a bad row, or has fewer than two rows.</exception>
+    public ImportanceReport Explain(string data, PredictionOptions? options = null)
+    {
+        options ??= new();
+        var table = Table.Open(data, options.Table);
+        PredictionInput input = Open(table, options, withTarget: TableImportance.HasTarget(table, Target));
+        return TableImportance.Of(preprocessor, predict, table, Run(input, options, static rows => rows), options);
+    }
+
+    private protected override RowExplainer CreateExplainer(Target target, PredictionOptions options) =>
+        new(preprocessor, target, predict, options.CancellationToken);
 
     /// <inheritdoc/>
     protected override PredictionInput Open(string data, PredictionOptions options, bool withTarget)
@@ -86,7 +105,8 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
             {
                 yield return () => new PredictedRows(
                     predict([.. rows.Columns.Take(inputs)]), targets is null ? [] : rows.Targets,
-                    [.. rows.Columns.Skip(inputs).Take(copied.Length)]);
+                    [.. rows.Columns.Skip(inputs).Take(copied.Length)])
+                { Inputs = [.. rows.Columns.Take(inputs)] };
             }
         }
 

@@ -12,6 +12,11 @@ public sealed record ModelExportOptions
     /// </summary>
     public string? CalibrationData { get; init; }
 
+    /// <summary>
+    /// The probability from which the file predicts the positive class of two: above 0 and below 1. Default null: the model's threshold.
+    /// </summary>
+    public float? Threshold { get; init; }
+
     /// <summary>The file's number format. A language model gets dynamic int8 for int8, unless it was trained quantization-aware.</summary>
     public Quantization Quantization { get; init; }
 

@@ -326,11 +326,20 @@ public sealed record TrainSummary
     /// <summary>The <see cref="JobSpec.PauseAt"/> that ended the run; null if training is complete.</summary>
     public double? PausedAt { get; init; }
 
-    /// <summary>The probability from which a rare class is predicted; null if the most probable class is.</summary>
+    /// <summary>The probability from which the positive class is predicted; null if the most probable class is.</summary>
     public float? DecisionThreshold { get; init; }
 
     /// <summary>A classifier's confusion matrix, and its ROC and precision-recall curves.</summary>
     public EvaluationCharts? TestCharts { get; init; }
+
+    /// <summary>A regression's residuals on the held-out rows.</summary>
+    public ResidualCharts? TestResiduals { get; init; }
+
+    /// <summary>The name of the column that the model predicts.</summary>
+    public string? Target { get; init; }
+
+    /// <summary>The importance of a table model's columns, on up to 1,000 held-out rows. Null with more than about 400 columns.</summary>
+    public ImportanceReport? ColumnImportance { get; init; }
 
     /// <summary>Reads the <c>summary.json</c> of a run directory; null if there is none or it lacks fields, as under privacy.</summary>
     public static TrainSummary? Read(string directory)
@@ -464,7 +473,7 @@ public sealed record TrainSummary
     private string Quality => TestMetrics is null || BaselineMetrics is null
         ? ""
         : $"\n{MetricTable.Format($"{TestRows:N0} held-out rows", TestMetrics, BaselineMetrics)}"
-            + (DecisionThreshold is { } least ? $"\nthe rare class is predicted from a probability of {least:0.###} (best F1)" : "");
+            + (DecisionThreshold is { } least ? $"\nthe positive class is predicted from a probability of {least:G3}" : "");
 
     private string Initial => InitialMetrics is null
         ? ""

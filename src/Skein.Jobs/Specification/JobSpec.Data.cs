@@ -53,6 +53,13 @@ public sealed partial record JobSpec
     [JobOption(HelpGroup.Data, "--positive", "LABEL", "Positive class of two [default: 1, true or yes, or else the rarer label]")]
     public string? Positive { get; init; }
 
+    /// <summary>Probability from which the model predicts the positive class of two: above 0 and below 1.</summary>
+    [JobOption(
+        HelpGroup.Data, "--threshold", "P",
+        "Predict the positive class of two from this probability upwards [default: 0.5, or the best F1 for a rare class]", Above = 0,
+        Below = 1)]
+    public float? Threshold { get; init; }
+
     /// <summary>Longer side, in pixels, that images are resized to.</summary>
     [JobOption(
         HelpGroup.Data, "--image-size", "PIXELS", "Longer side that images are resized to [default: their median size, at most 96]",

@@ -2,6 +2,7 @@ using Skein.Data.Prediction;
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads;
+using Skein.Workloads.Tables;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
@@ -17,6 +18,9 @@ internal sealed record SavedModel(string Folder, string Task, Evaluation? Evalua
 
     /// <summary>The saved model's results on the validation split; null unless the job asks for them.</summary>
     public Evaluation? Validation { get; init; }
+
+    /// <summary>The importance of a table model's columns on the test split.</summary>
+    public ImportanceReport? Importance { get; init; }
 
     /// <summary>Gathers the trained model, and writes its folder on the rank that has a run directory. All workers call it.</summary>
     /// <returns>Null on the other ranks.</returns>
@@ -47,6 +51,7 @@ internal sealed record SavedModel(string Folder, string Task, Evaluation? Evalua
         ModelFolder.Write(folder, description.WithTarget(evaluation.Target), whole);
         return new(folder, description.Task, evaluation)
         {
+            Importance = data.Test == data.Train ? null : HeldOutImportance.Of(whole, description, data.Test),
             Validation = !options.Spec.ValidationMetrics ? null
                 : data.Validation!.Data == data.Test ? evaluation
                 : ModelScoring.Score(whole, data with { Test = data.Validation.Data }),
@@ -65,6 +70,9 @@ internal sealed record SavedModel(string Folder, string Task, Evaluation? Evalua
             BaselineMetrics = Evaluation.BaselineMetrics(),
             TestRows = Evaluation.Rows,
             TestCharts = EvaluationCharts.Of(Evaluation),
+            TestResiduals = ResidualCharts.Of(Evaluation),
+            Target = Evaluation.Target.Name,
+            ColumnImportance = Importance,
             TestAccuracy = metrics.TryGetValue("accuracy", out double accuracy) ? accuracy : null,
             DecisionThreshold = Evaluation.Target.Threshold,
         };

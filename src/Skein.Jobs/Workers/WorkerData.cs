@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.Data.Prediction;
 using Skein.Workloads;
 
 namespace Skein.Jobs;
@@ -19,6 +20,17 @@ internal static class WorkerData
     public static async Task<TrainingData> LoadAsync(TrainOptions job, CancellationToken cancellationToken)
     {
         await ExternalFiles.FetchAsync(job.Workload, cancellationToken);
-        return HeldOutSamples.Add(job.Spec, await Usage.OfDataAsync(() => job.Workload.LoadAsync(cancellationToken)));
+        TrainingData data = await Usage.OfDataAsync(() => job.Workload.LoadAsync(cancellationToken));
+        return HeldOutSamples.Add(job.Spec, WithThreshold(job.Spec, data));
+    }
+
+    /// <summary>Returns the data with the job's <c>--threshold</c> in its target. The result owns the data.</summary>
+    /// <exception cref="UsageException">There is a threshold, but not two classes.</exception>
+    public static TrainingData WithThreshold(JobSpec spec, TrainingData data)
+    {
+        if (spec.Threshold is null) return data;
+        if (data.Target is { Labels.Count: 2 } target) return data with { Target = target.DecidingAt(spec.Threshold) };
+        data.Dispose();
+        throw new UsageException(DecisionThresholds.Unusable(data.Target).Message);
     }
 }

@@ -12,7 +12,7 @@ public static class ModelScoring
 
     /// <summary>
     /// Chooses the decision threshold on the validation split (<see cref="Evaluation.TuneThreshold"/>), and evaluates the test split.
-    /// The result's <see cref="Evaluation.Target"/> is the one to save with the model.
+    /// A threshold that the data's target already has is kept. The result's <see cref="Evaluation.Target"/> is the one to save.
     /// </summary>
     /// <param name="model">The whole model, on the CPU.</param>
     /// <param name="data">Has a <see cref="TrainingData.Target"/>.</param>
@@ -21,7 +21,8 @@ public static class ModelScoring
         ArgumentNullException.ThrowIfNull(data);
         Target target = data.Target ?? throw new ArgumentException("the data names no target", nameof(data));
         using var modes = TrainingModes.Evaluate(model);
-        if (target.Labels.Count == 2 && data.Validation is { } heldOut) target = Evaluate(model, heldOut.Data, target).TuneThreshold();
+        bool tunes = target is { Labels.Count: 2, Threshold: null };
+        if (tunes && data.Validation is { } heldOut) target = Evaluate(model, heldOut.Data, target).TuneThreshold();
         return Evaluate(model, data.Test, target);
     }
 

@@ -144,6 +144,12 @@ public sealed class TrainedModel : IDisposable
     /// <summary>Frees the network.</summary>
     public void Dispose() => Module.Dispose();
 
+    /// <summary>Returns a view of this model with another decision threshold. It shares the network, so do not dispose it.</summary>
+    /// <exception cref="ArgumentException">The threshold is not a probability, or there are not two classes.</exception>
+    internal TrainedModel DecidingAt(float threshold) => Description.Labels.Count > 0 || Description.Preprocessing?["target"] is not null
+        ? new(Folder, Description.WithTarget(Description.ReadTarget().DecidingAt(threshold)), Module)
+        : throw DecisionThresholds.Unusable(null);
+
     // The predictor owns this model, which must not outlive a failure to create it.
     private Predictor Into(Device device, Func<TrainedModel, Predictor> create)
     {

@@ -85,6 +85,8 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
             BaselineMetrics = isPrivate ? null : evaluation.BaselineMetrics(),
             TestRows = evaluation.Rows,
             TestCharts = EvaluationCharts.Of(evaluation),
+            TestResiduals = ResidualCharts.Of(evaluation),
+            Target = target.Name,
             ClientNames = names is null ? null : summary.ClientIds?.Select(client => names[client]).ToArray(),
         };
     }

@@ -1,0 +1,69 @@
+using Skein.Data.Preprocessing;
+
+namespace Skein.Data.Prediction;
+
+/// <summary>
+/// Permutation importance (Breiman 2001, "Random forests"). The rows are in random order, so rotating a column shuffles it. Unlike
+/// independent shuffles, rotations never pair two rows twice, and all of them together give the exact mean over all pairs.
+/// </summary>
+internal static class PermutationImportance
+{
+    public const string LogLoss = "log_loss", Rmse = "rmse", PredictionChange = "prediction_change";
+
+    private const double LeastProbability = 1e-15;
+
+    /// <summary>Returns the predictions for consecutive rows, after one column has taken its cells from the rows in the list.</summary>
+    public delegate float[] Shuffled(int start, int column, int[] donors);
+
+    /// <summary>Ranks the columns. The result does not depend on the number of threads.</summary>
+    /// <param name="preprocessor">Names the columns and the target.</param>
+    /// <param name="rows">The number of rows, at least 2.</param>
+    /// <param name="truth">Each row's known class or its number; null without a target.</param>
+    /// <param name="predictionsPerColumn">The budget, which allows further rotations of few rows.</param>
+    /// <param name="predict">Runs the model.</param>
+    /// <param name="options">The threads, and the cancellation token.</param>
+    public static ImportanceReport Of(
+        TablePreprocessor preprocessor, int rows, double[]? truth, int predictionsPerColumn, Shuffled predict, PredictionOptions options)
+    {
+        Target target = preprocessor.Target;
+        int rotations = Math.Clamp(predictionsPerColumn / rows, 1, rows - 1), chunkRows = LabeledRows.ChunkRows(preprocessor.Width);
+        float[] original = Rotate(0, 0);
+        double originalError = Error(original);
+        var columns = new ColumnImportance[preprocessor.Columns.Count];
+        var threads = new ParallelOptions { MaxDegreeOfParallelism = options.Workers, CancellationToken = options.CancellationToken };
+        Parallel.For(0, columns.Length, threads, column => columns[column] = new(
+            preprocessor.Columns[column].Name, Enumerable.Range(1, rotations).Average(by => Error(Rotate(column, by)) - originalError)));
+        return new(
+            truth is null ? PredictionChange : target.IsClassification ? LogLoss : Rmse, rows,
+            [.. columns.OrderByDescending(static column => column.Importance)]);
+
+        // The batches are the same for every rotation, so rounding cannot give an ignored column any importance.
+        float[] Rotate(int column, int by)
+        {
+            var predictions = new float[rows * target.Width];
+            for (int start = 0; start < rows; start += chunkRows)
+            {
+                options.CancellationToken.ThrowIfCancellationRequested();
+                int[] donors = [.. Enumerable.Range(start + by, Math.Min(chunkRows, rows - start)).Select(row => row % rows)];
+                predict(start, column, donors).CopyTo(predictions, start * target.Width);
+            }
+
+            return predictions;
+        }
+
+        double Error(float[] predictions)
+        {
+            if (truth is null)
+            {
+                // Probability that leaves one class arrives at another, and must count once.
+                double change = predictions.Zip(original, static (one, other) => Math.Abs((double)one - other)).Sum() / rows;
+                return target.IsClassification ? change / 2 : change;
+            }
+
+            return target.IsClassification
+                ? truth.Index().Select(row => predictions[(row.Index * target.Width) + (int)row.Item])
+                    .Average(static probability => -Math.Log(Math.Max(probability, LeastProbability)))
+                : Math.Sqrt(truth.Index().Average(row => Math.Pow(predictions[row.Index] - row.Item, 2)));
+        }
+    }
+}

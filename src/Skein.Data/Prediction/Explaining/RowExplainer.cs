@@ -1,0 +1,125 @@
+using Skein.Data.Preprocessing;
+
+namespace Skein.Data.Prediction;
+
+/// <summary>
+/// Divides the difference between a row's score and that of a reference row among the columns, by their <see cref="ShapleyValues"/>
+/// (Sundararajan and Najmi 2020, "The many Shapley values for model explanation"). The score is the predicted number, or the log-odds of
+/// the positive class of two, or of the predicted class of more. The reference row follows from the preprocessing, so any stored model has
+/// one, and no other row affects an explanation. Thread-safe.
+/// </summary>
+internal sealed class RowExplainer
+{
+    private const string Prefix = "contribution_", UnknownCategory = "\uFFFD\uFFFD";
+
+    private readonly Target target;
+    private readonly Func<IReadOnlyList<Column>, float[]> predict;
+    private readonly CancellationToken cancellationToken;
+    private readonly Column[] reference;
+    private readonly float[] referencePrediction;
+    private readonly int batchRows;
+
+    /// <param name="preprocessor">Describes the columns.</param>
+    /// <param name="target">The target, with the threshold that decides.</param>
+    /// <param name="predict">Maps the input columns to probabilities or numbers.</param>
+    /// <param name="cancellationToken">Stops the work between two rows.</param>
+    public RowExplainer(
+        TablePreprocessor preprocessor, Target target, Func<IReadOnlyList<Column>, float[]> predict, CancellationToken cancellationToken)
+    {
+        (this.target, this.predict, this.cancellationToken) = (target, predict, cancellationToken);
+        reference = [.. preprocessor.Columns.Select(static column => new Column(column.Name, column.ToSpec().Kind, TypicalCell(column)))];
+        referencePrediction = predict(reference);
+        batchRows = Math.Max(16, (1 << 18) / preprocessor.Width);
+
+        // A column named "base" gets an underscore.
+        HashSet<string> taken = ["base", .. reference.Select(static column => column.Name)];
+        IEnumerable<string> names = reference.Select(column => column.Name == "base" ? Free(column.Name) : column.Name).Prepend("base");
+        Specs = [.. names.Select(static name => new ColumnSpec(Prefix + name, ColumnKind.Number))];
+
+        string Free(string name) => taken.Add(name) ? name : Free(name + '_');
+    }
+
+    /// <summary>The output columns: the base, then one for each input.</summary>
+    public IReadOnlyList<ColumnSpec> Specs { get; }
+
+    /// <summary>Returns the columns of <see cref="Specs"/>.</summary>
+    public IEnumerable<Column> ColumnsOf(PredictedRows rows)
+    {
+        double[][] explained = Explain(rows);
+        return Specs.Select((spec, at) => Column.FromNumbers(spec.Name, Array.ConvertAll(explained, row => row[at])));
+    }
+
+    /// <summary>Returns the predictions of a chunk with their contributions.</summary>
+    public IEnumerable<RowPrediction> AddTo(IEnumerable<RowPrediction> predictions, PredictedRows rows) =>
+        predictions.Zip(Explain(rows), (prediction, explained) => prediction with
+        {
+            ContributionBase = explained[0],
+            Contributions = reference.Index().ToDictionary(static column => column.Item.Name, column => explained[column.Index + 1]),
+        });
+
+    // The median, or else the value about which the model knows least.
+    private static Array TypicalCell(ColumnEncoder column) => column switch
+    {
+        NumberEncoder number => new[] { number.Offset + number.Center },
+        VectorEncoder vector => new double[][] { [.. vector.Centers.Select(static center => (double)center)] },
+        DateTimeEncoder { FlagsMissing: true } time => new[] { (time.Start + time.End) / 2 },
+        DateTimeEncoder or BooleanEncoder => new[] { double.NaN },
+        CategoryEncoder => new[] { UnknownCategory },
+        _ => new string?[] { null },
+    };
+
+    private double[][] Explain(PredictedRows rows)
+    {
+        // Index 0 is the reference row.
+        Column[] cells = [.. reference.Zip(rows.Inputs, static (typical, column) => Column.Concat([typical, column]))];
+        return [.. rows.Predictions.Chunk(target.Width).Select((prediction, row) => Explain(cells, row + 1, prediction))];
+    }
+
+    private double[] Explain(Column[] cells, int row, float[] prediction)
+    {
+        cancellationToken.ThrowIfCancellationRequested();
+        int label = target.Width == 2 ? target.PositiveClass : target.Decide(prediction);
+        int[] players = [.. Enumerable.Range(0, cells.Length).Where(column => cells[column].Format(row) != cells[column].Format(0))];
+        double[] shares = ShapleyValues.Of(players.Length, Play);
+        var explained = new double[cells.Length + 1];
+        explained[0] = Score(referencePrediction, label);
+        for (int player = 0; player < players.Length; player++) explained[players[player] + 1] = shares[player];
+
+        // Float32 results vary in their last bits with the batch. The largest share absorbs that, so that the sum is the written score.
+        int largest = Enumerable.Range(1, cells.Length).MaxBy(at => Math.Abs(explained[at]));
+        explained[explained[largest] == 0 ? 0 : largest] += Score(prediction, label) - explained.Sum();
+        return explained;
+
+        double[] Play(int coalitions, Func<int, int, bool> has)
+        {
+            var scores = new double[coalitions];
+            for (int start = 0; start < coalitions; start += batchRows)
+            {
+                int count = Math.Min(batchRows, coalitions - start);
+                var mixed = new Column[cells.Length];
+                var sources = new int[count];
+                for (int column = 0; column < cells.Length; column++)
+                {
+                    int player = Array.BinarySearch(players, column);
+                    for (int i = 0; i < count; i++) sources[i] = player >= 0 && has(start + i, player) ? row : 0;
+                    mixed[column] = cells[column].Take(sources);
+                }
+
+                float[] predictions = predict(mixed);
+                for (int i = 0; i < count; i++) scores[start + i] = Score(predictions.AsSpan(i * target.Width, target.Width), label);
+            }
+
+            return scores;
+        }
+    }
+
+    private double Score(ReadOnlySpan<float> prediction, int label)
+    {
+        if (!target.IsClassification) return Predictor.Widen(prediction[0]);
+
+        // Not 1 - p, which rounds to 0 in float32 from log-odds of 17.
+        double others = 0;
+        for (int other = 0; other < prediction.Length; other++) others += other == label ? 0 : prediction[other];
+        return Math.Log(Math.Max(prediction[label], float.Epsilon) / Math.Max(others, float.Epsilon));
+    }
+}

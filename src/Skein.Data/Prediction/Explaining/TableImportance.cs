@@ -1,0 +1,92 @@
+using Skein.Data.Preprocessing;
+using Skein.Training;
+
+namespace Skein.Data.Prediction;
+
+/// <summary>Measures the <see cref="PermutationImportance"/> on a random sample of a table, in bounded time and memory.</summary>
+internal static class TableImportance
+{
+    private const int MostRows = 10_000, FewestRows = 100, MostNames = 12;
+
+    // The number of features that the model is given in all.
+    private const long Budget = 1L << 29;
+
+    /// <summary>Returns whether a table has a target column with any value. Files to be predicted often have an empty one.</summary>
+    public static bool HasTarget(Table table, Target target) => table.FindColumn(target.Name) is not null
+        && table.Read(new ColumnSpec(target.Name, ColumnKind.Text)).Any(static batch => batch[0].Texts.ContainsAnyExcept((string?)null));
+
+    /// <exception cref="InvalidDataException">There are fewer than two usable rows.</exception>
+    public static ImportanceReport Of(
+        TablePreprocessor preprocessor, Func<IReadOnlyList<Column>, float[]> predict, Table table, IEnumerable<PredictedRows> chunks,
+        PredictionOptions options)
+    {
+        int most = (int)Math.Clamp(Budget / Math.Max(preprocessor.Columns.Count, 32) / preprocessor.Width, FewestRows, MostRows);
+        long unknown = 0;
+        bool hasTarget = false;
+        LabeledRows? sample = Sample(chunks.Select(Usable), most);
+        if (unknown > 0) options.Notice?.Invoke($"left out {unknown} row(s) with labels that the model does not know");
+        if (sample is not { Targets.Length: > 1 and var rows })
+        {
+            throw new InvalidDataException($"{table.Name} needs at least 2 rows to shuffle; to explain one row, use predict --explain");
+        }
+
+        NoteUnusedColumns(preprocessor, table, options);
+        return PermutationImportance.Of(preprocessor, rows, hasTarget ? sample.Targets : null, most, Shuffled, options);
+
+        LabeledRows Usable(PredictedRows chunk)
+        {
+            if (chunk.Truth.Length == 0) return new(chunk.Inputs, new double[chunk.Inputs[0].Length]);
+            hasTarget = true;
+            LabeledRows known = new LabeledRows(chunk.Inputs, chunk.Truth)
+                .Where(row => !preprocessor.Target.IsClassification || chunk.Truth[row] >= 0);
+            unknown += chunk.Truth.Length - known.Targets.Length;
+            return known;
+        }
+
+        float[] Shuffled(int start, int shuffled, int[] donors) =>
+            predict([.. sample.Columns.Select((column, at) => at == shuffled ? column.Take(donors) : column.Slice(start, donors.Length))]);
+    }
+
+    // Each row draws a key, and the smallest keys are kept in order. The result does not depend on how the rows are batched.
+    private static LabeledRows? Sample(IEnumerable<LabeledRows> chunks, int most)
+    {
+        var random = new SplitMix64(0, 0);
+        List<LabeledRows> kept = [];
+        List<double> keys = [];
+        double cutoff = 1;
+        foreach (LabeledRows chunk in chunks)
+        {
+            kept.Add(chunk.Where(_ => Draw()));
+            if (keys.Count > 2 * most || kept.Count > most) Shrink();
+        }
+
+        return keys.Count == 0 ? null : Shrink();
+
+        bool Draw()
+        {
+            double key = random.NextDouble();
+            if (key < cutoff) keys.Add(key);
+            return key < cutoff;
+        }
+
+        LabeledRows Shrink()
+        {
+            int[] order = [.. Enumerable.Range(0, keys.Count).OrderBy(row => keys[row]).Take(most)];
+            double[] targets = [.. kept.SelectMany(static part => part.Targets)];
+            IEnumerable<Column> columns = kept[0].Columns.Select((_, at) => Column.Concat([.. kept.Select(part => part.Columns[at])]));
+            kept = [new([.. columns.Select(column => column.Take(order))], Array.ConvertAll(order, row => targets[row]))];
+            keys = [.. order.Select(row => keys[row])];
+            if (keys.Count == most) cutoff = keys[^1];
+            return kept[0];
+        }
+    }
+
+    private static void NoteUnusedColumns(TablePreprocessor preprocessor, Table table, PredictionOptions options)
+    {
+        IEnumerable<string> used = preprocessor.Columns.Select(static column => column.Name).Append(preprocessor.Target.Name);
+        string[] unused = [.. table.ColumnNames.Except(used.Select(table.FindColumn)).Select(static name => $"'{name}'")];
+        if (unused.Length == 0) return;
+        options.Notice?.Invoke($"the model does not read {string.Join(", ", unused.Take(MostNames))}"
+            + (unused.Length > MostNames ? $" and {unused.Length - MostNames} more" : ""));
+    }
+}

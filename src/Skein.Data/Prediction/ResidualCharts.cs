@@ -1,0 +1,67 @@
+using Skein.Training;
+
+namespace Skein.Data.Prediction;
+
+/// <summary>The residuals of a regression (true value minus prediction), from up to 10,000 random rows.</summary>
+/// <param name="ByPrediction">Up to 20 groups of equally many rows, by ascending prediction.</param>
+/// <param name="Limit">The size that 99% of the residuals do not exceed.</param>
+/// <param name="Histogram">The rows in equal bins from -<paramref name="Limit"/> to +Limit. The outer bins also count those beyond.</param>
+public sealed record ResidualCharts(IReadOnlyList<ResidualGroup> ByPrediction, double Limit, IReadOnlyList<int> Histogram)
+{
+    private const int MostGroups = 20, FewestGroupRows = 10, Bins = 21;
+
+    /// <summary>Returns the charts of an evaluation; null for classes, or if there are no rows.</summary>
+    internal static ResidualCharts? Of(Evaluation evaluation)
+    {
+        (float Predicted, double Residual)[] rows = [.. evaluation.ResidualSample.Rows.OrderBy(static row => row.Predicted)];
+        if (rows.Length == 0) return null;
+        int groups = Math.Clamp(rows.Length / FewestGroupRows, 1, MostGroups);
+        double limit = Quantile([.. rows.Select(static row => Math.Abs(row.Residual)).Order()], 0.99);
+        var histogram = new int[Bins];
+        foreach ((_, double residual) in rows)
+        {
+            histogram[limit > 0 ? (int)Math.Clamp(((residual / limit) + 1) / 2 * Bins, 0, Bins - 1) : Bins / 2]++;
+        }
+
+        return new([.. Enumerable.Range(0, groups).Select(GroupAt)], limit, histogram);
+
+        ResidualGroup GroupAt(int group)
+        {
+            (float Predicted, double Residual)[] own = rows[(group * rows.Length / groups)..((group + 1) * rows.Length / groups)];
+            double[] residuals = [.. own.Select(static row => row.Residual).Order()];
+            return new(own[own.Length / 2].Predicted, Quantile(residuals, 0.1), Quantile(residuals, 0.5), Quantile(residuals, 0.9));
+        }
+    }
+
+    private static double Quantile(double[] sorted, double share)
+    {
+        double place = share * (sorted.Length - 1);
+        return double.Lerp(sorted[(int)place], sorted[(int)Math.Ceiling(place)], place % 1);
+    }
+}
+
+/// <summary>The residuals of rows with similar predictions.</summary>
+/// <param name="Prediction">Their median prediction.</param>
+/// <param name="Low">The 10th percentile of the residuals.</param>
+/// <param name="Median">The median residual.</param>
+/// <param name="High">The 90th percentile of the residuals.</param>
+public sealed record ResidualGroup(float Prediction, double Low, double Median, double High);
+
+/// <summary>A uniform sample of a regression's rows, in bounded memory (Vitter 1985, algorithm R).</summary>
+internal sealed class ResidualSample
+{
+    private const int MostRows = 10_000;
+
+    private readonly List<(float Predicted, double Residual)> rows = [];
+    private SplitMix64 random = new(0, 0);
+    private long seen;
+
+    public IReadOnlyList<(float Predicted, double Residual)> Rows => rows;
+
+    public void Add(float predicted, double actual)
+    {
+        if (!float.IsFinite(predicted)) return;
+        if (++seen <= MostRows) rows.Add((predicted, actual - predicted));
+        else if (random.NextDouble() * seen is < MostRows and var place) rows[(int)place] = (predicted, actual - predicted);
+    }
+}

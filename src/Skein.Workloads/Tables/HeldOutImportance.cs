@@ -1,0 +1,66 @@
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using Skein.Training;
+using Skein.Training.Data;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tables;
+
+/// <summary>Measures the importance of a table model's columns at the end of its run, on few enough rows to add little time.</summary>
+internal static class HeldOutImportance
+{
+    private const int MostRows = 1000, FewestRows = 50;
+
+    // The number of features that the model is given in all.
+    private const int Budget = 1 << 23;
+
+    /// <summary>Returns null for another kind of model, and for one with too many columns for the budget (about 400).</summary>
+    /// <param name="model">The whole model.</param>
+    /// <param name="description">Its description.</param>
+    /// <param name="heldOut">Encoded rows that it was not trained on. The sample depends only on their number.</param>
+    public static ImportanceReport? Of(
+        nn.Module<Tensor, Tensor> model, ModelDescription description, Dataset<(Tensor Features, Tensor Labels)> heldOut)
+    {
+        if (description.PreprocessingKind != TablePreprocessor.Kind) return null;
+        var preprocessor = TablePreprocessor.FromJson(description.Preprocessing!);
+        (Target target, int width) = (preprocessor.Target, preprocessor.Width);
+        int most = Math.Min(MostRows, Budget / preprocessor.Columns.Count / width);
+        if (most < FewestRows || heldOut.Count < 2) return null;
+
+        using var scope = NewDisposeScope();
+        using var modes = TrainingModes.Evaluate(model);
+        (Tensor gathered, Tensor labels) = heldOut.Gather(Sample(heldOut.Count, most), CPU);
+        float[] features = gathered.contiguous().data<float>().ToArray(), truth = labels.to(float32).contiguous().data<float>().ToArray();
+        if (!target.IsClassification) target.Decode(truth);
+        return PermutationImportance.Of(
+            preprocessor, truth.Length, Array.ConvertAll(truth, static value => (double)value), most, Shuffled, new());
+
+        float[] Shuffled(int start, int column, int[] donors)
+        {
+            float[] mixed = features[(start * width)..((start + donors.Length) * width)];
+            ColumnEncoder encoder = preprocessor.Columns[column];
+            foreach (int feature in Enumerable.Range(preprocessor.OffsetOf(encoder), encoder.Width))
+            {
+                for (int row = 0; row < donors.Length; row++) mixed[(row * width) + feature] = features[(donors[row] * width) + feature];
+            }
+
+            using Tensor input = tensor(mixed, [donors.Length, width]);
+            return ModelScoring.Predict(model, input, target);
+        }
+    }
+
+    // One row from each of equal stretches, in random order.
+    private static long[] Sample(int rows, int most)
+    {
+        var random = new SplitMix64(0, 0);
+        var sample = new long[Math.Min(rows, most)];
+        for (long i = 0; i < sample.Length; i++)
+        {
+            long first = i * rows / sample.Length;
+            sample[i] = first + random.Next((int)(((i + 1) * rows / sample.Length) - first));
+        }
+
+        random.Shuffle(sample.AsSpan());
+        return sample;
+    }
+}
