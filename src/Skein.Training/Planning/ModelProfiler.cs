@@ -148,19 +148,22 @@ public sealed class ModelProfiler
             goesOn = Agree(isEnough ? 0 : 1) > 0;
         }
 
-        LayerMeasurement[] memory = Pass(samples, watchMemory: true);
+        // The runtime's compiler allocates and frees in the background, which distorts a single measurement now and then.
+        LayerMeasurement[][] memory = [.. Enumerable.Range(0, Repetitions).Select(_ => Pass(samples, watchMemory: true))];
         passes.RemoveRange(0, passes.Count / 2);
-        return [.. memory.Select((layer, index) => layer with
+        return [.. memory[0].Select((layer, index) => layer with
         {
+            Saved = Median(memory.Select(pass => pass[index].Saved)),
+            BackwardChange = Median(memory.Select(pass => pass[index].BackwardChange)),
             Forward = Median(passes.Select(pass => pass[index].Forward)),
             Backward = Median(passes.Select(pass => pass[index].Backward)),
             DividedSeconds = Median(passes.Select(pass => pass[index].DividedSeconds)),
         })];
     }
 
-    private static double Median(IEnumerable<double> values)
+    private static T Median<T>(IEnumerable<T> values)
     {
-        double[] sorted = [.. values.Order()];
+        T[] sorted = [.. values.Order()];
         return sorted[sorted.Length / 2];
     }
 
@@ -275,10 +278,18 @@ public sealed class ModelProfiler
             foreach ((Parameter copy, Tensor gradient) in copies.Zip(gradients)) gradient.copy_(copy.detach());
         });
         foreach ((Parameter copy, Tensor gradient) in copies.Zip(gradients)) copy.grad = gradient.zero_();
-        long before = Memory.InUse;
+        double bytes = Median(Enumerable.Range(0, Repetitions).Select(_ => StateBytes()));
         using optim.Optimizer optimizer = createOptimizer(copies);
         double seconds = Best(() => FusedOptimizer.Step(optimizer, [], 1));
-        return (copySeconds / elements / sizeof(float), seconds / elements, Math.Max(0, Memory.InUse - before) / elements);
+        return (copySeconds / elements / sizeof(float), seconds / elements, Math.Max(0, bytes) / elements);
+
+        long StateBytes()
+        {
+            long before = Memory.InUse;
+            using optim.Optimizer measured = createOptimizer(copies);
+            FusedOptimizer.Step(measured, [], 1);
+            return Memory.InUse - before;
+        }
     }
 
     private double Best(Action run)

@@ -92,7 +92,7 @@ public sealed class CallErrorTests
     [InlineData(TransportKind.Tcp, typeof(CollectiveTimeoutException), "all-reduce", "idle")]
     public void An_error_in_a_subgroup_names_it_and_its_ranks(TransportKind transport, Type error, string call, string otherCall)
     {
-        Exception? one = Play(4, transport, Short, inSubgroup: true, call, otherCall)[1];
+        Exception? one = Play(4, transport, otherCall == "idle" ? Short : Patience, inSubgroup: true, call, otherCall)[1];
         Assert.IsType(error, one);
         Assert.Contains("group world.0:1 (ranks 1, 3)", one.Message, StringComparison.Ordinal);
     }

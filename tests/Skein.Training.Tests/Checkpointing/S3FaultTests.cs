@@ -1,6 +1,7 @@
 using System.Net;
 using Amazon.Runtime;
 using Amazon.S3;
+using Amazon.S3.Model;
 using Skein.TestKit;
 using Skein.Training.Checkpointing;
 
@@ -146,19 +147,13 @@ public sealed class S3FaultTests(S3Fixture s3) : IClassFixture<S3Fixture>, IAsyn
     [Fact]
     public async Task The_lock_survives_heartbeats_to_a_silent_server()
     {
-        // The SDK reports its own timeout as a TimeoutException.
-        using AmazonS3Client impatient = S3Fixture.Client(Proxy.Endpoint, timeout: QuickToRetry.Stall);
-        var storage = new S3Storage(impatient, S3Server.Bucket, prefix, Patient, logger) { LockBeat = TimeSpan.FromMilliseconds(50) };
+        // The SDK reports its own timeout as a TimeoutException. Only the requests that get no answer have so short a limit.
+        Proxy.Fault = static _ => S3Fault.Silent;
+        using AmazonS3Client impatient = S3Fixture.Client(Proxy.Endpoint, timeout: QuickToFail.Stall);
+        using var diverting = new DivertingClient(s3.Server.Endpoint, impatient);
+        var storage = new S3Storage(diverting, S3Server.Bucket, prefix, Patient, logger) { LockBeat = TimeSpan.FromMilliseconds(50) };
         IDisposable held = storage.TryLock()!;
-        var renewed = new TaskCompletionSource();
-        int requests = 0;
-        Proxy.Fault = request =>
-        {
-            if (Interlocked.Increment(ref requests) <= 2) return S3Fault.Silent;
-            if (request.Method == "PUT") renewed.TrySetResult();
-            return S3Fault.None;
-        };
-        await renewed.Task.WaitAsync(Patient.Total);
+        await diverting.DivertTwoListingsUntilPut().WaitAsync(Patient.Total);
         storage.Write(Step, "a", new MemoryStream([1]));
         held.Dispose();
         Assert.Empty(storage.Files(""));
@@ -235,4 +230,32 @@ public sealed class S3FaultTests(S3Fixture s3) : IClassFixture<S3Fixture>, IAsyn
         .. ((await Client.ListMultipartUploadsAsync(S3Server.Bucket, prefix)).MultipartUploads ?? [])
             .Select(static upload => upload.Key).Order(StringComparer.Ordinal),
     ];
+
+    /// <summary>A client of the server that can send listings through another client.</summary>
+    private sealed class DivertingClient(Uri endpoint, AmazonS3Client other)
+        : AmazonS3Client(new BasicAWSCredentials(S3Server.AccessKey, S3Server.SecretKey), S3Fixture.Configure(endpoint))
+    {
+        private readonly TaskCompletionSource put = new(TaskCreationOptions.RunContinuationsAsynchronously);
+        private volatile int left = -1;
+
+        public Task DivertTwoListingsUntilPut()
+        {
+            left = 2;
+            return put.Task;
+        }
+
+        public override Task<ListObjectsV2Response> ListObjectsV2Async(
+            ListObjectsV2Request request, CancellationToken cancellationToken = default)
+        {
+            if (left <= 0) return base.ListObjectsV2Async(request, cancellationToken);
+            left--;
+            return other.ListObjectsV2Async(request, cancellationToken);
+        }
+
+        public override Task<PutObjectResponse> PutObjectAsync(PutObjectRequest request, CancellationToken cancellationToken = default)
+        {
+            if (left == 0) put.TrySetResult();
+            return base.PutObjectAsync(request, cancellationToken);
+        }
+    }
 }

@@ -20,17 +20,19 @@ public sealed class S3Fixture : IAsyncLifetime
     }
 
     /// <summary>Creates a client without the SDK's own retries, so that a test counts those of Skein.</summary>
-    public static AmazonS3Client Client(Uri endpoint, string secretKey = S3Server.SecretKey, TimeSpan? timeout = null) => new(
-        new BasicAWSCredentials(S3Server.AccessKey, secretKey),
-        new AmazonS3Config
-        {
-            ServiceURL = endpoint.AbsoluteUri,
-            ForcePathStyle = true,
-            MaxErrorRetry = 0,
-            Timeout = timeout ?? TimeSpan.FromMinutes(5),
-            RequestChecksumCalculation = RequestChecksumCalculation.WHEN_REQUIRED,
-            ResponseChecksumValidation = ResponseChecksumValidation.WHEN_REQUIRED,
-        });
+    public static AmazonS3Client Client(Uri endpoint, string secretKey = S3Server.SecretKey, TimeSpan? timeout = null) =>
+        new(new BasicAWSCredentials(S3Server.AccessKey, secretKey), Configure(endpoint, timeout));
+
+    /// <summary>Returns the settings of a <see cref="Client"/>.</summary>
+    public static AmazonS3Config Configure(Uri endpoint, TimeSpan? timeout = null) => new()
+    {
+        ServiceURL = endpoint.AbsoluteUri,
+        ForcePathStyle = true,
+        MaxErrorRetry = 0,
+        Timeout = timeout ?? TimeSpan.FromMinutes(5),
+        RequestChecksumCalculation = RequestChecksumCalculation.WHEN_REQUIRED,
+        ResponseChecksumValidation = ResponseChecksumValidation.WHEN_REQUIRED,
+    };
 
     public async ValueTask InitializeAsync() => server = await S3Server.StartAsync();
 
