@@ -48,7 +48,8 @@ public static unsafe class ImageDecoder
             try
             {
                 Span<byte> stored = decoded.AsSpan(0, size.Height * size.Width * Rgba);
-                Read(codec, size, stored);
+                if (shape.WhiteLevel > 0 && DeepPng.Is(encoded)) Scale(DeepPng.Read(encoded), shape.WhiteLevel, stored);
+                else Read(codec, size, stored);
                 BilinearResize.Apply(stored, size.Height, size.Width, resized.AsSpan(0, height * width * Rgba), height, width);
                 Orient(resized, origin, shape, pixels);
             }
@@ -60,7 +61,7 @@ public static unsafe class ImageDecoder
         }
     }
 
-    private static SKCodec Open(byte* bytes, int length)
+    internal static SKCodec Open(byte* bytes, int length)
     {
         if (length == 0) throw new InvalidDataException("the file is empty");
         using SKData data = SKData.Create((nint)bytes, length);
@@ -69,6 +70,21 @@ public static unsafe class ImageDecoder
         if ((long)info.Width * info.Height <= MaxPixels) return codec;
         codec.Dispose();
         throw new InvalidDataException($"it has {info.Width}×{info.Height} pixels, and the limit is {MaxPixels} pixels");
+    }
+
+    internal static void Fill(SKCodec codec, SKImageInfo info, Span<byte> target)
+    {
+        SKCodecResult result;
+        fixed (byte* pixels = target) result = codec.GetPixels(info, (nint)pixels);
+        if (result != SKCodecResult.Success)
+        {
+            throw new InvalidDataException(result == SKCodecResult.IncompleteInput ? "the image is truncated" : "the image is damaged");
+        }
+    }
+
+    private static void Scale(ushort[] samples, int white, Span<byte> rgba)
+    {
+        for (int i = 0; i < samples.Length; i++) rgba[i] = (byte)Math.Min(byte.MaxValue, ((samples[i] * 255) + (white / 2)) / white);
     }
 
     private static SKEncodedOrigin OriginOf(SKCodec codec, ReadOnlySpan<byte> encoded) =>
@@ -91,13 +107,7 @@ public static unsafe class ImageDecoder
         bool isOpaque = codec.Info.AlphaType == SKAlphaType.Opaque;
         // No color space: the stored values are used, as in Pillow and OpenCV.
         var info = new SKImageInfo(size.Width, size.Height, SKColorType.Rgba8888, isOpaque ? SKAlphaType.Opaque : SKAlphaType.Premul);
-        SKCodecResult result;
-        fixed (byte* pixels = rgba) result = codec.GetPixels(info, (nint)pixels);
-        if (result != SKCodecResult.Success)
-        {
-            throw new InvalidDataException(result == SKCodecResult.IncompleteInput ? "the image is truncated" : "the image is damaged");
-        }
-
+        Fill(codec, info, rgba);
         for (int i = 0; !isOpaque && i < rgba.Length; i += Rgba)
         {
             byte white = (byte)(byte.MaxValue - rgba[i + 3]);

@@ -18,6 +18,11 @@ public sealed class ImageEntry
     /// <summary>The file that holds the image.</summary>
     internal string File { get; init; }
 
+    internal ImageSplit Split { get; set; }
+
+    /// <summary>The folder of its split, or null.</summary>
+    internal string? SplitFolder { get; set; }
+
     /// <summary>The name of the image's class folder, or its label in a shard; null if it has none.</summary>
     public string? Label { get; }
 
@@ -49,6 +54,20 @@ public sealed class ImageEntry
         }
     }
 
+    /// <summary>Returns the largest value of a 16-bit PNG; null for any other image.</summary>
+    /// <exception cref="InvalidDataException">The file is unreadable, damaged or too large; the message names it.</exception>
+    internal int? FindBrightest()
+    {
+        try
+        {
+            return ReadBytes() is var encoded && DeepPng.Is(encoded) ? DeepPng.Read(encoded).Max() : null;
+        }
+        catch (Exception error) when (IsDamage(error))
+        {
+            throw Undecodable(error);
+        }
+    }
+
     /// <summary>Returns a function that reads an image's bytes from a range of a file.</summary>
     internal static Func<byte[]> Reader(Func<Stream> open, long offset, long length) => () =>
     {
@@ -66,7 +85,8 @@ public sealed class ImageEntry
     };
 
     internal InvalidDataException Unlabeled() => new(
-        $"{Path} has no label: put it into the folder of its class (in a shard, add a .cls member), or pass --skip-bad-rows");
+        $"{Path} has no label: put it into the folder of its class (in a shard, add a .cls member; in a table, fill in its row), "
+        + "or pass --skip-bad-rows");
 
     private static bool IsDamage(Exception error) =>
         error is (InvalidDataException or IOException or UnauthorizedAccessException) and not DownloadException;

@@ -3,7 +3,9 @@ using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Images;
 
-/// <summary>Applies a classifier to the images that <see cref="ImageSet.Open"/> lists. The output's first column is <c>path</c>.</summary>
+/// <summary>
+/// Applies a classifier to the images that <see cref="ImageSet.Open"/> or a table of paths lists. The output's first column is <c>path</c>.
+/// </summary>
 /// <param name="shape">The model's input.</param>
 /// <param name="target">The model's classes.</param>
 /// <param name="predict">
@@ -34,11 +36,14 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
     {
         ArgumentNullException.ThrowIfNull(options);
         if (options.CopyColumns.Count > 0) throw new ArgumentException("images have no columns to copy; the output has each one's path");
-        IReadOnlyList<ImageEntry> images = ImageSet.Open(data);
+        IReadOnlyList<ImageEntry> images = ImageTable.IsOne(data)
+            ? new ImageTable(options.Table, withTarget ? target.Name : null).Read(data, options.Notice)
+            : ImageSet.Open(data);
+        if (withTarget) images = ImageSet.Of(images, ImageSplit.Test, options.Notice);
         if (options.Table.SkipBadRows)
         {
             int listed = images.Count;
-            images = [.. images.AsParallel().AsOrdered().Where(IsUsable)];
+            images = [.. images.AsParallel().AsOrdered().Where(image => (!withTarget || image.Label is not null) && Decodes(image))];
             if (images.Count < listed) options.Notice?.Invoke($"skipped {listed - images.Count} bad image(s) of {data}");
         }
 
@@ -57,12 +62,12 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
         base.Dispose(disposing);
     }
 
-    private static bool IsUsable(ImageEntry image)
+    private static bool Decodes(ImageEntry image)
     {
         try
         {
             image.Decode(new(1, 1, 1), stackalloc byte[1]);
-            return image.Label is not null;
+            return true;
         }
         catch (InvalidDataException)
         {

@@ -15,6 +15,8 @@ public sealed record ImagePreprocessing(ImageShape Shape, IReadOnlyList<double> 
     /// <summary>The largest height or width of a model's input.</summary>
     public const int MaxSide = 4096;
 
+    private const string WhiteLevel = "white_level";
+
     private static readonly double[] ImageNetMean = [0.485, 0.456, 0.406], ImageNetDeviation = [0.229, 0.224, 0.225];
 
     /// <summary>Whether the statistics are those that networks pretrained on ImageNet expect.</summary>
@@ -24,7 +26,10 @@ public sealed record ImagePreprocessing(ImageShape Shape, IReadOnlyList<double> 
     /// <exception cref="InvalidDataException">A field is missing or out of range.</exception>
     public static ImagePreprocessing FromJson(JsonObject? json)
     {
-        var shape = new ImageShape(Read<int>("height"), Read<int>("width"), Read<int>("channels"));
+        var shape = new ImageShape(Read<int>("height"), Read<int>("width"), Read<int>("channels"))
+        {
+            WhiteLevel = json!.ContainsKey(WhiteLevel) ? Read<ushort>(WhiteLevel) : 0,
+        };
         (double[] mean, double[] deviation) = (Read<double[]>("mean"), Read<double[]>("std"));
         return shape is { Height: > 0 and <= MaxSide, Width: > 0 and <= MaxSide, Channels: 1 or 3 }
             && mean.Length == shape.Channels && deviation.Length == shape.Channels && deviation.All(static value => value > 0)
@@ -46,15 +51,20 @@ public sealed record ImagePreprocessing(ImageShape Shape, IReadOnlyList<double> 
     }
 
     /// <summary>Returns the <c>preprocessing</c> object of <c>model.json</c>.</summary>
-    public JsonObject ToJson() => new()
+    public JsonObject ToJson()
     {
-        ["kind"] = Kind,
-        ["height"] = Shape.Height,
-        ["width"] = Shape.Width,
-        ["channels"] = Shape.Channels,
-        ["mean"] = JsonSerializer.SerializeToNode(Mean),
-        ["std"] = JsonSerializer.SerializeToNode(Deviation),
-    };
+        var json = new JsonObject
+        {
+            ["kind"] = Kind,
+            ["height"] = Shape.Height,
+            ["width"] = Shape.Width,
+            ["channels"] = Shape.Channels,
+            ["mean"] = JsonSerializer.SerializeToNode(Mean),
+            ["std"] = JsonSerializer.SerializeToNode(Deviation),
+        };
+        if (Shape.WhiteLevel > 0) json[WhiteLevel] = Shape.WhiteLevel;
+        return json;
+    }
 
     internal static ImagePreprocessing ForImageNet(ImageShape shape) => new(shape, [.. ImageNetMean], [.. ImageNetDeviation]);
 }

@@ -23,7 +23,7 @@ internal sealed class ImageScan(ImageShape shape, bool keep, bool skipBad, Readi
             foreach ((ImageEntry image, Decoded? result) in round.Zip(results))
             {
                 if (result is null) firstBad ??= image;
-                else scanned.Add(new(image, result.Pixels, result.Sums, result.IsGray));
+                else scanned.Add(new(image, result.Pixels, result.Sums, result.IsGray, result.Hash));
             }
         }
 
@@ -42,7 +42,7 @@ internal sealed class ImageScan(ImageShape shape, bool keep, bool skipBad, Readi
             try
             {
                 ScannedImage image = ScannedImage.Of(images[i], shape, keep);
-                decoded[i] = new(image.Pixels, image.Sums, image.IsGray);
+                decoded[i] = new(image.Pixels, image.Sums, image.IsGray, image.Hash);
             }
             catch (InvalidDataException error)
             {
@@ -53,5 +53,5 @@ internal sealed class ImageScan(ImageShape shape, bool keep, bool skipBad, Readi
         return !skipBad && errors.OfType<InvalidDataException>().FirstOrDefault() is { } first ? throw first : decoded;
     }
 
-    private sealed record Decoded(byte[]? Pixels, long[] Sums, bool IsGray);
+    private sealed record Decoded(byte[]? Pixels, long[] Sums, bool IsGray, long Hash);
 }

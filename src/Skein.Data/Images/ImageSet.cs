@@ -14,24 +14,22 @@ public static partial class ImageSet
         ".png", ".jpg", ".jpeg", ".jfif", ".webp", ".bmp", ".gif", ".tif", ".tiff", ".heic", ".avif", ".dcm", ".ppm", ".pgm",
     };
 
-    private static readonly string[] Validation = ["val", "valid", "validation"];
-
     /// <summary>Returns whether a path names images rather than a table: more of its files are images or shards than not.</summary>
     /// <param name="path">A file, a folder or a pattern. If it matches nothing, its extension decides.</param>
     public static bool Holds(string path)
     {
         ArgumentNullException.ThrowIfNull(path);
-        if (!Directory.Exists(path) && (IsImage(path) || TarShard.IsShard(path))) return true;
+        if (!Directory.Exists(path) && IsListed(path)) return true;
         var remote = RemoteFiles.Of(path);
         if (remote is null && (File.Exists(path) || !(Directory.Exists(path) || path.AsSpan().ContainsAny('*', '?')))) return false;
         string[] names = (remote?.List(IsHidden) ?? LocalFiles.List(path, IsHidden)).Names;
-        return names.Count(static name => IsImage(name) || TarShard.IsShard(name)) is > 0 and var images
+        return names.Count(IsListed) is > 0 and var images
             && images >= names.Count(static name => FileFormats.Likelihood(name) > 1);
     }
 
     /// <summary>
     /// Lists images in natural order (2.png before 10.png), and those of a shard in its order. An image's label is the name of its
-    /// top-level folder, below <c>train</c>, <c>val</c> or <c>test</c> if the root has only those. In a shard it is the content of the
+    /// top-level folder, below the split if the root has folders such as <c>train</c> and <c>test</c>. In a shard it is the content of the
     /// <c>.cls</c> member with the same key, or the field <c>label</c> of the <c>.json</c> member. Hidden files are ignored.
     /// </summary>
     /// <param name="path">An image, a shard, a folder, a pattern with <c>*</c>, or shards such as <c>train-{000..009}.tar</c>.</param>
@@ -44,16 +42,18 @@ public static partial class ImageSet
         long unpacked = 0;
         foreach (string part in Expand(path))
         {
-            var remote = RemoteFiles.Of(part);
-            (string root, string[] names) = remote?.List(IsHidden) ?? (File.Exists(part) ? (part, [""]) : LocalFiles.List(part, IsHidden));
-            int depth = (remote is null ? FindSplits(root) : FindSplits(remote)) is null ? 0 : 1;
+            (RemoteFiles? remote, string root, string[] names) = List(part);
+            var layout = new ImageLayout(names);
             foreach (string name in names)
             {
-                string file = remote is null ? LocalFiles.Join(root, name) : Path.Join(root, name);
-                string[] folders = name.Split('/')[..^1];
-                (DataFile? stored, string? label) = (remote?.Describe(name), folders.ElementAtOrDefault(depth));
-                if (TarShard.IsShard(file)) images.AddRange(TarShard.Read(file, stored?.Open ?? (() => File.OpenRead(file)), ref unpacked));
-                else if (IsImage(file)) images.Add(stored is null ? new(file, label) : new(stored, label));
+                string file = Join(remote, root, name);
+                (DataFile? stored, (ImageSplit split, string? label)) = (remote?.Describe(name), layout.Of(name));
+                string? folder = layout.FolderOf(split) is { } top ? Join(remote, root, top) : null;
+                List<ImageEntry> found = TarShard.IsShard(file)
+                    ? TarShard.Read(file, stored?.Open ?? (() => File.OpenRead(file)), ref unpacked)
+                    : [stored is null ? new(file, label) : new(stored, label)];
+                foreach (ImageEntry image in found) (image.Split, image.SplitFolder) = (split, folder);
+                images.AddRange(found);
             }
         }
 
@@ -75,49 +75,50 @@ public static partial class ImageSet
     }
 
     /// <summary>
-    /// Returns the subfolders of a folder that holds only <c>train</c> and perhaps <c>val</c> (<c>valid</c>, <c>validation</c>) and
-    /// <c>test</c>; null for any other path, including one where these are the names of classes.
+    /// Returns the subfolders of a folder that are named like <c>train</c>, <c>val</c> and <c>test</c>; null for any other path, including
+    /// one where these are the names of classes.
     /// </summary>
     public static (string Train, string? Validation, string? Test)? FindSplits(string path)
     {
-        if (ObjectStore.Of(path) is not null)
-        {
-            return path.AsSpan().ContainsAny('*', '?') || TarShard.IsShard(path) || IsImage(path)
-                ? null
-                : FindSplits(RemoteFiles.Of(path)!);
-        }
+        ArgumentNullException.ThrowIfNull(path);
+        if (ObjectStore.Of(path) is null ? !Directory.Exists(path) : path.AsSpan().ContainsAny('*', '?')) return null;
+        (RemoteFiles? remote, string root, string[] names) = List(path);
+        var layout = new ImageLayout(names);
+        return Find(ImageSplit.Training) is { } train ? (train, Find(ImageSplit.Validation), Find(ImageSplit.Test)) : null;
 
-        return Directory.Exists(path)
-            ? FindSplits(
-                Directory.GetDirectories(path),
-                static train => Directory.EnumerateDirectories(train).Any() || Directory.EnumerateFiles(train).Any(TarShard.IsShard))
-            : null;
+        string? Find(ImageSplit split) => layout.FolderOf(split) is { } folder ? Join(remote, root, folder) : null;
+    }
+
+    /// <summary>Returns the images of one split, so that splits are never pooled; all of them if there is no such split.</summary>
+    /// <param name="images">A set of images.</param>
+    /// <param name="split">The split. Labeled validation images stand in for test images.</param>
+    /// <param name="notice">Is told which images were chosen.</param>
+    internal static IReadOnlyList<ImageEntry> Of(IReadOnlyList<ImageEntry> images, ImageSplit split, Action<string>? notice)
+    {
+        ILookup<ImageSplit, ImageEntry> parts = images.ToLookup(static image => image.Split);
+        bool IsLabeled(ImageSplit one) => parts[one].Any(static image => image.Label is not null);
+        if (split == ImageSplit.Test && !IsLabeled(split)) split = ImageSplit.Validation;
+        if (parts.Count == 1 || !IsLabeled(split)) return images;
+        ImageEntry[] chosen = [.. parts[split]];
+        notice?.Invoke($"of {images.Count:N0} images in several splits, only {chosen.Length:N0} are used, such as {chosen[0].Path}");
+        return chosen;
     }
 
     internal static bool IsImage(string name) => Extensions.Contains(Path.GetExtension(name));
 
+    internal static bool IsListed(string name) => IsImage(name) || TarShard.IsShard(name);
+
     internal static bool IsHidden(string name) => name is ['.', ..] or "__MACOSX" or "@eaDir";
 
-    private static (string Train, string? Validation, string? Test)? FindSplits(RemoteFiles remote)
+    private static (RemoteFiles? Remote, string Root, string[] Names) List(string path)
     {
-        string[][] paths = [.. remote.List(IsHidden).Names.Select(static name => name.Split('/')).Where(static parts => parts.Length > 1)];
-        return FindSplits(
-            paths.Select(static parts => parts[0]).Distinct().Select(folder => Path.Join(remote.Root, folder)),
-            train => paths.Any(parts => parts[0] == Path.GetFileName(train) && (parts.Length > 2 || TarShard.IsShard(parts[1]))));
+        var remote = RemoteFiles.Of(path);
+        (string root, string[] names) = remote?.List(IsHidden) ?? (File.Exists(path) ? (path, [""]) : LocalFiles.List(path, IsHidden));
+        return (remote, root, Array.FindAll(names, name => IsListed(name == "" ? root : name)));
     }
 
-    private static (string Train, string? Validation, string? Test)? FindSplits(IEnumerable<string> all, Func<string, bool> holdsClasses)
-    {
-        string[] folders = [.. all.Where(static folder => !IsHidden(Path.GetFileName(folder))).Order()];
-        (string? train, string? validation, string? test) = (Named("train", "training"), Named(Validation), Named("test", "testing"));
-        return train is not null && folders.Length == new[] { train, validation, test }.Count(static folder => folder is not null)
-            && holdsClasses(train)
-            ? (train, validation, test)
-            : null;
-
-        string? Named(params string[] names) =>
-            folders.FirstOrDefault(folder => names.Contains(Path.GetFileName(folder), StringComparer.OrdinalIgnoreCase));
-    }
+    private static string Join(RemoteFiles? remote, string root, string name) =>
+        remote is null ? LocalFiles.Join(root, name) : Path.Join(root, name);
 
     internal static IEnumerable<string> Expand(string path)
     {

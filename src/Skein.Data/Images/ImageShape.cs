@@ -9,6 +9,9 @@ public readonly record struct ImageShape(int Height, int Width, int Channels)
     /// <summary>The number of bytes of one image.</summary>
     public int Length => checked(Height * Width * Channels);
 
+    /// <summary>The value of a 16-bit PNG that becomes white; 0 keeps the high byte.</summary>
+    internal int WhiteLevel { get; init; }
+
     /// <summary>Returns the shape as people write it, such as <c>640×480 RGB</c>.</summary>
     public override string ToString() => $"{Width}×{Height} {(Channels == 1 ? "gray" : "RGB")}";
 }

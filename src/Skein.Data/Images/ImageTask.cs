@@ -42,4 +42,10 @@ public sealed record ImageTask
     /// <summary>The processes that divide the first decoding of the images.</summary>
     [EditorBrowsable(EditorBrowsableState.Never)]
     public ReadingGroup Group { get; init; } = ReadingGroup.Alone;
+
+    /// <summary>How a table lists the images; null if they are in folders or shards.</summary>
+    internal ImageTable? Table { get; init; }
+
+    /// <summary>Whether to prepare the images as the releases did, for a run that one of them started.</summary>
+    internal bool HasFirstRules { get; init; }
 }

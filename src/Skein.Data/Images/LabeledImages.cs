@@ -1,3 +1,5 @@
+using System.Security.Cryptography;
+
 namespace Skein.Data.Images;
 
 /// <summary>Images that are known to decode, with their classes. Immutable and thread-safe.</summary>
@@ -27,7 +29,8 @@ public sealed class LabeledImages
 /// <param name="Pixels">Its pixels, with one channel if it is gray; null if they were not kept.</param>
 /// <param name="Sums">The sums of the red, green and blue values, then those of their squares.</param>
 /// <param name="IsGray">Whether the channels are equal in every pixel.</param>
-internal sealed record ScannedImage(ImageEntry Entry, byte[]? Pixels, long[] Sums, bool IsGray)
+/// <param name="Hash">Equal for images that the model cannot tell apart.</param>
+internal sealed record ScannedImage(ImageEntry Entry, byte[]? Pixels, long[] Sums, bool IsGray, long Hash)
 {
     /// <exception cref="InvalidDataException">The image has no label, or cannot be decoded.</exception>
     public static ScannedImage Of(ImageEntry image, ImageShape color, bool keep)
@@ -45,6 +48,7 @@ internal sealed record ScannedImage(ImageEntry Entry, byte[]? Pixels, long[] Sum
             isGray &= red == green && green == blue;
         }
 
-        return new(image, !keep ? null : isGray ? [.. pixels.Where(static (_, i) => i % 3 == 0)] : pixels, sums, isGray);
+        long hash = BitConverter.ToInt64(SHA256.HashData(pixels));
+        return new(image, !keep ? null : isGray ? [.. pixels.Where(static (_, i) => i % 3 == 0)] : pixels, sums, isGray, hash);
     }
 }

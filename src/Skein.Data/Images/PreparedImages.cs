@@ -1,3 +1,4 @@
+using System.Numerics;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 
@@ -10,8 +11,9 @@ namespace Skein.Data.Images;
 public sealed class PreparedImages
 {
     private const int UsualSide = 96, SmallestImageNetSide = 64, ImageNetSide = 224, MeasuredImages = 201;
+    private const double MostClassesPerImage = 0.75;
 
-    private readonly List<string> notices = [];
+    private readonly List<string> notices = [], warnings = [];
 
     /// <summary>Reads the images, chooses the model's input shape, and fits the preprocessing on the training split.</summary>
     /// <param name="path">As for <see cref="ImageSet.Open"/>. Folders named train, val and test are used as those splits.</param>
@@ -26,17 +28,16 @@ public sealed class PreparedImages
             throw new ArgumentException($"the image size is {task.Size}: it must be from 1 to {ImagePreprocessing.MaxSide}");
         }
 
-        (Name, string? validationPath, string? testPath) = ImageSet.FindSplits(path) ?? (path, null, null);
-        (validationPath, testPath) = (task.ValidationSplit is null ? validationPath : null, task.TestData ?? testPath);
-        IReadOnlyList<ImageEntry>[] listed =
-            [.. new[] { Name, validationPath, testPath }.Select(static p => p is null ? [] : ImageSet.Open(p))];
+        var splits = new ImageSplits(path, task, notices);
+        (Name, ImageEntry[][] listed) = (splits.Name, new[] { splits.Training, splits.Validation, splits.Test });
+        if (splits.WarnOfClasses() is { } warning) warnings.Add(warning);
         ImagePreprocessing? kept = task.Initial?.Preprocessing;
-        ImageShape shape = kept is not null ? kept.Shape with { Channels = 3 } : ChooseShape(listed[0], task.Size, task.MatchesImageNet);
-        bool keep = listed.Sum(static images => (long)images.Count) * shape.Length <= task.CacheBytes;
+        ImageShape shape = kept is not null ? kept.Shape with { Channels = 3 } : ChooseShape(splits.Training, task);
+        bool keep = listed.Sum(static images => (long)images.Length) * shape.Length <= task.CacheBytes;
         task.Group.CheckSame(
-            path, $"{string.Join(" + ", listed.Select(static images => images.Count).Where(static count => count > 0))} images of {shape}");
+            path, $"{string.Join(" + ", listed.Select(static part => part.Length).Where(static count => count > 0))} images of {shape}");
         var scan = new ImageScan(shape, keep, task.SkipBadImages, task.Group);
-        ScannedImage[] all = scan.Run(listed[0], notices);
+        ScannedImage[] all = scan.Run(splits.Training, notices);
 
         (string Label, long Rows)[] classes = TargetFit.Classes(all.CountBy(static image => image.Entry.Label!).ToDictionary(
             static entry => entry.Key, static entry => (long)entry.Value));
@@ -45,28 +46,39 @@ public sealed class PreparedImages
             throw new InvalidDataException($"{Name} has {classes.Length} class(es), and needs two or more: use one folder for each class");
         }
 
-        (Target target, long[] classRows) = TargetFit.Of("label", classes, task.Initial?.Target, task.PositiveLabel, notices);
+        if (task.Table?.Target is { } column && classes.Length > MostClassesPerImage * all.Length)
+        {
+            throw new InvalidDataException(
+                $"the target '{column}' has {classes.Length} different values for {all.Length} images, but Skein only sorts images into "
+                + "classes: choose another --target");
+        }
+
+        (Target target, long[] classRows) =
+            TargetFit.Of(task.Table?.Target ?? "label", classes, task.Initial?.Target, task.PositiveLabel, notices);
         Func<string, int> classOf = new TargetReader(target).ClassOf;
         all = [.. all.OrderBy(image => classOf(image.Entry.Label!))];
-        (ScannedImage[] training, ScannedImage[] validation) = validationPath is null
-            ? ValidationSplit.Of(classRows, task.ValidationSplit, testPath is not null, task.Seed)
+        (ScannedImage[] training, ScannedImage[] validation) = splits.Validation.Length == 0
+            ? ValidationSplit.Of(classRows, task.ValidationSplit, splits.Test.Length > 0, task.Seed)
                 .Divide(all, image => classOf(image.Entry.Label!), Name)
-            : (all, HeldOut(listed[1], validationPath));
+            : (all, HeldOut(splits.Validation));
         if (validation.Length == 0) throw new InvalidDataException($"{Name} has one image per class, too few to hold any out: add images");
+        ScannedImage[] test = splits.Test.Length == 0 ? [] : HeldOut(splits.Test);
+        if (!task.HasFirstRules) (training, validation) = Separate(training, validation, test, splits.Validation.Length == 0 ? all : null);
 
         Preprocessing = kept ?? (task.MatchesImageNet ? ImagePreprocessing.ForImageNet(shape) : Fit(training, shape));
         Training = new(training, Preprocessing.Shape, classOf);
         Validation = new(validation, Preprocessing.Shape, classOf);
-        Test = testPath is null ? null : new(HeldOut(listed[2], testPath), Preprocessing.Shape, classOf);
+        Test = test.Length == 0 ? null : new(test, Preprocessing.Shape, classOf);
         long[] counts = ValidationSplit.CountClasses(Training.Classes.Select(static label => (double)label), target.Width);
         Target = target with { Shares = [.. counts.Select(count => (double)count / training.Length)] };
 
-        ScannedImage[] HeldOut(IReadOnlyList<ImageEntry> images, string name)
+        ScannedImage[] HeldOut(ImageEntry[] images)
         {
             ScannedImage[] scanned = scan.Run(images, notices);
             return scanned.FirstOrDefault(image => classOf(image.Entry.Label!) < 0) is { Entry: var unknown }
                 ? throw new InvalidDataException($"{unknown.Path} has the class '{unknown.Label}', which {Name} lacks: rename or remove it")
-                : scanned.Length > 0 ? scanned : throw new InvalidDataException($"{name} has no labeled image that can be decoded");
+                : scanned.Length > 0 ? scanned : throw new InvalidDataException(
+                    $"{images[0].SplitFolder ?? task.TestData ?? path} has no labeled image that can be decoded");
         }
     }
 
@@ -91,6 +103,9 @@ public sealed class PreparedImages
     /// <summary>Decisions that the user should be shown, such as skipped images.</summary>
     public IReadOnlyList<string> Notices => notices;
 
+    /// <summary>Reasons to distrust the result.</summary>
+    internal IReadOnlyList<string> Warnings => warnings;
+
     private static ImagePreprocessing Fit(ScannedImage[] images, ImageShape shape)
     {
         shape = shape with { Channels = images.All(static image => image.IsGray) ? 1 : 3 };
@@ -102,14 +117,45 @@ public sealed class PreparedImages
         double Mean(int sum) => images.Sum(image => image.Sums[sum]) / pixels;
     }
 
-    private ImageShape ChooseShape(IReadOnlyList<ImageEntry> images, int? side, bool matchesImageNet)
+    /// <summary>
+    /// Leaves no image on both sides. Where the validation images were drawn from <paramref name="drawnFrom"/>, the copies of an image
+    /// follow the first one; otherwise they leave the training split.
+    /// </summary>
+    private (ScannedImage[] Training, ScannedImage[] Validation) Separate(
+        ScannedImage[] training, ScannedImage[] validation, ScannedImage[] test, ScannedImage[]? drawnFrom)
     {
+        HashSet<long> tested = [.. test.Select(static image => image.Hash)], trained = [.. training.Select(static image => image.Hash)];
+        ScannedImage[] leaked = [.. validation.Concat(test).Where(image => trained.Contains(image.Hash))];
+        if (leaked.Length == 0) return (training, validation);
+
+        HashSet<long> held =
+            [.. (drawnFrom?.DistinctBy(static image => image.Hash).Intersect(validation) ?? validation).Select(static image => image.Hash)];
+        ScannedImage[] kept = [.. (drawnFrom ?? training).Where(image => !held.Contains(image.Hash) && !tested.Contains(image.Hash))];
+        ScannedImage[] apart = drawnFrom is null ? validation : [.. drawnFrom.Where(image => held.Contains(image.Hash))];
+        string found = $"{leaked.Length:N0} held-out image(s), such as {leaked[0].Entry.Path}, have copies among the training images";
+        if (apart.Length > 0 && Labels(kept) == Labels(training))
+        {
+            notices.Add($"{found}; the copies {(drawnFrom is null ? "are not trained on" : "are kept on one side of the split")}");
+            return (kept, apart);
+        }
+
+        warnings.Add($"{found}, and too few images differ to keep them apart, so the score is too good: add other images");
+        return (training, validation);
+
+        static int Labels(ScannedImage[] images) => images.DistinctBy(static image => image.Entry.Label).Count();
+    }
+
+    private ImageShape ChooseShape(ImageEntry[] images, ImageTask task)
+    {
+        (int? side, bool matchesImageNet) = (task.Size, task.MatchesImageNet);
         var sizes = new List<(int Height, int Width)>();
-        for (int i = 0; i < images.Count; i += Math.Max(1, images.Count / MeasuredImages))
+        int? brightest = null;
+        for (int i = 0; i < images.Length; i += Math.Max(1, images.Length / MeasuredImages))
         {
             try
             {
                 sizes.Add(images[i].Measure());
+                if (brightest is not > short.MaxValue && images[i].FindBrightest() is { } top) brightest = Math.Max(brightest ?? 0, top);
             }
             catch (InvalidDataException)
             {
@@ -128,6 +174,9 @@ public sealed class PreparedImages
             notices.Add($"images are resized to {shape.Width}×{shape.Height}{(side is null ? "; --image-size changes that" : "")}");
         }
 
-        return shape;
+        if (task.HasFirstRules || brightest is not (> 0 and <= short.MaxValue)) return shape;
+        int white = (int)BitOperations.RoundUpToPowerOf2((uint)brightest + 1) - 1;
+        notices.Add($"the 16-bit images have values up to {brightest}, so {white} counts as white (white_level in model.json)");
+        return shape with { WhiteLevel = white };
     }
 }

@@ -40,7 +40,9 @@ internal sealed class ImageFormat(ModelDescription description) : TensorFormat(d
 
     public override Task<List<Batch>> ReadAsync(string data, int limit, CancellationToken cancellationToken)
     {
-        IReadOnlyList<ImageEntry> all = ImageSet.Open(data);
+        IReadOnlyList<ImageEntry> all = ImageTable.IsOne(data)
+            ? new ImageTable(new(), Description.ReadTarget().Name).Read(data, notice: null)
+            : ImageSet.Open(data);
         TargetReader? labels = ModelGraph.TargetOf(Description) is { IsClassification: true } target
             && all.All(static image => image.Label is not null) ? new(target) : null;
         List<Batch> batches = [];

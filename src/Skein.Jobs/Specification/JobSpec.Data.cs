@@ -66,6 +66,12 @@ public sealed partial record JobSpec
         For = Strategies.Train)]
     public int? ImageSize { get; init; }
 
+    /// <summary>Column of a table that has the paths of images, relative to the table. <see cref="Target"/> has their labels.</summary>
+    [JobOption(
+        HelpGroup.Data, "--image-column", "COLUMN", "Train on the images whose paths this column has [default: the only other column]",
+        For = Strategies.Train)]
+    public string? ImageColumn { get; init; }
+
     /// <summary>Random changes to training images: shift, flip or none.</summary>
     [JobOption(
         HelpGroup.Data, "--augment", "KIND", "Random changes to training images: shift, flip (shift and mirror) or none [default: shift]",

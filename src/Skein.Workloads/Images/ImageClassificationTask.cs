@@ -1,4 +1,5 @@
 using Skein.Collectives.Files;
+using Skein.Data;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
@@ -15,6 +16,8 @@ internal sealed class ImageClassificationTask : LearningTask
     // Pixels have a known range, so a federation scales them by constants and pools no statistics.
     private const double FederatedMean = 0.5, FederatedDeviation = 0.25;
 
+    private static readonly string[] OfTables = ["--target", "--ignore", .. TableOptions.Flags];
+
     public override string Name => ImageWorkload.Name;
 
     public override string Summary => "its images are labeled by their class folders or shards";
@@ -22,7 +25,7 @@ internal sealed class ImageClassificationTask : LearningTask
     public override IReadOnlyList<string> Goals => [ModelTasks.Classification];
 
     public override IReadOnlyList<string> Options =>
-        ["--test-data", "--validation-split", "--skip-bad-rows", "--image-size", "--augment", "--positive"];
+        ["--test-data", "--validation-split", "--skip-bad-rows", "--image-size", "--augment", "--image-column", "--positive", .. OfTables];
 
     public override string PreprocessingKind => ImagePreprocessing.Kind;
 
@@ -42,14 +45,23 @@ internal sealed class ImageClassificationTask : LearningTask
         Seed = options.Seed,
         PositiveLabel = options.Get<string>("--positive"),
         Initial = options.Initial?.Description is { } kept ? (ImagePreprocessing.FromJson(kept.Preprocessing), kept.ReadTarget()) : null,
+        Table = TableOf(options),
     };
 
     // A target implies a table, so that validating a job needs no request to its storage.
-    public override bool Claims(TaskOptions options) =>
-        (options.ValueOf("--target") is null || LocalPath.SchemeOf(options.Data) is null) && ImageSet.Holds(options.Data);
+    public override bool Claims(TaskOptions options) => options.ValueOf("--image-column") is not null
+        || ((options.ValueOf("--target") is null || LocalPath.SchemeOf(options.Data) is null) && ImageSet.Holds(options.Data))
+        || (options.Get<IReadOnlyList<string>>("--column") is null or [] && TableOf(options)?.HasOnlyPaths(options.Data) == true);
 
     public override Workload Create(TaskOptions options)
     {
+        if (TableOf(options) is null && OfTables.Prepend("--image-column").FirstOrDefault(IsSet) is { } option)
+        {
+            throw new ArgumentException(option == "--image-column"
+                ? "--image-column needs a local table file as DATA, and --target with the column of labels"
+                : $"{option} does not apply to {options.Data}: {Summary}");
+        }
+
         var augmentation = Enum.Parse<ImageAugmentation>(options.Get<string>("--augment") ?? "shift", ignoreCase: true);
         if (options.Initial is { } initial) return ImageWorkload.Retrain(initial, Prepare, augmentation);
         return options.Pretrained is { } weights
@@ -57,6 +69,8 @@ internal sealed class ImageClassificationTask : LearningTask
             : ImageWorkload.Create(Prepare, augmentation);
 
         PreparedImages Prepare() => new(options.Data, SettingsOf(options));
+
+        bool IsSet(string name) => options.ValueOf(name) is not (null or false or IReadOnlyList<string> { Count: 0 });
     }
 
     public override IReadOnlyDictionary<string, object?>? OptionsFixedBy(InitialModel initial)
@@ -102,6 +116,17 @@ internal sealed class ImageClassificationTask : LearningTask
         }
     }
 
+    private static ImageTable? TableOf(TaskOptions options)
+    {
+        string? target = options.Get<string>("--target") ?? options.Initial?.Description.ReadTarget().Name;
+        if (target is null || !ImageTable.IsOne(options.Data)) return null;
+        IEnumerable<string> ignored = options.Get<IReadOnlyList<string>>("--ignore") ?? [];
+        return new(options.Reading, target, options.Get<string>("--image-column"))
+        {
+            Ignored = [.. ignored.SelectMany(static names => names.Split(',').Append(names))],
+        };
+    }
+
     private static PartySamples Read(DataSchema schema, ImagePreprocessing preprocessing, PartyFile file)
     {
         if (file.SourceColumn is not null)
@@ -111,7 +136,7 @@ internal sealed class ImageClassificationTask : LearningTask
 
         ImageShape shape = preprocessing.Shape;
         var labels = new TargetReader(schema.ToTarget());
-        IReadOnlyList<ImageEntry> images = ImageSet.Open(file.Path);
+        IReadOnlyList<ImageEntry> images = ImageSet.Of(ImageSet.Open(file.Path), ImageSplit.Training, file.Notice);
         if (images.FirstOrDefault(image => image.Label is null || labels.ClassOf(image.Label) < 0) is { } stray)
         {
             throw new InvalidDataException(stray.Label is null

@@ -23,6 +23,7 @@ internal static class DataReport
                 .OrderBy(static type => type.Key)
                 .Select(static type => $"  {type.Key.ToName(),-11} {Some([.. type.Select(static column => column.Name)], MostNames)}"),
             .. table.Notices.Select(static notice => $"note: {notice}"),
+            .. NoteImages(table),
             .. table.Warnings.Select(static warning => $"warning: {warning}"),
         ]);
     }
@@ -36,6 +37,7 @@ internal static class DataReport
             $"  {"target",-11} {TaskOf(images.Target)}",
             $"  {"input",-11} {images.Preprocessing.Shape}",
             .. images.Notices.Select(static notice => $"note: {notice}"),
+            .. images.Warnings.Select(static warning => $"warning: {warning}"),
         ]);
     }
 
@@ -52,6 +54,14 @@ internal static class DataReport
             .. texts.Notices.Select(static notice => $"note: {notice}"),
             .. truncated > 0 ? [cut] : (string[])[],
         ]);
+    }
+
+    private static string[] NoteImages(PreparedTable table)
+    {
+        var keys = table.Profile.Columns.Where(static column => column is { Type: ColumnType.Identifier, Min: null });
+        return File.Exists(table.Table.Name) && ImageTable.FindPaths(table.Table, [.. keys.Select(static key => key.Name)]) is { } paths
+            ? [$"note: column '{paths}' names images, which are not read; to train on them instead, pass --image-column {paths}"]
+            : [];
     }
 
     private static string TaskOf(Target target) => target.IsClassification

@@ -63,7 +63,7 @@ internal static partial class TypeRules
     [GeneratedRegex(
         @"(^|[\W_])(?i:id|uuid|guid)$|[a-z](Id|ID)$"
         + "|(?i:(user|customer|client|patient|passenger|employee|member|account|order|product|item|movie|session|transaction|record)id)$")]
-    private static partial Regex KeyName();
+    internal static partial Regex KeyName();
 
     [GeneratedRegex(@"(?i)(number|index|[\W_](no|nr|key))$")]
     private static partial Regex SerialName();

@@ -93,11 +93,9 @@ internal sealed class StudyData
     private static DataFile[] FilesOf(Input input) =>
     [
         .. input.Key == Model ? List(input.Path, static name => Path.GetFileName(name) == name)
-            : ImageSet.Holds(input.Path) ? ImageSet.Expand(input.Path).SelectMany(static part => List(part, HoldsImages))
+            : ImageSet.Holds(input.Path) ? ImageSet.Expand(input.Path).SelectMany(static part => List(part, ImageSet.IsListed))
             : LocalFiles.Find(input.Path, []),
     ];
-
-    private static bool HoldsImages(string name) => ImageSet.IsImage(name) || TarShard.IsShard(name);
 
     private static IEnumerable<DataFile> List(string path, Func<string, bool> isRead)
     {
