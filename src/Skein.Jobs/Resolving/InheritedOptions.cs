@@ -16,7 +16,7 @@ internal static class InheritedOptions
     {
         if (spec.InitFrom is null) return RefuseAsPretrained(spec);
         if (!DataChoice.NamesData(spec)) throw new UsageException("--init-from needs your own data: name a file, such as ./march.csv");
-        var initial = InitialModel.Open(spec.InitFrom);
+        var initial = InitialModel.Open(ModelFolder.Find(spec.InitFrom));
         PretrainedChoice.CheckKept(initial.Folder, spec.RunDirectory);
         JobSpec filled = spec;
         foreach ((string name, object? kept) in FixedBy(initial))

@@ -59,7 +59,7 @@ internal static class DataChoice
     /// <summary>Returns a job's options as a task reads them.</summary>
     public static TaskOptions ValuesOf(JobSpec spec) => new(spec.Workload ?? "", option => JobOption.Get(option).ValueIn(spec))
     {
-        Initial = spec.InitFrom is { } model ? InitialModel.Open(model) : null,
+        Initial = spec.InitFrom is { } model ? InitialModel.Open(ModelFolder.Find(model)) : null,
     };
 
     /// <summary>Returns the first of a job's options that a task does not accept, or null.</summary>

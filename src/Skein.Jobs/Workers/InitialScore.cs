@@ -15,8 +15,7 @@ internal static class InitialScore
     /// <summary>Returns the summary with the initial model's metrics and any warnings; unchanged if the job has no such model.</summary>
     public static async Task<TrainSummary> AddToAsync(TrainSummary summary, Worker worker, TrainingData data)
     {
-        if (worker.Options.Spec.InitFrom is not { } path) return summary;
-        var initial = InitialModel.Open(path);
+        if (DataChoice.ValuesOf(worker.Options.Spec).Initial is not { } initial) return summary;
         Func<Tensor, Tensor> toInput = TaskRegistry.Of(initial.Description).InputOf(initial);
         using var model = TrainedModel.Load(initial.Folder);
         IReadOnlyDictionary<string, double> before = data.Target is null

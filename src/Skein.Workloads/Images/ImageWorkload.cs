@@ -115,11 +115,18 @@ public static class ImageWorkload
         };
     }
 
+    private static nn.Module<Tensor, Tensor> StartFrom(InitialModel initial, nn.Module<Tensor, Tensor> network)
+    {
+        using nn.Module trained = initial.LoadInto(CreateModel(initial.Description));
+        InitialModel.Copy(trained, network, []);
+        return network;
+    }
+
     private static Workload Outline(Func<string, nn.Module<Tensor, Tensor>> create, ResNetWeights? start, InitialModel? initial) => new()
     {
         Name = Name,
         Description = "classifies images",
-        Models = initial?.Description.Architecture.Model is { } kept ? [new(kept, _ => initial.CopyInto(create(kept)))]
+        Models = initial?.Description.Architecture.Model is { } kept ? [new(kept, _ => StartFrom(initial, create(kept)))]
             : start is not null ? [new(start.Path, _ => create(start.Path))]
             : [new(ImageModels.Cnn, _ => create(ImageModels.Cnn)), new(ImageModels.ResNet, _ => create(ImageModels.ResNet))],
         Defaults = start is null && initial?.Description.Architecture.Model is null or ImageModels.Cnn or ImageModels.ResNet

@@ -34,7 +34,7 @@ internal sealed class LanguageModelTask : LearningTask
         });
         if (options.Initial is not { } initial) return workload;
         ModelChoice kept = workload.Choice(initial.Description.Architecture.Model);
-        return workload with { Models = [kept with { Create = embedding => initial.CopyInto(kept.Create(embedding)) }] };
+        return workload with { Models = [kept with { Create = embedding => initial.LoadInto(kept.Create(embedding)) }] };
     }
 
     public override IReadOnlyDictionary<string, object?>? OptionsFixedBy(InitialModel initial)

@@ -50,8 +50,8 @@ public static class TableWorkload
         {
             nn.Module<Tensor, Tensor> network = TableModels.Create(Describe(model));
             if (initial is null) return network;
-            using var trained = TrainedModel.Load(initial.Folder);
-            TableModels.StartFrom(network, preprocessor, trained.Module, initial.Table!);
+            using nn.Module trained = initial.LoadInto(TableModels.Create(initial.Description));
+            TableModels.StartFrom(network, preprocessor, trained, initial.Table!);
             return network;
         }
     }

@@ -20,12 +20,12 @@ internal sealed record InitialModel(string Folder, ModelDescription Description)
         ? field ??= TablePreprocessor.FromJson(Description.Preprocessing!)
         : null;
 
-    /// <summary>Reads the description in a run directory or model folder, without loading LibTorch.</summary>
+    /// <summary>Reads the description in a model folder, without loading LibTorch.</summary>
     /// <exception cref="FileNotFoundException">There is no model.</exception>
     /// <exception cref="InvalidDataException">The description is damaged.</exception>
-    public static InitialModel Open(string path)
+    public static InitialModel Open(string folder)
     {
-        string folder = Path.TrimEndingDirectorySeparator(Path.GetFullPath(ModelFolder.Find(path)));
+        folder = Path.TrimEndingDirectorySeparator(Path.GetFullPath(folder));
         return new(folder, ModelDescription.Read(folder));
     }
 
@@ -34,11 +34,13 @@ internal sealed record InitialModel(string Folder, ModelDescription Description)
     public Dictionary<string, object?> SupervisedOptions(string model) =>
         new() { ["--task"] = Description.Task, ["--target"] = Description.ReadTarget().Name, ["--model"] = model };
 
-    /// <summary>Gives this model's weights to a network of its architecture, which may have more classes, and returns that.</summary>
-    public nn.Module<Tensor, Tensor> CopyInto(nn.Module<Tensor, Tensor> network)
+    /// <summary>Loads the weights into a network that was built from <see cref="Description"/>, and returns it.</summary>
+    /// <exception cref="InvalidDataException">The weights are damaged.</exception>
+    public nn.Module<Tensor, Tensor> LoadInto(nn.Module<Tensor, Tensor> network)
     {
-        using var initial = TrainedModel.Load(Folder);
-        Copy(initial.Module, network, []);
+        string weights = Path.Combine(Folder, ModelFolder.WeightsFile);
+        Description.VerifyChecksum(weights);
+        SafeTensors.Load(weights, network);
         return network;
     }
 

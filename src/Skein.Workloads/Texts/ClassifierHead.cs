@@ -20,13 +20,19 @@ internal static class ClassifierHead
     public static nn.Module<Tensor, Tensor> For(PretrainedModel model, Target target, Func<bool, nn.Module<Tensor, Tensor>> create)
     {
         if (!File.Exists(Path.Combine(model.Folder, ModelFolder.DescriptionFile))) return create(true);
-        var earlier = InitialModel.Open(model.Folder);
-        Target stored = earlier.Description.ReadTarget();
+        Target stored = ModelDescription.Read(model.Folder).ReadTarget();
         bool fits = (stored.IsClassification, stored.Center, stored.Spread) == (target.IsClassification, target.Center, target.Spread)
             && target.Labels.Take(stored.Labels.Count).SequenceEqual(stored.Labels);
-        if (fits) return stored.Width == target.Width ? create(true) : earlier.CopyInto(create(false));
+        if (fits && stored.Width == target.Width) return create(true);
 
         nn.Module<Tensor, Tensor> classifier = create(false);
+        if (fits)
+        {
+            using nn.Module trained = model.CreateClassifier(stored.Width);
+            InitialModel.Copy(trained, classifier, []);
+            return classifier;
+        }
+
         foreach ((string name, Tensor value) in classifier.named_parameters())
         {
             if (name.EndsWith(".classifier.weight", StringComparison.Ordinal)) nn.init.normal_(value, 0, Deviation);
