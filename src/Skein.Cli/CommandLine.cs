@@ -48,7 +48,7 @@ internal static class CommandLine
         }
         catch (Exception error)
         {
-            Report(Describe(error));
+            Report(Advice.For(parsed, Describe(error)));
             if (parsed.GetValue(CommonOptions.Verbose)) Console.Error.WriteLine(LocalPath.HidePasswords(error.ToString()));
             return error is UsageException or ClusterException { IsBadRequest: true } ? BadUsage : Failed;
         }

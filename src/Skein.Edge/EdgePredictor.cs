@@ -1,4 +1,5 @@
 using System.Text.Json;
+using Skein.Data;
 using Skein.Edge.Inputs;
 
 namespace Skein.Edge;
@@ -10,6 +11,7 @@ public sealed class EdgePredictor : IDisposable
     private const int BatchSize = 1024;
 
     private readonly OnnxModel model;
+    private readonly TableInputs? table;
 
     private EdgePredictor(OnnxModel model)
     {
@@ -25,6 +27,8 @@ public sealed class EdgePredictor : IDisposable
                 + $"{string.Join(", ", model.Outputs.Select(static output => output.Name))}. Run it with {nameof(OnnxModel)} instead");
         }
 
+        table = TableInputs.Of(model);
+
         bool Has(string name, Type type) => model.Outputs.Any(output => output.Name == name && output.ElementType == type);
     }
 
@@ -33,6 +37,12 @@ public sealed class EdgePredictor : IDisposable
 
     /// <summary>The columns that the model needs, or the one input <c>image</c>.</summary>
     public IReadOnlyList<OnnxValueInfo> Inputs => model.Inputs;
+
+    /// <summary>
+    /// Returns how many values of each column and kind were <see cref="Prediction.Unusual"/> since the model was opened, including the
+    /// counts of zero. Empty unless the model takes columns.
+    /// </summary>
+    public IReadOnlyDictionary<UnusualValue, long> CountUnusual() => new Dictionary<UnusualValue, long>(table?.Counts ?? []);
 
     /// <inheritdoc cref="OnnxModel.Open"/>
     public static EdgePredictor Open(string path, int threads = 0)
@@ -52,7 +62,7 @@ public sealed class EdgePredictor : IDisposable
     /// <summary>Predicts for one row.</summary>
     /// <param name="row">
     /// The value of each column, by name: a number, string, bool, date, list of numbers or <see cref="JsonElement"/>, or null if it is
-    /// missing. Other columns are ignored.
+    /// missing. Strings are read as the training data was. Other columns are ignored.
     /// </param>
     /// <exception cref="InvalidDataException">A column is absent, or its value has the wrong type; the message names it.</exception>
     public Prediction Predict(IReadOnlyDictionary<string, object?> row) => PredictMany([row])[0];
@@ -78,10 +88,11 @@ public sealed class EdgePredictor : IDisposable
     {
         ArgumentNullException.ThrowIfNull(rows);
         var results = new List<Prediction>();
-        foreach (Dictionary<string, string?>[] records in rows.Select(Rows.ToText).Chunk(BatchSize))
+        foreach (Dictionary<string, string?>[] records in rows.Select(row => table?.ToText(row) ?? Rows.ToText(row)).Chunk(BatchSize))
         {
+            var unusual = new List<UnusualValue>?[records.Length];
             var batch = Rows.Of(records, row => $"row {results.Count + row + 1}");
-            results.AddRange(Run(RawInputs.Of(model, batch), batch.Count));
+            results.AddRange(Run(table?.Read(batch, unusual) ?? RawInputs.Of(model, batch), batch.Count, unusual));
         }
 
         return results;
@@ -105,7 +116,7 @@ public sealed class EdgePredictor : IDisposable
         }
     }
 
-    private IEnumerable<Prediction> Run(Dictionary<string, OnnxTensor> inputs, int count)
+    private IEnumerable<Prediction> Run(Dictionary<string, OnnxTensor> inputs, int count, List<UnusualValue>?[]? unusual = null)
     {
         IReadOnlyDictionary<string, OnnxTensor> outputs = model.Run(inputs);
         OnnxTensor predicted = outputs[PredictionOutput];
@@ -117,7 +128,10 @@ public sealed class EdgePredictor : IDisposable
 
         return Enumerable.Range(0, count).Select(row => new Prediction(
             Labels.Count == 0 ? null : predicted.As<string>()[row], Labels.Count == 0 ? predicted.As<float>()[row] : null,
-            Labels.Index().ToDictionary(static label => label.Item, label => probabilities[(row * Labels.Count) + label.Index])));
+            Labels.Index().ToDictionary(static label => label.Item, label => probabilities[(row * Labels.Count) + label.Index]))
+        {
+            Unusual = unusual?[row] ?? (IReadOnlyList<UnusualValue>)[],
+        });
     }
 }
 
@@ -125,4 +139,8 @@ public sealed class EdgePredictor : IDisposable
 /// <param name="Label">The predicted class; null for regression.</param>
 /// <param name="Value">The predicted number; null for classification.</param>
 /// <param name="Probabilities">The probability of each class; empty for regression.</param>
-public sealed record Prediction(string? Label, float? Value, IReadOnlyDictionary<string, float> Probabilities);
+public sealed record Prediction(string? Label, float? Value, IReadOnlyDictionary<string, float> Probabilities)
+{
+    /// <summary>The row's values that are unlike the training data, and so make the result less reliable. Usually empty.</summary>
+    public IReadOnlyList<UnusualValue> Unusual { get; init; } = [];
+}

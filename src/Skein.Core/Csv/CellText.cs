@@ -38,6 +38,9 @@ public static class CellText
         $"'{string.Concat(cell[..Math.Min(cell.Length, 60)].ToArray().Select(static c => char.IsControl(c) ? ' ' : c))}"
         + (cell.Length > 60 ? "...'" : "'");
 
+    /// <summary>Removes the apostrophe that keeps a spreadsheet from running a cell as a formula.</summary>
+    internal static ReadOnlySpan<char> Unescape(ReadOnlySpan<char> cell) => cell is ['\'', ..] && LooksLikeFormula(cell) ? cell[1..] : cell;
+
     internal static bool IsValue(ReadOnlySpan<char> cell) => NumberParser.IsNumber(cell);
 
     /// <summary>Converts a full-width character or the typographic minus sign to ASCII.</summary>

@@ -19,9 +19,17 @@ public sealed class CsvReader : IDisposable
 
     /// <summary>Takes ownership of <paramref name="stream"/>, and detects the separator and encoding unless they are given.</summary>
     public CsvReader(Stream stream, string name, char? separator = null, string? encoding = null)
+        : this(stream, name, separator, encoding, null)
+    {
+    }
+
+    /// <summary>Prefers the separator of a model's training data to detection, if the first line has it.</summary>
+    internal CsvReader(Stream stream, string name, char? separator, string? encoding, char? trained)
     {
         Blocks = new(stream, name, encoding);
-        Separator = separator ?? Detect(Blocks.Peek());
+        ReadOnlySpan<byte> head = separator is null ? Blocks.Peek() : default;
+        bool hasTrained = trained is { } known && head.IndexOfAny((byte)known, (byte)'\n') is >= 0 and var at && head[at] == known;
+        Separator = separator ?? (hasTrained ? trained!.Value : Detect(head));
     }
 
     /// <summary>The position in the file.</summary>
@@ -32,6 +40,9 @@ public sealed class CsvReader : IDisposable
 
     /// <summary>The number of records in the current block.</summary>
     public int Count => records.Count;
+
+    /// <summary>The number of fields from which a record without values is kept. Null drops all of them.</summary>
+    internal int? EmptyRowWidth { get; init; }
 
     /// <summary>A field of the current block; empty if the record is shorter.</summary>
     public ReadOnlySpan<char> this[int record, int field]
@@ -79,7 +90,7 @@ public sealed class CsvReader : IDisposable
         records.Clear();
         if (!Blocks.MoveNext(Separator)) return false;
         Grow(ref text, Blocks.Bytes.Length, 0);
-        int length = Blocks.Decode(text), at = 0, used = 0;
+        int length = Blocks.Decode(text), at = 0, used = 0, ended = 0;
         long next = Blocks.Line;
         bool hasUnclosed = Blocks.HasUnclosedQuote;
         using SepReader reader = new Sep(Separator).Reader(static options =>
@@ -101,12 +112,15 @@ public sealed class CsvReader : IDisposable
             if (at < length && text[at - 1] == '\r' && text[at] == '\n') at++;
             long line = next;
             next += isPlain ? 1 : 1 + row.Span.Count('\n') + row.Span.Count('\r') - row.Span.Count("\r\n");
-            if (filled == 0 && row.Span is not "\"\"") continue;
+            if (filled == 0 && row.Span is not "\"\"" && !(fields >= EmptyRowWidth)) continue;
             bool isBroken = hasUnclosed && row.Span.Contains(TextBlocks.UnclosedQuote);
             records.Add((used, isBroken ? 0 : fields, filled, line));
             used += fields;
+            if (!row.Span.IsWhiteSpace() || fields > 1) ended = records.Count;
         }
 
+        // A blank line is a row of a file with one column, but not at the end of the file.
+        if (Blocks.IsLast) records.RemoveRange(ended, records.Count - ended);
         return true;
     }
 

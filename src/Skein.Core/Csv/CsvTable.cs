@@ -8,24 +8,28 @@ public sealed class CsvTable
 {
     private readonly string name;
     private readonly long firstLine;
-    private readonly bool quotesEverything;
+    private readonly bool quotesEverything, keepsMissingWords;
 
     /// <summary>Detects the layout from the first block with records, which stays the reader's current block.</summary>
     /// <exception cref="InvalidDataException">The file is empty, or its header is unusable.</exception>
     public CsvTable(CsvReader reader, string name, bool? hasHeader = null, char? decimalMark = null)
+        : this(reader, name, new CsvSettings { HasHeader = hasHeader, DecimalMark = decimalMark }, keepsRowNames: false)
+    {
+    }
+
+    internal CsvTable(CsvReader reader, string name, CsvSettings settings, bool keepsRowNames)
     {
         ArgumentNullException.ThrowIfNull(reader);
-        this.name = name;
+        (this.name, keepsMissingWords) = (name, settings.KeepsMissingWords);
         while (reader.Count == 0 && reader.ReadBlock()) continue;
         if (reader.Count > 0 && reader.WidthOf(0).Fields == 0) throw new InvalidDataException(FindProblem(reader, 0));
         string[][] sample = [.. Enumerable.Range(0, Math.Min(reader.Count, 200)).Select(reader.FieldsOf)];
-        Header = new TableHeader(sample, name, hasHeader, sample.Length > 1 && reader.WidthOf(1).Fields > 0 && reader.IsQuoted(1, 0));
+        bool quotesFirstField = sample.Length > 1 && reader.WidthOf(1).Fields > 0 && reader.IsQuoted(1, 0);
+        Header = new TableHeader(sample, name, settings.HasHeader, quotesFirstField, keepsRowNames, settings.Trained);
         firstLine = Header.Records == 0 ? 0 : reader.LineOf(Header.Records - 1) + 1;
         quotesEverything = sample.Index().All(row =>
             row.Item.Index().All(cell => cell.Item == "" || reader.IsQuoted(row.Index, cell.Index)));
-        Numbers = NumberParser.Detect(
-            Header.Fields.Count, reader.Count - Header.Records, (row, column) => reader[Header.Records + row, Header.Fields[column]],
-            reader.Separator, decimalMark);
+        Numbers = DetectNumbers(reader, settings);
         // Semicolons suggest a locale with decimal commas, where 1.234 is a thousand.
         string? unclear = reader.Separator != ';' ? null : sample.Skip(Header.Records)
             .SelectMany(row => Header.Fields.Where((field, at) => Numbers[at].Mark == 0 && field < row.Length).Select(field => row[field]))
@@ -68,7 +72,27 @@ public sealed class CsvTable
     public ReadOnlySpan<char> TextOf(CsvReader reader, int record, int field)
     {
         ReadOnlySpan<char> cell = reader[record, field];
-        if (cell is ['\'', ..] && CellText.LooksLikeFormula(cell)) return cell[1..];
-        return CellText.IsMissing(cell) && (cell.IsEmpty || quotesEverything || !reader.IsQuoted(record, field)) ? default : cell;
+        if (cell is ['\'', ..]) return CellText.Unescape(cell);
+        if (cell.IsEmpty || keepsMissingWords) return cell;
+        return CellText.IsMissing(cell) && (quotesEverything || !reader.IsQuoted(record, field)) ? default : cell;
+    }
+
+    private NumberParser[] DetectNumbers(CsvReader reader, CsvSettings settings)
+    {
+        int rows = reader.Count - Header.Records;
+        NumberParser[] parsers = NumberParser.Detect(Header.Fields.Count, rows, Cell, reader.Separator, settings.DecimalMark);
+        if (settings is not { DecimalMark: null, Trained: { } trained }) return parsers;
+        // The other columns prove nothing if the training data had both marks.
+        bool isUniform = trained.Columns.Select(static column => column.DecimalMark).OfType<char>().Distinct().Count() == 1;
+        for (int column = 0; column < parsers.Length; column++)
+        {
+            if (trained.Find(Header.Names[column])?.DecimalMark is not { } mark) continue;
+            parsers[column] = NumberParser.Following(
+                mark, rows, row => Cell(row, column), isUniform ? parsers[column].Mark : '\0', $"{name}, column '{Header.Names[column]}'");
+        }
+
+        return parsers;
+
+        ReadOnlySpan<char> Cell(int row, int column) => reader[Header.Records + row, Header.Fields[column]];
     }
 }

@@ -42,6 +42,17 @@ public static partial class DateText
         return (seconds, seconds);
     }
 
+    /// <summary>Returns the offset from UTC, in minutes, at the end of a valid date; null if it has none.</summary>
+    internal static int? OffsetOf(ReadOnlySpan<char> cell)
+    {
+        if ((cell = cell.Trim()) is [.., 'Z' or 'z'] or [.., 'U', 'T', 'C'] or [.., 'G', 'M', 'T']) return 0;
+        int time = cell.IndexOf(':'), sign = cell.LastIndexOfAny('+', '-');
+        if (time < 0 || sign < time) return null;
+        int digits = 0;
+        foreach (char next in cell[sign..]) digits = char.IsAsciiDigit(next) ? (digits * 10) + (next - '0') : digits;
+        return (cell[sign] == '-' ? -1 : 1) * (cell.Length - sign <= 3 ? digits * 60 : (digits / 100 * 60) + (digits % 100));
+    }
+
     private static double Parse(ReadOnlySpan<char> cell, CultureInfo? culture) =>
         DateTimeOffset.TryParse(cell, culture ?? CultureInfo.InvariantCulture, Utc, out DateTimeOffset time) ? Seconds(time) : double.NaN;
 

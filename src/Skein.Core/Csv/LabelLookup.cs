@@ -10,7 +10,7 @@ namespace Skein.Data.Csv;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class LabelLookup
 {
-    private readonly Dictionary<string, int> exact = [], byMeaning = [];
+    private readonly Dictionary<string, int> exact = [], byMeaning = [], byLetters = new(StringComparer.OrdinalIgnoreCase);
 
     /// <summary>Indexes the classes.</summary>
     public LabelLookup(IEnumerable<string> labels)
@@ -18,12 +18,15 @@ public sealed class LabelLookup
         foreach ((int index, string label) in labels.Index())
         {
             exact[label] = index;
+            if (!byLetters.TryAdd(label, index)) byLetters[label] = -1;
             if (!byMeaning.TryAdd(MeaningOf(label), index)) byMeaning[MeaningOf(label)] = -1;
         }
     }
 
     /// <summary>Returns the index of a label's class, or -1 if there is none.</summary>
-    public int IndexOf(string label) => exact.TryGetValue(label, out int index) ? index : byMeaning.GetValueOrDefault(MeaningOf(label), -1);
+    public int IndexOf(string label) => exact.TryGetValue(label, out int index) || byLetters.TryGetValue(label, out index)
+        ? index
+        : byMeaning.GetValueOrDefault(MeaningOf(label), -1);
 
     /// <summary>Returns the value of a label that is a number or a boolean; otherwise null. Codes such as 007 are not numbers.</summary>
     public static decimal? ValueOf(string label) => label.Trim().ToLowerInvariant() switch

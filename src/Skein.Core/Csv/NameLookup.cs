@@ -32,6 +32,23 @@ public sealed class NameLookup
         throw new InvalidDataException($"{file} has two columns named {CellText.Quote(twice)}; rename or remove one");
     }
 
+    /// <summary>Numbers repeated names as pandas does (a, a.1, a.2), and adds a notice if there are any.</summary>
+    internal static string[] MakeUnique(IReadOnlyList<string> names, string file, List<string> notices)
+    {
+        HashSet<string> taken = [.. names];
+        Dictionary<string, int> repeats = [];
+        string[] unique = [.. names];
+        for (int at = 0; at < unique.Length; at++)
+        {
+            if (repeats.TryAdd(names[at], 0)) continue;
+            while (!taken.Add(unique[at] = $"{names[at]}.{++repeats[names[at]]}")) continue;
+        }
+
+        string[] renamed = [.. unique.Where((name, at) => name != names[at])];
+        if (renamed.Length > 0) notices.Add($"{file} has columns of the same name, so the later ones are called {List(renamed)}");
+        return unique;
+    }
+
     /// <summary>Returns the form of a name that all of its spellings share.</summary>
     public static string Simplify(string name) =>
         string.Concat(name.Where(static c => !char.IsWhiteSpace(c) && c is not ('_' or '-')).Select(CellText.Narrow)).ToUpperInvariant();

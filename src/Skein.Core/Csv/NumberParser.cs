@@ -1,3 +1,4 @@
+using System.Buffers;
 using System.ComponentModel;
 using System.Globalization;
 using csFastFloat;
@@ -13,6 +14,9 @@ namespace Skein.Data.Csv;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class NumberParser(char mark = '\0', char fallback = '.')
 {
+    private const string Signs = "$€£¥₹%";
+    private static readonly SearchValues<char> AnySign = SearchValues.Create(Signs + "\uFF04\uFF05");
+
     /// <summary>The decimal mark, or 0 while it is unknown.</summary>
     internal char Mark => mark;
 
@@ -48,6 +52,34 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
         mark = point && comma && cell.Contains(',') ? fallback : point ? '.' : comma ? ',' : '\0';
         value = 0;
         return mark != 0 && TryParse(cell, mark, out value);
+    }
+
+    /// <summary>Returns the currency or percent sign of a number, or 0 if it has none.</summary>
+    internal static char SignOf(ReadOnlySpan<char> cell) => cell.IndexOfAny(AnySign) is >= 0 and var at ? CellText.Narrow(cell[at]) : '\0';
+
+    /// <summary>
+    /// Returns the parser for a column that a model was trained on: the column's own numbers decide the decimal mark, and otherwise the
+    /// training data does.
+    /// </summary>
+    /// <param name="trained">The column's mark in the training data.</param>
+    /// <param name="rows">The number of sample cells.</param>
+    /// <param name="cell">Returns a sample cell.</param>
+    /// <param name="others">The mark of the file's other columns, or 0.</param>
+    /// <param name="place">The file and column, for the error.</param>
+    /// <exception cref="InvalidDataException">A cell has two readings, and the other columns use another mark.</exception>
+    internal static NumberParser Following(char trained, int rows, Func<int, ReadOnlySpan<char>> cell, char others, string place)
+    {
+        if (Detect(1, rows, (row, _) => cell(row), null, null)[0] is { Mark: not '\0' } own) return own;
+        if (others == 0 || others == trained) return new(trained);
+        for (int row = 0; row < rows; row++)
+        {
+            if (!cell(row).ContainsAny('.', ',') || !IsNumber(cell(row))) continue;
+            throw new InvalidDataException(
+                $"{place}: {CellText.Quote(cell(row))} is ambiguous, since the decimal mark is '{others}' in this file's other columns, "
+                + $"but was '{trained}' in the training data; pass --decimal with this file's mark");
+        }
+
+        return new(others);
     }
 
     internal static bool TryParsePlain(ReadOnlySpan<char> cell, char point, out double value)
@@ -89,7 +121,7 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
 
     private static bool TryParseFormatted(ReadOnlySpan<char> cell, char point, out double value)
     {
-        const string Decoration = " \t\u00A0\u202F$€£¥₹%";
+        const string Decoration = " \t\u00A0\u202F" + Signs;
         Span<char> text = stackalloc char[cell.Length];
         for (int at = 0; at < cell.Length; at++) text[at] = CellText.Narrow(cell[at]);
         text = text.Trim(Decoration);

@@ -10,25 +10,35 @@ public sealed class TableHeader
     /// <summary>The limit for the number of columns.</summary>
     public const int MaxColumns = 100_000;
 
-    private readonly List<string> names = [], notices = [];
+    private readonly List<string> notices = [];
     private readonly List<int> fields = [];
 
-    /// <summary>Detects title rows, the header or its absence, R's row names and pandas' index.</summary>
-    /// <exception cref="InvalidDataException">There are no records, too many columns, or two columns of one name.</exception>
+    /// <summary>Detects title rows, the header or its absence, R's row names and pandas' index. Repeated names are numbered.</summary>
+    /// <exception cref="InvalidDataException">There are no records, or too many columns.</exception>
     public TableHeader(string[][] sample, string file, bool? hasHeader, bool quotesFirstField = false)
+        : this(sample, file, hasHeader, quotesFirstField, keepsRowNames: false, trained: null)
+    {
+    }
+
+    /// <summary>Can keep an index that holds more than row numbers, and follows the layout of a model's training data.</summary>
+    internal TableHeader(string[][] sample, string file, bool? hasHeader, bool quotesFirstField, bool keepsRowNames, TableReading? trained)
     {
         ArgumentNullException.ThrowIfNull(sample);
         if (sample.Length == 0) throw new InvalidDataException($"{file} has no data rows and no header");
         int top = hasHeader is null ? FindTop(sample) : sample[0] is ["sep=" or "sep", ..] && sample.Length > 1 ? 1 : 0;
-        string[] head = [.. sample[top].Select(static name => name.Trim())];
+        // A row to predict that lacks some values is not a title.
+        if (trained?.IsHeader(sample[top]) == false && sample[0].Length == sample[top].Length) top = 0;
+        string[] head = [.. sample[top].Select(static name => CellText.Unescape(name.Trim()).ToString())];
         string[][] rows = sample[(top + 1)..];
         if (head.Length > MaxColumns) throw new InvalidDataException($"{file} has {head.Length} columns; the limit is {MaxColumns}");
-        bool isNamed = hasHeader ?? !IsData(head, rows);
+        bool isNamed = hasHeader ?? trained?.IsHeader(head) ?? !IsData(head, rows);
         if (top > 0) notices.Add($"skipped {top} title row(s) at the top of {file}");
         if (!isNamed)
         {
-            notices.Add($"{file} has no header, so its columns are column_1, column_2 and so on (--header true if it has one)");
-            (head, rows) = ([.. head.Select(static _ => "")], sample[top..]);
+            string[]? known = trained?.NameFields(head.Length, file);
+            notices.Add($"{file} has no header, so its columns are "
+                + $"{(known is null ? "column_1, column_2 and so on" : "those of the training data")} (--header true if it has one)");
+            (UnnamedFields, head, rows) = (head.Length, known ?? [.. head.Select(static _ => "")], sample[top..]);
         }
         else if (head[0].StartsWith("# ", StringComparison.Ordinal) && head.Length > 1 && !head[0].Contains("of ")) head[0] = head[0][2..];
         else if (HasRowNames(head, rows, quotesFirstField)) head = ["", .. head];
@@ -41,28 +51,39 @@ public sealed class TableHeader
         }
 
         var empty = new List<int>();
+        var names = new List<string>();
+        bool hasIndex = false;
         for (int field = 0; field < head.Length; field++)
         {
             if (head[field] == "" && rows.All(row => At(row, field) == "")) empty.Add(field);
             else if (isNamed && names.Count == 0 && head.Length > field + 1
                 && (head[field] == "Unnamed: 0" || (head[field] == "" && field == empty.Count)))
             {
-                notices.Add($"left out the unnamed first column of {file}, which is a row index");
+                bool isKept = keepsRowNames && (hasHeader == true || trained?.Find(NameOf(field)) is not null
+                    || rows.Any(row => At(row, field).AsSpan().ContainsAnyExceptInRange('0', '9')));
+                notices.Add(isKept
+                    ? $"the unnamed first column of {file} is called {NameOf(field)}"
+                    : $"left out the unnamed first column of {file}, which is a row index (--header true keeps it)");
+                if (!isKept) continue;
+                hasIndex = true;
+                names.Add(NameOf(field));
+                fields.Add(field);
             }
             else
             {
-                names.Add(head[field] == "" ? $"column_{field + 1}" : head[field]);
+                names.Add(head[field] == "" ? NameOf(field) : head[field]);
                 fields.Add(field);
             }
         }
 
-        NameLookup.CheckUnique(names, file);
+        Names = NameLookup.MakeUnique(names, file, notices);
+        IndexColumn = hasIndex ? Names[0] : null;
         Width = fields.Count > 0 ? fields[^1] + 1 : throw new InvalidDataException($"{file} has no columns");
         EmptyFields = [.. empty.Where(field => field < Width)];
     }
 
     /// <summary>The column names.</summary>
-    public IReadOnlyList<string> Names => names;
+    public IReadOnlyList<string> Names { get; }
 
     /// <summary>Each column's position in a record.</summary>
     public IReadOnlyList<int> Fields => fields;
@@ -76,7 +97,16 @@ public sealed class TableHeader
     /// <summary>The number of fields up to the last column.</summary>
     public int Width { get; }
 
+    /// <summary>The column that holds pandas' index or R's row names, if it is kept.</summary>
+    internal string? IndexColumn { get; }
+
+    /// <summary>The number of fields in a record, if there is no header.</summary>
+    internal int? UnnamedFields { get; }
+
     internal int[] EmptyFields { get; }
+
+    /// <summary>Returns the name of a field that has none.</summary>
+    internal static string NameOf(int field) => $"column_{field + 1}";
 
     private static string At(string[] row, int field) => field < row.Length ? row[field] : "";
 
@@ -92,6 +122,8 @@ public sealed class TableHeader
         int width = sample.CountBy(static row => row.Length).MaxBy(static pair => (pair.Value, pair.Key)).Key;
         int full = sample.Where(row => row.Length == width).Max(Filled);
         int wide = Array.FindIndex(sample, row => Filled(row) >= full && !(full == 1 && IsComment(row)));
+        // pandas writes a single column with its index under a header of one name.
+        if (wide == 1 && sample[0] is ["", not ""] && sample[1].Any(static cell => CellText.IsValue(cell))) return 0;
         int first = Array.FindIndex(sample, static row => Filled(row) > 1 && !IsComment(row));
         if (wide is <= 0 or > 50 || first < 0 || first >= wide) return wide is <= 0 or > 50 || (first < 0 && full > 1) ? 0 : wide;
         string[][] below = sample[(wide + 1)..];

@@ -40,6 +40,9 @@ public sealed partial class TextBlocks : IDisposable
 
     internal bool HasUnclosedQuote => masks.Exists(static mask => mask.Mask == UnclosedQuote);
 
+    /// <summary>Whether the current block ends the file.</summary>
+    internal bool IsLast { get; private set; }
+
     private int Start => buffer.AsSpan(0, filled).StartsWith("\uFEFF"u8) ? 3 : 0;
 
     /// <summary>Returns the encoding with a standard or Python name, such as <c>windows-1252</c> or <c>cp1252</c>; or null.</summary>
@@ -74,7 +77,7 @@ public sealed partial class TextBlocks : IDisposable
         {
             if (size < filled) continue;
             Fill(size);
-            length = Cut(separator, isLast: filled < size);
+            length = Cut(separator, IsLast = filled < size);
             if (length == 0 && filled == size) continue;
             masks.RemoveAll(mask => mask.At >= length);
             foreach ((int at, char mask) in masks) buffer[at] = (byte)mask;

@@ -20,6 +20,7 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
     {
         ArgumentNullException.ThrowIfNull(table);
         options ??= new();
+        table = table.As(preprocessor.Reading, keepsEmptyRows: true);
         Target target = Target.DecidingAt(options.Threshold);
         RowExplainer? explainer = options.Explain ? CreateExplainer(target, options) : null;
         return Run(Open(table, options, withTarget: false), options, rows => explainer?.AddTo(Decide(rows), rows) ?? Decide(rows))
@@ -38,7 +39,7 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
     public ImportanceReport Explain(string data, PredictionOptions? options = null)
     {
         options ??= new();
-        var table = Table.Open(data, options.Table);
+        var table = Table.Open(data, options.Table with { Trained = preprocessor.Reading });
         PredictionInput input = Open(table, options, withTarget: TableImportance.HasTarget(table, Target));
         return TableImportance.Of(preprocessor, predict, table, Run(input, options, static rows => rows), options);
     }
@@ -50,7 +51,8 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
     protected override PredictionInput Open(string data, PredictionOptions options, bool withTarget)
     {
         ArgumentNullException.ThrowIfNull(options);
-        return Open(Table.Open(data, options.Table), options, withTarget);
+        TableOptions reading = options.Table with { Trained = preprocessor.Reading, KeepsEmptyRows = !withTarget };
+        return Open(Table.Open(data, reading), options, withTarget);
     }
 
     /// <inheritdoc/>
@@ -91,13 +93,13 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
     private IEnumerable<Func<PredictedRows>> Chunks(Table table, ColumnSpec[] copied, TargetReader? targets, Action<string>? notice)
     {
         int inputs = preprocessor.Inputs.Count;
-        var unusual = new UnusualValues(preprocessor);
+        ColumnMonitor[] monitors = ColumnMonitor.Of(preprocessor.ToJson(), preprocessor.Reading);
         long skipped = 0;
-        int announced = table.Notices.Count;
+        IReadOnlyList<string> announced = table.Notices;
         ColumnSpec[] target = targets is null ? [] : [targets.Spec];
         foreach (TableBatch batch in table.Read([.. preprocessor.Inputs, .. copied, .. target]))
         {
-            unusual.Add(batch);
+            for (int i = 0; i < inputs; i++) Check(batch[i], monitors[i]);
             LabeledRows all =
                 targets is null ? new(batch.Columns, new double[batch.RowCount]) : LabeledRows.Of(batch, targets, table.Options);
             skipped += batch.SkippedRows + batch.RowCount - all.Targets.Length;
@@ -110,39 +112,18 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
             }
         }
 
-        foreach (string line in table.Notices.Skip(announced)) notice?.Invoke(line);
+        foreach (string line in table.Notices.Except(announced)) notice?.Invoke(line);
         if (skipped > 0) notice?.Invoke($"skipped {skipped} bad row(s) of {table.Name}");
-        foreach (string line in unusual.Describe()) notice?.Invoke(line);
+        foreach (string line in monitors.SelectMany(static monitor => monitor.Describe())) notice?.Invoke(line);
     }
 
-    /// <summary>Counts the inputs that the model has no knowledge of, which would otherwise degrade predictions silently.</summary>
-    private sealed class UnusualValues(TablePreprocessor preprocessor)
+    private static void Check(Column column, ColumnMonitor monitor)
     {
-        private readonly (long Count, string? Example)[] found = new (long, string?)[preprocessor.Columns.Count];
-
-        public void Add(TableBatch batch)
+        for (int row = 0; row < column.Length; row++)
         {
-            for (int i = 0; i < found.Length; i++)
-            {
-                if (preprocessor.Columns[i] is CategoryEncoder category)
-                {
-                    foreach (string? value in batch[i].Texts)
-                    {
-                        if (value is not null && category.IdOf(value) == 0) found[i] = (found[i].Count + 1, found[i].Example ?? value);
-                    }
-                }
-                else if (preprocessor.Columns[i] is NumberEncoder { FlagsMissing: false })
-                {
-                    foreach (double value in batch[i].Numbers) found[i].Count += double.IsNaN(value) ? 1 : 0;
-                }
-            }
+            if (column.Kind == ColumnKind.Text) monitor.Check(column.Texts[row]);
+            else if (column.Kind == ColumnKind.Vector) monitor.Check(column.Vectors[row].AsSpan());
+            else monitor.Check(column.Numbers[row]);
         }
-
-        public IEnumerable<string> Describe() =>
-            from column in preprocessor.Columns.Zip(found)
-            where column.Second.Count > 0
-            select $"column '{column.First.Name}' has {column.Second.Count} " + (column.Second.Example is { } example
-                ? $"value(s) that were rare or unseen in training, such as '{example[..Math.Min(example.Length, 40)]}'"
-                : "missing value(s), unlike the training data; they count as its median");
     }
 }

@@ -66,7 +66,7 @@ public sealed class CategoryEncoder : ColumnEncoder
 {
     private readonly Dictionary<string, int> ids = [];
 
-    /// <summary>The known values, compared exactly. The empty string stands for a missing value.</summary>
+    /// <summary>The known values, compared exactly, except that 3.0 is 3. The empty string stands for a missing value.</summary>
     public required IReadOnlyList<string> Values
     {
         get;
@@ -74,9 +74,12 @@ public sealed class CategoryEncoder : ColumnEncoder
         {
             ArgumentNullException.ThrowIfNull(value);
             field = value;
-            foreach (string known in value) ids.Add(known, ids.Count + 1);
+            ids = CategorySpellings.IdsOf(value);
         }
     }
+
+    /// <summary>Every text that has an id.</summary>
+    internal IEnumerable<string> Spellings => ids.Keys;
 
     /// <summary>Returns the feature of a value; null is missing.</summary>
     public int IdOf(string? value) => ids.GetValueOrDefault(value ?? "");

@@ -16,6 +16,9 @@ internal sealed record ColumnSummary(string Name, ColumnType Type)
     /// <inheritdoc cref="NumberEncoder.LogScale"/>
     public float? LogScale { get; init; }
 
+    /// <inheritdoc cref="NumberEncoder.Range"/>
+    public double[]? Range { get; init; }
+
     public bool HasMissing { get; init; }
 
     /// <summary>The first and the last date, in seconds since 1970.</summary>
@@ -42,6 +45,7 @@ internal sealed record ColumnSummary(string Name, ColumnType Type)
             Knots = Knots,
             Offset = Offset,
             LogScale = LogScale,
+            Range = Range,
         },
         ColumnType.Vector => new VectorEncoder
         {

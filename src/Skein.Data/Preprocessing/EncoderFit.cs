@@ -140,7 +140,7 @@ internal abstract class EncoderFit
             foreach (int row in rows)
             {
                 if (column.Texts[row] is not { } text) continue;
-                var tokens = new TokenReader(text, profile.Type, buffer);
+                var tokens = new TokenReader(text, profile.Type == ColumnType.Text, buffer);
                 int length = 0;
                 for (; tokens.MoveNext(); length++) Counts!.Add(tokens.Current);
                 lengths.Add(length);

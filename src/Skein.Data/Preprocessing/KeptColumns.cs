@@ -44,11 +44,14 @@ internal static class KeptColumns
     /// <param name="initial">The initial model's preprocessing.</param>
     /// <param name="fitted">The encoders that the new training rows alone would give.</param>
     /// <param name="target">The extended target.</param>
+    /// <param name="reading">How the new table was read.</param>
     /// <param name="notices">Receives what was added, and what cannot be learned.</param>
-    public static TablePreprocessor Extend(TablePreprocessor initial, ColumnEncoder[] fitted, Target target, List<string> notices)
+    public static TablePreprocessor Extend(
+        TablePreprocessor initial, ColumnEncoder[] fitted, Target target, TableReading reading, List<string> notices)
     {
         JsonObject json = initial.ToJson();
         json["target"] = new TablePreprocessor(initial.Columns, target).ToJson()["target"]!.DeepClone();
+        json["reading"] = reading.ToJson();
         var byName = fitted.ToDictionary(static column => column.Name);
         foreach ((int index, ColumnEncoder column) in initial.Columns.Index())
         {
@@ -56,6 +59,9 @@ internal static class KeptColumns
             {
                 case (CategoryEncoder old, CategoryEncoder found):
                     Append("values", [.. found.Values.Where(value => old.IdOf(value) == 0)]);
+                    break;
+                case (NumberEncoder { Range: [var low, var high] }, NumberEncoder { Range: [var least, var most] }):
+                    json["columns"]![index]!["range"] = new JsonArray(Math.Min(low, least), Math.Max(high, most));
                     break;
                 case (TokenEncoder old, TokenEncoder found):
                     Append("vocabulary", [.. found.Vocabulary.Except(old.Vocabulary)]);

@@ -40,6 +40,11 @@ public sealed class NumberEncoder : ColumnEncoder
     /// </summary>
     public IReadOnlyList<float> Knots { get; init; } = [];
 
+    /// <summary>The least and the greatest training value, by which unusual values are recognized; null if they are unknown.</summary>
+    [JsonInclude]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    internal double[]? Range { get; init; }
+
     /// <summary>
     /// Returns <c>z / sqrt(1 + z * z / 9)</c> for <c>z = clamp((value - center) / spread, -Limit, Limit)</c>, computed in float32, or 0 for
     /// NaN. The result is within ±3, so an outlier cannot dominate a row.

@@ -71,6 +71,7 @@ internal sealed class NumberFit(string name, bool hasFirstRules) : EncoderFit
             Knots = knots.Count > 2 ? knots : [],
             Offset = offset,
             LogScale = logScale,
+            Range = [offset + sketch.Minimum, offset + sketch.Maximum],
         };
     }
 

@@ -125,8 +125,8 @@ public sealed class PreparedTable
             ? target with { Shares = [.. Enumerable.Range(0, classes).Select(label => Split.TrainingRowsOf(label) / count)] }
             : shares[0].Scaled!;
         ColumnEncoder[] encoders = [.. shares.SelectMany(static share => share.Encoders)];
-        if (task.Initial is { } initial) return KeptColumns.Extend(initial, encoders, target, notices);
-        return encoders.Length > 0 ? new(encoders, target) : throw NoInputs();
+        if (task.Initial is { } initial) return KeptColumns.Extend(initial, encoders, target, Profile.Reading, notices);
+        return encoders.Length > 0 ? new(encoders, target) { Reading = Profile.Reading } : throw NoInputs();
     }
 
     // A column's encoder depends only on that column and the target, so processes can divide the columns.

@@ -1,5 +1,7 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
+using System.Text.Json.Serialization;
+using Skein.Data.Csv;
 using Skein.Data.Prediction;
 
 namespace Skein.Data.Preprocessing;
@@ -59,6 +61,9 @@ public sealed class TablePreprocessor
     /// <summary>The request for <see cref="Table.Read"/> that gives the columns for <see cref="Encode"/>.</summary>
     public IReadOnlyList<ColumnSpec> Inputs { get; }
 
+    /// <summary>How the training data was read; null if that is unknown. Other tables are read through <see cref="Table.As"/>.</summary>
+    internal TableReading? Reading { get; init => field = value?.Of(Columns.Select(static column => column.Name), Target.Name); }
+
     /// <summary>Reads the <c>preprocessing</c> object of a <c>model.json</c>.</summary>
     /// <exception cref="InvalidDataException">The object is damaged.</exception>
     public static TablePreprocessor FromJson(JsonObject json)
@@ -66,7 +71,7 @@ public sealed class TablePreprocessor
         try
         {
             Stored stored = json.Deserialize<Stored>(Json) ?? throw new JsonException("it is missing");
-            return new TablePreprocessor(stored.Columns, stored.Target);
+            return new TablePreprocessor(stored.Columns, stored.Target) { Reading = TableReading.FromJson(stored.Reading) };
         }
         catch (Exception error) when (error is JsonException or ArgumentException or NotSupportedException)
         {
@@ -75,7 +80,8 @@ public sealed class TablePreprocessor
     }
 
     /// <summary>Returns the <c>preprocessing</c> object of <c>model.json</c>.</summary>
-    public JsonObject ToJson() => JsonSerializer.SerializeToNode(new Stored(Kind, Target, Columns), Json)!.AsObject();
+    public JsonObject ToJson() =>
+        JsonSerializer.SerializeToNode(new Stored(Kind, Target, Columns) { Reading = Reading?.ToJson() }, Json)!.AsObject();
 
     /// <summary>Returns the index of a column's first feature within a row.</summary>
     public int OffsetOf(ColumnEncoder column) => offsets[column];
@@ -100,12 +106,17 @@ public sealed class TablePreprocessor
     public IEnumerable<EncodedRows> Read(Table table)
     {
         ArgumentNullException.ThrowIfNull(table);
+        table = table.As(Reading);
         var targets = new TargetReader(Target);
         return table.Read([.. Inputs, targets.Spec]).SelectMany(batch => LabeledRows.Of(batch, targets, table.Options).Chunks(Width))
             .Select(rows => new EncodedRows(Encode(rows.Columns), rows.Targets));
     }
 
-    private sealed record Stored(string Kind, Target Target, IReadOnlyList<ColumnEncoder> Columns);
+    private sealed record Stored(string Kind, Target Target, IReadOnlyList<ColumnEncoder> Columns)
+    {
+        [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+        public JsonNode? Reading { get; init; }
+    }
 }
 
 /// <summary>Consecutive preprocessed rows.</summary>

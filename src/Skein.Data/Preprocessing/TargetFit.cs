@@ -44,6 +44,7 @@ internal static class TargetFit
         Dictionary<string, long> spellings = [];
         (double Least, double Most) range = (double.PositiveInfinity, double.NegativeInfinity);
         long rows = 0;
+        string? missingWord = null;
         foreach (TableBatch batch in batches)
         {
             Column values = batch.Columns[^1];
@@ -61,6 +62,8 @@ internal static class TargetFit
                 if (column.Kind == ColumnKind.Number) numbers.Add((float)values.Numbers[row]);
             }
 
+            missingWord ??= batch.MissingWord;
+            if (spellings.Count > MostClasses) LabelCheck.RefuseLists(column.Name, spellings, notices);
             if (spellings.Count > MostClasses) throw TooMany($"more than the limit of {MostClasses} different values");
         }
 
@@ -73,6 +76,8 @@ internal static class TargetFit
             return (task.HasFirstRules ? target : TargetStatistics.Check(target, numbers, warnings), [rows]);
         }
 
+        if (missingWord is not null) notices.Add($"in the target '{column.Name}', {LabelCheck.ExplainMissing(missingWord)}");
+        LabelCheck.RefuseLists(column.Name, spellings, notices);
         (string Label, long Rows)[] classes = Classes(spellings, notices);
         if (classes.Length == 1 && task.InitialTarget is null) throw Constant(classes[0].Label);
         int known = task.InitialTarget?.Width ?? 0;
@@ -117,17 +122,18 @@ internal static class TargetFit
             : throw new ArgumentException($"--positive {positive} {problem}");
     }
 
-    // Numbers and booleans are ordered by value. 1 and 1.0, or Yes and yes, are one class under its most frequent spelling; but letters
-    // such as F and N stay apart, although both can mean false.
+    // Numbers and booleans are ordered by value. 1 and 1.0, or Yes, yes and Y, are one class under its most frequent spelling; but among
+    // letters alone, F and N stay apart, although both can mean false.
     public static (string Label, long Rows)[] Classes(Dictionary<string, long> spellings, List<string>? notices = null)
     {
         (string Label, long Rows)[] all =
             [.. spellings.OrderBy(static e => e.Key, StringComparer.Ordinal).Select(static e => (e.Key, e.Value))];
         if (all.Any(static entry => LabelLookup.ValueOf(entry.Label) is null)) return all;
+        bool isYesOrNo = all.All(static e => LabelLookup.ValueOf(e.Label) is 0 or 1) && !all.All(static e => e.Label is [> '9']);
         IGrouping<string, (string Label, long Rows)>[] classes =
         [
             .. all.OrderBy(static entry => LabelLookup.ValueOf(entry.Label))
-                .GroupBy(static e => e.Label.All(char.IsLetter) ? e.Label.ToUpperInvariant() : LabelLookup.MeaningOf(e.Label)),
+                .GroupBy(e => !isYesOrNo && e.Label.All(char.IsLetter) ? e.Label.ToUpperInvariant() : LabelLookup.MeaningOf(e.Label)),
         ];
         if (classes.FirstOrDefault(static same => same.Count() > 1) is { } merged)
         {

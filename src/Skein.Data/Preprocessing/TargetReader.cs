@@ -60,6 +60,7 @@ internal sealed record LabeledRows(IReadOnlyList<Column> Columns, double[] Targe
     {
         Column target = batch.Columns[^1];
         string problem = target.IsMissing(row) ? "missing" : $"{target.Format(row)}, which is out of range";
+        if (batch.MissingWord is { } word) problem += $" ({LabelCheck.ExplainMissing(word)})";
         return new(
             $"{batch.Locate(row)}: the target '{target.Name}' is {problem}; correct it, or pass --skip-bad-rows to leave such rows out");
     }

@@ -137,7 +137,7 @@ public sealed record SchemaColumn(string Name, ColumnType Type)
     public IReadOnlyCollection<string> TokensOf(string? text)
     {
         HashSet<string> found = [];
-        var tokens = new TokenReader(text, Type, stackalloc char[TokenReader.LongestToken]);
+        var tokens = new TokenReader(text, Type == ColumnType.Text, stackalloc char[TokenReader.LongestToken]);
         for (int read = 0; read < Length && tokens.MoveNext(); read++) found.Add(tokens.Current.ToString());
         return found;
     }

@@ -114,7 +114,7 @@ internal static class SchemaInference
 
         private int CountTokens(string? text)
         {
-            var tokens = new TokenReader(text, profile.Type, stackalloc char[TokenReader.LongestToken]);
+            var tokens = new TokenReader(text, profile.Type == ColumnType.Text, stackalloc char[TokenReader.LongestToken]);
             int count = 0;
             while (tokens.MoveNext()) count++;
             return count;

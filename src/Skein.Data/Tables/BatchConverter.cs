@@ -4,8 +4,11 @@ using Skein.Data.Csv;
 namespace Skein.Data;
 
 /// <summary>Converts stored cells to the requested kinds, by the same rules for every format.</summary>
-internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, bool skipBadRows, DateOrders dateOrders)
+internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOptions options, DateOrders dateOrders, Action<string> notify)
 {
+    private readonly ColumnReading?[] trained = Array.ConvertAll(specs, spec => options.Trained?.Find(spec.Name));
+    private readonly bool[] isNoted = new bool[specs.Length];
+
     public int[] Indices => indices;
 
     public static InvalidDataException BadRow(string problem) => new($"{problem}, or skip such rows (--skip-bad-rows)");
@@ -13,10 +16,11 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, bool ski
     public TableBatch Convert(RawBatch batch)
     {
         Column[] columns = Convert(batch, out bool[]? isBad);
-        if (isBad is null) return new(columns, batch.Count, batch.Places, batch.Skipped);
+        string? word = columns is [.., { Kind: ColumnKind.Text } last] ? FindMissingWord(last, batch.Columns[^1]) : null;
+        if (isBad is null) return new(columns, batch.Count, batch.Places, batch.Skipped) { MissingWord = word };
         int[] kept = [.. Enumerable.Range(0, batch.Count).Where(row => !isBad[row])];
-        return new([.. columns.Select(column => column.Take(kept))], kept.Length, batch.Places.Take(kept), batch.Skipped
-            + batch.Count - kept.Length);
+        int skipped = batch.Skipped + batch.Count - kept.Length;
+        return new([.. columns.Select(column => column.Take(kept))], kept.Length, batch.Places.Take(kept), skipped) { MissingWord = word };
     }
 
     public bool[]? FindBadRows(RawBatch batch)
@@ -28,19 +32,29 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, bool ski
     private Column[] Convert(RawBatch batch, out bool[]? isBad)
     {
         bool[]? bad = null;
-        Column[] columns = [.. specs.Select((spec, at) => Convert(at, batch.Columns[at], batch, row =>
+        Column[] columns = [.. specs.Select((spec, at) => Follow(at, batch, Convert(at, batch.Columns[at], batch, row =>
         {
             ReadOnlySpan<char> text = batch.Columns[at].TextOf(row);
             if (CellText.IsMissingNumber(text)) return;
-            if (!skipBadRows)
+            if (!options.SkipBadRows)
             {
                 throw BadRow($"{batch.Places.Describe(row)}, column '{spec.Name}': {CellText.Quote(text)} {Explain(spec, text)}");
             }
 
             (bad ??= new bool[batch.Count])[row] = true;
-        }))];
+        })))];
         isBad = bad;
         return columns;
+    }
+
+    private static string? FindMissingWord(Column column, Cells cells)
+    {
+        for (int row = 0; cells.Written is not null && row < column.Length; row++)
+        {
+            if (column.Texts[row] is null && cells.Written(row) is [_, ..] word && CellText.IsMissing(word)) return word.ToString();
+        }
+
+        return null;
     }
 
     private static string Explain(ColumnSpec spec, ReadOnlySpan<char> text) => spec.Kind switch
@@ -108,11 +122,50 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, bool ski
         return new(name, kind, (Array?)integers ?? numbers);
     }
 
+    // Applies the notation of a model's training data to a converted column.
+    private Column Follow(int at, RawBatch batch, Column column)
+    {
+        if (trained[at] is not { } reading || column.Kind is not (ColumnKind.Number or ColumnKind.DateTime)) return column;
+        if (column.Kind == ColumnKind.Number && reading is { Signs: null, IsFraction: false }) return column;
+        Cells cells = batch.Columns[at];
+        double[] values = column.Numbers.ToArray();
+        for (int row = 0; row < values.Length; row++)
+        {
+            if (double.IsNaN(values[row])) continue;
+            Disagreement? found = column.Kind == ColumnKind.Number
+                ? reading.CheckNumber(values[row], cells.Text is null ? '\0' : NumberParser.SignOf(cells.Text(row)))
+                : reading.CheckTime(ref values[row], cells.OffsetOf(row));
+            if (found is not (string problem, bool isRefused)) continue;
+            if (!isRefused) Note(at, problem);
+            else
+            {
+                throw new InvalidDataException(
+                    $"{batch.Places.Describe(row)}, column '{column.Name}': {CellText.Quote(cells.TextOf(row))} {problem}");
+            }
+        }
+
+        return new(column.Name, column.Kind, values);
+    }
+
+    private void Note(int at, string problem)
+    {
+        if (!isNoted[at]) notify($"column '{specs[at].Name}' {problem}");
+        isNoted[at] = true;
+    }
+
     private double ParseDate(int at, ReadOnlySpan<char> text, RowPlaces places, int row)
     {
         (double day, double month) = DateText.Parse(text);
         if (day.Equals(month)) return day;
-        return (dateOrders.IsDayFirst(indices[at]) ?? specs[at].DayFirst) is { } dayFirst
+        bool? own = dateOrders.IsDayFirst(indices[at]);
+        if (options.DayFirst is null && own is not null && own == !specs[at].DayFirst)
+        {
+            Note(at, own.Value
+                ? "has dates that must start with the day, unlike the training data, so all are read that way"
+                : "has dates that must start with the month, unlike the training data, so all are read that way");
+        }
+
+        return (own ?? specs[at].DayFirst) is { } dayFirst
             ? dayFirst ? day : month
             : throw new InvalidDataException(
                 $"{places.Describe(row)}, column '{specs[at].Name}': the date {CellText.Quote(text)} is ambiguous, since it may start with "

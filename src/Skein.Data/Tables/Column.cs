@@ -32,6 +32,13 @@ public sealed record ColumnSpec(string Name, ColumnKind Kind)
     /// <see cref="ColumnProfile.DayFirst"/> of the training data when predicting.
     /// </summary>
     public bool? DayFirst { get; init; }
+
+    /// <summary>Whether timestamps are written with the time zone UTC, because they are instants and not clock times.</summary>
+    internal bool IsUtc { get; init; }
+
+    /// <summary>Returns a cell as text for a file, or null if it is missing.</summary>
+    internal string? Format(Column column, int row) =>
+        column.Format(row) is var text && IsUtc && text is not null ? text + (text.Contains('T') ? "Z" : "T00:00:00Z") : text;
 }
 
 /// <summary>The cells of one column in consecutive rows. Immutable; the factory methods do not copy their arrays.</summary>

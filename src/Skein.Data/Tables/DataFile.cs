@@ -20,6 +20,9 @@ public sealed record DataFile(string Name, long Length, Func<Stream> Open, strin
 /// <summary>Expands a path, folder or pattern to table files, in natural order (part-2 before part-10).</summary>
 internal static partial class LocalFiles
 {
+    // The system keeps these at the root of a volume, and only an administrator may open them.
+    private static readonly string[] SystemFolders = ["lost+found", "System Volume Information", "$RECYCLE.BIN"];
+
     public static IReadOnlyList<DataFile> Find(string path, List<string> notices)
     {
         var remote = RemoteFiles.Of(path);
@@ -85,7 +88,7 @@ internal static partial class LocalFiles
             string name = entry.Name, child = relative == "" ? name : $"{relative}/{name}";
             if (isHidden(name) || !FileSystemName.MatchesSimpleExpression(pattern[0], name, ignoreCase: false)) continue;
             if (entry is FileInfo && pattern.Length == 1) found.Add(child);
-            if (entry is FileInfo || pattern.Length == 1) continue;
+            if (entry is FileInfo || pattern.Length == 1 || SystemFolders.Contains(name)) continue;
             found.AddRange(Match(root, child, pattern[0] == "**" ? pattern : pattern[1..], isHidden, depth + 1));
         }
 

@@ -1,3 +1,4 @@
+using System.Collections.Concurrent;
 using Microsoft.ML;
 using Skein.Data.Csv;
 
@@ -20,11 +21,14 @@ public sealed class Table
     private readonly TableSchema schema;
     private readonly DateOrders dateOrders;
     private readonly string[] openingNotices;
+    private readonly ConcurrentDictionary<string, bool> conversionNotices = [];
+    private readonly Func<TableOptions, Table> reopen;
 
-    private Table(string name, IReadOnlyList<FileReader> readers, TableOptions options, IEnumerable<string> notices)
+    private Table(string name, Func<TableOptions, IReadOnlyList<FileReader>> open, TableOptions options, IReadOnlyList<string> notices)
     {
-        (Name, Options) = (name, options);
-        schema = new TableSchema(readers);
+        (Name, Options, reopen) = (name, options, other => new(name, open, other, notices));
+        IReadOnlyList<FileReader> readers = open(options);
+        schema = new TableSchema(readers, MissingValues.Of(options.AllMissing));
         dateOrders = new DateOrders(this);
         Files = [.. readers.Select(static reader => reader.Name)];
         openingNotices = [.. notices, .. readers[0].Notices, .. schema.Notices];
@@ -47,7 +51,19 @@ public sealed class Table
     /// example when it reaches a row of totals.
     /// </summary>
     public IReadOnlyList<string> Notices =>
-        [.. openingNotices, .. schema.Readers.SelectMany(static reader => reader.ReadingNotices).Take(MaxReadingNotices)];
+    [
+        .. openingNotices, .. schema.Readers.SelectMany(static reader => reader.ReadingNotices).Take(MaxReadingNotices),
+        .. conversionNotices.Keys.Order(StringComparer.Ordinal),
+    ];
+
+    /// <summary>The column that holds pandas' index or R's row names, or null.</summary>
+    internal string? IndexColumn => schema.Readers[0].IndexColumn;
+
+    /// <summary>The number of fields in a row, if the files have no header.</summary>
+    internal int? UnnamedFields => schema.Readers[0].UnnamedFields;
+
+    /// <summary>The values of <see cref="TableOptions.Missing"/> that no cell has matched so far.</summary>
+    internal IEnumerable<string> UnseenMissing => schema.Missing?.Unseen.Intersect(Options.Missing) ?? [];
 
     /// <summary>The column types that need no inference, in the order of <see cref="ColumnNames"/>; empty for most tables.</summary>
     internal ColumnType[] KnownTypes { get; private init; } = [];
@@ -75,10 +91,11 @@ public sealed class Table
 
     /// <summary>Creates a table from columns of equal length, without copying them.</summary>
     /// <exception cref="ArgumentException">There are no columns, or their lengths differ.</exception>
-    public static Table FromColumns(params IReadOnlyList<Column> columns) => new("the table", [new MemoryReader(columns)], new(), []);
+    public static Table FromColumns(params IReadOnlyList<Column> columns) =>
+        new("the table", options => [new MemoryReader(columns, options)], new(), []);
 
     /// <summary>Creates a table that streams the visible columns of an ML.NET data view.</summary>
-    public static Table FromDataView(IDataView view) => new("the data view", [new DataViewReader(view)], new(), []);
+    public static Table FromDataView(IDataView view) => new("the data view", _ => [new DataViewReader(view)], new(), []);
 
     /// <summary>
     /// Returns the table's spelling of a column name, or null if there is no such column. An exact match wins; otherwise letter case,
@@ -132,13 +149,19 @@ public sealed class Table
     }
 
     internal static Table FromTypedColumns(string name, params (Column Cells, ColumnType Type)[] columns) =>
-        new(name, [new MemoryReader([.. columns.Select(static column => column.Cells)])], new(), [])
+        new(name, options => [new MemoryReader([.. columns.Select(static column => column.Cells)], options)], new(), [])
         {
             KnownTypes = [.. columns.Select(static column => column.Type)],
         };
 
     /// <summary>Whether a format with typed columns stores this one as strings.</summary>
-    internal bool IsStoredAsText(int column) => schema.StoredKinds.GetValueOrDefault(column, ColumnKind.Number) == ColumnKind.Text;
+    internal bool IsStoredAsText(int column) => schema.StoresText(column);
+
+    /// <summary>Returns this table as a model reads it: with the choices of its training data wherever the files leave one open.</summary>
+    internal Table As(TableReading? trained, bool keepsEmptyRows = false) =>
+        ReferenceEquals(trained, Options.Trained) && keepsEmptyRows == Options.KeepsEmptyRows
+            ? this
+            : reopen(Options with { Trained = trained, KeepsEmptyRows = keepsEmptyRows });
 
     internal int IndexOf(string name) => schema.Lookup.IndexOf(name) is >= 0 and var index
         ? index
@@ -158,7 +181,9 @@ public sealed class Table
     internal BatchConverter ConverterFor(IReadOnlyList<ColumnSpec> columns)
     {
         ArgumentNullException.ThrowIfNull(columns);
-        return new([.. columns], [.. columns.Select(column => IndexOf(column.Name))], Options.SkipBadRows, dateOrders);
+        return new(
+            [.. columns], [.. columns.Select(column => IndexOf(column.Name))], Options, dateOrders,
+            notice => conversionNotices.TryAdd(notice, true));
     }
 
     // Not Select: its First and ElementAt convert after disposing the reader, which owns the raw batch.
@@ -172,7 +197,8 @@ public sealed class Table
         ArgumentNullException.ThrowIfNull(files);
         options ??= new();
         if (options.DecimalMark is not (null or '.' or ',')) throw new ArgumentException("the decimal mark must be '.' or ','");
-        FileReader[] readers = [.. files.Where(static file => !FileFormats.IsEmpty(file)).Select(file => FileFormats.Open(file, options))];
-        return readers.Length > 0 ? new(name, readers, options, notices) : throw new InvalidDataException($"{name} is empty");
+        DataFile[] filled = [.. files.Where(static file => !FileFormats.IsEmpty(file))];
+        if (filled.Length == 0) throw new InvalidDataException($"{name} is empty");
+        return new(name, chosen => Array.ConvertAll(filled, file => FileFormats.Open(file, chosen)), options, notices);
     }
 }

@@ -17,6 +17,9 @@ public sealed class TableBatch
     /// <summary>The number of rows that <see cref="TableOptions.SkipBadRows"/> removed from this batch.</summary>
     public int SkippedRows { get; }
 
+    /// <summary>The first word, such as NA, that was read as missing in the last column if that is text; otherwise null.</summary>
+    internal string? MissingWord { get; init; }
+
     /// <summary>The column at <paramref name="index"/> in the request.</summary>
     public Column this[int index] => Columns[index];
 

@@ -1,4 +1,5 @@
 using System.ComponentModel;
+using Skein.Data.Csv;
 
 namespace Skein.Data;
 
@@ -7,7 +8,8 @@ public sealed record TableOptions
 {
     /// <summary>The command-line options that <see cref="Parse"/> reads.</summary>
     [EditorBrowsable(EditorBrowsableState.Never)]
-    public static IReadOnlyList<string> Flags { get; } = ["--separator", "--decimal", "--date-order", "--header", "--encoding", "--sheet"];
+    public static IReadOnlyList<string> Flags { get; } =
+        ["--separator", "--decimal", "--date-order", "--header", "--encoding", "--sheet", "--missing"];
 
     /// <summary>
     /// Whether to skip and count rows that have the wrong number of fields, or a requested cell that cannot be read. By default such a
@@ -33,8 +35,26 @@ public sealed record TableOptions
     /// <summary>The worksheet of a workbook. Null selects the first visible one that holds a table.</summary>
     public string? Sheet { get; init; }
 
+    /// <summary>
+    /// Values that are missing in every column and format, such as <c>-999</c>. Numbers and dates match by value. They add to the usual
+    /// words such as NA, unless one of them is the empty string.
+    /// </summary>
+    public IReadOnlyList<string> Missing { get; init; } = [];
+
     /// <summary>Called on the reading thread after each batch of a pass over the table, with the pass's rows so far. May be null.</summary>
     public Action<long>? Progress { get; init; }
+
+    /// <summary>How the model that will read the table read its training data. The other options take precedence.</summary>
+    internal TableReading? Trained { get; init; }
+
+    /// <summary>Whether a row without any value is read, as it must be for one prediction per row.</summary>
+    internal bool KeepsEmptyRows { get; init; }
+
+    /// <summary><see cref="Missing"/>, and the values that were missing in the training data.</summary>
+    internal IEnumerable<string> AllMissing => Missing.Union(Trained?.Missing ?? []);
+
+    /// <summary>Whether words such as NA are text instead of missing values.</summary>
+    internal bool KeepsMissingWords => AllMissing.Contains("");
 
     /// <summary>Parses the options as a command line or a job file spells them.</summary>
     /// <param name="valueOf">Returns the text of one of <see cref="Flags"/>, or null if it is not set.</param>
@@ -57,6 +77,7 @@ public sealed record TableOptions
             HasHeader = Choose("--header", "true", "false"),
             Encoding = valueOf("--encoding") is { } name ? CheckEncoding(name) : null,
             Sheet = valueOf("--sheet"),
+            Missing = valueOf("--missing")?.Split(',', StringSplitOptions.TrimEntries) ?? [],
         };
 
         bool? Choose(string option, string first, string second) => valueOf(option)?.ToLowerInvariant() switch
@@ -66,7 +87,7 @@ public sealed record TableOptions
             var value => throw new FormatException($"{option} must be '{first}' or '{second}', but is '{value}'"),
         };
 
-        static string CheckEncoding(string name) => Csv.TextBlocks.FindEncoding(name) is null
+        static string CheckEncoding(string name) => TextBlocks.FindEncoding(name) is null
             ? throw new FormatException($"--encoding must be a name such as utf-8, windows-1251, shift_jis or gbk, but is '{name}'")
             : name;
     }

@@ -7,9 +7,12 @@ internal sealed class TableSchema
 {
     private readonly (NameLookup Stored, NameLookup Keys, string?[] Values)[] files;
 
-    public TableSchema(IReadOnlyList<FileReader> readers)
+    // The kind of each column that a typed format stores, with whole numbers counted as numbers.
+    private readonly Dictionary<int, ColumnKind> storedKinds = [];
+
+    public TableSchema(IReadOnlyList<FileReader> readers, MissingValues? missing)
     {
-        Readers = readers;
+        (Readers, Missing) = (readers, missing);
         files = new (NameLookup, NameLookup, string?[])[readers.Count];
         var columns = new string[readers.Count][];
         foreach ((int index, FileReader reader) in readers.Index())
@@ -55,10 +58,14 @@ internal sealed class TableSchema
 
     public NameLookup Lookup { get; }
 
+    public MissingValues? Missing { get; }
+
     public List<string> Notices { get; } = [];
 
-    /// <summary>The kind of each column that a typed format stores, with whole numbers counted as numbers.</summary>
-    public Dictionary<int, ColumnKind> StoredKinds { get; } = [];
+    /// <summary>Whether every file that has a column stores it as strings, in a format with typed values.</summary>
+    public bool StoresText(int column) => files.Index().All(file => file.Item.Stored.IndexOf(Names[column]) is >= 0 and var own
+        ? Readers[file.Index].StoresText(own)
+        : file.Item.Keys.IndexOf(Names[column]) < 0);
 
     public IEnumerable<RawBatch> Read(int file, int[] columns, TablePart? part)
     {
@@ -69,7 +76,8 @@ internal sealed class TableSchema
         {
             Columns = [.. own.Select((at, index) => at >= 0
                 ? batch.Columns[Array.BinarySearch(needed, at)]
-                : Cells.Constant(values.ElementAtOrDefault(keys.IndexOf(Names[columns[index]]))))],
+                : Cells.Constant(values.ElementAtOrDefault(keys.IndexOf(Names[columns[index]]))))
+                .Select(cells => Missing is null ? cells : cells.Without(Missing, batch.Count))],
         });
     }
 
@@ -80,11 +88,11 @@ internal sealed class TableSchema
             if (stored is null) continue;
             int column = Lookup.IndexOf(reader.Names[at]);
             ColumnKind kind = stored == ColumnKind.WholeNumber ? ColumnKind.Number : stored.Value;
-            if (StoredKinds.TryAdd(column, kind) || StoredKinds[column] == kind) continue;
+            if (storedKinds.TryAdd(column, kind) || storedKinds[column] == kind) continue;
             FileReader first = Readers.First(other => other.Kinds is [_, ..] kinds
                 && new NameLookup(other.Names).IndexOf(Names[column]) is >= 0 and var own && kinds[own] is not null);
             throw new InvalidDataException(
-                $"column '{Names[column]}' is {Describe(kind)} in {reader.Name}, but {Describe(StoredKinds[column])} in {first.Name}; "
+                $"column '{Names[column]}' is {Describe(kind)} in {reader.Name}, but {Describe(storedKinds[column])} in {first.Name}; "
                 + "all files need the same schema");
         }
 

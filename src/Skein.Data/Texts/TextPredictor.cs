@@ -30,7 +30,7 @@ public sealed class TextPredictor(string column, Target target, Func<IReadOnlyLi
     protected override PredictionInput Open(string data, PredictionOptions options, bool withTarget)
     {
         ArgumentNullException.ThrowIfNull(options);
-        Table table = Table.Open(data, options.Table);
+        Table table = Table.Open(data, options.Table with { KeepsEmptyRows = !withTarget });
         ColumnSpec[] copied = TablePredictor.CheckColumns(table, [column], withTarget ? target : null, options);
         return new(table.Files, copied, Chunks(table, copied, withTarget ? new(target) : null, options.Notice));
     }

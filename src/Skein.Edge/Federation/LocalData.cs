@@ -13,9 +13,10 @@ internal sealed class LocalData(string? file, RecordLog records, ILogger logger)
     private const int StatisticsBatch = 1024;
 
     private readonly HashSet<long> reported = [];
+    private readonly HashSet<string> notices = [];
 
     /// <summary>Reads the file. A batch is valid until the next is requested.</summary>
-    public IEnumerable<Rows> ReadFile(int batchSize) => file is null ? [] : Rows.ReadCsv(file, batchSize);
+    public IEnumerable<Rows> ReadFile(int batchSize) => file is null ? [] : Rows.ReadCsv(file, batchSize, Notify);
 
     /// <summary>Converts all rows, batch by batch.</summary>
     public IEnumerable<T> Read<T>(Func<Rows, T> convert, int batchSize) =>
@@ -68,6 +69,12 @@ internal sealed class LocalData(string? file, RecordLog records, ILogger logger)
         // Skipped records count as missing values.
         IEnumerable<T> ValuesOf<T>(Func<Rows, T[]> read, T missing) =>
             Read(read, StatisticsBatch).SelectMany(static values => values).Concat(Enumerable.Repeat(missing, count)).Take(count);
+    }
+
+    // The file is read many times.
+    private void Notify(string notice)
+    {
+        if (notices.Add(notice)) logger.LogWarning("{Notice}", notice);
     }
 
     /// <summary>Reads the numbers that the statistics know by a name: a number or date column, or <c>name[i]</c> of a list.</summary>

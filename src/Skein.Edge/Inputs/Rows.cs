@@ -12,13 +12,13 @@ internal sealed record Cells(Func<int, ReadOnlySpan<char>> Text, NumberParser Nu
 
 /// <summary>A batch of raw rows, from a CSV file or a program's records.</summary>
 /// <param name="Count">The number of rows.</param>
-/// <param name="Names">The columns.</param>
+/// <param name="Names">The columns, without a row index.</param>
 /// <param name="Find">Returns a column, or null. Letter case, spaces, hyphens and underscores need not match.</param>
 /// <param name="Place">Describes a row for messages.</param>
 internal sealed record Rows(int Count, IReadOnlyList<string> Names, Func<string, Cells?> Find, Func<int, string> Place)
 {
     /// <summary>Returns whether a column's dates start with the day; null if that is unknown, as it is for a program's records.</summary>
-    public Func<string, bool?> IsDayFirst { get; private init; } = static _ => null;
+    public Func<string, bool?> IsDayFirst { get; init; } = static _ => null;
 
     /// <summary>Returns a column.</summary>
     /// <exception cref="InvalidDataException">There is no such column.</exception>
@@ -29,24 +29,27 @@ internal sealed record Rows(int Count, IReadOnlyList<string> Names, Func<string,
         new($"{Place(row)}, column '{column}': {CellText.Quote(this[column].Text(row))} {problem}");
 
     /// <summary>Reads a CSV file. A batch is valid until the next is requested.</summary>
+    /// <param name="path">The file.</param>
+    /// <param name="batchSize">The most rows in a batch.</param>
+    /// <param name="notify">Receives decisions that the user should be shown, such as a skipped row of totals. May be null.</param>
     /// <exception cref="InvalidDataException">The file is empty or malformed; the message names the line.</exception>
-    public static IEnumerable<Rows> ReadCsv(string path, int batchSize)
+    public static IEnumerable<Rows> ReadCsv(string path, int batchSize, Action<string>? notify = null)
     {
-        using var reader = new CsvReader(BoundedFile.Open(path), path);
-        var table = new CsvTable(reader, path);
+        var source = new CsvSource(() => BoundedFile.Open(path), path, new(), notice => notify?.Invoke(notice));
+        CsvTable table = source.Table;
+        foreach (string notice in table.Notices) notify?.Invoke(notice);
+        using CsvReader reader = source.Open();
         var names = new NameLookup(table.Header.Names);
+        string[] columns = [.. table.Header.Names.Where(name => name != table.Header.IndexColumn)];
         Dictionary<string, bool?> dateOrders = [];
-        do
+        List<int> found = [];
+        while (reader.ReadBlock())
         {
-            foreach (int[] records in Enumerable.Range(0, reader.Count).Where(record => table.IsData(reader, record)).Chunk(batchSize))
+            source.FindRows(reader, found, static problem => throw new InvalidDataException(problem));
+            foreach (int[] records in found.Chunk(batchSize))
             {
-                foreach (int record in records)
-                {
-                    if (table.FindProblem(reader, record) is { } problem) throw new InvalidDataException(problem);
-                }
-
                 yield return new Rows(
-                    records.Length, table.Header.Names,
+                    records.Length, columns,
                     name => names.IndexOf(name) is >= 0 and var column
                         ? new Cells(row => table.TextOf(reader, records[row], table.Header.Fields[column]), table.Numbers[column])
                         : null,
@@ -57,7 +60,6 @@ internal sealed record Rows(int Count, IReadOnlyList<string> Names, Func<string,
                 };
             }
         }
-        while (reader.ReadBlock());
     }
 
     /// <summary>Wraps one or more records. A column exists if the first record has it, and then every record must.</summary>

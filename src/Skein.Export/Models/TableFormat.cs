@@ -52,13 +52,14 @@ internal sealed class TableFormat : InputFormat
     }
 
     public override Task<List<Batch>> ReadAsync(string data, int limit, CancellationToken cancellationToken) =>
-        Task.FromResult(Read(Table.Open(data), limit, static _ => true, cancellationToken));
+        Task.FromResult(Read(Table.Open(data, new() { Trained = preprocessor.Reading }), limit, static _ => true, cancellationToken));
 
     public override Task<List<Batch>> ReadSplitAsync(RunSplit split, int limit, CancellationToken cancellationToken)
     {
         TaskOptions run = split.Run;
         string? whole = run.TestData is not null && split.IsTraining ? run.Data : run.TestData;
-        if (whole is not null) return Task.FromResult(Read(Table.Open(whole, run.Reading), limit, static _ => true, cancellationToken));
+        TableOptions reading = run.Reading with { Trained = preprocessor.Reading };
+        if (whole is not null) return Task.FromResult(Read(Table.Open(whole, reading), limit, static _ => true, cancellationToken));
         if (run.Data is "") return Task.FromResult<List<Batch>>([]);
 
         Table table = Table.Open(run.Data, run.Reading);

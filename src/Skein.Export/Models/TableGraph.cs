@@ -86,7 +86,7 @@ internal static class TableGraph
     private static Value Category(CategoryEncoder column, Value input)
     {
         // LabelEncoder needs at least one key.
-        string[] keys = [.. column.Values.DefaultIfEmpty("")];
+        string[] keys = [.. column.Spellings.DefaultIfEmpty("")];
         float[] ids = Array.ConvertAll(keys, key => (float)column.IdOf(key));
         return input.With(
             "LabelEncoder", ("keys_strings", keys), ("values_floats", ids), ("default_float", 0.0)) with

@@ -101,4 +101,8 @@ public sealed partial record JobSpec
     /// <summary>Worksheet of an xlsx file.</summary>
     [JobOption(HelpGroup.TableFormat, "--sheet", "NAME", "Worksheet of an xlsx file [default: the first table]")]
     public string? Sheet { get; init; }
+
+    /// <summary>Values that are missing in every column, separated by commas. An empty one makes words such as NA ordinary text.</summary>
+    [JobOption(HelpGroup.TableFormat, "--missing", "A,B", "Further values that are missing, such as -999; \"\" reads NA as text")]
+    public string? Missing { get; init; }
 }

@@ -79,7 +79,7 @@ internal sealed record TaskOptions(string Data, Func<string, object?> ValueOf)
     /// <summary>Checks the options of a table with a target, and returns the function that opens and prepares it.</summary>
     public Func<T> PreparingTable<T>(Func<Table, TableTask, T> prepare, string? target = null)
     {
-        TableOptions reading = Reading;
+        TableOptions reading = Reading with { Trained = Initial?.Table?.Reading };
         var task = new TableTask(target ?? Get<string>("--target") ?? throw MissingTarget())
         {
             IsClassification = Goal is null ? null : Goal == ModelTasks.Classification,

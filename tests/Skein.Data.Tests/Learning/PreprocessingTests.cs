@@ -73,7 +73,10 @@ public sealed class PreprocessingTests : TableTest
         PreparedTable after = Prepare(
             [Header, .. rows.Select((row, at) => isHeldOut[at] ? $"{at},1e6,pink,2030-01-01,w{at} is new,,{row.Split(',')[^1]}" : row)]);
 
-        Assert.Equal(before.Preprocessor.ToJson().ToJsonString(), after.Preprocessor.ToJson().ToJsonString());
+        // The notation of the file is the same for all of its rows, and is not fitted.
+        JsonObject expected = before.Preprocessor.ToJson(), actual = after.Preprocessor.ToJson();
+        Assert.True(expected.Remove("reading") && actual.Remove("reading"));
+        Assert.Equal(expected.ToJsonString(), actual.ToJsonString());
     }
 
     [Theory]

@@ -26,9 +26,23 @@ internal static class ArrowColumns
         _ => ColumnKind.Text,
     };
 
-    /// <summary>Whether pandas or Dask stored an unnamed index in this column.</summary>
-    public static bool IsIndex(Field field) =>
-        field.Name is "Unnamed: 0" or "__null_dask_index__" || field.Name.StartsWith("__index_level_", StringComparison.Ordinal);
+    /// <summary>Whether a type holds dates or clock times without a time zone.</summary>
+    public static bool HasNoZone(IArrowType type) => type is DateType or TimestampType { Timezone: null or "" };
+
+    /// <summary>
+    /// Returns the fields that are columns, with their names. As in a CSV file, pandas' unnamed index is left out if it holds row numbers,
+    /// and is otherwise <c>column_1</c>.
+    /// </summary>
+    public static (int[] Fields, string[] Names, string? Index, List<string> Notices) ColumnsOf(IReadOnlyList<Field> all, string file)
+    {
+        int[] fields = [.. Enumerable.Range(0, all.Count).Where(at => !IsIndex(all[at]) || all[at].DataType is not IntegerType)];
+        List<string> notices = fields.Length < all.Count ? [$"left out the pandas index of {file}"] : [];
+        string[] names = Csv.NameLookup.MakeUnique(
+            [.. fields.Select(at => IsIndex(all[at]) ? Csv.TableHeader.NameOf(0) : all[at].Name.Trim())], file, notices);
+        string? index = names.Where((_, at) => IsIndex(all[fields[at]])).FirstOrDefault();
+        if (index is not null) notices.Add($"the pandas index of {file} is called {index}");
+        return (fields, names, index, notices);
+    }
 
     /// <exception cref="NotSupportedException">The array has a type or value that a table cannot hold.</exception>
     public static Column ToColumn(string name, IArrowArray array) => array switch
@@ -73,6 +87,9 @@ internal static class ArrowColumns
         _ => throw new NotSupportedException(
             $"column '{name}' has the unsupported type {array.Data.DataType.Name}; leave it out (--ignore)"),
     };
+
+    private static bool IsIndex(Field field) =>
+        field.Name is "Unnamed: 0" or "__null_dask_index__" || field.Name.StartsWith("__index_level_", StringComparison.Ordinal);
 
     private static double Seconds(long value, TimeUnit unit) => unit switch
     {

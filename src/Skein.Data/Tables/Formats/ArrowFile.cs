@@ -32,10 +32,9 @@ internal sealed class ArrowFile : FileReader
 
         using ArrowStreamReader reader = Open();
         IReadOnlyList<Field> all = Guard(Format, () => reader.Schema.FieldsList);
-        fields = [.. Enumerable.Range(0, all.Count).Where(at => !ArrowColumns.IsIndex(all[at]))];
-        Names = [.. fields.Select(at => all[at].Name.Trim())];
+        (fields, Names, IndexColumn, Notices) = ArrowColumns.ColumnsOf(all, Name);
         Kinds = [.. fields.Select(at => ArrowColumns.KindOf(all[at].DataType))];
-        if (fields.Length < all.Count) Notices = [$"left out the pandas index of {Name}"];
+        HasNoZone = [.. fields.Select(at => ArrowColumns.HasNoZone(all[at].DataType))];
     }
 
     public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part)

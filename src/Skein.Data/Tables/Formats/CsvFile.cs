@@ -6,23 +6,29 @@ namespace Skein.Data;
 /// <summary>CSV and TSV files. Each block of an uncompressed file is a part.</summary>
 internal sealed class CsvFile : FileReader
 {
-    private readonly DataFile file;
-    private readonly CsvTable table;
-    private readonly TableFooter footer;
-    private readonly char separator;
+    private readonly CsvSource source;
 
     public CsvFile(DataFile file, TableOptions options) : base(file.Name, options, file.Folder)
     {
-        using Stream stream = file.Open();
-        using var reader = new CsvReader(stream, Name, options.Separator, options.Encoding);
-        (this.file, separator, table) = (file, reader.Separator, new CsvTable(reader, Name, options.HasHeader, options.DecimalMark));
-        (Names, Notices) = (table.Header.Names, table.Notices);
-        footer = new(ReadRecords, (line, what) => Notify($"skipped {what} at the end of {Name} (line {line})"));
+        var settings = new CsvSettings
+        {
+            Separator = options.Separator,
+            Encoding = options.Encoding,
+            HasHeader = options.HasHeader,
+            DecimalMark = options.DecimalMark,
+            Trained = options.Trained,
+            KeepsEmptyRows = options.KeepsEmptyRows,
+            KeepsMissingWords = options.KeepsMissingWords,
+        };
+        source = new(file.Open, Name, settings, Notify);
+        TableHeader header = source.Table.Header;
+        (Names, Notices, IndexColumn, UnnamedFields) = (header.Names, source.Table.Notices, header.IndexColumn, header.UnnamedFields);
     }
 
     public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part)
     {
-        using var reader = new CsvReader(file.Open(), Name, separator, Options.Encoding);
+        using CsvReader reader = source.Open();
+        CsvTable table = source.Table;
         bool canSeek = reader.Blocks.CanSeek;
         if (canSeek && part is { } start) reader.Blocks.Seek(start.Position, start.Line);
         var rows = new List<int>();
@@ -30,15 +36,7 @@ internal sealed class CsvFile : FileReader
         while (reader.ReadBlock())
         {
             int skipped = 0;
-            rows.Clear();
-            long end = reader.Count == 0 ? 0 : footer.StartFor(reader.FieldsOf(reader.Count - 1));
-            for (int record = 0; record < reader.Count && reader.LineOf(record) < end; record++)
-            {
-                if (!table.IsData(reader, record)) continue;
-                if (table.FindProblem(reader, record) is { } problem) Skip(problem, ref skipped);
-                else rows.Add(record);
-            }
-
+            source.FindRows(reader, rows, problem => Skip(problem, ref skipped));
             TablePart place = canSeek ? new(0, reader.Blocks.Offset, reader.Blocks.Line, 0) : default;
             if (rows.Count + skipped > 0)
             {
@@ -51,18 +49,7 @@ internal sealed class CsvFile : FileReader
         Cells ColumnAt(int field, NumberParser numbers) => new(null, row => table.TextOf(reader, rows[row], field), numbers)
         {
             TryParseAll = values => reader.TryParseNumbers(CollectionsMarshal.AsSpan(rows), field, numbers, values),
+            Written = row => reader[rows[row], field],
         };
-    }
-
-    private IEnumerable<(long Line, string[] Fields)> ReadRecords()
-    {
-        using var reader = new CsvReader(file.Open(), Name, separator, Options.Encoding);
-        while (reader.ReadBlock())
-        {
-            for (int record = 0; record < reader.Count; record++)
-            {
-                if (table.IsData(reader, record)) yield return (reader.LineOf(record), reader.FieldsOf(record));
-            }
-        }
     }
 }

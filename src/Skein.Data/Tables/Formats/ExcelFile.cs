@@ -10,12 +10,14 @@ namespace Skein.Data;
 internal sealed class ExcelFile : FileReader
 {
     private const string Format = "an xlsx workbook";
-    private const long MaxBytes = 2L << 30, FreeBytes = 64 << 20, MaxRatio = 100;
+    private const long MaxBytes = 2L << 30, FreeBytes = 64 << 20, MaxRatio = 100, MaxTextRatio = 1000;
+    private const int SampleRows = 200;
     private readonly DataFile file;
     private readonly TableHeader header;
     private readonly TableFooter footer;
     private readonly char?[] marks;
     private readonly int sheet;
+    private readonly SheetExtent extent;
 
     static ExcelFile() => Encoding.RegisterProvider(CodePagesEncodingProvider.Instance);
 
@@ -30,28 +32,38 @@ internal sealed class ExcelFile : FileReader
         }
 
         using IExcelDataReader reader = Open();
-        var sheets = new List<(string Name, bool IsVisible, string[][] Sample)>();
+        var sheets = new List<(string Name, bool IsVisible, SheetExtent Extent, string[][] Sample)>();
         do
         {
-            sheets.Add((reader.Name, reader.VisibleState == "visible",
-                [.. Rows(reader).Take(200).Select(static row => Array.ConvertAll(row.Cells, Spell))]));
+            SheetExtent used = Guard(Format, () => SheetExtent.Of(file, reader));
+            var first = Rows(reader, used.StrayCell is null ? used : used with { Rows = SampleRows });
+            sheets.Add((reader.Name, reader.VisibleState == "visible", used,
+                [.. first.Take(SampleRows).Select(static row => Array.ConvertAll(row.Cells, Spell))]));
         }
         while (Guard(Format, reader.NextResult));
 
         // A sheet of notes has one column.
-        sheet = options.Sheet is { } wanted
-            ? new NameLookup(sheets.Select(static one => one.Name)).IndexOf(wanted)
+        var names = new NameLookup(sheets.Select(static one => one.Name));
+        sheet = (options.Sheet ?? (options.Trained?.Sheet is { } trained && names.IndexOf(trained) >= 0 ? trained : null)) is { } wanted
+            ? names.IndexOf(wanted)
             : sheets.Index().MaxBy(static one => (one.Item.Sample.Length > 0, one.Item.IsVisible,
                 one.Item.Sample.Count(static row => row.Count(static cell => cell != "") > 1) > 1)).Index;
         string all = NameLookup.List([.. sheets.Select(static one => one.Name)]);
         if (sheet < 0) throw new InvalidDataException($"{Name} has no sheet '{options.Sheet}'; its sheets are {all}");
-        header = new(sheets[sheet].Sample, Name, options.HasHeader);
-        Names = header.Names;
+        if ((extent = sheets[sheet].Extent).StrayCell is { } stray)
+        {
+            throw new InvalidDataException(
+                $"{Name}, cell {stray} has a value far from the data, so the sheet '{sheets[sheet].Name}' spans {extent.Rows} rows and "
+                + $"{extent.Columns} columns that are nearly all empty; delete the cell, or save the data as CSV");
+        }
+
+        header = new(sheets[sheet].Sample, Name, options.HasHeader, quotesFirstField: false, keepsRowNames: true, options.Trained);
+        (Names, IndexColumn, UnnamedFields) = (header.Names, header.IndexColumn, header.UnnamedFields);
         Notices = sheets.Count == 1 || options.Sheet is not null
             ? header.Notices
             : [$"reading the sheet '{sheets[sheet].Name}' of {Name}, which has {all} (--sheet selects another)", .. header.Notices];
         footer = new(
-            () => DataRows().Select(static row => (row.Number, Array.ConvertAll(row.Cells, Spell))),
+            () => DataRows(keepsEmpty: false).Select(static row => (row.Number, Array.ConvertAll(row.Cells, Spell))),
             (row, what) => Notify($"skipped {what} at the end of {Name} (row {row})"));
         string[][] sample = sheets[sheet].Sample[header.Records..];
         marks = DetectMarks(sample);
@@ -64,7 +76,7 @@ internal sealed class ExcelFile : FileReader
 
     public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part)
     {
-        foreach ((long Number, object?[] Cells)[] chunk in DataRows().Chunk(RowsFor(header.Width)))
+        foreach ((long Number, object?[] Cells)[] chunk in DataRows(Options.KeepsEmptyRows).Chunk(RowsFor(extent.Columns)))
         {
             int skipped = 0;
             long end = footer.StartFor(Array.ConvertAll(chunk[^1].Cells, Spell));
@@ -78,12 +90,15 @@ internal sealed class ExcelFile : FileReader
                 return fits;
             }).ToArray();
             Cells[] cells = [.. columns.Select(column =>
-                CellsOf(column, ToColumn(column, [.. rows.Select(row => row.Cells[header.Fields[column]])])))];
+                CellsOf(column, ToColumn(column, [.. rows.Select(row => row.Cells[header.Fields[column]])])) with
+                {
+                    Written = row => rows[row].Cells[header.Fields[column]] as string,
+                })];
             yield return new(cells, rows.Length, new(Name, "row", 0, [.. rows.Select(static row => row.Number)]), default, skipped);
         }
     }
 
-    protected override char? DecimalMarkOf(int column) => Options.DecimalMark ?? marks[column];
+    protected override char? DecimalMarkOf(int column) => Options.DecimalMark ?? marks[column] ?? TrainedMarkOf(column);
 
     // Only text has commas, so "2,5" or "1,234.5" anywhere shows how to read "1.234" in every column that fits that notation.
     private char?[] DetectMarks(string[][] sample)
@@ -110,7 +125,7 @@ internal sealed class ExcelFile : FileReader
         return Column.FromTexts(name, [.. cells.Select(cell => Spell(cell) switch
         {
             var text when hasCommas && cell is double => text.Replace('.', ','),
-            var text => CellText.IsMissing(text) ? null : text,
+            var text => CellText.IsMissing(text) && !Options.KeepsMissingWords ? null : text,
         })]);
     }
 
@@ -122,21 +137,48 @@ internal sealed class ExcelFile : FileReader
         _ => Convert.ToString(cell, CultureInfo.InvariantCulture) ?? "",
     };
 
-    private IEnumerable<(long Number, object?[] Cells)> DataRows()
+    private IEnumerable<(long Number, object?[] Cells)> DataRows(bool keepsEmpty)
     {
         using IExcelDataReader reader = Open();
         for (int skip = 0; skip < sheet; skip++) Guard(Format, reader.NextResult);
-        foreach ((long, object?[]) row in Rows(reader).Skip(header.Records)) yield return row;
+        var empty = new object?[extent.Columns];
+        long last = 0;
+        foreach ((int index, (long Number, object?[] Cells) row) in Rows(reader, extent).Index())
+        {
+            if (index >= header.Records)
+            {
+                while (keepsEmpty && last > 0 && ++last < row.Number) yield return (last, empty);
+                yield return row;
+            }
+
+            last = row.Number;
+        }
     }
 
-    private IEnumerable<(long Number, object?[] Cells)> Rows(IExcelDataReader reader)
+    private IEnumerable<(long Number, object?[] Cells)> Rows(IExcelDataReader reader, SheetExtent used)
     {
-        for (long number = 1; Guard(Format, reader.Read); number++)
+        long total = 0;
+        for (long number = 1; number <= used.Rows && Guard(Format, reader.Read); number++)
         {
-            var cells = new object?[reader.FieldCount];
+            var cells = new object?[used.Columns];
+            long characters = 0;
             for (int at = 0; at < cells.Length; at++)
             {
                 cells[at] = reader.GetValue(at) is var value and not string ? value : Trim(reader.GetString(at));
+                characters += (cells[at] as string)?.Length ?? 0;
+            }
+
+            if (characters > TextBlocks.MaxRowBytes)
+            {
+                throw new InvalidDataException(
+                    $"{Name}, row {number} is longer than the limit of {TextBlocks.MaxRowBytes} characters for a row or cell; shorten it");
+            }
+
+            // A workbook stores a repeated text once, so its size does not bound that of its cells.
+            if ((total += characters) > Math.Max(FreeBytes, MaxTextRatio * file.Length))
+            {
+                throw new InvalidDataException(
+                    $"{Name}, row {number}: long repeated cells expand beyond the limit of 1,000 times the file's size; shorten them");
             }
 
             if (cells.Any(static cell => cell is not null)) yield return (number, cells);

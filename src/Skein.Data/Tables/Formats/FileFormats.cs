@@ -34,8 +34,21 @@ internal static class FileFormats
             ([0xFF, 0xFF, 0xFF, 0xFF, ..], _) or (_, ".arrow" or ".arrows" or ".feather" or ".ipc") =>
                 new ArrowFile(file, options, isStream: true),
             ([0x50, 0x4B, 3, 4, ..] or [0xD0, 0xCF, 0x11, 0xE0, ..], _) or (_, ".xlsx") => new ExcelFile(file, options),
-            ([0x7B, 0x22, ..], _) or (_, ".jsonl" or ".ndjson" or ".json") => new JsonLinesFile(file, options),
-            _ => new CsvFile(file, options),
+            ([0x7B, 0x22, ..], _) or (_, ".jsonl" or ".ndjson" or ".json") => new JsonLinesFile(file, WithTrainedEncoding(file, options)),
+            _ => new CsvFile(file, WithTrainedEncoding(file, options)),
         };
+    }
+
+    // The encoding of a model's training data applies to a file that is not Unicode.
+    private static TableOptions WithTrainedEncoding(DataFile file, TableOptions options)
+    {
+        if (options is not { Encoding: null, Trained.Encoding: { } trained }) return options;
+        using var blocks = new Csv.TextBlocks(file.Open(), file.Name, null);
+        while (blocks.MoveNext())
+        {
+            if (!System.Text.Unicode.Utf8.IsValid(blocks.Bytes.Span)) return options with { Encoding = trained };
+        }
+
+        return options;
     }
 }

@@ -24,12 +24,24 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     /// <summary>Each column's stored kind, or null where the format has none. Empty if rows may leave columns out.</summary>
     public IReadOnlyList<ColumnKind?>? Kinds { get; protected init; }
 
+    /// <summary>The column that holds pandas' index or R's row names, or null.</summary>
+    public string? IndexColumn { get; protected init; }
+
+    /// <summary>The number of fields in a row, if the file has no header.</summary>
+    public int? UnnamedFields { get; protected init; }
+
     public virtual IReadOnlyList<TablePart>? KnownParts => null;
+
+    /// <summary>For each column, whether it stores clock times without a time zone. Null if all timestamps are instants.</summary>
+    protected IReadOnlyList<bool>? HasNoZone { get; init; }
 
     protected TableOptions Options => options;
 
     /// <summary>Reads the distinct <paramref name="columns"/> of one part, or of the whole file. A batch is valid until the next.</summary>
     public abstract IEnumerable<RawBatch> Read(int[] columns, TablePart? part);
+
+    /// <summary>Whether a format with typed values stores a column as strings.</summary>
+    public virtual bool StoresText(int column) => Kinds?.ElementAtOrDefault(column) == ColumnKind.Text;
 
     /// <summary>Keeps a batch of a wide table at about a million cells.</summary>
     protected static int RowsFor(int columns) => Math.Clamp((1 << 20) / Math.Max(1, columns), 16, BatchRows);
@@ -37,12 +49,16 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     /// <summary>The decimal mark of a column's text; null to detect it from the column's first cells.</summary>
     protected virtual char? DecimalMarkOf(int column) => options.DecimalMark;
 
+    /// <summary>The decimal mark that a column had in a model's training data, if it can apply to this file's values.</summary>
+    protected virtual char? TrainedMarkOf(int column) => options.Trained?.Find(Names[column])?.DecimalMark;
+
     protected Cells CellsOf(int index, Column column)
     {
         if (column.Kind == ColumnKind.DateTime) column = WithinCalendar(column);
-        if (column.Kind != ColumnKind.Text) return new(column, null, null!);
-        NumberParser parser = parsers.GetOrAdd(
-            index, _ => NumberParser.Detect(1, column.Length, (row, _) => column.Texts[row], null, DecimalMarkOf(index))[0]);
+        if (column.Kind != ColumnKind.Text) return new(column, null, null!) { HasNoZone = HasNoZone?[index] == true };
+        NumberParser parser = parsers.GetOrAdd(index, _ => DecimalMarkOf(index) is null && TrainedMarkOf(index) is { } trained
+            ? NumberParser.Following(trained, column.Length, row => column.Texts[row], '\0', name)
+            : NumberParser.Detect(1, column.Length, (row, _) => column.Texts[row], null, DecimalMarkOf(index))[0]);
         return new(null, row => column.Texts[row], parser);
     }
 

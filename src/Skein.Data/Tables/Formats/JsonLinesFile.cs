@@ -15,6 +15,9 @@ internal sealed class JsonLinesFile : FileReader
     private readonly DataFile file;
     private readonly JsonKeys keys = new();
 
+    // The keys with a value that is not a string. Filled by the opening pass, which runs before there are names.
+    private readonly HashSet<string> unquoted = [];
+
     public JsonLinesFile(DataFile file, TableOptions options) : base(file.Name, options, file.Folder)
     {
         (this.file, Kinds) = (file, []);
@@ -49,6 +52,10 @@ internal sealed class JsonLinesFile : FileReader
             if (blocks.CanSeek && part is not null) break;
         }
     }
+
+    public override bool StoresText(int column) => !unquoted.Contains(Names[column]);
+
+    protected override char? TrainedMarkOf(int column) => StoresText(column) ? base.TrainedMarkOf(column) : null;
 
     // A block of short rows with many different keys has far more cells than bytes, so it may need several batches.
     private RawBatch ReadBatch(ref ReadOnlyMemory<byte> text, ref long line, int[] columns, TablePart place)
@@ -114,6 +121,7 @@ internal sealed class JsonLinesFile : FileReader
             if (!seen.Add(column)) throw new JsonException($"it has the key {CellText.Quote(key)} twice");
             json.Read();
             int start = (int)json.TokenStartIndex, at = Array.BinarySearch(columns, column);
+            if (Names.Count == 0 && json.TokenType is not (JsonTokenType.String or JsonTokenType.Null)) unquoted.Add(key);
             json.Skip();
             if (at < 0 || json.TokenType == JsonTokenType.Null) continue;
             row[at] = json.TokenType == JsonTokenType.String

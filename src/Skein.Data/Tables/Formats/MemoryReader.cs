@@ -5,7 +5,7 @@ internal sealed class MemoryReader : FileReader
 {
     private readonly Column[] all;
 
-    public MemoryReader(IReadOnlyList<Column> columns) : base("the table", new())
+    public MemoryReader(IReadOnlyList<Column> columns, TableOptions options) : base("the table", options)
     {
         all = [.. columns];
         if (all.DistinctBy(static column => column.Length).Count() != 1)

@@ -27,11 +27,11 @@ internal sealed class ParquetFile : FileReader
         int leafCount = parquet.FileMetaData.NumColumns, next = 0;
         // Columns are selected by their leaves, of which a struct or map has several.
         int[][] leavesOfAll = [.. all.Select(field => LeavesOf(field).Select(_ => next++).ToArray())];
-        int[] kept = [.. Enumerable.Range(0, all.Count).Where(at => !ArrowColumns.IsIndex(all[at]))];
+        int[] kept;
+        (kept, Names, IndexColumn, Notices) = ArrowColumns.ColumnsOf(all, Name);
         leaves = [.. kept.Select(at => leavesOfAll[at])];
-        Names = [.. kept.Select(at => all[at].Name.Trim())];
         Kinds = [.. kept.Select(at => ArrowColumns.KindOf(all[at].DataType))];
-        if (kept.Length < all.Count) Notices = [$"left out the pandas index of {Name}"];
+        HasNoZone = [.. kept.Select(at => ArrowColumns.HasNoZone(all[at].DataType))];
         long first = 1;
         for (int group = 0; group < parquet.FileMetaData.NumRowGroups; group++)
         {

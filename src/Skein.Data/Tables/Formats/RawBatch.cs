@@ -8,9 +8,37 @@ internal sealed record Cells(Column? Typed, Func<int, ReadOnlySpan<char>>? Text,
     /// <summary>Parses all cells as numbers at once, and returns false if some need the general conversion.</summary>
     public Func<double[], bool>? TryParseAll { get; init; }
 
+    /// <summary>Returns a cell before words such as NA became missing; null if the format has no such words.</summary>
+    public Func<int, ReadOnlySpan<char>>? Written { get; init; }
+
+    /// <summary>Whether typed timestamps are clock times without a time zone, instead of instants.</summary>
+    public bool HasNoZone { get; init; }
+
     public static Cells Constant(string? text) => new(null, _ => text, new NumberParser());
 
     public ReadOnlySpan<char> TextOf(int row) => Text is null ? Typed!.Format(row) : Text(row);
+
+    /// <summary>Returns the offset from UTC of a valid date in minutes, or null if it has none.</summary>
+    public int? OffsetOf(int row) => Typed is null ? DateText.OffsetOf(Text!(row)) : HasNoZone ? null : 0;
+
+    /// <summary>Returns these cells with the declared values missing.</summary>
+    public Cells Without(MissingValues missing, int count)
+    {
+        if (Typed is not { } typed)
+        {
+            return this with { Text = row => Text!(row) is var text && !missing.Contains(text) ? text : default, TryParseAll = null };
+        }
+
+        return this with { Typed = typed.Take([.. Enumerable.Range(0, count).Select(row => IsDeclared(row) ? -1 : row)]) };
+
+        bool IsDeclared(int row) => typed.Kind switch
+        {
+            ColumnKind.Number => missing.ContainsNumber(typed.Numbers[row]),
+            ColumnKind.WholeNumber => missing.ContainsNumber(typed.Integers[row] ?? double.NaN),
+            ColumnKind.DateTime => missing.ContainsDate(typed.Numbers[row]),
+            _ => false,
+        };
+    }
 }
 
 /// <summary>Rows as stored, before conversion to the requested kinds.</summary>

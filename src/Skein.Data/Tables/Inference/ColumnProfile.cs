@@ -18,7 +18,7 @@ public enum ColumnType
     /// <summary>A date, with or without a time.</summary>
     DateTime,
 
-    /// <summary>A DNA or RNA sequence.</summary>
+    /// <summary>A DNA or RNA sequence, or a molecule as a SMILES string.</summary>
     Sequence,
 
     /// <summary>A list of numbers, such as an embedding.</summary>

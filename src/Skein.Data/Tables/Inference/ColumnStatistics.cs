@@ -1,10 +1,11 @@
 using System.Buffers;
+using System.Text.RegularExpressions;
 using Skein.Data.Csv;
 
 namespace Skein.Data;
 
 /// <summary>Counts what a column's cells could be read as, in constant memory.</summary>
-internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst)
+internal sealed partial class ColumnStatistics(string name, int capacity, bool? dayFirst)
 {
     private static readonly SearchValues<char> Bases = SearchValues.Create("ACGTUNacgtun");
 
@@ -13,6 +14,8 @@ internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst
     private readonly int capacity = capacity;
     private int level, minLength = int.MaxValue, maxLength, minVector = int.MaxValue, maxVector;
     private long placeholders, leadingZeros, longIntegers, fractions, dayOnly, monthOnly, ambiguous, shortDates, bases, characters;
+    private long paddedFractions, phoneNumbers, molecules, branchedMolecules;
+    private int minDecimals = int.MaxValue, maxDecimals;
     private double compensation;
     private ulong lastRepeat = ulong.MaxValue;
 
@@ -30,6 +33,7 @@ internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst
     public double Max { get; private set; } = double.NegativeInfinity;
     public double Sum { get; private set; }
     public Spellings Spellings { get; } = new(capacity / 16);
+    public NotationStatistics Notation { get; } = new();
 
     /// <summary>The place and text of the first cell that is not a number, date, boolean or vector, and the numbers before it.</summary>
     public (string Description, long NumbersBefore)? FirstOther { get; private set; }
@@ -39,11 +43,18 @@ internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst
     public long Distinct => Math.Min(Values, (long)hashes.Count << level);
     public bool IsUnique => lastRepeat == ulong.MaxValue || !IsSampled(lastRepeat);
 
-    /// <summary>Whether numbers would lose part of the values: leading zeros, or digits of integers beyond int64.</summary>
-    public bool HasCodes => leadingZeros > 0 || (longIntegers > 0 && fractions == 0);
+    /// <summary>
+    /// Whether numbers would lose part of the values: leading zeros, the plus of phone numbers, or digits of integers beyond int64. Padded
+    /// amounts such as 008.40 all have the same number of decimals, unlike codes.
+    /// </summary>
+    public bool HasCodes => leadingZeros > 0 || (paddedFractions > 0 && minDecimals < maxDecimals)
+        || (phoneNumbers > 0 && phoneNumbers == Numbers) || (longIntegers > 0 && fractions == 0);
     public bool IsInteger => Numbers > 0 && Numbers == Known && fractions == 0 && Math.Max(-Min, Max) <= long.MaxValue;
     public bool HasUnclearShortDates => dayFirst is null && shortDates == Dates && ambiguous > 0 && dayOnly + monthOnly == 0;
     public bool IsSequence => minLength >= 8 && bases >= 0.98 * characters;
+
+    /// <summary>Whether the values are SMILES strings. Codes such as CN-12 fit the syntax too, but have no branch or double bond.</summary>
+    public bool HasMolecules => molecules >= 0.95 * Known && branchedMolecules >= 0.2 * Known && (Distinct > 20 || Distinct * 2 > Values);
 
     public void Add(Cells cells, RawBatch batch, bool[]? isSkipped)
     {
@@ -59,7 +70,7 @@ internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst
                 else if (typed.Kind == ColumnKind.WholeNumber) AddNumber(typed.Integers[row]!.Value);
                 else if (typed.Kind == ColumnKind.Number) AddNumber(typed.Numbers[row]);
                 else if (typed.Kind == ColumnKind.Boolean) Booleans += Count(typed.Numbers[row]);
-                else Dates += Count(typed.Numbers[row]);
+                else AddDate(typed.Numbers[row], cells.OffsetOf(row));
             }
         }
     }
@@ -104,7 +115,11 @@ internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst
         Values++;
         if (parser.TryParse(text, out double number))
         {
-            if (text is ['0', >= '0' and <= '9', ..] && !text.ContainsAny('.', ',')) leadingZeros++;
+            int mark = text.LastIndexOfAny('.', ','), decimals = mark < 0 ? 0 : text.Length - mark - 1;
+            (minDecimals, maxDecimals) = (Math.Min(minDecimals, decimals), Math.Max(maxDecimals, decimals));
+            if (text is ['0', >= '0' and <= '9', ..]) (mark < 0 ? ref leadingZeros : ref paddedFractions)++;
+            if (text is ['+', ..] && mark < 0 && number >= 1e7) phoneNumbers++;
+            Notation.AddNumber(number, text, parser.Mark);
             if (number >= long.MaxValue && !text.ContainsAnyExceptInRange('0', '9') && !long.TryParse(text, out _)) longIntegers++;
             AddNumber(number);
             return;
@@ -115,7 +130,7 @@ internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst
         else if (CellValues.ParseVector(text) is { } vector) AddVector(vector);
         else if (DateText.Parse(text) is var (day, month) && !(double.IsNaN(day) && double.IsNaN(month)))
         {
-            Dates += Count(double.IsNaN(day) ? month : day);
+            AddDate(double.IsNaN(day) ? month : day, DateText.OffsetOf(text));
             if (text is [.., '/', _, _]) shortDates++;
             if (double.IsNaN(month)) dayOnly++;
             else if (double.IsNaN(day)) monthOnly++;
@@ -139,7 +154,16 @@ internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst
             Words += text.Count(' ') + 1 + (text[0] >= '\u3040' ? text.Length / 2 : 0);
             characters += text.Length;
             bases += text.CountAny(Bases);
+            if (!Smiles().IsMatch(text)) return;
+            molecules++;
+            if (text.ContainsAny('(', '=', '[')) branchedMolecules++;
         }
+    }
+
+    private void AddDate(double seconds, int? offset)
+    {
+        Dates += Count(seconds);
+        Notation.AddDate(seconds, offset);
     }
 
     private void AddNumber(double value)
@@ -182,4 +206,8 @@ internal sealed class ColumnStatistics(string name, int capacity, bool? dayFirst
     }
 
     private bool IsSampled(ulong hash) => hash <= ulong.MaxValue >> level;
+
+    // Atoms of the organic subset or in brackets, with bonds, branches and ring numbers between them.
+    [GeneratedRegex(@"^(?>(?>Cl|Br|[BCNOPSFIbcnops*]|\[\d*[A-Za-z][a-z]?[@H\d+:-]*\])[-=#$:/\\().%\d]*)+$")]
+    private static partial Regex Smiles();
 }

@@ -1,3 +1,5 @@
+using Skein.Data.Csv;
+
 namespace Skein.Data;
 
 /// <summary>The row count of a table, and the types and statistics of its columns.</summary>
@@ -21,6 +23,9 @@ public sealed class TableProfile
     /// <summary>Whether the type of each of <see cref="Columns"/> was given instead of inferred.</summary>
     internal bool[] IsOverridden { get; private init; } = [];
 
+    /// <summary>How the table was read, for a model to record. A table that was opened for a model keeps that model's record.</summary>
+    internal TableReading Reading { get; private init; } = new();
+
     /// <summary>
     /// Infers the column types from all rows, with bounded memory. The result does not depend on the file format or on how the rows are
     /// split into files. This reads the table once, or twice if it has bad cells to skip.
@@ -35,6 +40,51 @@ public sealed class TableProfile
         Table table, IReadOnlyDictionary<string, ColumnType>? overrides = null, IEnumerable<string>? ignore = null)
     {
         ArgumentNullException.ThrowIfNull(table);
+        return Join(table, [InferShare(table, overrides, ignore)]);
+    }
+
+    /// <summary>Infers the types like <see cref="Infer"/>, with each process of a group scanning a share of the columns.</summary>
+    /// <remarks>The table must not skip bad rows, which depend on all columns.</remarks>
+    internal static TableProfile InferTogether(
+        ReadingGroup group, Table table, IReadOnlyDictionary<string, ColumnType> overrides, IEnumerable<string> ignore)
+    {
+        group.CheckSame(table.Name, $"{table.ColumnNames.Count} columns");
+        string[] own = group.ShareOf([.. table.ColumnNames.Except(ignore.Select(table.GetColumn))]);
+        Share[] shares =
+            [.. group.Run(() => own.Length > 0 ? InferShare(table, overrides, table.ColumnNames.Except(own)) : null).OfType<Share>()];
+        return shares.Any(share => share.Rows != shares[0].Rows)
+            ? throw new InvalidDataException(
+                $"{table.Name} has {string.Join(" or ", shares.Select(static share => share.Rows).Distinct())} rows, depending on the "
+                + "rank: give every host the same data")
+            : Join(table, shares);
+    }
+
+    private static TableProfile Join(Table table, Share[] shares)
+    {
+        IEnumerable<string> unseen = table.Options.Missing.Where(value => shares.All(share => share.UnseenMissing.Contains(value)));
+        TableOptions options = table.Options;
+        TableReading reading = options.Trained ?? new()
+        {
+            Encoding = options.Encoding,
+            Separator = options.Separator,
+            Sheet = options.Sheet,
+            UnnamedFields = table.UnnamedFields,
+            Columns = [.. shares.SelectMany(static share => share.Readings)],
+        };
+        return new(
+            shares[0].Rows, shares[0].Skipped, [.. shares.SelectMany(static share => share.Columns)],
+            [
+                .. shares.SelectMany(static share => share.Notices).Distinct(),
+                .. unseen.Select(value => $"no cell of {table.Name} is {CellText.Quote(value)}, which --missing names"),
+            ])
+        {
+            IsOverridden = [.. shares.SelectMany(static share => share.IsOverridden)],
+            Reading = reading with { Missing = options.AllMissing.Any() ? [.. options.AllMissing] : null },
+        };
+    }
+
+    private static Share InferShare(Table table, IReadOnlyDictionary<string, ColumnType>? overrides, IEnumerable<string>? ignore)
+    {
         var types = new ColumnType?[table.ColumnNames.Count];
         foreach ((int at, ColumnType type) in table.KnownTypes.Index()) types[at] = type;
         foreach ((string name, ColumnType type) in overrides ?? new Dictionary<string, ColumnType>()) types[table.IndexOf(name)] = type;
@@ -42,7 +92,8 @@ public sealed class TableProfile
         (ColumnStatistics[] statistics, long rows, long skipped) = Scan(table, indices, null);
 
         var notices = new List<string>(table.Notices);
-        ColumnType[] chosen = [.. statistics.Select((column, at) => types[indices[at]] ?? TypeRules.Choose(column, notices))];
+        ColumnType[] chosen = [.. statistics.Select((column, at) => types[indices[at]]
+            ?? (column.Name == table.IndexColumn ? TypeRules.ChooseForIndex(column, notices) : TypeRules.Choose(column, notices)))];
         ColumnProfile[] columns = Summarize();
         if (statistics.Index().Any(column => !column.Item.Fits(chosen[column.Index])))
         {
@@ -53,34 +104,16 @@ public sealed class TableProfile
 
         notices.AddRange(statistics.Where((column, at) => column.Infinite > 0 && chosen[at] == ColumnType.Number)
             .Select(static column => $"column '{column.Name}' has {column.Infinite} infinite value(s), which its statistics leave out"));
+        notices.AddRange(statistics
+            .Select((column, at) => column.Notation.FindProblem(chosen[at]) is { } problem ? $"column '{column.Name}' {problem}" : null)
+            .OfType<string>());
         if (skipped > 0) notices.Add($"skipped {skipped} bad row(s) of {table.Name}");
-        return new(rows, skipped, columns, [.. notices]) { IsOverridden = [.. indices.Select(at => types[at] is not null)] };
+        return new(
+            rows, skipped, columns, notices, [.. indices.Select(at => types[at] is not null)],
+            [.. statistics.Select((column, at) => column.Notation.ToReading(columns[at], table.Options.DecimalMark))],
+            [.. table.UnseenMissing]);
 
         ColumnProfile[] Summarize() => [.. statistics.Select((column, at) => column.Summarize(chosen[at]))];
-    }
-
-    /// <summary>Infers the types like <see cref="Infer"/>, with each process of a group scanning a share of the columns.</summary>
-    /// <remarks>The table must not skip bad rows, which depend on all columns.</remarks>
-    internal static TableProfile InferTogether(
-        ReadingGroup group, Table table, IReadOnlyDictionary<string, ColumnType> overrides, IEnumerable<string> ignore)
-    {
-        group.CheckSame(table.Name, $"{table.ColumnNames.Count} columns");
-        string[] own = group.ShareOf([.. table.ColumnNames.Except(ignore.Select(table.GetColumn))]);
-        Share[] shares = [.. group.Run(InferShare).OfType<Share>()];
-        return shares.Any(share => share.Rows != shares[0].Rows)
-            ? throw new InvalidDataException(
-                $"{table.Name} has {string.Join(" or ", shares.Select(static share => share.Rows).Distinct())} rows, depending on the "
-                + "rank: give every host the same data")
-            : new(
-                shares[0].Rows, 0, [.. shares.SelectMany(static share => share.Columns)],
-                [.. shares.SelectMany(static share => share.Notices).Distinct()])
-            {
-                IsOverridden = [.. shares.SelectMany(static share => share.IsOverridden)],
-            };
-
-        Share? InferShare() => own.Length > 0 && Infer(table, overrides, table.ColumnNames.Except(own)) is var profile
-            ? new(profile.Rows, profile.Columns, profile.Notices, profile.IsOverridden)
-            : null;
     }
 
     private static (ColumnStatistics[] Columns, long Rows, long Skipped) Scan(Table table, int[] indices, BatchConverter? converter)
@@ -101,5 +134,7 @@ public sealed class TableProfile
         return (columns, rows, skipped);
     }
 
-    private sealed record Share(long Rows, IReadOnlyList<ColumnProfile> Columns, IReadOnlyList<string> Notices, bool[] IsOverridden);
+    private sealed record Share(
+        long Rows, long Skipped, ColumnProfile[] Columns, List<string> Notices, bool[] IsOverridden, ColumnReading[] Readings,
+        string[] UnseenMissing);
 }

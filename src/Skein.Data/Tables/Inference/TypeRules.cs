@@ -47,9 +47,17 @@ internal static partial class TypeRules
         bool IsMostly(long count) => (known - count == 1 && count >= 4) || (count >= 0.95 * known && column.Distinct > 20);
     }
 
+    /// <summary>Chooses the type of pandas' index or R's row names, which name their rows unless they are dates or measurements.</summary>
+    public static ColumnType ChooseForIndex(ColumnStatistics column, List<string> notices)
+    {
+        ColumnType type = Choose(column, notices);
+        bool namesRows = column.IsInteger || (type is ColumnType.Category or ColumnType.Text && column.Distinct >= 0.9 * column.Values);
+        return namesRows ? ColumnType.Identifier : type;
+    }
+
     private static ColumnType ChooseForText(ColumnStatistics column, bool isNamedAsKey, bool isNearlyUnique)
     {
-        if (column.IsSequence && column.Words == column.Values) return ColumnType.Sequence;
+        if ((column.IsSequence && column.Words == column.Values) || column.HasMolecules) return ColumnType.Sequence;
         double words = (double)column.Words / column.Values;
         if (isNearlyUnique && (isNamedAsKey || (words < 1.5 && column.Values >= 50))) return ColumnType.Identifier;
         bool isVaried = column.Distinct * 2 > column.Values;

@@ -19,7 +19,7 @@ internal static class CsvOutput
                 for (int at = 0; at < batch.Count; at++)
                 {
                     if (at > 0) writer.Write(separator);
-                    if (batch[at].Format(row) is not { } text) continue;
+                    if (columns[at].Format(batch[at], row) is not { } text) continue;
                     writer.Write(text == "-Infinity" && batch[at].Kind == ColumnKind.Number ? text : Escape(text));
                     isEmpty = false;
                 }

@@ -18,7 +18,7 @@ internal static class JsonLinesOutput
                 for (int at = 0; at < batch.Count; at++)
                 {
                     json.WritePropertyName(columns[at].Name);
-                    WriteCell(json, batch[at], row);
+                    WriteCell(json, columns[at], batch[at], row);
                 }
 
                 json.WriteEndObject();
@@ -31,7 +31,7 @@ internal static class JsonLinesOutput
         }
     }
 
-    private static void WriteCell(Utf8JsonWriter json, Column column, int row)
+    private static void WriteCell(Utf8JsonWriter json, ColumnSpec spec, Column column, int row)
     {
         if (column.IsMissing(row)) json.WriteNullValue();
         else if (column.Kind == ColumnKind.Number && double.IsFinite(column.Numbers[row])) json.WriteNumberValue(column.Numbers[row]);
@@ -41,6 +41,6 @@ internal static class JsonLinesOutput
         {
             json.WriteRawValue(column.Format(row)!.Replace("NaN", "null"), skipInputValidation: true);
         }
-        else json.WriteStringValue(column.Format(row));
+        else json.WriteStringValue(spec.Format(column, row));
     }
 }

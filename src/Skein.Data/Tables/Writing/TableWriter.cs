@@ -65,10 +65,12 @@ public static class TableWriter
 
         ColumnSpec SpecOf(ColumnProfile column, bool isOverridden)
         {
-            if (!column.IsInteger || (isOverridden && column.Type != ColumnType.Number)) return column.ToSpec();
-            // Digits that were declared as strings are codes, such as postal codes and phone numbers, and keep their spelling.
-            bool isCode = !isOverridden && profile.SkippedRows == 0 && table.IsStoredAsText(table.IndexOf(column.Name));
-            return new(column.Name, isCode ? ColumnKind.Text : ColumnKind.WholeNumber);
+            // Values that were declared as strings, such as postal or diagnosis codes, keep their spelling.
+            bool isDeclared = !isOverridden && profile.SkippedRows == 0 && table.Options.DecimalMark is null
+                && table.IsStoredAsText(table.IndexOf(column.Name));
+            if (isDeclared && column.Type is not (ColumnType.DateTime or ColumnType.Vector)) return new(column.Name, ColumnKind.Text);
+            if (column.IsInteger && (!isOverridden || column.Type == ColumnType.Number)) return new(column.Name, ColumnKind.WholeNumber);
+            return column.ToSpec() with { IsUtc = profile.Reading.Find(column.Name)?.MinOffset is not null };
         }
     }
 

@@ -18,7 +18,8 @@ internal sealed class SampleFile(Workload workload, nn.Module<Tensor, Tensor> mo
     public IReadOnlyList<string> FeaturesOf(string path) => BadInput.Refuse<IReadOnlyList<string>>(() =>
     {
         Table table = Table.Open(path, options);
-        return [.. table.ColumnNames.Except([table.GetColumn(Label)])];
+        string label = table.GetColumn(Label);
+        return [.. table.ColumnNames.Where(name => name != label && name != table.IndexColumn)];
     });
 
     /// <summary>Reads the named features, in that order, and the label.</summary>

@@ -1,7 +1,6 @@
 using System.Text.RegularExpressions;
-using Skein.Data.Csv;
 
-namespace Skein.Data;
+namespace Skein.Data.Csv;
 
 /// <summary>
 /// Finds the rows below the data of a CSV file or worksheet: a row of totals, and notes such as "Source: ...". The file is read an extra

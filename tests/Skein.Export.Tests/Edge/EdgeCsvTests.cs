@@ -2,7 +2,7 @@ using Skein.Edge.Inputs;
 
 namespace Skein.Export.Tests.Edge;
 
-public sealed class EdgeDateTests : IDisposable
+public sealed class EdgeCsvTests : IDisposable
 {
     private readonly string file = Path.GetTempFileName();
 
@@ -19,6 +19,15 @@ public sealed class EdgeDateTests : IDisposable
     [InlineData("13/01/1970", "01/13/1970", "line 3")]
     public void Ambiguous_or_mixed_dates_are_refused(string first, string second, string place) =>
         Assert.Contains(place, Assert.Throws<InvalidDataException>(() => Read(first, second)).Message, StringComparison.Ordinal);
+
+    [Fact]
+    public void A_row_of_totals_is_skipped_with_a_notice()
+    {
+        File.WriteAllLines(file, ["shop,sold", "a,1", "b,2", "a,4", "Total,7"]);
+        List<string> notices = [];
+        Assert.Equal([1.0, 2, 4], Rows.ReadCsv(file, batchSize: 2, notices.Add).SelectMany(static rows => RawInputs.Numbers(rows, "sold")));
+        Assert.Contains("totals", Assert.Single(notices), StringComparison.Ordinal);
+    }
 
     private double[] Read(string first, string second)
     {

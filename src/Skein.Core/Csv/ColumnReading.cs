@@ -1,0 +1,75 @@
+using System.Globalization;
+
+namespace Skein.Data.Csv;
+
+/// <summary>The notation of one column in a model's training data, and the rules for cells that are written differently.</summary>
+/// <param name="Name">The column.</param>
+internal sealed record ColumnReading(string Name)
+{
+    /// <summary>The decimal mark, if the text had commas or the mark was stated.</summary>
+    public char? DecimalMark { get; init; }
+
+    /// <summary>The currency and percent signs of the numbers, or null.</summary>
+    public string? Signs { get; init; }
+
+    /// <summary>Whether the numbers were fractions from -1 to 1.</summary>
+    public bool IsFraction { get; init; }
+
+    /// <summary>Whether the column had times of day, and none with an offset from UTC.</summary>
+    public bool HasClockTimes { get; init; }
+
+    /// <summary>The least offset from UTC in minutes, if every time had one.</summary>
+    public int? MinOffset { get; init; }
+
+    /// <summary>The greatest offset from UTC in minutes, if every time had one.</summary>
+    public int? MaxOffset { get; init; }
+
+    /// <summary>Whether a column whose encoder does not mark missing values had some.</summary>
+    public bool HasMissing { get; init; }
+
+    /// <summary>Compares the currency or percent sign of a number, or 0 if it has none, with those of the training data.</summary>
+    public Disagreement? CheckNumber(double value, char sign)
+    {
+        if (sign == 0)
+        {
+            return Signs == "%" && Math.Abs(value) is > 0 and < 1
+                ? new("has fractions without the percent sign of the training data, where 12% is 12; write 0.12 as 12%", false)
+                : null;
+        }
+
+        if (sign == '%' && IsFraction) return new("is a percentage, but the training data had fractions: write 12% as 0.12", true);
+        return Signs?.Contains(sign) == false ? new($"is in {sign}, but the training data was in {Signs}: convert the column", true) : null;
+    }
+
+    /// <summary>Moves a time without an offset into the time zone of the training data.</summary>
+    /// <param name="seconds">The time, read as UTC if it has no offset.</param>
+    /// <param name="offset">The time's own offset in minutes, or null.</param>
+    public Disagreement? CheckTime(ref double seconds, int? offset)
+    {
+        if (offset is not null)
+        {
+            return HasClockTimes && offset != 0
+                ? new(
+                    "has offsets from UTC, so its times are converted to UTC, but the training data had none; if that had local times, "
+                    + "remove the offsets", false)
+                : null;
+        }
+
+        if (MinOffset != MaxOffset)
+        {
+            string offsets = $"from {Format(MinOffset)} to {Format(MaxOffset)}";
+            return new($"has no offset from UTC, but the training data had several, {offsets}: add the offset", true);
+        }
+
+        seconds -= 60 * (MinOffset ?? 0);
+        return null;
+
+        static string Format(int? minutes) =>
+            (minutes < 0 ? "-" : "+") + TimeSpan.FromMinutes(minutes ?? 0).ToString(@"hh\:mm", CultureInfo.InvariantCulture);
+    }
+}
+
+/// <summary>A way in which a cell is written differently from the training data.</summary>
+/// <param name="Problem">The difference and its remedy: it follows the cell if that is refused, and otherwise the column's name.</param>
+/// <param name="IsRefused">Whether the cell is certain to be misread.</param>
+internal readonly record struct Disagreement(string Problem, bool IsRefused);

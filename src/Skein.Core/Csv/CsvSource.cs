@@ -1,0 +1,85 @@
+namespace Skein.Data.Csv;
+
+/// <summary>The choices that a user or a model makes for reading a CSV file. Null detects a property.</summary>
+internal sealed record CsvSettings
+{
+    public char? Separator { get; init; }
+
+    public string? Encoding { get; init; }
+
+    public bool? HasHeader { get; init; }
+
+    public char? DecimalMark { get; init; }
+
+    /// <summary>How the model that will read the rows read its training data.</summary>
+    public TableReading? Trained { get; init; }
+
+    /// <summary>Whether a record with separators but no values is a row, as it must be for one prediction per row.</summary>
+    public bool KeepsEmptyRows { get; init; }
+
+    /// <summary>Whether words such as NA are text instead of missing values.</summary>
+    public bool KeepsMissingWords { get; init; }
+}
+
+/// <summary>
+/// The data rows of a CSV file: its records without titles, header, totals and notes. Tables and edge devices both read through it, so they
+/// see the same rows. Holds no open stream. Thread-safe.
+/// </summary>
+internal sealed class CsvSource
+{
+    private readonly Func<Stream> open;
+    private readonly string name;
+    private readonly CsvSettings settings;
+    private readonly TableFooter footer;
+
+    /// <summary>Detects the layout.</summary>
+    /// <param name="open">Opens the file.</param>
+    /// <param name="name">The file's name in messages.</param>
+    /// <param name="settings">What is not to be detected.</param>
+    /// <param name="notify">Receives the decisions that are taken while reading.</param>
+    /// <exception cref="InvalidDataException">The file is empty, or its header is unusable.</exception>
+    public CsvSource(Func<Stream> open, string name, CsvSettings settings, Action<string> notify)
+    {
+        using Stream stream = open();
+        using var reader = new CsvReader(stream, name, settings.Separator, settings.Encoding, settings.Trained?.Separator);
+        (this.open, this.name, this.settings) = (open, name, settings with { Separator = reader.Separator });
+        Table = new CsvTable(reader, name, settings, keepsRowNames: true);
+        footer = new(ReadRecords, (line, what) => notify($"skipped {what} at the end of {name} (line {line})"));
+    }
+
+    public CsvTable Table { get; }
+
+    /// <summary>Opens a reader at the start of the file.</summary>
+    public CsvReader Open() =>
+        new(open(), name, settings.Separator, settings.Encoding) { EmptyRowWidth = settings.KeepsEmptyRows ? Table.Header.Width : null };
+
+    /// <summary>Replaces <paramref name="rows"/> with the records of the reader's block that are data rows.</summary>
+    /// <param name="reader">From <see cref="Open"/>.</param>
+    /// <param name="rows">Receives the records.</param>
+    /// <param name="reject">Takes the error message for a record that does not fit the header.</param>
+    public void FindRows(CsvReader reader, List<int> rows, Action<string> reject)
+    {
+        rows.Clear();
+        int last = reader.Count - 1;
+        while (last > 0 && reader.WidthOf(last).Filled == 0) last--;
+        long end = last < 0 ? 0 : footer.StartFor(reader.FieldsOf(last));
+        for (int record = 0; record < reader.Count && reader.LineOf(record) < end; record++)
+        {
+            if (!Table.IsData(reader, record)) continue;
+            if (Table.FindProblem(reader, record) is { } problem) reject(problem);
+            else rows.Add(record);
+        }
+    }
+
+    private IEnumerable<(long Line, string[] Fields)> ReadRecords()
+    {
+        using var reader = new CsvReader(open(), name, settings.Separator, settings.Encoding);
+        while (reader.ReadBlock())
+        {
+            for (int record = 0; record < reader.Count; record++)
+            {
+                if (Table.IsData(reader, record)) yield return (reader.LineOf(record), reader.FieldsOf(record));
+            }
+        }
+    }
+}

@@ -1,0 +1,80 @@
+using System.Text.Json;
+using System.Text.Json.Nodes;
+using System.Text.Json.Serialization;
+
+namespace Skein.Data.Csv;
+
+/// <summary>
+/// How a model's training data was read, stored as <c>preprocessing.reading</c> in <c>model.json</c>. It decides what new data leaves open.
+/// Immutable.
+/// </summary>
+internal sealed record TableReading
+{
+    private static readonly JsonSerializerOptions Json = new()
+    {
+        PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower,
+        DefaultIgnoreCondition = JsonIgnoreCondition.WhenWritingDefault,
+        RespectNullableAnnotations = true,
+        RespectRequiredConstructorParameters = true,
+    };
+
+    private readonly NameLookup names = new([]);
+
+    /// <summary>The target column, which new data may lack.</summary>
+    public string? Target { get; init; }
+
+    /// <summary>The values of <c>--missing</c>.</summary>
+    public IReadOnlyList<string>? Missing { get; init; }
+
+    /// <summary>The value of <c>--encoding</c>.</summary>
+    public string? Encoding { get; init; }
+
+    /// <summary>The value of <c>--separator</c>.</summary>
+    public char? Separator { get; init; }
+
+    /// <summary>The value of <c>--sheet</c>.</summary>
+    public string? Sheet { get; init; }
+
+    /// <summary>The number of fields in a row, if the file had no header.</summary>
+    public int? UnnamedFields { get; init; }
+
+    /// <summary>The model's inputs and its target.</summary>
+    public IReadOnlyList<ColumnReading> Columns
+    {
+        get;
+        init => (field, names) = (value, new(value.Select(static column => column?.Name ?? throw new JsonException("a column is null"))));
+    } = [];
+
+    /// <summary>Reads the field of a model's preprocessing; null if the model has none.</summary>
+    /// <exception cref="JsonException">The field is damaged.</exception>
+    public static TableReading? FromJson(JsonNode? json) => json?.Deserialize<TableReading>(Json);
+
+    public JsonNode ToJson() => JsonSerializer.SerializeToNode(this, Json)!;
+
+    /// <summary>Returns the record of a column, or null if the model does not read it.</summary>
+    public ColumnReading? Find(string name) => names.IndexOf(name) is >= 0 and var index ? Columns[index] : null;
+
+    /// <summary>Returns the record of only the columns that a model uses, in the model's order.</summary>
+    public TableReading Of(IEnumerable<string> inputs, string target) =>
+        this with { Target = target, Columns = [.. inputs.Append(target).Select(Find).OfType<ColumnReading>()] };
+
+    /// <summary>Returns whether the first row of a new file is a header, or null if only the file can tell.</summary>
+    public bool? IsHeader(string[] row)
+    {
+        var found = new NameLookup(row);
+        bool namesInputs = Columns.Count > 1 && Columns.All(column => column.Name == Target || found.IndexOf(column.Name) >= 0);
+        return namesInputs ? true : UnnamedFields is null ? null : false;
+    }
+
+    /// <summary>Names the fields of a new file without a header, which has the training columns with or without the target.</summary>
+    /// <exception cref="InvalidDataException">The file has another number of fields.</exception>
+    public string[]? NameFields(int fields, string file)
+    {
+        if (UnnamedFields is not { } trained) return null;
+        string[] all = [.. Enumerable.Range(0, Math.Clamp(trained, 0, TableHeader.MaxColumns)).Select(TableHeader.NameOf)];
+        string[] named = fields == trained ? all : [.. all.Where(name => name != Target)];
+        return named.Length == fields ? named : throw new InvalidDataException(
+            $"{file} has no header and {fields} columns, but the training data had {trained}: give it the same columns, with or without "
+            + $"the target '{Target}', or add a header with names such as column_1");
+    }
+}

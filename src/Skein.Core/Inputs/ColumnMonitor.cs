@@ -1,0 +1,185 @@
+using System.Globalization;
+using System.Text.Json.Nodes;
+using Skein.Data.Csv;
+
+namespace Skein.Data;
+
+/// <summary>
+/// Finds and counts the unusual values of one input column, from its encoder in <c>model.json</c>. Table predictors and edge devices both
+/// use it. Checking a value allocates nothing, except for the first example of each kind. Thread-safe.
+/// </summary>
+internal sealed class ColumnMonitor
+{
+    // A value is far outside a range if it is beyond it by this share of its width. A trend is clamped to the range, so it tolerates less,
+    // and dates that only give a position within a cycle tolerate more.
+    private const double Margin = 0.5, TrendMargin = 0.1, CycleMargin = 10, Week = 7 * 86_400;
+
+    // An encoder without a range has a median and an interquartile range, of which this many stand for the range.
+    private const double NumberSpreads = 25, ElementSpreads = 10;
+    private const int RowsForEmptyColumn = 5, LengthFactor = 3, LengthSlack = 20;
+
+    private readonly UnusualValue[] kinds;
+    private readonly long[] counts;
+    private readonly string?[] examples;
+    private readonly (double Low, double High)[] ranges = [];
+    private readonly Dictionary<string, int> known = [];
+    private readonly string[] categories = [];
+    private readonly bool expectsMissing;
+    private readonly double margin = Margin;
+    private readonly int length;
+    private long rows, empty;
+
+    private ColumnMonitor(JsonNode encoder, TableReading? reading)
+    {
+        (Name, Type, DayFirst) = ((string?)encoder["name"] ?? "", (string?)encoder["type"], (bool?)encoder["day_first"]);
+        Reading = reading?.Find(Name);
+        kinds = [.. Enum.GetValues<UnusualKind>().Select(kind => new UnusualValue(Name, kind))];
+        (counts, examples) = (new long[kinds.Length], new string?[kinds.Length]);
+        switch (Type)
+        {
+            case "number":
+                ranges = encoder["range"] is JsonArray and [{ } low, { } high]
+                    ? [((double)low, (double)high)]
+                    : [Around(Number("center"), NumberSpreads * Number("spread"))];
+                break;
+            case "datetime":
+                ranges = [(Number("start"), Number("end"))];
+                margin = (bool?)encoder["has_trend"] == false ? CycleMargin : TrendMargin;
+                break;
+            case "vector":
+                ranges = [.. List("centers").Zip(
+                    List("spreads"), static (center, spread) => Around((double)center, ElementSpreads * (double)spread))];
+                break;
+            case "category":
+                known = CategorySpellings.IdsOf(categories = [.. List("values").Select(static value => (string)value!)]);
+                break;
+            case "text" or "sequence":
+                (known, length) = (List("vocabulary").ToDictionary(static token => (string)token!, static _ => 1), (int)Number("length"));
+                break;
+        }
+
+        expectsMissing = (bool?)encoder["flags_missing"] == true || known.ContainsKey("") || Reading?.HasMissing == true;
+
+        double Number(string field) => (double?)encoder[field] ?? double.NaN;
+        IEnumerable<JsonNode> List(string field) => (encoder[field]?.AsArray() ?? []).OfType<JsonNode>();
+        static (double, double) Around(double center, double distance) => (center - distance, center + distance);
+    }
+
+    public string Name { get; }
+
+    /// <summary>The column's type, as <c>model.json</c> spells it.</summary>
+    public string? Type { get; }
+
+    /// <summary>Whether the training data wrote 01/02/2024 for 1 February; null if it had no such dates.</summary>
+    public bool? DayFirst { get; }
+
+    /// <summary>The column's notation in the training data; null if the model does not record it.</summary>
+    public ColumnReading? Reading { get; }
+
+    /// <summary>The number of values of each kind so far, including zeros.</summary>
+    public IEnumerable<KeyValuePair<UnusualValue, long>> Counts =>
+        kinds.Select((kind, at) => KeyValuePair.Create(kind, Interlocked.Read(ref counts[at])));
+
+    /// <summary>Returns a monitor for each column of a table model's <c>preprocessing</c>, in order.</summary>
+    public static ColumnMonitor[] Of(JsonNode preprocessing, TableReading? reading) =>
+        [.. (preprocessing["columns"]?.AsArray() ?? []).OfType<JsonNode>().Select(encoder => new ColumnMonitor(encoder, reading))];
+
+    /// <summary>Checks a number, boolean or date, of which NaN is missing.</summary>
+    public UnusualValue? Check(double value)
+    {
+        if (IsMissing(double.IsNaN(value), out UnusualValue? missing)) return missing;
+        return ranges.Length > 0 && IsFar(value, ranges[0]) ? CountFar(value) : null;
+    }
+
+    /// <summary>Checks a vector, which is missing if it has no numbers.</summary>
+    public UnusualValue? Check(ReadOnlySpan<double> vector)
+    {
+        if (IsMissing(!vector.ContainsAnyExcept(double.NaN), out UnusualValue? missing)) return missing;
+        for (int at = 0; at < Math.Min(vector.Length, ranges.Length); at++)
+        {
+            if (IsFar(vector[at], ranges[at])) return CountFar(vector[at]);
+        }
+
+        return null;
+    }
+
+    /// <summary>Checks a category, text or sequence, which is missing if it is null or empty.</summary>
+    public UnusualValue? Check(string? text)
+    {
+        if (IsMissing(string.IsNullOrEmpty(text), out UnusualValue? missing)) return missing;
+        if (Type == "category") return known.ContainsKey(text!) ? null : Count(UnusualKind.Unseen, text);
+        (int tokens, int unknown) = CountTokens(text!);
+        if (unknown > 0 && (Type == "sequence" || unknown == tokens)) return Count(UnusualKind.Unseen, text);
+        return tokens > (LengthFactor * length) + LengthSlack ? Count(UnusualKind.OutOfRange, text) : null;
+    }
+
+    /// <summary>Returns a category as the training data spelled it, and any other text unchanged.</summary>
+    public string Respell(string text) => categories.Length > 0 && known.TryGetValue(text, out int id) ? categories[id - 1] : text;
+
+    /// <summary>Counts an unusual value.</summary>
+    public UnusualValue Count(UnusualKind kind, string? example = null)
+    {
+        Interlocked.Increment(ref counts[(int)kind]);
+        examples[(int)kind] ??= example;
+        return kinds[(int)kind];
+    }
+
+    /// <summary>Returns a note for each kind of unusual value that was checked.</summary>
+    public IEnumerable<string> Describe()
+    {
+        if (counts[(int)UnusualKind.Unseen] > 0) yield return Note(UnusualKind.Unseen, "value(s) that were rare or unseen in training");
+        if (counts[(int)UnusualKind.Missing] > 0)
+        {
+            string effect = Type == "number" ? "; they count as its median" : "";
+            yield return Note(UnusualKind.Missing, $"missing value(s), unlike the training data{effect}");
+        }
+        else if (empty == rows && rows >= RowsForEmptyColumn) yield return $"column '{Name}' is empty in all {rows} rows";
+
+        if (counts[(int)UnusualKind.OutOfRange] == 0) yield break;
+        yield return Note(UnusualKind.OutOfRange, Type switch
+        {
+            "datetime" => $"date(s) outside the training range of {Format(ranges[0].Low)} to {Format(ranges[0].High)}",
+            "text" or "sequence" => $"value(s) far longer than the {length} tokens that the model reads",
+            _ => "value(s) far outside the training range",
+        });
+
+        string Note(UnusualKind kind, string values) => $"column '{Name}' has {counts[(int)kind]} {values}"
+            + (examples[(int)kind] is { } example ? $", such as {CellText.Quote(example)}" : "");
+    }
+
+    private bool IsMissing(bool isMissing, out UnusualValue? unusual)
+    {
+        Interlocked.Increment(ref rows);
+        if (isMissing) Interlocked.Increment(ref empty);
+        unusual = isMissing && !expectsMissing ? Count(UnusualKind.Missing) : null;
+        return isMissing;
+    }
+
+    private bool IsFar(double value, (double Low, double High) range)
+    {
+        double slack = margin * Math.Max(range.High - range.Low, Type == "datetime" ? Week : 1e-6 * Math.Abs(range.High));
+        return value < range.Low - slack || value > range.High + slack;
+    }
+
+    private UnusualValue CountFar(double value) => Count(UnusualKind.OutOfRange, examples[(int)UnusualKind.OutOfRange] ?? Format(value));
+
+    private string Format(double value) => Type == "datetime" && value is >= DateText.Min and < DateText.Max
+        ? DateText.Format(value)
+        : value.ToString("G7", CultureInfo.InvariantCulture);
+
+    // Of a text, only words count: punctuation is known in any language.
+    private (int Tokens, int Unknown) CountTokens(string text)
+    {
+        Dictionary<string, int>.AlternateLookup<ReadOnlySpan<char>> vocabulary = known.GetAlternateLookup<ReadOnlySpan<char>>();
+        var reader = new TokenReader(text, isText: Type == "text", stackalloc char[TokenReader.LongestToken]);
+        int tokens = 0, unknown = 0;
+        while (reader.MoveNext())
+        {
+            if (Type == "text" && !char.IsLetterOrDigit(reader.Current[0])) continue;
+            tokens++;
+            if (!vocabulary.ContainsKey(reader.Current)) unknown++;
+        }
+
+        return (tokens, unknown);
+    }
+}

@@ -1,0 +1,70 @@
+using System.Globalization;
+using Skein.Data;
+using Skein.Edge;
+
+namespace Skein.Cli.Tests;
+
+/// <summary><c>skein predict</c> and <see cref="EdgePredictor"/> on data that is unlike the training data.</summary>
+public sealed class NewDataTests : IDisposable
+{
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-new-data-").FullName;
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Fact]
+    public async Task An_exported_file_reads_and_reports_as_predict_does()
+    {
+        string train = PathOf("train.tsv"), data = PathOf("new.tsv"), run = PathOf("run"), onnx = PathOf("model.onnx");
+        string[] names = ["store_id", "distance", "seen"];
+        await File.WriteAllLinesAsync(train, [string.Join('\t', names) + "\ty", .. Enumerable.Range(0, 60).Select(static row =>
+            $"{row % 3}\t{(row == 7 ? "-1" : $"{row + 10}.000")}\t2024-03-{(row % 20) + 10}T{row % 24:00}:00:00-08:00\t{row},5")]);
+        string[][] rows =
+        [
+            ["2", "25000", "2024-03-12T17:00:00Z"], ["2,0", "25.000", "2024-03-12T09:00:00"], ["9", "900.000", ""],
+            ["2", "", "2024-03-12"], ["2", "-1", "2024-03-12"],
+        ];
+        await File.WriteAllLinesAsync(data, rows.Prepend(names).Select(static row => string.Join('\t', row)));
+        await RunAsync("train", train, "--target", "y", "--missing", "-1", "--model", "linear", "--epochs", "5", "--run-dir", run);
+        await RunAsync("export", run, "--output", onnx);
+
+        string[] notes = await RunAsync("predict", run, data, "--output", PathOf("out.csv"));
+        using var model = EdgePredictor.Open(onnx);
+        IReadOnlyList<Prediction> results = model.PredictMany(
+            rows.Select(row => names.Zip(row).ToDictionary(static cell => cell.First, static cell => (object?)cell.Second)));
+
+        float[] values = [.. results.Select(static result => result.Value!.Value)];
+        Assert.Equal(File.ReadLines(PathOf("out.csv")).Skip(1).Select(Parse), values, static (a, b) => Math.Abs(a - b) < 1e-3);
+        Assert.Equal((values[0], values[3]), (values[1], values[4]));
+        UnusualValue[] unusual =
+            [new("distance", UnusualKind.OutOfRange), new("seen", UnusualKind.Missing), new("store_id", UnusualKind.Unseen)];
+        Assert.Equal(unusual, results[2].Unusual);
+        Assert.Empty(results[1].Unusual);
+        Assert.All(unusual, value => Assert.Equal(1, model.CountUnusual()[value]));
+        Assert.All(unusual, value => Assert.Contains(notes, note => note.Contains($"'{value.Column}' has 1 ", StringComparison.Ordinal)));
+    }
+
+    [Theory]
+    [InlineData("predict m d --output o", "'x, y' is bad; correct the cell")]
+    [InlineData("evaluate m d", "'x, y' is bad; correct the cell, or skip such rows (--skip-bad-rows)")]
+    [InlineData("data inspect d",
+        "'x, y' is bad; correct the cell, change the type (--column \"a, b:text\"), or skip such rows (--skip-bad-rows)")]
+    public void An_error_advises_only_options_of_the_command(string command, string expected) => Assert.Equal(expected, Advice.For(
+        InProcess.Root.Parse(command),
+        "'x, y' is bad; correct the cell, change the type (--column \"a, b:text\"), or skip such rows (--skip-bad-rows)"));
+
+    [Fact]
+    public void The_next_remedy_replaces_one_that_the_command_lacks() => Assert.Equal(
+        "the date is ambiguous; write it as 2024-01-31",
+        Advice.For(InProcess.Root.Parse("export m"), "the date is ambiguous; pass --date-order dmy or mdy, or write it as 2024-01-31"));
+
+    private static float Parse(string text) => float.Parse(text, CultureInfo.InvariantCulture);
+
+    private static async Task<string[]> RunAsync(params string[] arguments)
+    {
+        (int code, _, string[] errors) = await InProcess.RunAsync(arguments);
+        Assert.True(code == 0, string.Join('\n', errors));
+        return errors;
+    }
+
+    private string PathOf(string name) => Path.Combine(folder, name);
+}

@@ -1,0 +1,158 @@
+using System.Text;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+
+namespace Skein.Data.Tests;
+
+/// <summary>A stored model reads new files as it read its training data, and reports what is unusual in them.</summary>
+public sealed class TrainedReadingTests : TableTest
+{
+    private readonly List<string> notices = [];
+
+    [Theory]
+    [InlineData("t.tsv", "x\tkey\n25.000\ta\n")]
+    [InlineData("t.csv", "x,key\n25000.0,a\n")]
+    [InlineData("t.jsonl", "{\"x\":\"25.000\"}\n")]
+    [InlineData("t.jsonl", "{\"x\":25000.000}\n")]
+    public void The_decimal_mark_of_training_decides_an_ambiguous_number(string name, string text) =>
+        Assert.Equal(["25000"], Read(Fit("x\ty", static row => $"{row + 10}.000\t{row},5"), text, name));
+
+    [Fact]
+    public void A_JSON_number_ignores_the_decimal_mark_of_training() =>
+        Assert.Equal(["25.125"], Read(Fit("x\ty", static row => $"{row + 10}.000\t{row},5"), "{\"x\":25.125}\n", "t.jsonl"));
+
+    [Theory]
+    [InlineData("{0}.000", "x\tother\n25.000\t1.5\n", "--decimal")]
+    [InlineData("${0}", "x\n€12\n", "€")]
+    [InlineData("0,{0}", "x\n12%\n", "fractions")]
+    [InlineData("2024-03-{0}T09:00:00-0{1}:00", "x\n2024-03-12T09:00:00\n", "-08:00 to -07:00")]
+    public void A_file_that_contradicts_the_training_data_is_refused(string format, string text, string part)
+    {
+        TablePreprocessor model = Fit("x\ty", row => $"{string.Format(null, format, (row % 20) + 10, 7 + (row % 2))}\t{row},5");
+        string message = Assert.Throws<InvalidDataException>(() => Read(model, text)).Message;
+        Assert.Contains("'x'", message, StringComparison.Ordinal);
+        Assert.Contains(part, message, StringComparison.Ordinal);
+    }
+
+    [Theory]
+    [InlineData("{0}%", "0.12", "0.12", "percent")]
+    [InlineData("2024-03-{0}T09:00:00", "2024-03-12T09:00:00+01:00", "2024-03-12T08:00:00", "offsets")]
+    [InlineData("{0}/03/2024", "03/14/2024", "2024-03-14", "month")]
+    public void Another_notation_gets_a_notice(string format, string cell, string read, string part)
+    {
+        Assert.Equal([read], Read(Fit("x,y", row => $"{string.Format(null, format, (row % 20) + 10)},{row}.5"), $"x\n{cell}\n"));
+        Assert.Contains(part, notices[0], StringComparison.Ordinal);
+    }
+
+    [Theory]
+    [InlineData(null)]
+    [InlineData("converted.csv")]
+    [InlineData("converted.jsonl")]
+    [InlineData("converted.parquet")]
+    public void Times_are_read_in_the_zone_of_training_and_survive_conversion(string? converted)
+    {
+        TablePreprocessor model = Fit("x,y", static row => $"2024-03-{(row % 20) + 10}T09:30:00-08:00,{row}.5");
+        string path = Write(converted is null ? "x\n2024-03-12T16:00:00\n" : "x\n2024-03-12T16:00:00-08:00\n");
+        Table table = Table.Open(path);
+        if (converted is not null) TableWriter.Convert(table, TableProfile.Infer(table), path = Path.Join(Folder, converted));
+        Assert.Equal(["2024-03-13"], ReadFile(model, path));
+    }
+
+    [Theory]
+    [InlineData("5,b\n,\n", "5|b", "|")]
+    [InlineData("yes,5,b\n", "5|b")]
+    [InlineData("column_3,column_2\nb,5\n", "5|b")]
+    public void A_file_without_a_header_may_lack_the_target(string text, params string[] expected)
+    {
+        TablePreprocessor model =
+            Fit(null, static row => $"{(row % 2 == 0 ? "yes" : "no")},{row * row},{"abc"[row % 3]}", target: "column_1");
+        Assert.Equal(expected, Read(model, text));
+        Assert.Contains("had 3", Assert.Throws<InvalidDataException>(() => Read(model, "1,2,3,4\n")).Message, StringComparison.Ordinal);
+    }
+
+    [Fact]
+    public void The_options_of_training_are_remembered()
+    {
+        Encoding cyrillic = Csv.TextBlocks.FindEncoding("cp1251")!;
+        string rows =
+            string.Concat(Enumerable.Range(0, 40).Select(static row => $"{(row % 2 == 0 ? "Москва" : "Омск")}:{row * row}:{row}.5\n"));
+        var options = new TableOptions { Encoding = "cp1251", Separator = ':', Missing = ["-999"] };
+        TablePreprocessor model = Fit(Table.Open(Write(cyrillic.GetBytes("city:n:y\n" + rows)), options), "y");
+
+        Assert.Equal(["Москва|"], ReadFile(model, Write(cyrillic.GetBytes("city:n\nМосква:-999.0\n"))));
+        Assert.Equal(["Москва|3"], Read(model, "city,n\nМосква,3\n"));
+    }
+
+    [Theory]
+    [InlineData("x,z\n1,a\n,\n\n3,a\n,\n", "1", "", "3", "")]
+    [InlineData("x\n1\n\n3\n\"\"\n\n", "1", "", "3", "")]
+    [InlineData("x,z,w\n1,a,a\n,,\n3,a,a\n4,a,a\nSource: a survey\n,,\n", "1", "", "3", "4")]
+    public void Empty_rows_get_a_prediction(string text, params string[] expected) =>
+        Assert.Equal(expected, Read(Fit("x,y", static row => $"{row * row},{row}.5"), text));
+
+    [Theory]
+    [InlineData("", "3.0")]
+    [InlineData(".0", "3")]
+    public void A_whole_number_is_one_category_in_any_spelling(string ending, string cell)
+    {
+        var encoder = new CategoryEncoder { Name = "x", Values = ["03", $"3{ending}", "3.1", "4", "4.0"] };
+        Assert.Equal([2, 0, 0, 4, 5], new[] { cell, "03.0", "3.10", "4", "4.0" }.Select(encoder.IdOf));
+    }
+
+    [Theory]
+    [InlineData("b,true,2024-03-15,50,ACGTACGTAC,word3 is in here,[1 5]", null, null)]
+    [InlineData(",,,,,,", "missing", "category date flag quantity sequence text vector")]
+    [InlineData("z,true,2024-03-15,50,ACGTXCGTAC,ganz anders!,[1 5]", "unseen", "category sequence text")]
+    [InlineData("b,true,2025-03-15,1e9,ACGTACGTAC,word3 is in here,[1 1e6]", "outside", "date quantity vector")]
+    public void Unusual_values_of_every_type_are_named(string row, string? kind, string? columns)
+    {
+        const string Header = "category,flag,date,quantity,sequence,text,vector";
+        TablePreprocessor model = Fit(Header + ",y", static at =>
+            $"{"abc"[at % 3]},{at % 2 == 0},2024-03-{(at % 20) + 10},{at * at},ACGTACGTA{"CG"[at % 2]},word{at} is in here,"
+            + $"[{at} 5],{at}.5");
+
+        Read(model, $"{Header}\n{row}\n");
+
+        Assert.Equal(columns?.Split(' ') ?? [], notices.Select(static notice => notice.Split('\'')[1]));
+        Assert.All(notices, notice => Assert.Contains(kind!, notice, StringComparison.Ordinal));
+    }
+
+    [Fact]
+    public void Counting_unusual_values_allocates_nothing()
+    {
+        TablePreprocessor model = Fit("c,x,y", static row => $"{"abc"[row % 3]},{row * row},{row}.5");
+        ColumnMonitor[] monitors = ColumnMonitor.Of(model.ToJson(), model.Reading);
+        Check();
+        long before = GC.GetAllocatedBytesForCurrentThread();
+        for (int row = 1; row < 100; row++) Check();
+
+        Assert.Equal(before, GC.GetAllocatedBytesForCurrentThread());
+        Assert.Equal(
+            [new(new("c", UnusualKind.Unseen), 100), new(new("x", UnusualKind.Missing), 100), new(new("x", UnusualKind.OutOfRange), 100)],
+            monitors.SelectMany(static monitor => monitor.Counts).Where(static count => count.Value > 0).ToArray());
+
+        void Check() => _ = (monitors[0].Check("z"), monitors[1].Check(1e9), monitors[1].Check(double.NaN), monitors[1].Check(5));
+    }
+
+    private static TablePreprocessor Fit(Table table, string target) =>
+        TablePreprocessor.FromJson(new PreparedTable(table, new TableTask(target)).Preprocessor.ToJson());
+
+    private TablePreprocessor Fit(string? header, Func<int, string> row, string target = "y") => Fit(
+        Table.Open(Write(string.Join('\n', Enumerable.Range(0, 40).Select(row).Prepend(header).OfType<string>()), "train.csv")), target);
+
+    private List<string> Read(TablePreprocessor model, string text, string name = "t.csv") => ReadFile(model, Write(text, name));
+
+    // Returns the values that reach the model.
+    private List<string> ReadFile(TablePreprocessor model, string path)
+    {
+        List<string> rows = [];
+        using var predictor = new TablePredictor(model, columns =>
+        {
+            rows.AddRange(Enumerable.Range(0, columns[0].Length).Select(row => string.Join('|', columns.Select(one => one.Format(row)))));
+            return new float[columns[0].Length * model.Target.Width];
+        });
+        long written = predictor.Predict(path, Path.Join(Folder, "out.csv"), new() { Notice = notices.Add });
+        Assert.Equal(rows.Count, written);
+        return rows;
+    }
+}
