@@ -2,6 +2,7 @@ using System.Collections.Frozen;
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads.Language;
+using Skein.Workloads.Pretrained;
 using Skein.Workloads.Ratings;
 using static TorchSharp.torch;
 
@@ -106,6 +107,12 @@ public sealed record Workload
 
     /// <summary>The current values of the settings that <see cref="Configurable"/> has declared; empty for other workloads.</summary>
     public IReadOnlyDictionary<string, object> Settings { get; internal init; } = FrozenDictionary<string, object>.Empty;
+
+    /// <summary>Creates the float32 model without reading pretrained weights, whose files may have moved; null if it has none.</summary>
+    internal Func<nn.Module<Tensor, Tensor>>? CreateDeferredModel { get; init; }
+
+    /// <summary>Estimates the memory of training; null if it is unknown.</summary>
+    internal MemoryFootprint? Footprint { get; init; }
 
     private Func<IReadOnlyDictionary<string, object>, Workload>? Factory { get; init; }
 

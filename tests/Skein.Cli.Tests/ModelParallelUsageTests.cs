@@ -62,8 +62,6 @@ public sealed class ModelParallelUsageTests
     [InlineData(
         "--sequence-parallel needs tensor parallel workers: --strategy tensor, or a mesh with tp above 1",
         "--strategy pipeline --sequence-parallel")]
-    [InlineData(
-        "--activation-checkpointing needs --strategy sharded, pipeline, tensor or mesh", "--strategy local-sgd --activation-checkpointing")]
     [InlineData("--offload-optimizer needs --zero", "--strategy mesh --mesh dp=2 --offload-optimizer")]
     [InlineData(
         "--compression is int8, … --zero …",

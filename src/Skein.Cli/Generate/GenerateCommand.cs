@@ -126,7 +126,7 @@ internal static class GenerateCommand
 
         GenerationOptions defaults = pretrained.ReadGenerationOptions();
         Device device = await DeviceOption.LoadAsync(asked.Parsed);
-        using nn.Module<Tensor, Tensor> model = pretrained.CreateLanguageModel();
+        using nn.Module<Tensor, Tensor> model = pretrained.LoadLanguageModel(WeightDtype.AsStored);
         Print(asked, new TextGenerator(model.to(device), tokenizer, pretrained.Context), prompt, defaults);
     }
 

@@ -73,6 +73,7 @@ internal sealed record TrainConfiguration
         MaxGradientNorm = asked.Strategy is ServerTraining ? null : asked.Defaults.MaxGradientNorm,
         Precision = asked.Precision,
         GradientAccumulation = asked.GradientAccumulation,
+        ActivationCheckpointing = asked.Spec.ActivationCheckpointing ? true : null,
         Device = asked.Device,
         BucketBytes = asked.BucketBytes,
         Seed = asked.Seed,

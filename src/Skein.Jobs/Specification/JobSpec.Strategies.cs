@@ -101,7 +101,7 @@ public sealed partial record JobSpec
     public bool OffloadOptimizer { get; init; }
 
     /// <summary>Save memory by recomputing activations in the backward pass.</summary>
-    [JobOption(HelpGroup.ModelParallel, "--activation-checkpointing", "Save memory by recomputing activations in the backward pass")]
+    [JobOption(HelpGroup.Training, "--activation-checkpointing", "Save memory by recomputing activations in the backward pass")]
     public bool ActivationCheckpointing { get; init; }
 
     /// <summary>Pipeline schedule: gpipe, 1f1b, interleaved:V or zero-bubble.</summary>

@@ -82,8 +82,9 @@ internal sealed record SavedModel(string Folder, string Task, Evaluation? Evalua
     private static nn.Module<Tensor, Tensor> Gather(Worker worker, Strategy strategy)
     {
         TrainOptions options = worker.Options;
-        nn.Module<Tensor, Tensor> whole = options.Workload.CreateModel(options.Model, options.Seed);
-        DeferredWeights.Load(whole);
+        nn.Module<Tensor, Tensor> whole =
+            options.Workload.CreateDeferredModel?.Invoke() ?? options.Workload.CreateModel(options.Model, options.Seed);
+        DeferredWeights.Allocate(whole);
         LoraSettings.Apply(options.Lora, whole);
         Dictionary<string, Tensor> state = whole.state_dict();
         foreach ((string name, Tensor value) in strategy.FullState(worker.Model))

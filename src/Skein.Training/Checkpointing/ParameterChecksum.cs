@@ -9,6 +9,9 @@ namespace Skein.Training;
 /// <summary>Computes a model's checksum: the SHA-256 of its parameters as little-endian float32, in <c>state_dict</c> order.</summary>
 public static class ParameterChecksum
 {
+    // Bounds the memory of widening a half-precision parameter.
+    private const long PieceElements = 1 << 20;
+
     /// <summary>Returns the checksum of an unsharded model in this process.</summary>
     /// <returns>64 lower-case hexadecimal digits.</returns>
     public static string Of(nn.Module model)
@@ -62,7 +65,11 @@ public static class ParameterChecksum
 
     private static void Append(IncrementalHash hash, Tensor value)
     {
-        using DisposeScope scope = NewDisposeScope();
-        TensorStream.Write(value.detach().to(float32), hash.AppendData);
+        using Tensor detached = value.detach(), flat = detached.reshape(-1);
+        for (long start = 0; start < flat.numel(); start += PieceElements)
+        {
+            using DisposeScope scope = NewDisposeScope();
+            TensorStream.Write(flat.narrow(0, start, Math.Min(PieceElements, flat.numel() - start)).to(float32), hash.AppendData);
+        }
     }
 }

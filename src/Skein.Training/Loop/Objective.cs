@@ -9,6 +9,9 @@ internal abstract class Objective<TBatch>
     /// <summary>True if losses come with a weight.</summary>
     public abstract bool IsSum { get; }
 
+    /// <summary>True if whoever runs the model is to offer it the labels, through <see cref="ChunkedCrossEntropy"/>.</summary>
+    public virtual bool OffersLabels => false;
+
     /// <summary>Takes over how <paramref name="strategy"/> wants the loss computed. Before each fit or evaluation.</summary>
     public abstract void Begin(Strategy strategy);
 

@@ -13,6 +13,8 @@ internal sealed class OutputObjective(nn.Module<Tensor, Tensor> model, Objective
 
     public override bool IsSum => loss.Sum is not null;
 
+    public override bool OffersLabels => here!.OffersLabels;
+
     public override void Begin(Strategy strategy)
     {
         here = strategy.Layout.LossOf(loss);
@@ -23,7 +25,12 @@ internal sealed class OutputObjective(nn.Module<Tensor, Tensor> model, Objective
         device = any?.device;
     }
 
-    public override LossTerm Run((Tensor Features, Tensor Labels) batch) => Of(model.call(Input(batch.Features)), OnDevice(batch.Labels));
+    public override LossTerm Run((Tensor Features, Tensor Labels) batch)
+    {
+        Tensor labels = OnDevice(batch.Labels);
+        using var offer = ChunkedCrossEntropy.Begin(OffersLabels ? labels : null);
+        return Of(model.call(Input(batch.Features)), labels);
+    }
 
     public override (Tensor Features, Tensor Labels) Split((Tensor Features, Tensor Labels) batch) =>
         (Input(batch.Features), OnDevice(batch.Labels));
@@ -36,8 +43,10 @@ internal sealed class OutputObjective(nn.Module<Tensor, Tensor> model, Objective
 
     public override void Measure(Strategy strategy, (Tensor Features, Tensor Labels) batch, int samples, EvaluationTotals totals)
     {
+        Tensor labels = OnDevice(batch.Labels);
+        using var offer = ChunkedCrossEntropy.Begin(OffersLabels ? labels : null);
         if (strategy.Layout.Predict(model, Input(batch.Features)) is not { } output || samples == 0) return;
-        Tensor wide = LossTerm.Wide(output), labels = OnDevice(batch.Labels);
+        Tensor wide = LossTerm.Wide(output);
         if (here!.Mean is { } mean) totals.Add(LossTerm.Of(mean(wide, labels), labels).Value * samples, samples, samples);
         else totals.Add(here.Sum!(wide, labels), samples);
         if (binary!.Of(wide, labels) is { } threshold) totals.Classify(wide, labels, threshold);

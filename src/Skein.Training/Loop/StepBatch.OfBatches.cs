@@ -21,6 +21,8 @@ internal sealed class StepBatch<TBatch>(Objective<TBatch> objective) : StepBatch
 
     internal override bool IsSum => objective.IsSum;
 
+    internal override bool OffersLabels => objective.OffersLabels;
+
     /// <inheritdoc/>
     public override int SizeOf(int index) => samples!.SizeOf(index);
 

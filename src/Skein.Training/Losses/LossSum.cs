@@ -82,7 +82,8 @@ public sealed class Objective
     public Objective Watched(Action<Tensor> watch)
     {
         ArgumentNullException.ThrowIfNull(watch);
-        return Sum is { } sum ? new Objective((output, labels) => Seen(sum(output, labels), static loss => loss.Sum))
+        return Sum is { } sum
+            ? new Objective((output, labels) => Seen(sum(output, labels), static loss => loss.Sum)) { OffersLabels = OffersLabels }
             : new Objective((output, labels) => Seen(Mean!(output, labels), static loss => loss));
 
         T Seen<T>(T loss, Func<T, Tensor> valueOf)
@@ -91,6 +92,9 @@ public sealed class Objective
             return loss;
         }
     }
+
+    /// <summary>Whether the model may compute the loss itself; see <see cref="ChunkedCrossEntropy"/>.</summary>
+    internal bool OffersLabels { get; init; }
 
     /// <summary>Null where there is a <see cref="Sum"/>.</summary>
     internal Func<Tensor, Tensor, Tensor>? Mean { get; }

@@ -21,9 +21,10 @@ public static class ActivationCheckpointing
     {
         ArgumentNullException.ThrowIfNull(model);
         var pass = new RecomputingPass();
-        foreach ((string name, nn.Module<Tensor, Tensor> layer) in ModuleTree.LayersOf(model))
+        IReadOnlyList<(string Name, nn.Module<Tensor, Tensor> Layer)> layers = ModuleTree.LayersOf(model);
+        foreach ((string name, nn.Module<Tensor, Tensor> layer) in layers.Where(static entry => entry.Layer is not RecomputedLayer))
         {
-            if (layer is not RecomputedLayer) ModuleTree.Replace(model, name, new RecomputedLayer(name, layer, pass));
+            ModuleTree.Replace(model, name, new RecomputedLayer(name, layer, pass) { IsLast = name == layers[^1].Name });
         }
     }
 }
@@ -57,6 +58,9 @@ internal sealed class RecomputedLayer(string layerName, nn.Module<Tensor, Tensor
 
     public nn.Module<Tensor, Tensor> Layer => layer;
 
+    /// <summary>True for the model's last layer. If that computes the loss in chunks, it keeps no logits anyway.</summary>
+    public bool IsLast { get; init; }
+
     public BackwardFailure Failure => pass.Failure;
 
     public RecomputingPass Pass => pass;
@@ -72,7 +76,7 @@ internal sealed class RecomputedLayer(string layerName, nn.Module<Tensor, Tensor
     public override Tensor forward(Tensor input)
     {
         pass.Failure.ThrowIfAny();
-        if (!is_grad_enabled()) return layer.call(input);
+        if (!is_grad_enabled() || (IsLast && ChunkedCrossEntropy.IsOffered)) return layer.call(input);
         return input.requires_grad || layer.parameters().Any(static parameter => parameter.requires_grad)
             ? Recomputation.apply(input, pass.Anchor.Input, this)
             : layer.call(input);

@@ -13,7 +13,8 @@ internal static class BackwardNotice
     /// <inheritdoc cref="At(Tensor, Action)"/>
     /// <param name="tensor">Needs a gradient.</param>
     /// <param name="reached">Gets the tensor's gradient.</param>
-    public static Tensor At(Tensor tensor, Action<Tensor> reached) => Identity.apply(tensor, reached);
+    public static Tensor At(Tensor tensor, Action<Tensor> reached) =>
+        ChunkedCrossEntropy.IsRunning ? tensor : Identity.apply(tensor, reached);
 
     private sealed class Identity : autograd.SingleTensorFunction<Identity>
     {

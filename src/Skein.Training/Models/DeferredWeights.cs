@@ -39,29 +39,28 @@ public static class DeferredWeights
     public static void Load(nn.Module model)
     {
         ArgumentNullException.ThrowIfNull(model);
-        using var noGradient = no_grad();
-        foreach (Parameter parameter in model.parameters().Where(IsDeferred))
-        {
-            using Tensor values = empty(parameter.shape, parameter.dtype, parameter.device);
-            Copy(parameter, 0, values);
-            parameter.set_(values);
-            Forget(parameter);
-        }
+        Materialize(model, read: true);
     }
 
     /// <summary>Casts a model like <c>model.to(dtype)</c>, but keeps its deferred parameters deferred.</summary>
     public static void Cast(nn.Module model, ScalarType dtype)
     {
         ArgumentNullException.ThrowIfNull(model);
-        foreach (Parameter parameter in model.parameters().Where(IsDeferred))
-        {
-            using Tensor element = full([], float.NaN, dtype);
-            using Tensor withheld = element.expand(parameter.shape);
-            ParameterData.Exchange([parameter], [withheld]);
-        }
-
+        foreach (Parameter parameter in model.parameters().Where(IsDeferred)) CastOne(parameter, dtype);
         model.to(dtype);
     }
+
+    /// <summary>Casts one parameter in place, deferred or not.</summary>
+    internal static void CastOne(Parameter parameter, ScalarType dtype)
+    {
+        if (parameter.dtype == dtype) return;
+        using DisposeScope scope = NewDisposeScope();
+        Tensor cast = IsDeferred(parameter) ? full([], float.NaN, dtype).expand(parameter.shape) : parameter.detach().to(dtype);
+        ParameterData.Exchange([parameter], [cast]);
+    }
+
+    /// <summary>Gives the deferred parameters uninitialized memory instead of reading them, for a caller that overwrites all.</summary>
+    internal static void Allocate(nn.Module model) => Materialize(model, read: false);
 
     internal static bool IsDeferred(Tensor parameter) => Readers.TryGetValue(parameter, out _);
 
@@ -83,6 +82,18 @@ public static class DeferredWeights
             long count = Math.Min(PieceElements, flat.numel() - done);
             using Tensor piece = read(start + done, count);
             flat.narrow(0, done, count).copy_(piece);
+        }
+    }
+
+    private static void Materialize(nn.Module model, bool read)
+    {
+        using var noGradient = no_grad();
+        foreach (Parameter parameter in model.parameters().Where(IsDeferred))
+        {
+            using Tensor values = empty(parameter.shape, parameter.dtype, parameter.device);
+            if (read) Copy(parameter, 0, values);
+            parameter.set_(values);
+            Forget(parameter);
         }
     }
 }

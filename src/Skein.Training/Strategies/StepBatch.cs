@@ -75,6 +75,9 @@ public abstract class StepBatch
     /// <summary>True if the loss says its weight, so that gradients are those of a sum.</summary>
     internal abstract bool IsSum { get; }
 
+    /// <summary>True if a strategy that runs the model is to offer it the labels, through <see cref="ChunkedCrossEntropy"/>.</summary>
+    internal abstract bool OffersLabels { get; }
+
     /// <summary>The number of samples in micro-batch <paramref name="index"/>.</summary>
     public abstract int SizeOf(int index);
 

@@ -1,6 +1,6 @@
+using System.Security.Cryptography;
 using System.Text.Json.Nodes;
 using Skein.Data.Prediction;
-using Skein.Training.Checkpointing;
 using Skein.Workloads.Pretrained;
 
 namespace Skein.Workloads.FineTuning;
@@ -31,10 +31,14 @@ internal static class FineTunedModel
     {
         Architecture = ArchitectureOf(model),
         Task = target.IsClassification ? ModelTasks.Classification : ModelTasks.Regression,
-        Preprocessing = new TextPreprocessing(column, context, ModelFiles.Sha256(Path.Combine(model.Folder, TokenizerFile.Name))).ToJson(),
+        Preprocessing = new TextPreprocessing(column, context, TokenizerChecksum(model)).ToJson(),
         Labels = target.Labels,
         Input = new("int64", [3, context]),
     }.WithTarget(target);
+
+    private static string TokenizerChecksum(PretrainedModel model) => model.SmallFiles.TryGetValue(TokenizerFile.Name, out byte[]? content)
+        ? Convert.ToHexStringLower(SHA256.HashData(content))
+        : throw new FileNotFoundException($"{model.Folder} has no {TokenizerFile.Name}, which a classifier needs");
 
     private static ModelArchitecture ArchitectureOf(PretrainedModel model) =>
         new(FineTuningWorkload.Name, model.ModelType, new JsonObject { [BaseModel] = model.Folder });

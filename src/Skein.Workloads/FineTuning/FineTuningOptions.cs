@@ -1,4 +1,5 @@
 using Skein.Data;
+using Skein.Workloads.Pretrained;
 
 namespace Skein.Workloads.FineTuning;
 
@@ -19,6 +20,9 @@ public sealed record FineTuningOptions
 
     /// <summary>Whether models leave their weights in the files, so that ZeRO stage 3 reads only each rank's shard.</summary>
     public bool DefersWeights { get; init; }
+
+    /// <summary>The dtype of the weights in memory. A classifier takes <see cref="WeightDtype.AsStored"/> for float32.</summary>
+    public WeightDtype WeightDtype { get; init; }
 }
 
 /// <summary>The data on which a language model is fine-tuned. Immutable.</summary>

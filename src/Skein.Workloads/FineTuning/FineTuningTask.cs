@@ -1,3 +1,5 @@
+using System.Runtime.InteropServices;
+using Skein.Collectives.Files;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.Pretrained;
@@ -36,21 +38,37 @@ internal abstract class FineTuningTask : LearningTask
 
         using nn.Module withoutAdapters = nn.Identity();
         nn.Module model = saved.Model ?? withoutAdapters;
-        var source = PretrainedModel.Open(folder);
+        PretrainedModel source = PretrainedModel.SourceOf(model) ?? PretrainedModel.Open(folder);
         string[] labels = description.Task == ModelTasks.Regression ? [description.ReadTarget().Name] : [.. description.Labels];
         ModelWriter writer = Writer();
-        ModelFiles.Write(saved.Folder, description.ToFields(), writer.Tensors(), null, AddSettings, saved.Obsolete);
+        // The small adapter comes first and stays outside, so that it survives a full disk or a kill while the merged weights are written.
+        string? adapter = Lora.IsApplied(model) ? FreePathBeside(saved.Folder) : null;
+        if (adapter is not null) new AdapterWriter(source, Writer()).Write(adapter);
+        try
+        {
+            ModelFiles.Write(saved.Folder, description.ToFields(), writer.Tensors(), null, AddSettings, saved.Obsolete);
+        }
+        catch (Exception error) when (adapter is not null && error is IOException or UnauthorizedAccessException or ExternalException)
+        {
+            throw new IOException($"the merged model was not saved, but its adapter is in {adapter}: {error.Message}", error);
+        }
+
+        if (adapter is not null) Directory.Delete(adapter, recursive: true);
 
         ModelWriter Writer() => new(source, model, new() { Labels = labels, State = saved.State() });
 
         void AddSettings(string staged)
         {
             writer.WriteSettings(staged);
-            if (Lora.IsApplied(model)) new AdapterWriter(source, Writer()).Write(Path.Combine(staged, AdapterWriter.FolderName));
+            foreach (string path in adapter is null ? [] : Directory.GetFiles(adapter))
+            {
+                using FileStream file = File.OpenRead(path);
+                DurableFile.Write(Path.Combine(staged, AdapterWriter.FolderName, Path.GetFileName(path)), file);
+            }
         }
     }
 
-    // The adapters are gathered in a second pass.
+    // The adapters are gathered in a pass of their own.
     public override int CountStatePasses(ModelDescription description, nn.Module model) =>
         FineTunedModel.BaseOf(description) is not null && Lora.IsApplied(model) ? 2 : 1;
 
@@ -64,5 +82,16 @@ internal abstract class FineTuningTask : LearningTask
         ForLora = options.ValueOf("--lora") is not null,
         HasFixedLength = options.NeedsFixedShapes,
         DefersWeights = options.DefersWeights,
+        WeightDtype = options.Get<string>("--precision") == "bf16" ? WeightDtype.BFloat16
+            : options.ValueOf("--lora") is null ? WeightDtype.Float32
+            : WeightDtype.AsStored,
     };
+
+    // An adapter that an earlier run left there is kept.
+    private static string FreePathBeside(string folder)
+    {
+        string first = $"{Path.TrimEndingDirectorySeparator(Path.GetFullPath(folder))}-{AdapterWriter.FolderName}", path = first;
+        for (int number = 2; Path.Exists(path); number++) path = $"{first}-{number}";
+        return path;
+    }
 }

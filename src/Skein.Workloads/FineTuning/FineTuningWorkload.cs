@@ -37,7 +37,7 @@ public static class FineTuningWorkload
         Workload outline = Outline(model, () => CreateLanguageModel(model, options), new(3, LanguageBatch, "adamw", rate)) with
         {
             Loss = static (logits, labels) => nn.functional.cross_entropy(logits.flatten(0, 1).to(float32), labels.flatten()),
-            Objective = new Objective(static (logits, labels) => LossSum.CrossEntropy(logits, labels)),
+            Objective = ChunkedCrossEntropy.Objective,
             // Like peft's all-linear, without the output projection.
             ConfigureLora = lora =>
                 WithOwnNames(model, lora.Targets is [] or [AllLinear] ? lora with { Targets = ["attention.*", "mlp.*"] } : lora),
@@ -49,6 +49,7 @@ public static class FineTuningWorkload
             int? length = FixedLength(options, lengths, context);
             Workload fitted = outline with
             {
+                Footprint = new(model, length ?? lengths.Max()),
                 TokensPerSample = prepared.Training.Average(static sequence => sequence.Tokens.Length - 1.0),
                 DescribeModel = _ => FineTunedModel.Describe(model, context, prepared.Format),
             };
@@ -88,6 +89,8 @@ public static class FineTuningWorkload
             Workload fitted = outline with
             {
                 Models = [outline.Models[0] with { Create = _ => CreateClassifier(model, texts.Target, options) }],
+                CreateDeferredModel = () => model.CreateClassifier(texts.Target.Width, deferWeights: true),
+                Footprint = new(model, length ?? lengths.Max()),
                 Loss = TableModels.LossFor(texts.Target),
                 DescribeModel = _ => FineTunedModel.Describe(model, context, texts.Column, texts.Target),
                 LoadDataAsync = _ => Task.FromResult(new WorkloadData(splits[0].InMemory(), splits[texts.Test is null ? 1 : 2].InMemory())),
@@ -114,7 +117,7 @@ public static class FineTuningWorkload
     // Accepts peft's names, such as q_proj, beside the module's own.
     private static LoraOptions WithOwnNames(PretrainedModel model, LoraOptions lora)
     {
-        IReadOnlyList<MappedModule> modules = ModuleMap.Of(model.Family, model.Config.Shape);
+        IReadOnlyList<MappedModule> modules = model.Modules(model.Config.Shape);
         return lora with { Targets = Translate(lora.Targets.Except([AllLinear])), Trainable = Translate(lora.Trainable) };
 
         string[] Translate(IEnumerable<string> patterns) =>
@@ -128,9 +131,13 @@ public static class FineTuningWorkload
     private static IEnumerable<string> NewPooler(PretrainedModel model) =>
         model.NewModules(1).Where(static name => name.EndsWith(".pooler", StringComparison.Ordinal));
 
-    private static nn.Module<Tensor, Tensor> CreateClassifier(PretrainedModel model, Target target, FineTuningOptions options) =>
-        ForTraining(
-            model, ClassifierHead.For(model, target, defers => model.CreateClassifier(target.Width, defers && options.DefersWeights)));
+    private static nn.Module<Tensor, Tensor> CreateClassifier(PretrainedModel model, Target target, FineTuningOptions options)
+    {
+        WeightDtype dtype = options.WeightDtype == WeightDtype.BFloat16 ? WeightDtype.BFloat16 : WeightDtype.Float32;
+        var shape = model.ShapeFor(target.Width);
+        return ForTraining(
+            model, ClassifierHead.For(model, target, defers => model.Create(shape, defers && options.DefersWeights, dtype)));
+    }
 
     internal static nn.Module<Tensor, Tensor> ForTraining(PretrainedModel model, nn.Module<Tensor, Tensor> classifier)
     {
@@ -142,7 +149,7 @@ public static class FineTuningWorkload
 
     private static nn.Module<Tensor, Tensor> CreateLanguageModel(PretrainedModel model, FineTuningOptions options)
     {
-        nn.Module<Tensor, Tensor> module = model.CreateLanguageModel(options.DefersWeights);
+        nn.Module<Tensor, Tensor> module = model.LoadLanguageModel(options.WeightDtype, options.DefersWeights);
         module.train();
         return module;
     }

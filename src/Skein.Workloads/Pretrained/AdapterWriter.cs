@@ -36,12 +36,12 @@ internal sealed class AdapterWriter
         // peft expects a classifier's head in any case.
         HashSet<string> changed =
         [
-            .. writer.Modules.Where(module => module.Stored == ModuleMap.Classifier || !source.Weights.Has(module)
+            .. writer.Modules.Where(module => module.PeftHead is not null || !source.Weights.Has(module)
                 || module.Parameters.Any(parameter => trained.Contains($"{module.Own}.{parameter}")))
                 .Select(static module => module.Stored),
         ];
         bool isTied = source.Config.Shape.TiesEmbeddings;
-        if (isTied) changed.Remove(ModuleMap.LanguageHead);
+        if (isTied) changed.Remove(MappedModule.LanguageHead);
         saved = [.. writer.Modules.Where(module => changed.Contains(module.Stored))];
         if (isTied && changed.Contains(writer.Modules[0].Stored)) tiedWeight = $"{writer.Modules[0].Stored}.weight";
         targets =
@@ -67,18 +67,18 @@ internal sealed class AdapterWriter
         foreach ((string name, Tensor value) in writer.ToStored(Lora.MergedState(writer.Model, KeepingFactors()), saved))
         {
             yield return (Prefix + name, value);
-            if (name == tiedWeight) yield return ($"{Prefix}{ModuleMap.LanguageHead}.weight", value);
+            if (name == tiedWeight) yield return ($"{Prefix}{MappedModule.LanguageHead}.weight", value);
         }
 
-        // GPT-2 fuses query, key and value. Their adapters become one of the summed rank, whose B is block-diagonal.
+        // GPT-2 and Phi-3 fuse projections. Their adapters become one of the summed rank, whose B is block-diagonal.
         foreach (IGrouping<string, MappedModule> parts in targets)
         {
-            (long outputs, int rank) = (parts.First().Shape[0], adapters[parts.First().Own].Rank);
+            int rank = adapters[parts.First().Own].Rank;
             Tensor down = cat([.. parts.Select(part => factors[$"{part.Own}.lora.A"])]);
-            Tensor up = zeros(parts.First().Parts * outputs, down.shape[0]);
+            Tensor up = zeros(parts.First().StoredOutputs, down.shape[0]);
             foreach ((int index, MappedModule part) in parts.Index())
             {
-                up.narrow(0, part.Part * outputs, outputs).narrow(1, index * rank, rank).copy_(factors[$"{part.Own}.lora.B"]);
+                up.narrow(0, part.FirstOutput, part.Shape[0]).narrow(1, index * rank, rank).copy_(factors[$"{part.Own}.lora.B"]);
             }
 
             yield return ($"{Prefix}{parts.Key}.lora_A.weight", writer.Convert(parts.Key, down));
@@ -100,8 +100,8 @@ internal sealed class AdapterWriter
     {
         LoraAdapter adapter = adapters[targets[0].First().Own];
         IGrouping<string, MappedModule>[] fused = [.. targets.Where(static parts => parts.Count() > 1)];
-        IEnumerable<string> whole = saved.Select(static module => module.Stored).Distinct();
-        if (tiedWeight is not null) whole = whole.Append(ModuleMap.LanguageHead);
+        IEnumerable<string> whole = saved.Select(static module => module.PeftHead ?? module.Stored).Distinct();
+        if (tiedWeight is not null) whole = whole.Append(MappedModule.LanguageHead);
         return new JsonObject
         {
             ["peft_type"] = "LORA",

@@ -2,6 +2,7 @@ using System.Globalization;
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Collectives.Files;
+using Skein.Collectives.Memory;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using TorchSharp;
@@ -12,7 +13,7 @@ namespace Skein.Workloads.Pretrained;
 /// <summary>Writes a model under the names and in the layout of transformers.</summary>
 internal sealed class ModelWriter
 {
-    private const long LargestShard = 5_000_000_000;
+    private const long LargestShard = 5_000_000_000, LargeTensor = 1 << 20;
 
     private static readonly JsonSerializerOptions Indented = new() { WriteIndented = true };
 
@@ -34,7 +35,7 @@ internal sealed class ModelWriter
             throw new ArgumentException($"a classifier needs distinct labels: set {nameof(PretrainedSaveOptions)}.Labels");
         }
 
-        Modules = ModuleMap.Of(source.Family, IsClassifier ? source.ShapeFor(labels.Count) : source.Config.Shape);
+        Modules = source.Modules(IsClassifier ? source.ShapeFor(labels.Count) : source.Config.Shape);
     }
 
     public nn.Module Model { get; }
@@ -46,13 +47,13 @@ internal sealed class ModelWriter
     private string DtypeName { get; }
 
     private MappedModule[] Untied =>
-        [.. Modules.Where(module => module.Stored != ModuleMap.LanguageHead || !source.Config.Shape.TiesEmbeddings)];
+        [.. Modules.Where(module => module.Stored != MappedModule.LanguageHead || !source.Config.Shape.TiesEmbeddings)];
 
     /// <summary>Writes the merged model.</summary>
     public void Write(string folder) => ExportFolder.Write(folder, source.Folder, staged =>
     {
         IEnumerable<(string, Tensor)> tensors = Tensors();
-        long bytes = Untied.Sum(static module => module.Shape.Aggregate(static (a, b) => a * b)) * options.Dtype.ElementSize();
+        long bytes = Untied.Sum(static module => module.Elements) * options.Dtype.ElementSize();
         if (bytes > LargestShard) SafeTensors.WriteSharded(staged, tensors, LargestShard);
         else SafeTensors.Write(Path.Combine(staged, ModelFolder.WeightsFile), tensors);
         WriteSettings(staged);
@@ -75,6 +76,8 @@ internal sealed class ModelWriter
         if (options.State is null) DeferredWeights.Load(Model);
         foreach ((string name, Tensor value) in options.State ?? Model.state_dict().Select(static entry => (entry.Key, entry.Value)))
         {
+            // Freed blocks of other sizes would otherwise stay resident, until the save has doubled the process.
+            if (value.numel() >= LargeTensor) NativePages.TrimHeap();
             using Tensor detached = value.detach();
             using Tensor single = detached.to(float32, CPU);
             yield return (name, single);
@@ -100,7 +103,7 @@ internal sealed class ModelWriter
 
             string stored = $"{module.Stored}.{parameter}";
             if (!fused.TryGetValue(stored, out Tensor?[]? parts)) fused[stored] = parts = new Tensor?[module.Parts];
-            parts[module.Part] = Convert(name, value);
+            parts[module.Part] = Convert(name, value, copy: parts.Length > 1);
             if (parts.Any(static part => part is null)) continue;
             using Tensor whole = parts.Length == 1 ? parts[0]!.alias() : cat(parts!);
             using Tensor laidOut = module.IsTransposed ? whole.t() : whole.alias();
@@ -111,13 +114,13 @@ internal sealed class ModelWriter
         if (missing.Count > 0) throw Mismatch($"it lacks {missing.Keys.First()}");
     }
 
-    /// <summary>Returns a copy of a tensor in the file's dtype.</summary>
+    /// <summary>Returns a tensor in the file's dtype. Without <paramref name="copy"/>, it may share the tensor's memory.</summary>
     /// <exception cref="ArgumentException">A value is NaN or infinite in that dtype.</exception>
-    public Tensor Convert(string name, Tensor value)
+    public Tensor Convert(string name, Tensor value, bool copy = false)
     {
         using var scope = NewDisposeScope();
-        Tensor converted = value.to(options.Dtype, copy: true);
-        return converted.isfinite().all().item<bool>()
+        Tensor converted = value.alias().to(options.Dtype, copy);
+        return StoredWeights.IsFinite(converted)
             ? converted.MoveToOuterDisposeScope()
             : throw new ArgumentException(
                 $"{name} has NaN or infinite values in {DtypeName}: training diverged, the dtype is too narrow, or the model is sharded");
@@ -131,7 +134,7 @@ internal sealed class ModelWriter
         ["label2id"] = new JsonObject(labels.Select(static (label, id) => KeyValuePair.Create(label, (JsonNode?)id))),
     };
 
-    /// <summary>Copies the tokenizer's files, following symbolic links.</summary>
+    /// <summary>Copies the tokenizer's files.</summary>
     public void CopyTokenizer(string staged)
     {
         foreach (string name in PretrainedTokenizer.Files) Copy(name, staged);
@@ -156,6 +159,7 @@ internal sealed class ModelWriter
         config["dtype"] = DtypeName;
         config["torch_dtype"] = DtypeName;
         config.Remove("_name_or_path");
+        if (source.Config.Family.HasBuiltInCode) config.Remove("auto_map");
         if (!IsClassifier || options.Labels is null) return config;
         foreach (string stale in (string[])["num_labels", "_num_labels", "problem_type"]) config.Remove(stale);
         foreach ((string name, JsonNode? value) in LabelFields()) config[name] = value!.DeepClone();
@@ -164,10 +168,8 @@ internal sealed class ModelWriter
 
     private void Copy(string name, string staged)
     {
-        string path = Path.Combine(source.Folder, name);
-        if (!File.Exists(path)) return;
-        using FileStream file = File.OpenRead(path);
-        DurableFile.Write(Path.Combine(staged, name), file);
+        if (!source.SmallFiles.TryGetValue(name, out byte[]? content)) return;
+        DurableFile.Write(Path.Combine(staged, name), file => file.Write(content));
     }
 
     private ArgumentException Mismatch(string problem) => new($"the model does not match {source.Folder} or the labels: {problem}");

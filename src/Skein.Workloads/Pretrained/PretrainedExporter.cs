@@ -26,7 +26,7 @@ public static class PretrainedExporter
             throw new InvalidDataException($"{model.Folder} holds BERT without a classifier head: fine-tune it with skein train first");
         }
 
-        IReadOnlyList<MappedModule> modules = ModuleMap.Of(model.Family, isBert ? model.ShapeFor(model.Labels.Count) : model.Config.Shape);
+        IReadOnlyList<MappedModule> modules = model.Modules(isBert ? model.ShapeFor(model.Labels.Count) : model.Config.Shape);
         using nn.Module withoutAdapters = nn.Identity();
         model.Save(folder, withoutAdapters, new() { Dtype = dtype, State = model.Weights.State(modules) });
     }

@@ -1,3 +1,4 @@
+using System.Runtime.CompilerServices;
 using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Training;
@@ -7,14 +8,17 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Pretrained;
 
 /// <summary>
-/// A local Hugging Face folder with a model of the Llama family, GPT-2 or BERT: <c>config.json</c>, single or sharded safetensors in fp32,
-/// fp16 or bf16, and <c>tokenizer.json</c>. It creates TorchSharp modules and keeps no file open. Immutable and thread-safe.
+/// A local Hugging Face folder with a model of a known <see cref="ModelFamily"/>: <c>config.json</c>, single or sharded safetensors in
+/// fp32, fp16 or bf16, and <c>tokenizer.json</c>. It creates TorchSharp modules and keeps no file open. Immutable and thread-safe.
 /// </summary>
 public sealed class PretrainedModel
 {
     internal const string ConfigFile = "config.json";
 
+    private static readonly ConditionalWeakTable<nn.Module, PretrainedModel> Sources = [];
+
     private readonly SettingsFile file;
+    private readonly Lazy<Dictionary<string, byte[]>> smallFiles;
     private readonly Lazy<PretrainedTokenizer> tokenizer;
 
     private PretrainedModel(string folder)
@@ -26,16 +30,19 @@ public sealed class PretrainedModel
         string[] names = Weights.Labels == 0 ? [] : ModelConfig.LabelsOf(file);
         Labels = names.Length == Weights.Labels ? names : [.. Enumerable.Range(0, Weights.Labels).Select(static id => $"LABEL_{id}")];
         tokenizer = new(() => new PretrainedTokenizer(folder, file, Vocabulary));
+        smallFiles = new(() => PretrainedTokenizer.Files.Append(GenerationConfig.Name)
+            .Where(name => File.Exists(Path.Combine(folder, name)))
+            .ToDictionary(static name => name, name => BoundedFile.ReadAllBytes(Path.Combine(folder, name), TokenizerFile.SizeLimit)));
     }
 
     /// <summary>The folder's absolute path.</summary>
     public string Folder { get; }
 
     /// <summary>The family, which decides whether the model is a language model or a classifier.</summary>
-    public ModelFamily Family => Config.Family;
+    public ModelFamily Family => Config.Family.Kind;
 
-    /// <summary>The <c>model_type</c>: <c>llama</c>, <c>mistral</c>, <c>qwen2</c>, <c>qwen3</c>, <c>gpt2</c> or <c>bert</c>.</summary>
-    public string ModelType => Config.Type;
+    /// <summary>The <c>model_type</c>, such as <c>llama</c>, <c>qwen3</c>, <c>gemma3_text</c> or <c>bert</c>.</summary>
+    public string ModelType => Config.Family.Type;
 
     /// <summary>The number of token embeddings, which may exceed the tokenizer's vocabulary.</summary>
     public int Vocabulary => Config.Shape.Vocabulary;
@@ -61,6 +68,9 @@ public sealed class PretrainedModel
     internal SettingsFile ConfigJson => file;
 
     internal StoredWeights Weights { get; }
+
+    /// <summary>The files that a saved model copies, by name. They are read with the weights, since the folder may move later.</summary>
+    internal IReadOnlyDictionary<string, byte[]> SmallFiles => smallFiles.Value;
 
     /// <summary>Returns whether <paramref name="path"/> is a folder whose <c>config.json</c> describes a Hugging Face model.</summary>
     /// <exception cref="InvalidDataException">Its <c>config.json</c> is not valid JSON.</exception>
@@ -114,8 +124,14 @@ public sealed class PretrainedModel
     /// </summary>
     /// <param name="deferWeights">Whether to leave the weights in their files as <see cref="DeferredWeights"/>.</param>
     /// <exception cref="InvalidDataException">The model is BERT, or a weight is NaN or infinite.</exception>
-    public nn.Module<Tensor, Tensor> CreateLanguageModel(bool deferWeights = false) => Family != ModelFamily.Bert
-        ? Create(Config.Shape, deferWeights)
+    public nn.Module<Tensor, Tensor> CreateLanguageModel(bool deferWeights = false) => LoadLanguageModel(WeightDtype.Float32, deferWeights);
+
+    /// <summary>Does what <see cref="CreateLanguageModel"/> does, with weights of another dtype, which they have from the start.</summary>
+    /// <param name="dtype">The dtype of the weights in memory.</param>
+    /// <param name="deferWeights">Whether to leave the weights in their files as <see cref="DeferredWeights"/>.</param>
+    /// <inheritdoc cref="CreateLanguageModel" path="/exception"/>
+    public nn.Module<Tensor, Tensor> LoadLanguageModel(WeightDtype dtype, bool deferWeights = false) => Family != ModelFamily.Bert
+        ? Create(Config.Shape, deferWeights, dtype)
         : throw new InvalidDataException($"{Folder} holds a BERT encoder, which classifies text but cannot generate it");
 
     /// <summary>
@@ -132,21 +148,10 @@ public sealed class PretrainedModel
 
     /// <summary>Returns the names of the modules of <see cref="CreateClassifier"/> that the folder has no weights for.</summary>
     public IReadOnlyList<string> NewModules(int labels) =>
-        [.. ModuleMap.Of(Family, ShapeFor(labels)).Where(module => !Weights.Has(module)).Select(static module => module.Own)];
+        [.. Modules(ShapeFor(labels)).Where(module => !Weights.Has(module)).Select(static module => module.Own)];
 
     /// <summary>Returns the plan for <see cref="TensorParallel"/>, whose number of ranks must divide the key-value heads.</summary>
-    public TensorParallelPlan CreateTensorParallelPlan()
-    {
-        GptConfiguration shape = Config.Shape;
-        TensorParallelRule[] own =
-        [
-            new("attention.key", TensorParallelKind.Column) { Heads = shape.KeyValueHeads },
-            new("attention.value", TensorParallelKind.Column) { Heads = shape.KeyValueHeads },
-            new("attention.*Norm", TensorParallelKind.PerHead),
-            new("mlp.gate", TensorParallelKind.Column),
-        ];
-        return new([.. own.Select(static rule => rule with { Optional = true }), .. TensorParallelPlan.Transformer(shape.Heads).Rules]);
-    }
+    public TensorParallelPlan CreateTensorParallelPlan() => Config.Family.Plan(Config.Shape);
 
     /// <summary>Returns the floating-point operations per token of a forward and backward pass over sequences of a length.</summary>
     public double FlopsPerToken(int context) => (Config.Shape with { Context = context }).FlopsPerToken;
@@ -181,6 +186,12 @@ public sealed class PretrainedModel
     public void SaveAdapter(string folder, nn.Module model, PretrainedSaveOptions? options = null) =>
         new AdapterWriter(this, new ModelWriter(this, model, options ?? new())).Write(folder);
 
+    /// <summary>Returns the pretrained model that created a module; null for any other module.</summary>
+    internal static PretrainedModel? SourceOf(nn.Module module) => Sources.TryGetValue(module, out PretrainedModel? source) ? source : null;
+
+    /// <inheritdoc cref="PretrainedFamily.MapModules"/>
+    internal IReadOnlyList<MappedModule> Modules(GptConfiguration shape) => [.. Config.Family.MapModules(shape)];
+
     internal GptConfiguration ShapeFor(int labels)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(labels, 1);
@@ -189,12 +200,15 @@ public sealed class PretrainedModel
             : throw new InvalidDataException($"{Folder} holds a {ModelType} language model, but text classification needs a BERT model");
     }
 
-    internal Gpt Create(GptConfiguration shape, bool deferWeights)
+    internal Gpt Create(GptConfiguration shape, bool deferWeights, WeightDtype dtype = WeightDtype.Float32)
     {
-        var model = new Gpt(shape);
+        var model = new Gpt(shape with { WidensWeights = dtype == WeightDtype.AsStored });
         try
         {
-            Weights.DeferInto(model, ModuleMap.Of(Family, shape));
+            _ = SmallFiles;
+            Sources.Add(model, this);
+            Weights.DeferInto(model, Modules(shape), keepDtype: dtype == WeightDtype.AsStored);
+            if (dtype == WeightDtype.BFloat16) DeferredWeights.Cast(model, bfloat16);
             if (!deferWeights) DeferredWeights.Load(model);
             model.eval();
             return model;

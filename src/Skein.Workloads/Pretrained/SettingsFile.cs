@@ -74,6 +74,17 @@ internal sealed record SettingsFile(string Path, JsonObject Fields, string Prefi
             ? [.. list.Select(static item => item!.GetValue<string>())]
             : throw Invalid(name, "it must be a list of strings");
 
+    /// <summary>Returns a field that must be a list of so many positive numbers.</summary>
+    public float[] Positives(string name, int count)
+    {
+        return this[name] is JsonArray list && list.Count == count ? [.. list.Select(Element)] : throw Bad();
+
+        float Element(JsonNode? item) =>
+            item is JsonValue value && value.TryGetValue(out float number) && float.IsFinite(number) && number > 0 ? number : throw Bad();
+
+        InvalidDataException Bad() => Invalid(name, $"it must be a list of {count} numbers greater than 0");
+    }
+
     /// <summary>Returns a field that holds one token id or a list of them; null if it is missing or null.</summary>
     public int[]? TokenIds(string name)
     {

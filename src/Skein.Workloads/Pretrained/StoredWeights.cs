@@ -1,4 +1,3 @@
-using System.Text.RegularExpressions;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using TorchSharp.Modules;
@@ -7,11 +6,11 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Pretrained;
 
 /// <summary>The tensors of a Hugging Face folder, checked against its configuration from the headers alone.</summary>
-internal sealed partial class StoredWeights
+internal sealed class StoredWeights
 {
     private const int MostListed = 5;
     private const long ComparedAtOnce = 1 << 20;
-    private const string HeadWeight = $"{ModuleMap.LanguageHead}.weight";
+    private const string HeadWeight = $"{MappedModule.LanguageHead}.weight";
 
     // By their names in the transformers model with a head.
     private readonly Dictionary<string, SafeTensorsEntry> entries = [];
@@ -24,20 +23,22 @@ internal sealed partial class StoredWeights
     {
         (this.folder, this.config) = (folder, config);
         var problems = new List<string>();
-        foreach (SafeTensorsEntry entry in List(folder))
+        PretrainedFamily family = config.Family;
+        MappedModule[] modules = [.. family.MapModules(config.Shape)];
+        HashSet<string> roots = [.. modules.Select(static module => module.Stored.Split('.')[0])];
+        foreach (SafeTensorsEntry entry in List(folder).Where(entry => !family.IsUnused(entry.Name)))
         {
-            string name = StandardName(entry.Name);
-            if (!Unused().IsMatch(name) && !entries.TryAdd(name, entry)) problems.Add($"they hold {name} under two names");
+            string name = StandardName(entry.Name, roots);
+            if (!family.IsUnused(name) && !entries.TryAdd(name, entry)) problems.Add($"they hold {name} under two names");
         }
 
-        SafeTensorsEntry? classifier = entries.GetValueOrDefault($"{ModuleMap.Classifier}.weight");
+        SafeTensorsEntry? classifier = entries.GetValueOrDefault($"{modules[^1].Stored}.weight");
         if (config.Shape.Encoder is { } encoder && classifier?.Shape is [> 0 and var rows, _])
         {
             Labels = (int)Math.Min(rows, int.MaxValue);
-            config = config with { Shape = config.Shape with { Encoder = encoder with { Labels = Labels } } };
+            modules = [.. family.MapModules(config.Shape with { Encoder = encoder with { Labels = Labels } })];
         }
 
-        IReadOnlyList<MappedModule> modules = ModuleMap.Of(config.Family, config.Shape);
         embedding = $"{modules[0].Stored}.weight";
         // A tied weight is stored under either name or both.
         if (config.Shape.TiesEmbeddings && (entries.GetValueOrDefault(embedding) ?? entries.GetValueOrDefault(HeadWeight)) is { } tied)
@@ -59,13 +60,20 @@ internal sealed partial class StoredWeights
     /// <summary>The files that hold the weights.</summary>
     public IEnumerable<string> Files => entries.Values.Select(static entry => entry.File).Distinct().Order(StringComparer.Ordinal);
 
-    /// <summary>Returns whether the folder has a module's weights. Only BERT's pooler and classifier can be missing.</summary>
+    /// <summary>Returns whether the folder has a module's weights. Only an encoder's pooler and classifier can be missing.</summary>
     public bool Has(MappedModule module) =>
         entries.GetValueOrDefault($"{module.Stored}.weight")?.Shape.SequenceEqual(module.StoredShape("weight")) == true;
 
+    /// <summary>Returns the dtype of a module that the folder has: float32 if its weight and bias differ.</summary>
+    public ScalarType DtypeOf(MappedModule module) =>
+        module.Parameters.Select(name => entries[$"{module.Stored}.{name}"].Type).Distinct().ToArray() is [var only] ? only : float32;
+
     /// <summary>Makes the stored tensors the <see cref="DeferredWeights"/> of a new model.</summary>
+    /// <param name="model">The model, in float32.</param>
+    /// <param name="modules">Its modules.</param>
+    /// <param name="keepDtype">Whether its embeddings and linear layers get the dtype of the file.</param>
     /// <exception cref="InvalidDataException">Tied weights are stored with different values.</exception>
-    public void DeferInto(nn.Module model, IReadOnlyList<MappedModule> modules)
+    public void DeferInto(nn.Module model, IReadOnlyList<MappedModule> modules, bool keepDtype)
     {
         CheckTied();
         Dictionary<string, nn.Module> owners = model.named_modules().ToDictionary();
@@ -76,6 +84,8 @@ internal sealed partial class StoredWeights
                 SafeTensorsEntry entry = entries[$"{module.Stored}.{name}"];
                 DeferredWeights.Defer(parameter, (start, count) => Read(module, entry, start, count));
             }
+
+            if (keepDtype && module.Shape.Length == 2) DeferredWeights.Cast(owners[module.Own], DtypeOf(module));
         }
     }
 
@@ -89,11 +99,20 @@ internal sealed partial class StoredWeights
             foreach (string name in module.Parameters)
             {
                 SafeTensorsEntry entry = entries[$"{module.Stored}.{name}"];
-                using Tensor flat = Read(module, entry, 0, entry.Count / module.Parts);
+                using Tensor flat = Read(module, entry, 0, entry.Count / module.StoredOutputs * module.Shape[0]);
                 using Tensor value = flat.view(module.OwnShape(name));
                 yield return ($"{module.Own}.{name}", value);
             }
         }
+    }
+
+    /// <summary>Returns whether no element is NaN or infinite, in one pass without a temporary.</summary>
+    public static bool IsFinite(Tensor values)
+    {
+        using var scope = NewDisposeScope();
+        // NaN propagates through both.
+        (Tensor least, Tensor most) = values.aminmax();
+        return double.IsFinite(least.to(float64).item<double>() + most.to(float64).item<double>());
     }
 
     private void CheckTied()
@@ -125,14 +144,11 @@ internal sealed partial class StoredWeights
     private static Tensor Read(MappedModule module, SafeTensorsEntry entry, long start, long count)
     {
         using var scope = NewDisposeScope();
-        long outputs = module.Shape[0];
         Tensor values = module.IsTransposed && entry.Shape.Count == 2
-            ? entry.Read(0, entry.Count).view([.. entry.Shape]).narrow(1, module.Part * outputs, outputs).t().reshape(-1)
+            ? entry.Read(0, entry.Count).view([.. entry.Shape]).narrow(1, module.FirstOutput, module.Shape[0]).t().reshape(-1)
                 .narrow(0, start, count)
-            : entry.Read((module.Part * outputs) + start, count);
-        // One pass without a temporary; NaN propagates through both.
-        (Tensor least, Tensor most) = values.aminmax();
-        return double.IsFinite(least.to(float64).item<double>() + most.to(float64).item<double>())
+            : entry.Read((entry.Count / module.StoredOutputs * module.FirstOutput) + start, count);
+        return IsFinite(values)
             ? values.MoveToOuterDisposeScope()
             : throw new InvalidDataException($"{entry.File} has NaN or infinite values in {entry.Name}: the file is damaged");
     }
@@ -154,8 +170,7 @@ internal sealed partial class StoredWeights
         HashSet<string> unexpected = [.. entries.Keys];
         foreach (MappedModule module in modules.Where(static module => module.Part == 0))
         {
-            bool isOptional = module.Stored is ModuleMap.Pooler or ModuleMap.Classifier;
-            if (isOptional && !module.Parameters.Any(parameter => entries.ContainsKey($"{module.Stored}.{parameter}"))) continue;
+            if (module.IsHead && !module.Parameters.Any(parameter => entries.ContainsKey($"{module.Stored}.{parameter}"))) continue;
             foreach (string parameter in module.Parameters)
             {
                 string name = $"{module.Stored}.{parameter}";
@@ -180,21 +195,10 @@ internal sealed partial class StoredWeights
     }
 
     // Base models omit the prefix, and early BERT checkpoints have TensorFlow's names for a norm's parameters.
-    private string StandardName(string name)
+    private string StandardName(string name, HashSet<string> roots)
     {
-        string prefix = ModuleMap.PrefixOf(config.Family);
-        if (name.Split('.')[0] is not (ModuleMap.LanguageHead or ModuleMap.Classifier or "cls")
-            && !name.StartsWith(prefix, StringComparison.Ordinal))
-        {
-            name = prefix + name;
-        }
-
+        if (!roots.Contains(name.Split('.')[0])) name = config.Family.Prefix + name;
         return name.Replace("LayerNorm.gamma", "LayerNorm.weight", StringComparison.Ordinal)
             .Replace("LayerNorm.beta", "LayerNorm.bias", StringComparison.Ordinal);
     }
-
-    // Constant buffers that older versions of transformers saved, and BERT's pretraining heads.
-    [GeneratedRegex(
-        @"\.rotary_emb\.inv_freq$|^transformer\.h\.\d+\.attn\.(masked_)?bias$|^bert\.embeddings\.(position|token_type)_ids$|^cls\.")]
-    private static partial Regex Unused();
 }

@@ -1,3 +1,4 @@
+using Skein.Training;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -5,15 +6,18 @@ namespace Skein.Workloads.Language;
 
 /// <summary>
 /// One layer of a <see cref="Gpt"/>, [n, t, w] to [n, t, w]: attention, then a feed-forward network, each with a residual connection. A
-/// decoder normalizes their inputs; an encoder normalizes the sums, and passes on the mask of <see cref="MaskedStates"/>.
+/// decoder normalizes their inputs, and an encoder the sums. Both pass on the mask of <see cref="MaskedStates"/>.
 /// </summary>
 internal sealed class Block : nn.Module<Tensor, Tensor>
 {
     private readonly nn.Module<Tensor, Tensor> norm1;
     private readonly SelfAttention attention;
+    private readonly nn.Module<Tensor, Tensor>? normAttended;
     private readonly nn.Module<Tensor, Tensor> norm2;
     private readonly nn.Module<Tensor, Tensor> mlp;
+    private readonly nn.Module<Tensor, Tensor>? normFed;
     private readonly bool isEncoder, isLast;
+    private readonly int width;
 
     internal Block(GptConfiguration shape, RotaryPositions? rotary, int? window, bool isLast = false)
         : base(nameof(Block))
@@ -22,7 +26,8 @@ internal sealed class Block : nn.Module<Tensor, Tensor>
         attention = new SelfAttention(shape, rotary, window);
         norm2 = Gpt.Norm(shape);
         mlp = new FeedForward(shape);
-        (isEncoder, this.isLast) = (shape.Encoder is not null, isLast);
+        if (shape.NormalizesOutputs) (normAttended, normFed) = (Gpt.Norm(shape), Gpt.Norm(shape));
+        (isEncoder, this.isLast, width) = (shape.Encoder is not null, isLast, shape.Width);
         RegisterComponents();
     }
 
@@ -31,9 +36,15 @@ internal sealed class Block : nn.Module<Tensor, Tensor>
     {
         // The graph keeps what the backward pass needs; all else is freed with the block.
         using var scope = NewDisposeScope();
-        if (!isEncoder) return Rest(input + attention.call(norm1.call(input))).MoveToOuterDisposeScope();
+        if (input.shape[2] == width) return Rest(input, attention.call(norm1.call(input))).MoveToOuterDisposeScope();
 
         (Tensor states, Tensor mask) = MaskedStates.Split(input);
+        if (!isEncoder)
+        {
+            Tensor output = Rest(states, attention.call(MaskedStates.Join(norm1.call(states), mask)));
+            return (isLast ? output : MaskedStates.Join(output, mask)).MoveToOuterDisposeScope();
+        }
+
         Tensor sum = states + attention.call(input);
         // The classifier reads only the first token, which saves most of the last block's work.
         if (isLast) (sum, mask) = (sum.narrow(1, 0, 1), mask.narrow(1, 0, 1));
@@ -45,10 +56,14 @@ internal sealed class Block : nn.Module<Tensor, Tensor>
     internal Tensor Read(Tensor input, KeyValueCache cache, int layer)
     {
         using var scope = NewDisposeScope();
-        return Rest(input + attention.Read(norm1.call(input), cache, layer)).MoveToOuterDisposeScope();
+        return Rest(input, attention.Read(norm1.call(input), cache, layer)).MoveToOuterDisposeScope();
     }
 
-    private Tensor Rest(Tensor attended) => attended + mlp.call(norm2.call(attended));
+    private Tensor Rest(Tensor input, Tensor attended)
+    {
+        Tensor sum = input + (normAttended?.call(attended) ?? attended), fed = mlp.call(norm2.call(sum));
+        return sum + (normFed?.call(fed) ?? fed);
+    }
 }
 
 /// <summary>Computes down(activation(up(x))), or down(activation(gate(x)) · up(x)) if it is gated.</summary>
@@ -75,8 +90,14 @@ internal sealed class FeedForward : nn.Module<Tensor, Tensor>
     public override Tensor forward(Tensor input)
     {
         using var scope = NewDisposeScope();
-        Tensor inner = gate is null ? Activate(up.call(input)) : Activate(gate.call(input)) * up.call(input);
-        return dropout.call(down.call(inner)).MoveToOuterDisposeScope();
+        return dropout.call(HalfLinear.Call(down, Inner(input))).MoveToOuterDisposeScope();
+    }
+
+    private Tensor Inner(Tensor input)
+    {
+        using var scope = NewDisposeScope();
+        Tensor activated = Activate(HalfLinear.Call(gate ?? up, input));
+        return (gate is null ? activated : activated * HalfLinear.Call(up, input)).MoveToOuterDisposeScope();
     }
 
     private Tensor Activate(Tensor input) => activation switch

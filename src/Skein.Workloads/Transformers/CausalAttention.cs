@@ -15,7 +15,9 @@ internal static class CausalAttention
     private const int LargeFlashBlocks = 768;
 
     public static bool IsFasterFor(Tensor queries) =>
-        queries is { dtype: ScalarType.Float32, device_type: DeviceType.CPU } && queries.size(2) <= LongestSequence;
+        queries is { dtype: ScalarType.Float32, device_type: DeviceType.CPU } && IsShort(queries.size(2));
+
+    public static bool IsShort(long tokens) => tokens <= LongestSequence;
 
     /// <summary>Whether attention over so many tokens, here or in LibTorch, consists of few large matrix products.</summary>
     public static bool HasLargeProducts(int tokens) => tokens is <= LongestSequence or >= LargeFlashBlocks;

@@ -8,25 +8,27 @@ namespace Skein.Workloads.Language;
 /// A decoder-only transformer: token ids (int64, [n, t]) to the logits of each position's next token ([n, t, vocabulary]), as Radford et
 /// al. 2019 arrange its layers, with their initialization. No longer input than the context, where positions are learned. With
 /// <see cref="GptConfiguration.Encoder"/> it is a BERT classifier instead (<see cref="EncoderInput"/>, <see cref="ClassifierLayer"/>).
+/// A decoder also takes packed rows; see <see cref="InputLayer"/>.
 /// </summary>
 internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
 {
     private const double InitialDeviation = 0.02;
 
     private readonly ModuleList<nn.Module<Tensor, Tensor>> layers;
-    private readonly RotaryPositions? rotary;
+    private readonly RotaryPositions?[] rotaries;
+    private readonly int? shortContext;
 
     internal Gpt(GptConfiguration shape)
         : base(nameof(Gpt))
     {
         shape.Validate();
-        rotary = shape.Positions == PositionEncoding.Rotary ? new RotaryPositions(shape.HeadWidth, shape.Rotary) : null;
+        (rotaries, shortContext) = (RotariesOf(shape), shape.Rotary?.LongRope?.Context);
         Embedding tokens = Embedding(shape, shape.Vocabulary);
         layers = nn.ModuleList<nn.Module<Tensor, Tensor>>(
         [
             shape.Encoder is null ? new InputLayer(shape, tokens) : new EncoderInput(shape, tokens),
-            .. Enumerable.Range(0, shape.Layers)
-                .Select(layer => new Block(shape, rotary, shape.Windows.ElementAtOrDefault(layer), isLast: layer == shape.Layers - 1)),
+            .. rotaries.Select((rotary, layer) =>
+                new Block(shape, rotary, shape.Windows.ElementAtOrDefault(layer), isLast: layer == shape.Layers - 1)),
             shape.Encoder is null ? new OutputLayer(shape, tokens) : new ClassifierLayer(shape),
         ]);
         RegisterComponents();
@@ -38,8 +40,16 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
     /// <inheritdoc/>
     public override Tensor forward(Tensor input)
     {
-        foreach (nn.Module<Tensor, Tensor> layer in layers) input = layer.call(input);
-        return input;
+        using var scope = NewDisposeScope();
+        Tensor states = input.alias();
+        foreach (nn.Module<Tensor, Tensor> layer in layers)
+        {
+            // The graph keeps the layer's input if it needs it.
+            using Tensor before = states;
+            states = layer.call(before);
+        }
+
+        return states.MoveToOuterDisposeScope();
     }
 
     /// <summary>Reads tokens [n, t] after those in the cache, and returns the logits [n, vocabulary] of what follows the last
@@ -49,22 +59,29 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
     internal Tensor Read(Tensor input, KeyValueCache cache)
     {
         using var scope = NewDisposeScope();
+        if (cache.Length > 0 && cache.Length <= shortContext && cache.Length + input.shape[1] > shortContext)
+        {
+            // LongRoPE now switches its frequencies, for the earlier tokens too.
+            input = cat([cache.Tokens, input], 1);
+            cache.Clear();
+        }
+
         Tensor hidden = ((InputLayer)layers[0]).Read(input, cache.Length);
         for (int layer = 1; layer < layers.Count - 1; layer++) hidden = ((Block)layers[layer]).Read(hidden, cache, layer - 1);
-        cache.Advance(input.shape[1]);
+        cache.Advance(input);
         return layers[layers.Count - 1].call(hidden.narrow(1, -1, 1)).squeeze(1).MoveToOuterDisposeScope();
     }
 
     /// <inheritdoc/>
     protected override void Dispose(bool disposing)
     {
-        if (disposing) rotary?.Dispose();
+        foreach (RotaryPositions? rotary in disposing ? rotaries : []) rotary?.Dispose();
         base.Dispose(disposing);
     }
 
-    internal static nn.Module<Tensor, Tensor> Norm(GptConfiguration shape) => shape.Normalization == Normalization.Layer
-        ? nn.LayerNorm(shape.Width, eps: shape.NormEpsilon, bias: shape.HasBias)
-        : new RmsNorm(shape.Width, shape.NormEpsilon);
+    internal static nn.Module<Tensor, Tensor> Norm(GptConfiguration shape, int? width = null) => shape.Normalization == Normalization.Layer
+        ? nn.LayerNorm(width ?? shape.Width, eps: shape.NormEpsilon, bias: shape.HasBias)
+        : new RmsNorm(width ?? shape.Width, shape.NormEpsilon, addsOne: shape.Normalization == Normalization.RootMeanSquarePlusOne);
 
     internal static Linear Linear(GptConfiguration shape, int inputs, int outputs, bool hasBias) =>
         Linear(shape, inputs, outputs, hasBias, InitialDeviation);
@@ -92,6 +109,16 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
         return table;
     }
 
+    // One for each block. Blocks with the same scheme share their table.
+    private static RotaryPositions?[] RotariesOf(GptConfiguration shape)
+    {
+        RotaryPositions? common = shape.Positions == PositionEncoding.Rotary ? new(shape.HeadWidth, shape.Rotary) : null;
+        if (shape.BlockRotaries.Count == 0) return [.. Enumerable.Repeat(common, shape.Layers)];
+        Dictionary<RotaryScheme, RotaryPositions> tables = shape.BlockRotaries.OfType<RotaryScheme>().Distinct()
+            .ToDictionary(static scheme => scheme, scheme => new RotaryPositions(shape.HeadWidth, scheme));
+        return [.. shape.BlockRotaries.Select(scheme => scheme is null ? null : tables[scheme])];
+    }
+
     private static Tensor Placeholder(params long[] shape)
     {
         using Tensor element = zeros(1);
@@ -112,13 +139,19 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
     }
 }
 
-/// <summary>The first layer: token ids [n, t] to vectors [n, t, w].</summary>
+/// <summary>
+/// The first layer: token ids [n, t] to vectors [n, t, w]. Packed rows, which stack the ids and each token's position in its example as
+/// [n, 2, t], become <see cref="MaskedStates"/>.
+/// </summary>
 internal sealed class InputLayer : nn.Module<Tensor, Tensor>
 {
     private readonly nn.Module<Tensor, Tensor> tokens;
     private readonly nn.Module<Tensor, Tensor>? positions;
     private readonly nn.Module<Tensor, Tensor> dropout;
-    private readonly int context;
+
+    // A module, so that sequence parallelism can slice the mask like the positions.
+    private readonly nn.Module<Tensor, Tensor> starts;
+    private readonly GptConfiguration shape;
 
     internal InputLayer(GptConfiguration shape, Embedding tokens)
         : base(nameof(InputLayer))
@@ -126,7 +159,8 @@ internal sealed class InputLayer : nn.Module<Tensor, Tensor>
         this.tokens = tokens;
         if (shape.Positions == PositionEncoding.Learned) positions = Gpt.Embedding(shape, shape.Context);
         dropout = nn.Dropout(shape.EmbeddingDropout);
-        context = shape.Context;
+        starts = nn.Identity();
+        this.shape = shape;
         RegisterComponents();
     }
 
@@ -136,20 +170,24 @@ internal sealed class InputLayer : nn.Module<Tensor, Tensor>
     /// <summary>Does the same for tokens that begin at another position.</summary>
     internal Tensor Read(Tensor input, int start)
     {
-        long end = start + input.shape[1];
-        if (positions is not null && end > context)
+        long end = start + input.shape[^1];
+        if (positions is not null && end > shape.Context)
         {
-            throw new ArgumentException($"{end} tokens exceed the model's context length of {context}", nameof(input));
+            throw new ArgumentException($"{end} tokens exceed the model's context length of {shape.Context}", nameof(input));
         }
 
         using var scope = NewDisposeScope();
-        Tensor vectors = tokens.call(input);
-        if (positions is not null) vectors += positions.call(arange(start, end, int64, input.device));
-        return dropout.call(vectors).MoveToOuterDisposeScope();
+        Tensor? packed = input.shape is [_, 2, _] ? input.select(1, 1) : null;
+        Tensor vectors = tokens.call(packed is null ? input : input.select(1, 0));
+        if (shape.WidensWeights) vectors = vectors.to(float32);
+        if (shape.EmbeddingScale != 1) vectors *= tensor(shape.EmbeddingScale, vectors.dtype, vectors.device);
+        if (positions is not null) vectors += positions.call(packed ?? arange(start, end, int64, input.device));
+        vectors = dropout.call(vectors);
+        return (packed is null ? vectors : MaskedStates.Join(vectors, starts.call(packed.eq(0)).unsqueeze(2))).MoveToOuterDisposeScope();
     }
 }
 
-/// <summary>The last layer: vectors [n, t, w] to logits [n, t, vocabulary].</summary>
+/// <summary>The last layer: vectors [n, t, w] to logits [n, t, vocabulary], or to the loss of <see cref="ChunkedCrossEntropy"/>.</summary>
 internal sealed class OutputLayer : nn.Module<Tensor, Tensor>
 {
     private readonly nn.Module<Tensor, Tensor> norm;
@@ -170,6 +208,6 @@ internal sealed class OutputLayer : nn.Module<Tensor, Tensor>
     public override Tensor forward(Tensor input)
     {
         using var scope = NewDisposeScope();
-        return projection.call(norm.call(input)).MoveToOuterDisposeScope();
+        return ChunkedCrossEntropy.Project(projection, norm.call(input)).MoveToOuterDisposeScope();
     }
 }

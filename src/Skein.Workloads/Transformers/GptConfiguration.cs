@@ -18,6 +18,9 @@ internal enum Normalization
 
     /// <summary>Root mean square 1 (<see cref="RmsNorm"/>).</summary>
     RootMeanSquare,
+
+    /// <summary>The same with the factor 1 + weight, as in Gemma.</summary>
+    RootMeanSquarePlusOne,
 }
 
 /// <summary>The activation functions of the feed-forward layers.</summary>
@@ -105,6 +108,21 @@ internal sealed record GptConfiguration
 
     /// <summary>The rotary embeddings of a Hugging Face model; null for those of the built-in models.</summary>
     public RotaryScheme? Rotary { get; init; }
+
+    /// <summary>The rotary embeddings of each block where the blocks differ, null for one without any; else empty.</summary>
+    public IReadOnlyList<RotaryScheme?> BlockRotaries { get; init; } = [];
+
+    /// <summary>Attention divides its scores by the square root of this. Null: <see cref="HeadWidth"/>.</summary>
+    public double? QueryScalar { get; init; }
+
+    /// <summary>The factor of the token embeddings.</summary>
+    public double EmbeddingScale { get; init; } = 1;
+
+    /// <summary>True when the outputs of attention and of the feed-forward layers are normalized too, as in Gemma.</summary>
+    public bool NormalizesOutputs { get; init; }
+
+    /// <summary>True when the matrices may have half precision, but the activations are float32 all the same.</summary>
+    public bool WidensWeights { get; init; }
 
     /// <summary>The sliding attention window of each block, in tokens including the query's own; null or missing for none.</summary>
     public IReadOnlyList<int?> Windows { get; init; } = [];

@@ -10,11 +10,15 @@ namespace Skein.Workloads.Language;
 internal sealed class KeyValueCache(int capacity) : IDisposable
 {
     private readonly List<(Tensor Keys, Tensor Values)> layers = [];
+    private Tensor? tokens;
 
     /// <summary>The number of tokens that all layers have read.</summary>
     public int Length { get; private set; }
 
     public int Capacity => capacity;
+
+    /// <summary>A view of the tokens that were read, [n, <see cref="Length"/>]; there must be some.</summary>
+    public Tensor Tokens => tokens!.narrow(1, 0, Length);
 
     /// <summary>Adds what a layer has made of the tokens that follow, and returns all that it has, both [n, t, heads, width].</summary>
     public (Tensor Keys, Tensor Values) Add(int layer, Tensor keys, Tensor values)
@@ -27,14 +31,20 @@ internal sealed class KeyValueCache(int capacity) : IDisposable
         return (allKeys.narrow(1, 0, Length + count), allValues.narrow(1, 0, Length + count));
     }
 
-    /// <summary>Says that all layers have read so many tokens more.</summary>
-    public void Advance(long count) => Length += (int)count;
+    /// <summary>Records that all layers have read more tokens, [n, t].</summary>
+    public void Advance(Tensor read)
+    {
+        tokens ??= read.new_empty([read.shape[0], capacity]).DetachFromDisposeScope();
+        tokens.narrow(1, Length, read.shape[1]).copy_(read);
+        Length += (int)read.shape[1];
+    }
 
     /// <summary>Forgets the tokens, and keeps the memory.</summary>
     public void Clear() => Length = 0;
 
     public void Dispose()
     {
+        tokens?.Dispose();
         foreach ((Tensor keys, Tensor values) in layers)
         {
             keys.Dispose();

@@ -12,12 +12,16 @@ internal sealed class RmsNorm : nn.Module<Tensor, Tensor>
 {
     private readonly Parameter weight;
     private readonly double epsilon;
+    private readonly bool addsOne;
 
-    internal RmsNorm(int width, double epsilon = 1e-5)
+    /// <param name="width">The last dimension.</param>
+    /// <param name="epsilon">The ε.</param>
+    /// <param name="addsOne">Whether the factor is 1 + weight, as in Gemma.</param>
+    internal RmsNorm(int width, double epsilon = 1e-5, bool addsOne = false)
         : base(nameof(RmsNorm))
     {
-        this.epsilon = epsilon;
-        weight = nn.Parameter(ones(width));
+        (this.epsilon, this.addsOne) = (epsilon, addsOne);
+        weight = nn.Parameter(addsOne ? zeros(width) : ones(width));
         RegisterComponents();
     }
 
@@ -25,9 +29,10 @@ internal sealed class RmsNorm : nn.Module<Tensor, Tensor>
     public override Tensor forward(Tensor input)
     {
         using var scope = NewDisposeScope();
-        if (training && FusedRmsNorm.Supports(input, weight)) return FusedRmsNorm.Apply(input, weight, epsilon).MoveToOuterDisposeScope();
-        Tensor single = input.to(float32);
-        Tensor scale = single.square().mean([-1], keepdim: true).add(epsilon).rsqrt();
-        return (single * scale * weight).to(input.dtype).MoveToOuterDisposeScope();
+        Tensor single = input.to(float32), factor = addsOne ? weight.to(float32) + 1 : weight.to(float32);
+        Tensor normalized = training && FusedRmsNorm.Supports(single, factor)
+            ? FusedRmsNorm.Apply(single, factor, epsilon)
+            : single * single.square().mean([-1], keepdim: true).add(epsilon).rsqrt() * factor;
+        return normalized.to(input.dtype).MoveToOuterDisposeScope();
     }
 }

@@ -14,22 +14,29 @@ internal sealed class RotaryPositions(int headWidth, RotaryScheme? scheme = null
 {
     private const double Base = 10_000;
 
-    // Complex numbers of magnitude 1, [positions, headWidth / 2]; with a scheme, cosines and signed sines, [positions, 2, headWidth].
+    private readonly int width = scheme?.Width ?? headWidth;
+
+    // Complex numbers of magnitude 1, [positions, width / 2]; with a scheme, cosines and signed sines, [positions, 2, width].
     // No buffer of a module: those would follow its element type.
     private Tensor? rotations;
+    private bool isLong;
 
-    /// <summary>Turns <paramref name="heads"/> [n, t, h, headWidth], which begin at that position, in float32 whatever their
-    /// type.</summary>
-    internal Tensor Apply(Tensor heads, int start)
+    /// <summary>Turns heads [n, t, h, headWidth] in float32, whatever their type.</summary>
+    /// <param name="heads">The queries or keys.</param>
+    /// <param name="start">The position of the first token.</param>
+    /// <param name="packed">The position of each token in packed rows, [n, t]; else null.</param>
+    internal Tensor Apply(Tensor heads, int start, Tensor? packed = null)
     {
         using var scope = NewDisposeScope();
         long[] shape = heads.shape;
-        Tensor single = heads.to(float32), table = For(start + shape[1], heads).narrow(0, start, shape[1]);
+        long end = packed is not null && scheme?.LongRope is not null ? packed.max().item<long>() + 1 : start + shape[1];
+        Tensor single = (width < headWidth ? heads.narrow(3, 0, width) : heads).to(float32), table = For(end, heads);
+        table = packed is null ? table.narrow(0, start, shape[1]) : table.index_select(0, packed.flatten()).unflatten(0, packed.shape);
         Tensor turned = scheme is null
-            ? (single.reshape(shape[0], shape[1], shape[2], headWidth / 2, 2).view_as_complex() * table.unsqueeze(1))
-                .view_as_real().flatten(3)
-            : (single * table.narrow(1, 0, 1)) + (single.roll(headWidth / 2, 3) * table.narrow(1, 1, 1));
-        return turned.to(heads.dtype).MoveToOuterDisposeScope();
+            ? (single.reshape(shape[0], shape[1], shape[2], width / 2, 2).view_as_complex() * table.unsqueeze(-2)).view_as_real().flatten(3)
+            : (single * table.narrow(-2, 0, 1)).add_(single.roll(width / 2, 3) * table.narrow(-2, 1, 1));
+        turned = turned.to(heads.dtype);
+        return (width < headWidth ? cat([turned, heads.narrow(3, width, headWidth - width)], 3) : turned).MoveToOuterDisposeScope();
     }
 
     /// <inheritdoc/>
@@ -38,11 +45,13 @@ internal sealed class RotaryPositions(int headWidth, RotaryScheme? scheme = null
     private Tensor For(long positions, Tensor heads)
     {
         if (rotations is null
+            || isLong != (positions > scheme?.LongRope?.Context)
             || rotations.shape[0] < positions
             || rotations.device_type != heads.device_type
             || rotations.device_index != heads.device_index)
         {
             rotations?.Dispose();
+            isLong = positions > scheme?.LongRope?.Context;
             // Twice as many as asked for, since one more may be wanted with each token.
             Tensor table = scheme is null ? ComplexTable(2 * positions) : RealTable(2 * positions, scheme);
             rotations = table.to(heads.device).DetachFromDisposeScope();
@@ -62,8 +71,8 @@ internal sealed class RotaryPositions(int headWidth, RotaryScheme? scheme = null
     private Tensor RealTable(long positions, RotaryScheme frequencies)
     {
         // In float32 like transformers, whose rounding at far positions is part of the model.
-        Tensor angles = arange(positions, float32).outer(frequencies.Frequencies(headWidth));
+        Tensor angles = arange(positions, float32).outer(frequencies.Frequencies(width, isLong));
         Tensor cosines = angles.cos(), sines = angles.sin();
-        return stack([cat([cosines, cosines], 1), cat([-sines, sines], 1)], 1);
+        return stack([cat([cosines, cosines], 1), cat([-sines, sines], 1)], 1) * (frequencies.LongRope?.Magnitude ?? 1);
     }
 }

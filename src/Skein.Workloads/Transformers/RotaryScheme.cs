@@ -2,6 +2,13 @@ using static TorchSharp.torch;
 
 namespace Skein.Workloads.Language;
 
+/// <summary>Phi-3's scaling with one divisor for each frequency (Ding et al. 2024, "LongRoPE").</summary>
+/// <param name="Context">The original context length.</param>
+/// <param name="Within">The divisors for sequences of at most that length.</param>
+/// <param name="Beyond">The divisors for all positions of a longer sequence.</param>
+/// <param name="Magnitude">The factor of the rotated queries and keys.</param>
+internal sealed record LongRope(int Context, float[] Within, float[] Beyond, double Magnitude);
+
 /// <summary>The rotary frequencies of a Hugging Face model, with optional scaling for a longer context.</summary>
 /// <param name="Base">The θ of the frequencies θ^(-2i/d).</param>
 /// <param name="Factor">The divisor of the frequencies (Chen et al. 2023, "Extending context window via positional interpolation").</param>
@@ -11,11 +18,19 @@ namespace Skein.Workloads.Language;
 /// </param>
 internal sealed record RotaryScheme(double Base, double Factor = 1, (double Low, double High, int Context)? Ramp = null)
 {
-    /// <summary>Returns the angle per position of each pair, [headWidth / 2], in float32 as the model was trained with.</summary>
-    public Tensor Frequencies(int headWidth)
+    /// <summary>The number of a head's first elements that are rotated; even. Null rotates all.</summary>
+    public int? Width { get; init; }
+
+    /// <summary>Replaces the other scaling, unless it is null.</summary>
+    public LongRope? LongRope { get; init; }
+
+    /// <summary>Returns the angle per position of each pair, [width / 2], in float32 as the model was trained with.</summary>
+    public Tensor Frequencies(int width, bool isLong)
     {
         using var scope = NewDisposeScope();
-        Tensor plain = tensor((float)Base).pow(arange(0, headWidth, 2, float32) / headWidth).reciprocal();
+        Tensor periods = tensor((float)Base).pow(arange(0, width, 2, float32) / width), plain = periods.reciprocal();
+        float[]? divisors = isLong ? LongRope?.Beyond : LongRope?.Within;
+        if (divisors is not null) return (tensor(divisors) * periods).reciprocal().MoveToOuterDisposeScope();
         if (Ramp is not var (low, high, context)) return (plain / Factor).MoveToOuterDisposeScope();
 
         Tensor kept = (((plain * (context / Math.Tau)) - low) / (high - low)).clamp(0, 1);

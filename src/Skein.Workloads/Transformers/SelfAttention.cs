@@ -1,10 +1,12 @@
+using Skein.Training;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Language;
 
 /// <summary>
-/// Multi-head attention (Vaswani et al. 2017, section 3.2): causal in a decoder, and over all tokens but padding in an encoder, whose input
-/// is <see cref="MaskedStates"/>. The number of heads follows from the projections' outputs, so tensor parallelism can shard them.
+/// Multi-head attention (Vaswani et al. 2017, section 3.2): causal in a decoder, within each example of a packed row, and over all tokens
+/// but padding in an encoder. The last two take <see cref="MaskedStates"/>. The number of heads follows from the projections' outputs, so
+/// tensor parallelism can shard them.
 /// </summary>
 internal sealed class SelfAttention : nn.Module<Tensor, Tensor>
 {
@@ -26,12 +28,7 @@ internal sealed class SelfAttention : nn.Module<Tensor, Tensor>
         key = Gpt.Linear(shape, shape.Width, shape.KeyValueHeads * shape.HeadWidth, shape.HasQueryBias);
         value = Gpt.Linear(shape, shape.Width, shape.KeyValueHeads * shape.HeadWidth, shape.HasQueryBias);
         output = Gpt.ResidualLinear(shape, shape.Heads * shape.HeadWidth, shape.Width, shape.HasOutputBias);
-        if (shape.NormalizesQueries)
-        {
-            queryNorm = new RmsNorm(shape.HeadWidth, shape.NormEpsilon);
-            keyNorm = new RmsNorm(shape.HeadWidth, shape.NormEpsilon);
-        }
-
+        if (shape.NormalizesQueries) (queryNorm, keyNorm) = (Gpt.Norm(shape, shape.HeadWidth), Gpt.Norm(shape, shape.HeadWidth));
         dropout = nn.Dropout(shape.Dropout);
         (this.shape, this.rotary, this.window) = (shape, rotary, window);
         RegisterComponents();
@@ -47,24 +44,25 @@ internal sealed class SelfAttention : nn.Module<Tensor, Tensor>
     private Tensor Attend(Tensor input, int start, Func<Tensor, Tensor, (Tensor Keys, Tensor Values)> withEarlier)
     {
         using var scope = NewDisposeScope();
-        Tensor? visible = null;
-        if (shape.Encoder is not null)
+        Tensor? visible = null, packed = null;
+        if (input.shape[2] > shape.Width)
         {
             (input, Tensor mask) = MaskedStates.Split(input);
             input = input.contiguous();
-            visible = mask.gt(0).transpose(1, 2).unsqueeze(1);      // [n, 1, 1, t]
-        }
-        else if (window is { } length)
-        {
-            visible = WindowMask(start, start + input.shape[1], length, input.device);
+            if (shape.Encoder is null) packed = PositionsIn(mask.squeeze(2));
+            else visible = mask.gt(0).transpose(1, 2).unsqueeze(1);      // [n, 1, 1, t]
         }
 
-        Tensor queries = Heads(query.call(input));      // [n, t, h, d]
-        Tensor keys = Heads(key.call(input));
-        Tensor values = Heads(value.call(input));
+        long end = start + input.shape[1];
+        if (packed is not null || window < end) visible = CausalMask(start, end, packed, input.device);
+
+        Tensor queries = Heads(query, input), keys = Heads(key, input), values = Heads(value, input);      // [n, t, h, d]
         if (shape.NormalizesQueries) (queries, keys) = (queryNorm!.call(queries), keyNorm!.call(keys));
-        if (rotary is not null) (queries, keys) = (rotary.Apply(queries, start), rotary.Apply(keys, start));
+        if (rotary is not null) (queries, keys) = (rotary.Apply(queries, start, packed), rotary.Apply(keys, start, packed));
+        if (shape.QueryScalar is { } scalar && scalar != shape.HeadWidth) queries *= Math.Sqrt(shape.HeadWidth / scalar);
         (keys, values) = withEarlier(keys, values);
+        bool widens = HalfLinear.IsSlowFor(queries);
+        if (widens) (queries, keys, values) = (queries.to(float32), keys.to(float32), values.to(float32));
 
         (queries, keys, values) = (queries.transpose(1, 2), ForEachQueryHead(keys), ForEachQueryHead(values));
         // With a cache, the one new token attends to all.
@@ -74,17 +72,30 @@ internal sealed class SelfAttention : nn.Module<Tensor, Tensor>
             ? CausalAttention.Apply(queries, keys, values)
             : nn.functional.scaled_dot_product_attention(
                 queries, keys, values, visible, p: training ? shape.AttentionDropout : 0, is_casual: isCausal);
-        return dropout.call(output.call(mixed.transpose(1, 2).flatten(2))).MoveToOuterDisposeScope();
+        if (widens) mixed = mixed.to(input.dtype);
+        return dropout.call(HalfLinear.Call(output, mixed.transpose(1, 2).flatten(2))).MoveToOuterDisposeScope();
     }
 
-    // [end - start, end]: true where the key is the query's own token or one of the length - 1 before it.
-    private static Tensor WindowMask(long start, long end, int length, Device device)
+    // From 1 at the first token of each example, [n, t], to each token's position in its example.
+    private static Tensor PositionsIn(Tensor starts)
     {
-        Tensor distance = arange(start, end, int64, device).unsqueeze(1) - arange(0, end, int64, device);
-        return distance.ge(0).logical_and(distance.lt(length));
+        Tensor places = arange(0, starts.shape[1], int64, starts.device);
+        return places - (places * starts.gt(0)).cummax(1).values;
     }
 
-    private Tensor Heads(Tensor projected) => projected.view(projected.shape[0], projected.shape[1], -1, shape.HeadWidth);
+    // [end - start, end], or [n, 1, t, t] if packed: true where the key is the query's token or before it, in its window and example.
+    private Tensor CausalMask(long start, long end, Tensor? packed, Device device)
+    {
+        Tensor distance = arange(start, end, int64, device).unsqueeze(1) - arange(0, end, int64, device), visible = distance.ge(0);
+        if (window is { } length) visible = visible.logical_and(distance.lt(length));
+        return packed is null ? visible : visible.logical_and(distance.le(packed.unsqueeze(2))).unsqueeze(1);
+    }
+
+    private Tensor Heads(nn.Module<Tensor, Tensor> projection, Tensor input)
+    {
+        Tensor projected = HalfLinear.Call(projection, input);
+        return projected.view(projected.shape[0], projected.shape[1], -1, shape.HeadWidth);
+    }
 
     // [n, t, key-value heads, d] to [n, heads, t, d].
     private Tensor ForEachQueryHead(Tensor heads)

@@ -12,7 +12,10 @@ internal sealed class Fixtures : IDisposable
 {
     public static readonly string Sources = Repository.PathOf("tests/Skein.Workloads.Tests/Pretrained");
 
-    public static readonly string[] LanguageModels = ["llama2", "llama3", "mistral", "qwen2", "qwen3", "gpt2"];
+    public static readonly string[] LanguageModels =
+        ["llama2", "llama3", "mistral", "qwen2", "qwen3", "gemma3", "phi3", "phi4", "smollm3", "gpt2"];
+
+    public static readonly string[] Classifiers = ["bert", "distilbert", "xlm-roberta"];
 
     /// <summary>A temporary folder.</summary>
     public string Scratch { get; } = Directory.CreateTempSubdirectory("skein-pretrained-").FullName;

@@ -13,9 +13,14 @@ public sealed class PretrainedModelTests : IDisposable
 
     public static TheoryData<string> LanguageModels => [.. Fixtures.LanguageModels];
 
-    public static TheoryData<string> Models => [.. Fixtures.LanguageModels, "bert"];
+    public static TheoryData<string> Models => [.. Fixtures.LanguageModels, .. Fixtures.Classifiers];
 
     public void Dispose() => fixtures.Dispose();
+
+    [Fact]
+    public void Every_family_has_a_fixture() => Assert.Equal(
+        PretrainedFamily.All.Select(static family => family.Type).Order(),
+        Fixtures.LanguageModels.Concat(Fixtures.Classifiers).Select(static name => Fixtures.Open(name).ModelType).Distinct().Order());
 
     [Theory]
     [MemberData(nameof(Models))]
@@ -37,7 +42,7 @@ public sealed class PretrainedModelTests : IDisposable
     {
         JsonNode expected = Fixtures.ExpectedTexts(name);
         PretrainedModel pretrained = Fixtures.Open(name);
-        using nn.Module<Tensor, Tensor> model = pretrained.CreateLanguageModel();
+        using nn.Module<Tensor, Tensor> model = pretrained.LoadLanguageModel(WeightDtype.AsStored);
         GenerationOptions greedy = pretrained.ReadGenerationOptions() with { Temperature = 0, Tokens = (int)expected["tokens"]! };
         string prompt = (string)expected["prompt"]!;
 
@@ -111,17 +116,34 @@ public sealed class PretrainedModelTests : IDisposable
     public void Tied_weight_may_be_stored_twice_with_equal_values() => Fixtures.AssertLogitsOf(
         "llama3", fixtures.Copy("llama3", static tensors => tensors.Append(new("lm_head.weight", tensors["model.embed_tokens.weight"]))));
 
-    [Fact]
-    public void Llama_3_scaling_is_read_from_the_fields_of_transformers_4()
+    [Theory]
+    [InlineData("llama3", """
+        {"rope_parameters": null, "rope_theta": 100, "rope_scaling":
+          {"rope_type": "llama3", "factor": 8, "low_freq_factor": 1, "high_freq_factor": 4, "original_max_position_embeddings": 32}}
+        """)]
+    [InlineData("gemma3", """
+        {"rope_parameters": null, "rope_theta": 900, "rope_local_base_freq": 50, "rope_scaling": {"rope_type": "linear", "factor": 4},
+          "layer_types": null, "sliding_window_pattern": 2}
+        """)]
+    [InlineData("phi4", """
+        {"rope_parameters": null, "rope_theta": 100, "partial_rotary_factor": 0.75, "auto_map": {"AutoModelForCausalLM": "own.Phi3"},
+          "rope_scaling": {"type": "longrope", "short_factor": [1, 1.5, 2], "long_factor": [2, 5, 9]}}
+        """)]
+    [InlineData("smollm3", """{"rope_parameters": null, "no_rope_layers": null, "layer_types": null}""")]
+    public void Fields_of_transformers_4_give_the_same_logits(string name, string fields)
     {
-        string folder = fixtures.Copy("llama3");
-        Fixtures.Edit(folder, "config.json", """
-            {"rope_parameters": null, "rope_theta": 100, "rope_scaling":
-              {"rope_type": "llama3", "factor": 8, "low_freq_factor": 1, "high_freq_factor": 4, "original_max_position_embeddings": 32}}
-            """);
+        string folder = fixtures.Copy(name);
+        Fixtures.Edit(folder, "config.json", fields);
 
-        Fixtures.AssertLogitsOf("llama3", folder);
+        Fixtures.AssertLogitsOf(name, folder);
     }
+
+    [Theory]
+    [InlineData("distilbert", "vocab_projector.bias")]
+    [InlineData("xlm-roberta", "lm_head.dense.weight")]
+    [InlineData("xlm-roberta", "pooler.dense.weight")]
+    public void Pretraining_heads_of_other_encoders_are_dropped(string name, string weight) =>
+        Fixtures.AssertLogitsOf(name, fixtures.Copy(name, tensors => tensors.Append(new(weight, zeros(3)))));
 
     [Fact]
     public void Symbolic_links_of_a_hub_cache_are_followed()

@@ -28,6 +28,10 @@ public sealed class PretrainedStrategyTests : IDisposable
     [InlineData("qwen3", "sequence", false)]
     [InlineData("gpt2", "tensor", false)]
     [InlineData("bert", "tensor", false)]
+    [InlineData("gemma3", "sequence", false)]
+    [InlineData("phi4", "zero3", true)]
+    [InlineData("smollm3", "pipeline", false)]
+    [InlineData("xlm-roberta", "tensor", false)]
     public void Deferred_model_on_two_ranks_trains_like_one_process(string name, string kind, bool withLora)
     {
         string folder = fixtures.Copy(name), saved = Path.Combine(fixtures.Scratch, "saved");
@@ -123,7 +127,7 @@ public sealed class PretrainedStrategyTests : IDisposable
     {
         if (withLora) Lora.Apply(model, new() { Rank = 2 });
         Tensor tokens = arange(4 * 9).mul(7).remainder(96).view(4, 9);
-        using InMemoryDataset data = name == "bert"
+        using InMemoryDataset data = Fixtures.Classifiers.Contains(name)
             ? new(Fixtures.ExpectedTensors(name)["pairs"], tensor((long[])[0, 1, 2, 0]))
             : new(tokens.narrow(1, 0, 8), tokens.narrow(1, 1, 8));
         var trainer = new Trainer(

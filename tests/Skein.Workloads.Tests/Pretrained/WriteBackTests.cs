@@ -48,10 +48,11 @@ public sealed class WriteBackTests : IDisposable
         pretrained.Save(Output, model, new() { Labels = Labels });
 
         var saved = PretrainedModel.Open(Output);
-        using nn.Module<Tensor, Tensor> merged = name == "bert" ? saved.CreateClassifier(Labels.Length) : saved.CreateLanguageModel();
+        using nn.Module<Tensor, Tensor> merged =
+            saved.Family == ModelFamily.Bert ? saved.CreateClassifier(Labels.Length) : saved.CreateLanguageModel();
         Tensor ids = Fixtures.ExpectedTensors(name)["input_ids"];
         Fixtures.AssertClose(model.call(ids), merged.call(ids));
-        Assert.Equal(name == "bert" ? Labels : [], saved.Labels);
+        Assert.Equal(saved.Family == ModelFamily.Bert ? Labels : [], saved.Labels);
         // A bf16 base model must not make from_pretrained round the merged weights.
         Assert.Equal("float32", (string?)JsonNode.Parse(File.ReadAllText(Path.Combine(Output, "config.json")))!["dtype"]);
     }
@@ -134,7 +135,9 @@ public sealed class WriteBackTests : IDisposable
         string headless = fixtures.Copy("bert", static all => all.Where(static one => one.Key.Split('.') is ["bert", not "pooler", ..]));
         (string Base, LoraOptions Lora)[] cases =
         [
-            .. Fixtures.LanguageModels.Append("bert").Select(static name => (Fixtures.PathOf(name), new LoraOptions { Rank = 2 })),
+            .. Fixtures.LanguageModels.Concat(Fixtures.Classifiers)
+                .Select(static name => (Fixtures.PathOf(name), new LoraOptions { Rank = 2 })),
+            (Fixtures.PathOf("phi3"), new() { Targets = ["value", "up"] }),
             (Fixtures.PathOf("gpt2"), new() { Alpha = 2.5, Targets = ["query", "value", "down"] }),
             (Fixtures.PathOf("llama3"), new() { Targets = ["key"], Trainable = ["tokens", "norm2"] }),
             (headless, new() { Trainable = ["pooler", "classifier"] }),

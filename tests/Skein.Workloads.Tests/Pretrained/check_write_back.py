@@ -24,7 +24,7 @@ def check(case: Path) -> bool:
     if (case / "adapter/labels.json").exists():
         labels = json.loads((case / "adapter/labels.json").read_text()) | {"ignore_mismatched_sizes": True}
         kind = transformers.AutoModelForSequenceClassification
-        inputs["attention_mask"] = expected["input_ids"] != 0
+        inputs["attention_mask"] = expected["input_ids"] != transformers.AutoConfig.from_pretrained(case / "merged").pad_token_id
 
     merged, problems = kind.from_pretrained(case / "merged", output_loading_info=True)
     transformers.AutoTokenizer.from_pretrained(case / "merged")

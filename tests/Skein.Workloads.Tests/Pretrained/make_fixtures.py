@@ -5,6 +5,7 @@ Usage: python make_fixtures.py (needs torch, transformers 5 and safetensors)
 
 import json
 import shutil
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +27,8 @@ DECODER = {
     "vocab_size": VOCABULARY, "hidden_size": 16, "intermediate_size": 24, "num_hidden_layers": 2, "num_attention_heads": 4,
     "num_key_value_heads": 2, "max_position_embeddings": 64, "bos_token_id": 1, "eos_token_id": 2,
 }
+LABELS = {0: "card", 1: "payment", 2: "other"}
+ENCODERS = ["bert", "distilbert", "xlm-roberta"]
 SPECIAL = ["<unk>", "<s>", "</s>"]
 
 
@@ -54,6 +57,15 @@ def word_piece() -> Any:
     return transformers.BertTokenizer(vocab={token: index for index, token in enumerate(tokens)})
 
 
+def roberta_pieces() -> Any:
+    tokenizer = Tokenizer(models.BPE(unk_token="<unk>"))
+    tokenizer.pre_tokenizer = pre_tokenizers.Metaspace()
+    tokenizer.post_processor = processors.RobertaProcessing(("</s>", 2), ("<s>", 0))
+    special = ["<s>", "<pad>", "</s>", "<unk>"]
+    tokenizer.train_from_iterator(CORPUS, trainers.BpeTrainer(vocab_size=VOCABULARY, special_tokens=special, show_progress=False))
+    return transformers.PreTrainedTokenizerFast(tokenizer_object=tokenizer, unk_token="<unk>", pad_token="<pad>")
+
+
 def edit(path: Path, remove: tuple[str, ...] = (), **fields: Any) -> None:
     content = {name: value for name, value in json.loads(path.read_text()).items() if name not in remove}
     path.write_text(json.dumps(content | fields, ensure_ascii=False, indent=None if path.name == "tokenizer.json" else 2) + "\n")
@@ -77,20 +89,53 @@ def save(name: str, model: Any, tokenizer: Any, dtype: Any = torch.float32, shar
 def record(folder: Path) -> None:
     tokenizer = transformers.AutoTokenizer.from_pretrained(folder)
     expected: dict[str, Any] = {"texts": TEXTS, "ids": [tokenizer(text).input_ids for text in TEXTS]}
-    if folder.name == "bert":
+    if folder.name in ENCODERS:
         model = transformers.AutoModelForSequenceClassification.from_pretrained(folder, dtype=torch.float32)
         single = tokenizer(TEXTS, padding=True, return_tensors="pt")
-        pairs = tokenizer(TEXTS, TEXTS[::-1], padding=True, return_tensors="pt")
+        pairs = tokenizer(TEXTS, TEXTS[::-1], padding=True, return_token_type_ids=True, return_tensors="pt")
         stacked = torch.stack([pairs.input_ids, pairs.token_type_ids, pairs.attention_mask], 1)
         tensors = {"input_ids": single.input_ids, "logits": model(**single).logits, "pairs": stacked, "pair_logits": model(**pairs).logits}
     else:
         model = transformers.AutoModelForCausalLM.from_pretrained(folder, dtype=torch.float32)
         ids = torch.randint(VOCABULARY, (1, 20))
         tensors = {"input_ids": ids, "logits": model(ids).logits}
-        tokens = model.generate(torch.tensor([tokenizer(PROMPT).input_ids]), do_sample=False, max_new_tokens=24)[0]
+        tokens = model.generate(torch.tensor([tokenizer(PROMPT).input_ids]), do_sample=False, max_new_tokens=24, use_cache=False)[0]
         expected |= {"prompt": PROMPT, "tokens": 24, "text": tokenizer.decode(tokens, skip_special_tokens=True)}
     save_file({name: value.detach().contiguous() for name, value in tensors.items()}, folder / "expected.safetensors")
     (folder / "expected.json").write_text(json.dumps(expected, ensure_ascii=False) + "\n")
+
+
+def later_families() -> Iterator[Path]:
+    rope: dict[str, Any] = {
+        "full_attention": {"rope_type": "linear", "factor": 4.0, "rope_theta": 900.0},
+        "sliding_attention": {"rope_type": "default", "rope_theta": 50.0},
+    }
+    config = transformers.Gemma3TextConfig(
+        **DECODER, head_dim=8, query_pre_attn_scalar=3, sliding_window=5, layer_types=["sliding_attention", "full_attention"],
+        rope_parameters=rope, tie_word_embeddings=False)
+    yield save("gemma3", transformers.Gemma3ForCausalLM(config), sentence_piece(), torch.bfloat16)
+
+    config = transformers.Phi3Config(**DECODER, pad_token_id=0, sliding_window=7)
+    yield save("phi3", transformers.Phi3ForCausalLM(config), sentence_piece(), torch.bfloat16)
+
+    # The logits are of a long sequence, and the generated text becomes one.
+    rope = {"rope_type": "longrope", "short_factor": [1.0, 1.5, 2.0], "long_factor": [2.0, 5.0, 9.0], "partial_rotary_factor": 0.75}
+    config = transformers.Phi3Config(
+        **DECODER | {"hidden_size": 32}, pad_token_id=0, original_max_position_embeddings=12, rope_parameters=rope | {"rope_theta": 100.0},
+        tie_word_embeddings=True)
+    yield save("phi4", transformers.Phi3ForCausalLM(config), sentence_piece(), torch.bfloat16)
+
+    config = transformers.SmolLM3Config(**DECODER, pad_token_id=0, no_rope_layer_interval=2, use_sliding_window=True, sliding_window=6)
+    yield save("smollm3", transformers.SmolLM3ForCausalLM(config), byte_level(), torch.bfloat16)
+
+    config = transformers.DistilBertConfig(
+        vocab_size=VOCABULARY, dim=16, hidden_dim=24, n_layers=2, n_heads=4, max_position_embeddings=64, id2label=LABELS)
+    yield save("distilbert", transformers.DistilBertForSequenceClassification(config), word_piece())
+
+    config = transformers.XLMRobertaConfig(
+        vocab_size=VOCABULARY, hidden_size=16, intermediate_size=24, num_hidden_layers=2, num_attention_heads=4, max_position_embeddings=66,
+        type_vocab_size=1, id2label=LABELS)
+    yield save("xlm-roberta", transformers.XLMRobertaForSequenceClassification(config), roberta_pieces())
 
 
 def main() -> None:
@@ -127,10 +172,14 @@ def main() -> None:
 
     config = transformers.BertConfig(
         vocab_size=VOCABULARY, hidden_size=16, intermediate_size=24, num_hidden_layers=2, num_attention_heads=4, max_position_embeddings=64,
-        id2label={0: "card", 1: "payment", 2: "other"})
+        id2label=LABELS)
     save("bert", transformers.BertForSequenceClassification(config), word_piece())
 
     for folder in sorted(FIXTURES.iterdir()):
+        record(folder)
+
+    # After the others, so that these keep their random values.
+    for folder in later_families():
         record(folder)
 
 

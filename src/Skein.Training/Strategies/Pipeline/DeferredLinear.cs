@@ -106,12 +106,12 @@ internal sealed class DeferredGradients
 
     public GraphAnchor Anchor { get; } = new();
 
-    /// <summary>Puts deferring layers in the place of the linear ones, wherever the module that holds one allows another.</summary>
+    /// <summary>Puts deferring layers in the place of the trained linear ones, wherever the module that holds one allows it.</summary>
     public void TakeOver(nn.Module root)
     {
         foreach ((string name, nn.Module module) in root.named_modules().ToArray())
         {
-            if (module is Linear linear && !Lora.IsApplied(linear) && ModuleTree.CanReplace(root, name))
+            if (module is Linear { weight.requires_grad: true } linear && !Lora.IsApplied(linear) && ModuleTree.CanReplace(root, name))
             {
                 ModuleTree.Replace(root, name, new DeferredLinear(linear, this));
             }

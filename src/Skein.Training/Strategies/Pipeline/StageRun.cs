@@ -122,14 +122,15 @@ internal sealed class StageRun(
             if (input.is_floating_point()) input.requires_grad_(true);
         }
 
+        if (chunk == lastChunk) labels ??= batch.MicroBatch(microBatch).Labels;
+        using var offer = ChunkedCrossEntropy.Begin(batch.OffersLabels ? labels : null);
         using Autocast? precision = batch.BeginForward();
         // A layer may change its input in place, which a leaf of the graph does not allow.
         Tensor output = stage.Forward(chunk, input.requires_grad ? BackwardNotice.At(input, static () => { }) : input);
         double loss = 0;
         if (chunk == lastChunk)
         {
-            labels ??= batch.MicroBatch(microBatch).Labels;
-            (output, loss) = batch.Part(output, labels, microBatch, scale);
+            (output, loss) = batch.Part(output, labels!, microBatch, scale);
         }
         else
         {

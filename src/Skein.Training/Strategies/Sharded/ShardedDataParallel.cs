@@ -52,6 +52,9 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout
 
     bool IModelLayout.ForwardIsCollective => FreesParameters;
 
+    // A custom unit may be the projection alone, which is not gathered while chunks run backward.
+    Objective IModelLayout.LossOf(Objective loss) => loss.OffersLabels && options.Units is not null ? new(loss.Sum!) : loss;
+
     IReadOnlyList<Parameter> IModelLayout.TakeOptimized(bool byName)
     {
         if (byName) foreach (ShardedUnit unit in units) unit.Shard.Split();

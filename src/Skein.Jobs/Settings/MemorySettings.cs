@@ -1,0 +1,136 @@
+using System.Globalization;
+using Skein.Collectives.Rendezvous;
+using Skein.Core.Units;
+using Skein.Data;
+using Skein.Training;
+using Skein.Workloads.Language;
+using Skein.Workloads.Pretrained;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Jobs;
+
+/// <summary>Checks that a job fits into memory before its weights load, and applies the options that save memory.</summary>
+internal static class MemorySettings
+{
+    private const string LimitVariable = "SKEIN_TRAIN_MEMORY";
+
+    /// <summary>Applies <c>--activation-checkpointing</c>, and widens the pretrained weights that train beside LoRA adapters.</summary>
+    /// <exception cref="UsageException">The model is not a list of layers.</exception>
+    public static void Apply(TrainOptions options, nn.Module model)
+    {
+        if (model is Gpt && options.Precision != "bf16")
+        {
+            foreach (Parameter one in model.parameters().Where(static one => one.requires_grad)) DeferredWeights.CastOne(one, float32);
+        }
+
+        try
+        {
+            if (options.Spec.ActivationCheckpointing) ActivationCheckpointing.Apply(model);
+        }
+        catch (ArgumentException error)
+        {
+            throw new UsageException($"--activation-checkpointing does not work with the model {options.Model}: {error.Message}");
+        }
+    }
+
+    /// <summary>Reports the estimate, if the workload has one, and warns if it exceeds the memory that is free.</summary>
+    /// <exception cref="UsageException">It exceeds the memory of the machine or container.</exception>
+    public static void Check(TrainOptions job)
+    {
+        if (job.Workload.Footprint is not { } footprint) return;
+        MemoryUse use = UseOf(job);
+        int workers = LauncherEnvironment.HasRank() ? LauncherEnvironment.Read().LocalWorldSize : job.WorldSize;
+        double needed = workers * footprint.Estimate(use);
+        // The size of a GPU is unknown here, and serverless functions run elsewhere.
+        (double limit, double free) = job.Device == "cpu" && job.Spec.Functions is null ? Available() : (needed, needed);
+        string need = $"about {Quantity.FormatBytes(needed)}{(workers > 1 ? $" for {workers} workers" : "")}";
+        if (needed > limit)
+        {
+            throw new UsageException(
+                $"the job needs {need}, but the memory here is limited to {Quantity.FormatBytes(limit)}: {Remedy(limit)}. "
+                + $"{LimitVariable}=SIZE replaces that limit");
+        }
+
+        if (!LaunchSettings.SpeaksForJob) return;
+        Messages.Inform($"  {"memory",-11} {need}");
+        if (needed > free) Messages.Inform($"warning: only {Quantity.FormatBytes(free)} of memory are free: {Remedy(free)}");
+
+        string Remedy(double memory)
+        {
+            List<string> options = [];
+            MemoryUse best = use;
+            foreach ((string option, Func<MemoryUse, MemoryUse> change) in Savings(job, use))
+            {
+                MemoryUse changed = change(best);
+                if (footprint.Estimate(changed) >= 0.97 * footprint.Estimate(best)) continue;
+                options.RemoveAll(earlier => earlier.Split(' ')[0] == option.Split(' ')[0]);
+                options.Add(option);
+                double bytes = workers * footprint.Estimate(best = changed);
+                if (bytes <= memory) return $"pass {string.Join(' ', options)}, which needs about {Quantity.FormatBytes(bytes)}";
+            }
+
+            string least = Quantity.FormatBytes(workers * footprint.Estimate(best));
+            return (options.Count == 0 ? "" : $"even with {string.Join(' ', options)} it needs about {least}, so ")
+                + "use a smaller model or --context, or --strategy sharded on several machines with one worker each";
+        }
+    }
+
+    // Those that leave the losses unchanged come first.
+    private static IEnumerable<(string Option, Func<MemoryUse, MemoryUse> Change)> Savings(TrainOptions job, MemoryUse asked)
+    {
+        yield return ("--activation-checkpointing", static use => use with { RecomputesActivations = true });
+        if (job.WorldSize > 1 && job.StrategyKind == DataParallelTraining.Kind)
+        {
+            yield return ("--strategy sharded", static use => use with { Zero = 3 });
+        }
+
+        foreach ((string, Func<MemoryUse, MemoryUse>) saving in Accumulations()) yield return saving;
+        if (asked.Lora is null && asked.Mesh[MeshShape.Tensor] == 1)
+        {
+            LoraOptions lora = job.Workload.ConfigureLora!(new() { Rank = 16 });
+            yield return ($"--lora {lora.Rank}", use => use with { Lora = lora });
+        }
+
+        yield return ("--precision bf16", static use => use with { IsBFloat16 = true });
+        foreach ((string, Func<MemoryUse, MemoryUse>) saving in Accumulations()) yield return saving;
+
+        IEnumerable<(string, Func<MemoryUse, MemoryUse>)> Accumulations()
+        {
+            string option = job.Spec.MicroBatches is null ? "--gradient-accumulation" : "--micro-batches";
+            for (int count = 2 * asked.MicroBatches; count <= asked.Samples; count *= 2)
+            {
+                int parts = count;
+                yield return ($"{option} {parts}", use => use with { MicroBatches = parts });
+            }
+        }
+    }
+
+    private static MemoryUse UseOf(TrainOptions job)
+    {
+        TrainConfiguration described = TrainConfiguration.Of(job);
+        MeshShape mesh = described.Mesh is { } text ? MeshShape.Parse(text) : new(data: job.WorldSize);
+        int samples = (job.BatchSize + mesh[MeshShape.Data] - 1) / mesh[MeshShape.Data];
+        return new(samples, job.GradientAccumulation, job.Optimizer switch { "sgd" => 0, "momentum" => 1, _ => 2 })
+        {
+            Lora = job.Lora,
+            IsBFloat16 = job.Precision == "bf16",
+            RecomputesActivations = job.Spec.ActivationCheckpointing,
+            Mesh = mesh,
+            Zero = (int?)described.Zero ?? 0,
+        };
+    }
+
+    private static (double Limit, double Free) Available()
+    {
+        if (Usage.Of(() => DataCache.ReadSize(LimitVariable)) is { } given) return (given, given);
+
+        // The runtime knows the limit and usage of a cgroup or job object, but samples them only when it collects. Under such a limit,
+        // TotalAvailableMemoryBytes is the managed heap's share alone, so the whole is derived from the high-load threshold.
+        GC.Collect(0);
+        GCMemoryInfo memory = GC.GetGCMemoryInfo();
+        long percent = Convert.ToInt64(GC.GetConfigurationVariables().GetValueOrDefault("GCHighMemPercent"), CultureInfo.InvariantCulture);
+        double limit = 100.0 * memory.HighMemoryLoadThresholdBytes / (percent > 0 ? percent : 90);
+        return (limit, Math.Min(limit, limit - memory.MemoryLoadBytes + Environment.WorkingSet));
+    }
+}

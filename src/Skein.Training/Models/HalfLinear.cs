@@ -1,0 +1,123 @@
+using System.ComponentModel;
+using System.Reflection;
+using System.Runtime.Intrinsics.X86;
+using TorchSharp;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Runs linear layers with half-precision weights in float32, widening one block of the weight at a time. That allows float32 inputs, and
+/// avoids LibTorch's very slow bfloat16 products on CPUs that have no instructions for them. Thread-safe.
+/// </summary>
+[EditorBrowsable(EditorBrowsableState.Never)]
+public static class HalfLinear
+{
+    private const long BlockElements = 4 << 20;
+
+    private static readonly bool HasBFloat16 = Avx512F.IsSupported && (X86Base.CpuId(7, 1).Eax & (1 << 5)) != 0;
+
+    // Linear is sealed, so its forward cannot be replaced, and adapters and strategies need its hooks to run.
+    private static readonly FieldInfo Before = Hooks("module_pre_hooks"), OnInput = Hooks("pre_hooks");
+    private static readonly FieldInfo OnOutput = Hooks("post_hooks"), After = Hooks("module_post_hooks");
+
+    /// <summary>Returns whether matrix products of this tensor are faster after widening it to float32.</summary>
+    public static bool IsSlowFor(Tensor operand) =>
+        !HasBFloat16 && !Autocast.IsOn && operand is { dtype: ScalarType.BFloat16, device_type: DeviceType.CPU };
+
+    /// <summary>Does what <c>layer.call(input)</c> does, hooks included. The output has the input's dtype.</summary>
+    public static Tensor Call(nn.Module<Tensor, Tensor> layer, Tensor input)
+    {
+        ArgumentNullException.ThrowIfNull(layer);
+        ArgumentNullException.ThrowIfNull(input);
+        if (layer is not Linear { weight.dtype: ScalarType.BFloat16 or ScalarType.Float16 } linear || Autocast.IsOn
+            || (input.dtype != float32 && !IsSlowFor(input)))
+        {
+            return layer.call(input);
+        }
+
+        using DisposeScope scope = NewDisposeScope();
+        foreach (Action<nn.Module> hook in Of<Action<nn.Module>>(Before)) hook(layer);
+        foreach (var hook in Of<Func<nn.Module<Tensor, Tensor>, Tensor, Tensor?>>(OnInput)) input = hook(layer, input) ?? input;
+        Tensor output = !is_grad_enabled() ? Product(input, linear.weight)
+            : linear.weight.requires_grad ? Function.apply(input, linear.weight, linear)
+            : input.requires_grad ? Function.apply(input, linear)
+            : Product(input, linear.weight);
+        if (linear.bias is { } bias) output += bias;
+        foreach (var hook in Of<Func<nn.Module<Tensor, Tensor>, Tensor, Tensor, Tensor?>>(OnOutput))
+        {
+            output = hook(layer, input, output) ?? output;
+        }
+
+        foreach (Action<nn.Module> hook in Of<Action<nn.Module>>(After)) hook(layer);
+        return output.MoveToOuterDisposeScope();
+
+        Dictionary<string, T>.ValueCollection Of<T>(FieldInfo hooks) => ((Dictionary<string, T>)hooks.GetValue(layer)!).Values;
+    }
+
+    private static FieldInfo Hooks(string name) => typeof(Linear).GetField(name, BindingFlags.Instance | BindingFlags.NonPublic)
+        ?? throw new NotSupportedException($"this version of TorchSharp has no '{name}' in its modules: use float32 weights");
+
+    // [..., inputs] and [outputs, inputs] to [..., outputs].
+    private static Tensor Product(Tensor input, Tensor weight)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        Tensor rows = input.flatten(0, -2).to(float32);
+        Tensor output = input.new_empty([.. input.shape[..^1], weight.shape[0]]), flat = output.flatten(0, -2);
+        if (BFloat16Kernel.Suits(rows, weight)) flat.copy_(BFloat16Kernel.Product(rows.contiguous(), weight));
+        else ForEachBlock(weight, (first, block) => flat.narrow(1, first, block.shape[0]).copy_(rows.mm(block.t())));
+        return output.MoveToOuterDisposeScope();
+    }
+
+    private static void ForEachBlock(Tensor weight, Action<long, Tensor> use)
+    {
+        (long outputs, long inputs) = (weight.shape[0], weight.shape[1]);
+        long step = Math.Clamp(BlockElements / inputs, 1, outputs);
+        using Tensor buffer = empty(step, inputs, float32, weight.device);
+        for (long first = 0; first < outputs; first += step)
+        {
+            using DisposeScope scope = NewDisposeScope();
+            long count = Math.Min(step, outputs - first);
+            use(first, buffer.narrow(0, 0, count).copy_(weight.narrow(0, first, count)));
+        }
+    }
+
+    // Its arguments are the input, the weight if that is trained, and the layer.
+    private sealed class Function : autograd.SingleTensorFunction<Function>
+    {
+        // The engine has taken the previous gradient by now; its dispose scope would keep it until the end of the pass.
+        [ThreadStatic]
+        private static Tensor? handedOver;
+
+        public override string Name => nameof(HalfLinear);
+
+        public override Tensor forward(autograd.AutogradContext ctx, params object[] vars)
+        {
+            var layer = (Linear)vars[^1];
+            if (vars.Length > 2) ctx.save_for_backward([(Tensor)vars[0]]);
+            ctx.save_data(nameof(Linear), layer);
+            return Product((Tensor)vars[0], layer.weight);
+        }
+
+        public override List<Tensor> backward(autograd.AutogradContext ctx, Tensor grad_output)
+        {
+            handedOver?.Dispose();
+            using DisposeScope scope = NewDisposeScope();
+            using var noGradient = no_grad();
+            scope.Attach(grad_output);
+            Tensor weight = ((Linear)ctx.get_data(nameof(Linear))).weight, flat = grad_output.flatten(0, -2);
+            Tensor? input = ctx.get_saved_variables() is [var saved] ? saved.flatten(0, -2).to(float32) : null;
+            Tensor? ofWeight = input is null ? null : empty(weight.shape, weight.dtype, weight.device);
+            Tensor ofInput = zeros(flat.shape[0], weight.shape[1], float32, flat.device);
+            ForEachBlock(weight, (first, block) =>
+            {
+                Tensor part = flat.narrow(1, first, block.shape[0]).to(float32);
+                ofInput.addmm_(part, block);
+                ofWeight?.narrow(0, first, block.shape[0]).copy_(part.t().mm(input!));
+            });
+            handedOver = ofInput.to(flat.dtype).view([.. grad_output.shape[..^1], weight.shape[1]]).MoveToOuterDisposeScope();
+            return ofWeight is null ? [handedOver, null!] : [handedOver, ofWeight.MoveToOuterDisposeScope(), null!];
+        }
+    }
+}
