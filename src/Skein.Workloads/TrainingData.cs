@@ -1,4 +1,5 @@
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
 using Skein.Training;
 using Skein.Training.Data;
 using static TorchSharp.torch;
@@ -29,6 +30,9 @@ public sealed record TrainingData(Dataset<(Tensor Features, Tensor Labels)> Trai
     /// <see cref="ModelScoring"/>. Null reports only the loss and the accuracy.
     /// </summary>
     public Target? Target { get; init; }
+
+    /// <summary>The classes, groups and times of a table's rows, by which they can be split again; null for other data.</summary>
+    internal SplitKeys? Split { get; init; }
 
     /// <summary>Returns a view of the splits as in-memory tensors. Dispose either the view or this object.</summary>
     /// <exception cref="NotSupportedException">A split is not an <see cref="InMemoryDataset"/>.</exception>

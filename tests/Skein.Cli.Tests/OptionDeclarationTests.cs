@@ -90,7 +90,7 @@ public sealed class OptionDeclarationTests : IDisposable
     private static string SampleOf(JobOption option)
     {
         JobOptionAttribute declared = option.Declared;
-        double number = Math.Max(declared.AtLeast, 3) is var usual && usual <= declared.AtMost && usual < declared.Below ? usual : 0.25;
+        double usual = Math.Max(declared.AtLeast, Math.Min(3, declared.AtMost)), number = usual < declared.Below ? usual : 0.25;
         return Samples.GetValueOrDefault(option.Key) ?? declared.Choices?[^1] ?? Type.GetTypeCode(option.ValueType) switch
         {
             TypeCode.Boolean => "true",

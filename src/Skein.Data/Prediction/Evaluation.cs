@@ -33,6 +33,9 @@ public sealed class Evaluation
     /// <summary>The number of rows with a label that the model does not know. They count as wrong.</summary>
     public long RowsWithUnknownLabel => confusion.Where(static cell => cell.Key.Actual < 0).Sum(static cell => cell.Value);
 
+    /// <summary>The same rows, kept for the metrics' confidence intervals; null if they were not.</summary>
+    internal MetricIntervals? Intervals { get; init; }
+
     /// <summary>Adds a batch.</summary>
     /// <param name="predictions">For each row, the probability of every class, or the predicted number.</param>
     /// <param name="truth">For each row, the index of its class (-1 if unknown) or its number; NaN if the target is missing.</param>
@@ -131,6 +134,8 @@ public sealed class Evaluation
         .SelectMany(static cell => ((int Label, long Rows)[])[(cell.Key.Actual, cell.Value), (cell.Key.Predicted, cell.Value)])
         .AggregateBy(static error => error.Label, 0L, static (sum, error) => sum + error.Rows).ToDictionary();
 
+    internal Dictionary<int, long> RowsByClass() => Totals(static cell => cell.Actual);
+
     private Dictionary<int, long> Totals(Func<(int Actual, int Predicted), int> side) =>
         confusion.AggregateBy(cell => side(cell.Key), 0L, static (sum, cell) => sum + cell.Value).ToDictionary();
 
@@ -150,7 +155,7 @@ public sealed class Evaluation
         baselineResiduals.Add(Target.Baseline, actual);
     }
 
-    private struct Residuals
+    internal struct Residuals
     {
         private long count;
         private double squares, absolutes, mean, spread;

@@ -64,14 +64,9 @@ internal sealed class LeakageCheck(long trainingRows, int columns, int allColumn
         return byChance >= FewestDisagreements && errors - (isOrdered ? shares.Length - 1 : 0) < errorRatio * byChance;
     }
 
-    private static double KeyOf(Column column, int row)
-    {
-        if (column.IsMissing(row) || column.Kind == ColumnKind.Vector) return double.PositiveInfinity;
-        if (column.Kind != ColumnKind.Text) return column.Numbers[row];
-
-        // Not string.GetHashCode, which differs between processes.
-        ulong hash = 0;
-        foreach (char letter in column.Texts[row]!) hash = ValidationSplit.Mix(hash + letter);
-        return hash >> 11;
-    }
+    /// <summary>Returns a cell's number, or a hash of its text; infinity if it has neither.</summary>
+    public static double KeyOf(Column column, int row) =>
+        column.IsMissing(row) || column.Kind == ColumnKind.Vector ? double.PositiveInfinity
+        : column.Kind == ColumnKind.Text ? RowScan.HashOf(column, row) >> 11
+        : column.Numbers[row];
 }

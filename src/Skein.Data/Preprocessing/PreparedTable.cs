@@ -14,8 +14,9 @@ public sealed class PreparedTable
 
     private readonly List<string> notices = [], warnings = [];
     private readonly TargetReader targets;
+    private readonly bool isFold;
 
-    /// <summary>Reads the table three or four times, with bounded memory, and any test data once.</summary>
+    /// <summary>Reads the table four to seven times, keeping a few bytes for each row, and any test data twice.</summary>
     /// <exception cref="InvalidDataException">
     /// The data is bad: a column is absent, a target is missing or constant, no column is usable, or a cell cannot be read.
     /// </exception>
@@ -24,7 +25,8 @@ public sealed class PreparedTable
     {
         ArgumentNullException.ThrowIfNull(table);
         ArgumentNullException.ThrowIfNull(task);
-        (Table, TestData) = (table, task.TestData);
+        (Table, TestData, isFold) = (table, task.TestData, task.Fold is not null);
+        task = task.WithSplitColumns(table);
         TablePreprocessor? initial = task.Initial;
         if (initial is not null) task = KeptColumns.Select(table, task, initial.Columns.Select(static c => (c.Name, c.Type)), notices);
         string name = table.GetColumn(task.Target);
@@ -44,14 +46,18 @@ public sealed class PreparedTable
         IEnumerable<TableBatch> labels = table.Read(table.Options.SkipBadRows ? Columns : [targetSpec]);
         (Target target, long[] classRows) = TargetFit.Count(targetSpec, labels, table, notices, task, warnings);
         targets = new TargetReader(target);
-        Split = ValidationSplit.Of(classRows, task.ValidationSplit, TestData is not null, task.Seed);
         if (Profile.Rows > classRows.Sum()) notices.Add($"skipped {Profile.Rows - classRows.Sum()} row(s) without a value in '{name}'");
         if (inputs.Length == 0) throw NoInputs();
+        var split = new TableSplit(
+            table, task with { TestData = TestData?.As(Profile.Reading) }, inputs, [.. Columns.SkipLast(1)], targets, classRows);
+        (Split, Keys) = (split.Split, split.Keys);
+        notices.AddRange(split.Notices);
+        warnings.AddRange(split.Warnings.Concat(SplitCheck.Run(table, task, Profile, targets)));
 
         Preprocessor = Fit(inputs, target, classRows.Length, task);
         if (initial is null) NoteUnusedColumns();
         WarnOfClasses(classRows);
-        if (TestData is not null) TestRows = CountTestRows(TestData);
+        TestRows = isFold ? split.Count(RowRole.Test) : TestData is null ? 0 : CountTestRows(TestData);
     }
 
     /// <summary>The data for training and validation.</summary>
@@ -81,17 +87,15 @@ public sealed class PreparedTable
     /// <summary>Signs that the model or its metrics will mislead, such as a column that gives away the target.</summary>
     public IReadOnlyList<string> Warnings => warnings;
 
-    /// <summary>Reads and encodes all rows of <see cref="Table"/> in order, each with whether it is a validation row.</summary>
-    public IEnumerable<(EncodedRows Rows, bool[] IsHeldOut)> Read()
-    {
-        int[] used = [.. Preprocessor.Inputs.Select(input => Columns.Index().First(column => column.Item.Name == input.Name).Index)];
-        Func<double, bool> isHeldOut = Split.StartPass(Table.Name);
-        foreach (LabeledRows rows in ReadLabeled(Columns).SelectMany(batch => batch.Chunks(Preprocessor.Width)))
-        {
-            float[] features = Preprocessor.Encode(Array.ConvertAll(used, index => rows.Columns[index]));
-            yield return (new EncodedRows(features, rows.Targets), [.. rows.Targets.Select(isHeldOut)]);
-        }
-    }
+    internal SplitKeys Keys { get; }
+
+    /// <summary>Reads and encodes the training and validation rows in order, each with whether it is a validation row.</summary>
+    public IEnumerable<(EncodedRows Rows, bool[] IsHeldOut)> Read() => Read(static role => role is RowRole.Training or RowRole.Validation);
+
+    /// <summary>Reads and encodes the rows of the fold, or else those of any test data.</summary>
+    internal IEnumerable<EncodedRows> ReadTest() => isFold ? Read(static role => role == RowRole.Test).Select(static batch => batch.Rows)
+        : TestData is null ? []
+        : Preprocessor.Read(TestData);
 
     internal static TableProfile Infer(Table table, TableTask task, string target)
     {
@@ -109,7 +113,21 @@ public sealed class PreparedTable
     }
 
     // Whether a row is bad depends on all its columns.
-    private static ReadingGroup GroupOf(Table table, TableTask task) => table.Options.SkipBadRows ? ReadingGroup.Alone : task.Group;
+    internal static ReadingGroup GroupOf(Table table, TableTask task) => table.Options.SkipBadRows ? ReadingGroup.Alone : task.Group;
+
+    private IEnumerable<(EncodedRows Rows, bool[] IsHeldOut)> Read(Func<RowRole, bool> keeps)
+    {
+        int[] used = [.. Preprocessor.Inputs.Select(input => Columns.Index().First(column => column.Item.Name == input.Name).Index)];
+        Func<double, RowRole> roleOf = Split.StartRoles(Table.Name);
+        foreach (LabeledRows all in ReadLabeled(Columns).SelectMany(batch => batch.Chunks(Preprocessor.Width)))
+        {
+            RowRole[] roles = [.. all.Targets.Select(roleOf)];
+            LabeledRows rows = roles.All(keeps) ? all : all.Where(row => keeps(roles[row]));
+            if (rows.Targets.Length == 0) continue;
+            float[] features = Preprocessor.Encode(Array.ConvertAll(used, index => rows.Columns[index]));
+            yield return (new(features, rows.Targets), [.. roles.Where(keeps).Select(static role => role == RowRole.Validation)]);
+        }
+    }
 
     private IEnumerable<LabeledRows> ReadLabeled(IReadOnlyList<ColumnSpec> columns) =>
         Table.Read(columns).Select(batch => LabeledRows.Of(batch, targets, Table.Options));
@@ -160,19 +178,17 @@ public sealed class PreparedTable
         IEnumerable<string> leaks =
             from column in encoders.Index()
             where column.Item is not null && leakage.GivesAway(column.Index, column.Item, target.IsClassification)
-            where column.Item is not DateTimeEncoder { FlagsMissing: false } || TestData is null
-            select column.Item is DateTimeEncoder { FlagsMissing: false }
-                ? $"rows that are close in '{column.Item.Name}' nearly always share their '{target.Name}', so metrics on a random split "
-                    + "are too good: pass later rows as --test-data"
-                : $"column '{column.Item!.Name}' alone predicts '{target.Name}' almost perfectly, which suggests target leakage; if it is "
-                    + $"not known at prediction time, pass --ignore {column.Item.Name}";
+            where column.Item is not DateTimeEncoder { FlagsMissing: false }
+            select $"column '{column.Item!.Name}' alone predicts '{target.Name}' almost perfectly, which suggests target leakage; if it is "
+                + $"not known at prediction time, pass --ignore {column.Item.Name}";
         return new([.. encoders.OfType<ColumnEncoder>()], found, [.. leaks], scale?.Fit(task, mayBeSkewed: true));
 
         IEnumerable<(LabeledRows Rows, int[] Training)> TrainingRows()
         {
-            Func<double, bool> isHeldOut = Split.StartPass(Table.Name);
+            Func<double, RowRole> roleOf = Split.StartRoles(Table.Name);
             return ReadLabeled([.. inputs.Select(static column => column.ToSpec()), Columns[^1]])
-                .Select(rows => (rows, rows.Targets.Index().Where(row => !isHeldOut(row.Item)).Select(row => row.Index).ToArray()));
+                .Select(rows => (rows, Enumerable.Range(0, rows.Targets.Length)
+                    .Where(row => roleOf(rows.Targets[row]) == RowRole.Training).ToArray()));
         }
     }
 

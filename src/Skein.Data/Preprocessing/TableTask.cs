@@ -18,6 +18,30 @@ public sealed record TableTask(string Target)
     /// <summary>The share of rows held out for early stopping, above 0 and below 1. Default: 0.2, or 0.1 with test data.</summary>
     public double? ValidationSplit { get; init; }
 
+    /// <summary>The column whose rows with one value stay on one side of the split, or null. The model does not see it.</summary>
+    public string? GroupColumn { get; init; }
+
+    /// <summary>
+    /// The column of dates or numbers by which the latest rows are held out, or null. Rows with the same time stay on one side. With a
+    /// <see cref="GroupColumn"/>, a group that has rows on both sides keeps only those of one.
+    /// </summary>
+    public string? TimeColumn { get; init; }
+
+    /// <summary>The number of folds, or null. Without a <see cref="Fold"/>, all rows are then training rows.</summary>
+    internal int? Folds { get; init; }
+
+    /// <summary>The fold whose rows take the place of the test data, from 0; or null.</summary>
+    internal int? Fold { get; init; }
+
+    /// <summary>The table's last files, if they are the validation rows.</summary>
+    internal Table? ValidationData { get; init; }
+
+    /// <summary>Whether the test data includes all files of the table.</summary>
+    internal bool TestsOnTrainingFiles { get; init; }
+
+    /// <summary>What the user should know about the choice of files.</summary>
+    internal IReadOnlyList<string> Notices { get; init; } = [];
+
     /// <summary>The columns that the model must not see.</summary>
     public IReadOnlyList<string> Ignore { get; init; } = [];
 
@@ -48,4 +72,18 @@ public sealed record TableTask(string Target)
     /// <summary>The processes that divide the columns for type inference and statistics, unless bad rows are skipped.</summary>
     [EditorBrowsable(EditorBrowsableState.Never)]
     public ReadingGroup Group { get; init; } = ReadingGroup.Alone;
+
+    /// <summary>Checks the columns of the split, and returns the task with its group column among the ignored ones.</summary>
+    /// <exception cref="InvalidDataException">A column is absent.</exception>
+    /// <exception cref="ArgumentException">A column has two purposes.</exception>
+    internal TableTask WithSplitColumns(Table table)
+    {
+        string[] names = [.. new[] { Target, GroupColumn, TimeColumn }.OfType<string>().Select(table.GetColumn)];
+        if (names.CountBy(static name => name).FirstOrDefault(static name => name.Value > 1).Key is { } twice)
+        {
+            throw new ArgumentException($"'{twice}' can be only one of --target, --group-column and --time-column");
+        }
+
+        return GroupColumn is null ? this : this with { Ignore = [.. Ignore, GroupColumn] };
+    }
 }

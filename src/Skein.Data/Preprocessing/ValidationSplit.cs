@@ -1,8 +1,10 @@
 namespace Skein.Data.Preprocessing;
 
 /// <summary>
-/// A stratified random split that needs no memory per row. Each class is cut, in row order, into as many blocks as it has validation
-/// rows, and one random row of each block is held out. The result depends only on the seed and the sequence of labels. Immutable.
+/// Says which rows are held out. The constructor plans a stratified random split that needs no memory per row: each class is cut, in row
+/// order, into as many blocks as it has validation rows, and one random row of each block is held out. The result depends only on the seed
+/// and the sequence of labels. The split of a <see cref="PreparedTable"/> also respects duplicates, groups and time, for which it may leave
+/// rows out. Immutable.
 /// </summary>
 public sealed class ValidationSplit
 {
@@ -11,6 +13,9 @@ public sealed class ValidationSplit
     private readonly long[] rows, heldOut;
     private readonly long seed;
 
+    // By class, in row order; null for the random split.
+    private readonly RowRole[][]? roles;
+
     /// <summary>Plans a split. Every class keeps a training row, and one row at least is held out if any class has two.</summary>
     /// <param name="classRows">The number of rows of each class; one entry for regression.</param>
     /// <param name="fraction">The share of rows to hold out, above 0 and below 1.</param>
@@ -18,11 +23,7 @@ public sealed class ValidationSplit
     public ValidationSplit(IReadOnlyList<long> classRows, double fraction, long seed)
     {
         ArgumentNullException.ThrowIfNull(classRows);
-        if (!(fraction > 0 && fraction < 1))
-        {
-            throw new ArgumentOutOfRangeException(nameof(fraction), $"the validation split is {fraction}: it must be above 0 and below 1");
-        }
-
+        Check(fraction);
         (rows, heldOut, this.seed) = ([.. classRows], new long[classRows.Count], seed);
 
         // Rounding the running total keeps the overall share right when there are many small classes.
@@ -39,7 +40,22 @@ public sealed class ValidationSplit
         TrainingRows = seen - ValidationRows;
     }
 
-    /// <summary>The number of rows that are not held out.</summary>
+    /// <summary>Records the given role of each row.</summary>
+    internal ValidationSplit(long[] classRows, short[] labels, RowRole[] rowRoles)
+    {
+        (rows, heldOut, roles) = (classRows, new long[classRows.Length], Array.ConvertAll(classRows, static count => new RowRole[count]));
+        var seen = new int[rows.Length];
+        for (int row = 0; row < labels.Length; row++)
+        {
+            (int label, RowRole role) = (labels[row], rowRoles[row]);
+            roles[label][seen[label]++] = role;
+            if (role == RowRole.Training) TrainingRows++;
+            else heldOut[label]++;
+            if (role == RowRole.Validation) ValidationRows++;
+        }
+    }
+
+    /// <summary>The number of rows that are trained on.</summary>
     public long TrainingRows { get; }
 
     /// <summary>The number of rows that are held out.</summary>
@@ -56,6 +72,7 @@ public sealed class ValidationSplit
     /// <param name="earlier">The number of rows of the same class before it.</param>
     public bool IsHeldOut(int label, long earlier)
     {
+        if (roles is not null) return roles[label][earlier] == RowRole.Validation;
         long count = rows[label], blocks = heldOut[label];
         if (blocks == 0) return false;
         long block = (long)((Int128)earlier * blocks / count), start = Start(block);
@@ -67,7 +84,11 @@ public sealed class ValidationSplit
 
     /// <summary>Plans the split of a run. A null <paramref name="fraction"/> holds out 0.2, or 0.1 beside test data.</summary>
     internal static ValidationSplit Of(IReadOnlyList<long> classRows, double? fraction, bool hasTestData, long seed) =>
-        new(classRows, fraction ?? (hasTestData ? DefaultBesideTestData : PreparedTable.DefaultSplit), seed);
+        new(classRows, FractionOf(fraction, hasTestData), seed);
+
+    /// <summary>Returns the share of rows that a run holds out.</summary>
+    internal static double FractionOf(double? fraction, bool hasTestData) =>
+        Check(fraction ?? (hasTestData ? DefaultBesideTestData : PreparedTable.DefaultSplit));
 
     /// <summary>Returns the number of rows of each class, given their targets; one class stands for a regression.</summary>
     internal static long[] CountClasses(IEnumerable<double> targets, int classes)
@@ -77,23 +98,29 @@ public sealed class ValidationSplit
         return counts;
     }
 
-    /// <summary>Starts a pass over the rows. The result takes each row's target in order, and returns whether it is held out.</summary>
+    /// <summary>Starts a pass over the rows. The result takes each row's target in order, and returns the row's role.</summary>
     /// <param name="source">Names the data in the <see cref="InvalidDataException"/> for a row that was not counted.</param>
-    internal Func<double, bool> StartPass(string source)
+    internal Func<double, RowRole> StartRoles(string source)
     {
         var seen = new long[rows.Length];
-        return target => (rows.Length == 1 ? 0 : (int)target) is >= 0 and var label && seen[label] < rows[label]
-            ? IsHeldOut(label, seen[label]++)
-            : throw new InvalidDataException($"{source} has changed since it was split: it has new rows or labels");
+        return target => (rows.Length == 1 ? 0 : (int)target) is >= 0 and var label && label < rows.Length && seen[label] < rows[label]
+            ? RoleOf(label, seen[label]++)
+            : throw Changed(source);
+
+        RowRole RoleOf(int label, long earlier) =>
+            roles?[label][earlier] ?? (IsHeldOut(label, earlier) ? RowRole.Validation : RowRole.Training);
     }
 
     /// <summary>Divides all rows, keeping their order.</summary>
     internal (T[] Training, T[] Validation) Divide<T>(IEnumerable<T> all, Func<T, double> targetOf, string source)
     {
-        Func<double, bool> isHeldOut = StartPass(source);
-        ILookup<bool, T> parts = all.ToLookup(row => isHeldOut(targetOf(row)));
-        return ([.. parts[false]], [.. parts[true]]);
+        Func<double, RowRole> roleOf = StartRoles(source);
+        ILookup<RowRole, T> parts = all.ToLookup(row => roleOf(targetOf(row)));
+        return ([.. parts[RowRole.Training]], [.. parts[RowRole.Validation]]);
     }
+
+    internal static InvalidDataException Changed(string source) =>
+        new($"{source} has changed since it was split: it has new rows or labels");
 
     /// <summary>The finalizer of SplitMix64.</summary>
     internal static ulong Mix(ulong value)
@@ -103,4 +130,8 @@ public sealed class ValidationSplit
         value = (value ^ (value >> 27)) * 0x94D0_49BB_1331_11EB;
         return value ^ (value >> 31);
     }
+
+    private static double Check(double fraction) => fraction is > 0 and < 1
+        ? fraction
+        : throw new ArgumentOutOfRangeException(nameof(fraction), $"the validation split is {fraction}: it must be above 0 and below 1");
 }

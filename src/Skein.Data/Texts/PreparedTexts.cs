@@ -11,7 +11,7 @@ public readonly record struct LabeledText(string Text, double Target);
 /// <summary>One text column of a table with its target, checked, split and held in memory. Immutable.</summary>
 public sealed class PreparedTexts
 {
-    private readonly List<string> notices = [];
+    private readonly List<string> notices = [], warnings = [];
 
     /// <summary>
     /// Reads the table. The text column is the one that <see cref="TableTask.ColumnTypes"/> declares as text, or else the only column
@@ -23,6 +23,7 @@ public sealed class PreparedTexts
     {
         ArgumentNullException.ThrowIfNull(table);
         ArgumentNullException.ThrowIfNull(task);
+        task = task.WithSplitColumns(table);
         if (task.InitialText is { } kept) task = KeptColumns.Select(table, task, [(kept, ColumnType.Text)], notices);
         string name = table.GetColumn(task.Target);
         (Name, Column) = (table.Name, FindText(table, task, name));
@@ -30,16 +31,22 @@ public sealed class PreparedTexts
         notices.AddRange(profile.Notices);
         bool isClassification = task.IsClassification ?? TargetFit.IsClassification(profile.Columns[0], profile.Rows, notices);
         var spec = new ColumnSpec(name, isClassification ? ColumnKind.Text : ColumnKind.Number);
-        (Target target, long[] classRows) = TargetFit.Count(spec, table.Read(spec), table, notices, task, notices);
+        (Target target, long[] classRows) = TargetFit.Count(spec, table.Read(spec), table, notices, task, warnings);
         if (profile.Rows > classRows.Sum()) notices.Add($"skipped {profile.Rows - classRows.Sum()} row(s) without a value in '{name}'");
 
-        var split = ValidationSplit.Of(classRows, task.ValidationSplit, task.TestData is not null, task.Seed);
-        (Training, Validation) = split.Divide(Read(table, target), static row => row.Target, Name);
-        Target = Fit(target, split, task);
-        int empty = Training.Concat(Validation).Count(static row => row.Text.Length == 0);
+        (var text, var targets) = (new ColumnProfile(Column, ColumnType.Text), new TargetReader(target));
+        var split = new TableSplit(table, task, [text], [text.ToSpec()], targets, classRows);
+        notices.AddRange(split.Notices);
+        warnings.AddRange(split.Warnings.Concat(SplitCheck.Run(table, task, profile, targets, except: Column)));
+        Func<double, RowRole> roleOf = split.Split.StartRoles(Name);
+        ILookup<RowRole, LabeledText> parts = Read(table, target).ToLookup(row => roleOf(row.Target));
+        (Training, Validation, Keys) = ([.. parts[RowRole.Training]], [.. parts[RowRole.Validation]], split.Keys);
+        Target = Fit(target, split.Split, task);
+        int empty = parts.SelectMany(static part => part).Count(static row => row.Text.Length == 0);
         if (empty == classRows.Sum()) throw new InvalidDataException($"the column '{Column}' of {Name} is empty in every row");
         if (empty > 0) notices.Add($"{empty} row(s) have no text in '{Column}'");
-        if (task.TestData is { } test) Test = ReadTest(test);
+        if (task.Fold is not null) Test = [.. parts[RowRole.Test]];
+        else if (task.TestData is { } test) Test = ReadTest(test);
     }
 
     /// <summary>The name of the table.</summary>
@@ -62,6 +69,11 @@ public sealed class PreparedTexts
 
     /// <summary>Decisions that the user should be shown, such as skipped rows.</summary>
     public IReadOnlyList<string> Notices => notices;
+
+    /// <summary>Signs that the metrics will mislead, such as a random split of related rows.</summary>
+    public IReadOnlyList<string> Warnings => warnings;
+
+    internal SplitKeys Keys { get; }
 
     private string FindText(Table table, TableTask task, string target)
     {

@@ -77,8 +77,10 @@ internal sealed class TextFormat(ModelDescription description, string? folder) :
             IsClassification = target.IsClassification,
             ColumnTypes = new Dictionary<string, ColumnType> { [preprocessing.Column] = ColumnType.Text },
         }), target.Name)();
+        // After cross-validation no rows are held out, but real rows still verify the export, without metrics.
+        IReadOnlyList<LabeledText> rows = split.IsTraining ? texts.Training : texts.Test ?? texts.Validation;
         return texts.Target.Labels.SequenceEqual(target.Labels)
-            ? Task.FromResult(ToBatches(split.IsTraining ? texts.Training : texts.Test ?? texts.Validation, limit, hasTruth: true))
+            ? Task.FromResult(ToBatches(rows.Count > 0 ? rows : texts.Training, limit, hasTruth: rows.Count > 0))
             : throw new InvalidDataException($"{split.Run.Data} has changed since the training");
     }
 

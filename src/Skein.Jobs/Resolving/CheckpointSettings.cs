@@ -88,7 +88,10 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
             KeepEvery = options.Spec.KeepEvery,
             Note = new CheckpointNote(
                 options.Workload.Name, options.Model, string.Join(' ', ThisCommand.Read().Arguments[ThisCommand.HostArguments..]),
-                options.Strategy.Name, TrainConfiguration.Of(options).Mesh),
+                options.Strategy.Name, TrainConfiguration.Of(options).Mesh)
+            {
+                DataRules = DataRules.Of(options.Spec),
+            },
             Warned = Messages.Report,
             // A resume is progress; finding nothing may be a mistake.
             Resumed = static result => Messages.Inform(result.Step is null ? $"{Messages.Prefix}{result}" : $"{result}"),

@@ -120,6 +120,7 @@ internal sealed record TrainOptions
         Workers = WorldSize,
         Elastic = Elastic?.ToString(),
         Seed = Seed,
+        DataRules = DataRules.Of(Spec),
         Set = WorkloadSettings.Format(Workload),
         // Resuming from the run's own checkpoint gives the result of an uninterrupted run.
         ResumeFrom = Checkpoints.ResumeFrom?.IsIn(Checkpoints.StorageOf(directory)) == true ? null : Spec.ResumeFrom,

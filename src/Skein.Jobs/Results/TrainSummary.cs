@@ -309,6 +309,15 @@ public sealed record TrainSummary
     /// <summary>For your own data, the saved model's <see cref="Evaluation.Metrics"/> on the held-out rows.</summary>
     public IReadOnlyDictionary<string, double>? TestMetrics { get; init; }
 
+    /// <summary>For each of the <see cref="TestMetrics"/>, the low and the high end of its 95 % confidence interval.</summary>
+    public IReadOnlyDictionary<string, double[]>? TestIntervals { get; init; }
+
+    /// <summary>How the rows behind <see cref="TestMetrics"/> were held out.</summary>
+    public ValidationSummary? Validation { get; init; }
+
+    /// <summary>For your own data, signs that the model or its metrics will mislead; empty if there are none.</summary>
+    public IReadOnlyList<string>? Warnings { get; init; }
+
     /// <summary>The same metrics for always predicting the training data's most frequent class, or its mean.</summary>
     public IReadOnlyDictionary<string, double>? BaselineMetrics { get; init; }
 
@@ -410,6 +419,9 @@ public sealed record TrainSummary
         double? Metric(string name) => metrics is not null && metrics.TryGetValue(name, out double value) ? value : null;
     }
 
+    /// <summary>Adds to the <see cref="Warnings"/>.</summary>
+    internal TrainSummary Warn(params IEnumerable<string> warnings) => this with { Warnings = [.. (Warnings ?? []).Union(warnings)] };
+
     /// <summary>Adds the checkpoint statistics.</summary>
     internal TrainSummary WithCheckpoints(Trainer trainer) => this with
     {
@@ -472,13 +484,16 @@ public sealed record TrainSummary
 
     private string Quality => TestMetrics is null || BaselineMetrics is null
         ? ""
-        : $"\n{MetricTable.Format($"{TestRows:N0} held-out rows", TestMetrics, BaselineMetrics)}"
+        : $"\n{MetricTable.Format($"{TestRows:N0} held-out rows", TestMetrics, BaselineMetrics, TestIntervals)}"
+            + (Validation is null ? "" : $"\n{Validation.ForPeople()}")
             + (DecisionThreshold is { } least ? $"\nthe positive class is predicted from a probability of {least:G3}" : "");
 
     private string Initial => InitialMetrics is null
         ? ""
         : "\ninitial model -> new model: " + string.Join(", ", InitialMetrics.Select(m =>
             $"{m.Key} {m.Value:G4} -> {TestMetrics?.GetValueOrDefault(m.Key) ?? (m.Key == "loss" ? TestLoss : Perplexity):G4}"));
+
+    private string Cautions => string.Concat((Warnings ?? []).Select(static warning => $"\nwarning: {warning}"));
 
     private string Tuning =>
         (ValidationMetrics is not { } all ? "" : $"\nvalidation {string.Join(", ", all.Select(static m => $"{m.Key} {m.Value:0.0000}"))}")
@@ -499,7 +514,7 @@ public sealed record TrainSummary
             : $", test loss {TestLoss:0.0000}{accuracy}{(TestData == "devices" ? " on the devices' test data" : "")}";
         return $"""
             {Workload} {Model}, {Strategy} on {workers}: {Steps} steps in {WallSeconds:0.00} s, {SamplesPerSecond:0} samples/s
-            train loss {TrainLoss:0.0000}{test}{OwnMetrics}{Language}{Federation}{Functions}{Quality}{Initial}{Tuning}
+            train loss {TrainLoss:0.0000}{test}{OwnMetrics}{Language}{Federation}{Functions}{Quality}{Initial}{Tuning}{Cautions}
             results in {RunDirectory}
             """;
     }

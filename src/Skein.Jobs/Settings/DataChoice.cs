@@ -12,6 +12,7 @@ internal static class DataChoice
     // What a job without gradients can use, beside its task's options.
     private static readonly string[] LearnerOptions =
     [
+        "--data-rules",
         "--workload", "--task", "--model", "--strategy", "--workers", "--run-dir", "--seed", "--max-steps", "--validation-metrics",
         "--checkpoint-every", "--checkpoint-dir", "--checkpoint-sync", "--resume", "--resume-from", "--keep", "--keep-every", "--grace",
         "--s3-endpoint", "--transport", "--algorithm", "--hang-after", "--on-hang", "--chaos", "--chaos-seed", "--init-from",
@@ -34,7 +35,7 @@ internal static class DataChoice
 
     /// <summary>Checks the data options, and returns a workload that has not read its data yet.</summary>
     /// <exception cref="UsageException">An option is invalid, or does not apply to the task.</exception>
-    public static Workload Of(JobSpec spec, ReadingGroup group) => PretrainedChoice.Opening(() =>
+    public static Workload Of(JobSpec spec, ReadingGroup group, int? fold = null) => PretrainedChoice.Opening(() =>
     {
         if (spec.Task is not null) Usage.OneOf("task", spec.Task, TaskRegistry.Goals);
         if (spec is { TestData: not null, ValidationSplit: not null })
@@ -42,8 +43,11 @@ internal static class DataChoice
             throw new UsageException("--test-data and --validation-split both choose the data for the final metrics: pass only one");
         }
 
+        CheckFolds(spec);
         if (IsRemote(spec)) S3Data.Register(spec.S3Endpoint);
         TaskOptions options = OptionsOf(spec, group);
+        // One worker trains a fold's whole model.
+        if (fold is not null) options = options with { Fold = fold, Workers = (options.Workers.Local, 1), DefersWeights = false };
         PretrainedChoice.CheckKept(options.Pretrained, spec.RunDirectory);
         LearningTask task = options.Initial is { } initial
             ? TaskRegistry.Of(initial.Description)
@@ -61,6 +65,22 @@ internal static class DataChoice
     {
         Initial = spec.InitFrom is { } model ? InitialModel.Open(ModelFolder.Find(model)) : null,
     };
+
+    private static void CheckFolds(JobSpec spec)
+    {
+        if (spec.Folds is null) return;
+        if (spec.ValidationSplit is not null)
+        {
+            throw new UsageException("--folds and --validation-split both choose the rows to hold out: pass only one");
+        }
+
+        if (spec.Functions is not null || LaunchSettings.ReadElastic(spec, null) is not null)
+        {
+            throw new UsageException(
+                $"--folds divides the folds among a fixed set of workers: remove it, or "
+                + $"--{(spec.Functions is null ? "elastic" : "functions")}");
+        }
+    }
 
     /// <summary>Returns the first of a job's options that a task does not accept, or null.</summary>
     private static string? RefusedBy(LearningTask task, JobSpec spec)

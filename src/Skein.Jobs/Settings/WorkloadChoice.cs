@@ -29,7 +29,7 @@ public static class WorkloadChoice
     {
         if (DataChoice.NamesData(spec)) return DataChoice.Of(spec, group ?? ReadingGroup.Alone).With(spec.Set);
         Workload workload = Find(spec.Workload ?? Default).With(spec.Set);
-        if (DataChoice.Options.FirstOrDefault(spec.Has) is { } option)
+        if (DataChoice.Options.Append("--data-rules").FirstOrDefault(spec.Has) is { } option)
         {
             throw new UsageException(
                 $"{option} applies only to your own data, and {workload.Name} is a workload: name a file, such as ./data.csv");

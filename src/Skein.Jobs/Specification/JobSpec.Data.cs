@@ -27,6 +27,22 @@ public sealed partial record JobSpec
         For = Strategies.Train, FederatedHelp = "Share of DATA to hold out for the test metrics [default: 0.2]")]
     public double? ValidationSplit { get; init; }
 
+    /// <summary>Column whose rows with one value, such as a customer, stay on one side of the split. The model does not see it.</summary>
+    [JobOption(
+        HelpGroup.Data, "--group-column", "COLUMN", "Keep the rows of each group, such as a customer, on one side of the split",
+        For = Strategies.Workers)]
+    public string? GroupColumn { get; init; }
+
+    /// <summary>Column of dates or numbers by which the latest rows are held out.</summary>
+    [JobOption(HelpGroup.Data, "--time-column", "COLUMN", "Hold out the latest rows by this date or number", For = Strategies.Workers)]
+    public string? TimeColumn { get; init; }
+
+    /// <summary>Number of folds, from 2 to 100, to cross-validate before training on all rows.</summary>
+    [JobOption(
+        HelpGroup.Data, "--folds", "K", "Cross-validate with K folds, by group or time where given, and then train on all rows",
+        AtLeast = 2, AtMost = 100, For = Strategies.Single | Strategies.Grouped)]
+    public int? Folds { get; init; }
+
     /// <summary>Columns to leave out. An entry may list several, separated by commas.</summary>
     [JobOption(HelpGroup.Data, "--ignore", "A,B", "Columns to leave out", For = Strategies.Train)]
     public IReadOnlyList<string>? Ignore { get; init; }
@@ -59,6 +75,13 @@ public sealed partial record JobSpec
         "Predict the positive class of two from this probability upwards [default: 0.5, or the best F1 for a rare class]", Above = 0,
         Below = 1)]
     public float? Threshold { get; init; }
+
+    /// <summary>Version of the rules that split and preprocess the data. A resumed run keeps the one that it started with.</summary>
+    [JobOption(
+        HelpGroup.Data, "--data-rules", "N",
+        "Version of the split and preprocessing; 1 repeats older runs, and splits duplicates [default: 2, or the resumed run's]",
+        AtLeast = 1, AtMost = 2, For = Strategies.Workers)]
+    public int? DataRules { get; init; }
 
     /// <summary>Longer side, in pixels, that images are resized to.</summary>
     [JobOption(

@@ -71,6 +71,9 @@ internal sealed record Worker(
     TrainOptions Options, ProcessGroupOptions Place, ProcessGroup? Group, Device Device,
     nn.Module<Tensor, Tensor> Model, Dataset<(Tensor Features, Tensor Labels)> Data)
 {
+    /// <summary>The step after which training ends: the job's limit, or an earlier one that cross-validation has found.</summary>
+    public long? MaxSteps { get; init; } = Options.Spec.MaxSteps;
+
     /// <summary>Returns the worker's rank; without a process group, the strategy assigns it.</summary>
     public int RankIn(JoinedStrategy job) => Group?.Rank ?? job.Strategy.Rank;
 }

@@ -1,6 +1,7 @@
 using Skein.Data.Prediction;
 using Skein.Training;
 using Skein.Workloads;
+using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
@@ -14,7 +15,7 @@ internal static class HeldOutSamples
     /// <exception cref="UsageException">There are too few samples.</exception>
     public static TrainingData Add(JobSpec spec, TrainingData data)
     {
-        if (!spec.ValidationMetrics || data.Validation is not null) return data;
+        if (!spec.ValidationMetrics || data.Validation is not null || spec.Folds is not null) return data;
         int count = data.Train.Count, held = Math.Clamp(count / OneIn, 1, MostSamples);
         if (count < 2) throw new UsageException("--validation-metrics needs at least 2 training samples, to hold out one of them");
 
@@ -31,6 +32,18 @@ internal static class HeldOutSamples
         // Subsets that are disposable are copies. The others read the original until the process ends.
         if (split.Train is IDisposable && data.Train != data.Test) (data.Train as IDisposable)?.Dispose();
         return split;
+    }
+
+    /// <summary>Returns how a trainer validates during the fit; null if it does not.</summary>
+    public static Validation<(Tensor Features, Tensor Labels)>? ValidationOf(TrainOptions options, TrainingData data)
+    {
+        // After cross-validation no rows are held out.
+        if (options.Spec.Folds is not null && data.Validation is null) return null;
+        Validation<(Tensor Features, Tensor Labels)>? validation = options.Strategy.CanValidate ? data.Validation : null;
+        if (validation is not null && options.Strategy is ServerTraining) validation = validation with { KeepBest = false };
+        // An earlier model has not reached the final sparsity.
+        if (validation is not null && options.Spec.Sparsity is not null) validation = validation with { Patience = null, KeepBest = false };
+        return options.Spec.EvaluateEvery is { } every ? (validation ?? new(data.Test)) with { EverySteps = every } : validation;
     }
 
     /// <summary>Returns the summary with its validation metrics.</summary>

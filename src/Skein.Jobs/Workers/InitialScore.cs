@@ -24,7 +24,7 @@ internal static class InitialScore
         string?[] warnings =
             [WarnOfOverlap(initial, toInput, worker.Options.Spec, data), WarnIfWorse(summary, before, initial, data.Target)];
         foreach (string warning in warnings.OfType<string>()) Messages.Inform($"warning: {warning}");
-        return summary with { InitialMetrics = before };
+        return summary.Warn(warnings.OfType<string>()) with { InitialMetrics = before };
     }
 
     // With its own classes and threshold, as skein evaluate would measure it.

@@ -35,7 +35,7 @@ internal sealed class LearnerFit(ILearnerTask task, Worker worker, Strategy stra
         List<float> losses = [];
         long step = held.ResumedFrom ?? 0;
         bool stops = false;
-        while (!stops && !learner.IsFinished && step < (worker.Options.Spec.MaxSteps ?? long.MaxValue))
+        while (!stops && !learner.IsFinished && step < (worker.MaxSteps ?? long.MaxValue))
         {
             losses.Add(TakeStep(learner, ++step));
             // A SIGTERM requests its checkpoint before it cancels, so they are read in the other order.

@@ -25,6 +25,9 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
     /// <summary>The run directory's absolute path, on rank 0 only.</summary>
     public string? OwnedDirectory => worker.RankIn(job) == 0 ? writer?.FullPath : null;
 
+    /// <summary>The folds that were trained before the fit, which a resumed run reuses; or null.</summary>
+    public CrossValidation? Folds { get; init; }
+
     public void OnFitStart(FitContext fit)
     {
         Begin();
@@ -62,6 +65,7 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
                 RunResults.WriteConfiguration(writer, configuration);
             }
 
+            Folds?.Save(run);
             events = new RunEvents(configuration, run);
         }
 

@@ -16,7 +16,7 @@ internal sealed record SavedModel(string Folder, string Task, Evaluation? Evalua
 {
     private const int RowsPerPull = 1 << 16;
 
-    /// <summary>The saved model's results on the validation split; null unless the job asks for them.</summary>
+    /// <summary>The saved model's results on the validation split, or those of the folds; null unless the job asks for them.</summary>
     public Evaluation? Validation { get; init; }
 
     /// <summary>The importance of a table model's columns on the test split.</summary>
@@ -25,7 +25,8 @@ internal sealed record SavedModel(string Folder, string Task, Evaluation? Evalua
     /// <summary>Gathers the trained model, and writes its folder on the rank that has a run directory. All workers call it.</summary>
     /// <returns>Null on the other ranks.</returns>
     public static SavedModel? Write(
-        string? directory, Worker worker, Strategy strategy, TrainingData data, QuantizationAwareTraining? quantization)
+        string? directory, Worker worker, Strategy strategy, TrainingData data, QuantizationAwareTraining? quantization,
+        CrossValidation? folds)
     {
         TrainOptions options = worker.Options;
         string? folder = directory is null ? null : Path.Combine(directory, ModelFolder.Name);
@@ -47,13 +48,16 @@ internal sealed record SavedModel(string Folder, string Task, Evaluation? Evalua
         // A learner's model is whole already, and its state need not be tensors.
         using nn.Module<Tensor, Tensor>? copy = TaskRegistry.Named(options.Workload.Name) is ILearnerTask ? null : Gather(worker, strategy);
         nn.Module<Tensor, Tensor> whole = copy ?? worker.Model;
-        Evaluation evaluation = ModelScoring.Score(whole, data);
+        Evaluation? outOfFold = folds?.Evaluate(data.Target, options.Spec is { TimeColumn: not null, GroupColumn: null });
+        Evaluation evaluation = outOfFold is not null && data.Test == data.Train
+            ? outOfFold
+            : ModelScoring.Score(whole, data with { Target = outOfFold?.Target ?? data.Target });
         ModelFolder.Write(folder, description.WithTarget(evaluation.Target), whole);
         return new(folder, description.Task, evaluation)
         {
-            Importance = data.Test == data.Train ? null : HeldOutImportance.Of(whole, description, data.Test),
-            Validation = !options.Spec.ValidationMetrics ? null
-                : data.Validation!.Data == data.Test ? evaluation
+            Importance = data.Test == data.Train ? folds?.Folds[^1].Importance : HeldOutImportance.Of(whole, description, data.Test),
+            Validation = !options.Spec.ValidationMetrics || data.Validation is null ? outOfFold
+                : data.Validation.Data == data.Test ? evaluation
                 : ModelScoring.Score(whole, data with { Test = data.Validation.Data }),
         };
     }
@@ -68,6 +72,7 @@ internal sealed record SavedModel(string Folder, string Task, Evaluation? Evalua
         {
             TestMetrics = metrics,
             BaselineMetrics = Evaluation.BaselineMetrics(),
+            TestIntervals = Evaluation.Intervals?.Around(metrics),
             TestRows = Evaluation.Rows,
             TestCharts = EvaluationCharts.Of(Evaluation),
             TestResiduals = ResidualCharts.Of(Evaluation),

@@ -16,6 +16,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
     private readonly Worker worker;
     private readonly TrainingData data;
     private readonly JoinedStrategy job;
+    private readonly CrossValidation? folds;
     private readonly RunRecording recording;
     private readonly StepAccount? account;
     private readonly TrainProgress? progress;
@@ -27,9 +28,9 @@ internal sealed class WorkerTraining : IAsyncDisposable
     private readonly long? trainableCount;
     private readonly long bytesBefore;
 
-    private WorkerTraining(Worker worker, TrainingData data, JoinedStrategy job, bool isSuccessor)
+    private WorkerTraining(Worker worker, TrainingData data, JoinedStrategy job, CrossValidation? folds, bool isSuccessor)
     {
-        (this.worker, this.data, this.job) = (worker, data.PreprocessedBy(worker.Options.Workload), job);
+        (this.worker, this.data, this.job, this.folds) = (worker, data.PreprocessedBy(worker.Options.Workload), job, folds);
         (TrainOptions options, JobSpec spec, ProcessGroup? group) = (worker.Options, worker.Options.Spec, worker.Group);
         int rank = worker.RankIn(job);
         bool hasRun = options.Strategy.HasRunDirectory, ownsRun = hasRun && rank == 0;
@@ -50,7 +51,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         if (ownsRun) ModelFolder.CheckReplaceable(Path.Combine(run!, ModelFolder.Name));
         // Now, because the other ranks start writing while rank 0 takes the lock.
         if (ownsRun && !isSuccessor && !RunDirectoryLock.IsKeptByLauncher(run!)) RunDirectoryLock.CheckAvailable(run!);
-        recording = new RunRecording(worker, job, run, isSuccessor);
+        recording = new RunRecording(worker, job, run, isSuccessor) { Folds = folds };
         progress = ownsRun ? new TrainProgress(options.Runner, run!, job.Choice) : null;
         account = spec.Where ? new StepAccount() : null;
         guard = spec.AllowNonFinite
@@ -71,7 +72,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
             Checkpoints = hasRun ? options.Checkpoints.ToOptions(run ?? "", options) : null,
             BatchSize = options.BatchSize,
             GradientAccumulation = options.GradientAccumulation,
-            MaxSteps = spec.MaxSteps,
+            MaxSteps = worker.MaxSteps,
             MaxGradientNorm = options.Strategy is ServerTraining ? null : options.Defaults.MaxGradientNorm,
             Seed = options.Seed,
             Partition = options.Strategy.Partition,
@@ -81,7 +82,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
             PlannedStep = spec.PlannedStep is { } planned ? TimeSpan.FromSeconds(planned) : null,
             LearningRate = ScheduleSettings.Of(options, data.Train.Count),
             MixedPrecision = PrecisionSettings.MixedOf(options.Precision),
-            Validation = ValidationOf(options, data),
+            Validation = HeldOutSamples.ValidationOf(options, data),
             StepCompleted = account is null ? null : account.Add,
             // The guard is last, so that the step that ends the run is recorded.
             Callbacks =
@@ -112,6 +113,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         TrainOptions options, ProcessGroupOptions place, ProcessGroup? group, Device device, TrainingData data, bool isSuccessor,
         CancellationToken cancellationToken)
     {
+        CrossValidation? folds = await CrossValidation.RunAsync(options, group, device, data, cancellationToken);
         nn.Module<Tensor, Tensor> model =
             options.Workload.CreateModel(options.Model, options.Seed, options.Strategy.Embedding).to(device);
         JoinedStrategy? job = null;
@@ -121,9 +123,12 @@ internal sealed class WorkerTraining : IAsyncDisposable
             LoraSettings.Apply(options.Lora, model);
             MemorySettings.Apply(options, model);
             CompressionSettings.CheckRules(options, model);
-            var worker = new Worker(options, place, group, device, model, data.Train);
+            var worker = new Worker(options, place, group, device, model, data.Train)
+            {
+                MaxSteps = folds?.LastStep(options, data) ?? options.Spec.MaxSteps,
+            };
             job = await options.Strategy.JoinAsync(worker, cancellationToken);
-            return new WorkerTraining(worker, data, job, isSuccessor);
+            return new WorkerTraining(worker, data, job, folds, isSuccessor);
         }
         catch
         {
@@ -156,9 +161,10 @@ internal sealed class WorkerTraining : IAsyncDisposable
         // A fit that its checkpoint had already completed never starts.
         recording.Begin();
         string? directory = recording.OwnedDirectory;
-        TrainingData? heldOut = options.Spec.ValidationMetrics ? data with { Test = data.Validation!.Data } : null;
-        EvaluationReport? validation = heldOut is null ? null : await Trainer.EvaluateAsync(heldOut.Test, cancellationToken);
-        EvaluationReport evaluation = await Trainer.EvaluateAsync(data.Test, cancellationToken);
+        TrainingData? heldOut = options.Spec.ValidationMetrics && folds is null ? data with { Test = data.Validation!.Data } : null;
+        EvaluationReport? validation = heldOut is null ? folds?.Report() : await Trainer.EvaluateAsync(heldOut.Test, cancellationToken);
+        EvaluationReport evaluation =
+            folds is not null && data.Test == data.Train ? validation! : await Trainer.EvaluateAsync(data.Test, cancellationToken);
         guard?.Check(evaluation, report.Steps);
         recording.Add(evaluation, learner is null ? Trainer.Position.TotalSteps : report.Steps);
 
@@ -174,7 +180,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         int restarts = elastic is null ? 0 : worker.Group!.GatherObjects(worker.Place.Restarts).Sum();
         // The last moment at which all ranks can still save after a SIGTERM.
         await Trainer.ThrowIfCanceledAsync(cancellationToken);
-        SavedModel? saved = SavedModel.Write(directory, worker, job.Strategy, data, quantization);
+        SavedModel? saved = SavedModel.Write(directory, worker, job.Strategy, data, quantization, folds);
         if (directory is null) return null;
 
         var summary = TrainSummary.Of(options, worker.Group, parameterCount, report, evaluation, metrics, usage, checksum, directory);
@@ -182,6 +188,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         summary = summary with { TrainableParameters = trainableCount };
         if (Trainer.MixedPrecision == MixedPrecision.Float16) summary = summary with { SkippedSteps = Trainer.OverflowSteps };
         if (validation is not null) summary = HeldOutSamples.AddTo(summary, validation, heldOutMetrics, saved.Validation);
+        summary = ScoreWarnings.AddTo(summary, options, data, saved.Evaluation);
         if (report.End == FitEnd.Paused) summary = summary with { PausedAt = options.Spec.PauseAt };
         if (elastic is not null) summary = summary.WithGenerations(elastic) with { Restarts = restarts };
         summary = LanguageUsage.Add(await job.ReportAsync(summary, usage, cancellationToken), options.Workload, peak);
@@ -204,15 +211,6 @@ internal sealed class WorkerTraining : IAsyncDisposable
         recording.Dispose();
         await job.DisposeAsync();
         worker.Model.Dispose();
-    }
-
-    private static Validation<(Tensor Features, Tensor Labels)>? ValidationOf(TrainOptions options, TrainingData data)
-    {
-        Validation<(Tensor Features, Tensor Labels)>? validation = options.Strategy.CanValidate ? data.Validation : null;
-        if (validation is not null && options.Strategy is ServerTraining) validation = validation with { KeepBest = false };
-        // An earlier model has not reached the final sparsity.
-        if (validation is not null && options.Spec.Sparsity is not null) validation = validation with { Patience = null, KeepBest = false };
-        return options.Spec.EvaluateEvery is { } every ? (validation ?? new(data.Test)) with { EverySteps = every } : validation;
     }
 
     private IReadOnlyDictionary<string, double>? Measure(TrainingData splits)

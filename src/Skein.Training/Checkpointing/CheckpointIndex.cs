@@ -76,6 +76,12 @@ public sealed partial record CheckpointIndex
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal SampleOrder? Order { get; init; }
 
+    /// <summary>The <see cref="CheckpointNote.DataRules"/>.</summary>
+    [JsonInclude]
+    [JsonPropertyName("data_rules")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    internal int? DataRules { get; init; }
+
     /// <summary>The bytes of the file. Its last member is the checksum of all that is before.</summary>
     internal byte[] Write()
     {

@@ -104,4 +104,8 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
 /// <param name="Strategy">The strategy's name; null for its class name.</param>
 /// <param name="Mesh">The device mesh, as in <c>dp=2,pp=2</c>.</param>
 public sealed record CheckpointNote(
-    string? Workload = null, string? Model = null, string? Command = null, string? Strategy = null, string? Mesh = null);
+    string? Workload = null, string? Model = null, string? Command = null, string? Strategy = null, string? Mesh = null)
+{
+    /// <summary>The version of the rules by which a job split and preprocessed the user's data; null for other data.</summary>
+    internal int? DataRules { get; init; }
+}

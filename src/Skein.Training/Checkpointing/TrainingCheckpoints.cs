@@ -196,6 +196,7 @@ public sealed class TrainingCheckpoints : IDisposable
         Workload = options.Note.Workload,
         Model = options.Note.Model,
         Command = options.Note.Command,
+        DataRules = options.Note.DataRules,
         SkeinVersion = SkeinVersion,
         Order = Order,
         Files = new Dictionary<string, long>(),

@@ -95,11 +95,13 @@ public static class FineTuningWorkload
                 DescribeModel = _ => FineTunedModel.Describe(model, context, texts.Column, texts.Target),
                 LoadDataAsync = _ => Task.FromResult(new WorkloadData(splits[0].InMemory(), splits[texts.Test is null ? 1 : 2].InMemory())),
             };
-            TextDataset validation = new(splits[1], length), test = texts.Test is null ? validation : new(splits[2], length);
+            TextDataset training = new(splits[0], length);
+            TextDataset? validation = texts.Validation.Count == 0 ? null : new(splits[1], length);
+            var data = new TrainingData(training, texts.Test is null ? validation ?? training : new(splits[2], length));
             int truncated = splits.Sum(static split => split.Truncated);
             return Fit(
                 fitted, DataReport.Of(texts, $"{model.Folder} ({model.ModelType})", lengths.Average(), truncated, context, model.Context),
-                new(new TextDataset(splits[0], length), test) { Validation = new(validation), Target = texts.Target });
+                data with { Validation = validation is null ? null : new(validation), Target = texts.Target, Split = texts.Keys });
         });
     }
 

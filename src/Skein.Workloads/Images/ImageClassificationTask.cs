@@ -46,6 +46,7 @@ internal sealed class ImageClassificationTask : LearningTask
         PositiveLabel = options.Get<string>("--positive"),
         Initial = options.Initial?.Description is { } kept ? (ImagePreprocessing.FromJson(kept.Preprocessing), kept.ReadTarget()) : null,
         Table = TableOf(options),
+        HasFirstRules = options.HasFirstRules,
     };
 
     // A target implies a table, so that validating a job needs no request to its storage.

@@ -13,12 +13,11 @@ internal delegate void RowSink(ReadOnlySpan<float> features, float label);
 /// <summary>Encodes a table's splits, and loads them into memory. The splits are training, validation and, with test data, test.</summary>
 internal static class TableDatasets
 {
-    /// <summary>Returns the number of rows of each split.</summary>
-    /// <exception cref="InvalidDataException">A split is empty or too large.</exception>
+    /// <summary>Returns the number of rows of each split. After cross-validation there are no validation rows.</summary>
+    /// <exception cref="InvalidDataException">A split is too large.</exception>
     public static int[] CountsOf(PreparedTable table)
     {
-        long[] counts = [table.Split.TrainingRows, table.Split.ValidationRows, .. table.TestData is null ? [] : (long[])[table.TestRows]];
-        if (counts.Contains(0)) throw new InvalidDataException($"{table.Table.Name} has too few rows to hold any out: add rows");
+        long[] counts = [table.Split.TrainingRows, table.Split.ValidationRows, .. table.TestRows == 0 ? [] : (long[])[table.TestRows]];
         return Array.ConvertAll(counts, rows => rows <= int.MaxValue
             ? (int)rows
             : throw new InvalidDataException($"a split of {table.Table.Name} has {rows:N0} rows, and the limit is {int.MaxValue:N0}"));
@@ -36,7 +35,7 @@ internal static class TableDatasets
             for (int row = 0; row < isHeldOut.Length; row++) Add(isHeldOut[row] ? 1 : 0, rows, row);
         }
 
-        foreach (EncodedRows rows in table.TestData is null ? [] : table.Preprocessor.Read(table.TestData))
+        foreach (EncodedRows rows in table.ReadTest())
         {
             for (int row = 0; row < rows.Targets.Length; row++)
             {
@@ -60,11 +59,11 @@ internal static class TableDatasets
         }
     }
 
-    /// <summary>Returns the splits as tensors, with the order and checksum that they would have if they were streamed.</summary>
+    /// <summary>Returns the splits as tensors, with the order and checksum that they would have if streamed; null if empty.</summary>
     /// <param name="preprocessor">Encoded the rows.</param>
     /// <param name="counts">The number of rows of each split.</param>
     /// <param name="fill">Passes all rows to the sinks, and returns their checksum.</param>
-    public static InMemoryDataset[] Load(TablePreprocessor preprocessor, int[] counts, Func<RowSink[], uint> fill)
+    public static InMemoryDataset?[] Load(TablePreprocessor preprocessor, int[] counts, Func<RowSink[], uint> fill)
     {
         using var scope = NewDisposeScope();
         Builder[] builders = Array.ConvertAll(counts, count => new Builder(preprocessor.Width, count));
@@ -92,8 +91,9 @@ internal static class TableDatasets
             stored = added;
         }
 
-        public InMemoryDataset Build(ScalarType labelType, uint checksum)
+        public InMemoryDataset? Build(ScalarType labelType, uint checksum)
         {
+            if (count == 0) return null;
             (int rows, int rowBytes) = (count, RowFile.RowBytes(width));
             return new(features, tensor(labels).to(labelType))
             {

@@ -16,7 +16,7 @@ internal class TabularTask : LearningTask
 
     public override string Summary => "it is read as a table, whose --target is predicted from the other columns";
 
-    public override IReadOnlyList<string> Options => TaskOptions.OfTables;
+    public override IReadOnlyList<string> Options => [.. TaskOptions.OfTables, .. TaskOptions.OfSplits];
 
     public override string PreprocessingKind => TablePreprocessor.Kind;
 
@@ -38,6 +38,7 @@ internal class TabularTask : LearningTask
             [
                 options.Seed, options.Goal, .. Options.Select(options.ValueOf), DataVersion.Of(options.Data),
                 options.TestData is null ? null : DataVersion.Of(options.TestData), options.Initial?.Identity,
+                options.Fold, options.HasFirstRules,
             ]),
         }, options.Initial);
     }

@@ -17,7 +17,7 @@ internal static class DataReport
         string test = table.TestData is null ? "" : $"; {table.TestData.Name}: {table.TestRows:N0} test rows";
         return Printable(
         [
-            $"{table.Table.Name}: {table.Split.TrainingRows:N0} training and {table.Split.ValidationRows:N0} validation rows{test}",
+            $"{table.Table.Name}: {RowsOf(table.Split.TrainingRows, table.Split.ValidationRows)}{test}",
             $"  {"target",-11} {target.Name} ({TaskOf(target)})",
             .. table.Profile.Columns.Where(column => column.Name != target.Name).GroupBy(static column => column.Type)
                 .OrderBy(static type => type.Key)
@@ -47,11 +47,12 @@ internal static class DataReport
         string cut = $"warning: {truncated:N0} text(s) are truncated to {context:N0} tokens; --context allows up to {longest:N0}";
         return Printable(
         [
-            $"{texts.Name}: {texts.Training.Count:N0} training and {texts.Validation.Count:N0} validation rows{test}",
+            $"{texts.Name}: {RowsOf(texts.Training.Count, texts.Validation.Count)}{test}",
             $"  {"model",-11} {model}",
             $"  {"target",-11} {texts.Target.Name} ({TaskOf(texts.Target)})",
             $"  {"text",-11} {texts.Column} ({meanTokens:N0} tokens on average)",
             .. texts.Notices.Select(static notice => $"note: {notice}"),
+            .. texts.Warnings.Select(static warning => $"warning: {warning}"),
             .. truncated > 0 ? [cut] : (string[])[],
         ]);
     }
@@ -63,6 +64,9 @@ internal static class DataReport
             ? [$"note: column '{paths}' names images, which are not read; to train on them instead, pass --image-column {paths}"]
             : [];
     }
+
+    private static string RowsOf(long training, long validation) =>
+        validation == 0 ? $"{training:N0} training rows" : $"{training:N0} training and {validation:N0} validation rows";
 
     private static string TaskOf(Target target) => target.IsClassification
         ? $"classification, {target.Labels.Count} classes: {Some([.. target.Labels.Zip(target.Shares, ShareOf)], MostLabels)}"

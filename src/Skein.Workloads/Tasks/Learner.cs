@@ -16,6 +16,9 @@ internal interface ILearner : IDisposable
     /// <summary>Whether there is no further step; the same on all ranks.</summary>
     bool IsFinished { get; }
 
+    /// <summary>The number of steps whose result early stopping has kept; null if it does not stop early.</summary>
+    long? KeptSteps => null;
+
     /// <summary>Takes a step, after which the model is whole and the same on all ranks. Returns the training loss.</summary>
     double Step();
 

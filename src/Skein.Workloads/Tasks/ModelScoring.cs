@@ -1,4 +1,5 @@
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
 using Skein.Training;
 using Skein.Training.Data;
 using static TorchSharp.torch;
@@ -23,7 +24,7 @@ public static class ModelScoring
         using var modes = TrainingModes.Evaluate(model);
         bool tunes = target is { Labels.Count: 2, Threshold: null };
         if (tunes && data.Validation is { } heldOut) target = Evaluate(model, heldOut.Data, target).TuneThreshold();
-        return Evaluate(model, data.Test, target);
+        return Evaluate(model, data.Test, target, new(target, data.Test.Count, data.Split?.Of(RowRole.Test).Blocks()));
     }
 
     /// <summary>Runs a network on its device without gradients, and returns probabilities or unscaled numbers. Thread-safe.</summary>
@@ -41,10 +42,11 @@ public static class ModelScoring
     /// <summary>Returns the device of a network's parameters; the CPU if it has none.</summary>
     internal static Device DeviceOf(nn.Module model) => model.parameters().FirstOrDefault()?.device ?? CPU;
 
-    /// <summary>Evaluates a network, in evaluation mode, on labels that are scaled as the target says.</summary>
-    internal static Evaluation Evaluate(nn.Module<Tensor, Tensor> model, Dataset<(Tensor Features, Tensor Labels)> data, Target target)
+    /// <summary>Passes the indices, predictions and true targets of each batch to <paramref name="add"/>.</summary>
+    internal static void PredictAll(
+        nn.Module<Tensor, Tensor> model, Dataset<(Tensor Features, Tensor Labels)> data, Target target,
+        Action<long[], float[], double[]> add)
     {
-        var evaluation = new Evaluation(target);
         IEnumerable<int> order = Enumerable.Range(0, data.Count);
         if (data is InMemoryDataset { Lengths: { } lengths }) order = order.OrderBy(index => lengths[index]);
         foreach (long[] samples in order.Select(static index => (long)index).Chunk(BatchSize))
@@ -52,9 +54,20 @@ public static class ModelScoring
             using var scope = NewDisposeScope();
             (Tensor features, Tensor labels) = data.Gather(samples, CPU);
             Tensor truth = target.IsClassification ? labels.to(float64) : (labels.to(float64) * target.Spread) + target.Center;
-            evaluation.Add(Predict(model, features, target), truth.data<double>().ToArray());
+            add(samples, Predict(model, features, target), truth.data<double>().ToArray());
         }
+    }
 
+    /// <summary>Evaluates a network, in evaluation mode, on labels that are scaled as the target says.</summary>
+    internal static Evaluation Evaluate(
+        nn.Module<Tensor, Tensor> model, Dataset<(Tensor Features, Tensor Labels)> data, Target target, MetricIntervals? intervals = null)
+    {
+        var evaluation = new Evaluation(target) { Intervals = intervals };
+        PredictAll(model, data, target, (samples, predictions, truth) =>
+        {
+            evaluation.Add(predictions, truth);
+            intervals?.Add(samples, predictions, truth);
+        });
         return evaluation;
     }
 }

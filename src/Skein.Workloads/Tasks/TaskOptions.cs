@@ -17,6 +17,12 @@ internal sealed record TaskOptions(string Data, Func<string, object?> ValueOf)
     public static IReadOnlyList<string> OfTables { get; } =
         ["--target", "--test-data", "--validation-split", "--ignore", "--column", "--skip-bad-rows", "--positive", .. TableOptions.Flags];
 
+    /// <summary>The further options of a task whose rows <see cref="TableSplit"/> divides.</summary>
+    public static IReadOnlyList<string> OfSplits { get; } = ["--group-column", "--time-column", "--folds"];
+
+    /// <summary>The fold of <c>--folds</c> that is the test data, from 0. Null for the job itself.</summary>
+    public int? Fold { get; init; }
+
     /// <summary>The absolute path of the pretrained model that <c>--model</c> names, or null.</summary>
     public string? Pretrained { get; init; }
 
@@ -48,6 +54,9 @@ internal sealed record TaskOptions(string Data, Func<string, object?> ValueOf)
 
     public bool SkipBadRows => Get<bool>("--skip-bad-rows");
 
+    /// <summary>Whether the data is to be split and preprocessed as the first release did, for a run that it started.</summary>
+    public bool HasFirstRules => Get<int?>("--data-rules") == 1;
+
     public TableOptions Reading => TableOptions.Parse(Get<string>) with { SkipBadRows = SkipBadRows };
 
     /// <summary>Returns the options of the run that holds a model folder; none if the folder was moved out of its run.</summary>
@@ -59,6 +68,7 @@ internal sealed record TaskOptions(string Data, Func<string, object?> ValueOf)
         Dictionary<string, object?> job = folder.Name == RunFiles.ModelFolder && File.Exists(file)
             ? JsonSerializer.Deserialize<Dictionary<string, object?>>(BoundedFile.ReadAllBytes(file, LargestJob)) ?? []
             : [];
+        job.TryAdd("data_rules", 1);
         string data = $"{job.GetValueOrDefault("workload")}";
         bool isPath = Path.IsPathRooted(data) || LocalPath.SchemeOf(data) is not null;
         return new(isPath ? data : "", option => job.GetValueOrDefault(option[2..].Replace('-', '_')))
@@ -85,6 +95,11 @@ internal sealed record TaskOptions(string Data, Func<string, object?> ValueOf)
             IsClassification = Goal is null ? null : Goal == ModelTasks.Classification,
             ValidationSplit = ValidationSplit,
             ColumnTypes = ColumnTypes.ParseOverrides(Get<IReadOnlyList<string>>("--column") ?? []),
+            GroupColumn = Get<string>("--group-column"),
+            TimeColumn = Get<string>("--time-column"),
+            Folds = Get<int?>("--folds"),
+            Fold = Fold,
+            HasFirstRules = HasFirstRules,
             Seed = Seed,
             PositiveLabel = Get<string>("--positive"),
             Initial = Initial?.Table,
@@ -92,11 +107,11 @@ internal sealed record TaskOptions(string Data, Func<string, object?> ValueOf)
         };
         return () =>
         {
-            var table = Table.Open(Data, reading with { Progress = Progress });
+            (Table table, TableTask opened) = SplitFiles.Open(Data, TestData, reading with { Progress = Progress }, task);
             IEnumerable<string> ignored = (Get<IReadOnlyList<string>>("--ignore") ?? []).SelectMany(names => table.FindColumn(names) is null
                 ? names.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries)
                 : [names]);
-            return prepare(table, task with { TestData = TestData is null ? null : Table.Open(TestData, reading), Ignore = [.. ignored] });
+            return prepare(table, opened with { Ignore = [.. ignored] });
         };
     }
 

@@ -14,7 +14,7 @@ internal sealed class TextClassificationTask : FineTuningTask
 {
     public override string Summary => "BERT learns to predict the --target of a text column, with its own tokenizer";
 
-    public override IReadOnlyList<string> Options => [.. TaskOptions.OfTables, "--context"];
+    public override IReadOnlyList<string> Options => [.. TaskOptions.OfTables, .. TaskOptions.OfSplits, "--context"];
 
     public override string PreprocessingKind => TextPreprocessing.Kind;
 

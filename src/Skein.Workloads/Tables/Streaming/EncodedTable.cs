@@ -19,10 +19,11 @@ internal sealed class EncodedTable
     private readonly int[] counts;
     private readonly Func<RowSink[], CancellationToken, uint> copy;
     private readonly RowFile? streamed;
+    private readonly SplitKeys keys;
 
     private EncodedTable(PreparedTable table, Action verify)
     {
-        (Preprocessor, counts, Report) = (table.Preprocessor, TableDatasets.CountsOf(table), DataReport.Of(table));
+        (Preprocessor, counts, Report, keys) = (table.Preprocessor, TableDatasets.CountsOf(table), DataReport.Of(table), table.Keys);
         copy = (sinks, cancellationToken) =>
         {
             uint checksum = TableDatasets.Encode(table, sinks, cancellationToken);
@@ -33,7 +34,7 @@ internal sealed class EncodedTable
 
     private EncodedTable(RowFile file, long budget, DataCache cache)
     {
-        (Preprocessor, counts, Report, copy) = (file.Preprocessor, file.Counts, file.Report, file.CopyTo);
+        (Preprocessor, counts, Report, copy, keys) = (file.Preprocessor, file.Counts, file.Report, file.CopyTo, new(file.ReadKeys));
         if (Bytes <= budget) return;
         streamed = file;
         Report = [.. Report, $"note: streaming {Quantity.FormatBytes(Bytes)} of encoded rows from {cache.Folder}"];
@@ -92,15 +93,16 @@ internal sealed class EncodedTable
         }
     }
 
-    /// <summary>Returns the splits. Without test data, the validation rows are the test split too.</summary>
+    /// <summary>Returns the splits. Without test data, the last split that has rows is the test split too.</summary>
     public TrainingData Load(int patience, CancellationToken cancellationToken)
     {
-        Dataset<(Tensor Features, Tensor Labels)>[] splits = streamed is null
+        Dataset<(Tensor Features, Tensor Labels)>?[] splits = streamed is null
             ? [.. TableDatasets.Load(Preprocessor, counts, sinks => copy(sinks, cancellationToken))]
-            : [.. counts.Select((_, split) => streamed.Split(split))];
-        return new TrainingData(splits[0], splits[^1])
+            : [.. counts.Select((rows, split) => rows == 0 ? null : streamed.Split(split))];
+        return new TrainingData(splits[0]!, splits[^1] ?? splits[0]!)
         {
-            Validation = new(splits[1]) { Patience = patience, MinimumChange = 1e-4, KeepBest = true },
+            Validation = splits[1] is { } heldOut ? new(heldOut) { Patience = patience, MinimumChange = 1e-4, KeepBest = true } : null,
+            Split = keys,
             Target = Preprocessor.Target,
         };
     }

@@ -8,8 +8,8 @@ namespace Skein.Workloads.Tables;
 
 /// <summary>
 /// A table's encoded rows in the <see cref="DataCache"/>: the training, validation and test rows as float32 features followed by the label,
-/// then a JSON footer and its length. Fixed-size rows give every format random access. It needs no version, because the cache key names
-/// the build that wrote it.
+/// then their <see cref="RowKeys"/>, a JSON footer and its length. Fixed-size rows give every format random access. It needs no version,
+/// because the cache key names the build that wrote it.
 /// </summary>
 internal sealed class RowFile
 {
@@ -65,9 +65,15 @@ internal sealed class RowFile
             uint checksum = TableDatasets.Encode(table, [.. writers.Select(static writer => (RowSink)writer.Add)], CancellationToken.None);
             foreach (SplitWriter writer in writers) writer.Flush();
             verify();
-            var footer = new Footer(table.Preprocessor.ToJson(), counts, checksum, DataReport.Of(table));
+            List<long> keys = [file.Position = OffsetOf(counts, counts.Length, width)];
+            foreach (RowRole role in (RowRole[])[RowRole.Training, RowRole.Validation, RowRole.Test])
+            {
+                table.Keys.Of(role).Write(file);
+                keys.Add(file.Position);
+            }
+
+            var footer = new Footer(table.Preprocessor.ToJson(), counts, checksum, DataReport.Of(table), [.. keys]);
             byte[] json = JsonSerializer.SerializeToUtf8Bytes(footer);
-            file.Position = OffsetOf(counts, counts.Length, width);
             file.Write(json);
             file.Write(BitConverter.GetBytes(json.Length));
         }));
@@ -79,6 +85,16 @@ internal sealed class RowFile
         {
             Checksum = footer.Checksum,
         };
+
+    /// <summary>Reads the keys of a split. Thread-safe.</summary>
+    public RowKeys ReadKeys(RowRole role)
+    {
+        lock (footer)
+        {
+            file.Position = footer.KeyOffsets[(int)role];
+            return RowKeys.Read(file);
+        }
+    }
 
     /// <summary>Passes the rows of each split to its sink, and returns the table's checksum.</summary>
     public uint CopyTo(RowSink[] sinks, CancellationToken cancellationToken)
@@ -105,10 +121,11 @@ internal sealed class RowFile
         file.Position = start;
         file.ReadExactly(json);
         var opened = new RowFile(file, JsonSerializer.Deserialize<Footer>(json) ?? throw damaged);
-        return OffsetOf(opened.Counts, opened.Counts.Length, opened.Preprocessor.Width) == start ? opened : throw damaged;
+        return opened.footer.KeyOffsets is [var first, _, _, var end] && end == start
+            && first == OffsetOf(opened.Counts, opened.Counts.Length, opened.Preprocessor.Width) ? opened : throw damaged;
     }
 
-    private sealed record Footer(JsonObject Preprocessing, int[] Counts, uint Checksum, IReadOnlyList<string> Report);
+    private sealed record Footer(JsonObject Preprocessing, int[] Counts, uint Checksum, IReadOnlyList<string> Report, long[] KeyOffsets);
 
     private sealed class SplitWriter(FileStream file, long position, int width)
     {

@@ -1,0 +1,33 @@
+using Skein.Core.Runs;
+using Skein.Training.Checkpointing;
+
+namespace Skein.Jobs;
+
+/// <summary>Implements <see cref="JobSpec.DataRules"/>: a resumed run splits and preprocesses its data as it did at its start.</summary>
+internal static class DataRules
+{
+    /// <summary>The version of runs and checkpoints that record none, and that of new runs.</summary>
+    public const int First = 1, Current = 2;
+
+    /// <summary>Returns the version that a job records; null for a named workload.</summary>
+    public static int? Of(JobSpec spec) => DataChoice.NamesData(spec) ? spec.DataRules ?? Current : null;
+
+    /// <summary>Returns whether a job leaves the version open, and resumes a checkpoint of the first one.</summary>
+    public static bool ResumesFirst(TrainOptions options)
+    {
+        if (options.Spec.DataRules is not null || !DataChoice.NamesData(options.Spec)) return false;
+        CheckpointSettings settings = options.Checkpoints;
+        try
+        {
+            CheckpointIndex? latest = settings.Resume
+                ? new CheckpointFolder(settings.StorageOf(options.RunDirectory ?? RunFiles.LauncherDirectory ?? "")).Latest(static _ => { })
+                : null;
+            return (latest ?? settings.ResumeFrom?.Open().Index) is { DataRules: null or First };
+        }
+        catch (Exception error) when (error is InvalidDataException or IOException or UnauthorizedAccessException)
+        {
+            // Resuming reports what is wrong with the checkpoint.
+            return false;
+        }
+    }
+}

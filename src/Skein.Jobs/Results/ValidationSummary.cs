@@ -1,0 +1,48 @@
+using Skein.Workloads;
+
+namespace Skein.Jobs;
+
+/// <summary>Says which rows a run's metrics come from. Immutable.</summary>
+public sealed record ValidationSummary
+{
+    /// <summary>
+    /// How they were chosen: <c>random</c>, <c>group</c>, <c>time</c> (also with groups), or <c>file</c> for separate test data.
+    /// </summary>
+    public required string Kind { get; init; }
+
+    /// <summary>The number of rows, over all folds.</summary>
+    public required long Rows { get; init; }
+
+    /// <summary>The number of folds; null without cross-validation.</summary>
+    public int? Folds { get; init; }
+
+    /// <summary>The column whose groups stayed on one side, or null.</summary>
+    public string? GroupColumn { get; init; }
+
+    /// <summary>The column by which the latest rows were held out, or null.</summary>
+    public string? TimeColumn { get; init; }
+
+    internal static ValidationSummary Of(JobSpec spec, bool hasTestData, long rows) => new()
+    {
+        Kind = hasTestData ? "file" : spec.TimeColumn is not null ? "time" : spec.GroupColumn is not null ? "group" : "random",
+        Rows = rows,
+        Folds = spec.Folds,
+        GroupColumn = spec.GroupColumn,
+        TimeColumn = spec.TimeColumn,
+    };
+
+    internal string ForPeople()
+    {
+        string rows = Kind switch
+        {
+            "file" => "separate test data",
+            "time" => $"the latest rows by '{TimeColumn}'{(GroupColumn is null ? "" : $", in separate groups of '{GroupColumn}'")}",
+            "group" => $"whole groups of '{GroupColumn}'",
+            _ => "random rows",
+        };
+        string folds = Folds is null
+            ? ""
+            : $"{(Kind == "file" ? ", after" : " in")} {Folds} folds; the saved model was trained on all rows";
+        return DataReport.Printable([$"held out: {rows}{folds}"])[0];
+    }
+}

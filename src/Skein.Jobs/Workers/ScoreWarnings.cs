@@ -1,0 +1,49 @@
+using Skein.Data.Prediction;
+using Skein.Workloads;
+
+namespace Skein.Jobs;
+
+/// <summary>Adds to a summary how its rows were held out, and the reasons to doubt its metrics.</summary>
+internal static class ScoreWarnings
+{
+    private const int FewRows = 10, MostNames = 3;
+    private const string Prefix = "warning: ";
+
+    /// <param name="summary">The run's summary.</param>
+    /// <param name="options">The job.</param>
+    /// <param name="data">Its data.</param>
+    /// <param name="evaluation">The source of the summary's test metrics; null if it has none.</param>
+    public static TrainSummary AddTo(TrainSummary summary, TrainOptions options, TrainingData data, Evaluation? evaluation)
+    {
+        // A task's fitted workload has its report at hand, but a custom workload would read its data again.
+        if (DataChoice.NamesData(options.Spec) && options.Workload.InspectData?.Invoke().Report is { } report)
+        {
+            summary = summary.Warn(
+                from line in report where line.StartsWith(Prefix, StringComparison.Ordinal) select line[Prefix.Length..]);
+        }
+
+        if (evaluation is null) return summary;
+        bool hasTestData = data.Test != (data.Validation?.Data ?? data.Train);
+        bool canFold = !hasTestData && options.Spec.Folds is null && data.Split is not null;
+        return (summary with { Validation = ValidationSummary.Of(options.Spec, hasTestData, evaluation.Rows) })
+            .Warn(DataReport.Printable(Scarcity(evaluation, canFold ? "--folds 5 scores more rows" : "add rows")));
+    }
+
+    private static string[] Scarcity(Evaluation evaluation, string remedy)
+    {
+        IReadOnlyList<string> labels = evaluation.Target.Labels;
+        if (labels.Count == 0)
+        {
+            return evaluation.Rows < FewRows ? [$"only {evaluation.Rows} row(s) are held out, too few for reliable metrics: {remedy}"] : [];
+        }
+
+        Dictionary<int, long> rows = evaluation.RowsByClass();
+        int[] scarce = [.. Enumerable.Range(0, labels.Count).Where(IsScarce).OrderBy(label => rows.GetValueOrDefault(label))];
+        if (scarce.Length == 0) return [];
+        string counts = string.Join(", ", scarce.Take(MostNames).Select(label => $"{rows.GetValueOrDefault(label)} of '{labels[label]}'"));
+        string others = scarce.Length > MostNames ? $", and under {FewRows} of {scarce.Length - MostNames} more classes" : "";
+        return [$"too few held-out rows of a class for reliable metrics (only {counts}{others}): {remedy}"];
+
+        bool IsScarce(int label) => rows.GetValueOrDefault(label) < FewRows;
+    }
+}

@@ -1,0 +1,106 @@
+using System.Text.Json;
+using System.Text.Json.Nodes;
+
+namespace Skein.Cli.Tests;
+
+public sealed class HonestScoreTests : IDisposable
+{
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-scores-").FullName;
+
+    /// <summary>Writes 60 customers with 5 similar rows each. A customer's class is random, so nothing generalizes to new ones.</summary>
+    public HonestScoreTests()
+    {
+        var random = new Random(1);
+        File.WriteAllLines(Data, ["customer_id,day,a,b,c,d,e,f,y", .. Enumerable.Range(0, 60).SelectMany(customer =>
+        {
+            double[] traits = [.. Enumerable.Range(0, 6).Select(_ => random.NextDouble())];
+            IEnumerable<double> noisy = traits.Select(one => one + (random.NextDouble() / 100));
+            return Enumerable.Range(0, 5).Select(_ => $"c{customer},{random.Next(50)},{string.Join(',', noisy)},{customer % 2}");
+        })]);
+    }
+
+    private string Data => Path.Combine(folder, "data.csv");
+
+    private JobSpec Job => new()
+    {
+        Workload = Data,
+        Target = "y",
+        Ignore = ["customer_id"],
+        Epochs = 15,
+        BatchSize = 32,
+        RunDirectory = Path.Combine(folder, "run"),
+    };
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_random_split_of_customers_is_flagged_and_folds_of_groups_score_at_chance()
+    {
+        TrainSummary random = await NewTaskTests.TrainAsync(Job);
+        TrainSummary honest = await NewTaskTests.TrainAsync(Job with { GroupColumn = "customer_id", Folds = 3 });
+
+        Assert.InRange(random.TestMetrics!["auc"], 0.9, 1);
+        Assert.EndsWith("--group-column customer_id", Assert.Single(random.Warnings!), StringComparison.Ordinal);
+        // For 30 + 30 independent customers, the AUC of guessing has a standard error of 0.075; for 300 rows it would be 0.033.
+        Assert.Equal(0.5, honest.TestMetrics!["auc"], 3 * 0.075);
+        Assert.Equal(4 * 0.075, honest.TestIntervals!["auc"][1] - honest.TestIntervals["auc"][0], 0.07);
+        Assert.Equal(("group", 300, 3, 300), (honest.Validation!.Kind, honest.Validation.Rows, honest.Validation.Folds, honest.TestRows));
+        Assert.Empty(honest.Warnings!);
+        Assert.Equal(300, (int)JsonNode.Parse(File.ReadAllText(Path.Combine(Job.RunDirectory!, "config.json")))!["train_samples"]!);
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task Folds_are_the_same_on_two_workers_and_a_resumed_run_reuses_them()
+    {
+        JobSpec job = Job with { Model = "linear", TimeColumn = "day", Folds = 3, Epochs = 4, CheckpointEvery = 1 };
+        TrainSummary alone = await NewTaskTests.TrainAsync(job with { RunDirectory = Path.Combine(folder, "alone") });
+        TrainSummary shared = await NewTaskTests.TrainAsync(job with { Workers = 2 });
+        job.Save(Path.Combine(folder, "job.json"));
+        (int code, string[] output, string[] errors) =
+            await InProcess.RunAsync("train", "--config", Path.Combine(folder, "job.json"), "--resume", "--json");
+
+        Assert.Equal((alone.Steps, alone.Validation), (shared.Steps, shared.Validation));
+        Assert.Equal(alone.TestLoss, shared.TestLoss, 1e-5);
+        Assert.Equal(0, code);
+        Assert.DoesNotContain(errors, static line => line.StartsWith("fold ", StringComparison.Ordinal));
+        Assert.Equal(shared.TestMetrics!["auc"], JsonElement.Parse(output[^1]).GetProperty("test_metrics").GetProperty("auc").GetDouble());
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_resumed_run_keeps_the_rules_of_its_checkpoint()
+    {
+        await File.AppendAllLinesAsync(Data, File.ReadAllLines(Data).Skip(1), TestContext.Current.CancellationToken);
+        JobSpec job = Job with { Model = "linear", Epochs = 1 };
+        TrainSummary whole = await NewTaskTests.TrainAsync(job with { DataRules = 1, RunDirectory = Path.Combine(folder, "whole") });
+        await NewTaskTests.TrainAsync(job with { DataRules = 1, MaxSteps = 4, CheckpointEvery = 4 });
+
+        TrainSummary resumed = await NewTaskTests.TrainAsync(job with { Resume = true });
+
+        Assert.Equal((4, whole.ParameterChecksum), (resumed.ResumedFromStep, resumed.ParameterChecksum));
+    }
+
+    [Fact]
+    public async Task Few_held_out_rows_of_a_class_get_a_warning()
+    {
+        JobSpec job = Job with { Model = "linear", MaxSteps = 1, TimeColumn = "day", ValidationSplit = 0.03 };
+
+        TrainSummary summary = await NewTaskTests.TrainAsync(job);
+
+        Assert.StartsWith("too few held-out rows", Assert.Single(summary.Warnings!), StringComparison.Ordinal);
+        Assert.Contains($"warning: {summary.Warnings![0]}", summary.ForPeople(), StringComparison.Ordinal);
+        Assert.Equal(summary.TestMetrics!.Keys, TrainSummary.Read(job.RunDirectory!)!.TestIntervals!.Keys);
+    }
+
+    [Theory]
+    [InlineData("--folds 3 --validation-split 0.1", "--folds and --validation-split…")]
+    [InlineData("--folds 3 --elastic 1:2", "--folds …--elastic")]
+    [InlineData("--folds 3 --strategy parameter-server", "--folds does not work with …")]
+    [InlineData("--folds 61 --group-column customer_id", "--group-column has 60 …")]
+    [InlineData("--time-column y", "'y' can be only one of …")]
+    [InlineData("--group-column customer_id --strategy federated", "…--group-column …")]
+    public Task A_split_that_cannot_apply_is_refused(string options, string message) =>
+        InProcess.RefusesAsync(message, ["train", Data, "--target", "y", .. options.Split(' ')]);
+}
