@@ -99,7 +99,7 @@ internal static class DashboardBenchmark
         }
 
         clock.Restart();
-        await page.Keyboard.PressAsync("2");
+        await page.Keyboard.PressAsync("3");
         await page.Locator(".shares .bar").First.WaitForAsync();
         await page.Locator(Reading).WaitForAsync(new LocatorWaitForOptions { State = WaitForSelectorState.Detached });
         double all = clock.Elapsed.TotalSeconds;

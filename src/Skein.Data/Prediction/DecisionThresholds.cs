@@ -16,7 +16,7 @@ internal static class DecisionThresholds
     /// <summary>Returns the refusal of a threshold for a model with this target, or with none.</summary>
     public static ArgumentException Unusable(Target? target) => new("--threshold chooses between two classes, but " + target switch
     {
-        null => "this model names no classes",
+        null => "this model has no target column with classes",
         { IsClassification: true } => $"'{target.Name}' has {target.Labels.Count}",
         _ => $"'{target.Name}' is a number",
     } + ": remove the option");

@@ -8,7 +8,7 @@ namespace Skein.Data.Prediction;
 /// <param name="Histogram">The rows in equal bins from -<paramref name="Limit"/> to +Limit. The outer bins also count those beyond.</param>
 public sealed record ResidualCharts(IReadOnlyList<ResidualGroup> ByPrediction, double Limit, IReadOnlyList<int> Histogram)
 {
-    private const int MostGroups = 20, FewestGroupRows = 10, Bins = 21;
+    private const int MostGroups = 20, FewestGroupRows = 20, Bins = 21;
 
     /// <summary>Returns the charts of an evaluation; null for classes, or if there are no rows.</summary>
     internal static ResidualCharts? Of(Evaluation evaluation)

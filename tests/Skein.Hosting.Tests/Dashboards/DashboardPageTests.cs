@@ -2,6 +2,7 @@ using System.Net;
 using System.Text.RegularExpressions;
 using Deque.AxeCore.Commons;
 using Microsoft.Playwright;
+using Skein.Core.Runs;
 using Skein.Hosting.Observability;
 using Skein.TestKit;
 
@@ -14,8 +15,8 @@ public sealed class DashboardPageTests : IDisposable
     // The view that is there at first comes last.
     private static readonly (string Key, string View, string Shows)[] Views =
     [
-        ("2", "ranks", ".shares .bar"), ("3", "events", ".view table"), ("4", "logs", ".lines p"), ("5", "settings", ".view table"),
-        ("1", "curves", ".u-wrap canvas"),
+        ("1", "result", ".quality .card"), ("3", "ranks", ".shares .bar"), ("4", "events", ".view table"), ("5", "logs", ".lines p"),
+        ("6", "settings", ".view table"), ("2", "curves", ".u-wrap canvas"),
     ];
 
     private readonly MadeUpRun other = new("other", ranks: 1, steps: 50);
@@ -69,7 +70,7 @@ public sealed class DashboardPageTests : IDisposable
         foreach (IPage open in browser.Contexts.SelectMany(static context => context.Pages).ToArray()) await open.CloseAsync();
         await dashboard.DisposeAsync();
         page = await OpenAsync(browser, new Uri(report), 1280, ColorScheme.Light);
-        await page.Keyboard.PressAsync("2");
+        await page.Keyboard.PressAsync("3");
         await page.Locator(".card:has-text('Network bandwidth') canvas").WaitForAsync();
         // Not the kill of long before.
         await Assertions.Expect(page.Locator(".card:has-text('Recent collectives') canvas"))
@@ -78,6 +79,7 @@ public sealed class DashboardPageTests : IDisposable
         await page.GetByLabel("Metric", new PageGetByLabelOptions { Exact = true }).SelectOptionAsync("checkpoint_seconds");
         await page.Locator(".picture canvas[aria-label^=Checkpoint]").WaitForAsync();
         await ShowOtherKindsAsync(browser);
+        await ShowResultAsync(browser);
         await ShowStudyAsync(browser);
         Assert.Empty(errors);
     }
@@ -93,12 +95,43 @@ public sealed class DashboardPageTests : IDisposable
         RunReport.Write(other.Directory, report);
         IPage page = await OpenAsync(browser, new Uri(report), 1280, ColorScheme.Light);
         await page.Locator(".card:has-text('Privacy spent') canvas").WaitForAsync();
-        await page.Keyboard.PressAsync("2");
+        await page.Keyboard.PressAsync("3");
         await page.Locator(".card:has-text('Samples of each label') canvas").WaitForAsync();
         await page.Locator(".card:has-text('Accuracy per client') canvas").WaitForAsync();
-        await page.Keyboard.PressAsync("5");
+        await page.Keyboard.PressAsync("6");
         await Assertions.Expect(page.Locator(".card:has-text('Staleness of updates') .bar")).ToHaveCountAsync(3);
         await page.Locator(".card:has-text('from their mean') canvas").WaitForAsync();
+    }
+
+    /// <summary>A rare class, whose interval of average precision includes the baseline.</summary>
+    private async Task ShowResultAsync(IBrowser browser)
+    {
+        other.Write(
+            "summary.json",
+            """
+            {"target":"<b>fraud","test_rows":100,"validation":{"kind":"group","group_column":"customer"},"warnings":["<b>few rows"],
+            "test_metrics":{"accuracy":0.9,"average_precision":0.25},"baseline_metrics":{"accuracy":0.95,"average_precision":0.05},
+            "initial_metrics":{"average_precision":0.125},"test_intervals":{"average_precision":[0.04,0.5]},"decision_threshold":0.17,
+            "column_importance":{"measure":"log_loss","rows":100,"columns":[{"name":"<b>a","importance":2},{"name":"b","importance":-1}]},
+            "candidates":[{"model":"linear","weight":0},{"model":"trees","weight":1,"validation_metrics":{"average_precision":0.3}}],
+            "test_charts":{"labels":["0","1"],"confusion":[[88,7],[3,2]],"omitted_classes":0,"positive_label":"1",
+            "thresholds":[{"threshold":0.17,"rows":9,"precision":0.25,"recall":0.4,"f1":0.3},{"threshold":0.5,"rows":0,"recall":0,"f1":0}],
+            "curves":[{"label":"1","false_positive_rate":[1],"recall":[1],"precision":[0.05],
+            "calibration":[{"rows":100,"predicted":0.06,"observed":0.05}]}]}}
+            """);
+        string report = Path.Combine(other.Root, "report.html");
+        RunReport.Write(other.Directory, report);
+        IPage page = await OpenAsync(browser, new Uri(report), 400, ColorScheme.Dark, ".overview");
+
+        Assert.Matches(
+            "<b>fraud.*Average precision0.25.*0.04 to 0.5.*Baseline0.05.*0.125.*do not show.*100 rows held out by customer",
+            await page.Locator(".overview").TextContentAsync());
+        Assert.Equal(["0.17 (in use)", "9", "25.0 %", "40.0 %", "0.300"], await page.Locator(".in-use td").AllTextContentsAsync());
+        Assert.Equal(["<b>a", "2", "b", "-1"], await page.Locator(".importance span").AllTextContentsAsync());
+        Assert.Equal(["<b>few rows"], await page.Locator(".warnings p").AllTextContentsAsync());
+        Assert.Equal(["trees", "linear"], await page.Locator(".card:has-text('blend') td:first-child").AllTextContentsAsync());
+        await page.EvaluateAsync(new BundledAxeScriptProvider().GetScript());
+        await CheckViewAsync(page, "dark result", "{}");
     }
 
     private async Task ShowStudyAsync(IBrowser browser)
@@ -114,8 +147,19 @@ public sealed class DashboardPageTests : IDisposable
             {"number":2,"parameters":{"lr":0.01,"<b>":"a"},"state":"completed","value":0.9,"values":[0.8,0.9],"steps":27}
             {"number":3,"param
             """);
+        foreach (int number in (int[])[0, 2])
+        {
+            string trial = Directory.CreateDirectory(Path.Combine(study, RunFiles.Trial(number))).FullName;
+            foreach (string file in Directory.GetFiles(other.Directory)) File.Copy(file, Path.Combine(trial, Path.GetFileName(file)));
+        }
+
         await using Dashboard dashboard = await Dashboard.StartAsync([study], new IPEndPoint(IPAddress.Loopback, 0));
-        IPage page = await OpenAsync(browser, dashboard.Address, 1280, ColorScheme.Light, ".trials");
+        IPage page = await OpenAsync(browser, new Uri($"{dashboard.Address}#run=study"), 1280, ColorScheme.Light, ".trials");
+        Assert.Equal(["auc 0.9", "auc 0.95"], await page.Locator("li.trial b").AllTextContentsAsync());
+        await page.CloseAsync();
+        string report = Path.Combine(other.Root, "report.html");
+        RunReport.Write(study, report);
+        page = await OpenAsync(browser, new Uri(report), 1280, ColorScheme.Light, ".trials");
         ILocator numbers = page.Locator(".trials td:first-child");
         Assert.Equal(["2", "0", "1"], await numbers.AllTextContentsAsync());
         await page.Locator("th button:text-is('lr')").ClickAsync();
@@ -152,7 +196,7 @@ public sealed class DashboardPageTests : IDisposable
         await page.WaitForFunctionAsync("() => !location.hash.includes('from=')");
         await page.GetByLabel("Compare other").ClickAsync();
         await page.Locator(".legend .value[title=other]").First.WaitForAsync();
-        await page.Keyboard.PressAsync("5");
+        await page.Keyboard.PressAsync("6");
         await page.Locator(".card:has-text('Settings that differ') tr:has-text('World size')").WaitForAsync();
     }
 
@@ -164,12 +208,16 @@ public sealed class DashboardPageTests : IDisposable
             await page.Keyboard.PressAsync(key);
             await page.Locator($"[data-view={view}][aria-current=true]").WaitForAsync();
             await page.Locator(shows).First.WaitForAsync();
-            bool fits = await page.EvaluateAsync<bool>("document.documentElement.scrollWidth <= innerWidth");
-            Assert.True(fits, $"{view} is too wide in {theme}");
-            string[] found = await page.EvaluateAsync<string[]>(
-                $"axe.run({options}).then(({{ violations }}) => "
-                + "violations.map(one => one.id + ': ' + one.nodes.map(node => node.html).join(' ')))");
-            Assert.Equal([], found.Select(one => $"{theme} {view}: {one}"));
+            await CheckViewAsync(page, $"{theme} {view}", options);
         }
+    }
+
+    private static async Task CheckViewAsync(IPage page, string view, string options)
+    {
+        Assert.True(await page.EvaluateAsync<bool>("document.documentElement.scrollWidth <= innerWidth"), $"{view} is too wide");
+        string[] found = await page.EvaluateAsync<string[]>(
+            $"axe.run({options}).then(({{ violations }}) => "
+            + "violations.map(one => one.id + ': ' + one.nodes.map(node => node.html).join(' ')))");
+        Assert.Equal([], found.Select(one => $"{view}: {one}"));
     }
 }

@@ -56,11 +56,11 @@ internal sealed class DashboardAnswers(RunLibrary library)
 
     private RunFolder Run(IQueryCollection query) => library.Find(query["run"]);
 
-    private static object? Describe(RunFolder run)
+    private object? Describe(RunFolder run)
     {
         try
         {
-            if (StudyFiles.IsStudy(run.Directory)) return StudyAnswers.Describe(run);
+            if (StudyFiles.IsStudy(run.Directory)) return StudyAnswers.Describe(run, library);
             RunState state = run.State;
             return new
             {
@@ -97,6 +97,8 @@ internal sealed class DashboardAnswers(RunLibrary library)
         JsonObject? result = JsonObject.Create(RunReader.ReadObject(run.Directory, RunFiles.Summary));
         // The curve has it.
         result?.Remove("loss_history");
+        // The summaries of earlier versions name neither the target nor the origin of the test rows.
+        JsonObject? job = JsonObject.Create(RunReader.ReadObject(run.Directory, RunFiles.Job));
         return new
         {
             run.Name,
@@ -105,6 +107,8 @@ internal sealed class DashboardAnswers(RunLibrary library)
             Axis = leader?.Axis ?? "step",
             Configuration = RunReader.ReadObject(run.Directory, RunFiles.Configuration),
             Result = result,
+            Target = job?["target"]?.ToString(),
+            HasTestData = job?["test_data"] is not null,
             Generations = generations,
             Faults = RunTimeline.Faults(run.Directory)
                 .Select(fault => fault with { Step = fault.Step ?? StepOf(fault, generations, leader) }),

@@ -5,6 +5,7 @@ using System.Text.Json;
 using Microsoft.AspNetCore.Http;
 using Microsoft.Extensions.Primitives;
 using Skein.Collectives.Files;
+using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;
 
@@ -15,7 +16,7 @@ public static class RunReport
     private const int RankPoints = 200;
 
     /// <summary>Writes a run's report atomically.</summary>
-    /// <param name="directory">The directory of a live or finished run.</param>
+    /// <param name="directory">The directory of a live or finished run, or of a study, whose trials are then listed.</param>
     /// <param name="path">The file, in HTML.</param>
     /// <exception cref="DirectoryNotFoundException">There is no such folder.</exception>
     /// <exception cref="InvalidDataException">The directory is not a run directory.</exception>
@@ -23,9 +24,25 @@ public static class RunReport
     public static void Write(string directory, string path)
     {
         ArgumentNullException.ThrowIfNull(path);
-        RunState.Read(directory);
+        bool isStudy = StudyFiles.IsStudy(directory);
+        if (!isStudy) RunState.Read(directory);
         var library = new RunLibrary([directory]);
         RunFolder run = library.Runs.First();
+        Dictionary<string, object?> known = isStudy ? AnswersOfStudy(run) : AnswersOfRun(run, library);
+        string page = DashboardPage.Alone(WebUtility.HtmlEncode(run.Name), JsonSerializer.Serialize(known, DashboardAnswers.Json));
+        DurableFile.Write(path, file => file.Write(Encoding.UTF8.GetBytes(page)));
+    }
+
+    private static Dictionary<string, object?> AnswersOfStudy(RunFolder study)
+    {
+        // The file does not hold the trials' runs, so it must not link to them.
+        var none = new RunLibrary([]);
+        object[] runs = [StudyAnswers.Describe(study, none)];
+        return new() { ["runs"] = new { Runs = runs }, ["study"] = StudyAnswers.Details(study, none) };
+    }
+
+    private static Dictionary<string, object?> AnswersOfRun(RunFolder run, RunLibrary library)
+    {
         while (run.Metrics(run.Ranks).Read < 1) { }
 
         var answers = new DashboardAnswers(library);
@@ -38,8 +55,7 @@ public static class RunReport
             known[$"ranks/{name}"] = Ask("ranks", ("name", name), ("points", Text(RankPoints)));
         }
 
-        string page = DashboardPage.Alone(WebUtility.HtmlEncode(run.Name), JsonSerializer.Serialize(known, DashboardAnswers.Json));
-        DurableFile.Write(path, file => file.Write(Encoding.UTF8.GetBytes(page)));
+        return known;
 
         object? Ask(string question, params (string Name, StringValues Value)[] query) => answers.Answer(
             question,

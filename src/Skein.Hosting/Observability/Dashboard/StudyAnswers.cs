@@ -6,18 +6,29 @@ namespace Skein.Hosting.Observability;
 /// <summary>Reads the journal of a hyperparameter study for the dashboard, which lists it among the runs.</summary>
 internal static class StudyAnswers
 {
-    /// <summary>Returns the study's entry in the list of runs.</summary>
-    public static object Describe(RunFolder study)
+    /// <summary>Returns the study's entry in the list of runs, with the details by which that list ranks its trials.</summary>
+    public static object Describe(RunFolder study, RunLibrary library)
     {
         bool isRunning = RunDirectoryLock.IsHeld(study.Directory);
         // A running study sorts above its trials.
         DateTimeOffset changed = isRunning ? TimeProvider.System.GetUtcNow() : File.GetLastWriteTimeUtc(PathOf(study));
+        object? details = null;
+        try
+        {
+            details = Details(study, library);
+        }
+        catch (InvalidDataException)
+        {
+            // The study stays in the list, so that opening it shows the error.
+        }
+
         return new
         {
             study.Name,
             Phase = isRunning ? RunPhase.Running : RunPhase.Finished,
             Strategy = "study",
             IsStudy = true,
+            Study = details,
             Changed = changed.ToUnixTimeMilliseconds(),
         };
     }

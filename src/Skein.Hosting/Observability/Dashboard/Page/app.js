@@ -5,16 +5,17 @@ import { eventsView } from './events.js';
 import { ago, duration, format } from './format.js';
 import { logsView } from './logs.js';
 import { ranksView } from './ranks.js';
+import { resultView } from './result.js';
 import { settingsView } from './settings.js';
-import { studyView } from './study.js';
+import { rankTrials, studyView } from './study.js';
 
 const views = [
-  ['curves', 'Curves', curvesView], ['ranks', 'Ranks', ranksView], ['events', 'Events', eventsView], ['logs', 'Logs', logsView],
-  ['settings', 'Settings', settingsView],
+  ['result', 'Result', resultView], ['curves', 'Curves', curvesView], ['ranks', 'Ranks', ranksView], ['events', 'Events', eventsView],
+  ['logs', 'Logs', logsView], ['settings', 'Settings', settingsView],
 ];
 const keys = [
   ['/', 'Search runs'], ['f', 'Search the current view'], ['j  k', 'Next and previous run'], ['x', 'Compare with the run below'],
-  ['1 – 5', 'Switch view'], ['r', 'Reset zoom'], ['t', 'Toggle theme'], ['?', 'Show shortcuts'],
+  ['1 – 6', 'Switch view'], ['r', 'Reset zoom'], ['t', 'Toggle theme'], ['?', 'Show shortcuts'],
 ];
 const mostCompared = 8;
 
@@ -23,7 +24,7 @@ const betweenDiagnoses = 2000;
 
 const app = {
   runs: [], selected: [], view: null, scale: null,
-  state: { view: 'curves', runs: [], from: null, to: null, axis: 'steps', log: false, smoothing: 0.6, find: '', measure: 'communication_seconds' },
+  state: { view: null, runs: [], from: null, to: null, axis: 'steps', log: false, smoothing: 0.6, find: '', measure: 'communication_seconds' },
 
   /** Changes what is shown, and keeps it in the address. */
   set(changes) {
@@ -52,7 +53,7 @@ function readAddress() {
   const address = new URLSearchParams(location.hash.slice(1));
   const step = name => (address.has(name) ? Number(address.get(name)) : null);
   return {
-    runs: address.getAll('run'), view: views.some(([name]) => name === address.get('view')) ? address.get('view') : 'curves',
+    runs: address.getAll('run'), view: views.some(([name]) => name === address.get('view')) ? address.get('view') : null,
     from: step('from'), to: step('to'), measure: address.get('measure') ?? app.state.measure,
   };
 }
@@ -81,17 +82,28 @@ function switchTheme() {
   app.view?.refresh();
 }
 
+/** Puts each study's trials below it, best first, with their values of its metric. */
+function withTrials(runs) {
+  const byName = new Map(runs.map(run => [run.name, run]));
+  const trialsOf = ({ study }) => (study ? rankTrials(study) : []).filter(trial => byName.has(study.runs[trial.number]))
+    .map(trial => ({ ...byName.get(study.runs[trial.number]), trial, metric: study.settings.metric }));
+  const trials = new Set(runs.flatMap(trialsOf).map(run => run.name));
+  return runs.filter(run => !trials.has(run.name)).flatMap(run => [run, ...trialsOf(run)]);
+}
+
 function listRuns() {
   const words = search.value.toLowerCase().split(' ');
   const textOf = run => [run.name, run.workload, run.model, run.strategy, run.phase].join(' ').toLowerCase();
-  const found = app.runs.filter(run => words.every(word => textOf(run).includes(word)));
+  const found = withTrials(app.runs).filter(run => words.every(word => textOf(run).includes(word)));
   list.replaceChildren(...found.map(run => {
     const at = app.state.runs.indexOf(run.name);
-    return make('li', { '--own': at < 0 ? null : `var(${lineColor(at)})`, class: at < 0 ? null : 'chosen' },
+    const score = run.trial ? `${run.metric} ${format(run.trial.value)}`
+      : run.accuracy != null ? format(run.accuracy, 'share') : run.loss != null ? format(run.loss) : '';
+    return make('li', { '--own': at < 0 ? null : `var(${lineColor(at)})`, class: `${at < 0 ? '' : 'chosen'} ${run.trial ? 'trial' : ''}` },
       make('button.run', { onclick: () => choose(run.name), 'aria-current': at === 0 ? 'true' : null },
-        make('strong', run.name),
-        make('span', make(`i.phase.${run.phase}`, { title: run.phase }), [run.strategy, run.workers].filter(Boolean).join(' × ') || run.phase,
-          make('b', run.accuracy != null ? format(run.accuracy, 'share') : run.loss != null ? format(run.loss) : '')),
+        make('strong', run.trial ? `Trial ${run.trial.number}` : run.name),
+        make('span', make(`i.phase.${run.phase}`, { title: run.phase }),
+          run.trial?.state ?? ([run.strategy, run.workers].filter(Boolean).join(' × ') || run.phase), make('b', score)),
         make('small', run.phase === 'running' ? `step ${format(run.step)}` : ago(run.changed))),
       make('button.compare', {
         'aria-pressed': String(at >= 0), 'aria-label': `Compare ${run.name}`, title: 'Compare', onclick: () => compare(run.name),
@@ -155,7 +167,6 @@ async function open() {
   app.state.runs = known;
   listRuns();
   describe();
-  for (const tab of tabs.children) tab.setAttribute('aria-current', String(tab.dataset.view === app.state.view));
   app.view?.close();
   app.view = null;
   document.body.classList.toggle('empty', known.length === 0);
@@ -177,7 +188,11 @@ async function open() {
   const details = await Promise.all(known.map(run => ask('run', { run })));
   if (chosen !== app.state.runs.join()) return;
   app.selected = known.map((name, at) => ({ name, color: lineColor(at), detail: details[at] }));
-  const [, , create] = views.find(([name]) => name === app.state.view);
+  // Until a view is chosen, a finished model of the user's data opens with its result, and any other run with its curves.
+  const hasResults = details.every(detail => detail.result?.test_metrics), view = app.state.view ?? (hasResults ? 'result' : 'curves');
+  const [, , create] = views.find(([name]) => name === view);
+  for (const tab of tabs.children) tab.setAttribute('aria-current', String(tab.dataset.view === view));
+  document.body.classList.toggle('outcome', hasResults && view === 'result');
   app.view?.close();
   app.view = create(app);
   content.replaceChildren(app.view.element);
@@ -232,7 +247,7 @@ document.body.append(
   make('main', make('header.top', drawer, title,
     make('button.quiet', { onclick: switchTheme, 'aria-label': 'Toggle theme', title: 'Toggle theme (t)' }, '◐'),
     make('button.quiet', { onclick: () => help.showModal(), 'aria-label': 'Shortcuts', title: 'Shortcuts (?)' }, '?')),
-  facts, progress, banner, tabs, content), help);
+  tabs, facts, progress, banner, content), help);
 if (!isReport) {
   document.documentElement.dataset.theme = localStorage.getItem('theme') ?? '';
   // The cookie lets in from now on.

@@ -3,7 +3,6 @@ import { Chart } from './chart.js';
 import { make, oneAtATime } from './dom.js';
 import { marksOf } from './events.js';
 import { dull, format, inOrder, titleOf, unitOf } from './format.js';
-import { qualityCards } from './quality.js';
 
 // The wide chart could show more, and all others would have to load as many.
 const mostPoints = 400;
@@ -18,7 +17,7 @@ const longestTask = 10;
 export function curvesView(app) {
   const charts = new Map(), onScreen = new Set();
   let shown = [], mostCharts = fewCharts;
-  const place = make('div.charts'), reading = make('span.hint'), hint = make('p.hint'), quality = make('div.charts.quality');
+  const place = make('div.charts'), reading = make('span.hint'), hint = make('p.hint');
   const find = make('input', {
     type: 'search', placeholder: 'Search curves', 'aria-label': 'Search curves', value: app.state.find,
     oninput: () => app.set({ find: find.value }),
@@ -33,7 +32,7 @@ export function curvesView(app) {
     ['Linear', () => !app.state.log, { log: false }], ['Log', () => app.state.log, { log: true }],
   ];
   const whole = make('button.quiet', { onclick: () => app.zoom() }, 'Reset zoom');
-  const element = make('div.view', quality,
+  const element = make('div.view',
     make('div.tools', find, make('label', 'Smoothing', smoothing), choice('Horizontal axis', choices.slice(0, 2)),
       choice('Vertical axis', choices.slice(2)), whole, reading), place, hint);
 
@@ -118,7 +117,6 @@ export function curvesView(app) {
 
   const refresh = oneAtATime(async () => {
     for (const [label, isChosen] of choices) element.querySelector(`[data-choice=${label}]`).setAttribute('aria-pressed', isChosen());
-    quality.replaceChildren(...qualityCards(app.selected.length === 1 ? app.selected[0].detail.result : null));
     whole.hidden = isReport || app.state.from == null;
     // What is there already need not wait for the names of what is not.
     if (shown.length > 0) await Promise.all([list(), draw()]);

@@ -1,80 +1,114 @@
-/**
- * The quality of a finished run's model, from its summary.
- * @typedef {{ label: string, false_positive_rate: number[], recall: number[], precision: number[] }} ClassCurve
- * @typedef {{ labels: string[], confusion: number[][], omitted_classes: number, curves: ClassCurve[] }} QualityCharts
- * @typedef {{ test_metrics?: Record<string, number>, baseline_metrics?: Record<string, number>, test_charts?: QualityCharts }} Quality
- */
-
-/** @type {Record<string, string>} */
-const metricTitles = {
-  accuracy: 'Accuracy', auc: 'AUC', average_precision: 'Average precision', f1: 'F1', rmse: 'RMSE', mae: 'MAE', r2: 'R²',
-};
-
-// The plotting area of a curve within its view box.
-const plotSide = 240, plotLeft = 44, plotTop = 8;
+import { cardNode, htmlNode, numberText, percentText, plotNode, scrollNode, svgNode, tableNode } from './nodes.js';
 
 /**
- * Returns cards with the metrics beside the baseline's, the ROC and precision-recall curves, and the confusion matrix.
- * @param {Quality | null | undefined} result
- * @returns {HTMLElement[]}
+ * The charts of a model's errors on held-out rows. Runs of earlier versions lack the optional fields.
+ * @typedef {{ rows: number, predicted: number, observed: number }} CalibrationGroup
+ * @typedef {{ label: string, false_positive_rate: number[], recall: number[], precision: number[], calibration?: CalibrationGroup[] }} ClassCurve
+ * @typedef {{ threshold: number, rows: number, precision?: number, recall: number, f1: number }} ThresholdResult
+ * @typedef {{ labels: string[], confusion: number[][], omitted_classes: number, curves: ClassCurve[], positive_label?: string,
+ *   thresholds?: ThresholdResult[] }} QualityCharts
+ * @typedef {{ by_prediction: { prediction: number, low: number, median: number, high: number }[], limit: number, histogram: number[] }} Residuals
  */
-export function qualityCards(result) {
-  if (!result?.test_metrics) return [];
-  const charts = result.test_charts, cards = [metricsCard(result.test_metrics, result.baseline_metrics ?? {})];
-  if (!charts) return cards;
-  if (charts.curves.length > 0) {
-    cards.push(
-      curveCard('ROC curve', charts.curves, 'False positive rate', 'True positive rate',
+
+/**
+ * Returns the cards of a classifier: its thresholds, calibration, confusion matrix and curves.
+ * @param {QualityCharts} charts
+ * @param {number} threshold The one that the model uses.
+ */
+export function classifierCards(charts, threshold) {
+  const { curves, thresholds } = charts;
+  return [
+    ...(thresholds ? [thresholdCard(thresholds, threshold, charts.positive_label)] : []),
+    ...(curves.some(curve => curve.calibration) ? [calibrationCard(curves)] : []),
+    ...(curves.length === 0 ? [] : [
+      curveCard('Precision-recall curve', 'Each point is a threshold. Finding more of a class costs precision.', curves, 'Recall', 'Precision',
+        curve => [[0, curve.precision[0]], ...curve.recall.map((recall, at) => [recall, curve.precision[at]])]),
+      curveCard('ROC curve', 'The area under it is the AUC. Guessing follows the diagonal.', curves, 'False positive rate', 'True positive rate',
         curve => [[0, 0], ...curve.recall.map((recall, at) => [curve.false_positive_rate[at], recall])]),
-      curveCard('Precision-recall curve', charts.curves, 'Recall', 'Precision',
-        curve => [[0, curve.precision[0]], ...curve.recall.map((recall, at) => [recall, curve.precision[at]])]));
-  }
-  return [...cards, confusionCard(charts)];
+    ]),
+    confusionCard(charts),
+  ];
 }
 
 /**
- * @param {Record<string, number>} model
- * @param {Record<string, number>} baseline
+ * Returns the cards of a regression: its residuals by prediction, and their histogram.
+ * @param {Residuals} residuals
  */
-function metricsCard(model, baseline) {
-  /** @param {number | undefined} value */
-  const cell = value => htmlNode('td', 'number', value == null ? '–' : String(Number(value.toPrecision(4))));
-  return htmlNode('section', 'card', htmlNode('h2', '', 'Metrics on held-out data'), htmlNode('table', '',
-    htmlNode('tr', '', htmlNode('td', ''), htmlNode('th', 'number', 'Model'), htmlNode('th', 'number', 'Baseline')),
-    ...Object.keys(model).map(name =>
-      htmlNode('tr', '', htmlNode('td', '', metricTitles[name] ?? name), cell(model[name]), cell(baseline[name])))),
-  htmlNode('p', 'hint', `The baseline always predicts the ${'rmse' in model ? 'mean' : 'most frequent class'} of the training data.`));
+export function residualCards({ by_prediction: groups, limit, histogram }) {
+  const reach = Math.max(...groups.flatMap(group => [-group.low, group.high]));
+  const [first, last] = [groups[0].prediction, groups[groups.length - 1].prediction];
+  const spread = plotNode('Residuals by prediction', { title: 'Prediction', low: first, high: last }, { title: 'Residual', low: -reach, high: reach });
+  const band = [...groups.map(group => [group.prediction, group.low]), ...groups.toReversed().map(group => [group.prediction, group.high])];
+  spread.plot.append(
+    svgNode('polygon', { points: spread.place(band) }), svgNode('polyline', { points: spread.place([[first, 0], [last, 0]]), class: 'ideal' }),
+    svgNode('polyline', { points: spread.place(groups.map(group => [group.prediction, group.median])), stroke: 'var(--line-0)' }),
+    ...groups.map(group => svgNode('circle', { cx: spread.x(group.prediction), cy: spread.y(group.median), r: 2.5, fill: 'var(--line-0)' })));
+
+  const edge = limit || 1, width = (2 * edge) / histogram.length;
+  const counts = plotNode('Histogram of residuals', { title: 'Residual', low: -edge, high: edge }, { title: 'Rows', low: 0, high: Math.max(...histogram, 5) });
+  counts.plot.append(...histogram.map((rows, bin) => svgNode('rect', {
+    x: counts.x(bin * width - edge) + 0.5, y: counts.y(rows), width: counts.x(width) - counts.x(0) - 1, height: counts.y(0) - counts.y(rows),
+  })));
+  return [
+    cardNode('Residuals by prediction', 'A residual is the true value minus the prediction. The line is their median, and 80 % are in the band.', spread.plot),
+    cardNode('Size of the residuals', `99 % of the predictions are within ${numberText(limit)} of the true value.`, counts.plot),
+  ];
+}
+
+/**
+ * @param {ThresholdResult[]} results
+ * @param {number} threshold
+ * @param {string | undefined} label
+ */
+function thresholdCard(results, threshold, label) {
+  const chosen = results.findIndex(result => result.threshold === threshold);
+  const rows = results.map((result, at) => [
+    `${numberText(result.threshold)}${at === chosen ? ' (in use)' : ''}`, numberText(result.rows), percentText(result.precision),
+    percentText(result.recall), result.f1.toFixed(3),
+  ]);
+  return cardNode(
+    'Decision threshold',
+    `A row is flagged as “${label}” from this probability upwards. Precision is the share of flags that are right, and recall the share of cases found.`,
+    tableNode(['Threshold', 'Flagged', 'Precision', 'Recall', 'F1'], rows, chosen),
+    htmlNode('p', 'hint', 'To use another, pass ', htmlNode('code', '', '--threshold'), ' to predict or export.'));
+}
+
+/** @param {ClassCurve[]} curves */
+function calibrationCard(curves) {
+  const shares = curves.flatMap(curve => curve.calibration ?? []).flatMap(group => [group.predicted, group.observed]);
+  const high = Math.min(1, 1.1 * Math.max(...shares));
+  const { plot, x, y, place } = plotNode('Calibration', { title: 'Predicted probability', low: 0, high }, { title: 'Observed share', low: 0, high });
+  plot.append(svgNode('polyline', { points: place([[0, 0], [high, high]]), class: 'ideal' }));
+  for (const [at, curve] of curves.entries()) {
+    const points = (curve.calibration ?? []).map(group => [group.predicted, group.observed]), own = `var(--line-${at})`;
+    plot.append(
+      svgNode('polyline', { points: place(points), stroke: own }),
+      ...points.map(([right, up]) => svgNode('circle', { cx: x(right), cy: y(up), r: 3, fill: own })));
+  }
+  return cardNode('Calibration', 'Each point is about a tenth of the rows. On the diagonal, a probability of 0.3 comes true 3 times in 10.', classKey(curves), plot);
 }
 
 /**
  * @param {string} title
+ * @param {string} hint
  * @param {ClassCurve[]} curves
  * @param {string} across
  * @param {string} upwards
  * @param {(curve: ClassCurve) => number[][]} pointsOf
  */
-function curveCard(title, curves, across, upwards, pointsOf) {
-  /** @param {number} share */
-  const x = share => plotLeft + share * plotSide;
-  /** @param {number} share */
-  const y = share => plotTop + (1 - share) * plotSide;
-  const plot = svgNode('svg', { viewBox: `0 0 ${x(1) + 12} ${y(0) + 36}`, role: 'img', 'aria-label': title });
-  for (const tick of [0, 0.25, 0.5, 0.75, 1]) {
-    plot.append(
-      svgNode('path', { d: `M${x(tick)} ${y(0)}V${y(1)}M${x(0)} ${y(tick)}H${x(1)}`, stroke: 'var(--edge)' }),
-      svgNode('text', { x: x(tick), y: y(0) + 15 }, String(tick)), svgNode('text', { x: x(0) - 15, y: y(tick) + 3 }, String(tick)));
-  }
-  plot.append(
-    svgNode('text', { x: x(0.5), y: y(0) + 32 }, across), svgNode('text', { transform: `translate(10 ${y(0.5)}) rotate(-90)` }, upwards),
-    ...curves.map((curve, at) => svgNode('polyline', {
-      points: pointsOf(curve).map(([right, up]) => `${x(right)},${y(up)}`).join(' '), stroke: `var(--line-${at})`,
-    })));
-  const key = curves.map((curve, at) => {
+function curveCard(title, hint, curves, across, upwards, pointsOf) {
+  const { plot, place } = plotNode(title, { title: across, low: 0, high: 1 }, { title: upwards, low: 0, high: 1 });
+  plot.append(...curves.map((curve, at) => svgNode('polyline', { points: place(pointsOf(curve)), stroke: `var(--line-${at})` })));
+  return cardNode(title, hint, classKey(curves), plot);
+}
+
+/** @param {ClassCurve[]} curves */
+function classKey(curves) {
+  return htmlNode('div', 'key', ...(curves.length < 2 ? [] : curves).map((curve, at) => {
     const entry = htmlNode('span', '', htmlNode('i', 'dot'), curve.label);
     entry.style.setProperty('--own', `var(--line-${at})`);
     return entry;
-  });
-  return htmlNode('section', 'card', htmlNode('h2', '', title), htmlNode('div', 'key', ...key), plot);
+  }));
 }
 
 /** @param {QualityCharts} charts */
@@ -84,39 +118,15 @@ function confusionCard({ labels, confusion, omitted_classes: omitted }) {
     const total = Math.max(1, counts.reduce((sum, count) => sum + count, 0));
     return htmlNode('tr', '', htmlNode('th', '', labels[actual]), ...counts.map((count, predicted) => {
       const cell = htmlNode('td', actual === predicted ? 'right' : 'wrong', count === 0 && isLarge ? '' : String(count));
-      cell.style.setProperty('--part', `${(60 * count) / total}%`);
+      cell.style.setProperty('--part', `${(40 * count) / total}%`);
       cell.title = `${labels[actual]} predicted as ${labels[predicted]}: ${count}`;
       return cell;
     }));
   });
   const heads = htmlNode('tr', '', htmlNode('td', ''), ...labels.map(label => htmlNode('th', isLarge ? 'upright' : '', label)));
-  const scroll = htmlNode('div', 'scroll', htmlNode('table', 'confusion', heads, ...rows));
-  scroll.tabIndex = 0;
   const shown = omitted > 0 ? ` The ${labels.length} classes with the most errors are shown, of ${labels.length + omitted}.` : '';
-  return htmlNode('section', isLarge ? 'card wide' : 'card', htmlNode('h2', '', 'Confusion matrix'),
-    htmlNode('p', 'hint', `Rows are true classes, columns predictions.${shown}`), scroll);
-}
-
-/**
- * @param {string} tag
- * @param {string} classes
- * @param {(Node | string)[]} content Strings stay text.
- */
-export function htmlNode(tag, classes, ...content) {
-  const element = document.createElement(tag);
-  if (classes) element.className = classes;
-  element.append(...content);
-  return element;
-}
-
-/**
- * @param {string} tag
- * @param {Record<string, string | number>} attributes
- * @param {string} [text]
- */
-export function svgNode(tag, attributes, text = '') {
-  const element = document.createElementNS('http://www.w3.org/2000/svg', tag);
-  for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, String(value));
-  element.textContent = text;
-  return element;
+  const card = cardNode(
+    'Confusion matrix', `Rows are true classes, columns predictions.${shown}`, scrollNode(htmlNode('table', 'confusion', heads, ...rows)));
+  card.classList.toggle('wide', labels.length > 8);
+  return card;
 }

@@ -1,4 +1,4 @@
-import { htmlNode, svgNode } from './quality.js';
+import { htmlNode, scrollNode, svgNode } from './nodes.js';
 
 /**
  * A hyperparameter study, as a sortable table and parallel coordinates.
@@ -44,7 +44,7 @@ export function studyView(load, openRun) {
     const column = sortedBy === null ? null : columns[sortedBy];
     const rows = column ? ranked.toSorted((one, other) => compareValues(column.read(one), column.read(other), isDescending)) : ranked;
     const hadFocus = [...element.querySelectorAll('th button')].findIndex(button => button === document.activeElement);
-    element.replaceChildren(studyFacts(study, best), coordinatesCard(ranked, [...parameters, metric], best), trialsCard(rows, columns, best));
+    element.replaceChildren(studyFacts(study, best), trialsCard(rows, columns, best), coordinatesCard(ranked, [...parameters, metric], best));
     /** @type {HTMLElement | undefined} */ (element.querySelectorAll('th button')[hadFocus])?.focus();
   }
 
@@ -77,8 +77,7 @@ export function studyView(load, openRun) {
       return row;
     });
     const head = htmlNode('thead', '', htmlNode('tr', '', ...heads, hasFailures ? htmlNode('th', '', 'Failure') : ''));
-    const scroll = htmlNode('div', 'scroll', htmlNode('table', 'trials', head, htmlNode('tbody', '', ...rows)));
-    scroll.tabIndex = 0;
+    const scroll = scrollNode(htmlNode('table', 'trials', head, htmlNode('tbody', '', ...rows)));
     return htmlNode('section', 'card', htmlNode('h2', '', 'Trials'), scroll);
   }
 
@@ -102,7 +101,7 @@ export function studyView(load, openRun) {
  * Sorts as the tuner does: completed trials first, then by rung, then by value.
  * @param {Study} study
  */
-function rankTrials({ trials, settings }) {
+export function rankTrials({ trials, settings }) {
   /** @param {Trial} trial */
   const rung = trial => (trial.value == null ? -1 : trial.state === 'completed' ? Number.MAX_SAFE_INTEGER : trial.values.length);
   return trials.toSorted((one, other) => rung(other) - rung(one) || compareValues(one.value, other.value, settings.direction === 'maximize'));

@@ -1,0 +1,195 @@
+import { cardNode, htmlNode, numberText, percentText, tableNode } from './nodes.js';
+import { classifierCards, residualCards } from './quality.js';
+
+/**
+ * What a run achieved, for the person who owns the problem. Any field of the summary may be absent.
+ * @typedef {Record<string, number>} Metrics
+ * @typedef {{ kind: string, folds?: number, group_column?: string, time_column?: string }} HeldOut
+ * @typedef {{ measure: string, rows: number, columns: { name: string, importance: number }[] }} Importance
+ * @typedef {{ model: string, weight: number, validation_metrics?: Metrics }} Candidate
+ * @typedef {{ workload?: string, model?: string, target?: string, test_rows?: number, validation?: HeldOut, warnings?: string[],
+ *   test_metrics?: Metrics, baseline_metrics?: Metrics, initial_metrics?: Metrics, test_intervals?: Record<string, number[]>,
+ *   workload_metrics?: Metrics, test_loss?: number, test_accuracy?: number, perplexity?: number, test_rmse?: number, recall_at_10?: number,
+ *   epsilon?: number, decision_threshold?: number, column_importance?: Importance, candidates?: Candidate[],
+ *   test_charts?: import('./quality.js').QualityCharts, test_residuals?: import('./quality.js').Residuals }} Summary
+ * @typedef {{ name: string, detail: { result?: Summary, target?: string, has_test_data?: boolean } }} ShownRun
+ */
+
+/** @type {Record<string, string>} */
+const metricTitles = {
+  accuracy: 'Accuracy', auc: 'AUC', average_precision: 'Average precision', f1: 'F1', rmse: 'RMSE', mae: 'MAE', r2: 'R²', loss: 'Loss',
+  perplexity: 'Perplexity', recall_at_10: 'Recall at 10', epsilon: 'Privacy spent (ε)',
+};
+
+/** @type {Record<string, string>} */
+const metricMeanings = {
+  accuracy: 'Accuracy is the share of rows whose class is predicted correctly.',
+  auc: 'The AUC is the chance that a positive row gets a higher probability than a negative one.',
+  average_precision: 'Average precision is the share of flags that are right, averaged over thresholds. It suits a rare class better than accuracy.',
+  f1: 'F1 combines precision and recall, and weighs all classes equally. It suits unequal classes better than accuracy.',
+  rmse: 'The RMSE is the typical error, in the units of the target. Lower is better.',
+};
+
+// If one class has more than this share of the rows, accuracy rewards ignoring the others.
+const dominantShare = 0.8;
+
+const mostImportances = 15;
+
+/**
+ * Creates the view.
+ * @param {{ selected: ShownRun[] }} app
+ */
+export function resultView(app) {
+  const element = htmlNode('div', 'view quality');
+  let shown = '';
+  return {
+    element,
+    refresh() {
+      // Other runs cause refreshes too, which must not take the reader's focus or selection.
+      const runs = app.selected, content = JSON.stringify(runs.map(run => run.detail.result));
+      if (content !== shown) element.replaceChildren(...(runs.length > 1 ? [resultComparison(runs)] : resultCards(runs[0])));
+      shown = content;
+    },
+    close() {},
+  };
+}
+
+/** @param {ShownRun} run */
+function resultCards({ detail }) {
+  const result = detail.result ?? {}, metrics = metricsOf(result), warnings = result.warnings ?? [];
+  if (Object.keys(metrics).length === 0) return [cardNode('No test results', 'They appear when a run has finished. Curves shows its progress.')];
+  const main = mainMetric(result), { test_charts: charts, test_residuals: residuals, column_importance: importance, candidates } = result;
+  const warned = htmlNode('section', 'card warnings', htmlNode('h2', '', warnings.length === 1 ? 'Warning' : 'Warnings'),
+    ...warnings.map(warning => htmlNode('p', '', warning)));
+  return [
+    htmlNode('div', 'columns', overviewCard(detail, result, main), metricsCard(result)), ...(warnings.length > 0 ? [warned] : []),
+    htmlNode('div', 'charts',
+      ...(importance ? [importanceCard(importance)] : []), ...(candidates?.length ? [candidatesCard(candidates, main)] : []),
+      ...(charts ? classifierCards(charts, result.decision_threshold ?? 0.5) : []), ...(residuals ? residualCards(residuals) : [])),
+  ];
+}
+
+/**
+ * Returns the metrics of a model of the user's data, or else whatever its workload measured.
+ * @param {Summary} result
+ * @returns {Metrics}
+ */
+function metricsOf(result) {
+  const { test_accuracy: accuracy, perplexity, test_rmse: rmse, recall_at_10, test_loss: loss, epsilon } = result;
+  const all = result.test_metrics ?? { accuracy, perplexity, rmse, recall_at_10, ...result.workload_metrics, loss, epsilon };
+  return Object.fromEntries(Object.entries(all).flatMap(([name, value]) => (value == null ? [] : [[name, value]])));
+}
+
+/** @param {string} name */
+const metricTitle = name => (Object.hasOwn(metricTitles, name) ? metricTitles[name] : name);
+
+/**
+ * Returns the name of the metric that suits the task.
+ * @param {Summary} result
+ */
+function mainMetric(result) {
+  const metrics = metricsOf(result), charts = result.test_charts;
+  const counts = charts?.confusion.map(row => row.reduce((sum, count) => sum + count, 0)) ?? [];
+  const hasDominantClass = Math.max(...counts) > dominantShare * (result.test_rows ?? Infinity);
+  const isPositiveRare = hasDominantClass && charts?.labels[counts.indexOf(Math.max(...counts))] !== charts?.curves[0]?.label;
+  const suited = counts.length === 2 ? (isPositiveRare ? 'average_precision' : 'auc') : hasDominantClass ? 'f1' : '';
+  return suited in metrics ? suited : Object.keys(metrics)[0];
+}
+
+/** @param {number[] | undefined} interval */
+const intervalText = interval => (interval ? `${numberText(interval[0])} to ${numberText(interval[1])}` : '–');
+
+/**
+ * @param {ShownRun['detail']} detail
+ * @param {Summary} result
+ * @param {string} main
+ */
+function overviewCard(detail, result, main) {
+  const value = metricsOf(result)[main], baseline = result.baseline_metrics?.[main], initial = result.initial_metrics?.[main];
+  const interval = result.test_intervals?.[main], target = result.target ?? detail.target, charts = result.test_charts;
+  const classes = charts ? charts.labels.length + charts.omitted_classes : 0, positive = charts?.positive_label ?? charts?.curves[0]?.label;
+  const goal = classes === 2 && positive != null ? `Predicts whether ${target ?? 'the label'} is “${positive}”`
+    : target == null ? `${result.workload ?? 'The run'} on its test data` : `Predicts ${target}${classes > 0 ? `, one of ${classes} classes` : ''}`;
+  /** @type {(name: string, number: number | undefined, more?: string) => HTMLElement | string} */
+  const fact = (name, number, more = '') => (number == null ? '' : htmlNode('div', '', htmlNode('dt', '', name),
+    htmlNode('dd', '', numberText(number), more && htmlNode('small', '', more))));
+  return htmlNode('section', 'card overview', htmlNode('h2', '', goal),
+    htmlNode('dl', 'facts',
+      fact(metricTitle(main), value, interval && `95 % interval: ${intervalText(interval)}`),
+      fact('Baseline', baseline, `predicts the ${main === 'rmse' ? 'mean' : 'most frequent class'}`),
+      fact('Previous model', initial, 'on the same rows'), fact('Threshold', classes === 2 ? result.decision_threshold ?? 0.5 : undefined)),
+    baseline == null || !interval ? '' : verdictLine(main, interval, baseline),
+    htmlNode('p', '', heldOutText(detail, result)), htmlNode('p', 'hint', Object.hasOwn(metricMeanings, main) ? metricMeanings[main] : ''));
+}
+
+/**
+ * @param {string} metric
+ * @param {number[]} interval
+ * @param {number} baseline
+ */
+function verdictLine(metric, [low, high], baseline) {
+  const [isBetter, isWorse] = metric === 'rmse' ? [high < baseline, low > baseline] : [low > baseline, high < baseline];
+  return htmlNode('p', isBetter ? 'verdict' : 'verdict doubtful', isBetter ? 'The model is better than the baseline.'
+    : isWorse ? 'The model is worse than the baseline.' : 'These rows do not show that the model is better than the baseline.');
+}
+
+/**
+ * @param {ShownRun['detail']} detail
+ * @param {Summary} result
+ */
+function heldOutText(detail, { validation, test_rows: count }) {
+  if (count == null) return '';
+  const rows = `${numberText(count)} rows`, folds = validation?.folds;
+  const how = {
+    random: 'held out at random', file: 'of separate test data',
+    group: `held out by ${validation?.group_column ?? 'group'}, so that no group was also trained on`,
+    time: `that are later by ${validation?.time_column ?? 'time'} than the training rows`,
+  }[validation?.kind ?? (detail.has_test_data ? 'file' : '')] ?? 'that were held out';
+  return `Measured on ${rows} ${how}${folds ? `, in ${folds} folds of cross-validation. The saved model was then trained on all rows` : ''}.`;
+}
+
+/** @param {Summary} result */
+function metricsCard(result) {
+  const metrics = metricsOf(result), { test_intervals: intervals, baseline_metrics: baseline, initial_metrics: initial } = result;
+  /** @type {[string, unknown, (name: string) => string][]} */
+  const all = [
+    ['Model', metrics, name => numberText(metrics[name])], ['95 % interval', intervals, name => intervalText(intervals?.[name])],
+    ['Baseline', baseline, name => numberText(baseline?.[name])], ['Previous', initial, name => numberText(initial?.[name])],
+  ];
+  const columns = all.filter(([, source]) => source);
+  return cardNode('All metrics', '', tableNode(
+    ['Metric', ...columns.map(([title]) => title)], Object.keys(metrics).map(name => [metricTitle(name), ...columns.map(([, , read]) => read(name))])));
+}
+
+/** @param {Importance} importance */
+function importanceCard({ measure, rows, columns }) {
+  const bars = columns.slice(0, mostImportances).flatMap(({ name, importance }) => {
+    const label = htmlNode('span', '', name), bar = htmlNode('i', '');
+    label.title = name;
+    bar.style.setProperty('--part', String(importance > 0 ? importance / columns[0].importance : 0));
+    return [label, htmlNode('div', 'bar', bar), htmlNode('span', 'number', numberText(importance, 2))];
+  });
+  const more = columns.length - mostImportances;
+  return cardNode(
+    'Column importance', `How much the ${measure === 'rmse' ? 'RMSE' : 'log loss'} rises when a column is shuffled among ${numberText(rows)} held-out rows.`,
+    htmlNode('div', 'importance', ...bars),
+    more > 0 ? htmlNode('p', 'hint', `And ${numberText(more)} more: `, htmlNode('code', '', 'skein explain'), ' lists them.') : '');
+}
+
+/**
+ * @param {Candidate[]} candidates
+ * @param {string} main
+ */
+function candidatesCard(candidates, main) {
+  const rows = candidates.toSorted((one, other) => other.weight - one.weight).map(candidate =>
+    [candidate.model, candidate.weight > 0 ? percentText(candidate.weight) : 'dropped', numberText(candidate.validation_metrics?.[main])]);
+  return cardNode(
+    'Models in the blend', 'Their metrics come from the validation rows that chose the weights.', tableNode(['Model', 'Weight', metricTitle(main)], rows));
+}
+
+/** @param {ShownRun[]} runs */
+function resultComparison(runs) {
+  const all = runs.map(run => metricsOf(run.detail.result ?? {})), names = [...new Set(all.flatMap(Object.keys))];
+  return cardNode('Test metrics', 'They are comparable only if the runs held out the same rows.', tableNode(
+    ['Run', ...names.map(metricTitle)], runs.map((run, at) => [run.name, ...names.map(name => numberText(all[at][name]))])));
+}
