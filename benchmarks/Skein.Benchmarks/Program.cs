@@ -14,6 +14,7 @@ using Skein.Benchmarks.ParameterServers;
 using Skein.Benchmarks.Redundant;
 using Skein.Benchmarks.Shrinking;
 using Skein.Benchmarks.Streaming;
+using Skein.Benchmarks.Trees;
 using Skein.Benchmarks.Tuning;
 
 // benchmarks/README.md lists the commands.
@@ -47,6 +48,7 @@ return await new RootCommand("Benchmarks of whole processes")
     EncryptionBenchmark.Command(),
     TableReadingBenchmark.Command(),
     StreamingBenchmark.Create(),
+    TreeBenchmark.Create(),
     TpeBenchmark.Command(),
     AshaBenchmark.Command(),
     AllReduceWorker.Command(),

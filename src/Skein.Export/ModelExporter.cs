@@ -7,6 +7,7 @@ using Skein.Export.Models;
 using Skein.Export.Pruning;
 using Skein.Export.Verification;
 using Skein.Workloads;
+using Skein.Workloads.Trees;
 using static TorchSharp.torch;
 
 namespace Skein.Export;
@@ -43,6 +44,11 @@ public static class ModelExporter
         options ??= new();
         ChannelPruner.Check(options.Prune, options.FineTuningSteps);
         if (options.Threshold is { } threshold) model = model.DecidingAt(threshold);
+        if (options is not { Prune: 0, Quantization: Quantization.None } && model.Module.modules().Append(model.Module).Any(IsTrees))
+        {
+            throw new ArgumentException("trees have no weights to prune or quantize: export without --prune and --quantize");
+        }
+
         // The name of the model's own workload stands for the default data.
         if (options.CalibrationData is { } name && name == model.Description.Architecture.Workload && Workload.Find(name) is not null)
         {
@@ -74,16 +80,16 @@ public static class ModelExporter
         CancellationToken token = options.CancellationToken;
         bool isExact = options is { Prune: 0, Quantization: Quantization.None };
         var shrinking = new ModelShrinking(model, format, data, options);
-        CapturedModel network;
+        Network network;
         ModelGraph graph;
         double verified = 0;
         ModuleSurgery? unpruned = options.Prune > 0 ? new(model.Module) : null;
         try
         {
             shrinking.Prune();
-            network = ModelCapture.Run(model.Module, [format.Example(data.Synthetic)], new() { DynamicAxes = format.DynamicAxes });
+            network = Capture(model.Module, format, data);
             token.ThrowIfCancellationRequested();
-            graph = new ModelGraph(model.Description, format, network.Outputs[0].Shape);
+            graph = new ModelGraph(model.Description, format, network.OutputShape);
             if (!isExact) verified = VerifyFloat(model, graph, network.Model, data, token);
         }
         finally
@@ -109,7 +115,8 @@ public static class ModelExporter
         return new ModelExportResult
         {
             Bytes = content.Length,
-            OriginalBytes = new FileInfo(Path.Combine(model.Folder, ModelFolder.WeightsFile)).Length,
+            OriginalBytes = new FileInfo(Path.Combine(model.Folder, IsTrees(model.Module) ? TreeModel.FileName : ModelFolder.WeightsFile))
+                .Length,
             MaxDifference = Math.Max(network.MaxDifference, comparison.MaxDifference),
             VerifiedDifference = Math.Max(network.MaxDifference, verified),
             Quantization = shrinking.Quantization,
@@ -127,6 +134,15 @@ public static class ModelExporter
                 .. shrinking.Notices, .. slower, .. ModelComparison.Regressions(comparison.Metrics, latency),
             ],
         };
+    }
+
+    private static bool IsTrees(nn.Module module) => module is TreeModel;
+
+    private static Network Capture(nn.Module<Tensor, Tensor> module, InputFormat format, ExportData data)
+    {
+        if (module is TreeModel trees) return new(TreeGraph.Of(trees), [-1, trees.Target.Width], 0);
+        CapturedModel traced = ModelCapture.Run(module, [format.Example(data.Synthetic)], new() { DynamicAxes = format.DynamicAxes });
+        return new(traced.Model, traced.Outputs[0].Shape, traced.MaxDifference);
     }
 
     // The float32 graph with its preprocessing must equal the module before it is approximated.
@@ -148,4 +164,7 @@ public static class ModelExporter
             ? [$"quantization makes the export slower on this machine: it takes {after / before:F2} times as long as in float32"]
             : [];
     }
+
+    /// <summary>A module as a graph, with the largest difference that its capture has measured.</summary>
+    private sealed record Network(ModelProto Model, IReadOnlyList<long> OutputShape, double MaxDifference);
 }

@@ -20,7 +20,7 @@ public sealed class LayerTests
         // Workload lists the built-in workloads.
         ".+Tasks+Language+Ratings",
         "Pretrained Tables",
-        "Images FineTuning+Texts",
+        "Images FineTuning+Texts Trees",
         "Trained");
 
     [Fact]

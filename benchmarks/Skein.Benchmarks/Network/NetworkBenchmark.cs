@@ -10,7 +10,7 @@ namespace Skein.Benchmarks.Network;
 /// </summary>
 internal static class NetworkBenchmark
 {
-    private static readonly Line Fast = new("1gbit", 1e9 / 8, TimeSpan.FromMilliseconds(0.2));
+    public static readonly Line Fast = new("1gbit", 1e9 / 8, TimeSpan.FromMilliseconds(0.2));
     private static readonly Line Far = new("100mbit", 1e8 / 8, TimeSpan.FromMilliseconds(20));
 
     // Fewer where each takes long.

@@ -27,24 +27,12 @@ internal static class StreamingBenchmark
 
     private static async Task UnderLimitAsync(string skein, int mebibytes)
     {
-        string own = File.ReadLines("/proc/self/cgroup").Select(static line => line.Split(':', 3))
-            .Single(static line => line[1] == "memory")[2];
-        string group = Directory.CreateDirectory($"/sys/fs/cgroup/memory{own}/skein-{Environment.ProcessId}").FullName;
-        try
-        {
-            long limit = (long)mebibytes << 20;
-            await File.WriteAllTextAsync($"{group}/memory.limit_in_bytes", $"{limit}");
-            await File.WriteAllTextAsync($"{group}/memory.swappiness", "0");
-            using var bench = new TableBench(skein) { Group = group };
-            bench.Generate(4 * limit / (WideColumns * sizeof(double)), WideColumns);
-            Console.WriteLine($"limit {mebibytes} MiB, file {new FileInfo(bench.Data).Length >> 20} MiB");
-            await SurviveAsync(bench);
-            Console.WriteLine(File.ReadLines($"{group}/memory.oom_control").Last());
-        }
-        finally
-        {
-            Directory.Delete(group);
-        }
+        using var group = new MemoryLimit(mebibytes);
+        using var bench = new TableBench(skein) { Group = group.Folder };
+        bench.Generate(4 * group.Bytes / (WideColumns * sizeof(double)), WideColumns);
+        Console.WriteLine($"limit {mebibytes} MiB, file {new FileInfo(bench.Data).Length >> 20} MiB");
+        await SurviveAsync(bench);
+        Console.WriteLine(group.Kills);
     }
 
     private static async Task SurviveAsync(TableBench bench)

@@ -95,19 +95,18 @@ public sealed class VectorEncoder : ColumnEncoder
         ReadOnlySpan<double[]?> values = column.Vectors;
         for (int row = 0; row < values.Length; row++)
         {
-            if (values[row] is not { Length: > 0 } vector) continue;
-            if (vector.Length != Centers.Count)
-            {
-                throw new InvalidDataException(
-                    $"column '{Name}' has a list of {vector.Length} numbers, but the model takes {Centers.Count}");
-            }
-
+            if (Checked(values[row]) is not { } vector) continue;
             for (int i = 0; i < vector.Length; i++)
             {
                 features[(row * stride) + i] = NumberEncoder.Squash((float)vector[i], Centers[i], Spreads[i]);
             }
         }
     }
+
+    /// <summary>Returns a list of the right length, or null for a missing one.</summary>
+    internal double[]? Checked(double[]? vector) => vector is null or [] ? null
+        : vector.Length == Centers.Count ? vector
+        : throw new InvalidDataException($"column '{Name}' has a list of {vector.Length} numbers, but the model takes {Centers.Count}");
 
     internal override bool IsValid() =>
         Centers.Count == Spreads.Count && Centers.Zip(Spreads, NumberEncoder.IsScale).All(static isScale => isScale);

@@ -54,7 +54,7 @@ public sealed class PreparedTable
         notices.AddRange(split.Notices);
         warnings.AddRange(split.Warnings.Concat(SplitCheck.Run(table, task, Profile, targets)));
 
-        Preprocessor = Fit(inputs, target, classRows.Length, task);
+        Preprocessor = Fit(inputs, target, classRows.Length, task).With(task.Numbers);
         if (initial is null) NoteUnusedColumns();
         WarnOfClasses(classRows);
         TestRows = isFold ? split.Count(RowRole.Test) : TestData is null ? 0 : CountTestRows(TestData);

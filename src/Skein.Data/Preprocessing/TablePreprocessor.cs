@@ -27,26 +27,36 @@ public sealed class TablePreprocessor
         RespectRequiredConstructorParameters = true,
     };
 
-    private readonly Dictionary<ColumnEncoder, int> offsets = [];
+    private readonly Dictionary<ColumnEncoder, int> offsets = [], rawOffsets = [];
 
     /// <summary>Combines the encoders of the input columns with the target.</summary>
     /// <exception cref="ArgumentException">There is no encoder, one is invalid, or a row would have more than 262,144 features.</exception>
-    public TablePreprocessor(IReadOnlyList<ColumnEncoder> columns, Target target)
+    public TablePreprocessor(IReadOnlyList<ColumnEncoder> columns, Target target) : this(columns, target, NumberFeatures.Scaled) { }
+
+    internal TablePreprocessor(IReadOnlyList<ColumnEncoder> columns, Target target, NumberFeatures numbers)
     {
         ArgumentNullException.ThrowIfNull(columns);
         ArgumentNullException.ThrowIfNull(target);
         if (columns.Count == 0 || columns.Contains(null)) throw new ArgumentException("preprocessing needs at least one column");
         target.Validate();
-        (Columns, Target) = ([.. columns], target);
+        int width = 0;
+        (Columns, Target, Numbers) = ([.. columns], target, numbers);
         foreach (ColumnEncoder column in columns.OrderBy(static column => column is TokenEncoder ? 2 : column is CategoryEncoder ? 1 : 0))
         {
             if (!column.IsValid() || column.Width == 0) throw new ArgumentException($"the encoder of column '{column.Name}' is invalid");
-            offsets.Add(column, Width);
-            Width += column.Width;
-            if (Width > LargestWidth) throw new ArgumentException($"a row has more than the limit of {LargestWidth} features");
+            if (numbers != NumberFeatures.Raw || RawFeatures.WidthOf(column) == 0) offsets.Add(column, Reserve(column.Width));
         }
 
-        Inputs = [.. columns.Select(static column => column.ToSpec())];
+        foreach (ColumnEncoder column in columns.Where(column => numbers != NumberFeatures.Scaled && RawFeatures.WidthOf(column) > 0))
+        {
+            rawOffsets.Add(column, Reserve(RawFeatures.WidthOf(column)));
+        }
+
+        (Inputs, Width) = ([.. columns.Select(static column => column.ToSpec())], width);
+
+        int Reserve(int features) => (width += features) <= LargestWidth
+            ? width - features
+            : throw new ArgumentException($"a row has more than the limit of {LargestWidth} features");
     }
 
     /// <summary>The encoders of the input columns.</summary>
@@ -64,6 +74,8 @@ public sealed class TablePreprocessor
     /// <summary>How the training data was read; null if that is unknown. Other tables are read through <see cref="Table.As"/>.</summary>
     internal TableReading? Reading { get; init => field = value?.Of(Columns.Select(static column => column.Name), Target.Name); }
 
+    internal NumberFeatures Numbers { get; }
+
     /// <summary>Reads the <c>preprocessing</c> object of a <c>model.json</c>.</summary>
     /// <exception cref="InvalidDataException">The object is damaged.</exception>
     public static TablePreprocessor FromJson(JsonObject json)
@@ -71,7 +83,7 @@ public sealed class TablePreprocessor
         try
         {
             Stored stored = json.Deserialize<Stored>(Json) ?? throw new JsonException("it is missing");
-            return new TablePreprocessor(stored.Columns, stored.Target) { Reading = TableReading.FromJson(stored.Reading) };
+            return new TablePreprocessor(stored.Columns, stored.Target, stored.Numbers) { Reading = TableReading.FromJson(stored.Reading) };
         }
         catch (Exception error) when (error is JsonException or ArgumentException or NotSupportedException)
         {
@@ -81,10 +93,10 @@ public sealed class TablePreprocessor
 
     /// <summary>Returns the <c>preprocessing</c> object of <c>model.json</c>.</summary>
     public JsonObject ToJson() =>
-        JsonSerializer.SerializeToNode(new Stored(Kind, Target, Columns) { Reading = Reading?.ToJson() }, Json)!.AsObject();
+        JsonSerializer.SerializeToNode(new Stored(Kind, Target, Columns) { Numbers = Numbers, Reading = Reading?.ToJson() }, Json)!.AsObject();
 
     /// <summary>Returns the index of a column's first feature within a row.</summary>
-    public int OffsetOf(ColumnEncoder column) => offsets[column];
+    public int OffsetOf(ColumnEncoder column) => offsets.TryGetValue(column, out int offset) ? offset : rawOffsets[column];
 
     /// <summary>Returns the features of a batch, row after row.</summary>
     /// <param name="columns">The columns of <see cref="Inputs"/>, in that order. Further columns are ignored.</param>
@@ -94,7 +106,12 @@ public sealed class TablePreprocessor
         ArgumentNullException.ThrowIfNull(columns);
         var features = new float[checked(columns[0].Length * Width)];
         if (features.Length == 0) return features;
-        for (int i = 0; i < Columns.Count; i++) Columns[i].Encode(columns[i], features.AsSpan(offsets[Columns[i]]), Width);
+        for (int i = 0; i < Columns.Count; i++)
+        {
+            if (offsets.TryGetValue(Columns[i], out int offset)) Columns[i].Encode(columns[i], features.AsSpan(offset), Width);
+            if (rawOffsets.TryGetValue(Columns[i], out offset)) RawFeatures.Encode(Columns[i], columns[i], features.AsSpan(offset), Width);
+        }
+
         return features;
     }
 
@@ -112,8 +129,26 @@ public sealed class TablePreprocessor
             .Select(rows => new EncodedRows(Encode(rows.Columns), rows.Targets));
     }
 
+    /// <summary>Returns the same columns with their numbers in other forms. Raw numbers come with an unscaled target.</summary>
+    internal TablePreprocessor With(NumberFeatures numbers) =>
+        numbers == Numbers ? this : new(Columns, numbers == NumberFeatures.Raw ? Target.Unscaled() : Target, numbers) { Reading = Reading };
+
+    /// <summary>Returns the indices of a column's encoder's features; none if its raw features replace them.</summary>
+    internal IEnumerable<int> ScaledFeaturesOf(ColumnEncoder column) =>
+        offsets.TryGetValue(column, out int offset) ? Enumerable.Range(offset, column.Width) : [];
+
+    /// <summary>Returns the indices of a column's <see cref="RawFeatures"/>, if it has any.</summary>
+    internal IEnumerable<int> RawFeaturesOf(ColumnEncoder column) =>
+        rawOffsets.TryGetValue(column, out int offset) ? Enumerable.Range(offset, RawFeatures.WidthOf(column)) : [];
+
+    /// <summary>Returns the indices of all features of a column.</summary>
+    internal IEnumerable<int> FeaturesOf(ColumnEncoder column) => ScaledFeaturesOf(column).Concat(RawFeaturesOf(column));
+
     private sealed record Stored(string Kind, Target Target, IReadOnlyList<ColumnEncoder> Columns)
     {
+        [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+        public NumberFeatures Numbers { get; init; }
+
         [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
         public JsonNode? Reading { get; init; }
     }

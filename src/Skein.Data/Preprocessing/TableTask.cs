@@ -42,6 +42,9 @@ public sealed record TableTask(string Target)
     /// <summary>What the user should know about the choice of files.</summary>
     internal IReadOnlyList<string> Notices { get; init; } = [];
 
+    /// <summary>The forms in which the model takes numbers.</summary>
+    internal NumberFeatures Numbers { get; init; }
+
     /// <summary>The columns that the model must not see.</summary>
     public IReadOnlyList<string> Ignore { get; init; } = [];
 

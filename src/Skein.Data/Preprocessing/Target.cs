@@ -92,6 +92,9 @@ public sealed record Target(string Name)
     /// <summary>Returns the value that a regression network is trained to output for a true value.</summary>
     public float Standardize(double value) => (float)((value - Center) / Spread);
 
+    /// <summary>Returns the target of a model that outputs the number itself.</summary>
+    internal Target Unscaled() => IsClassification ? this : this with { Center = 0, Spread = 1, Mean = Baseline, IsSkewed = false };
+
     /// <exception cref="ArgumentException">The properties, which may come from a damaged file, contradict each other.</exception>
     internal void Validate()
     {

@@ -76,7 +76,7 @@ internal sealed class GraphBuilder
     public Value[] Op(string type, int outputs, Value?[] inputs, params (string Name, object Value)[] attributes)
     {
         var node = new NodeProto { OpType = type, Name = Unique(Scope.Length == 0 ? $"/{type}" : $"/{Scope}/{type}") };
-        if (type == "LabelEncoder") node.Domain = MachineLearningDomain;
+        if (type is "LabelEncoder" or "TreeEnsembleRegressor") node.Domain = MachineLearningDomain;
         node.Input.Add(inputs[..(Array.FindLastIndex(inputs, static input => input is not null) + 1)].Select(static i => i?.Name ?? ""));
         node.Output.Add(Enumerable.Range(0, outputs).Select(index => Unique($"{node.Name}:{index}")));
         node.Attribute.Add(attributes.Select(static attribute => Attribute(attribute.Name, attribute.Value)));

@@ -18,6 +18,8 @@ internal static class TableGraph
         foreach ((ColumnEncoder column, string name) in preprocessor.Columns.Zip(names))
         {
             Value input = Declare(graph, column, name);
+            if (preprocessor.RawFeaturesOf(column).Any()) blocks.Add((Raw(column, input), preprocessor.RawFeaturesOf(column)));
+            if (!preprocessor.ScaledFeaturesOf(column).Any()) continue;
             if (column is NumberEncoder number) numbers.Add((number, (input - number.Offset).Cast(DataType.Float).Unsqueeze(1)));
             else blocks.Add((Encode(column, input), Enumerable.Range(preprocessor.OffsetOf(column), column.Width)));
         }
@@ -74,6 +76,15 @@ internal static class TableGraph
 
         IEnumerable<float> centers = columns.Select(static column => NumberEncoder.OnScale(column.Center, column.LogScale));
         return Squash(x, centers, columns.Select(static column => column.Spread));
+    }
+
+    private static Value Raw(ColumnEncoder column, Value input)
+    {
+        if (column is VectorEncoder) return input;
+        input = input.Unsqueeze(1);
+        if (column is not DateTimeEncoder date) return (input - ((NumberEncoder)column).Offset).Cast(DataType.Float);
+        IEnumerable<Value> phases = date.Periods.Select(period => input / period).Select(static turns => turns - turns.Op("Floor"));
+        return input.Graph.Concat(1, [(input - date.Start) / RawFeatures.DaySeconds, .. phases]).Cast(DataType.Float);
     }
 
     private static Value Squash(Value x, IEnumerable<float> centers, IEnumerable<float> spreads)

@@ -16,7 +16,7 @@ internal static class DataChoice
         "--workload", "--task", "--model", "--strategy", "--workers", "--run-dir", "--seed", "--max-steps", "--validation-metrics",
         "--checkpoint-every", "--checkpoint-dir", "--checkpoint-sync", "--resume", "--resume-from", "--keep", "--keep-every", "--grace",
         "--s3-endpoint", "--transport", "--algorithm", "--hang-after", "--on-hang", "--chaos", "--chaos-seed", "--init-from",
-        "--threshold",
+        "--threshold", "--elastic", "--pause-at", "--metrics-port", "--otlp", "--device",
     ];
 
     /// <summary>The options of a language model, which a named workload may be too.</summary>
@@ -89,6 +89,7 @@ internal static class DataChoice
             ? JobOption.All.Select(static option => option.Name).Except(LearnerOptions)
             : TaskRegistry.Options.Concat(LanguageOptions);
         if (others.Except(task.Options).FirstOrDefault(spec.Has) is { } option) return option;
+        if (task is ILearnerTask && spec.Device is not (null or "cpu")) return $"--device {spec.Device}";
         if (spec.Task is { } goal && !task.Goals.Contains(goal)) return $"--task {goal}";
         return task is ILearnerTask && spec.Strategy is not (null or "single" or "ddp") ? $"--strategy {spec.Strategy}" : null;
     }

@@ -40,18 +40,19 @@ public sealed partial record JobSpec
     public JobSpec With(string option, object? value)
     {
         ArgumentNullException.ThrowIfNull(option);
-        if (option.StartsWith(SettingPrefix, StringComparison.Ordinal))
-        {
-            string name = $"{option[SettingPrefix.Length..]}=";
-            return value is null
-                ? this with { Set = Set?.Where(other => !other.StartsWith(name, StringComparison.Ordinal)).ToArray() }
-                : With("set", FormattableString.Invariant($"{name}{value}"));
-        }
+        if (option.StartsWith(SettingPrefix, StringComparison.Ordinal)) return this with { Set = Assign(Set, SettingPrefix) };
+        if (NamesTreeOption(option)) return this with { TreeOptions = Assign(TreeOptions, TreeOptionPrefix) };
 
         JobSpec copy = this with { };
         JobOption.Get(option).SetValue(copy, value);
         // Changing one of the workload's settings keeps the others.
         return Set is null || copy.Set is null || copy.Set == Set ? copy : copy with { Set = [.. Set, .. copy.Set] };
+
+        string[]? Assign(IReadOnlyList<string>? assignments, string prefix) => ($"{option[prefix.Length..]}=", value) switch
+        {
+            (var name, null) => assignments?.Where(other => !other.StartsWith(name, StringComparison.Ordinal)).ToArray(),
+            (var name, _) => [.. assignments ?? [], FormattableString.Invariant($"{name}{value}")],
+        };
     }
 
     /// <summary>Checks the options against each other and the workload, without loading LibTorch or data.</summary>

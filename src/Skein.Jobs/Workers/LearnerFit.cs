@@ -10,56 +10,89 @@ using static TorchSharp.torch;
 namespace Skein.Jobs;
 
 /// <summary>Takes the trainer's place for a task without gradients: records its learner's steps, saves its state, and stops it.</summary>
-internal sealed class LearnerFit(ILearnerTask task, Worker worker, Strategy strategy, RunRecording recording, CheckpointOptions saving)
+internal sealed class LearnerFit(
+    ILearnerTask task, Worker worker, Strategy strategy, RunRecording recording, TrainProgress? progress, CheckpointOptions saving)
 {
     private const string StateKind = "learner";
 
+    private readonly CheckpointRequest request = new();
     private TrainingCheckpoints? checkpoints;
-    private int isRequested;
 
     /// <summary>Saves after the current step. Thread-safe.</summary>
-    public void RequestCheckpoint() => Volatile.Write(ref isRequested, 1);
+    public void RequestCheckpoint() => request.Set();
 
     /// <summary>Learns to the end, or to <c>--max-steps</c>. All workers call it.</summary>
     /// <exception cref="TrainingCanceledException">Any rank was cancelled.</exception>
     public async Task<TrainingReport> RunAsync(TrainingData data, CancellationToken cancellationToken)
     {
         await using ProcessGroup? alone = worker.Group is null ? await ProcessGroup.InitializeAsync(worker.Place, cancellationToken) : null;
-        using TrainingCheckpoints held = checkpoints = TrainingCheckpoints.Begin(saving, strategy, isSuccessor: false, isNew: true);
+        return Run(data, worker.Group ?? alone!, null, cancellationToken)!;
+    }
+
+    /// <summary>Learns with one group; returns null if an elastic job must first let new ranks in.</summary>
+    /// <exception cref="TrainingCanceledException">Any rank was cancelled.</exception>
+    public TrainingReport? Run(TrainingData data, ProcessGroup group, ElasticLearner? elastic, CancellationToken cancellationToken)
+    {
+        (JobSpec spec, LearnerState? kept) = (worker.Options.Spec, elastic?.Kept);
+        using TrainingCheckpoints held = checkpoints =
+            TrainingCheckpoints.Begin(saving, strategy, isSuccessor: elastic?.Log.IsFirst == false, isNew: kept is null);
         held.Order = SampleOrder.Of(data.Train, data.Train.Count, worker.Options.Seed, shuffle: false);
         using ILearner learner = task.Start(new(
-            DataChoice.ValuesOf(worker.Options.Spec), worker.Model, data, worker.Group ?? alone!, recording.OwnedDirectory,
-            saving.Resumes ? Restore() : null, cancellationToken));
-        recording.Begin();
+            DataChoice.ValuesOf(spec), worker.Model, data, group, recording.OwnedDirectory,
+            kept?.State ?? (saving.Resumes ? Restore() : null), cancellationToken));
+        long step = kept?.Step ?? held.ResumedFrom ?? 0, first = step;
+        double? pause = (spec.PauseAt * Math.Min(learner.PlannedSteps ?? double.NaN, worker.MaxSteps ?? long.MaxValue)) - 1e-6;
+        elastic?.Log.Begin(PositionAt(step));
+        recording.Start(PositionAt(step), elastic?.Log.Current);
+        progress?.Start();
         (long start, TimeSpan waited) = (Stopwatch.GetTimestamp(), strategy.CollectiveTime);
-        List<float> losses = [];
-        long step = held.ResumedFrom ?? 0;
-        bool stops = false;
-        while (!stops && !learner.IsFinished && step < (worker.MaxSteps ?? long.MaxValue))
+        List<float> losses = [.. kept?.Losses ?? []];
+        (bool stops, bool resizes) = (false, false);
+        try
         {
-            losses.Add(TakeStep(learner, ++step));
-            // A SIGTERM requests its checkpoint before it cancels, so they are read in the other order.
-            int isCancelled = cancellationToken.IsCancellationRequested ? 1 : 0;
-            double[][] wishes = strategy.Gather([isCancelled, Interlocked.Exchange(ref isRequested, 0)]);
-            stops = wishes.Any(static rank => rank[0] > 0);
-            if (step % saving.EverySteps == 0 || wishes.Any(static rank => rank[1] > 0)) Save(learner, step);
+            while (!stops && !resizes && !IsDone() && !(step >= pause))
+            {
+                losses.Add(TakeStep(learner, step + 1));
+                step++;
+                elastic?.Log.EndStep(PositionAt(step));
+                // A SIGTERM requests its checkpoint before it cancels, so they are read in the other order.
+                int isCancelled = cancellationToken.IsCancellationRequested ? 1 : 0;
+                CheckpointRequest asked = elastic?.Request ?? request;
+                double[][] wishes = strategy.Gather([isCancelled, asked.IsSet ? 1 : 0, elastic?.Log.HasNewcomers == true ? 1 : 0]);
+                (stops, resizes) = (wishes.Any(static rank => rank[0] > 0), wishes.Any(static rank => rank[2] > 0));
+                bool isRequested = wishes.Any(static rank => rank[1] > 0);
+                if (isRequested || step % (saving.EverySteps ?? learner.CheckpointEvery) == 0) Save(learner, step);
+                if (wishes[strategy.Rank][1] > 0 && !stops) asked.Clear();
+            }
+
+            if (step >= pause && !IsDone()) Save(learner, step);
+            held.Complete();
+        }
+        finally
+        {
+            elastic?.Kept = new(learner.Save(), step, [.. losses]);
         }
 
-        held.Complete();
+        if (resizes && !stops) return null;
         (TimeSpan wall, waited) = (Stopwatch.GetElapsedTime(start), strategy.CollectiveTime - waited);
         var report = new TrainingReport
         {
             Steps = step,
             Epochs = 1,
-            Samples = (long)losses.Count * data.Train.Count,
+            Samples = (step - first) * data.Train.Count,
             TrainLoss = losses.LastOrDefault(float.NaN),
             LossHistory = losses,
             WallTime = wall,
             ComputeTime = wall - waited,
             CommunicationTime = waited,
         };
+        if (step >= pause && !IsDone()) report = report with { End = FitEnd.Paused };
         long? saved = held.Stored == step ? step : null;
         return stops ? throw new TrainingCanceledException("training was cancelled", report, saved, cancellationToken) : report;
+
+        bool IsDone() => learner.IsFinished || step >= worker.MaxSteps;
+
+        TrainingPosition PositionAt(long steps) => new() { TotalSteps = steps, TotalSamples = steps * data.Train.Count };
     }
 
     /// <summary>Returns the summary with the checkpoint statistics.</summary>
@@ -92,8 +125,21 @@ internal sealed class LearnerFit(ILearnerTask task, Worker worker, Strategy stra
         (long start, TimeSpan waited) = (Stopwatch.GetTimestamp(), strategy.CollectiveTime);
         float loss = (float)learner.Step();
         waited = strategy.CollectiveTime - waited;
-        recording.Add(new StepInfo(step, 0, loss, worker.Data.Count, 0, null, Stopwatch.GetElapsedTime(start) - waited, waited));
-        if (strategy.IsMain) JobHost.Report(new(step, loss));
+        var info = new StepInfo(step, 0, loss, worker.Data.Count, 0, null, Stopwatch.GetElapsedTime(start) - waited, waited);
+        recording.Add(info, learner.ValidationLoss is { } held ? new(step, 0, new(held, null, 0), held, learner.KeptSteps == step) : null);
+        progress?.Show(info, learner.PlannedSteps, learner.ValidationLoss);
         return loss;
     }
+}
+
+/// <summary>A request for a checkpoint, which stands until one has been saved. Thread-safe.</summary>
+internal sealed class CheckpointRequest
+{
+    private volatile bool isSet;
+
+    public bool IsSet => isSet;
+
+    public void Set() => isSet = true;
+
+    public void Clear() => isSet = false;
 }

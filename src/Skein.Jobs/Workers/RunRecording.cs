@@ -2,6 +2,7 @@ using System.Text.Json.Nodes;
 using Skein.Core.Runs;
 using Skein.Jobs.RemoteRuns;
 using Skein.Training;
+using Skein.Training.Elastic;
 using Skein.Training.Recording;
 
 namespace Skein.Jobs;
@@ -83,8 +84,16 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
     /// <summary>Records a step that a non-finite value has ended.</summary>
     public void AddUnfinished(long step) => recorder?.AddUnfinished(step);
 
-    /// <summary>Records a step of a learner without gradients.</summary>
-    public void Add(StepInfo step) => recorder?.AddStep(step);
+    /// <summary>Records where a learner without gradients starts.</summary>
+    public void Start(TrainingPosition position, TrainingGeneration? generation)
+    {
+        Begin();
+        recorder?.Start(position, generation);
+        recorder?.StartStep(position);
+    }
+
+    /// <summary>Records a learner's step, and any evaluation after it.</summary>
+    public void Add(StepInfo step, EvaluationInfo? evaluation) => recorder?.AddStep(step, evaluation);
 
     /// <summary>Records the final evaluation.</summary>
     public void Add(EvaluationReport evaluation, long totalSteps) => recorder?.AddEvaluation(evaluation, totalSteps);

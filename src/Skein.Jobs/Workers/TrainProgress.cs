@@ -9,7 +9,7 @@ namespace Skein.Jobs;
 /// <param name="choice">See <see cref="JoinedStrategy.Choice"/>.</param>
 internal sealed class TrainProgress(JobRunner runner, string directory, Func<string?> choice) : ITrainerCallback, IAsyncDisposable
 {
-    private const string Beginning = "epoch ";
+    private const string Beginning = "epoch ", LearnerBeginning = "round ";
     private static readonly TimeSpan Interval = TimeSpan.FromSeconds(2);
     private IJobView? view;
     private TimeSpan due = Interval;
@@ -17,9 +17,12 @@ internal sealed class TrainProgress(JobRunner runner, string directory, Func<str
     private string? chosen;
 
     /// <summary>Returns whether a line is a progress line, which a launcher with a live view omits.</summary>
-    public static bool IsLine(string line) => line.StartsWith(Beginning, StringComparison.Ordinal);
+    public static bool IsLine(string line) =>
+        line.StartsWith(Beginning, StringComparison.Ordinal) || line.StartsWith(LearnerBeginning, StringComparison.Ordinal);
 
-    public void OnFitStart(FitContext fit)
+    public void OnFitStart(FitContext fit) => Start();
+
+    public void Start()
     {
         view ??= runner.StartView(directory);
         start = Stopwatch.GetTimestamp();
@@ -32,13 +35,29 @@ internal sealed class TrainProgress(JobRunner runner, string directory, Func<str
         if (choice() is { } now && now != chosen) Messages.Inform($"{chosen = now} after step {info.Step}");
         TimeSpan elapsed = Stopwatch.GetElapsedTime(start);
         samples += info.Samples;
-        if (!runner.Verbose && elapsed < due) return;
-        due = elapsed + Interval;
+        if (!IsDue(elapsed)) return;
         double speed = samples / elapsed.TotalSeconds;
         Messages.Inform(
             $"{Beginning}{info.Epoch + 1}/{fit.Epochs}  step {info.Step}  loss {info.Loss:0.0000}  {speed:0} samples/s");
     }
 
+    /// <summary>Shows a step of a learner without gradients.</summary>
+    public void Show(StepInfo info, long? planned, double? validationLoss)
+    {
+        JobHost.Report(new(info.Step, info.Loss));
+        if (view is not null || !IsDue(Stopwatch.GetElapsedTime(start))) return;
+        Messages.Inform(
+            $"{LearnerBeginning}{info.Step}{(planned is null ? "" : $"/{planned}")}  loss {info.Loss:0.0000}"
+            + (validationLoss is null ? "" : $"  validation loss {validationLoss:0.0000}"));
+    }
+
     /// <summary>Removes the view from the terminal.</summary>
     public ValueTask DisposeAsync() => view?.DisposeAsync() ?? ValueTask.CompletedTask;
+
+    private bool IsDue(TimeSpan elapsed)
+    {
+        if (!runner.Verbose && elapsed < due) return false;
+        due = elapsed + Interval;
+        return true;
+    }
 }

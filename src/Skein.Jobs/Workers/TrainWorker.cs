@@ -11,6 +11,7 @@ using Skein.Training.Data;
 using Skein.Training.Elastic;
 using Skein.Training.LibTorch;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
@@ -38,8 +39,10 @@ internal static class TrainWorker
         if (place.Elastic is null && !options.UsesThreads) return await TrainAsync(options, place, device, null, interruption);
         using TrainingData data = await WorkerData.LoadAsync(options, interruption.Token);
         options = await FitToAsync(options, data);
+        bool learns = TaskRegistry.Named(options.Workload.Name) is ILearnerTask;
         return options.UsesThreads
             ? await ThreadWorkers.RunAsync(options.WorldSize, place, rank => TrainAsync(options, rank, device, data, interruption))
+            : learns ? await LearnElasticAsync(options, place, device, data, interruption)
             : await TrainElasticAsync(options, place, device, data, interruption);
     }
 
@@ -87,13 +90,7 @@ internal static class TrainWorker
             {
                 // The first group may have failed before its first step.
                 bool isSuccessor = job!.Report.Generations.Count > 0;
-                TrainOptions sized = JobResolver.Resize(options, group.WorldSize);
-                // Or every worker that had trained failed at once, leaving only checkpoints.
-                if (!isSuccessor && group.Generation > 0 && group.GatherObjects(HasTrained(options))[0])
-                {
-                    sized = sized with { Checkpoints = sized.Checkpoints with { Resume = true } };
-                }
-
+                TrainOptions sized = ForGeneration(options, group, isSuccessor);
                 training = await WorkerTraining.JoinAsync(sized, place, group, device, data, isSuccessor, interruption.Token);
                 return training.Trainer;
             },
@@ -108,6 +105,34 @@ internal static class TrainWorker
             data.Train, options.Epochs, async report => summary = await training!.ReportAsync(report, trainer.Report, interruption.Token),
             interruption.Token);
         return summary;
+    }
+
+    private static async Task<TrainSummary?> LearnElasticAsync(
+        TrainOptions options, ProcessGroupOptions place, Device device, TrainingData data, Interruption interruption)
+    {
+        (WorkerTraining? training, TrainSummary? summary) = (null, null);
+        await using var elastic = new ElasticLearner(place);
+        using IDisposable? save = SaveOnSignal(elastic.Request.Set, interruption);
+        await elastic.RunAsync(RunAsync, () => Interlocked.Exchange(ref training, null)?.DisposeAsync() ?? default, interruption.Token);
+        return summary;
+
+        async Task<bool> RunAsync(ProcessGroup group)
+        {
+            TrainOptions sized = ForGeneration(options, group, isSuccessor: !elastic.Log.IsFirst);
+            training = await WorkerTraining.JoinAsync(sized, place, group, device, data, !elastic.Log.IsFirst, interruption.Token);
+            if (training.Fit(elastic, interruption.Token) is not { } report) return false;
+            summary = await training.ReportAsync(report, elastic.Log.Report, interruption.Token);
+            return true;
+        }
+    }
+
+    private static TrainOptions ForGeneration(TrainOptions options, ProcessGroup group, bool isSuccessor)
+    {
+        TrainOptions sized = JobResolver.Resize(options, group.WorldSize);
+        // Every worker that had trained may have failed at once, leaving only checkpoints.
+        return !isSuccessor && group.Generation > 0 && group.GatherObjects(HasTrained(options))[0]
+            ? sized with { Checkpoints = sized.Checkpoints with { Resume = true } }
+            : sized;
     }
 
     private static async Task<TrainOptions> FitToAsync(TrainOptions options, TrainingData data)

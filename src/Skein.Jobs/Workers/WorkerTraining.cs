@@ -92,7 +92,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         // The trainer then only evaluates, and never creates its optimizer.
         if (TaskRegistry.Named(options.Workload.Name) is ILearnerTask task)
         {
-            learner = new LearnerFit(task, worker, job.Strategy, recording, Trainer.Checkpoints!);
+            learner = new LearnerFit(task, worker, job.Strategy, recording, progress, Trainer.Checkpoints!);
         }
 
         bytesBefore = job.BytesSent();
@@ -142,6 +142,10 @@ internal sealed class WorkerTraining : IAsyncDisposable
     /// <exception cref="NonFiniteValueException">A value became NaN or infinite; the metrics record the step.</exception>
     public Task<TrainingReport> FitAsync(CancellationToken cancellationToken) =>
         learner?.RunAsync(data, cancellationToken) ?? Trainer.FitAsync(data.Train, worker.Options.Epochs, cancellationToken);
+
+    /// <summary>Runs a learner in one generation of an elastic job; returns null if it has stopped to let new ranks in.</summary>
+    public TrainingReport? Fit(ElasticLearner elastic, CancellationToken cancellationToken) =>
+        learner!.Run(data, worker.Group!, elastic, cancellationToken);
 
     /// <summary>Saves a checkpoint after the current step. Thread-safe.</summary>
     public void RequestCheckpoint()

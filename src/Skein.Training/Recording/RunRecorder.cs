@@ -60,22 +60,34 @@ public sealed class RunRecorder : IRunRecorder
     public void OnFitStart(FitContext fit)
     {
         ArgumentNullException.ThrowIfNull(fit);
-        long step = StepOffset + fit.Position.TotalSteps;
-        if (step < lastStep || (lastStep < 0 && (step > 0 || fit.Generation?.Generation > 0))) writer?.Purge(step + 1);
-        lastStep = step;
-        if (fit.Generation is { } generation && run is not null) Add(generation);
+        Start(fit.Position, fit.Generation);
     }
 
     /// <inheritdoc/>
     public void OnStepStart(FitContext fit)
     {
         ArgumentNullException.ThrowIfNull(fit);
+        StartStep(fit.Position);
+    }
+
+    /// <summary>Records the start of a fit, with its generation if it is elastic.</summary>
+    internal void Start(TrainingPosition position, TrainingGeneration? generation)
+    {
+        long step = StepOffset + position.TotalSteps;
+        if (step < lastStep || (lastStep < 0 && (step > 0 || generation?.Generation > 0))) writer?.Purge(step + 1);
+        lastStep = step;
+        if (generation is not null && run is not null) Add(generation);
+    }
+
+    /// <summary>Records the membership of a job that is not elastic, before its first step.</summary>
+    internal void StartStep(TrainingPosition position)
+    {
         if (hasMembership || run is null) return;
         Add(new TrainingGeneration
         {
             Generation = 0,
-            Step = fit.Position.TotalSteps,
-            Samples = fit.Position.TotalSamples,
+            Step = position.TotalSteps,
+            Samples = position.TotalSamples,
             WorldSize = WorldSize,
             Members = [.. Enumerable.Range(0, WorldSize)],
             Transport = Transport,
@@ -134,11 +146,12 @@ public sealed class RunRecorder : IRunRecorder
     /// <param name="totalSteps">The step's number across the trainer's fits, from 1.</param>
     public void AddUnfinished(long totalSteps) => log.AddUnfinished(StepOffset + totalSteps);
 
-    /// <summary>Records a step that no trainer took.</summary>
-    internal void AddStep(StepInfo info)
+    /// <summary>Records a step that no trainer took, with any evaluation after it.</summary>
+    internal void AddStep(StepInfo info, EvaluationInfo? evaluation)
     {
-        lastStep = info.Step;
+        (lastStep, unshown) = (info.Step, evaluation is null ? null : (info.Step, evaluation.Report));
         log.Add(info);
+        if (evaluation is not null) log.Add(evaluation);
         Flush();
     }
 

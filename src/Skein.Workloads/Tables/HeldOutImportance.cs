@@ -38,8 +38,7 @@ internal static class HeldOutImportance
         float[] Shuffled(int start, int column, int[] donors)
         {
             float[] mixed = features[(start * width)..((start + donors.Length) * width)];
-            ColumnEncoder encoder = preprocessor.Columns[column];
-            foreach (int feature in Enumerable.Range(preprocessor.OffsetOf(encoder), encoder.Width))
+            foreach (int feature in preprocessor.FeaturesOf(preprocessor.Columns[column]))
             {
                 for (int row = 0; row < donors.Length; row++) mixed[(row * width) + feature] = features[(donors[row] * width) + feature];
             }

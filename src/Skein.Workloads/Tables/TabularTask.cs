@@ -24,19 +24,25 @@ internal class TabularTask : LearningTask
 
     public override bool PredictsFiles => true;
 
+    /// <summary>The forms in which its models take numbers.</summary>
+    protected virtual NumberFeatures Numbers => NumberFeatures.Scaled;
+
     public override bool Claims(TaskOptions options) => true;
 
     public override Workload Create(TaskOptions options)
     {
         ReadingGroup group = options.SkipBadRows ? ReadingGroup.Alone : options.Group;
-        return TableWorkload.Create(options.PreparingTable((table, task) => new PreparedTable(table, task with { Group = group })), new()
+        Func<PreparedTable> prepare =
+            options.PreparingTable((table, task) => new PreparedTable(table, task with { Group = group, Numbers = Numbers }));
+        return TableWorkload.Create(prepare, new()
         {
             Group = group,
             LocalWorkers = options.Workers.Local,
+            IsReadOnce = Numbers == NumberFeatures.Raw,
             IsShared = options.Workers.Total > 1,
             Identify = () => JsonSerializer.Serialize<object?[]>(
             [
-                options.Seed, options.Goal, .. Options.Select(options.ValueOf), DataVersion.Of(options.Data),
+                options.Seed, options.Goal, Numbers, .. Options.Select(options.ValueOf), DataVersion.Of(options.Data),
                 options.TestData is null ? null : DataVersion.Of(options.TestData), options.Initial?.Identity,
                 options.Fold, options.HasFirstRules,
             ]),

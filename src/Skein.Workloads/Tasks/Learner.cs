@@ -16,10 +16,20 @@ internal interface ILearner : IDisposable
     /// <summary>Whether there is no further step; the same on all ranks.</summary>
     bool IsFinished { get; }
 
-    /// <summary>The number of steps whose result early stopping has kept; null if it does not stop early.</summary>
+    /// <summary>The most steps of the whole fit; null if it is unknown, and the fit cannot be paused at a fraction of it.</summary>
+    long? PlannedSteps => null;
+
+    /// <summary>The number of steps that the model keeps after early stopping; null if it does not stop early.</summary>
     long? KeptSteps => null;
 
+    /// <summary>The loss on held-out rows after the last step; null if it is not measured.</summary>
+    double? ValidationLoss => null;
+
+    /// <summary>The default of <c>--checkpoint-every</c>; null saves only on request.</summary>
+    long? CheckpointEvery => null;
+
     /// <summary>Takes a step, after which the model is whole and the same on all ranks. Returns the training loss.</summary>
+    /// <remarks>If a collective fails, <see cref="Save"/> must still return the state before the step.</remarks>
     double Step();
 
     /// <summary>Returns the state from which any number of ranks can resume; not empty, and the same on all ranks.</summary>

@@ -20,6 +20,7 @@ internal static class TaskSamples
     public static Dictionary<string, TaskSample> All { get; } = new()
     {
         ["TabularTask"] = new(Table, new() { Target = "label", BatchSize = 12 }),
+        ["TreeTask"] = new(Table, new() { Target = "label", Model = "trees" }),
         ["ImageClassificationTask"] = new(Images, new() { BatchSize = 6 }),
         ["TextClassificationTask"] = new(Texts, new() { Target = "topic", Model = Pretrained("bert"), BatchSize = 6 })
         {

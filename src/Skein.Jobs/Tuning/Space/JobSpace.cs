@@ -1,4 +1,5 @@
 using Skein.Training;
+using Skein.Workloads.Trees;
 
 namespace Skein.Jobs.Tuning;
 
@@ -17,6 +18,11 @@ internal static class JobSpace
     {
         // The workload checks its own settings.
         if (dimension.Name.StartsWith(JobSpec.SettingPrefix, StringComparison.Ordinal)) return dimension;
+        if (JobSpec.NamesTreeOption(dimension.Name))
+        {
+            return Usage.Of(() => TreeOption.Get(dimension.Name[JobSpec.TreeOptionPrefix.Length..])).IsWhole ? Whole(dimension) : dimension;
+        }
+
         JobOption option = JobOption.Find(dimension.Name) ?? throw new UsageException(
             $"--space has '{dimension.Name}', which is not an option of skein train; did you mean "
             + $"'{JobOption.Nearest(dimension.Name).Name[2..]}'?");
@@ -25,11 +31,7 @@ internal static class JobSpace
             throw new UsageException($"--space has '{dimension.Name}', which must be the same for all trials: pass it as {option.Name}");
         }
 
-        if (dimension is not RealDimension range || (option.ValueType != typeof(int) && option.ValueType != typeof(long))) return dimension;
-        if (range.Points is null) return SpaceParser.Parse($"{range.Name}={(range.IsLog ? "logint" : "int")}{Bounds(range)}")[0];
-        IEnumerable<long> points = Enumerable.Range(0, (int)Math.Min(range.Points.Value, short.MaxValue))
-            .Select(index => (long)Math.Round((double)range.At(range.PositionOfIndex(index))));
-        return new ChoiceDimension(range.Name, [.. points.Distinct().Cast<object>()]);
+        return option.ValueType == typeof(int) || option.ValueType == typeof(long) ? Whole(dimension) : dimension;
     });
 
     /// <summary>
@@ -83,6 +85,15 @@ internal static class JobSpace
         {
             return error;
         }
+    }
+
+    private static Dimension Whole(Dimension dimension)
+    {
+        if (dimension is not RealDimension range) return dimension;
+        if (range.Points is null) return SpaceParser.Parse($"{range.Name}={(range.IsLog ? "logint" : "int")}{Bounds(range)}")[0];
+        IEnumerable<long> points = Enumerable.Range(0, (int)Math.Min(range.Points.Value, short.MaxValue))
+            .Select(index => (long)Math.Round((double)range.At(range.PositionOfIndex(index))));
+        return new ChoiceDimension(range.Name, [.. points.Distinct().Cast<object>()]);
     }
 
     private static string Bounds(RealDimension range) => $"({Dimension.Text(range.Low)},{Dimension.Text(range.High)})";

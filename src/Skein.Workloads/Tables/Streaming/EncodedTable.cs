@@ -63,9 +63,9 @@ internal sealed class EncodedTable
         RowFile? known = RowFile.Find(cache, key);
         // Before the reservation, and even with the rows in the cache, because the others wait for this process's share.
         PreparedTable? together = streaming.Group.Size > 1 && streaming.Group.AllGather(known is null).Contains(true) ? prepare() : null;
-        if (known is not null) return new(known, budget, cache);
+        if (known is not null) return new(known, streaming.BudgetForCached(budget), cache);
         using IDisposable? reservation = isShared ? cache.Reserve(key) : null;
-        if (RowFile.Find(cache, key) is { } added) return new(added, budget, cache);
+        if (RowFile.Find(cache, key) is { } added) return new(added, streaming.BudgetForCached(budget), cache);
 
         PreparedTable table = together ?? prepare();
         var direct = new EncodedTable(table, Verify);
@@ -78,7 +78,7 @@ internal sealed class EncodedTable
 
             // Returns the readers' buffers to the system; a launcher would otherwise hold them for the whole job.
             if (direct.Bytes > budget) GC.Collect(GC.MaxGeneration, GCCollectionMode.Aggressive, blocking: true, compacting: true);
-            return new(file, budget, cache);
+            return new(file, streaming.BudgetForCached(budget), cache);
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {

@@ -34,6 +34,12 @@ public sealed record TableStreaming
     [EditorBrowsable(EditorBrowsableState.Never)]
     public DataCache? Cache { get; init; }
 
+    /// <summary>Whether each worker reads only its share, once. Rows that are in the cache then stay there unless they are few.</summary>
+    internal bool IsReadOnce { get; init; }
+
+    /// <summary>Returns the most bytes of cached rows to load into memory.</summary>
+    internal long BudgetForCached(long budget) => IsReadOnce ? Math.Min(budget, LeastBytes) : budget;
+
     /// <exception cref="ArgumentException"><c>SKEIN_DATA_MEMORY</c> is not a size.</exception>
     internal long Budget()
     {

@@ -1,0 +1,20 @@
+namespace Skein.Jobs;
+
+// The options of --model trees.
+public sealed partial record JobSpec
+{
+    /// <summary>Precedes the name of a tree option in <see cref="With"/> and in a search space.</summary>
+    internal const string TreeOptionPrefix = "tree-option.";
+
+    /// <summary>The most rounds of boosting, 1 or more; early stopping may keep fewer. Default: 1,000, or 100 without it.</summary>
+    [JobOption(
+        HelpGroup.Trees, "--trees", "N",
+        "Most rounds of boosting; early stopping may keep fewer [default: 1000; 100 without early stopping]", AtLeast = 1)]
+    public int? Trees { get; init; }
+
+    /// <summary>LightGBM's parameters, each as <c>KEY=VALUE</c>; a later one wins.</summary>
+    [JobOption(HelpGroup.Trees, "--tree-option", "KEY=VALUE", "A parameter of LightGBM, such as num_leaves=63; repeatable")]
+    public IReadOnlyList<string>? TreeOptions { get; init; }
+
+    internal static bool NamesTreeOption(string name) => name.Replace('_', '-').StartsWith(TreeOptionPrefix, StringComparison.Ordinal);
+}

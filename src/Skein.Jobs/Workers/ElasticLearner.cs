@@ -1,0 +1,92 @@
+using Skein.Collectives;
+using Skein.Training;
+using Skein.Training.Elastic;
+
+namespace Skein.Jobs;
+
+/// <summary>A learner's state after a whole step.</summary>
+/// <param name="State">The result of the learner's <c>Save</c>.</param>
+/// <param name="Step">The number of steps taken.</param>
+/// <param name="Losses">The losses of the steps since the job started.</param>
+internal sealed record LearnerState(byte[] State, long Step, float[] Losses);
+
+/// <summary>
+/// Continues a learner through failures and joins. Every rank has the whole state after each step, so each generation starts a new learner
+/// from that of the rank that came furthest.
+/// </summary>
+/// <param name="place">How to join.</param>
+internal sealed class ElasticLearner(ProcessGroupOptions place) : IAsyncDisposable
+{
+    private ProcessGroup? group;
+    private Task leaving = Task.CompletedTask;
+
+    public GenerationLog Log { get; } = new(null);
+
+    /// <summary>The state to continue from; null before the first generation has one.</summary>
+    public LearnerState? Kept { get; set; }
+
+    /// <summary>Outlives the generations, so that no request is lost between two of them.</summary>
+    public CheckpointRequest Request { get; } = new();
+
+    /// <summary>Runs generations until one completes the job.</summary>
+    /// <param name="run">Trains and reports with a group; returns false if it has stopped to let new ranks in.</param>
+    /// <param name="release">Frees what <paramref name="run"/> created.</param>
+    /// <param name="cancellationToken">Stops waiting for replacements.</param>
+    public async Task RunAsync(Func<ProcessGroup, Task<bool>> run, Func<ValueTask> release, CancellationToken cancellationToken)
+    {
+        try
+        {
+            for (PeerLostException? loss = null; ;)
+            {
+                try
+                {
+                    await RegroupAsync(loss, release, cancellationToken);
+                    loss = null;
+                    if (!await run(group!)) continue;
+                    // A rank that left now could not repeat the final work if another failed before writing its results.
+                    await group!.BarrierAsync();
+                    return;
+                }
+                catch (PeerLostException error)
+                {
+                    loss = error;
+                }
+            }
+        }
+        finally
+        {
+            await release();
+        }
+    }
+
+    public async ValueTask DisposeAsync()
+    {
+        if (group is not null) await group.DisposeAsync();
+        await leaving;
+    }
+
+    private async Task RegroupAsync(PeerLostException? loss, Func<ValueTask> release, CancellationToken cancellationToken)
+    {
+        ProcessGroup next;
+        try
+        {
+            // A rank with a state must still save it after a SIGTERM, with whichever ranks are left.
+            next = Kept is null
+                ? await ProcessGroup.InitializeAsync(place, cancellationToken)
+                : await ProcessGroup.InitializeAsync(place with { AcceptFewerRanks = cancellationToken }, CancellationToken.None);
+        }
+        catch (SkeinException error) when (loss is not null)
+        {
+            throw new RendezvousException($"{error.Message} Training was interrupted by: {loss.Message}", error);
+        }
+
+        // The failed group ends only now, so that no rank takes this one for lost as well.
+        await release();
+        if (group is not null) leaving = Task.WhenAll(leaving, group.DisposeAsync().AsTask());
+        group = next;
+        Log.Meet(group, loss?.Message);
+        long[] steps = group.GatherObjects(Kept?.Step ?? -1);
+        int furthest = Array.IndexOf(steps, steps.Max());
+        if (steps.Min() < steps.Max()) Kept = group.GatherObjects(group.Rank == furthest ? Kept : null)[furthest];
+    }
+}

@@ -1,0 +1,149 @@
+namespace Skein.Workloads.Trees;
+
+/// <summary>What all ranks' boosters are made from.</summary>
+/// <param name="Model">The model with the trees to continue from, if any.</param>
+/// <param name="Training">The rows to fit.</param>
+/// <param name="Stopping">The rows whose loss stops the training; null for none.</param>
+/// <param name="Settings">The options.</param>
+/// <param name="Threads">The number of threads of one booster.</param>
+internal sealed record BoosterPlan(TreeModel Model, TreeRows Training, TreeRows? Stopping, TreeSettings Settings, int Threads)
+{
+    /// <summary>Returns LightGBM's parameter string. Its first value of a parameter wins.</summary>
+    public string Parameters(string first = "") => $"{first} num_threads={Threads} verbosity=-1 "
+        + string.Join(' ', Settings.Parameters(Model, Training.Count).Select(static one => $"{one.Key}={one.Value}"));
+}
+
+/// <summary>The result of one round of boosting; the same on all ranks.</summary>
+/// <param name="Text">The round's trees; null if no split was found.</param>
+/// <param name="Loss">The mean training loss after it.</param>
+/// <param name="StoppingLoss">The mean loss of the stopping rows; null if there are none.</param>
+internal sealed record BoostingRound(TreeText? Text, double Loss, double? StoppingLoss);
+
+/// <summary>One rank's LightGBM booster, with its share of the rows as bins. All ranks make the same calls.</summary>
+internal sealed unsafe class Booster : IDisposable
+{
+    // Deriving the bins takes about 16 bytes for each sampled value.
+    private const int MostSampleRows = 200_000, FewestSampleRows = 5000, MostSampleValues = 6 << 20;
+
+    private readonly BoosterPlan plan;
+    private readonly TreeNetwork network;
+    private readonly bool isNew;
+    private readonly Share training = new(), stopping = new();
+    private TreeLoss? loss;
+    private float[] gradients = [], hessians = [];
+    private nint handle;
+    private int rounds;
+
+    /// <summary>Creates a booster without rows. Call <see cref="Load"/> next.</summary>
+    public Booster(BoosterPlan plan, TreeNetwork network) => (this.plan, this.network, isNew) = (plan, network, plan.Model.Rounds == 0);
+
+    /// <summary>Returns a dataset with the bins of a sample that depends only on the rows. The caller frees it.</summary>
+    public static nint DeriveBins(BoosterPlan plan)
+    {
+        int count = plan.Model.Features.Count, filled = 0;
+        int wanted = plan.Settings.SampleRows ?? Math.Clamp(MostSampleValues / count, FewestSampleRows, MostSampleRows);
+        int rows = Math.Min(plan.Training.Count, wanted);
+        var sample = new float[checked(rows * count)];
+        foreach ((ReadOnlyMemory<float> features, _) in plan.Training.Read(plan.Training.Spread(rows), plan.Model))
+        {
+            features.Span.CopyTo(sample.AsSpan(filled));
+            filled += features.Length;
+        }
+
+        LightGbm.Check(LightGbm.CreateDataset(sample, LightGbm.Float32, rows, count, 1, plan.Parameters(), 0, out nint bins));
+        return bins;
+    }
+
+    /// <summary>Streams this rank's rows into the bins of <see cref="DeriveBins"/>, and starts LightGBM's booster.</summary>
+    public void Load(nint bins) => network.Run(() =>
+    {
+        Read(training, plan.Training, bins);
+        if (plan.Stopping is not null) Read(stopping, plan.Stopping, bins);
+        if (!plan.Settings.UsesOwnObjective) loss = new(training.Labels, plan.Model.Target.Labels.Count, network, plan.Threads);
+        SetScores(training);
+        SetScores(stopping);
+        string objective = loss is null ? "is_provide_training_metric=true" : "objective=custom metric=none";
+        string parameters = plan.Parameters($"{objective} tree_learner=data pre_partition=true num_machines={network.Size}");
+        network.Check(LightGbm.CreateBooster(training.Dataset, parameters, out handle));
+        if (stopping.Dataset != 0) network.Check(LightGbm.AddValidation(handle, stopping.Dataset));
+        if (loss is not null) (gradients, hessians) = (new float[training.Scores.Length], new float[training.Scores.Length]);
+        return loss?.Measure(training.Labels, training.Scores, gradients, hessians);
+    });
+
+    /// <summary>Grows one tree for each score.</summary>
+    public BoostingRound Grow() => network.Run(() =>
+    {
+        int foundNoSplit;
+        if (loss is null) network.Check(LightGbm.Update(handle, out foundNoSplit));
+        else network.Check(LightGbm.Update(handle, gradients, hessians, out foundNoSplit));
+        Span<double> sums = [Measure(training, 0), Measure(stopping, 1)];
+        network.Sum(sums);
+        // Even without a split, the first round carries the first scores.
+        bool isFirst = isNew && rounds == 0;
+        TreeText? text = foundNoSplit == 0 || isFirst ? TreeText.Parse(LightGbm.TextOf(handle, rounds++)) : null;
+        if (isFirst && loss is not null)
+        {
+            text = text! with { Trees = [.. text!.Trees.Zip(loss.FirstScores, static (tree, first) => tree.WithValues(x => x + first))] };
+        }
+
+        return new BoostingRound(text, sums[0] / plan.Training.Count, sums[1] / plan.Stopping?.Count);
+    });
+
+    public void Dispose()
+    {
+        _ = (LightGbm.FreeBooster(handle), LightGbm.FreeDataset(training.Dataset), LightGbm.FreeDataset(stopping.Dataset));
+        handle = training.Dataset = stopping.Dataset = 0;
+    }
+
+    private void Read(Share share, TreeRows rows, nint bins)
+    {
+        IEnumerable<long> own = rows.ShareOf(network.Rank, network.Size);
+        (TreeModel model, int count, int done) = (plan.Model, own.Count(), 0);
+        if (count == 0) return;
+        (share.Labels, share.Scores) = (new float[count], new double[checked(count * model.Scores)]);
+        LightGbm.Check(LightGbm.CreateDataset(bins, count, out share.Dataset));
+        foreach ((ReadOnlyMemory<float> features, float[] labels) in rows.Read(own, model))
+        {
+            LightGbm.Check(LightGbm.PushRows(share.Dataset, features.Span, LightGbm.Float32, labels.Length, model.Features.Count, done));
+            if (!isNew) model.AddScores(features.Span, share.Scores.AsSpan(done), count);
+            labels.CopyTo(share.Labels, done);
+            done += labels.Length;
+        }
+
+        fixed (float* labels = share.Labels) LightGbm.Check(LightGbm.SetField(share.Dataset, "label", labels, count, LightGbm.Float32));
+    }
+
+    private void SetScores(Share share)
+    {
+        // LightGBM's own objectives choose their first scores.
+        if (share.Dataset == 0 || (isNew && loss is null)) return;
+        int count = share.Labels.Length;
+        for (int k = 0; isNew && k < plan.Model.Scores; k++) share.Scores.AsSpan(k * count, count).Fill(loss!.FirstScores[k]);
+        fixed (double* scores = share.Scores)
+        {
+            LightGbm.Check(LightGbm.SetField(share.Dataset, "init_score", scores, share.Scores.Length, LightGbm.Float64));
+        }
+    }
+
+    // Returns the sum of a share's losses. For the training rows, it also prepares the next round's gradients.
+    private double Measure(Share share, int dataset)
+    {
+        if (share.Dataset == 0) return 0;
+        if (loss is null)
+        {
+            LightGbm.Check(LightGbm.GetMetric(handle, dataset, out _, out double mean));
+            return mean * share.Labels.Length;
+        }
+
+        LightGbm.Check(LightGbm.GetScores(handle, dataset, out _, share.Scores));
+        return share == training ? loss.Measure(share.Labels, share.Scores, gradients, hessians) : loss.Measure(share.Labels, share.Scores);
+    }
+
+    /// <summary>This rank's rows of one split.</summary>
+    private sealed class Share
+    {
+        public nint Dataset;
+        public float[] Labels = [];
+        public double[] Scores = [];
+    }
+}

@@ -1,0 +1,145 @@
+using System.Runtime.CompilerServices;
+
+namespace Skein.Workloads.Trees;
+
+/// <summary>
+/// LightGBM's objectives <c>regression</c>, <c>binary</c> and <c>multiclass</c>, made independent of how the rows are divided. The first
+/// scores come from all ranks' labels. Gradients are rounded to a grid on which no float64 sum of them is rounded, so histograms have the
+/// same bits in any order of addition, and equally good splits are decided alike. The grid is about 1e-9 for a million rows.
+/// </summary>
+internal sealed class TreeLoss
+{
+    private const int ChunkRows = 1 << 15;
+
+    private readonly int classes, threads;
+    private readonly double grid;
+
+    /// <summary>Derives the first scores and the grid. All ranks call it.</summary>
+    /// <param name="labels">This rank's training labels: numbers, class indices, or 1 for the positive one of two classes.</param>
+    /// <param name="classes">The number of classes; 0 for regression.</param>
+    /// <param name="network">The ranks.</param>
+    /// <param name="threads">The number of threads to use.</param>
+    public TreeLoss(float[] labels, int classes, TreeNetwork network, int threads)
+    {
+        (this.classes, this.threads) = (classes, threads);
+        double rows = Sum(static _ => 1);
+        if (classes == 0)
+        {
+            double step = GridFor(Sum(static label => Math.Abs(label))), mean = Sum(label => Math.Round(label / step) * step) / rows;
+            (FirstScores, grid) = ([mean], GridFor(Sum(label => Math.Abs(label - mean))));
+            return;
+        }
+
+        var counts = new double[classes];
+        foreach (float label in labels) counts[(int)label]++;
+        network.Sum(counts);
+        double[] shares = Array.ConvertAll(counts, count => Math.Clamp(count / rows, 1e-15, 1 - 1e-15));
+        (FirstScores, grid) = (classes == 2 ? [Math.Log(shares[1] / (1 - shares[1]))] : Array.ConvertAll(shares, Math.Log), GridFor(rows));
+
+        double Sum(Func<double, double> term)
+        {
+            Span<double> sum = [0];
+            foreach (float label in labels) sum[0] += term(label);
+            network.Sum(sum);
+            return sum[0];
+        }
+    }
+
+    /// <summary>The scores of the best constant model.</summary>
+    public double[] FirstScores { get; }
+
+    /// <summary>Returns the sum of the rows' squared errors or cross-entropies, and writes its derivatives if they are asked for.</summary>
+    /// <param name="labels">The labels, [n].</param>
+    /// <param name="scores">The scores, [scores, n].</param>
+    /// <param name="gradients">Receives the gradients, [scores, n]; or null.</param>
+    /// <param name="hessians">Receives the hessians, [scores, n]; or null.</param>
+    public double Measure(float[] labels, double[] scores, float[]? gradients = null, float[]? hessians = null)
+    {
+        var sums = new double[(labels.Length + ChunkRows - 1) / ChunkRows];
+        if (threads > 1 && sums.Length > 1) Parallel.For(0, sums.Length, new() { MaxDegreeOfParallelism = threads }, MeasureChunk);
+        else for (int chunk = 0; chunk < sums.Length; chunk++) MeasureChunk(chunk);
+        return sums.Sum();
+
+        void MeasureChunk(int chunk)
+        {
+            int first = chunk * ChunkRows;
+            var rows = new Rows(labels, scores, gradients, hessians, first, Math.Min(ChunkRows, labels.Length - first));
+            sums[chunk] = classes switch { 0 => Squared(rows), 2 => Logistic(rows), _ => Softmax(rows) };
+        }
+    }
+
+    // A sum of magnitudes up to a few times the bound has at most 53 bits on this grid. The odd factor keeps round bounds, whose own sum
+    // is not exact, away from a power of two.
+    private static double GridFor(double bound) => Math.ScaleB(1, Math.ILogB(Math.Max(bound, 1e-30) * 1.2345) - 50);
+
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    private double Squared(Rows rows)
+    {
+        double sum = 0;
+        for (int row = rows.First; row < rows.First + rows.Count; row++)
+        {
+            double error = rows.Scores[row] - rows.Labels[row];
+            sum += error * error;
+            if (rows.Gradients is not null) (rows.Gradients[row], rows.Hessians![row]) = (Round(error), 1);
+        }
+
+        return sum;
+    }
+
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    private double Logistic(Rows rows)
+    {
+        var loss = new LogSum();
+        for (int row = rows.First; row < rows.First + rows.Count; row++)
+        {
+            double sign = (2 * rows.Labels[row]) - 1, margin = sign * rows.Scores[row], odds = Math.Exp(-Math.Abs(margin));
+            double wrong = (margin > 0 ? odds : 1) / (1 + odds);
+            loss.Add(Math.Max(-margin, 0), 1 + odds);
+            if (rows.Gradients is not null) (rows.Gradients[row], rows.Hessians![row]) = (Round(-sign * wrong), Round(wrong * (1 - wrong)));
+        }
+
+        return loss.Total;
+    }
+
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    private double Softmax(Rows rows)
+    {
+        var loss = new LogSum();
+        var weights = new double[classes];
+        (int stride, double factor) = (rows.Labels.Length, classes / (classes - 1.0));
+        for (int row = rows.First; row < rows.First + rows.Count; row++)
+        {
+            (int label, double largest, double sum) = ((int)rows.Labels[row], double.NegativeInfinity, 0);
+            for (int k = 0; k < classes; k++) largest = Math.Max(largest, rows.Scores[(k * stride) + row]);
+            for (int k = 0; k < classes; k++) sum += weights[k] = Math.Exp(rows.Scores[(k * stride) + row] - largest);
+            loss.Add(largest - rows.Scores[(label * stride) + row], sum);
+            for (int k = 0; rows.Gradients is not null && k < classes; k++)
+            {
+                double probability = weights[k] / sum;
+                rows.Gradients[(k * stride) + row] = Round(k == label ? probability - 1 : probability);
+                rows.Hessians![(k * stride) + row] = Round(factor * probability * (1 - probability));
+            }
+        }
+
+        return loss.Total;
+    }
+
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
+    private float Round(double value) => (float)(Math.Round((float)value / grid) * grid);
+
+    private readonly record struct Rows(float[] Labels, double[] Scores, float[]? Gradients, float[]? Hessians, int First, int Count);
+
+    /// <summary>Adds terms of the form <c>a + log(b)</c>, with one logarithm for hundreds of them.</summary>
+    private struct LogSum()
+    {
+        private double sum, product = 1;
+
+        public readonly double Total => sum + Math.Log(product);
+
+        public void Add(double plain, double inLogarithm)
+        {
+            (sum, product) = (sum + plain, product * inLogarithm);
+            if (product > 1e200) (sum, product) = (Total, 1);
+        }
+    }
+}

@@ -1,0 +1,160 @@
+using System.Buffers;
+using System.Runtime.InteropServices;
+using System.Security.Cryptography;
+using System.Text;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Trees;
+
+/// <summary>
+/// Gradient-boosted trees as a table model: it maps encoded rows [n, width] to logits [n, classes] or to the target [n, 1]. It runs on the
+/// CPU without LightGBM, and has no gradients. Its only parameter is a hash of the trees, so checksums of the model cover them.
+/// <see cref="forward"/> is thread-safe.
+/// </summary>
+internal sealed class TreeModel : nn.Module<Tensor, Tensor>
+{
+    /// <summary>The file of a model folder that holds the trees.</summary>
+    public const string FileName = "trees.txt";
+
+    // The rows of a block stay in the cache while all trees read them.
+    private const int BlockValues = 1 << 16, BlockRows = 1024;
+
+    private readonly Parameter sha256;
+    private Tree[] trees = [];
+    private int mostSplits;
+
+    /// <summary>Creates a model without trees, whose scores are 0.</summary>
+    /// <param name="preprocessor">Has raw numbers.</param>
+    public TreeModel(TablePreprocessor preprocessor)
+        : base(nameof(TreeModel))
+    {
+        (Features, Target) = (new(preprocessor), preprocessor.Target);
+        sha256 = nn.Parameter(zeros(SHA256.HashSizeInBytes), requires_grad: false);
+        RegisterComponents();
+        Content = new(TreeSettings.DefaultObjective(Target), []);
+    }
+
+    public TreeFeatures Features { get; }
+
+    public Target Target { get; }
+
+    /// <summary>The number of trees in a round: one for each of more than two classes, and otherwise one.</summary>
+    public int Scores => Target.Labels.Count > 2 ? Target.Labels.Count : 1;
+
+    public int Rounds => trees.Length / Scores;
+
+    /// <summary>Whether the target is the exponential of the score.</summary>
+    public bool IsExponential => Content.Objective is "poisson" or "gamma" or "tweedie";
+
+    /// <summary>The trees. Of two classes, their score is the log-odds of the positive one.</summary>
+    public TreeText Content
+    {
+        get;
+        set
+        {
+            (field, trees) = (value, [.. value.Trees]);
+            mostSplits = trees.Select(static tree => tree.Splits.Count).DefaultIfEmpty().Max();
+            using var hash = IncrementalHash.CreateHash(HashAlgorithmName.SHA256);
+            hash.AppendData(Encoding.UTF8.GetBytes(value.Objective));
+            foreach (Tree tree in trees) hash.AppendData(tree.Digest);
+            using Tensor digest = tensor(Array.ConvertAll(hash.GetHashAndReset(), static part => (float)part));
+            sha256.copy_(digest);
+        }
+    }
+
+    /// <summary>Returns the content of <see cref="FileName"/>.</summary>
+    public string ToText() => Content.Format(Features, Scores);
+
+    /// <summary>Replaces the trees by those of <see cref="ToText"/>.</summary>
+    /// <param name="text">The trees.</param>
+    /// <param name="source">Names the text in an error.</param>
+    /// <exception cref="InvalidDataException">The text is damaged, or of another model.</exception>
+    public void Read(string text, string source)
+    {
+        try
+        {
+            var content = TreeText.Parse(text);
+            bool fits = TreeSettings.ObjectivesOf(Target).Contains(content.Objective) && content.Trees.Count % Scores == 0
+                && TreeText.Field(text, "max_feature_idx")?.TrimEnd() == $"{Features.Count - 1}"
+                && content.Trees.SelectMany(static tree => tree.Splits).All(split => (uint)split.Feature < Features.Count
+                    && split.Categories is null == (Features.All[split.Feature].Kind != FeatureKind.Category));
+            Content = fits ? content : throw new FormatException("its objective or its features are not this model's");
+        }
+        catch (FormatException error)
+        {
+            throw new InvalidDataException($"{source} is damaged: {error.Message}", error);
+        }
+    }
+
+    /// <summary>Returns the trees of an earlier model for this one, whose preprocessing may have further words and classes.</summary>
+    public TreeText Inherit(TreeModel earlier)
+    {
+        var indices = Features.All.Index().ToDictionary(static one => (one.Item.Position, one.Item.Id), static one => one.Index);
+        int[] moved = [.. earlier.Features.All.Select(feature => indices[(feature.Position, feature.Id)])];
+        IEnumerable<Tree[]> rounds = earlier.trees.Select(tree => tree.WithFeatures(feature => moved[feature])).Chunk(earlier.Scores);
+        if (Scores == 1)
+        {
+            bool isFlipped = Target.IsClassification && Target.PositiveClass != earlier.Target.PositiveClass;
+            return new(earlier.Content.Objective, [.. rounds.Select(round => isFlipped ? round[0].WithValues(static x => -x) : round[0])]);
+        }
+
+        return new(Content.Objective, [.. rounds.SelectMany((round, index) => Enumerable.Range(0, Scores).Select(label =>
+            label >= earlier.Target.Width ? Tree.Constant(index == 0 ? Math.Log(Math.Max(Target.Shares[label], 1e-6)) : 0)
+            : earlier.Scores > 1 ? round[label]
+            : label == earlier.Target.PositiveClass ? round[0]
+            : Tree.Constant(0)))]);
+    }
+
+    /// <summary>Adds the trees' outputs to scores, in the order in which LightGBM adds them.</summary>
+    /// <param name="features">The features of n rows, [n, count].</param>
+    /// <param name="scores">Score k of row i is at <c>k * stride + i</c>.</param>
+    /// <param name="stride">At least n.</param>
+    public void AddScores(ReadOnlySpan<float> features, Span<double> scores, int stride)
+    {
+        int count = Features.Count, total = features.Length / count, block = Math.Clamp(BlockValues / count, 64, BlockRows);
+        Span<int> order = stackalloc int[BlockRows];
+        (int, int)[] ranges = ArrayPool<(int, int)>.Shared.Rent(mostSplits);
+        for (int first = 0; first < total; first += block)
+        {
+            int rows = Math.Min(block, total - first);
+            for (int row = 0; row < rows; row++) order[row] = row;
+            for (int tree = 0; tree < trees.Length; tree++)
+            {
+                trees[tree].AddTo(features[(first * count)..], count, scores[((tree % Scores * stride) + first)..], order[..rows], ranges);
+            }
+        }
+
+        ArrayPool<(int, int)>.Shared.Return(ranges);
+    }
+
+    public override Tensor forward(Tensor input)
+    {
+        using var scope = NewDisposeScope();
+        int total = (int)input.shape[0], width = Target.Width;
+        Tensor encoded = input.detach().to(float32, CPU).contiguous();
+        var outputs = new float[total * width];
+        float[] features = ArrayPool<float>.Shared.Rent(Math.Min(total, BlockRows) * Features.Count);
+        var scores = new double[Math.Min(total, BlockRows) * Scores];
+        for (int first = 0; first < total; first += BlockRows)
+        {
+            int rows = Math.Min(BlockRows, total - first);
+            Features.Extract(ValuesOf(encoded).Slice(first * Features.Width, rows * Features.Width), features);
+            Array.Clear(scores);
+            AddScores(features.AsSpan(0, rows * Features.Count), scores, rows);
+            for (int at = 0; at < rows * Scores; at++)
+            {
+                int output = ((first + (at % rows)) * width) + (width == 2 ? Target.PositiveClass : at / rows);
+                outputs[output] = (float)(IsExponential ? Math.Exp(scores[at]) : scores[at]);
+            }
+        }
+
+        ArrayPool<float>.Shared.Return(features);
+        return tensor(outputs, [total, width]).to(input.device).MoveToOuterDisposeScope();
+    }
+
+    /// <summary>Returns the memory of a contiguous float32 tensor on the CPU.</summary>
+    internal static Span<float> ValuesOf(Tensor values) => MemoryMarshal.Cast<byte, float>(values.bytes);
+}

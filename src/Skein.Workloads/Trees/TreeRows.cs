@@ -1,0 +1,58 @@
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using Skein.Training.Data;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Trees;
+
+/// <summary>Encoded rows that trees are fitted to or stopped by. It owns nothing.</summary>
+/// <param name="Data">The rows, in memory or streamed.</param>
+/// <param name="Indices">The rows to use; null for all.</param>
+internal sealed record TreeRows(Dataset<(Tensor Features, Tensor Labels)> Data, long[]? Indices = null)
+{
+    private const int BatchValues = 1 << 18;
+
+    public int Count => Indices?.Length ?? Data.Count;
+
+    /// <summary>Returns the positions of one row from each of <paramref name="count"/> equal stretches of the rows.</summary>
+    public IEnumerable<long> Spread(int count) => Enumerable.Range(0, count).Select(index =>
+    {
+        long start = (long)index * Count / count, end = (index + 1L) * Count / count;
+        return start + (long)(ValidationSplit.Mix((ulong)index) % (ulong)(end - start));
+    });
+
+    /// <summary>Returns the positions of a rank's rows: stretches from all over the table, so that a sorted one is shared fairly.</summary>
+    public IEnumerable<long> ShareOf(int rank, int ranks)
+    {
+        long stretch = Math.Clamp(Count / (8 * ranks), 1, 4096);
+        for (long start = rank * stretch; start < Count; start += ranks * stretch)
+        {
+            for (long row = start; row < Math.Min(start + stretch, Count); row++) yield return row;
+        }
+    }
+
+    /// <summary>Reads rows in batches. The memory of a batch is reused for the next.</summary>
+    /// <returns>The trees' features [n, count], and the labels [n] as <see cref="TreeLoss"/> takes them.</returns>
+    public IEnumerable<(ReadOnlyMemory<float> Features, float[] Labels)> Read(IEnumerable<long> positions, TreeModel model)
+    {
+        TreeFeatures features = model.Features;
+        int batch = Math.Clamp(BatchValues / Math.Max(features.Count, features.Width), 1, Math.Max(1, Count));
+        var values = new float[batch * features.Count];
+        foreach (long[] rows in positions.Select(position => Indices?[position] ?? position).Chunk(batch))
+        {
+            yield return (values.AsMemory(0, rows.Length * features.Count), Gather(rows));
+        }
+
+        float[] Gather(long[] rows)
+        {
+            using var scope = NewDisposeScope();
+            (Tensor encoded, Tensor labels) = Data.Gather(rows, CPU);
+            features.Extract(TreeModel.ValuesOf(encoded.contiguous()), values);
+            Target target = model.Target;
+            if (target.Labels.Count == 2) labels = labels.eq(target.PositiveClass);
+            if (target.Low is { } low) labels = labels.clamp_min(target.Standardize(low));
+            if (target.High is { } high) labels = labels.clamp_max(target.Standardize(high));
+            return TreeModel.ValuesOf(labels.to(float32).contiguous()).ToArray();
+        }
+    }
+}

@@ -1,0 +1,162 @@
+using System.Globalization;
+using Skein.Data.Prediction;
+
+namespace Skein.Workloads.Trees;
+
+/// <summary>The checked <c>--trees</c> and <c>--tree-option</c> of a job. It needs no native library. Immutable.</summary>
+internal sealed class TreeSettings
+{
+    private const int DefaultRounds = 1000, RoundsWithoutStopping = 100, DefaultPatience = 30;
+
+    private readonly int? rounds;
+    private readonly long seed;
+    private readonly Dictionary<TreeOption, string> given;
+
+    private TreeSettings(int? rounds, Dictionary<TreeOption, string> given, long seed) =>
+        (this.rounds, this.given, this.seed) = (rounds, given, seed);
+
+    /// <summary>The number of rounds without a better validation loss after which training stops; 0 or less never stops.</summary>
+    public int Patience => (int)(Number("early_stopping_round") ?? DefaultPatience);
+
+    /// <summary>The amount by which the validation loss must fall to count as better.</summary>
+    public double LeastImprovement => Number("early_stopping_min_delta") ?? 0;
+
+    /// <summary>The number of threads of each rank; null for LibTorch's.</summary>
+    public int? Threads => Number("num_threads") is > 0 and var threads ? (int)threads : null;
+
+    /// <summary>The number of rows from which the bins are derived; null for the default.</summary>
+    public int? SampleRows => (int?)Number("bin_construct_sample_cnt");
+
+    /// <summary>Whether LightGBM computes the gradients, because the objective is not one of <see cref="TreeLoss"/>.</summary>
+    public bool UsesOwnObjective => Changed.Any(static option => option.Effect == OptionEffect.Objective);
+
+    /// <summary>Whether the trees are the same on any number of ranks.</summary>
+    public bool IsInvariant => !Changed.Any(static option => option.Effect is OptionEffect.Objective or OptionEffect.PerRank);
+
+    /// <summary>Says which options give up one of the guarantees about equal results.</summary>
+    public IEnumerable<string> Notes =>
+        from option in Changed
+        where option.Effect != OptionEffect.None
+        select $"with --tree-option {option.Name}={given[option]}, " + option.Effect switch
+        {
+            OptionEffect.Distributed => "the trees are the same on any number of workers, but may differ from one LightGBM process's",
+            OptionEffect.PerRun => "a run that resumes or changes its workers draws other features than an uninterrupted run",
+            _ => "the trees depend on the number of workers, and only one worker gives LightGBM's usual result",
+        };
+
+    private IEnumerable<TreeOption> Changed => given.Where(static one => !one.Key.IsNeutral(one.Value)).Select(static one => one.Key);
+
+    /// <param name="rounds">The most rounds to add; null for the default.</param>
+    /// <param name="options">LightGBM's parameters, each as <c>KEY=VALUE</c>. A later one wins.</param>
+    /// <param name="seed">The default of LightGBM's seed.</param>
+    /// <exception cref="ArgumentException">An option is unknown, or its value is invalid.</exception>
+    public static TreeSettings Parse(int? rounds, IEnumerable<string> options, long seed)
+    {
+        Dictionary<TreeOption, string> given = [];
+        foreach (string text in options)
+        {
+            if (text.Split('=', 2, StringSplitOptions.TrimEntries) is not [{ Length: > 0 } name, { Length: > 0 } value])
+            {
+                throw new ArgumentException($"--tree-option is '{text}': write KEY=VALUE, as in num_leaves=63");
+            }
+
+            var option = TreeOption.Get(name);
+            given[option] = option.Check(value);
+        }
+
+        var settings = new TreeSettings(rounds, given, seed);
+        settings.CheckPairs();
+        return settings;
+    }
+
+    /// <summary>Returns the objectives that suit a target; the first is the default.</summary>
+    public static string[] ObjectivesOf(Target target) => target.Labels.Count switch
+    {
+        0 => ["regression", "regression_l1", "huber", "fair", "quantile", "mape", "poisson", "gamma", "tweedie"],
+        2 => ["binary"],
+        _ => ["multiclass"],
+    };
+
+    public static string DefaultObjective(Target target) => ObjectivesOf(target)[0];
+
+    /// <summary>Returns the most rounds to add.</summary>
+    public int MostRounds(bool stopsEarly) => rounds ?? (stopsEarly ? DefaultRounds : RoundsWithoutStopping);
+
+    public TreeSettings WithRounds(int most) => new(most, given, seed);
+
+    public string ObjectiveOf(Target target) => Text("objective") ?? DefaultObjective(target);
+
+    /// <exception cref="ArgumentException">An option does not suit the table.</exception>
+    public void Check(Target target, TreeFeatures features)
+    {
+        string objective = ObjectiveOf(target);
+        if (!ObjectivesOf(target).Contains(objective))
+        {
+            throw new ArgumentException(
+                $"--tree-option objective={objective} does not suit '{target.Name}': use {string.Join(", ", ObjectivesOf(target))}");
+        }
+
+        if (Changed.FirstOrDefault(option => option.Objectives?.Contains(objective) == false) is { } unused)
+        {
+            throw new ArgumentException(
+                $"--tree-option {unused.Name} applies to the objective {string.Join(" or ", unused.Objectives!)}, but it is {objective}");
+        }
+
+        if (Text("monotone_constraints")?.Split(',') is not { } signs) return;
+        if (signs.Length != features.Count || signs.Zip(features.All).Any(static one => one is (not "0", { Kind: FeatureKind.Category })))
+        {
+            throw new ArgumentException(
+                $"--tree-option monotone_constraints needs {features.Count} values, with 0 for categories, in this order: "
+                + string.Join(", ", features.All.Take(40).Select(static feature => feature.Name)));
+        }
+    }
+
+    /// <summary>Returns the parameters that decide the trees. With them, LightGBM in one process grows the same ones.</summary>
+    /// <param name="model">The model to fit.</param>
+    /// <param name="rows">The number of training rows.</param>
+    public OrderedDictionary<string, string> Parameters(TreeModel model, int rows)
+    {
+        OrderedDictionary<string, string> all = new()
+        {
+            ["objective"] = ObjectiveOf(model.Target),
+            ["num_class"] = $"{model.Scores}",
+            ["seed"] = $"{seed & int.MaxValue}",
+            ["deterministic"] = "true",
+            ["enable_bundle"] = "false",
+            // Row-wise histograms need a second copy of the bins.
+            [Text("force_row_wise") == "true" || Text("force_col_wise") == "false" ? "force_row_wise" : "force_col_wise"] = "true",
+        };
+        if (!UsesOwnObjective && Text("min_data_in_leaf") is null)
+        {
+            // Distributed LightGBM only estimates the rows of a leaf, so the hessian bounds its size: 20 rows of a regression.
+            double least = Math.Clamp(rows / 20, 1, 20) * (model.Target.IsClassification ? 0.05 : 1);
+            (all["min_data_in_leaf"], all["min_sum_hessian_in_leaf"]) = ("1", least.ToString("0.##", CultureInfo.InvariantCulture));
+        }
+
+        foreach ((TreeOption option, string value) in given.Where(static one => one.Key.IsPassed)) all[option.Name] = value;
+        // LightGBM's distributed learner fails when it estimates that a leaf has no row.
+        if (Text("min_data_in_leaf") == "0") all["min_data_in_leaf"] = "1";
+        int[] categories =
+            [.. model.Features.All.Index().Where(static f => f.Item.Kind == FeatureKind.Category).Select(static f => f.Index)];
+        if (categories.Length > 0) all["categorical_feature"] = string.Join(',', categories);
+        return all;
+    }
+
+    // LightGBM would ignore the first option of such a pair, or fail after the data has been read.
+    private void CheckPairs()
+    {
+        bool draws = Changed.Any(static option => option.Name.EndsWith("bagging_fraction", StringComparison.Ordinal));
+        bool isBagging = Number("bagging_freq") > 0, isGoss = Text("data_sample_strategy") == "goss";
+        string? problem = draws && isGoss ? "data_sample_strategy=goss excludes bagging"
+            : draws && !isBagging ? "bagging_fraction has no effect without bagging_freq: add bagging_freq=1"
+            : !isGoss && (Text("top_rate") ?? Text("other_rate")) is not null ? "top_rate and other_rate need data_sample_strategy=goss"
+            : (Number("top_rate") ?? 0.2) + (Number("other_rate") ?? 0.1) > 1 ? "top_rate and other_rate must add up to at most 1"
+            : Text("is_unbalance") == "true" && Number("scale_pos_weight") is not (null or 1) ? "is_unbalance excludes scale_pos_weight"
+            : null;
+        if (problem is not null) throw new ArgumentException($"--tree-option {problem}");
+    }
+
+    private string? Text(string name) => given.GetValueOrDefault(TreeOption.Get(name));
+
+    private double? Number(string name) => Text(name) is { } text ? double.Parse(text, CultureInfo.InvariantCulture) : null;
+}

@@ -1,0 +1,133 @@
+using System.Text;
+using Skein.Collectives.Files;
+using Skein.Data.Preprocessing;
+using Skein.Data.Schemas;
+using Skein.Training;
+using Skein.Training.Checkpointing;
+using Skein.Workloads.Tables;
+using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Trees;
+
+/// <summary>Predicts one column of a table from the others, with gradient-boosted trees.</summary>
+internal sealed class TreeTask : TabularTask, ILearnerTask
+{
+    /// <summary>The value of <c>--model</c>.</summary>
+    public const string Model = "trees";
+
+    // The loss of fewer rows is too noisy to stop by.
+    private const int FewestStoppingRows = 30, LargestFile = 1 << 30;
+
+    private static readonly string[] Own = ["--trees", "--tree-option"];
+
+    public override string Name => Model;
+
+    public override string Summary => "--model trees takes no gradient steps, and is configured by --trees and --tree-option";
+
+    public override IReadOnlyList<string> Options => [.. base.Options, .. Own];
+
+    public override IReadOnlyList<string> Files => [TreeModel.FileName];
+
+    protected override NumberFeatures Numbers => NumberFeatures.Raw;
+
+    public override bool Claims(TaskOptions options) => options.Get<string>("--model") == Model;
+
+    public override Workload Create(TaskOptions options)
+    {
+        TreeSettings settings = SettingsOf(options);
+        // The trees' options do not change the rows, so all trials of a study share them.
+        Workload table = base.Create(options with { ValueOf = option => Own.Contains(option) ? null : options.ValueOf(option) });
+        var outline = new Workload
+        {
+            Name = Name,
+            Description = table.Description,
+            Models = [new(Model, static _ => throw new InvalidOperationException("trees depend on their data: use the fitted workload"))],
+            // Only the final evaluation uses them.
+            Defaults = new(Epochs: 1, BatchSize: 4096, "sgd", LearningRate: 0.1),
+            Loss = TableModels.Loss,
+        };
+        return outline.FittedBy(() =>
+        {
+            DataInspection data = table.InspectData!();
+            ModelDescription description = data.Fitted.DescribeModel!(TableModels.Names[0]) with { Architecture = new(Name, Model) };
+            var preprocessor = TablePreprocessor.FromJson(description.Preprocessing!);
+            settings.Check(preprocessor.Target, new(preprocessor));
+            Workload fitted = outline;
+            return fitted = outline with
+            {
+                Models = [new(Model, _ => new TreeModel(preprocessor))],
+                DescribeModel = _ => description,
+                InspectData = () => new(fitted, [.. data.Report, .. settings.Notes.Select(static note => $"note: {note}")]),
+                PrepareAsync = async token => await data.Fitted.LoadAsync(token).ConfigureAwait(false) with { Fitted = fitted },
+            };
+        });
+    }
+
+    public override IReadOnlyDictionary<string, object?> OptionsFixedBy(InitialModel initial) => initial.SupervisedOptions(Model);
+
+    public override FederatedRecipe? Federate(DataSchema schema, string? model, string? pretrained) => model == Model
+        ? throw new ArgumentException("--model trees cannot be federated, because trees have no weights to average: use mlp or linear")
+        : null;
+
+    public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) =>
+        new TreeModel(TablePreprocessor.FromJson(description.Preprocessing!));
+
+    public override nn.Module<Tensor, Tensor> Load(string folder, ModelDescription description)
+    {
+        string file = Path.Combine(folder, TreeModel.FileName);
+        if (!File.Exists(file)) throw new InvalidDataException($"{folder} is incomplete: {TreeModel.FileName} is missing");
+        var model = (TreeModel)CreateModel(description);
+        try
+        {
+            model.Read(Encoding.UTF8.GetString(BoundedFile.ReadAllBytes(file, LargestFile)).TrimStart('\uFEFF'), file);
+            if (description.WeightsSha256 is null) return model;
+            string checksum = ParameterChecksum.Of(model);
+            SafeTensors.Load(Path.Combine(folder, ModelFolder.WeightsFile), model);
+            return checksum == ParameterChecksum.Of(model) ? model : throw new InvalidDataException(
+                $"{file} is damaged or belongs to another model. If you changed it on purpose, remove 'weights_sha256' from "
+                + ModelFolder.DescriptionFile);
+        }
+        catch
+        {
+            model.Dispose();
+            throw;
+        }
+    }
+
+    public ILearner Start(LearnerContext context)
+    {
+        TreeSettings settings = SettingsOf(context.Options);
+        TrainingData data = context.Data;
+        (TreeRows training, TreeRows? stopping) = settings.Patience > 0 ? Divide(data, context.Options.Seed) : (new(data.Train), null);
+        // After --folds, early stopping in the folds has chosen the number of steps.
+        if (data.Validation is null && settings.Patience > 0) settings = settings.WithRounds(settings.MostRounds(stopsEarly: true));
+        var model = (TreeModel)context.Model;
+        if (context is { Saved: null, Options.Initial: { } initial })
+        {
+            using var earlier = (TreeModel)Load(initial.Folder, initial.Description);
+            model.Content = model.Inherit(earlier);
+        }
+
+        return new TreeLearner(model, training, stopping, settings, context.Group, context.Saved);
+    }
+
+    protected override void AddFiles(ModelToSave saved, string staged) => DurableFile.Write(
+        Path.Combine(staged, TreeModel.FileName), file => file.Write(Encoding.UTF8.GetBytes(((TreeModel)saved.Model!).ToText())));
+
+    private static TreeSettings SettingsOf(TaskOptions options) =>
+        TreeSettings.Parse(options.Get<int?>("--trees"), options.Get<IReadOnlyList<string>>("--tree-option") ?? [], options.Seed);
+
+    // The rows that report the score must not choose the number of trees.
+    private static (TreeRows Training, TreeRows? Stopping) Divide(TrainingData data, long seed)
+    {
+        var all = new TreeRows(data.Train);
+        if (data.Validation?.Data is not { } validation) return (all, null);
+        if (validation != data.Test) return (all, validation.Count < FewestStoppingRows ? null : new(validation));
+        if (all.Count / 10 < FewestStoppingRows) return (all, null);
+        RowRole[] roles = data.Split!.TrainingKeys().HoldOutForStopping(seed);
+        return (With(RowRole.Training), With(RowRole.Validation) is { Count: > 0 } stopping ? stopping : null);
+
+        TreeRows With(RowRole role) => all with { Indices = [.. all.ShareOf(0, 1).Where(row => roles[row] == role)] };
+    }
+}
