@@ -53,6 +53,18 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
     }
 
     [Fact]
+    public async Task Trees_are_the_same_on_Linux_and_Windows()
+    {
+        File.Copy(Repository.PathOf("data/penguins.csv"), PathOf("penguins.csv"));
+        const string Train = "train penguins.csv --target species --model trees --trees 3 --tree-option num_leaves=4 --json";
+
+        JsonElement[] runs = await BothAsync($"{Train} --run-dir linux", $"{Train} --run-dir windows");
+
+        Assert.Equal(runs[0].GetProperty("test_loss").GetDouble(), runs[1].GetProperty("test_loss").GetDouble(), 1e-5);
+        TrainingResult.AssertSameLosses(runs[0].Losses(), runs[1].Losses());
+    }
+
+    [Fact]
     public async Task Ctrl_C_saves_and_a_killed_launcher_leaves_no_worker_and_a_whole_checkpoint()
     {
         const string Train = "train digits --epochs 100000 --workers 2 --run-dir run";
