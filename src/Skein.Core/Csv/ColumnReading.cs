@@ -57,16 +57,17 @@ internal sealed record ColumnReading(string Name)
 
         if (MinOffset != MaxOffset)
         {
-            string offsets = $"from {Format(MinOffset)} to {Format(MaxOffset)}";
+            string offsets = $"from {FormatOffset(MinOffset)} to {FormatOffset(MaxOffset)}";
             return new($"has no offset from UTC, but the training data had several, {offsets}: add the offset", true);
         }
 
         seconds -= 60 * (MinOffset ?? 0);
         return null;
-
-        static string Format(int? minutes) =>
-            (minutes < 0 ? "-" : "+") + TimeSpan.FromMinutes(minutes ?? 0).ToString(@"hh\:mm", CultureInfo.InvariantCulture);
     }
+
+    /// <summary>Formats an offset from UTC as in ISO 8601.</summary>
+    public static string FormatOffset(int? minutes) =>
+        (minutes < 0 ? "-" : "+") + TimeSpan.FromMinutes(minutes ?? 0).ToString(@"hh\:mm", CultureInfo.InvariantCulture);
 }
 
 /// <summary>A way in which a cell is written differently from the training data.</summary>

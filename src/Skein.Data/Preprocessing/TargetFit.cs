@@ -123,7 +123,7 @@ internal static class TargetFit
     }
 
     // Numbers and booleans are ordered by value. 1 and 1.0, or Yes, yes and Y, are one class under its most frequent spelling; but among
-    // letters alone, F and N stay apart, although both can mean false.
+    // letters alone, F and N stay apart, although both can mean false. So do 1.1 and 1.10, which may be versions or sections.
     public static (string Label, long Rows)[] Classes(Dictionary<string, long> spellings, List<string>? notices = null)
     {
         (string Label, long Rows)[] all =
@@ -133,7 +133,9 @@ internal static class TargetFit
         IGrouping<string, (string Label, long Rows)>[] classes =
         [
             .. all.OrderBy(static entry => LabelLookup.ValueOf(entry.Label))
-                .GroupBy(e => !isYesOrNo && e.Label.All(char.IsLetter) ? e.Label.ToUpperInvariant() : LabelLookup.MeaningOf(e.Label)),
+                .GroupBy(e => (!isYesOrNo && e.Label.All(char.IsLetter)) || LabelLookup.ValueOf(e.Label) % 1 != 0
+                    ? e.Label.ToUpperInvariant()
+                    : LabelLookup.MeaningOf(e.Label)),
         ];
         if (classes.FirstOrDefault(static same => same.Count() > 1) is { } merged)
         {

@@ -132,9 +132,15 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOpt
         for (int row = 0; row < values.Length; row++)
         {
             if (double.IsNaN(values[row])) continue;
+            int? offset = column.Kind == ColumnKind.DateTime ? cells.OffsetOf(row) : null;
+            if (offset is null && reading.MinOffset is { } zone && !isNoted[at])
+            {
+                Note(at, $"has no offset from UTC, so it is read with that of the training data ({ColumnReading.FormatOffset(zone)})");
+            }
+
             Disagreement? found = column.Kind == ColumnKind.Number
                 ? reading.CheckNumber(values[row], cells.Text is null ? '\0' : NumberParser.SignOf(cells.Text(row)))
-                : reading.CheckTime(ref values[row], cells.OffsetOf(row));
+                : reading.CheckTime(ref values[row], offset);
             if (found is not (string problem, bool isRefused)) continue;
             if (!isRefused) Note(at, problem);
             else

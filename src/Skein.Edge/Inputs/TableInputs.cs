@@ -21,9 +21,10 @@ internal sealed class TableInputs
         missing = MissingValues.Of(reading?.Missing);
         ColumnMonitor[] monitors = ColumnMonitor.Of(preprocessing, reading);
         var known = new NameLookup(monitors.Select(static monitor => monitor.Name));
-        columns = [.. model.Inputs.Select(input => (input, monitors[known.IndexOf(input.Name) is >= 0 and var at
-            ? at
-            : throw new JsonException($"it does not describe the input '{input.Name}'")]))];
+        // The inputs are in the columns' order, which identifies one that was renamed because an output has its name.
+        columns = [.. model.Inputs.Select((input, position) =>
+            (input, monitors.ElementAtOrDefault(known.IndexOf(input.Name) is >= 0 and var at ? at : position)
+                ?? throw new JsonException($"it does not describe the input '{input.Name}'")))];
         names = new(model.Inputs.Select(static input => input.Name));
     }
 

@@ -1,4 +1,7 @@
 using System.IO.Compression;
+using Apache.Arrow;
+using Apache.Arrow.Ipc;
+using Apache.Arrow.Types;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 
@@ -75,9 +78,10 @@ public sealed class OrdinaryFileTests : TableTest
     [Theory]
     [InlineData("Yes,Yes,yes,Y,1,No,No,no,N", "No,Yes")]
     [InlineData("F,F,f,N,T", "F,N,T")]
+    [InlineData("1,1,1.0,1.1,1.10", "1,1.1,1.10")]
     public void Spellings_of_a_label_are_one_class(string cells, string classes)
     {
-        Target target = Prepare(cells.Split(',')).Preprocessor.Target;
+        Target target = Prepare(cells.Split(','), isClassification: true).Preprocessor.Target;
         Assert.Equal(classes.Split(','), target.Labels);
         Assert.DoesNotContain(-1, cells.Split(',').Select(new TargetReader(target).ClassOf));
     }
@@ -114,6 +118,31 @@ public sealed class OrdinaryFileTests : TableTest
         TableBatch read = Assert.Single(Table.Open(path).Read(columns));
         Assert.All(read.Columns.Index(), static one =>
             Assert.Equal([one.Index, double.NaN, one.Index, double.NaN], one.Item.Numbers.ToArray()));
+    }
+
+    [Fact]
+    public void A_wide_Arrow_batch_is_read_in_slices_and_keeps_its_time_zone()
+    {
+        const int Rows = 5000, Width = 300;
+        using Int64Array seconds = new Int64Array.Builder().AppendRange(Enumerable.Range(0, Rows).Select(static row => (long)row)).Build();
+        using var times = new TimestampArray(new(new TimestampType(TimeUnit.Second, "-08:00"), Rows, 0, 0, seconds.Data.Buffers));
+        using StringArray texts = new StringArray.Builder().AppendRange(Enumerable.Range(0, Rows).Select(static row => $"t{row}")).Build();
+        var builder = new RecordBatch.Builder().Append("at", true, times).Append("text", true, texts);
+        for (int at = 2; at < Width; at++) builder.Append($"c{at}", true, new NullArray(Rows));
+        using RecordBatch batch = builder.Build();
+        using var memory = new MemoryStream();
+        using (var writer = new ArrowFileWriter(memory, batch.Schema))
+        {
+            writer.WriteRecordBatch(batch);
+            writer.WriteEnd();
+        }
+
+        Table table = Table.Open(Write(memory.ToArray(), "t.arrow"));
+        TableProfile profile = TableProfile.Infer(table);
+        TableBatch last = table.Read([.. profile.Columns.Select(static column => column.ToSpec())]).Last();
+        Assert.InRange(last.RowCount * Width, 1, 1 << 20);
+        Assert.Equal((Rows - 1, $"t{Rows - 1}"), (last[0].Numbers[^1], last[1].Texts[^1]));
+        Assert.Equal(-8 * 60, profile.Reading.Find("at")!.MinOffset);
     }
 
     [Fact]

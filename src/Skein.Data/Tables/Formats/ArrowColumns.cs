@@ -26,8 +26,17 @@ internal static class ArrowColumns
         _ => ColumnKind.Text,
     };
 
-    /// <summary>Whether a type holds dates or clock times without a time zone.</summary>
-    public static bool HasNoZone(IArrowType type) => type is DateType or TimestampType { Timezone: null or "" };
+    /// <summary>Returns the time zone of a timestamp type, or null if it has none. A zone that the system lacks counts as UTC.</summary>
+    public static TimeZoneInfo? ZoneOf(IArrowType type)
+    {
+        if (type is not TimestampType { Timezone: [_, ..] name }) return null;
+        if (name[0] is '+' or '-' && DateText.OffsetOf($"0:00{name}") is int minutes and >= -14 * 60 and <= 14 * 60)
+        {
+            return TimeZoneInfo.CreateCustomTimeZone(name, TimeSpan.FromMinutes(minutes), name, name);
+        }
+
+        return TimeZoneInfo.TryFindSystemTimeZoneById(name, out TimeZoneInfo? zone) ? zone : TimeZoneInfo.Utc;
+    }
 
     /// <summary>
     /// Returns the fields that are columns, with their names. As in a CSV file, pandas' unnamed index is left out if it holds row numbers,

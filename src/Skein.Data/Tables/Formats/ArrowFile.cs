@@ -2,6 +2,7 @@ using Apache.Arrow;
 using Apache.Arrow.Compression;
 using Apache.Arrow.Ipc;
 using Apache.Arrow.Memory;
+using Apache.Arrow.Types;
 
 namespace Skein.Data;
 
@@ -34,7 +35,7 @@ internal sealed class ArrowFile : FileReader
         IReadOnlyList<Field> all = Guard(Format, () => reader.Schema.FieldsList);
         (fields, Names, IndexColumn, Notices) = ArrowColumns.ColumnsOf(all, Name);
         Kinds = [.. fields.Select(at => ArrowColumns.KindOf(all[at].DataType))];
-        HasNoZone = [.. fields.Select(at => ArrowColumns.HasNoZone(all[at].DataType))];
+        Zones = [.. fields.Select(at => ArrowColumns.ZoneOf(all[at].DataType))];
     }
 
     public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part)
@@ -51,17 +52,22 @@ internal sealed class ArrowFile : FileReader
                     ? ((ArrowFileReader)reader).ReadRecordBatchAsync((int)index).AsTask().Result
                     : reader.ReadNextRecordBatch(), place);
             if (batch is null) break;
-            Column[] all = Guard(Format, () =>
-                System.Array.ConvertAll(columns, at => ArrowColumns.ToColumn(Names[at], batch.Column(fields[at]))), place);
-            for (int start = 0; start < batch.Length; start += BatchRows)
+            // A slice of a list or dictionary converts all of its elements, so those are converted once. The others expand batch by batch.
+            IArrowArray[] arrays = System.Array.ConvertAll(columns, at => batch.Column(fields[at]));
+            Column?[] whole =
+                [.. arrays.Select((array, at) => array.Data.DataType is NestedType or DictionaryType ? Convert(at, array) : null)];
+            for (int start = 0, most = RowsFor(columns.Length); start < batch.Length; start += most)
             {
-                int count = Math.Min(BatchRows, batch.Length - start);
-                Cells[] cells = [.. columns.Select((column, at) => CellsOf(column, all[at].Slice(start, count)))];
+                int count = Math.Min(most, batch.Length - start);
+                Cells[] cells = [.. columns.Select((column, at) =>
+                    CellsOf(column, whole[at]?.Slice(start, count) ?? Convert(at, ArrowArrayFactory.Slice(arrays[at], start, count))))];
                 yield return new(cells, count, new(Name, "row", row + start), isStream ? default : new(0, index, row, 0));
             }
 
             row += batch.Length;
             if (isOneBatch) break;
+
+            Column Convert(int at, IArrowArray array) => Guard(Format, () => ArrowColumns.ToColumn(Names[columns[at]], array), place);
         }
     }
 

@@ -32,8 +32,8 @@ internal abstract class FileReader(string name, TableOptions options, string fol
 
     public virtual IReadOnlyList<TablePart>? KnownParts => null;
 
-    /// <summary>For each column, whether it stores clock times without a time zone. Null if all timestamps are instants.</summary>
-    protected IReadOnlyList<bool>? HasNoZone { get; init; }
+    /// <summary>Each column's time zone, or null for clock times without one. The list is null if all timestamps are UTC.</summary>
+    protected IReadOnlyList<TimeZoneInfo?>? Zones { get; init; }
 
     protected TableOptions Options => options;
 
@@ -55,7 +55,7 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     protected Cells CellsOf(int index, Column column)
     {
         if (column.Kind == ColumnKind.DateTime) column = WithinCalendar(column);
-        if (column.Kind != ColumnKind.Text) return new(column, null, null!) { HasNoZone = HasNoZone?[index] == true };
+        if (column.Kind != ColumnKind.Text) return new(column, null, null!) { Zone = Zones is null ? TimeZoneInfo.Utc : Zones[index] };
         NumberParser parser = parsers.GetOrAdd(index, _ => DecimalMarkOf(index) is null && TrainedMarkOf(index) is { } trained
             ? NumberParser.Following(trained, column.Length, row => column.Texts[row], '\0', name)
             : NumberParser.Detect(1, column.Length, (row, _) => column.Texts[row], null, DecimalMarkOf(index))[0]);

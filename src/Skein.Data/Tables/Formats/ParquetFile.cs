@@ -31,7 +31,7 @@ internal sealed class ParquetFile : FileReader
         (kept, Names, IndexColumn, Notices) = ArrowColumns.ColumnsOf(all, Name);
         leaves = [.. kept.Select(at => leavesOfAll[at])];
         Kinds = [.. kept.Select(at => ArrowColumns.KindOf(all[at].DataType))];
-        HasNoZone = [.. kept.Select(at => ArrowColumns.HasNoZone(all[at].DataType))];
+        Zones = [.. kept.Select(at => ArrowColumns.ZoneOf(all[at].DataType))];
         long first = 1;
         for (int group = 0; group < parquet.FileMetaData.NumRowGroups; group++)
         {

@@ -11,15 +11,17 @@ internal sealed record Cells(Column? Typed, Func<int, ReadOnlySpan<char>>? Text,
     /// <summary>Returns a cell before words such as NA became missing; null if the format has no such words.</summary>
     public Func<int, ReadOnlySpan<char>>? Written { get; init; }
 
-    /// <summary>Whether typed timestamps are clock times without a time zone, instead of instants.</summary>
-    public bool HasNoZone { get; init; }
+    /// <summary>The time zone of typed timestamps; null if they are clock times without one.</summary>
+    public TimeZoneInfo? Zone { get; init; }
 
     public static Cells Constant(string? text) => new(null, _ => text, new NumberParser());
 
     public ReadOnlySpan<char> TextOf(int row) => Text is null ? Typed!.Format(row) : Text(row);
 
     /// <summary>Returns the offset from UTC of a valid date in minutes, or null if it has none.</summary>
-    public int? OffsetOf(int row) => Typed is null ? DateText.OffsetOf(Text!(row)) : HasNoZone ? null : 0;
+    public int? OffsetOf(int row) => Typed is null
+        ? DateText.OffsetOf(Text!(row))
+        : (int?)Zone?.GetUtcOffset(DateTimeOffset.FromUnixTimeSeconds((long)Typed.Numbers[row])).TotalMinutes;
 
     /// <summary>Returns these cells with the declared values missing.</summary>
     public Cells Without(MissingValues missing, int count)
