@@ -13,6 +13,19 @@ public sealed class FineTuneCommandTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    public async Task A_classifier_is_cross_validated_on_every_row()
+    {
+        string data = Labeled();
+
+        JsonElement trained = await JsonAsync(
+            "train", data, "--target", "topic", "--model", Model("bert"), "--folds", "2", "--epochs", "1",
+            "--run-dir", folder.PathOf("run"));
+
+        Assert.Equal(File.ReadLines(data).Count() - 1, trained.GetProperty("validation").GetProperty("rows").GetInt32());
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_classifier_learns_with_adapters_and_its_export_needs_its_own_tokenizer()
     {
         (string data, string run, string onnx) = (Labeled(), folder.PathOf("run"), folder.PathOf("model.onnx"));

@@ -67,6 +67,7 @@ public sealed class PreparedImages
 
         Preprocessing = kept ?? (task.MatchesImageNet ? ImagePreprocessing.ForImageNet(shape) : Fit(training, shape));
         Training = new(training, Preprocessing.Shape, classOf);
+        HasValidationFiles = splits.Validation.Length > 0;
         Validation = new(validation, Preprocessing.Shape, classOf);
         Test = test.Length == 0 ? null : new(test, Preprocessing.Shape, classOf);
         long[] counts = ValidationSplit.CountClasses(Training.Classes.Select(static label => (double)label), target.Width);
@@ -96,6 +97,9 @@ public sealed class PreparedImages
 
     /// <summary>The validation split.</summary>
     public LabeledImages Validation { get; }
+
+    /// <summary>Whether the data came with its own validation split.</summary>
+    internal bool HasValidationFiles { get; }
 
     /// <summary>The test images, or null.</summary>
     public LabeledImages? Test { get; }

@@ -62,6 +62,10 @@ internal sealed partial class RowScan(ColumnSpec[] features, ColumnSpec? group, 
         return hash;
     }
 
+    /// <summary>Returns a hash of a row's cells.</summary>
+    public static ulong PrintOf(Column[] columns, int row) =>
+        columns.Aggregate(0UL, (print, column) => ValidationSplit.Mix(print + HashOf(column, row)));
+
     /// <summary>Returns, for each row, the first row with the same hash; null if all differ. Sorts the hashes.</summary>
     /// <param name="hashes">A hash for each row. <see cref="Missing"/> equals no other.</param>
     /// <param name="largest">The most rows that may share a hash. If more do, they count as different.</param>

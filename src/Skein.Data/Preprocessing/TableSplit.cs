@@ -10,7 +10,9 @@ internal sealed class TableSplit
 {
     // A plain table of more rows is first searched for duplicates in a sample of this size.
     private const int SampledRows = 1 << 20;
-    private const int FewValues = 20, FewColumns = 5, FewGroups = 5;
+    private const int FewValues = 20, FewColumns = 5, FewGroups = 5, FewLevels = 50;
+    private const string ByChance =
+        "the columns have so few values that new rows will be duplicates too, so duplicates are split like other rows";
 
     private readonly List<string> notices = [], warnings = [];
     private readonly Table table;
@@ -20,7 +22,8 @@ internal sealed class TableSplit
     private readonly RowKeys keys;
     private readonly RowRole[] roles;
     private readonly ScannedRow[] testRows;
-    private readonly bool findsCopies, hasFewValues;
+    private readonly bool findsCopies;
+    private readonly ColumnProfile[] varied;
 
     /// <summary>Reads the table once or twice, and any test data once.</summary>
     /// <param name="table">The training data.</param>
@@ -39,17 +42,13 @@ internal sealed class TableSplit
             ? (int)classRows.Sum()
             : throw new InvalidDataException($"{table.Name} has {classRows.Sum():N0} rows, and the limit is {Array.MaxLength:N0}");
         notices.AddRange(task.Notices);
-        ColumnProfile[] varied =
+        varied =
         [
             .. profiles.Where(column => column.Distinct + Math.Min(1, column.Missing) != 1
                 && (task.TestData ?? table).FindColumn(column.Name) is not null),
         ];
-        hasFewValues = varied.Length <= FewColumns && varied.All(IsCoarse);
         findsCopies = !task.HasFirstRules && !RepeatByChance(varied, rows);
-        if (!task.HasFirstRules && !findsCopies && varied.Length > 0)
-        {
-            notices.Add("the columns have so few values that new rows will be duplicates too, so duplicates are split like other rows");
-        }
+        if (!task.HasFirstRules && !findsCopies && varied.Length > 0) notices.Add(ByChance);
 
         ColumnSpec? group = task.GroupColumn is { } name ? new(table.GetColumn(name), ColumnKind.Text) : null;
         scan = new([.. inputs.Where(spec => findsCopies && varied.Any(column => column.Name == spec.Name))], group, TimeSpec(), targets);
@@ -121,7 +120,8 @@ internal sealed class TableSplit
         ulong[]? groups = task.GroupColumn is null ? null : new ulong[rows];
         double[]? times = task.TimeColumn is null ? null : new double[rows];
         List<ulong> prints = new(findsCopies ? rows / interval : 0);
-        HashSet<ulong> tested = [.. testRows.Select(static one => one.Print)];
+        HashSet<ulong> tested = [.. findsCopies ? testRows.Select(static one => one.Print) : []];
+        List<(int Row, ulong Print)> inTest = [];
         foreach (ScannedRow scanned in scan.Read(table, inputs, PreparedTable.GroupOf(table, task)))
         {
             if (row == rows || scanned.Label < 0) throw ValidationSplit.Changed(table.Name);
@@ -129,8 +129,9 @@ internal sealed class TableSplit
             groups?[row] = scanned.Group;
             times?[row] = scanned.Time;
             if (findsCopies && scanned.Print % (ulong)interval == 0) prints.Add(scanned.Print);
-            bool isTested = findsCopies && tested.Contains(scanned.Print);
-            roles[row++] = times is not null && double.IsNaN(scanned.Time) ? RowRole.LeftOut : isTested ? RowRole.Test : RowRole.Training;
+            if (times is not null && double.IsNaN(scanned.Time)) roles[row] = RowRole.LeftOut;
+            else if (tested.Contains(scanned.Print)) inTest.Add((row, scanned.Print));
+            row++;
         }
 
         if (row < rows)
@@ -142,13 +143,50 @@ internal sealed class TableSplit
 
         int[]? copies = RowScan.FirstRows(CollectionsMarshal.AsSpan(prints), MostCopies(rows));
         if (copies is not null && interval > 1) return ReadKeys(interval: 1);
+        int different = prints.Where((print, at) => at == 0 || print != prints[at - 1]).Count();
+        int unique =
+            prints.Where((print, at) => (at == 0 || print != prints[at - 1]) && print != prints.ElementAtOrDefault(at + 1)).Count();
+        if (different < prints.Count && HasFewCombinations(prints.Count, different, unique))
+        {
+            copies = null;
+            notices.Add(ByChance);
+        }
+        else if (inTest.Count > 0)
+        {
+            MarkTested(inTest, twinShare: 1 - ((double)unique / Math.Max(1, prints.Count)));
+        }
+
         int repeated = copies?.Where(static (first, row) => first != row).Count() ?? 0;
-        // Columns that determine each other, such as a city and its country, have fewer combinations than their values suggest.
-        if (hasFewValues && rows >= FewValues * (long)(rows - repeated)) (copies, repeated) = (null, 0);
         if (repeated > 0) notices.Add($"{repeated:N0} row(s) duplicate the features of another, and stay on its side of the split");
         if (groups is null) return new(labels, copies, times);
         NoteGroups(groups);
         return new(labels, Join(RowScan.FirstRows(groups, rows) ?? [.. Enumerable.Range(0, rows)], copies), times, HasGroups: true);
+    }
+
+    // Skewed or related columns, such as a city and its country, have fewer combinations than their values suggest. Unlike copying, chance
+    // leaves many of them unique.
+    private bool HasFewCombinations(long rows, long different, long unique) => varied.Length <= FewColumns && varied.All(IsCoarse)
+        && (rows >= FewValues * different
+            || (rows >= 2 * different && 4 * unique >= different && varied.All(static column => column.Distinct <= FewLevels)));
+
+    /// <summary>Marks the rows that the test data repeats, unless new data would repeat them as often (Good 1953).</summary>
+    /// <param name="inTest">Those rows.</param>
+    /// <param name="twinShare">The share of the table's rows that equal another of them.</param>
+    private void MarkTested(List<(int Row, ulong Print)> inTest, double twinShare)
+    {
+        var counts = inTest.CountBy(static one => one.Print).ToDictionary();
+        double expected = twinShare * testRows.Length;
+        int repeats = testRows.Count(one => counts.ContainsKey(one.Print));
+        if (varied.All(IsCoarse) && repeats <= expected + (3 * Math.Sqrt(expected)))
+        {
+            notices.Add($"{repeats:N0} test row(s) duplicate a training row, as many as chance explains, so those are trained on");
+            return;
+        }
+
+        foreach ((int row, ulong print) in inTest)
+        {
+            if (counts[print] <= MostCopies(roles.Length)) roles[row] = RowRole.Test;
+        }
     }
 
     /// <summary>Merges the groups that share a duplicate, unless that chains most of them together.</summary>
@@ -234,6 +272,10 @@ internal sealed class TableSplit
             RowKeys usable = keys.Of(roles, RowRole.Training);
             if (task.Fold is { } fold) keys.Divide(roles, _ => usable.Fold(fold, folds, task.Seed));
             else for (int each = 0; each < (usable.Times is null ? 1 : folds); each++) usable.Fold(each, folds, task.Seed);
+            if (usable is { HasGroups: true, Times: not null })
+            {
+                notices.Add("in each fold, a group with rows before and after the cut keeps only those of one side");
+            }
         }
         else if (task.ValidationData is { } validation)
         {

@@ -42,7 +42,7 @@ public sealed record ValidationSummary
         };
         string folds = Folds is null
             ? ""
-            : $"{(Kind == "file" ? ", after" : " in")} {Folds} folds; the saved model was trained on all rows";
+            : $"{(Kind == "file" ? ", after" : ", in")} {Folds} folds; the saved model was trained on all rows";
         return DataReport.Printable([$"held out: {rows}{folds}"])[0];
     }
 }

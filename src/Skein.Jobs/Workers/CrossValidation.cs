@@ -64,8 +64,12 @@ internal sealed record CrossValidation(string Key, FoldResult[] Folds)
         List<FoldResult> share = await own;
         FoldResult[] folds =
             [.. Enumerable.Range(0, count).Select(fold => Broadcast(group, share.ElementAtOrDefault(fold / workers), fold % workers)!)];
+        foreach ((int fold, FoldResult result) in folds.Index().Where(one => rank == 0 && one.Index % workers > 0)) Show(fold, result);
         if (rank == 0) Messages.Inform($"training on all {data.Train.Count:N0} rows");
         return new(key, folds);
+
+        void Show(int fold, FoldResult result) =>
+            Messages.Inform($"fold {fold + 1} of {count}: loss {result.Loss:0.0000} on {RowsOf(result):N0} rows");
 
         async Task<List<FoldResult>> TrainShareAsync()
         {
@@ -73,7 +77,7 @@ internal sealed record CrossValidation(string Key, FoldResult[] Folds)
             for (int fold = rank; fold < count; fold += workers)
             {
                 results.Add(await FoldFit.RunAsync(options, fold, device, stop.Token));
-                Messages.Inform($"fold {fold + 1} of {count}: loss {results[^1].Loss:0.0000} on {RowsOf(results[^1]):N0} rows");
+                if (rank == 0) Show(fold, results[^1]);
             }
 
             return results;

@@ -23,7 +23,7 @@ internal static class ScoreWarnings
         }
 
         if (evaluation is null) return summary;
-        bool hasTestData = data.Test != (data.Validation?.Data ?? data.Train);
+        bool hasTestData = data.HasValidationFiles || data.Test != (data.Validation?.Data ?? data.Train);
         bool canFold = !hasTestData && options.Spec.Folds is null && data.Split is not null;
         return (summary with { Validation = ValidationSummary.Of(options.Spec, hasTestData, evaluation.Rows) })
             .Warn(DataReport.Printable(Scarcity(evaluation, canFold ? "--folds 5 scores more rows" : "add rows")));

@@ -108,6 +108,7 @@ public static class ImageWorkload
                 return Task.FromResult(new TrainingData(new ImageDataset(images.Training, preprocessing, augmentation), test)
                 {
                     Validation = new(validation) { Patience = 3 + (epochs / 3), KeepBest = true },
+                    HasValidationFiles = images.HasValidationFiles,
                     Target = target,
                     Fitted = workload,
                 });

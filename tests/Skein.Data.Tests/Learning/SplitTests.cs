@@ -110,6 +110,27 @@ public sealed class SplitTests : TableTest
     }
 
     [Theory]
+    [InlineData(4, true)]
+    [InlineData(7, false)]
+    public void Skewed_categories_that_test_data_repeats_by_chance_are_trained_on(int columns, bool splitsTwins)
+    {
+        var random = new Random(4);
+        (Table training, Table test) = (Draw("a.csv", 3000), Draw("b.csv", 1000));
+
+        var table = new PreparedTable(training, Plain with { TestData = test });
+
+        Assert.Equal(3000, table.Split.TrainingRows + table.Split.ValidationRows);
+        Assert.Equal(splitsTwins, table.Keys.TrainingKeys().Units is null);
+        Assert.Empty(table.Warnings);
+
+        // Each of ten levels is less frequent than the one before.
+        Table Draw(string name, int rows) => Table.Open(Lines(
+            $"{string.Join(',', "abcdefg"[..columns].ToArray())},y",
+            Enumerable.Range(0, rows).Select(y => $"{string.Join(',', Enumerable.Range(0, columns).Select(_ => Level()))},{y}"), name));
+        string Level() => $"v{Math.Min(9, (int)Math.Log(1 - random.NextDouble(), 0.45))}";
+    }
+
+    [Theory]
     [InlineData("a.csv b.csv", "b.csv", 90, 10, 100)]
     [InlineData("train.csv test.csv", null, 90, 10, 100)]
     [InlineData("x_train.csv x_val.csv", null, 90, 10, 100)]

@@ -35,6 +35,8 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
         (Selection train, Selection test) = files.Test is null || job.ValidationSplit is not null
             ? HoldOut(all, task.Schema.ToTarget().Width, job)
             : (new Selection(all), new Selection(task.Read(files.Test, job.TableOptions)));
+        // A count of private rows would be outside the guarantee.
+        if (job.Privacy.Scope is null) WarnOfDuplicates(train, test);
         if (split.Column is null)
         {
             bool areClasses = task.Schema.ToTarget().IsClassification;
@@ -83,6 +85,7 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
         {
             TestMetrics = evaluation.Metrics(),
             BaselineMetrics = isPrivate ? null : evaluation.BaselineMetrics(),
+            TestIntervals = evaluation.Intervals?.Around(evaluation.Metrics()),
             TestRows = evaluation.Rows,
             TestCharts = EvaluationCharts.Of(evaluation),
             TestResiduals = ResidualCharts.Of(evaluation),
@@ -92,6 +95,21 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
     }
 
     public override void Dispose() => samples?.Dispose();
+
+    private static void WarnOfDuplicates(Selection train, Selection test)
+    {
+        if ((train.Samples.Rows, test.Samples.Rows) is not ({ } trained, { } tested)) return;
+        // With fewer possible rows than actual ones, new data has duplicates too.
+        double combinations = trained.Inputs.Aggregate(
+            1.0, (product, column) => product * train.Rows.DistinctBy(row => RowScan.HashOf(column, row)).Count());
+        if (combinations <= train.Rows.Length) return;
+        HashSet<ulong> seen = [.. train.Rows.Select(row => RowScan.PrintOf(trained.Inputs, row))];
+        int repeated = test.Rows.Count(row => seen.Contains(RowScan.PrintOf(tested.Inputs, row)));
+        if (repeated == 0) return;
+        Messages.Inform(
+            $"warning: {repeated:N0} of the {test.Rows.Length:N0} test rows duplicate a client's row, which flatters the test metrics: "
+            + "pass --test-data with other rows, outside the training folder");
+    }
 
     private static (Selection Train, Selection Test) HoldOut(PartySamples all, int classes, SimulationJob job)
     {
