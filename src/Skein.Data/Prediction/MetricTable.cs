@@ -13,26 +13,29 @@ public static class MetricTable
     public static string Format(string title, IReadOnlyDictionary<string, double> model, IReadOnlyDictionary<string, double> baseline) =>
         Format(title, model, baseline, intervals: null);
 
-    /// <summary>Returns the table with a column for the model's confidence intervals, if there are any.</summary>
+    /// <summary>Returns the table with columns for the model's confidence intervals and an initial model's metrics, if given.</summary>
     internal static string Format(
         string title, IReadOnlyDictionary<string, double> model, IReadOnlyDictionary<string, double> baseline,
-        IReadOnlyDictionary<string, double[]>? intervals)
+        IReadOnlyDictionary<string, double[]>? intervals, IReadOnlyDictionary<string, double>? initial = null)
     {
         ArgumentNullException.ThrowIfNull(model);
         ArgumentNullException.ThrowIfNull(baseline);
         int width = model.Keys.Append(title).Max(static name => name.Length);
-        var table = new StringBuilder($"{title.PadRight(width)}  {"model",10}{Cell("95% interval")}  {"baseline",10}");
+        var table = new StringBuilder($"{title.PadRight(width)}  {"model",10}{Cell("95% interval")}{Old("initial")}  {"baseline",10}");
         table.Append(model.ContainsKey("rmse") ? " (the training mean)" : " (the most frequent class)");
         foreach ((string name, double value) in model)
         {
             string range = intervals?.GetValueOrDefault(name) is [var low, var high] ? $"{Text(low)} to {Text(high)}" : "";
+            string before = initial?.TryGetValue(name, out double old) == true ? Text(old) : "";
             table.Append(CultureInfo.InvariantCulture,
-                $"\n{name.PadRight(width)}  {Text(value),10}{Cell(range)}  {Text(baseline.GetValueOrDefault(name)),10}");
+                $"\n{name.PadRight(width)}  {Text(value),10}{Cell(range)}{Old(before)}  {Text(baseline.GetValueOrDefault(name)),10}");
         }
 
         return table.ToString();
 
         string Cell(string text) => intervals is null ? "" : $"  {text,20}";
+
+        string Old(string text) => initial is null ? "" : $"  {text,10}";
 
         static string Text(double value) => value.ToString(
             Math.Abs(value) switch { >= 1e9 or (> 0 and < 1e-4) => "0.00e0", >= 1000 => "0", _ => "0.0000" }, CultureInfo.InvariantCulture);

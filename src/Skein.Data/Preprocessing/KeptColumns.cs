@@ -12,8 +12,10 @@ internal static class KeptColumns
     /// <exception cref="ArgumentException">The task ignores one of them, or gives a column another type.</exception>
     public static TableTask Select(Table table, TableTask task, IEnumerable<(string Name, ColumnType Type)> columns, List<string> notices)
     {
-        var types = columns.ToDictionary(column => table.GetColumn(column.Name), static column => column.Type);
-        string[] ignored = [.. task.Ignore.Select(table.GetColumn)];
+        var types = columns.ToDictionary(column => Find(column.Name), static column => column.Type);
+        // A group column that the model reads stays an input.
+        string[] splits = [.. new[] { task.GroupColumn, task.TimeColumn }.OfType<string>().Select(table.GetColumn)];
+        string[] ignored = [.. task.Ignore.Where(name => name != task.GroupColumn).Select(table.GetColumn)];
         if (ignored.FirstOrDefault(types.ContainsKey) is { } needed)
         {
             throw new ArgumentException($"--ignore {needed} contradicts --init-from, whose model reads that column: remove one of them");
@@ -29,8 +31,12 @@ internal static class KeptColumns
         }
 
         string[] others = [.. table.ColumnNames.Except([target, .. types.Keys, .. ignored])];
-        if (others.Length > 0) notices.Add($"left out {NameLookup.List(others)}: the initial model has no such input");
+        string[] unused = [.. others.Except(splits)];
+        if (unused.Length > 0) notices.Add($"left out {NameLookup.List(unused)}: the initial model has no such input");
         return task with { ColumnTypes = types, Ignore = [.. ignored, .. others], IsClassification = task.InitialTarget!.IsClassification };
+
+        string Find(string name) => table.FindColumn(name) ?? throw new InvalidDataException(
+            $"{table.Name} lacks the column {CellText.Quote(name)}, which the initial model reads: add it, or train without --init-from");
     }
 
     /// <summary>Returns the profiles of the model's columns, in its order and spelling.</summary>

@@ -25,6 +25,7 @@ public sealed class PreparedTable
     {
         ArgumentNullException.ThrowIfNull(table);
         ArgumentNullException.ThrowIfNull(task);
+        table = table.As(task.Initial?.Reading);
         (Table, TestData, isFold) = (table, task.TestData, task.Fold is not null);
         task = task.WithSplitColumns(table);
         TablePreprocessor? initial = task.Initial;

@@ -18,8 +18,24 @@ internal static class InheritedOptions
         if (!DataChoice.NamesData(spec)) throw new UsageException("--init-from needs your own data: name a file, such as ./march.csv");
         var initial = InitialModel.Open(ModelFolder.Find(spec.InitFrom));
         PretrainedChoice.CheckKept(initial.Folder, spec.RunDirectory);
+        try
+        {
+            return WithSplit(WithFixed(spec, initial), TaskOptions.OfRun(initial.Folder));
+        }
+        catch (JsonException error)
+        {
+            throw new InvalidDataException($"{spec.InitFrom} is damaged: {error.Message}", error);
+        }
+    });
+
+    private static JobSpec WithFixed(JobSpec spec, InitialModel initial)
+    {
+        IReadOnlyDictionary<string, object?> options = TaskRegistry.Of(initial.Description).OptionsFixedBy(initial)
+            ?? throw new UsageException(
+                $"--init-from cannot start from {spec.InitFrom}, a model of '{initial.Description.Architecture.Workload}': pass a model "
+                + "that was trained on your own data, or continue a checkpoint with --resume-from");
         JobSpec filled = spec;
-        foreach ((string name, object? kept) in FixedBy(initial))
+        foreach ((string name, object? kept) in options)
         {
             string value = Convert.ToString(kept, CultureInfo.InvariantCulture) ?? "";
             if (JobOption.Get(name).TextIn(spec) is { } given && !Agrees(name, given, value, initial))
@@ -31,21 +47,12 @@ internal static class InheritedOptions
         }
 
         return filled;
-    });
-
-    private static IReadOnlyDictionary<string, object?> FixedBy(InitialModel initial)
-    {
-        try
-        {
-            return TaskRegistry.Of(initial.Description).OptionsFixedBy(initial) ?? throw new UsageException(
-                $"--init-from cannot start from {initial.Folder}, a model of '{initial.Description.Architecture.Workload}': pass a model "
-                + "that was trained on your own data, or continue a checkpoint with --resume-from");
-        }
-        catch (JsonException error)
-        {
-            throw new InvalidDataException($"{initial.Folder} is damaged: {error.Message}", error);
-        }
     }
+
+    // Rows that needed a split by group or time need one next month too.
+    private static JobSpec WithSplit(JobSpec spec, TaskOptions earlier) => spec is { GroupColumn: null, TimeColumn: null, TestData: null }
+        ? spec with { GroupColumn = earlier.Get<string>("--group-column"), TimeColumn = earlier.Get<string>("--time-column") }
+        : spec;
 
     // The command of a fine-tuning run may be repeated with its original --model.
     private static bool Agrees(string option, string given, string kept, InitialModel initial) => given == kept || option switch

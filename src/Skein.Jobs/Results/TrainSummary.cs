@@ -484,14 +484,13 @@ public sealed record TrainSummary
 
     private string Quality => TestMetrics is null || BaselineMetrics is null
         ? ""
-        : $"\n{MetricTable.Format($"{TestRows:N0} held-out rows", TestMetrics, BaselineMetrics, TestIntervals)}"
+        : $"\n{MetricTable.Format($"{TestRows:N0} held-out rows", TestMetrics, BaselineMetrics, TestIntervals, InitialMetrics)}"
             + (Validation is null ? "" : $"\n{Validation.ForPeople()}")
             + (DecisionThreshold is { } least ? $"\nthe positive class is predicted from a probability of {least:G3}" : "");
 
-    private string Initial => InitialMetrics is null
-        ? ""
-        : "\ninitial model -> new model: " + string.Join(", ", InitialMetrics.Select(m =>
-            $"{m.Key} {m.Value:G4} -> {TestMetrics?.GetValueOrDefault(m.Key) ?? (m.Key == "loss" ? TestLoss : Perplexity):G4}"));
+    private string Initial => InitialMetrics?.TryGetValue("loss", out double loss) == true
+        ? $"\ninitial model: test loss {loss:0.0000}, perplexity {Math.Exp(loss):0.00}"
+        : "";
 
     private string Cautions => string.Concat((Warnings ?? []).Select(static warning => $"\nwarning: {warning}"));
 

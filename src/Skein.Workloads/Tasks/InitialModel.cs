@@ -9,9 +9,6 @@ namespace Skein.Workloads.Tasks;
 /// <param name="Description">The content of its <c>model.json</c>.</param>
 internal sealed record InitialModel(string Folder, ModelDescription Description)
 {
-    // A new class starts this far below the mean logit of the old ones: under 1% of the probability, and soon learned.
-    private const double NewClassMargin = 5;
-
     /// <summary>A text that changes whenever the preprocessing may have.</summary>
     public string Identity => ModelFiles.Sha256(Path.Combine(Folder, ModelFolder.DescriptionFile));
 
@@ -48,7 +45,8 @@ internal sealed record InitialModel(string Folder, ModelDescription Description)
     /// <param name="initial">The trained network.</param>
     /// <param name="network">The new one.</param>
     /// <param name="rows">For the embedding tables that have grown, by name, the old row that each new row copies.</param>
-    public static void Copy(nn.Module initial, nn.Module network, Dictionary<string, long[]> rows)
+    /// <param name="margin">How far below the old classes' mean logit a new class starts. The default gives it under 1%.</param>
+    public static void Copy(nn.Module initial, nn.Module network, Dictionary<string, long[]> rows, double margin = 5)
     {
         using var noGradient = no_grad();
         Dictionary<string, Tensor> trained = initial.state_dict();
@@ -59,7 +57,7 @@ internal sealed record InitialModel(string Folder, ModelDescription Description)
             int axis = value.shape.AsSpan().CommonPrefixLength(old.shape);
             if (axis < value.dim())
             {
-                value.copy_(old.mean([axis], keepdim: true) - (name.EndsWith("bias", StringComparison.Ordinal) ? NewClassMargin : 0));
+                value.copy_(old.mean([axis], keepdim: true) - (name.EndsWith("bias", StringComparison.Ordinal) ? margin : 0));
             }
 
             (axis < value.dim() ? value.narrow(axis, 0, old.shape[axis]) : value).copy_(old);

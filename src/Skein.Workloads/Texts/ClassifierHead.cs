@@ -29,7 +29,8 @@ internal static class ClassifierHead
         if (fits)
         {
             using nn.Module trained = model.CreateClassifier(stored.Width);
-            InitialModel.Copy(trained, classifier, []);
+            // Fine-tuning takes too few and too small steps to make up a margin.
+            InitialModel.Copy(trained, classifier, [], margin: 0);
             return classifier;
         }
 

@@ -82,6 +82,42 @@ public sealed class RetrainingTests : IDisposable
     }
 
     [Fact]
+    public async Task The_split_by_group_is_inherited()
+    {
+        await TrainOldAsync("--max-steps", "1", "--group-column", "area");
+
+        JsonElement result = await NewTaskTests.JsonAsync(
+            "train", Month("next", OldPlans, 2), "--init-from", At("old"), "--max-steps", "1", "--run-dir", At("new"));
+
+        Assert.Equal("area", result.GetProperty("validation").GetProperty("group_column").GetString());
+    }
+
+    [Fact]
+    public async Task A_fine_tuned_head_is_extended_for_appended_classes_and_replaced_for_renumbered_ones()
+    {
+        JobSpec job = TaskSamples.All["TextClassificationTask"].Job with { MaxSteps = 1, LearningRate = 1e-12 };
+        string more = Texts("more", "animal", "card", "tea"), other = Texts("other", "animal", "card");
+        await NewTaskTests.TrainAsync(job with { Workload = Texts("first", "card", "tea"), RunDirectory = At("old") });
+
+        await NewTaskTests.TrainAsync(job with { Workload = more, InitFrom = At("old"), RunDirectory = At("extended") });
+        await NewTaskTests.TrainAsync(job with { Workload = other, Model = At("old"), RunDirectory = At("new") });
+
+        float[] old = HeadOf("old");
+        Assert.Equal(["card", "tea", "animal"], ModelFolder.Describe(At("extended")).Labels);
+        Assert.Equal(old, HeadOf("extended")[..old.Length], (a, b) => Math.Abs(a - b) < 1e-6);
+        Assert.NotEqual(old, HeadOf("new"), (a, b) => Math.Abs(a - b) < 1e-6);
+
+        string Texts(string name, params string[] topics) => TaskSamples.Lines(
+            folder, $"{name}.csv", ["question,topic", .. Enumerable.Range(0, 12).SelectMany(row => topics.Select(t => $"{t} {row},{t}"))]);
+
+        float[] HeadOf(string run)
+        {
+            using var model = TrainedModel.Load(At(run));
+            return [.. model.Module.state_dict().Single(entry => entry.Key.Contains("classifier.weight")).Value.data<float>()];
+        }
+    }
+
+    [Fact]
     public async Task A_checkpoint_does_not_resume_under_other_preprocessing()
     {
         await TrainOldAsync("--max-steps", "2", "--checkpoint-every", "2");
