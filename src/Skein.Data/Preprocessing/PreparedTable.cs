@@ -25,7 +25,7 @@ public sealed class PreparedTable
     {
         ArgumentNullException.ThrowIfNull(table);
         ArgumentNullException.ThrowIfNull(task);
-        table = table.As(task.Initial?.Reading);
+        if (task.Initial?.Reading is { } reading) table = table.As(reading);
         (Table, TestData, isFold) = (table, task.TestData, task.Fold is not null);
         task = task.WithSplitColumns(table);
         TablePreprocessor? initial = task.Initial;

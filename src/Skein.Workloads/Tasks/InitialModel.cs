@@ -45,8 +45,7 @@ internal sealed record InitialModel(string Folder, ModelDescription Description)
     /// <param name="initial">The trained network.</param>
     /// <param name="network">The new one.</param>
     /// <param name="rows">For the embedding tables that have grown, by name, the old row that each new row copies.</param>
-    /// <param name="margin">How far below the old classes' mean logit a new class starts. The default gives it under 1%.</param>
-    public static void Copy(nn.Module initial, nn.Module network, Dictionary<string, long[]> rows, double margin = 5)
+    public static void Copy(nn.Module initial, nn.Module network, Dictionary<string, long[]> rows)
     {
         using var noGradient = no_grad();
         Dictionary<string, Tensor> trained = initial.state_dict();
@@ -55,11 +54,8 @@ internal sealed record InitialModel(string Folder, ModelDescription Description)
             using var scope = NewDisposeScope();
             Tensor old = rows.TryGetValue(name, out long[]? sources) ? trained[name].index_select(0, tensor(sources)) : trained[name];
             int axis = value.shape.AsSpan().CommonPrefixLength(old.shape);
-            if (axis < value.dim())
-            {
-                value.copy_(old.mean([axis], keepdim: true) - (name.EndsWith("bias", StringComparison.Ordinal) ? margin : 0));
-            }
-
+            // A new class starts at the old ones' mean logit: it changes no prediction, and a short run can still learn it.
+            if (axis < value.dim()) value.copy_(old.mean([axis], keepdim: true));
             (axis < value.dim() ? value.narrow(axis, 0, old.shape[axis]) : value).copy_(old);
         }
     }

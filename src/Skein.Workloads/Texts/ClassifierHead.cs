@@ -29,8 +29,7 @@ internal static class ClassifierHead
         if (fits)
         {
             using nn.Module trained = model.CreateClassifier(stored.Width);
-            // Fine-tuning takes too few and too small steps to make up a margin.
-            InitialModel.Copy(trained, classifier, [], margin: 0);
+            InitialModel.Copy(trained, classifier, []);
             return classifier;
         }
 

@@ -39,7 +39,7 @@ public sealed class RetrainingTests : IDisposable
         Assert.Equal("family", extended.Columns.OfType<CategoryEncoder>().Last().Values[^1]);
         Assert.All(extended.Columns.OfType<TokenEncoder>(), column => Assert.True(column.Vocabulary[^1] is "family" or "T"));
         (double[][] before, double[][] after) = (await ProbabilitiesAsync("old", march), await ProbabilitiesAsync("new", march));
-        Assert.All(after, row => Assert.InRange(row[2], 0, 0.005));
+        Assert.All(after, row => Assert.Equal(Math.Sqrt(row[0] * row[1]), row[2], 1e-5));
         Assert.Equal(before.Select(row => row[1]), after.Select(row => row[1] / (row[0] + row[1])), (a, b) => Math.Abs(a - b) < 1e-5);
         JsonElement own = (await NewTaskTests.JsonAsync("evaluate", At("old"), march)).GetProperty("metrics");
         Assert.All(own.EnumerateObject(), metric =>

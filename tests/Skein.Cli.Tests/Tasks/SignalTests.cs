@@ -63,8 +63,10 @@ public sealed class SignalTests : IDisposable
     public void A_placeholder_date_does_not_stretch_the_trend(string placeholder, int oneIn)
     {
         var first = new DateTime(2020, 1, 1);
-        PreparedTable table = Prepare(Enumerable.Range(0, 1000)
-            .Select(row => $"{(row % oneIn == 1 ? placeholder : $"{first.AddDays(row % 100 * 10):yyyy-MM-dd}")},{Normal()}"));
+        IEnumerable<string> rows = Enumerable.Range(0, 1000)
+            .Select(row => $"{(row % oneIn == 1 ? placeholder : $"{first.AddDays(row % 100 * 10):yyyy-MM-dd}")},{Normal()},{Normal()}");
+
+        var table = new PreparedTable(Table.Open(TaskSamples.Lines(folder, "dates.csv", rows.Prepend("day,x,y"))), new("y"));
 
         var dates = (DateTimeEncoder)table.Preprocessor.Columns[0];
         Assert.Equal((first - DateTime.UnixEpoch).TotalSeconds, dates.Start);
