@@ -1,4 +1,4 @@
-"""Measures fine-tuning: tokens per second against transformers with peft, and the accuracy on Banking77.
+"""Measures fine-tuning MiniLM: tokens per second against transformers with peft, and the accuracy on Banking77.
 
 Usage: python benchmarks/fine-tune.py speed MINILM [--skein COMMAND] [--steps N]
        python benchmarks/fine-tune.py accuracy MINILM BANKING77 [--skein COMMAND] [-- OPTIONS OF SKEIN TRAIN]
@@ -32,39 +32,22 @@ def train(skein: str, arguments: list[str]) -> tuple[dict[str, Any], list[dict[s
         return json.loads(output.splitlines()[-1]), [line for line in lines if "cpu_seconds" in line]
 
 
-def make_llama(folder: Path) -> None:
-    """Writes a random Llama of 5 M parameters with a tokenizer of whole words."""
-    import tokenizers
-    import transformers
-
-    words = tokenizers.Tokenizer(tokenizers.models.WordLevel({word: at for at, word in enumerate(["</s>", *WORDS])}, "</s>"))
-    words.pre_tokenizer = tokenizers.pre_tokenizers.Whitespace()
-    transformers.PreTrainedTokenizerFast(tokenizer_object=words, eos_token="</s>").save_pretrained(folder)
-    config = transformers.LlamaConfig(
-        vocab_size=4096, hidden_size=256, intermediate_size=688, num_hidden_layers=4, num_attention_heads=4, num_key_value_heads=2)
-    transformers.LlamaForCausalLM(config).save_pretrained(folder)
-
-
-def peer_seconds(folder: Path, shape: tuple[int, int], classifies: bool, lora: bool, steps: int) -> float:
+def peer_seconds(folder: Path, shape: tuple[int, int], lora: bool, steps: int) -> float:
     import peft
     import torch
     import transformers
 
     torch.set_num_threads(1)
-    if classifies:
-        model = transformers.AutoModelForSequenceClassification.from_pretrained(folder, num_labels=2)
-    else:
-        model = transformers.AutoModelForCausalLM.from_pretrained(folder, use_cache=False)
+    model = transformers.AutoModelForSequenceClassification.from_pretrained(folder, num_labels=2)
     if lora:
-        task = "SEQ_CLS" if classifies else "CAUSAL_LM"
-        model = peft.get_peft_model(model, peft.LoraConfig(r=RANK, lora_alpha=2 * RANK, target_modules="all-linear", task_type=task))
+        model = peft.get_peft_model(model, peft.LoraConfig(r=RANK, lora_alpha=2 * RANK, target_modules="all-linear", task_type="SEQ_CLS"))
     parameters = [parameter for parameter in model.train().parameters() if parameter.requires_grad]
     optimizer = torch.optim.AdamW(parameters, 1e-4, fused=True)
     seconds = []
     for _ in range(steps):
         ids = torch.randint(1, 4096, shape)
         start = time.process_time()
-        labels = torch.randint(2, shape[:1]) if classifies else ids
+        labels = torch.randint(2, shape[:1])
         model(input_ids=ids, attention_mask=torch.ones_like(ids), labels=labels).loss.backward()
         torch.nn.utils.clip_grad_norm_(parameters, 1)
         optimizer.step()
@@ -74,19 +57,18 @@ def peer_seconds(folder: Path, shape: tuple[int, int], classifies: bool, lora: b
 
 
 def speed(skein: str, minilm: Path, steps: int, work: Path) -> None:
-    make_llama(work / "llama")
-    for name, classifies, lora in (("MiniLM, LoRA", True, True), ("MiniLM, all weights", True, False), ("Llama, LoRA", False, True)):
-        folder, (batch, length) = (minilm, (32, 16)) if classifies else (work / "llama", (8, 128))
+    batch, length = 32, 16
+    for name, lora in (("MiniLM, LoRA", True), ("MiniLM, all weights", False)):
         # BERT adds two special tokens.
-        texts = [" ".join(random.choices(WORDS, k=length - 2 * classifies)) for _ in range(batch * (steps + 1))]
+        texts = [" ".join(random.choices(WORDS, k=length - 2)) for _ in range(batch * (steps + 1))]
         rows = [json.dumps({"text": text, "label": at % 2}) + "\n" for at, text in enumerate(texts)]
         (work / "data.jsonl").write_text("".join(rows))
-        options = [*(["--target", "label"] if classifies else []), *(["--lora", str(RANK)] if lora else [])]
+        options = ["--target", "label", *(["--lora", str(RANK)] if lora else [])]
         _, lines = train(skein, [
-            str(work / "data.jsonl"), "--model", str(folder), *options, "--batch-size", str(batch), "--max-steps", str(steps),
+            str(work / "data.jsonl"), "--model", str(minilm), *options, "--batch-size", str(batch), "--max-steps", str(steps),
             "--validation-split", "0.01"])
         own = statistics.median(line["cpu_seconds"] for line in lines[WARM_UP:])
-        peer = peer_seconds(folder, (batch, length), classifies, lora, steps)
+        peer = peer_seconds(minilm, (batch, length), lora, steps)
         tokens = batch * length
         print(f"{name}: Skein {tokens / own:.0f} tokens/s, transformers {tokens / peer:.0f}; ratio {peer / own:.2f}", flush=True)
 

@@ -29,6 +29,7 @@ return await new RootCommand("Benchmarks of whole processes")
     StartupBenchmark.Command(),
     LossCurve.Command(),
     QualityBenchmark.Command(),
+    FineTuningBenchmark.Command(),
     LoopbackBaseline.PeerCommand(),
     ServersCommand.Create(),
     CompressionCommand.Create(),

@@ -1,8 +1,10 @@
 using System.Globalization;
+using Skein.Collectives.Memory;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Units;
 using Skein.Data;
 using Skein.Training;
+using Skein.Training.LibTorch;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
 using TorchSharp.Modules;
@@ -15,10 +17,14 @@ internal static class MemorySettings
 {
     private const string LimitVariable = "SKEIN_TRAIN_MEMORY";
 
+    // Keeping freed blocks is faster, but the fragmented heap may grow to three times the estimate.
+    private const double Fragmentation = 3, LargeJob = 2e9;
+
     /// <summary>Applies <c>--activation-checkpointing</c>, and widens the pretrained weights that train beside LoRA adapters.</summary>
     /// <exception cref="UsageException">The model is not a list of layers.</exception>
     public static void Apply(TrainOptions options, nn.Module model)
     {
+        if (ProcessTuning.IsOn && IsShortOfMemory(options)) NativePages.ReturnLargeBlocks();
         if (model is Gpt && options.Precision != "bf16")
         {
             foreach (Parameter one in model.parameters().Where(static one => one.requires_grad)) DeferredWeights.CastOne(one, float32);
@@ -40,7 +46,7 @@ internal static class MemorySettings
     {
         if (job.Workload.Footprint is not { } footprint) return;
         MemoryUse use = UseOf(job);
-        int workers = LauncherEnvironment.HasRank() ? LauncherEnvironment.Read().LocalWorldSize : job.WorldSize;
+        int workers = LocalWorkers(job);
         double needed = workers * footprint.Estimate(use);
         // The size of a GPU is unknown here, and serverless functions run elsewhere.
         (double limit, double free) = job.Device == "cpu" && job.Spec.Functions is null ? Available() : (needed, needed);
@@ -75,6 +81,12 @@ internal static class MemorySettings
                 + "use a smaller model or --context, or --strategy sharded on several machines with one worker each";
         }
     }
+
+    private static int LocalWorkers(TrainOptions job) =>
+        LauncherEnvironment.HasRank() ? LauncherEnvironment.Read().LocalWorldSize : job.WorldSize;
+
+    private static bool IsShortOfMemory(TrainOptions job) => job.Workload.Footprint is { } footprint && (job.Spec.ActivationCheckpointing
+        || footprint.Estimate(UseOf(job)) > Math.Min(LargeJob, Available().Free / LocalWorkers(job) / Fragmentation));
 
     // Those that leave the losses unchanged come first.
     private static IEnumerable<(string Option, Func<MemoryUse, MemoryUse> Change)> Savings(TrainOptions job, MemoryUse asked)

@@ -22,6 +22,9 @@ public static class HalfLinear
     private static readonly FieldInfo Before = Hooks("module_pre_hooks"), OnInput = Hooks("pre_hooks");
     private static readonly FieldInfo OnOutput = Hooks("post_hooks"), After = Hooks("module_post_hooks");
 
+    [ThreadStatic]
+    private static Tensor? kept;
+
     /// <summary>Returns whether matrix products of this tensor are faster after widening it to float32.</summary>
     public static bool IsSlowFor(Tensor operand) =>
         !HasBFloat16 && !Autocast.IsOn && operand is { dtype: ScalarType.BFloat16, device_type: DeviceType.CPU };
@@ -74,13 +77,21 @@ public static class HalfLinear
     {
         (long outputs, long inputs) = (weight.shape[0], weight.shape[1]);
         long step = Math.Clamp(BlockElements / inputs, 1, outputs);
-        using Tensor buffer = empty(step, inputs, float32, weight.device);
+        using Tensor buffer = Buffer(step * inputs, weight.device).view(step, inputs);
         for (long first = 0; first < outputs; first += step)
         {
             using DisposeScope scope = NewDisposeScope();
             long count = Math.Min(step, outputs - first);
             use(first, buffer.narrow(0, 0, count).copy_(weight.narrow(0, first, count)));
         }
+    }
+
+    // On the CPU each thread keeps one, because allocating it for every product fragments the heap.
+    private static Tensor Buffer(long elements, Device device)
+    {
+        if (device.type != DeviceType.CPU || elements > BlockElements) return empty(elements, float32, device);
+        kept ??= empty(BlockElements, float32, CPU).DetachFromDisposeScope();
+        return kept.narrow(0, 0, elements);
     }
 
     // Its arguments are the input, the weight if that is trained, and the layer.

@@ -74,7 +74,7 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
     {
         int stages = use.Mesh[MeshShape.Pipeline], ranks = use.Mesh[MeshShape.Tensor];
         double positions = Math.Ceiling((double)use.Samples / use.MicroBatches) * tokens;
-        double scores = shape.AttentionDropout > 0 ? 3.0 * shape.Heads * tokens : CausalAttention.IsShort(tokens) ? shape.Heads * tokens : 0;
+        double scores = (shape.AttentionDropout > 0 ? 3.0 : CausalAttention.IsShort(tokens) ? 1 : 0) * shape.Heads * tokens;
         double divided = (5.0 * shape.Heads * shape.HeadWidth) + ((shape.IsGated ? 4.0 : 2.0) * shape.InnerWidth) + scores;
         double layer = (4.0 * shape.Width) + (divided / ranks);
         // A stage has as many micro-batches in flight as there are stages.
