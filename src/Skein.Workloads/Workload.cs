@@ -2,8 +2,8 @@ using System.Collections.Frozen;
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads.Language;
-using Skein.Workloads.Pretrained;
 using Skein.Workloads.Ratings;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads;
@@ -111,8 +111,8 @@ public sealed record Workload
     /// <summary>Creates the float32 model without reading pretrained weights, whose files may have moved; null if it has none.</summary>
     internal Func<nn.Module<Tensor, Tensor>>? CreateDeferredModel { get; init; }
 
-    /// <summary>Estimates the memory of training; null if it is unknown.</summary>
-    internal MemoryFootprint? Footprint { get; init; }
+    /// <summary>Estimates the peak memory of one worker in bytes; null if it is unknown.</summary>
+    internal Func<MemoryUse, double>? EstimateMemory { get; init; }
 
     private Func<IReadOnlyDictionary<string, object>, Workload>? Factory { get; init; }
 

@@ -27,8 +27,10 @@ public sealed class FineTuneMemoryTests : IDisposable
         string[] train =
             ["train", Texts(30, 20), "--model", Model("llama2"), "--batch-size", $"{1 << 26}", "--run-dir", folder.PathOf("run")];
 
-        await InProcess.RefusesAsync("the job needs about …: pass --activation-checkpointing --gradient-accumulation …", train);
+        (int code, _, string[] errors) = await InProcess.RunAsync(train);
 
+        Assert.Equal(2, code);
+        MessageAssert.Names("needs about…pass --activation-checkpointing --gradient-accumulation", errors[^1]);
         Assert.False(Directory.Exists(folder.PathOf("run")));
     }
 

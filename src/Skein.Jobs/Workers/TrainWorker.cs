@@ -33,6 +33,7 @@ internal static class TrainWorker
         place = place with { Transport = options.Transport ?? place.Transport, Algorithm = options.Algorithm ?? place.Algorithm };
         using TelemetryExport? export = options.Telemetry.Start(place);
         await options.Runner.InstallLibTorch();
+        WorkerMemory.Prepare(options);
         NativeLibTorch.Load();
         Device device = DeviceChoice.Find(options.Device, place.LocalRank);
 

@@ -13,7 +13,7 @@ internal static class WorkerData
         DataInspection data = JobResolver.PrepareData(job, group);
         job = JobResolver.FillDefaults(job, data.Fitted);
         foreach (string line in LaunchSettings.SpeaksForJob ? data.Report : []) Messages.Inform(line);
-        MemorySettings.Check(job);
+        WorkerMemory.Check(job);
         return job;
     }
 

@@ -121,7 +121,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         {
             if (options.Precision == "bf16") DeferredWeights.Cast(model, ScalarType.BFloat16);
             LoraSettings.Apply(options.Lora, model);
-            MemorySettings.Apply(options, model);
+            WorkerMemory.Apply(options, model);
             CompressionSettings.CheckRules(options, model);
             var worker = new Worker(options, place, group, device, model, data.Train)
             {

@@ -49,7 +49,7 @@ public static class FineTuningWorkload
             int? length = FixedLength(options, lengths, context);
             Workload fitted = outline with
             {
-                Footprint = new(model, length ?? lengths.Max()),
+                EstimateMemory = new MemoryFootprint(model, length ?? lengths.Max()).Estimate,
                 TokensPerSample = prepared.Training.Average(static sequence => sequence.Tokens.Length - 1.0),
                 DescribeModel = _ => FineTunedModel.Describe(model, context, prepared.Format),
             };
@@ -90,7 +90,7 @@ public static class FineTuningWorkload
             {
                 Models = [outline.Models[0] with { Create = _ => CreateClassifier(model, texts.Target, options) }],
                 CreateDeferredModel = () => model.CreateClassifier(texts.Target.Width, deferWeights: true),
-                Footprint = new(model, length ?? lengths.Max()),
+                EstimateMemory = new MemoryFootprint(model, length ?? lengths.Max()).Estimate,
                 Loss = TableModels.LossFor(texts.Target),
                 DescribeModel = _ => FineTunedModel.Describe(model, context, texts.Column, texts.Target),
                 LoadDataAsync = _ => Task.FromResult(new WorkloadData(splits[0].InMemory(), splits[texts.Test is null ? 1 : 2].InMemory())),

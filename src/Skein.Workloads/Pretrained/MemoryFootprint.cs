@@ -1,27 +1,10 @@
 using System.IO.Enumeration;
 using Skein.Training;
 using Skein.Workloads.Language;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Pretrained;
-
-/// <summary>The settings of a job that decide how much memory one worker needs.</summary>
-/// <param name="Samples">The samples of a step on one data-parallel worker.</param>
-/// <param name="MicroBatches">The number of parts into which it splits them.</param>
-/// <param name="OptimizerStates">The optimizer's values for each trained parameter: 2 for Adam.</param>
-internal sealed record MemoryUse(int Samples, int MicroBatches, int OptimizerStates)
-{
-    public LoraOptions? Lora { get; init; }
-
-    public bool IsBFloat16 { get; init; }
-
-    public bool RecomputesActivations { get; init; }
-
-    public MeshShape Mesh { get; init; } = new();
-
-    /// <summary>The ZeRO stage; 0 for none.</summary>
-    public int Zero { get; init; }
-}
 
 /// <summary>Estimates the peak memory of fine-tuning from a model's configuration, without LibTorch.</summary>
 /// <param name="model">The model.</param>

@@ -79,6 +79,12 @@ internal sealed unsafe class LinuxPlatform : NativePlatform
         }
     }
 
+    public override void UseHugePages()
+    {
+        // LibTorch would warn on a kernel without them.
+        if (Directory.Exists("/sys/kernel/mm/transparent_hugepage")) _ = SetVariable("THP_MEM_ALLOC_ENABLE", "1", overwrite: 0);
+    }
+
     private static int ProtectionOf(nint address)
     {
         const string maps = "/proc/self/maps";

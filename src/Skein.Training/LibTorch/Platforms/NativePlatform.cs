@@ -60,6 +60,9 @@ internal abstract unsafe class NativePlatform
     /// <param name="threads">The default number of OpenMP threads; null leaves it unchanged.</param>
     public virtual void TuneRuntime(int? threads) { }
 
+    /// <summary>Makes LibTorch ask for huge pages for large tensors. It has no effect once a tensor has been created.</summary>
+    public virtual void UseHugePages() { }
+
     protected static IOException Refused() => new($"cannot change a loaded library in memory: {Marshal.GetLastPInvokeErrorMessage()}");
 
     /// <summary>

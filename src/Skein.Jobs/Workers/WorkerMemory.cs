@@ -5,20 +5,27 @@ using Skein.Core.Units;
 using Skein.Data;
 using Skein.Training;
 using Skein.Training.LibTorch;
+using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
-using Skein.Workloads.Pretrained;
+using Skein.Workloads.Tasks;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
 /// <summary>Checks that a job fits into memory before its weights load, and applies the options that save memory.</summary>
-internal static class MemorySettings
+internal static class WorkerMemory
 {
     private const string LimitVariable = "SKEIN_TRAIN_MEMORY";
 
     // Keeping freed blocks is faster, but the fragmented heap may grow to three times the estimate.
     private const double Fragmentation = 3, LargeJob = 2e9;
+
+    /// <summary>Makes large blocks cheap to map, for a job that will return them at once. Call it before LibTorch is loaded.</summary>
+    public static void Prepare(TrainOptions options)
+    {
+        if (ProcessTuning.IsOn && IsShortOfMemory(options)) NativePlatform.Current.UseHugePages();
+    }
 
     /// <summary>Applies <c>--activation-checkpointing</c>, and widens the pretrained weights that train beside LoRA adapters.</summary>
     /// <exception cref="UsageException">The model is not a list of layers.</exception>
@@ -44,10 +51,10 @@ internal static class MemorySettings
     /// <exception cref="UsageException">It exceeds the memory of the machine or container.</exception>
     public static void Check(TrainOptions job)
     {
-        if (job.Workload.Footprint is not { } footprint) return;
+        if (job.Workload.EstimateMemory is not { } estimate) return;
         MemoryUse use = UseOf(job);
         int workers = LocalWorkers(job);
-        double needed = workers * footprint.Estimate(use);
+        double needed = workers * estimate(use);
         // The size of a GPU is unknown here, and serverless functions run elsewhere.
         (double limit, double free) = job.Device == "cpu" && job.Spec.Functions is null ? Available() : (needed, needed);
         string need = $"about {Quantity.FormatBytes(needed)}{(workers > 1 ? $" for {workers} workers" : "")}";
@@ -69,14 +76,14 @@ internal static class MemorySettings
             foreach ((string option, Func<MemoryUse, MemoryUse> change) in Savings(job, use))
             {
                 MemoryUse changed = change(best);
-                if (footprint.Estimate(changed) >= 0.97 * footprint.Estimate(best)) continue;
+                if (estimate(changed) >= 0.97 * estimate(best)) continue;
                 options.RemoveAll(earlier => earlier.Split(' ')[0] == option.Split(' ')[0]);
                 options.Add(option);
-                double bytes = workers * footprint.Estimate(best = changed);
+                double bytes = workers * estimate(best = changed);
                 if (bytes <= memory) return $"pass {string.Join(' ', options)}, which needs about {Quantity.FormatBytes(bytes)}";
             }
 
-            string least = Quantity.FormatBytes(workers * footprint.Estimate(best));
+            string least = Quantity.FormatBytes(workers * estimate(best));
             return (options.Count == 0 ? "" : $"even with {string.Join(' ', options)} it needs about {least}, so ")
                 + "use a smaller model or --context, or --strategy sharded on several machines with one worker each";
         }
@@ -85,8 +92,8 @@ internal static class MemorySettings
     private static int LocalWorkers(TrainOptions job) =>
         LauncherEnvironment.HasRank() ? LauncherEnvironment.Read().LocalWorldSize : job.WorldSize;
 
-    private static bool IsShortOfMemory(TrainOptions job) => job.Workload.Footprint is { } footprint && (job.Spec.ActivationCheckpointing
-        || footprint.Estimate(UseOf(job)) > Math.Min(LargeJob, Available().Free / LocalWorkers(job) / Fragmentation));
+    private static bool IsShortOfMemory(TrainOptions job) => job.Workload.Name == FineTuningWorkload.Name && (job.Spec.ActivationCheckpointing
+        || job.Workload.EstimateMemory?.Invoke(UseOf(job)) > Math.Min(LargeJob, Available().Free / LocalWorkers(job) / Fragmentation));
 
     // Those that leave the losses unchanged come first.
     private static IEnumerable<(string Option, Func<MemoryUse, MemoryUse> Change)> Savings(TrainOptions job, MemoryUse asked)
