@@ -139,7 +139,7 @@ function verdictLine(metric, [low, high], baseline) {
  */
 function heldOutText(detail, { validation, test_rows: count }) {
   if (count == null) return '';
-  const rows = `${numberText(count)} rows`, folds = validation?.folds;
+  const rows = `${numberText(count)} rows`, folds = validation?.kind === 'file' ? 0 : validation?.folds;
   const how = {
     random: 'held out at random', file: 'of separate test data',
     group: `held out by ${validation?.group_column ?? 'group'}, so that no group was also trained on`,
