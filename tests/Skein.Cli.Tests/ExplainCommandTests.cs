@@ -37,6 +37,7 @@ public sealed class ExplainCommandTests : IDisposable
     [Theory]
     [InlineData("mlp", "fraud")]
     [InlineData("linear", "price")]
+    [InlineData("trees", "fraud")]
     public async Task The_deciding_column_ranks_first_and_contributions_add_up(string model, string target)
     {
         string few = Path.Combine(folder, "few.csv");
@@ -129,7 +130,7 @@ public sealed class ExplainCommandTests : IDisposable
     private string[] Train(string target, params string[] options) =>
     [
         "train", Data, "--target", target, "--ignore", string.Join(',', ((string[])["fraud", "price", "size"]).Except([target])),
-        "--epochs", "25", "--run-dir", Run, .. options,
+        .. options.Contains("trees") ? [] : (string[])["--epochs", "25"], "--run-dir", Run, .. options,
     ];
 
     private async Task<JsonElement[]> PredictAsync(params string[] arguments)
