@@ -63,6 +63,66 @@ public sealed class FineTuneCommandTests : IDisposable
     }
 
     [Theory]
+    [Trait("Tier", "Full")]
+    [InlineData("llama2", "--lora-trainable", "norm")]
+    [InlineData("gpt2", "--lora-targets", "key,value,c_fc")]
+    public async Task An_adapter_continues_on_its_base_model_with_its_template(string model, params string[] options)
+    {
+        (string data, string template) = (folder.PathOf("chats.json"), folder.PathOf("own.jinja"));
+        (string run, string next) = (folder.PathOf("run"), folder.PathOf("next"));
+        File.WriteAllText(data, """[{"instruction": "the lazy", "output": " dog jumps"}, {"instruction": "the", "output": " fox"}]""");
+        File.WriteAllText(
+            template, "{% for m in messages %}{{ m.content }}{% if m.role == 'assistant' %}{{ eos_token }}{% endif %}{% endfor %}");
+        string[] train = ["train", data, "--test-data", data];
+        double before = await LossAsync(Model(model), data, "--chat-template", template);
+        JsonElement first = await JsonAsync(
+        [
+            .. train, "--model", Model(model), "--chat-template", template, "--lora", "2", .. options, "--epochs", "9", "--packing",
+            "--learning-rate", "0.03", "--run-dir", run,
+        ]);
+        JsonElement second = await JsonAsync([.. train, "--init-from", run, "--learning-rate", "1e-12", "--run-dir", next]);
+
+        double loss = first.GetProperty("test_loss").GetDouble();
+        Assert.InRange(loss, 0, before - 0.05);
+        Assert.Equal(loss, second.GetProperty("test_loss").GetDouble(), 1e-5);
+        Assert.Equal(loss, await LossAsync(next, data), 1e-5);
+        Assert.Equal(File.ReadAllText(template), File.ReadAllText($"{next}/model/chat_template.jinja"));
+        Assert.Equal(
+            File.ReadAllText($"{run}/model/adapter/adapter_config.json"), File.ReadAllText($"{next}/model/adapter/adapter_config.json"));
+
+        static async Task<double> LossAsync(params string[] arguments) =>
+            (await JsonAsync(["evaluate", .. arguments])).GetProperty("metrics").GetProperty("loss").GetDouble();
+    }
+
+    [Fact]
+    public async Task A_classifier_from_elsewhere_is_evaluated_on_the_column_with_its_labels()
+    {
+        // Whatever it predicts for this text is right in one row of three.
+        File.WriteAllLines(folder.PathOf("a.csv"), ["n,kind,body", "1,other,the fox", "2,card,the fox", "0,payment,the fox"]);
+        (_, string[] output, string[] errors) = await InProcess.RunAsync(["evaluate", Model("bert"), folder.PathOf("a.csv"), "--json"]);
+        Assert.Contains("note: predicting 'kind' from 'body'", errors);
+        Assert.Equal(1 / 3.0, JsonElement.Parse(output[^1]).GetProperty("metrics").GetProperty("accuracy").GetDouble(), 1e-6);
+    }
+
+    [Fact]
+    public async Task Inspecting_marks_the_learned_tokens()
+    {
+        string data = folder.PathOf("pairs.jsonl");
+        File.WriteAllText(data, """{"prompt": "the", "completion": " the"}""");
+        (_, string[] output, _) = await InProcess.RunAsync(["data", "inspect", data, "--model", Model("llama2")]);
+        Assert.Equal(["example 1: 4 tokens, 2 learned", "  given    <s> \u2581the", "  learned  \u2581the </s>"], output);
+    }
+
+    [Fact]
+    public async Task A_system_message_precedes_the_prompt()
+    {
+        // This template joins the messages.
+        string[] generate = ["generate", Model("qwen2"), "--tokens", "9", "--prompt"];
+        (_, string[] streamed, _) = await InProcess.RunAsync([.. generate, " dog", "--system", "the lazy"]);
+        Assert.Equal((await JsonAsync([.. generate, "the lazy dog"])).GetProperty("text").GetString(), string.Join('\n', streamed));
+    }
+
+    [Theory]
     [InlineData("bert", "", "pass --target…")]
     [InlineData("bert", "--target topic --task language-model", "--task language-model does not apply…")]
     [InlineData("bert", "--target topic --context 65", "the context length is 65…from 2 to 64")]

@@ -29,7 +29,7 @@ internal static class DataCommand
     private static Command InspectCommand()
     {
         var command = new Command("inspect", "Show a table's columns, their inferred types and statistics") { Source, WriteSchema };
-        foreach (Option option in Drafting) command.Add(option);
+        foreach (Option option in Drafting.Append(ExampleInspection.Model).Concat(ExampleInspection.Flags)) command.Add(option);
         return command;
     }
 
@@ -82,6 +82,7 @@ internal static class DataCommand
 
     private static void Inspect(ParseResult parsed)
     {
+        if (ExampleInspection.Print(parsed, parsed.GetRequiredValue(Source), [WriteSchema, Types, Ignore, .. Drafting])) return;
         if (DraftSchema(parsed) is { Image: { } shape } images)
         {
             Print(parsed, JsonNode.Parse(images.ToJson())!.AsObject(), [$"{shape} images of {string.Join(", ", images.Target.Values)}"]);

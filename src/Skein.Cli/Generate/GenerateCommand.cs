@@ -34,7 +34,7 @@ internal static class GenerateCommand
     private static readonly Option<double?> Temperature = NewOption.Number<double?>(
         "--temperature", "T", $"Sampling temperature; 0 is greedy decoding [default: the model's, or {Defaults.Temperature}]");
     private static readonly Option<int?> TopK = NewOption.Number<int?>(
-        "--top-k", "K", "Sample from the K most likely tokens only [default: all]");
+        "--top-k", "K", "Sample from the K most likely tokens only [default: the model's, or all]");
     private static readonly Option<double?> TopP = NewOption.Number<double?>(
         "--top-p", "P", "Nucleus sampling: sample from the most likely tokens whose probabilities add up to P [default: all]");
     private static readonly Option<int> Texts = NewOption.Count("--texts", "N", "Number of completions, generated as one batch");
@@ -44,11 +44,14 @@ internal static class GenerateCommand
         Description = "Send the prompt as a user's message in the model's chat template, and print the answer",
     };
 
+    private static readonly Option<string?> SystemMessage = NewOption.Text(
+        "--system", "TEXT", "System message that precedes the prompt; implies --chat");
+
     public static Command Create()
     {
         var command = new Command("generate", "Generate text with a trained or pretrained language model")
         {
-            Run, Prompt, Chat, Tokens, Temperature, TopK, TopP, Texts, DeviceOption.Option,
+            Run, Prompt, Chat, SystemMessage, Tokens, Temperature, TopK, TopP, Texts, DeviceOption.Option,
         };
         command.SetAction(Read, GenerateAsync);
         return command;
@@ -59,13 +62,16 @@ internal static class GenerateCommand
         string prompt = parsed.GetRequiredValue(Prompt);
         if (prompt.Length == 0) throw new UsageException("--prompt is empty: pass the text to continue");
         OptionsOf(parsed, Defaults).Validate();
-        return new Asked(parsed.GetRequiredValue(Run), prompt, parsed.GetValue(Chat), Usage.AtLeast(parsed, Texts, 1), parsed);
+        bool isChat = parsed.GetValue(Chat) || parsed.GetValue(SystemMessage) is not null;
+        return new Asked(parsed.GetRequiredValue(Run), prompt, isChat, Usage.AtLeast(parsed, Texts, 1), parsed);
     }
 
     private static GenerationOptions OptionsOf(ParseResult parsed, GenerationOptions defaults) => defaults with
     {
         Tokens = parsed.GetValue(Tokens) ?? defaults.Tokens,
-        Temperature = parsed.GetValue(Temperature) ?? defaults.Temperature,
+        // Asking for a way to sample turns sampling on.
+        Temperature = parsed.GetValue(Temperature)
+            ?? (defaults.Temperature == 0 && (parsed.IsWritten(TopK) || parsed.IsWritten(TopP)) ? 1 : defaults.Temperature),
         TopK = parsed.GetValue(TopK) ?? defaults.TopK,
         TopP = parsed.GetValue(TopP) ?? defaults.TopP,
         Seed = parsed.GetValue(CommonOptions.Seed),
@@ -98,14 +104,14 @@ internal static class GenerateCommand
                 $"{directory} holds a model of {workload}, which is not a language model: train one with skein train language-model");
         }
 
-        if (asked.IsChat) throw new UsageException($"--chat needs a chat template, which {name} does not have");
+        if (asked.IsChat) throw new UsageException($"--chat and --system need a chat template, which {name} does not have");
         Device device = await DeviceOption.LoadAsync(asked.Parsed);
         using nn.Module<Tensor, Tensor> model =
             early is null ? TrainedModel.Load(directory).Module : TaskRegistry.Named(workload).CreateModel(early);
         if (early is not null) SafeTensors.Load(Path.Combine(directory, ModelFolder.WeightsFile), model);
         LanguageOptions language = LanguageModel.OptionsOf(description);
         var tokenizer = TextTokenizer.Create(language.Tokenizer!);
-        Print(asked, new TextGenerator(model.to(device), tokenizer, language.Context!.Value), tokenizer.Encode(asked.Prompt), Defaults);
+        Print(asked, model.to(device), tokenizer, language.Context!.Value, tokenizer.Encode(asked.Prompt), Defaults);
     }
 
     private static async Task GeneratePretrainedAsync(Asked asked, PretrainedModel pretrained)
@@ -117,25 +123,52 @@ internal static class GenerateCommand
 
         PretrainedTokenizer tokenizer = pretrained.Tokenizer;
         IReadOnlyList<int> prompt = asked.IsChat
-            ? tokenizer.Encode(ChatTemplate.Of(pretrained).Render([new("user", asked.Prompt)], addGenerationPrompt: true), false)
-            : tokenizer.Encode(asked.Prompt);
+            ? tokenizer.Encode(Conversation(asked, ChatTemplate.Of(pretrained)), addSpecialTokens: false)
+            : tokenizer.EncodePrompt(asked.Prompt);
         if (prompt.Count == 0 || prompt.Count > pretrained.Context)
         {
             throw new UsageException($"--prompt has {prompt.Count} tokens, but the model takes from 1 to {pretrained.Context}");
         }
 
         GenerationOptions defaults = pretrained.ReadGenerationOptions();
+        if (tokenizer.Difference is { } difference) Console.Error.WriteLine($"note: {difference}");
+        if (GenerationConfig.Unused(pretrained.Folder) is [_, ..] unused)
+        {
+            Console.Error.WriteLine($"note: these settings of {GenerationConfig.Name} are not used: {string.Join(", ", unused)}");
+        }
+
+        if (OptionsOf(asked.Parsed, defaults).Temperature == 0 && !asked.Parsed.IsWritten(Temperature)
+            && (asked.Texts > 1 || asked.Parsed.IsWritten(CommonOptions.Seed)))
+        {
+            Console.Error.WriteLine($"note: decoding is greedy, since {GenerationConfig.Name} does not set do_sample; pass --temperature");
+        }
+
         Device device = await DeviceOption.LoadAsync(asked.Parsed);
         using nn.Module<Tensor, Tensor> model = pretrained.LoadLanguageModel(WeightDtype.AsStored);
-        Print(asked, new TextGenerator(model.to(device), tokenizer, pretrained.Context), prompt, defaults);
+        Print(asked, model.to(device), tokenizer, pretrained.Context, prompt, defaults);
     }
 
-    private static void Print(Asked asked, TextGenerator generator, IReadOnlyList<int> prompt, GenerationOptions defaults)
+    private static string Conversation(Asked asked, ChatTemplate template)
     {
+        string alone = template.Render([new("user", asked.Prompt)], addGenerationPrompt: true);
+        if (asked.Parsed.GetValue(SystemMessage) is not { } system) return alone;
+        string text = template.Render([new("system", system), new("user", asked.Prompt)], addGenerationPrompt: true);
+        if (text == alone) Console.Error.WriteLine("note: --system does not change the text of the model's chat template");
+        return text;
+    }
+
+    private static void Print(
+        Asked asked, nn.Module<Tensor, Tensor> model, TextTokenizer tokenizer, int context, IReadOnlyList<int> prompt,
+        GenerationOptions defaults)
+    {
+        bool isJson = asked.Parsed.GetValue(CommonOptions.Json);
+        string opening = asked.IsChat ? "" : asked.Prompt;
+        var generator = new TextGenerator(model, tokenizer, context) { TextGenerated = isJson ? null : Console.Write };
+        if (!isJson) Console.Write(opening);
         long start = Stopwatch.GetTimestamp();
         IReadOnlyList<string> texts = generator.Generate(prompt, OptionsOf(asked.Parsed, defaults), asked.Texts);
         double seconds = Stopwatch.GetElapsedTime(start).TotalSeconds;
-        Console.WriteLine(asked.Parsed.GetValue(CommonOptions.Json)
+        Console.WriteLine(isJson
             ? JsonSerializer.Serialize(
                 new
                 {
@@ -147,7 +180,7 @@ internal static class GenerateCommand
                     TokensPerSecond = generator.GeneratedTokens / seconds,
                 },
                 TrainSummary.Json)
-            : string.Join("\n\n", texts.Select(text => asked.IsChat ? text : asked.Prompt + text)));
+            : string.Concat(texts.Skip(1).Select(text => $"\n\n{opening}{text}")));
     }
 
     private sealed record Asked(string Directory, string Prompt, bool IsChat, int Texts, ParseResult Parsed);

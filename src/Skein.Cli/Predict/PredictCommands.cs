@@ -5,10 +5,12 @@ using Skein.Cli.Checkpoints;
 using Skein.Cli.Data;
 using Skein.Cli.LibTorch;
 using Skein.Data;
+using Skein.Data.Csv;
 using Skein.Data.Prediction;
 using Skein.Export;
 using Skein.Workloads;
 using Skein.Workloads.FineTuning;
+using Skein.Workloads.Pretrained;
 using TorchSharp;
 using Device = TorchSharp.torch.Device;
 
@@ -65,10 +67,12 @@ internal static class PredictCommands
         {
             Model, Data, Workers, Threshold, DeviceOption.Option,
         };
-        foreach (Option option in TableFlags.All.Append(CheckpointPlace.Endpoint)) command.Add(option);
-        command.SetAction(static (parsed, _) => IsFineTunedLanguageModel(RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model)))
-            ? RunAsync(parsed, static (parsed, model, _) => LoadAsync(parsed, model), EvaluateLanguage)
-            : RunAsync(parsed, OpenAsync, Evaluate));
+        foreach (Option option in TableFlags.All.Concat(ExampleInspection.Flags).Append(CheckpointPlace.Endpoint)) command.Add(option);
+        command.SetAction(static (parsed, _) => IsPretrainedLanguageModel(RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model)))
+            ? RunAsync(parsed, OpenLanguageAsync, (opened, data, options) => EvaluateLanguage(parsed, opened, data, options))
+            : ExampleInspection.Flags.FirstOrDefault(parsed.IsWritten) is { } useless
+                ? throw new UsageException($"{useless.Name} applies only to pretrained language models")
+                : RunAsync(parsed, OpenForEvaluationAsync, Evaluate));
         return command;
     }
 
@@ -99,20 +103,24 @@ internal static class PredictCommands
             MetricTable.Format($"{result.Rows:N0} rows", metrics, baseline));
     }
 
-    private static (object Json, string Text) EvaluateLanguage(TrainedModel model, string data, PredictionOptions options)
+    private static (object Json, string Text) EvaluateLanguage(
+        ParseResult parsed, (PretrainedModel Model, Device Device) opened, string source, PredictionOptions options)
     {
         if (options.Threshold is not null) throw DecisionThresholds.Unusable(null);
-        (int rows, long tokens, double loss) = LanguageEvaluation.Of(model, data, options);
+        (LanguageData data, FineTuningOptions settings) = ExampleInspection.Read(parsed, source);
+        (int rows, long tokens, double loss) = LanguageEvaluation.OfPretrained(opened.Model, data, settings, options, opened.Device);
         return (
             new { Rows = rows, Tokens = tokens, Metrics = new { Loss = loss, Perplexity = Math.Exp(loss) } },
             $"{rows:N0} sequences, {tokens:N0} tokens: loss {loss:F4}, perplexity {Math.Exp(loss):G4}");
     }
 
-    private static bool IsFineTunedLanguageModel(string model)
+    private static bool IsPretrainedLanguageModel(string model)
     {
         try
         {
-            return ModelFolder.Describe(model).PreprocessingKind == FineTuningWorkload.Name;
+            return IsFromElsewhere(model)
+                ? PretrainedModel.Open(model).Family != ModelFamily.Bert
+                : ModelFolder.Describe(model).PreprocessingKind == FineTuningWorkload.Name;
         }
         catch (Exception error) when (error is InvalidDataException or FileNotFoundException or ArgumentException)
         {
@@ -121,13 +129,21 @@ internal static class PredictCommands
         }
     }
 
-    private static async Task<TrainedModel> LoadAsync(ParseResult parsed, string path)
+    private static bool IsFromElsewhere(string model) =>
+        PretrainedModel.IsFolder(model) && !File.Exists(Path.Combine(model, ModelFolder.DescriptionFile));
+
+    private static async Task<Predictor> OpenForEvaluationAsync(ParseResult parsed, string model, Workload? workload)
     {
-        Device device = await DeviceOption.LoadAsync(parsed);
-        TrainedModel model = TrainedModel.Load(path);
-        model.Module.to(device);
-        return model;
+        if (!IsFromElsewhere(model)) return await OpenAsync(parsed, model, workload);
+        var pretrained = PretrainedModel.Open(model);
+        var table = Table.Open(parsed.GetRequiredValue(Data), TableFlags.Read(parsed));
+        (Predictor predictor, string column) = PretrainedClassifier.Open(pretrained, table, await DeviceOption.LoadAsync(parsed));
+        Console.Error.WriteLine($"note: predicting {CellText.Quote(predictor.Target.Name)} from {CellText.Quote(column)}");
+        return predictor;
     }
+
+    private static async Task<(PretrainedModel, Device)> OpenLanguageAsync(ParseResult parsed, string path, Workload? _) =>
+        (PretrainedModel.Find(path) ?? PretrainedModel.Open(ModelFolder.Find(path)), await DeviceOption.LoadAsync(parsed));
 
     private static async Task<Predictor> OpenAsync(ParseResult parsed, string model, Workload? workload)
     {
@@ -151,7 +167,6 @@ internal static class PredictCommands
     private static async Task<int> RunAsync<TModel>(
         ParseResult parsed, Func<ParseResult, string, Workload?, Task<TModel>> open,
         Func<TModel, string, PredictionOptions, (object Json, string Text)> run)
-        where TModel : IDisposable
     {
         int workers = (int)Usage.AtLeast(
             Workers.Name, parsed.GetValue(Workers) ?? Math.Min(Environment.ProcessorCount, MostDefaultWorkers), 1);
@@ -160,7 +175,8 @@ internal static class PredictCommands
         {
             S3Data.Register(parsed.GetValue(CheckpointPlace.Endpoint));
             Workload? workload = Workload.Find(parsed.GetRequiredValue(Data));
-            using TModel model = await open(parsed, RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model)), workload);
+            TModel model = await open(parsed, RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model)), workload);
+            using var owned = model as IDisposable;
             using var interruption = new Interruption(InterruptGrace);
             if (workload is not null) await Skein.Jobs.ExternalFiles.FetchAsync(workload, interruption.Token);
             (object json, string text) = run(model, parsed.GetRequiredValue(Data), new PredictionOptions

@@ -152,6 +152,15 @@ public sealed partial record JobSpec
     [JobOption(HelpGroup.Language, "--context", "N", "Context length in tokens [default: set by the model]")]
     public int? Context { get; init; }
 
+    /// <summary>Jinja file that replaces a pretrained model's chat template, and is saved with the result.</summary>
+    [JobOption(
+        HelpGroup.Language, "--chat-template", "FILE", "Jinja file that replaces a pretrained model's chat template", IsPath = true)]
+    public string? ChatTemplate { get; init; }
+
+    /// <summary>Fill each row of a pretrained language model's batch with several whole examples.</summary>
+    [JobOption(HelpGroup.Language, "--packing", "Fill each row of a batch with several whole examples, which do not see each other")]
+    public bool Packing { get; init; }
+
     /// <summary>Checkpoint location: a directory or s3://BUCKET/PREFIX.</summary>
     [JobOption(
         HelpGroup.Checkpoints, "--checkpoint-dir", "DIR",

@@ -34,6 +34,8 @@ public static class Lora
         }
 
         foreach ((int index, Linear layer) in layers.Index()) _ = new LoraAdapter(layer, options, new SplitMix64(options.Seed, index));
+        TokenAdapter.Attach(model, options.TrainableTokens);
+        options.Initialize?.Invoke(model);
     }
 
     /// <summary>Returns whether the model has adapters.</summary>
@@ -66,7 +68,8 @@ public static class Lora
     /// </summary>
     /// <inheritdoc cref="AdapterState" path="/param"/>
     public static IEnumerable<(string Name, Tensor Value)> MergedState(
-        nn.Module model, IEnumerable<(string Name, Tensor Value)>? state = null) => Merging(ByPrefix(model), state ?? StateOf(model));
+        nn.Module model, IEnumerable<(string Name, Tensor Value)>? state = null) =>
+        TokenAdapter.Merging(model, Merging(ByPrefix(model), state ?? StateOf(model)));
 
     /// <summary>
     /// Adds each adapter to its layer's weight and removes it, like peft's <c>merge_and_unload</c>. The parameters stay frozen. For a model
@@ -89,6 +92,8 @@ public static class Lora
             using (Tensor merged = adapter.Merged(adapter.Weight, adapter.A, adapter.B)) adapter.Weight.copy_(merged);
             adapter.Remove();
         }
+
+        TokenAdapter.Merge(model);
     }
 
     /// <summary>Returns the names of the frozen base model's parameters; none for a model without adapters.</summary>
@@ -96,6 +101,7 @@ public static class Lora
     {
         var adapted = new HashSet<Tensor>(
             ByPrefix(model).SelectMany(static entry => entry.Adapter.parameters()), ModelParameters.Identity);
+        adapted.UnionWith(TokenAdapter.Of(model).Select(static entry => entry.Adapter.Delta));
         return model.named_parameters()
             .Where(entry => adapted.Count > 0 && !entry.parameter.requires_grad && !adapted.Contains(entry.parameter))
             .Select(static entry => entry.name).ToHashSet();

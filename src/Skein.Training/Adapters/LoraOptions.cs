@@ -1,3 +1,6 @@
+using System.Text.Json.Serialization;
+using static TorchSharp.torch;
+
 namespace Skein.Training;
 
 /// <summary>The settings of <see cref="Lora.Apply"/>.</summary>
@@ -27,6 +30,17 @@ public sealed record LoraOptions
 
     /// <summary>Seeds the adapters' initial values, independently of LibTorch's generator. Default 0.</summary>
     public long Seed { get; init; }
+
+    /// <summary>
+    /// The tokens whose rows of a language model's last linear layer are trained through a <see cref="TokenAdapter"/>, unless the layer is
+    /// trained in another way. Default none.
+    /// </summary>
+    [JsonIgnore]
+    public IReadOnlyList<int> TrainableTokens { get; init; } = [];
+
+    /// <summary>Receives the model once it has its adapters, to give them other initial values. Default null.</summary>
+    [JsonIgnore]
+    public Action<nn.Module>? Initialize { get; init; }
 
     internal void Validate()
     {

@@ -1,3 +1,4 @@
+using System.Runtime.InteropServices;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
@@ -45,6 +46,31 @@ public sealed class SafeTensorsEntry
         catch (EndOfStreamException error)
         {
             throw new InvalidDataException($"{File} ends inside '{Name}': it has changed since it was opened", error);
+        }
+    }
+
+    /// <summary>Reads a range of a float32, float16 or bfloat16 tensor without LibTorch.</summary>
+    /// <exception cref="InvalidOperationException">The tensor has another dtype.</exception>
+    /// <exception cref="IOException">The file has been truncated since it was listed.</exception>
+    public void ReadSingles(long start, Span<float> values)
+    {
+        ArgumentOutOfRangeException.ThrowIfNegative(start);
+        ArgumentOutOfRangeException.ThrowIfGreaterThan(values.Length, Count - start);
+        if (Type is not (ScalarType.Float32 or ScalarType.Float16 or ScalarType.BFloat16))
+        {
+            throw new InvalidOperationException($"'{Name}' in {File} is {Type}, not fp32, fp16 or bf16");
+        }
+
+        using FileStream file = System.IO.File.OpenRead(File);
+        file.Position = offset + (start * SafeTensorsHeader.SizeOf(Type));
+        Span<ushort> narrow = MemoryMarshal.Cast<float, ushort>(values)[..values.Length];
+        file.ReadExactly(Type == ScalarType.Float32 ? MemoryMarshal.AsBytes(values) : MemoryMarshal.AsBytes(narrow));
+        // Widening from the end overwrites only what has been read.
+        for (int at = Type == ScalarType.Float32 ? -1 : values.Length - 1; at >= 0; at--)
+        {
+            values[at] = Type == ScalarType.Float16
+                ? (float)BitConverter.UInt16BitsToHalf(narrow[at])
+                : BitConverter.Int32BitsToSingle(narrow[at] << 16);
         }
     }
 }

@@ -11,16 +11,11 @@ public sealed record ChatMessage(string Role, string Content);
 
 /// <summary>
 /// The chat template of a Hugging Face folder. It renders the text of <c>apply_chat_template</c>, or refuses a template that uses Jinja
-/// beyond conditions, loops, variables and common string operations. Tool calls are not supported. Immutable and thread-safe.
+/// beyond conditions, loops, variables, macros and common filters. Immutable and thread-safe.
 /// </summary>
 public sealed class ChatTemplate
 {
-    internal const string Assistant = "assistant", User = "user";
-
     private const int LongestTemplate = 1 << 20;
-
-    // Private-use characters, which templates leave alone.
-    private const string Marker = "\uE000\uE001\uE000";
 
     private readonly JinjaTemplate template;
     private readonly string folder;
@@ -40,14 +35,24 @@ public sealed class ChatTemplate
     public static ChatTemplate Of(PretrainedModel model)
     {
         ArgumentNullException.ThrowIfNull(model);
+        return Of(model, hasTools: false);
+    }
+
+    internal static ChatTemplate Of(PretrainedModel model, bool hasTools) => Of(
+        model,
+        (hasTools ? model.Tokenizer.ToolTemplate : null) ?? model.Tokenizer.ChatTemplate ?? throw new InvalidDataException(
+            $"{model.Folder} has no chat template, so the format of a conversation is unknown: use an instruction-tuned model, train "
+            + "with --chat-template FILE, or train on 'prompt' and 'completion'"),
+        model.Folder);
+
+    /// <summary>Parses a template from <paramref name="origin"/> for a model's special tokens.</summary>
+    internal static ChatTemplate Of(PretrainedModel model, string source, string origin)
+    {
         PretrainedTokenizer tokenizer = model.Tokenizer;
         SettingsFile config = SettingsFile.Read(Path.Combine(model.Folder, PretrainedTokenizer.ConfigFile));
         SettingsFile special = SettingsFile.Read(Path.Combine(model.Folder, "special_tokens_map.json"));
         return new(
-            tokenizer.ChatTemplate ?? throw new InvalidDataException(
-                $"{model.Folder} has no chat template, so the format of a conversation is unknown: use an instruction-tuned model, add a "
-                + "chat_template.jinja to the folder, or train on 'prompt' and 'completion'"),
-            model.Folder, Token("bos_token", tokenizer.BosToken), Token("eos_token", tokenizer.EosToken), Token("pad_token"),
+            source, origin, Token("bos_token", tokenizer.BosToken), Token("eos_token", tokenizer.EosToken), Token("pad_token"),
             Token("unk_token"), Token("sep_token"), Token("cls_token"), Token("mask_token"));
 
         // A template sees only the tokenizer's own tokens, not the ids in config.json. The classes of particular models have defaults.
@@ -65,48 +70,20 @@ public sealed class ChatTemplate
     /// <param name="addGenerationPrompt">Whether to end with the text that starts an answer.</param>
     /// <exception cref="FormatException">The template rejects the conversation, for example for the order of its roles.</exception>
     /// <exception cref="InvalidDataException">The template uses an operation that is not supported.</exception>
-    public string Render(IEnumerable<ChatMessage> messages, bool addGenerationPrompt = false)
+    public string Render(IEnumerable<ChatMessage> messages, bool addGenerationPrompt = false) =>
+        Render(new Conversation([.. messages.Select(static message => new Turn(message.Role, message.Content))]), addGenerationPrompt);
+
+    internal string Render(Conversation chat, bool addGenerationPrompt = false)
     {
-        var variables = new Dictionary<string, object?>(specialTokens)
-        {
-            ["messages"] = messages.Select(static object? (message) =>
-                new Dictionary<string, object?> { ["role"] = message.Role, ["content"] = message.Content }).ToList(),
-            ["add_generation_prompt"] = addGenerationPrompt,
-            ["tools"] = null,
-            ["documents"] = null,
-            [JinjaFunctions.Today] = true,
-        };
+        var variables = new Dictionary<string, object?>(specialTokens) { ["tools"] = null, ["documents"] = null };
+        foreach ((string name, object? value) in chat.Variables) variables[name] = value;
+        variables["messages"] = chat.Turns.Select(static object? (turn) => turn.ToJinja()).ToList();
+        (variables["add_generation_prompt"], variables[JinjaFunctions.Today]) = (addGenerationPrompt, true);
         return Refusing(() => template.Render(variables));
     }
 
-    /// <summary>
-    /// Renders a conversation, and finds what a model generates in it: each answer from the end of the generation prompt to the end of
-    /// its turn. Rendering prefixes would not do, since templates treat the last turn differently.
-    /// </summary>
-    /// <param name="messages">The conversation.</param>
-    /// <param name="first">The index of the first message that may be an answer.</param>
-    internal (string Text, List<Range> Answers) RenderWithAnswers(ChatMessage[] messages, int first)
-    {
-        string text = Render(messages), closing = Around([new(User, "?"), new(Assistant, "")], 1).After;
-        List<Range> answers = [];
-        for (int i = Math.Max(1, first); i < messages.Length; i++)
-        {
-            if (messages[i].Role != Assistant) continue;
-            (string before, string after) = Around(messages, i);
-            string prompt = Render(messages[..i], addGenerationPrompt: true);
-            int start = text.AsSpan().CommonPrefixLength(before);
-            if (prompt.Length < start && text.StartsWith(prompt, StringComparison.Ordinal)) start = prompt.Length;
-            if (!text.AsSpan(start).EndsWith(after)) throw Unsupported("the text after an answer depends on the answer");
-            answers.Add(start..(text.Length - after.Length + after.AsSpan().CommonPrefixLength(closing)));
-        }
-
-        return (text, answers);
-    }
-
-    private (string Before, string After) Around(ChatMessage[] messages, int answer) =>
-        Render([.. messages[..answer], new(Assistant, Marker), .. messages[(answer + 1)..]]).Split(Marker) is [var before, var after]
-            ? (before, after)
-            : throw Unsupported("it does not write each answer exactly once");
+    /// <summary>Returns whether the template may read a field or a variable.</summary>
+    internal bool Mentions(string name) => template.Names.Contains(name);
 
     private T Refusing<T>(Func<T> run)
     {
@@ -120,6 +97,7 @@ public sealed class ChatTemplate
         }
     }
 
-    private InvalidDataException Unsupported(string reason) => new(
-        $"the chat template of {folder} is not supported: {reason}. Format the conversations yourself, as 'prompt' and 'completion'");
+    internal InvalidDataException Unsupported(string reason) => new(
+        $"the chat template of {folder} is not supported: {reason}. Pass another with --chat-template, or format the conversations "
+        + "yourself, as 'prompt' and 'completion'");
 }

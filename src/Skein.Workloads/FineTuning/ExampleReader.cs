@@ -1,73 +1,96 @@
-using System.Text.Json;
 using Skein.Data;
 using Skein.Data.Csv;
+using Skein.Workloads.FineTuning.Jinja;
 
 namespace Skein.Workloads.FineTuning;
-
-/// <summary>A row of training data for a language model.</summary>
-internal abstract record Example;
-
-/// <summary>A text that is learned as a whole.</summary>
-internal sealed record DocumentExample(string Text) : Example;
-
-/// <summary>A completion that is learned, directly after a prompt that is not.</summary>
-internal sealed record CompletionExample(string Prompt, string Completion) : Example;
-
-/// <summary>A conversation, whose answers from message <paramref name="First"/> on are learned.</summary>
-internal sealed record ChatExample(ChatMessage[] Messages, int First) : Example;
 
 /// <summary>Recognizes the columns of a table of conversations, prompts and completions, or documents, and parses its rows.</summary>
 internal sealed class ExampleReader
 {
-    public const string Chat = "chat", Completions = "completions", Documents = "documents";
+    public const string Chat = "chat", Completions = "completions", Instructions = "instructions", Documents = "documents";
 
-    private const string Tools = "tools";
+    private const string History = "history", TemplateArguments = "chat_template_kwargs";
+
+    private static readonly string[] Systems = ["system", "system_prompt"], Contexts = ["input", "context"];
+    private static readonly string[] Tools = ["tools", "functions"];
 
     private static readonly (string Format, string[] Columns)[] Layouts =
     [
         (Chat, ["messages"]), (Chat, ["conversations"]), (Completions, ["prompt", "completion"]), (Completions, ["prompt", "response"]),
-        (Completions, ["question", "answer"]), (Documents, ["text"]),
+        (Completions, ["question", "answer"]),
+        .. from question in (string[])["instruction", "prompt", "question", "query", "problem", "input"]
+           from answer in (string[])["output", "response", "completion", "answer", "chosen", "solution"]
+           select (Instructions, new[] { question, answer }),
     ];
 
     private readonly Table table;
     private readonly string[] names;
+    private readonly bool hasTemplate;
+    private readonly HashSet<string> used = [];
 
+    /// <param name="table">The rows.</param>
+    /// <param name="hasTemplate">Whether instructions can become conversations.</param>
+    /// <param name="prefersTemplate">Whether prompts and completions do so too.</param>
     /// <exception cref="InvalidDataException">The table has none of the known sets of columns.</exception>
-    public ExampleReader(Table table)
+    public ExampleReader(Table table, bool hasTemplate, bool prefersTemplate)
     {
-        this.table = table;
+        (this.table, this.hasTemplate) = (table, hasTemplate);
         (Format, names) = Array.Find(Layouts, layout => layout.Columns.All(name => table.FindColumn(name) is not null));
+        if (Format == Completions && prefersTemplate) Format = Instructions;
         if (names is not null) return;
-        throw new InvalidDataException(
-            $"a language model learns from the column 'messages', from 'prompt' and 'completion', or from 'text', but {table.Name} has "
-            + $"{NameLookup.List(table.ColumnNames)}: rename them, or pass plain text as one .txt file");
+        (Format, names) = FindMessages() is { } column ? (Chat, [column])
+            : table.FindColumn("text") is not null ? (Documents, (string[])["text"])
+            : throw new InvalidDataException(
+                "a language model learns from the column 'messages', from 'prompt' and 'completion', from 'instruction' and 'output', or "
+                + $"from 'text', but {table.Name} has {NameLookup.List(table.ColumnNames)}: rename them, or pass a .txt file");
     }
 
-    /// <summary>One of the constants. Prompts and completions may also be lists of messages.</summary>
+    /// <summary>One of the constants. The rows of any format may turn out to hold messages.</summary>
     public string Format { get; }
 
     /// <summary>The number of bad rows that were skipped so far.</summary>
     public long Skipped { get; private set; }
 
+    /// <summary>The columns of which no row has been used so far.</summary>
+    public string[] Unused => [.. table.ColumnNames.Except(used)];
+
     /// <summary>Parses and converts every row. Either may reject a row with a <see cref="FormatException"/>.</summary>
+    /// <param name="convert">Returns null to leave a row out.</param>
+    /// <param name="findings">Is told the place of each row, and which rows are unwanted.</param>
     /// <exception cref="InvalidDataException">A row is bad, and bad rows are not to be skipped; the message names its line.</exception>
-    public List<T> Read<T>(Func<Example, T> convert)
+    public List<T> Read<T>(Func<Example, T?> convert, ExampleFindings findings)
+        where T : class
     {
+        IEnumerable<string> marks = MessageParser.Marks.Select(static mark => mark.Name);
+        string[] known = [.. names, .. Systems, .. Contexts, .. Tools, Documents, History, TemplateArguments, .. marks];
+        Dictionary<string, string> spelled = known.Distinct().Where(name => table.FindColumn(name) is not null)
+            .ToDictionary(static name => name, table.GetColumn);
+        string[] columns = [.. spelled.Values.Distinct()];
         List<T> converted = [];
-        string[] tools = table.FindColumn(Tools) is null ? [] : [Tools];
-        foreach (TableBatch batch in table.Read([.. names.Concat(tools).Select(static name => new ColumnSpec(name, ColumnKind.Text))]))
+        foreach (TableBatch batch in table.Read([.. columns.Select(static name => new ColumnSpec(name, ColumnKind.Text))]))
         {
             Skipped += batch.SkippedRows;
             for (int row = 0; row < batch.RowCount; row++)
             {
+                findings.StartExample(batch.Locate(row));
                 try
                 {
-                    converted.Add(convert(Parse(batch, row)));
+                    if (ExcludedBy(Cell) is { } mark) findings.Note($"'{mark}' marks the row as unwanted, so it is left out");
+                    else if (convert(Parse(Use)) is { } result) converted.Add(result);
                 }
                 catch (FormatException error)
                 {
                     Skipped += table.Options.SkipBadRows ? 1 : throw new InvalidDataException(
                         $"{batch.Locate(row)}: {error.Message.TrimEnd('.')}; correct it, or pass --skip-bad-rows to leave such rows out");
+                }
+
+                string? Cell(string name) =>
+                    spelled.TryGetValue(name, out string? column) ? batch[Array.IndexOf(columns, column)].Texts[row] : null;
+
+                string? Use(string name)
+                {
+                    if (spelled.TryGetValue(name, out string? column)) used.Add(column);
+                    return Cell(name) is [_, ..] text ? text : null;
                 }
             }
         }
@@ -75,63 +98,81 @@ internal sealed class ExampleReader
         return converted;
     }
 
-    private static bool IsConversation(string text) => text.AsSpan().TrimStart() is ['[', .. var rest] && rest.TrimStart() is ['{', ..]
-        && text.Contains("\"role\"", StringComparison.Ordinal);
+    private static string[] Present(IEnumerable<string> columns, Func<string, string?> cell) => [.. columns.Select(cell).OfType<string>()];
 
-    private static ChatMessage[] ParseMessages(string json, string column)
+    // A conversation, with the columns that go with one.
+    private static Conversation Completed(Turn[] turns, Func<string, string?> cell)
     {
-        try
+        string system = string.Join("\n\n", Present(Systems, cell));
+        if (system.Length > 0 && turns is [{ Role: Turn.System, Content: var own }, .. var rest])
         {
-            using JsonDocument document = JsonDocument.Parse(json);
-            return [.. document.RootElement.EnumerateArray().Select(static (message, index) => ParseMessage(message, index + 1))];
+            (system, turns) = (own == system ? system : $"{system}\n\n{own}", rest);
         }
-        catch (Exception error) when (error is JsonException or InvalidOperationException)
+
+        Dictionary<string, object?> variables = cell(TemplateArguments) is not { } arguments ? []
+            : JinjaJson.Parse(arguments) as Dictionary<string, object?> ?? throw new FormatException($"'{TemplateArguments}' is no object");
+        foreach (string name in Tools.Append(Documents))
         {
-            throw new FormatException($"'{column}' is not a list of messages such as [{{\"role\": \"user\", \"content\": \"Hi\"}}]", error);
+            if (cell(name) is not { } text) continue;
+            List<object?> items = JinjaJson.Parse(text) as List<object?> ?? throw new FormatException($"'{name}' is not a JSON list");
+            // Data sets often store each tool as JSON text.
+            items = items.ConvertAll(static item => item is string json ? JinjaJson.Parse(json) ?? json : item);
+            if (items.Count > 0) variables[name == Documents ? name : Tools[0]] = items;
         }
+
+        return new(system.Length > 0 ? [new(Turn.System, system), .. turns] : turns) { Variables = variables };
     }
 
-    // ShareGPT's names are 'from' and 'value'.
-    private static ChatMessage ParseMessage(JsonElement message, int number)
+    private string? FindMessages()
     {
-        foreach (string field in (string[])["tool_calls", "function_call", "reasoning_content"])
-        {
-            if (!message.TryGetProperty(field, out JsonElement value) || value.GetRawText() is "null" or "[]" or "\"\"") continue;
-            throw new FormatException($"message {number} has '{field}', which is not supported");
-        }
-
-        if (message.TryGetProperty("weight", out JsonElement weight) && weight.GetRawText() is not ("1" or "1.0" or "null"))
-        {
-            throw new FormatException($"message {number} has a 'weight' other than 1, which is not supported");
-        }
-
-        string role = Text("role", "from") switch { "human" => ChatTemplate.User, "gpt" => ChatTemplate.Assistant, var other => other };
-        // Many templates drop a message of an unknown role without an error.
-        return role is "system" or ChatTemplate.User or ChatTemplate.Assistant or "tool"
-            ? new(role, Text("content", "value"))
-            : throw new FormatException($"message {number} has the role {CellText.Quote(role)}, not system, user, assistant or tool");
-
-        string Text(string name, string other) =>
-            (message.TryGetProperty(name, out JsonElement value) || message.TryGetProperty(other, out value))
-            && value.ValueKind == JsonValueKind.String
-                ? value.GetString()!
-                : throw new FormatException($"message {number} has no string '{name}'");
+        ColumnSpec[] all = [.. table.ColumnNames.Select(static name => new ColumnSpec(name, ColumnKind.Text))];
+        TableBatch? first = table.Read(all).FirstOrDefault(static batch => batch.RowCount > 0);
+        return table.ColumnNames.Where((_, at) => first?[at].Texts[0] is { } cell && MessageParser.HoldsMessages(cell))
+            .OrderBy(static name => name == "rejected").FirstOrDefault();
     }
 
-    private Example Parse(TableBatch batch, int row)
+    // Beside documents, and with numbers, a label is a class.
+    private string? ExcludedBy(Func<string, string?> cell)
     {
-        string[] cells =
-            [.. names.Select((name, at) => batch[at].Texts[row] ?? throw new FormatException($"'{name}' is missing or empty"))];
-        if (batch.Columns.Count > names.Length && batch.Columns[^1].Texts[row] is not (null or "[]"))
+        foreach ((string name, bool unwanted) in Format == Documents ? [] : MessageParser.Marks)
         {
-            throw new FormatException($"it has '{Tools}', which are not supported");
+            string? text = cell(name);
+            if (name != "label") text = text switch { "0" or "0.0" => bool.FalseString, "1" or "1.0" => bool.TrueString, _ => text };
+            if (!bool.TryParse(text, out bool value)) continue;
+            used.Add(table.GetColumn(name));
+            if (value == unwanted) return name;
         }
 
-        if (Format == Documents) return new DocumentExample(cells[0]);
-        if (Format == Chat) return new ChatExample(ParseMessages(cells[0], names[0]), First: 0);
-        if (!IsConversation(cells[0])) return new CompletionExample(cells[0], cells[1]);
-        ChatMessage[] prompt = ParseMessages(cells[0], names[0]);
-        ChatMessage[] answer = IsConversation(cells[1]) ? ParseMessages(cells[1], names[1]) : [new(ChatTemplate.Assistant, cells[1])];
-        return new ChatExample([.. prompt, .. answer], prompt.Length);
+        return null;
     }
+
+    private Example Parse(Func<string, string?> cell)
+    {
+        string[] cells = [.. names.Select(name => cell(name) ?? throw new FormatException($"'{name}' is missing or empty"))];
+        if (Format == Chat) return Completed(MessageParser.Parse(cells[0], names[0]), cell);
+        Turn[]? prompt = MessagesIn(0);
+        if (Format == Documents) return prompt is null ? new DocumentExample(cells[0]) : Completed(prompt, cell);
+        Turn[]? answer = MessagesIn(1);
+        if (prompt is null && answer is null && Format == Completions) return new CompletionExample(cells[0], cells[1]);
+        if (prompt is null && answer is null && !hasTemplate) return InAlpacaFormat(cells[0], cells[1], cell);
+
+        // Preference data sets often repeat the prompt in the chosen conversation.
+        if (answer is [{ Role: not Turn.Assistant }, ..] && answer.Any(turn => turn.Content == (prompt?[^1].Content ?? cells[0])))
+        {
+            return Completed(answer, cell);
+        }
+
+        Turn[] history = cell(History) is { } earlier ? MessageParser.Parse(earlier, History) : [];
+        prompt ??= [new(Turn.User, string.Join("\n\n", [cells[0], .. Present(Contexts.Except(names), cell)]))];
+        IEnumerable<Turn> given = history.Concat(prompt).Select(static turn => turn with { IsLearned = false });
+        return Completed([.. given, .. answer ?? [new(Turn.Assistant, cells[1])]], cell);
+
+        Turn[]? MessagesIn(int at) => MessageParser.HoldsMessages(cells[at]) ? MessageParser.Parse(cells[at], names[at]) : null;
+    }
+
+    private CompletionExample InAlpacaFormat(string instruction, string response, Func<string, string?> cell) => new(
+        string.Join("\n\n", [
+            .. Present(Systems, cell), $"### Instruction:\n{instruction}",
+            .. Present(Contexts.Except(names), cell).Select(static input => $"### Input:\n{input}"), "### Response:\n"]),
+        response);
 }

@@ -28,7 +28,7 @@ public sealed record FineTuningOptions
 /// <summary>The data on which a language model is fine-tuned. Immutable.</summary>
 /// <param name="Path">
 /// A UTF-8 text file of at most 64 MiB, or a table in any format with the column <c>messages</c>, the columns <c>prompt</c> and
-/// <c>completion</c>, or the column <c>text</c>.
+/// <c>completion</c>, Alpaca's columns, or the column <c>text</c>.
 /// </param>
 public sealed record LanguageData(string Path)
 {
@@ -41,6 +41,15 @@ public sealed record LanguageData(string Path)
     /// <summary>Selects the held-out rows.</summary>
     public long Seed { get; init; }
 
+    /// <summary>A Jinja file that replaces the model's chat template, in the saved model too. Null keeps the model's.</summary>
+    public string? ChatTemplateFile { get; init; }
+
+    /// <summary>Whether a sample is a row of several whole examples, which do not attend to each other. Default false.</summary>
+    public bool IsPacked { get; init; }
+
     /// <summary>Settings for reading tables.</summary>
     public TableOptions Table { get; init; } = new();
+
+    /// <summary>The earlier run that training continues, whose chat template and end tokens carry over; null for none.</summary>
+    internal Tasks.InitialModel? Initial { get; init; }
 }

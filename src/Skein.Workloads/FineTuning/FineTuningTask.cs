@@ -43,7 +43,12 @@ internal abstract class FineTuningTask : LearningTask
         ModelWriter writer = Writer();
         // The small adapter comes first and stays outside, so that it survives a full disk or a kill while the merged weights are written.
         string? adapter = Lora.IsApplied(model) ? FreePathBeside(saved.Folder) : null;
-        if (adapter is not null) new AdapterWriter(source, Writer()).Write(adapter);
+        if (adapter is not null)
+        {
+            new AdapterWriter(source, Writer()).Write(adapter);
+            ChatSettings.Write(adapter, description, source);
+        }
+
         try
         {
             ModelFiles.Write(saved.Folder, description.ToFields(), writer.Tensors(), null, AddSettings, saved.Obsolete);
@@ -65,6 +70,8 @@ internal abstract class FineTuningTask : LearningTask
                 using FileStream file = File.OpenRead(path);
                 DurableFile.Write(Path.Combine(staged, AdapterWriter.FolderName, Path.GetFileName(path)), file);
             }
+
+            ChatSettings.Write(staged, description, source);
         }
     }
 

@@ -32,6 +32,7 @@ public static class FineTuningWorkload
         if (model.Family == ModelFamily.Bert) throw new ArgumentException($"{model.Folder} holds BERT, not a causal language model");
         options ??= new();
         int context = ContextOf(model, options), width = model.Config.Shape.Width;
+        InitialAdapter? adapter = InitialAdapter.Of(data.Initial), continued = adapter?.Base == model.Folder ? adapter : null;
         // Wider models need smaller steps: 1e-5 for 7B parameters, or 2e-4 with adapters.
         double rate = options.ForLora ? Math.Clamp(0.3 / width, 2e-4, 3e-3) : Math.Clamp(0.04 / width, 1e-5, 1e-3);
         Workload outline = Outline(model, () => CreateLanguageModel(model, options), new(3, LanguageBatch, "adamw", rate)) with
@@ -40,21 +41,32 @@ public static class FineTuningWorkload
             Objective = ChunkedCrossEntropy.Objective,
             // Like peft's all-linear, without the output projection.
             ConfigureLora = lora =>
-                WithOwnNames(model, lora.Targets is [] or [AllLinear] ? lora with { Targets = ["attention.*", "mlp.*"] } : lora),
+            {
+                bool adaptsAll = lora.Targets is [AllLinear] || (lora.Targets is [] && continued is null);
+                lora = WithOwnNames(model, adaptsAll ? lora with { Targets = ["attention.*", "mlp.*"] } : lora);
+                return continued?.Continue(lora, model) ?? lora;
+            },
         };
         return outline.FittedBy(() =>
         {
             var prepared = new PreparedSequences(model, data, context);
             IEnumerable<int> lengths = prepared.Training.Concat(prepared.Test).Select(static sequence => sequence.Tokens.Length - 1);
             int? length = FixedLength(options, lengths, context);
+            int? packed = data.IsPacked ? context : null;
+            SequenceDataset training = new(prepared.Training, length, packed), test = new(prepared.Test, length, packed);
+            int[] untrained = options.ForLora ? UntrainedTokens.Among(prepared.EndTokens, model) : [];
             Workload fitted = outline with
             {
-                EstimateMemory = new MemoryFootprint(model, length ?? lengths.Max()).Estimate,
-                TokensPerSample = prepared.Training.Average(static sequence => sequence.Tokens.Length - 1.0),
-                DescribeModel = _ => FineTunedModel.Describe(model, context, prepared.Format),
+                EstimateMemory = new MemoryFootprint(model, packed ?? length ?? lengths.Max()).Estimate,
+                TokensPerSample = training.MeanLength,
+                DescribeModel = _ => ChatSettings.AddTo(FineTunedModel.Describe(model, context, prepared.Format), prepared),
+                ConfigureLora = lora => outline.ConfigureLora!(lora with { TrainableTokens = untrained }),
             };
-            SequenceDataset training = new(prepared.Training, length), test = new(prepared.Test, length);
-            return Fit(fitted, prepared.Report, new(training, test));
+            List<string> report = [.. prepared.Report];
+            if (data.IsPacked) report.Insert(3, $"  {"packing",-11} {training.Count:N0} rows, {training.MeanLength / context:P0} full");
+            report.AddRange(UntrainedTokens.Notes(untrained, model));
+            if (adapter != continued) report.Add($"note: the base model {adapter!.Base} is gone, so new adapters start on the merged one");
+            return Fit(fitted, report, new(training, test));
         });
     }
 
@@ -99,8 +111,14 @@ public static class FineTuningWorkload
             TextDataset? validation = texts.Validation.Count == 0 ? null : new(splits[1], length);
             var data = new TrainingData(training, texts.Test is null ? validation ?? training : new(splits[2], length));
             int truncated = splits.Sum(static split => split.Truncated);
+            string[] report =
+            [
+                .. DataReport.Of(texts, $"{model.Folder} ({model.ModelType})", lengths.Average(), truncated, context, model.Context),
+                .. HeadLabels.Notes(model, texts.Target.Labels),
+                .. new[] { model.Tokenizer.Difference }.OfType<string>().Select(static difference => $"note: {difference}"),
+            ];
             return Fit(
-                fitted, DataReport.Of(texts, $"{model.Folder} ({model.ModelType})", lengths.Average(), truncated, context, model.Context),
+                fitted, report,
                 data with { Validation = validation is null ? null : new(validation), Target = texts.Target, Split = texts.Keys });
         });
     }

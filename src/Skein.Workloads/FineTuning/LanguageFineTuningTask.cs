@@ -11,7 +11,7 @@ internal sealed class LanguageFineTuningTask : FineTuningTask
     public override IReadOnlyList<string> Goals => [ModelTasks.LanguageModel];
 
     public override IReadOnlyList<string> Options =>
-        [.. TaskOptions.OfTables.Except(["--target", "--ignore", "--column", "--positive"]), "--context"];
+        [.. TaskOptions.OfTables.Except(["--target", "--ignore", "--column", "--positive"]), "--context", "--chat-template", "--packing"];
 
     public override string PreprocessingKind => FineTuningWorkload.Name;
 
@@ -19,9 +19,15 @@ internal sealed class LanguageFineTuningTask : FineTuningTask
 
     public override bool Claims(TaskOptions options) => options.Pretrained is not null;
 
-    // The model folder is a Hugging Face folder with merged weights.
-    public override IReadOnlyDictionary<string, object?> OptionsFixedBy(InitialModel initial) =>
-        new Dictionary<string, object?> { ["--model"] = initial.Folder };
+    // An adapter continues on its base model. Any other model folder is a Hugging Face folder with merged weights.
+    public override IReadOnlyDictionary<string, object?> OptionsFixedBy(InitialModel initial)
+    {
+        var options = new Dictionary<string, object?> { ["--model"] = initial.Folder };
+        if (InitialAdapter.Of(initial) is not { } adapter) return options;
+        (options["--lora"], options["--lora-alpha"]) = (adapter.Rank, adapter.Alpha);
+        if (adapter.HasBase) options["--model"] = adapter.Base;
+        return options;
+    }
 
     public override Workload Create(TaskOptions options)
     {
@@ -31,7 +37,12 @@ internal sealed class LanguageFineTuningTask : FineTuningTask
             ValidationSplit = options.ValidationSplit,
             Seed = options.Seed,
             Table = options.Reading,
+            ChatTemplateFile = options.Get<string>("--chat-template"),
+            IsPacked = options.Get<bool>("--packing"),
+            Initial = options.Initial,
         };
-        return FineTuningWorkload.ForLanguageModel(Open(options), data, SettingsOf(options));
+        FineTuningOptions settings = SettingsOf(options);
+        settings = settings with { Context = settings.Context ?? (int?)options.Initial?.Description.Input?.Shape[0] };
+        return FineTuningWorkload.ForLanguageModel(Open(options), data, settings);
     }
 }

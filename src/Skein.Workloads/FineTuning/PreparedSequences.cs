@@ -1,5 +1,5 @@
-using System.Collections;
 using Skein.Data;
+using Skein.Data.Csv;
 using Skein.Data.Preprocessing;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
@@ -13,13 +13,10 @@ internal sealed class PreparedSequences
 
     private const double DefaultSplit = 0.1;
 
-    // The tokenizer needs several hundred bytes per token, so a long text is encoded in pieces that end at line breaks.
-    private const int PieceLength = 1 << 20;
-
     private readonly PretrainedModel model;
     private readonly int context;
     private readonly List<string> notes = [];
-    private ChatTemplate? template;
+    private readonly ExampleEncoder encoder;
 
     /// <exception cref="InvalidDataException">The data is bad or too small, or the chat template is missing or unsupported.</exception>
     public PreparedSequences(PretrainedModel model, LanguageData data, int context)
@@ -27,7 +24,22 @@ internal sealed class PreparedSequences
         (this.model, this.context) = (model, context);
         double fraction = data.ValidationSplit ?? DefaultSplit;
         if (fraction is not (> 0 and < 1)) throw new ArgumentException($"the validation split is {fraction}, not between 0 and 1");
+        string earlier = data.Initial?.Folder ?? model.Folder;
+        (int[] endTokens, TemplateSource) = ChatSettings.Read(earlier);
+        if (data.ChatTemplateFile is { } file)
+        {
+            TemplateSource = PretrainedTokenizer.ReadTemplate(file) ?? throw new InvalidDataException($"--chat-template {file} is no file");
+        }
+
+        encoder = new(model, TemplateSource is null ? null : ChatTemplate.Of(model, TemplateSource, data.ChatTemplateFile ?? earlier));
+        encoder.EndTokens.UnionWith(endTokens);
+        if (model.Tokenizer.Difference is { } difference) notes.Add($"note: {difference}");
         (Format, List<TokenSequence> all) = Read(data.Path, data.Table);
+        if (data.ChatTemplateFile is not null && !encoder.UsedTemplate)
+        {
+            notes.Add($"note: {data.Path} has no conversations for --chat-template to format");
+        }
+
         (IReadOnlyList<TokenSequence> training, IReadOnlyList<TokenSequence> test) = data.TestData == data.Path ? (all, all)
             : data.TestData is { } path ? (all, Read(path, data.Table).Rows)
             : Format == PlainText ? SplitText(all[0].Tokens, fraction)
@@ -39,11 +51,13 @@ internal sealed class PreparedSequences
                 $"{data.Path} is too small to train on one part and test on another: add data, or pass --test-data");
         }
 
+        if (data.TestData is null && Format != PlainText) WarnOfCopies(training, test);
         long tokens = Training.Sum(static sequence => sequence.Tokens.Length - 1L);
         long learned = Training.Sum(static sequence => (long)sequence.LearnedTokens);
+        string split = data.TestData == data.Path ? "" : $"training and {Test.Count:N0} test ";
         Report = DataReport.Printable(
         [
-            $"{data.Path}: {Training.Count:N0} training and {Test.Count:N0} test sequences of up to {context:N0} tokens",
+            $"{data.Path}: {Training.Count:N0} {split}sequences of up to {context:N0} tokens",
             $"  {"model",-11} {model.Folder} ({model.ModelType})",
             $"  {Format,-11} {tokens:N0} training tokens, with a loss on {(learned == tokens ? "all" : $"{learned:N0} in the answers")}",
             .. notes,
@@ -59,10 +73,25 @@ internal sealed class PreparedSequences
 
     public IReadOnlyList<string> Report { get; }
 
-    /// <summary>The lines of the report about skipped and truncated rows.</summary>
-    public IReadOnlyList<string> Notes => notes;
+    /// <summary>The lines of the report that are notes or warnings.</summary>
+    public IReadOnlyList<string> Notes => DataReport.Printable([.. notes]);
 
-    private PretrainedTokenizer Tokenizer => model.Tokenizer;
+    /// <summary>The tokens that end the answers and the documents.</summary>
+    public IReadOnlyCollection<int> EndTokens => encoder.EndTokens;
+
+    /// <summary>The text of the user's own chat template, from this run or from the one that it continues; or null.</summary>
+    public string? TemplateSource { get; }
+
+    /// <summary>Prepares data without holding any of it out.</summary>
+    /// <exception cref="ArgumentException">The model is an encoder, or the context length is out of range.</exception>
+    public static PreparedSequences Whole(PretrainedModel model, LanguageData data, FineTuningOptions? options)
+    {
+        ArgumentNullException.ThrowIfNull(model);
+        ArgumentNullException.ThrowIfNull(data);
+        return model.Family != ModelFamily.Bert
+            ? new(model, data with { TestData = data.Path }, FineTuningWorkload.ContextOf(model, options ?? new()))
+            : throw new ArgumentException($"{model.Folder} holds an encoder, not a language model: fine-tune it with --target first");
+    }
 
     private static bool IsPlainText(string path) =>
         File.Exists(path) && Path.GetExtension(path).ToUpperInvariant() is ".TXT" or ".TEXT" or ".MD" or ".RST" or "";
@@ -71,6 +100,15 @@ internal sealed class PreparedSequences
     {
         int test = Math.Min(tokens.Length, Math.Max(2, (int)(tokens.Length * fraction)));
         return ([new(tokens[..^test], null)], [new(tokens[^test..], null)]);
+    }
+
+    private void WarnOfCopies(IReadOnlyList<TokenSequence> training, IReadOnlyList<TokenSequence> test)
+    {
+        ILookup<uint, TokenSequence> trained = training.ToLookup(static one => SequenceDataset.ChecksumOf(one.Tokens));
+        int copies = test.Count(one =>
+            trained[SequenceDataset.ChecksumOf(one.Tokens)].Any(other => other.Tokens.SequenceEqual(one.Tokens)));
+        if (copies == 0) return;
+        notes.Add($"warning: {copies:N0} of {test.Count:N0} held-out examples have a copy in training, so the test loss is too low");
     }
 
     // Consecutive windows share one token, so that every token but the first is predicted once.
@@ -84,80 +122,39 @@ internal sealed class PreparedSequences
         if (IsPlainText(path))
         {
             new LanguageOptions { TextFile = path }.Validate();
-            return (PlainText, [new(EncodeLong(TextFile.Read(path)), null)]);
+            string text = TextFile.Read(path);
+            if (MessageParser.HoldsMessages(text.Split('\n', 2)[0]))
+            {
+                notes.Add($"warning: {path} starts with messages in JSON, but is learned as plain text; rename it to .jsonl");
+            }
+
+            return (PlainText, [new(encoder.EncodeLong(text), null)]);
         }
 
-        var reader = new ExampleReader(Table.Open(path, options));
+        var table = Table.Open(path, options);
+        var reader = new ExampleReader(table, (TemplateSource ?? model.Tokenizer.ChatTemplate) is not null, TemplateSource is not null);
+        var findings = new ExampleFindings();
         int truncated = 0, longest = 0;
         List<TokenSequence> rows = reader.Read(example =>
         {
-            TokenSequence whole = Encode(example);
-            if (whole.IsLearned is null || whole.Tokens.Length <= context + 1) return whole;
+            TokenSequence? whole = encoder.Encode(example, findings);
+            if (whole?.IsLearned is null || whole.Tokens.Length <= context + 1) return whole;
             (truncated, longest) = (truncated + 1, Math.Max(longest, whole.Tokens.Length - 1));
             return whole with { Tokens = whole.Tokens[..(context + 1)] };
-        });
+        }, findings);
+        notes.AddRange([.. table.Notices.Select(static notice => $"note: {notice}"), .. findings.Lines]);
+        if (reader.Unused is [_, ..] unused)
+        {
+            notes.Add($"warning: the column(s) {NameLookup.List(unused)} of {path} are not used; put what matters into the prompt");
+        }
+
         int count = rows.Count, dropped = rows.RemoveAll(static row => row.IsLearned is not null && row.LearnedTokens == 0);
         if (reader.Skipped > 0) notes.Add($"note: skipped {reader.Skipped:N0} bad row(s) of {path}");
         string cut = $"{truncated:N0} of {count:N0} examples of {path} are truncated to {context:N0} tokens (the longest has {longest:N0})"
             + (dropped > 0 ? $", and {dropped:N0} are left out because no answer remains" : "")
             + $"; --context allows up to {model.Context:N0}";
         if (truncated > 0) notes.Add($"warning: {cut}");
-        return rows.Count > 0 ? (reader.Format, rows) : throw new InvalidDataException(truncated > 0 ? cut : $"{path} has no usable rows");
-    }
-
-    private TokenSequence Encode(Example example)
-    {
-        switch (example)
-        {
-            case CompletionExample(var prompt, var completion):
-                int[] tokens = Ended(Tokenizer.Encode(prompt + completion));
-                return Learning(tokens, [SharedLength(tokens, Tokenizer.Encode(prompt))..tokens.Length]);
-            case ChatExample(var messages, var first):
-                if (!messages.Skip(Math.Max(1, first)).Any(static message => message.Role == ChatTemplate.Assistant))
-                {
-                    throw new FormatException("the conversation has no assistant message after its first, so there is nothing to learn");
-                }
-
-                template ??= ChatTemplate.Of(model);
-                (string text, List<Range> answers) = template.RenderWithAnswers(messages, first);
-                int[] chat = [.. Tokenizer.Encode(text, addSpecialTokens: false)];
-                return Learning(chat, answers.Select(answer => TokensBefore(answer.Start)..TokensBefore(answer.End)));
-
-                int TokensBefore(Index end) => SharedLength(chat, Tokenizer.Encode(text[..end], addSpecialTokens: false));
-            default:
-                return new(Ended(EncodeLong(((DocumentExample)example).Text)), null);
-        }
-
-        // A token that straddles the start of an answer belongs to the answer.
-        static int SharedLength(int[] whole, IReadOnlyList<int> start) => whole.AsSpan().CommonPrefixLength([.. start]);
-    }
-
-    private static TokenSequence Learning(int[] tokens, IEnumerable<Range> answers)
-    {
-        var isLearned = new BitArray(tokens.Length);
-        foreach (Range answer in answers)
-        {
-            for (int at = answer.Start.Value; at < answer.End.Value; at++) isLearned[at] = true;
-        }
-
-        var sequence = new TokenSequence(tokens, isLearned);
-        return sequence.LearnedTokens > 0 ? sequence : throw new FormatException("the answer has no tokens");
-    }
-
-    // The model must learn to stop.
-    private int[] Ended(IReadOnlyList<int> tokens) =>
-        Tokenizer.EosToken is { Id: var end } && (tokens.Count == 0 || tokens[^1] != end) ? [.. tokens, end] : [.. tokens];
-
-    private int[] EncodeLong(string text)
-    {
-        List<int> tokens = [];
-        for (int start = 0, end; start < text.Length; start = end)
-        {
-            int lineEnd = text.Length - start > PieceLength ? text.IndexOf('\n', start + PieceLength) : -1;
-            end = lineEnd < 0 ? text.Length : lineEnd + 1;
-            tokens.AddRange(Tokenizer.Encode(text[start..end], addSpecialTokens: start == 0));
-        }
-
-        return [.. tokens];
+        return rows.Count > 0 ? (reader.Format, rows) : throw new InvalidDataException(
+            truncated > 0 ? cut : string.Join("; ", DataReport.Printable([$"{path} has no usable rows", .. findings.Lines])));
     }
 }

@@ -21,6 +21,12 @@ public sealed record GenerationOptions
     /// </summary>
     public double? TopP { get; init; }
 
+    /// <summary>
+    /// Samples only from the tokens that have at least this share of the most likely one's probability, from 0 (the default) to 1 (Nguyen
+    /// et al. 2024, "Turning up the heat"). Applied after <see cref="TopP"/>.
+    /// </summary>
+    public double MinP { get; init; }
+
     /// <summary>The sampling seed, 0 or more. The same seed, model and prompt give the same text.</summary>
     public long Seed { get; init; }
 
@@ -52,6 +58,7 @@ public sealed record GenerationOptions
             throw new ArgumentException($"top-p is {part}: it must be greater than 0 and at most 1");
         }
 
+        if (MinP is not (>= 0 and <= 1)) throw new ArgumentException($"min-p is {MinP}: it must be from 0 to 1");
         if (!(RepetitionPenalty > 0) || !double.IsFinite(RepetitionPenalty))
         {
             throw new ArgumentException($"the repetition penalty is {RepetitionPenalty}: it must be greater than 0");

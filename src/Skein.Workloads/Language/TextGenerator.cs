@@ -17,6 +17,9 @@ public sealed class TextGenerator(nn.Module<Tensor, Tensor> model, TextTokenizer
     /// <summary>The number of tokens that this generator has produced, in all texts, including end-of-sequence tokens.</summary>
     public long GeneratedTokens { get; private set; }
 
+    /// <summary>Receives the first continuation piece by piece, as it is generated. A piece never ends inside a character.</summary>
+    public Action<string>? TextGenerated { get; init; }
+
     /// <summary>Generates a continuation of <paramref name="prompt"/>, and returns only the new text.</summary>
     /// <exception cref="ArgumentException">The prompt is empty, or an option out of range.</exception>
     public string Generate(string prompt, GenerationOptions options) => Generate(prompt, options, 1)[0];
@@ -44,6 +47,7 @@ public sealed class TextGenerator(nn.Module<Tensor, Tensor> model, TextTokenizer
         if (prompt.Count == 0) throw new ArgumentException("the prompt has no tokens: pass the text to continue");
         int?[] ends = new int?[count];
         List<int>[] texts = [.. random.Select(_ => (List<int>)[.. prompt])];
+        (int previous, int sent) = (0, prompt.Count);
         using var modes = TrainingModes.Evaluate(model);
         using var noGradient = no_grad();
         using var cache = new KeyValueCache(Math.Min(context, prompt.Count + options.Tokens));
@@ -62,9 +66,23 @@ public sealed class TextGenerator(nn.Module<Tensor, Tensor> model, TextTokenizer
                 GeneratedTokens++;
                 if (options.StopTokens.Contains(texts[text][^1])) ends[text] = texts[text].Count - 1;
             }
+
+            Send(isLast: false);
         }
 
+        Send(isLast: true);
         return [.. texts.Zip(ends, (text, end) => tokenizer.Continuation(text[..(end ?? text.Count)], prompt.Count))];
+
+        // New tokens are decoded together with the previous piece, on which their leading space depends.
+        void Send(bool isLast)
+        {
+            int end = ends[0] ?? texts[0].Count;
+            if (TextGenerated is null || end == sent) return;
+            string piece = tokenizer.Continuation(texts[0][previous..end], sent - previous);
+            if (piece.Length == 0 || (piece[^1] == '\uFFFD' && !isLast)) return;
+            TextGenerated(piece);
+            (previous, sent) = (sent, end);
+        }
     }
 
     /// <summary>
@@ -81,6 +99,7 @@ public sealed class TextGenerator(nn.Module<Tensor, Tensor> model, TextTokenizer
         float largest = ascending[^1];
         double[] weights = [.. ascending[^kept..].Select(logit => Math.Exp((logit - largest) / options.Temperature))];
         int first = options.TopP is { } part ? FirstOf(weights, part * weights.Sum()) : 0;
+        while (weights[first] < options.MinP) first++;
         double left = point * weights[first..].Sum();
         int chosen = weights.Length - 1;
         for (; chosen > first && left >= weights[chosen]; chosen--) left -= weights[chosen];

@@ -13,7 +13,7 @@ internal sealed class AdapterWriter
 
     public const string WeightsFile = "adapter_model.safetensors", ConfigFile = "adapter_config.json";
 
-    private const string Prefix = "base_model.model.";
+    public const string Prefix = "base_model.model.", TokenRows = "token_adapter.trainable_tokens_delta";
 
     private readonly PretrainedModel source;
     private readonly ModelWriter writer;
@@ -25,6 +25,9 @@ internal sealed class AdapterWriter
 
     // The stored name of a trained embedding that is also the output projection. peft unties the two, so it needs both.
     private readonly string? tiedWeight;
+
+    // peft's trainable_token_indices, with the first of the modules that share the rows.
+    private readonly (MappedModule Module, long[] Tokens)? tokenRows;
 
     /// <exception cref="ArgumentException">The model has no adapters.</exception>
     public AdapterWriter(PretrainedModel source, ModelWriter writer)
@@ -49,6 +52,11 @@ internal sealed class AdapterWriter
             .. writer.Modules.Where(module => adapters.ContainsKey(module.Own) && !changed.Contains(module.Stored))
                 .GroupBy(static module => module.Stored),
         ];
+        if (TokenAdapter.Of(writer.Model).FirstOrDefault() is ({ } layer, { } rows))
+        {
+            tokenRows = (writer.Modules.First(module => module.Own == layer), [.. rows.Tokens]);
+        }
+
         if (targets.Length == 0) throw new ArgumentException("the model has no LoRA adapters: save it as a whole model instead");
     }
 
@@ -68,6 +76,12 @@ internal sealed class AdapterWriter
         {
             yield return (Prefix + name, value);
             if (name == tiedWeight) yield return ($"{Prefix}{MappedModule.LanguageHead}.weight", value);
+        }
+
+        if (tokenRows is (var owner, _))
+        {
+            Tensor rows = factors[$"{owner.Own}.weight"] + factors[$"{owner.Own}.token_rows.Delta"];
+            yield return ($"{Prefix}{owner.Stored}.{TokenRows}", writer.Convert(owner.Stored, rows));
         }
 
         // GPT-2 and Phi-3 fuse projections. Their adapters become one of the summed rank, whose B is block-diagonal.
@@ -90,7 +104,12 @@ internal sealed class AdapterWriter
         {
             foreach ((string name, Tensor value) in writer.State())
             {
-                if (name.Split('.') is [.., "lora", _]) factors[name] = value.clone();
+                if (name.Split('.') is [.., "lora" or "token_rows", _]) factors[name] = value.clone();
+                if (tokenRows is (var module, var ids) && name == $"{module.Own}.weight")
+                {
+                    factors[name] = value.index_select(0, tensor(ids));
+                }
+
                 yield return (name, value);
             }
         }
@@ -102,7 +121,7 @@ internal sealed class AdapterWriter
         IGrouping<string, MappedModule>[] fused = [.. targets.Where(static parts => parts.Count() > 1)];
         IEnumerable<string> whole = saved.Select(static module => module.PeftHead ?? module.Stored).Distinct();
         if (tiedWeight is not null) whole = whole.Append(MappedModule.LanguageHead);
-        return new JsonObject
+        var config = new JsonObject
         {
             ["peft_type"] = "LORA",
             ["task_type"] = writer.IsClassifier ? "SEQ_CLS" : "CAUSAL_LM",
@@ -118,6 +137,13 @@ internal sealed class AdapterWriter
             ["rank_pattern"] = Scaled(adapter.Rank),
             ["alpha_pattern"] = Scaled(adapter.Alpha),
         };
+        if (tokenRows is (var owner, var tokens))
+        {
+            JsonArray ids = [.. tokens.Select(static id => (JsonNode)id)];
+            config["trainable_token_indices"] = new JsonObject { [owner.Stored] = ids };
+        }
+
+        return config;
 
         static JsonArray Names(IEnumerable<string> names) => [.. names.Select(static name => (JsonNode)name)];
 

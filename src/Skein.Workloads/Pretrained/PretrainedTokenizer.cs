@@ -23,24 +23,29 @@ public sealed class PretrainedTokenizer : TextTokenizer
         "vocab.json", "merges.txt", "tokenizer.model",
     ];
 
-    internal const string ConfigFile = "tokenizer_config.json";
+    internal const string ConfigFile = "tokenizer_config.json", TemplateFile = "chat_template.jinja";
 
-    private const string SpecialTokensFile = "special_tokens_map.json", TemplateFile = "chat_template.jinja";
+    private const string SpecialTokensFile = "special_tokens_map.json";
 
     // Its finalizer frees the native tokenizer, so that this class need not be disposable.
     private readonly Tokenizer native;
     private readonly TokenizerFile file;
     private readonly int modelVocabulary;
+    private readonly Lazy<int[]> opening;
 
     /// <exception cref="InvalidDataException">The folder has no tokenizer, or a damaged one.</exception>
     internal PretrainedTokenizer(string folder, SettingsFile model, int modelVocabulary)
     {
-        (file, native) = TokenizerFile.Load(folder);
-        this.modelVocabulary = modelVocabulary;
-        SettingsFile config = SettingsFile.Read(Path.Combine(folder, ConfigFile));
+        SettingsFile content = TokenizerFile.Read(folder), config = SettingsFile.Read(Path.Combine(folder, ConfigFile));
+        Difference = TokenizerClass.Apply(content, config, model);
+        (file, native) = TokenizerFile.Load(content);
+        (this.modelVocabulary, opening) = (modelVocabulary, new(FindOpening));
         SettingsFile special = SettingsFile.Read(Path.Combine(folder, SpecialTokensFile));
         (BosToken, EosToken, PadToken) = (Find("bos_token"), Find("eos_token"), Find("pad_token"));
-        ChatTemplate = ReadTemplate(Path.Combine(folder, TemplateFile), config);
+        ChatTemplate = ReadTemplate(Path.Combine(folder, TemplateFile)) ?? NamedTemplate(config, "default");
+        ToolTemplate = config["chat_template"] is JsonArray && !File.Exists(Path.Combine(folder, TemplateFile))
+            ? NamedTemplate(config, "tool_use")
+            : ReadTemplate(Path.Combine(folder, "additional_chat_templates", "tool_use.jinja"));
 
         // A token is its text, or an object with the text as 'content'; without either, the model's configuration has its id.
         SpecialToken? Find(string name)
@@ -70,6 +75,20 @@ public sealed class PretrainedTokenizer : TextTokenizer
     /// <summary>The Jinja source of the default chat template; null if the model has none.</summary>
     public string? ChatTemplate { get; }
 
+    /// <summary>The template for conversations with tools, if the model has a separate one.</summary>
+    internal string? ToolTemplate { get; }
+
+    /// <summary>Says why transformers may give other token ids; null if it gives the same.</summary>
+    internal string? Difference { get; }
+
+    internal SpecialToken? UnknownToken => file.Unknown is { } id ? new(TextOf(id), id) : null;
+
+    /// <summary>The texts of the tokens that are never split.</summary>
+    internal IReadOnlyList<string> AddedTexts => [.. file.Added.Select(static token => token.Text)];
+
+    /// <summary>Those of them that decoding leaves out.</summary>
+    internal IReadOnlyList<string> SpecialTexts => [.. file.Added.Where(static token => token.IsSpecial).Select(static one => one.Text)];
+
     /// <summary>Returns the id of a token in the vocabulary, such as <c>&lt;|im_end|&gt;</c>; null if there is no such token.</summary>
     public int? IdOf(string token) => file.IdOf(token);
 
@@ -91,6 +110,20 @@ public sealed class PretrainedTokenizer : TextTokenizer
             + $"{modelVocabulary}: the tokenizer belongs to another model");
     }
 
+    /// <summary>Encodes the start of a text: with the tokens that belong before it unless it has them, and with none after it.</summary>
+    internal int[] EncodePrompt(string text)
+    {
+        int[] tokens = [.. Encode(text, addSpecialTokens: false)];
+        return tokens.AsSpan().StartsWith(opening.Value) ? tokens : [.. opening.Value, .. tokens];
+    }
+
+    internal string TextOf(int id) => file.TextOf(id) ?? $"<{id}>";
+
+    /// <summary>Reads a template's file; null if it does not exist.</summary>
+    internal static string? ReadTemplate(string path) => File.Exists(path)
+        ? System.Text.Encoding.UTF8.GetString(BoundedFile.ReadAllBytes(path)).ReplaceLineEndings("\n").TrimStart('\uFEFF')
+        : null;
+
     /// <summary>Decodes the whole text, because decoding the new tokens alone would drop their leading space.</summary>
     internal override string Continuation(List<int> tokens, int promptLength)
     {
@@ -105,11 +138,13 @@ public sealed class PretrainedTokenizer : TextTokenizer
     private string Decode(IEnumerable<int> tokens, bool skipSpecialTokens) =>
         file.Call(() => native.Decode(tokens.Select(static id => (uint)id), skipSpecialTokens));
 
-    private static string? ReadTemplate(string path, SettingsFile config)
+    private int[] FindOpening()
     {
-        if (File.Exists(path)) return System.Text.Encoding.UTF8.GetString(BoundedFile.ReadAllBytes(path)).ReplaceLineEndings("\n");
-        return config["chat_template"] is JsonArray named
-            ? named.OfType<JsonObject>().FirstOrDefault(static entry => entry["name"]?.ToString() == "default")?["template"]?.ToString()
-            : config.Text("chat_template");
+        int[] inner = file.Encode(native, "a", addSpecialTokens: false), whole = [.. Encode("a")];
+        return inner.Length == 0 ? whole : whole[..Math.Max(0, whole.AsSpan().IndexOf(inner))];
     }
+
+    private static string? NamedTemplate(SettingsFile config, string name) => config["chat_template"] is JsonArray named
+        ? named.OfType<JsonObject>().FirstOrDefault(entry => entry["name"]?.ToString() == name)?["template"]?.ToString()
+        : config.Text("chat_template");
 }

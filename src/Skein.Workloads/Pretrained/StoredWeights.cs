@@ -57,6 +57,9 @@ internal sealed class StoredWeights
     /// <summary>The number of outputs of the stored classifier; 0 if there is none.</summary>
     public int Labels { get; }
 
+    /// <summary>A language model's output projection, [vocabulary, width].</summary>
+    public SafeTensorsEntry LanguageHead => entries[HeadWeight];
+
     /// <summary>The files that hold the weights.</summary>
     public IEnumerable<string> Files => entries.Values.Select(static entry => entry.File).Distinct().Order(StringComparer.Ordinal);
 

@@ -17,8 +17,10 @@ internal sealed class TokenizerFile
     public const int SizeLimit = 256 << 20;
 
     private readonly Dictionary<string, int> ids = [];
+    private readonly Lazy<Dictionary<int, string>> texts;
 
-    private TokenizerFile(string path) => Path = path;
+    private TokenizerFile(string path) => (Path, texts) =
+        (path, new(() => ids.DistinctBy(static entry => entry.Value).ToDictionary(static entry => entry.Value, static entry => entry.Key)));
 
     /// <summary>The file that the tokenizer came from.</summary>
     public string Path { get; }
@@ -26,8 +28,11 @@ internal sealed class TokenizerFile
     /// <summary>The largest token id plus 1.</summary>
     public int Vocabulary { get; private set; }
 
-    /// <exception cref="InvalidDataException">The folder has no tokenizer, or a damaged one.</exception>
-    public static (TokenizerFile File, Tokenizer Native) Load(string folder) => Load(Read(folder));
+    /// <summary>The tokens that are never split, each with whether it is special.</summary>
+    public List<(string Text, bool IsSpecial)> Added { get; } = [];
+
+    /// <summary>The id for characters outside the vocabulary; null if there is none.</summary>
+    public int? Unknown { get; private set; }
 
     /// <exception cref="InvalidDataException">The tokenizer is damaged.</exception>
     public static (TokenizerFile File, Tokenizer Native) Load(SettingsFile content)
@@ -56,7 +61,7 @@ internal sealed class TokenizerFile
 
     public int? IdOf(string token) => ids.TryGetValue(token, out int id) ? id : null;
 
-    public string? TextOf(int id) => ids.FirstOrDefault(entry => entry.Value == id).Key;
+    public string? TextOf(int id) => texts.Value.GetValueOrDefault(id);
 
     /// <summary>Calls the library, and names the file in its errors.</summary>
     public T Call<T>(Func<T> call)
@@ -71,7 +76,8 @@ internal sealed class TokenizerFile
         }
     }
 
-    private static SettingsFile Read(string folder)
+    /// <exception cref="InvalidDataException">The folder has no tokenizer, or a damaged one.</exception>
+    public static SettingsFile Read(string folder)
     {
         string path = System.IO.Path.Combine(folder, Name), other = System.IO.Path.Combine(folder, Llama2cTokenizer.Name);
         if (File.Exists(path)) return SettingsFile.Read(path, SizeLimit);
@@ -118,9 +124,12 @@ internal sealed class TokenizerFile
         foreach (JsonObject fields in (content["added_tokens"] as JsonArray ?? []).OfType<JsonObject>())
         {
             var token = new SettingsFile(Path, fields, "added_tokens.");
-            if ((token.Text("content"), token.Count("id", 0)) is ({ } text, { } id)) ids[text] = id;
+            if ((token.Text("content"), token.Count("id", 0)) is not ({ } text, { } id)) continue;
+            ids[text] = id;
+            if (!string.IsNullOrWhiteSpace(text)) Added.Add((text, token.Flag("special") == true));
         }
 
+        Unknown = model.Text("unk_token") is { } unknown ? IdOf(unknown) : model.Count("unk_id", 0);
         Vocabulary = ids.Values.Max() + 1;
     }
 

@@ -12,14 +12,14 @@ internal static class ClassifierHead
 
     /// <summary>
     /// Creates the classifier. The folder's head is kept for the same target and extended for appended classes. Otherwise its outputs
-    /// would mean other classes, or have another scale, so it is replaced.
+    /// would mean other classes, or have another scale, so it is replaced, except for the rows whose labels remain.
     /// </summary>
     /// <param name="model">The folder.</param>
     /// <param name="target">What the new run predicts.</param>
     /// <param name="create">Creates the classifier; its argument says whether the weights may be deferred.</param>
     public static nn.Module<Tensor, Tensor> For(PretrainedModel model, Target target, Func<bool, nn.Module<Tensor, Tensor>> create)
     {
-        if (!File.Exists(Path.Combine(model.Folder, ModelFolder.DescriptionFile))) return create(true);
+        if (!HeadLabels.IsFineTuned(model)) return HeadLabels.Arrange(model, target, create(true));
         Target stored = ModelDescription.Read(model.Folder).ReadTarget();
         bool fits = (stored.IsClassification, stored.Center, stored.Spread) == (target.IsClassification, target.Center, target.Spread)
             && target.Labels.Take(stored.Labels.Count).SequenceEqual(stored.Labels);
@@ -39,6 +39,6 @@ internal static class ClassifierHead
             if (name.EndsWith(".classifier.bias", StringComparison.Ordinal)) nn.init.zeros_(value);
         }
 
-        return classifier;
+        return HeadLabels.Arrange(model, target, classifier);
     }
 }

@@ -69,14 +69,7 @@ internal sealed class TextClassificationTask : FineTuningTask
     {
         (TextPreprocessing preprocessing, Target target) = (TextPreprocessing.Of(description), description.ReadTarget());
         var encoder = TextEncoder.Open(Path.Combine(folder, TokenizerFile.Name), preprocessing);
-        return new TextPredictor(preprocessing.Column, target, Predict, module);
-
-        float[] Predict(IReadOnlyList<string> texts)
-        {
-            (long[] values, int length) = encoder.Encode(texts);
-            using Tensor features = tensor(values, [texts.Count, 3, length]);
-            return ModelScoring.Predict(module, features, target);
-        }
+        return new TextPredictor(preprocessing.Column, target, texts => encoder.Predict(module, texts, target), module);
     }
 
     private static PreparedTexts Prepare(Table table, TableTask task, InitialModel? initial) =>

@@ -59,6 +59,13 @@ public sealed class TextEncoder
         return (values, length);
     }
 
+    internal float[] Predict(nn.Module<Tensor, Tensor> classifier, IReadOnlyList<string> texts, Target target)
+    {
+        (long[] values, int length) = Encode(texts);
+        using Tensor features = tensor(values, [texts.Count, 3, length]);
+        return ModelScoring.Predict(classifier, features, target);
+    }
+
     internal EncodedTexts Encode(IReadOnlyList<LabeledText> rows, Target target)
     {
         var tokens = new int[rows.Count][];

@@ -1,11 +1,12 @@
 using Skein.Data.Prediction;
 using Skein.Training;
 using Skein.Workloads.Pretrained;
+using TorchSharp;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.FineTuning;
 
-/// <summary>The loss of a fine-tuned language model on some data, over the tokens that training would learn.</summary>
+/// <summary>The loss of a language model on some data, over the tokens that training would learn.</summary>
 /// <param name="Sequences">The number of examples, or of windows of text.</param>
 /// <param name="Tokens">The number of tokens that count.</param>
 /// <param name="Loss">Their mean cross-entropy in nats.</param>
@@ -26,19 +27,55 @@ public sealed record LanguageEvaluation(int Sequences, long Tokens, double Loss)
         }
 
         var pretrained = PretrainedModel.Open(model.Folder);
-        var prepared = new PreparedSequences(
-            pretrained, new(data) { TestData = data, Table = options.Table }, (int)Math.Min(context, pretrained.Context));
+        FineTuningOptions settings = new() { Context = (int)Math.Min(context, pretrained.Context) };
+        return Of(model.Module, Prepare(pretrained, new(data) { Table = options.Table }, settings, options), options);
+    }
+
+    /// <summary>Evaluates any Hugging Face folder, such as the base model of a run.</summary>
+    /// <param name="model">A causal language model.</param>
+    /// <param name="data">The data. No part of it is held out.</param>
+    /// <param name="settings">The context length. By default, a fine-tuned model has that of its training.</param>
+    /// <param name="options">Null for the defaults. Only its notices, progress and cancellation apply.</param>
+    /// <param name="device">The device of the network; null for the CPU.</param>
+    /// <exception cref="ArgumentException">The model is an encoder, or the context length is out of range.</exception>
+    /// <exception cref="InvalidDataException">The data or the model's weights are bad.</exception>
+    public static LanguageEvaluation OfPretrained(
+        PretrainedModel model, LanguageData data, FineTuningOptions? settings = null, PredictionOptions? options = null,
+        Device? device = null)
+    {
+        ArgumentNullException.ThrowIfNull(model);
+        (settings, options) = (settings ?? new(), options ?? new());
+        if (settings.Context is null && File.Exists(Path.Combine(model.Folder, ModelFolder.DescriptionFile))
+            && ModelDescription.Read(model.Folder).Input?.Shape is [> 1 and var context])
+        {
+            settings = settings with { Context = (int)Math.Min(context, model.Context) };
+        }
+
+        PreparedSequences prepared = Prepare(model, data, settings, options);
+        using nn.Module<Tensor, Tensor> module = model.LoadLanguageModel(WeightDtype.AsStored);
+        return Of(module.to(device ?? CPU), prepared, options);
+    }
+
+    private static PreparedSequences Prepare(
+        PretrainedModel model, LanguageData data, FineTuningOptions settings, PredictionOptions options)
+    {
+        PreparedSequences prepared = PreparedSequences.Whole(model, data, settings);
         foreach (string note in prepared.Notes) options.Notice?.Invoke(note.Split(": ", 2)[1]);
+        return prepared;
+    }
+
+    private static LanguageEvaluation Of(nn.Module<Tensor, Tensor> module, PreparedSequences prepared, PredictionOptions options)
+    {
         var dataset = new SequenceDataset(prepared.Test, fixedLength: null);
         (double sum, double tokens) = (0, 0);
-        Device device = ModelScoring.DeviceOf(model.Module);
+        Device device = ModelScoring.DeviceOf(module);
         using var noGradient = no_grad();
         for (long sequence = 0; sequence < dataset.Count; sequence++)
         {
             options.CancellationToken.ThrowIfCancellationRequested();
             using var scope = NewDisposeScope();
             (Tensor features, Tensor labels) = dataset.Gather([sequence], device);
-            LossSum loss = LossSum.CrossEntropy(model.Module.call(features), labels);
+            LossSum loss = LossSum.CrossEntropy(module.call(features), labels);
             (sum, tokens) = (sum + loss.Sum.item<float>(), tokens + loss.Weight);
             options.Progress?.Invoke(sequence + 1);
         }

@@ -117,7 +117,19 @@ public sealed class FormatTests : TableTest
         "a:number / 1.234 / 2.5", Dump(Write("{\"a\":1.234}\n{\"a\":\"2,5\"}\n", "t.jsonl"), new() { DecimalMark = ',' }));
 
     [Fact]
-    public void A_JSON_array_is_refused_with_the_remedy() => AssertRefused(Write("[{\"a\":1}]", "t.json"), "array", "lines=True");
+    public void A_JSON_array_is_read_like_its_lines()
+    {
+        string[] rows =
+            [.. Enumerable.Range(0, 9000).Select(static row => $$"""{"a": {{row}}, "b": "],\\\"{ {{row % 3}}\\"}"""), """{"c": [1]}"""];
+        string array = $"\uFEFF [\r\n{string.Join(",\n", rows).Replace(": ", ":\n ")}\n]\n";
+        Assert.Equal(Dump(Write(string.Join('\n', rows), "t.jsonl")), Dump(Write(array, "t.json")));
+    }
+
+    [Theory]
+    [InlineData("""[{"a": 1}, {"a": 2}""", "truncated")]
+    [InlineData("""[{"a": 1}] [{"a": 2}]""", "text after")]
+    [InlineData("""[{"a": 1}, 2]""", "row 2")]
+    public void A_bad_JSON_array_is_refused(string text, string named) => AssertRefused(Write(text, "t.json"), named);
 
     [Fact]
     public void Digits_stored_as_strings_keep_their_spelling()

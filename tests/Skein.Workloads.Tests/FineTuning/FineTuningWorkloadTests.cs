@@ -128,7 +128,7 @@ public sealed class FineTuningWorkloadTests : IDisposable
     [InlineData("""{"other": 1}""", "'messages' is missing")]
     [InlineData("""{"messages": "hello"}""", "not a list of messages")]
     [InlineData("""{"messages": [{"role": "user", "content": "a"}]}""", "no assistant message")]
-    [InlineData("""{"messages": [{"role": "user", "content": "a"}, {"role": "bot", "content": "b"}]}""", "the role 'bot'")]
+    [InlineData("""{"messages": [{"role": "user", "content": "a"}, {"role": "cat", "content": "b"}]}""", "the role 'cat'")]
     [InlineData("""{"messages": [{"role": "user", "content": "a"}, {"role": "assistant"}]}""", "message 2 has no string 'content'")]
     [InlineData("""{"messages": [{"role": "assistant", "content": "", "tool_calls": [{}]}]}""", "'tool_calls'")]
     [InlineData("""{"messages": [{"from": "gpt", "value": "a"}, {"from": "gpt", "value": "b"}]}""", "Roles must alternate")]
@@ -139,7 +139,8 @@ public sealed class FineTuningWorkloadTests : IDisposable
         Assert.Contains("a.jsonl, line 3", message);
         Assert.Contains(problem, message);
         Workload skipping = FineTuningWorkload.ForLanguageModel(model, data with { Table = new() { SkipBadRows = true } });
-        Assert.StartsWith("note: skipped 1 bad row", skipping.InspectData!().Report[^1]);
+        Assert.StartsWith("note: skipped 1 bad row", skipping.InspectData!().Report[^2]);
+        Assert.StartsWith("warning: 1 of 1 held-out examples have a copy", skipping.InspectData!().Report[^1]);
     }
 
     [Theory]
@@ -152,6 +153,44 @@ public sealed class FineTuningWorkloadTests : IDisposable
         using var module = workload.CreateModel(model.Folder, seed: 0);
         Lora.Apply(module, workload.ConfigureLora!(new() { Targets = [target] }));
         Assert.Equal(expected.Order(), Lora.Adapters(module).Select(static entry => entry.Layer.Split('.', 3)[2]).Distinct().Order());
+    }
+
+    [Theory]
+    [InlineData("other", "card", "payment")]
+    [InlineData("Card", "zebra")]
+    public void The_rows_of_a_head_stay_with_their_labels(params string[] labels)
+    {
+        PretrainedModel model = Expected.Model("bert");
+        using var scope = NewDisposeScope();
+        using var stored = model.CreateClassifier(model.Labels.Count);
+        using var arranged = ClassifierHead.For(model, new("topic") { Labels = labels }, _ => model.CreateClassifier(labels.Length));
+        Tensor ids = tensor(new long[,] { { 2, 7, 9, 3 } });
+        var expected = model.Labels.Zip(stored.call(ids).data<float>()).ToDictionary(StringComparer.OrdinalIgnoreCase);
+        Assert.All(
+            labels.Zip(arranged.call(ids).data<float>()), one => Assert.Equal(expected.GetValueOrDefault(one.First), one.Second, 1e-6));
+        Assert.Equal(labels.Contains("zebra"), HeadLabels.Notes(model, labels).Any());
+    }
+
+    [Fact]
+    public void The_tokenizer_classes_give_the_ids_of_transformers()
+    {
+        foreach ((int index, JsonElement expected) in Expected.Field("tokenizers").EnumerateArray().Index())
+        {
+            string folder = Copy($"{expected.GetProperty("model")}", $"case{index}");
+            Pretrained.Fixtures.Edit(folder, "tokenizer.json", expected.GetProperty("steps").GetRawText());
+            File.WriteAllText(Path.Combine(folder, "tokenizer_config.json"), expected.GetProperty("config").GetRawText());
+            PretrainedTokenizer tokenizer = PretrainedModel.Open(folder).Tokenizer;
+            Assert.Equal(expected.GetProperty("ids").Deserialize<int[]>(), tokenizer.Encode($"{expected.GetProperty("text")}"));
+            Assert.Null(tokenizer.Difference);
+        }
+    }
+
+    [Fact]
+    public void A_tokenizer_class_that_would_change_the_file_is_named()
+    {
+        string folder = Copy("bert", "cased");
+        Pretrained.Fixtures.Edit(folder, "tokenizer_config.json", """{"do_lower_case": false}""");
+        Assert.Contains("BertTokenizer", PretrainedModel.Open(folder).Tokenizer.Difference);
     }
 
     [Fact]
@@ -177,14 +216,20 @@ public sealed class FineTuningWorkloadTests : IDisposable
         Assert.InRange(order.Chunk(32).Average(static batch => batch.Max(static sample => sample % 100)), 49, 53);
     }
 
-    private PretrainedModel ChatModel()
+    private string Copy(string model, string name)
     {
-        string folder = Directory.CreateDirectory(Path.Combine(root, "base")).FullName;
-        foreach (string file in Directory.GetFiles(Expected.Model("llama2").Folder))
+        string folder = Directory.CreateDirectory(Path.Combine(root, name)).FullName;
+        foreach (string file in Directory.GetFiles(Expected.Model(model).Folder))
         {
             File.Copy(file, Path.Combine(folder, Path.GetFileName(file)));
         }
 
+        return folder;
+    }
+
+    private PretrainedModel ChatModel()
+    {
+        string folder = Copy("llama2", "base");
         File.WriteAllText(Path.Combine(folder, "chat_template.jinja"), Expected.Template("brackets"));
         return PretrainedModel.Open(folder);
     }

@@ -5,8 +5,8 @@ using Skein.Data.Csv;
 namespace Skein.Data;
 
 /// <summary>
-/// One JSON object per line. Rows may leave keys out, so opening reads the file once to find them all. Each block of an uncompressed file
-/// is a part.
+/// One JSON object per line, or one array of objects. Rows may leave keys out, so opening reads the file once to find them all. Each block
+/// of an uncompressed file of lines is a part.
 /// </summary>
 internal sealed class JsonLinesFile : FileReader
 {
@@ -14,13 +14,14 @@ internal sealed class JsonLinesFile : FileReader
         new() { MaxDepth = 32, AllowTrailingCommas = true, CommentHandling = JsonCommentHandling.Skip };
     private readonly DataFile file;
     private readonly JsonKeys keys = new();
+    private readonly bool isArray;
 
     // The keys with a value that is not a string. Filled by the opening pass, which runs before there are names.
     private readonly HashSet<string> unquoted = [];
 
     public JsonLinesFile(DataFile file, TableOptions options) : base(file.Name, options, file.Folder)
     {
-        (this.file, Kinds) = (file, []);
+        (this.file, Kinds, isArray) = (file, [], JsonArrayRows.Holds(file, options.Encoding));
         foreach (RawBatch batch in Read([], null))
         {
             if (keys.Count > TableHeader.MaxColumns) break;
@@ -29,7 +30,24 @@ internal sealed class JsonLinesFile : FileReader
         Names = keys.Freeze();
     }
 
-    public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part)
+    private string Unit => isArray ? "row" : "line";
+
+    public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part) => isArray ? ReadArray(columns) : ReadLines(columns, part);
+
+    private IEnumerable<RawBatch> ReadArray(int[] columns)
+    {
+        long row = 1;
+        foreach (ReadOnlyMemory<byte> block in JsonArrayRows.Read(file, Options.Encoding))
+        {
+            for (ReadOnlyMemory<byte> text = block; !text.IsEmpty;)
+            {
+                RawBatch batch = ReadBatch(ref text, ref row, columns, default);
+                if (batch.Count + batch.Skipped > 0) yield return batch;
+            }
+        }
+    }
+
+    private IEnumerable<RawBatch> ReadLines(int[] columns, TablePart? part)
     {
         using var blocks = new TextBlocks(file.Open(), Name, Options.Encoding);
         if (blocks.CanSeek && part is { } start) blocks.Seek(start.Position, start.Line);
@@ -70,11 +88,6 @@ internal sealed class JsonLinesFile : FileReader
             ReadOnlySpan<byte> row = text.Span[..(text.Span.IndexOf(lineEnd) is >= 0 and var end ? end + 1 : text.Length)];
             text = text[row.Length..];
             if ((row = row.Trim(" \t\r\n"u8)).IsEmpty) continue;
-            if (line == 1 && row[0] == '[')
-            {
-                throw new InvalidDataException($"{Name} holds a JSON array; write one object per line (in pandas, lines=True)");
-            }
-
             try
             {
                 rows.Add(ReadRow(row, columns, seen));
@@ -83,13 +96,13 @@ internal sealed class JsonLinesFile : FileReader
             catch (Exception error) when (error is JsonException or InvalidOperationException)
             {
                 string cause = error.Message.Split(" LineNumber")[0].TrimEnd('.');
-                Skip($"{Name}, line {line} is not a JSON object ({cause}); write one complete object per line", ref skipped);
+                Skip($"{Name}, {Unit} {line} is not a JSON object ({cause}); write one complete object per {Unit}", ref skipped);
             }
         }
 
         Cells[] cells =
             [.. columns.Select((column, at) => CellsOf(column, Column.FromTexts(Names[column], [.. rows.Select(row => row[at])])))];
-        return new(cells, rows.Count, new(Name, "line", 0, [.. lines]), place, skipped);
+        return new(cells, rows.Count, new(Name, Unit, 0, [.. lines]), place, skipped);
     }
 
     private string?[] ReadRow(ReadOnlySpan<byte> line, int[] columns, HashSet<int> seen)

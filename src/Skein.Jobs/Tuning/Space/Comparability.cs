@@ -42,6 +42,7 @@ internal static class Comparability
             using FileStream tokenizer = File.OpenRead(file);
             yield return ("--model", $"has a tokenizer that {Tokens}", Convert.ToHexString(SHA256.HashData(tokenizer)));
             yield return ("--context", Tokens, spec.Context);
+            yield return ("--chat-template", Tokens, spec.ChatTemplate);
         }
     }
 }

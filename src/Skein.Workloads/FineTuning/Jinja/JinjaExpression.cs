@@ -14,6 +14,10 @@ internal sealed class JinjaExpression(string[] tokens)
 
     private string Next => at < tokens.Length ? tokens[at] : "";
 
+    // A test takes one argument without parentheses, as in "is divisibleby 2".
+    private bool StartsOperand => Next is [var first, ..] and not ("and" or "or" or "else" or "if")
+        && (char.IsLetterOrDigit(first) || first is '\'' or '"' or '[' or '_');
+
     public bool Accept(string token)
     {
         if (Next != token) return false;
@@ -44,6 +48,23 @@ internal sealed class JinjaExpression(string[] tokens)
 
         depth--;
         return value;
+    }
+
+    /// <summary>Parses the parameters of a macro, with their defaults.</summary>
+    public List<(string Name, Evaluator? Default)> Parameters()
+    {
+        Expect("(");
+        return Separated(")", () => (Name(), Accept("=") ? Expression() : null));
+    }
+
+    /// <summary>Parses the names that a loop or an assignment binds.</summary>
+    public List<string> Names()
+    {
+        bool isEnclosed = Accept("(");
+        List<string> names = [Name()];
+        while (Accept(",")) names.Add(Name());
+        if (isEnclosed) Expect(")");
+        return names;
     }
 
     /// <summary>Parses an expression that is not conditional.</summary>
@@ -90,12 +111,20 @@ internal sealed class JinjaExpression(string[] tokens)
     private Evaluator Filtered()
     {
         bool isNegative = Accept("-");
-        Evaluator operand = Postfix(), value = isNegative ? scope => JinjaValues.Apply("-", 0L, operand(scope)) : operand;
+        Evaluator operand = Postfix();
+        return Filters(isNegative ? scope => JinjaValues.Apply("-", 0L, operand(scope)) : operand);
+    }
+
+    /// <summary>Parses the filters and tests that follow a value.</summary>
+    public Evaluator Filters(Evaluator value)
+    {
         while (Next is "|" or "is")
         {
             bool isTest = tokens[at++] == "is", isNegated = isTest && Accept("not");
             (Evaluator input, string name) = (value, Name());
-            Func<JinjaScope, JinjaArguments> arguments = Accept("(") ? Arguments() : static _ => new([], []);
+            Func<JinjaScope, JinjaArguments> arguments = Accept("(") ? Arguments()
+                : isTest && StartsOperand && Postfix() is var only ? scope => new([only(scope)], [])
+                : static _ => new([], []);
             value = isTest
                 ? scope => JinjaFunctions.Test(name, input(scope), arguments(scope).Positional) != isNegated
                 : scope => JinjaFunctions.Filter(name, input(scope), arguments(scope));
@@ -111,12 +140,16 @@ internal sealed class JinjaExpression(string[] tokens)
         {
             Evaluator owner = value;
             if (tokens[at++] == "[") value = Subscript(owner);
+            else if (Next is [>= '0' and <= '9', ..] && Primary() is var index)
+            {
+                value = scope => JinjaValues.Item(owner(scope), index(scope));
+            }
             else if (Name() is var name && Accept("("))
             {
                 Func<JinjaScope, JinjaArguments> arguments = Arguments();
                 value = scope => JinjaFunctions.Method(name, owner(scope), arguments(scope));
             }
-            else value = scope => JinjaValues.Item(owner(scope), name);
+            else value = scope => JinjaValues.Attribute(owner(scope), name);
         }
 
         return value;
@@ -144,6 +177,7 @@ internal sealed class JinjaExpression(string[] tokens)
         }
 
         if (long.TryParse(Next, NumberStyles.None, CultureInfo.InvariantCulture, out long number) && Accept(Next)) return Constant(number);
+        if (Next is [>= '0' and <= '9', ..]) return Constant(double.Parse(tokens[at++], CultureInfo.InvariantCulture));
         if (Accept("[")) return ListOf(Separated("]", Expression));
         if (Accept("("))
         {
@@ -163,7 +197,7 @@ internal sealed class JinjaExpression(string[] tokens)
         if (name is "none" or "None") return Constant(null);
         if (!Accept("(")) return scope => scope[name];
         Func<JinjaScope, JinjaArguments> arguments = Arguments();
-        return scope => JinjaFunctions.Call(name, arguments(scope));
+        return scope => scope[name] is JinjaMacro macro ? macro(arguments(scope)) : JinjaFunctions.Call(name, arguments(scope));
 
         static Evaluator ListOf(List<Evaluator> items) => scope => items.ConvertAll(item => item(scope));
     }

@@ -46,6 +46,9 @@ internal static partial class JinjaLexer
         'r' => "\r",
         '\\' or '\'' or '"' => escape.Value[1..],
         'u' or 'x' when escape.Length > 2 => ((char)Convert.ToInt32(escape.Value[2..], 16)).ToString(),
+        '\n' => "",
+        // Python keeps the backslash of an escape sequence that it does not know.
+        var other when char.IsAscii(other) && !"abfvuxUN01234567".Contains(other) => escape.Value,
         _ => throw new NotSupportedException($"it has the escape sequence {escape.Value}"),
     });
 
@@ -74,7 +77,7 @@ internal static partial class JinjaLexer
     [GeneratedRegex(@"\{[{%#][-+]?")]
     private static partial Regex Opening();
 
-    [GeneratedRegex(@"\G(?:[A-Za-z_][A-Za-z_0-9]*|[0-9]+|"
+    [GeneratedRegex(@"\G(?:[A-Za-z_][A-Za-z_0-9]*|(?<!\.)[0-9]+\.[0-9]+|[0-9]+|"
         + """'(?>[^'\\]+|\\[\s\S])*'|"(?>[^"\\]+|\\[\s\S])*"|[=!<>]=|//|[-+*/%~|.,:()\[\]{}<>=])""")]
     private static partial Regex Token();
 

@@ -1,10 +1,11 @@
+using System.Runtime.CompilerServices;
 using System.Text;
 
 namespace Skein.Workloads.FineTuning.Jinja;
 
 /// <summary>
-/// The subset of Jinja that chat templates use: <c>if</c>, <c>for</c>, <c>set</c> and expressions over strings, integers, lists and
-/// mappings. Anything else throws <see cref="NotSupportedException"/> instead of rendering differently. Thread-safe.
+/// The subset of Jinja that chat templates use: <c>if</c>, <c>for</c>, <c>set</c>, <c>macro</c> and expressions over the values of
+/// JSON. Anything else throws <see cref="NotSupportedException"/> instead of rendering differently. Thread-safe.
 /// </summary>
 internal sealed class JinjaTemplate
 {
@@ -12,14 +13,18 @@ internal sealed class JinjaTemplate
 
     private readonly List<JinjaPiece> pieces;
     private readonly Action<JinjaScope> body;
-    private int at;
+    private int at, loops;
 
     /// <exception cref="NotSupportedException">The template is malformed, or has a statement outside the subset.</exception>
     public JinjaTemplate(string source)
     {
         pieces = JinjaLexer.Split(source);
         body = Block(0, "").Body;
+        Names = pieces.SelectMany(static piece => piece.Tokens).Select(static token => token.Trim('\'', '"')).ToHashSet();
     }
+
+    /// <summary>The names and strings in its tags, which include every field that it reads.</summary>
+    public IReadOnlySet<string> Names { get; }
 
     /// <exception cref="NotSupportedException">The template reached an operation outside the subset, or a limit.</exception>
     /// <exception cref="FormatException">The template called <c>raise_exception</c>.</exception>
@@ -49,7 +54,7 @@ internal sealed class JinjaTemplate
 
         void Run(JinjaScope scope)
         {
-            foreach (Action<JinjaScope> step in steps) step(scope);
+            for (int step = 0; step < steps.Count && scope.Jump is null; step++) steps[step](scope);
         }
     }
 
@@ -60,23 +65,68 @@ internal sealed class JinjaTemplate
         return value;
     }
 
-    private static Action<JinjaScope> Set(JinjaExpression tag)
+    private static void Bind(JinjaScope scope, List<string> names, object? item)
     {
-        (string name, string? field) = (tag.Name(), tag.Accept(".") ? tag.Name() : null);
-        tag.Expect("=");
-        Evaluator value = Last(tag);
-        if (field is null) return scope => scope[name] = value(scope);
+        List<object?> values = names.Count == 1 ? [item] : JinjaValues.Items(item);
+        if (values.Count != names.Count) throw new NotSupportedException($"it unpacks {values.Count} values into {names.Count} names");
+        foreach ((string name, object? value) in names.Zip(values)) scope[name] = value;
+    }
+
+    /// <summary>Parses a block that has its own variables, and returns the function that renders it.</summary>
+    private Func<JinjaScope, string> Captured(int depth, string end)
+    {
+        int outer = loops;
+        loops = 0;
+        Action<JinjaScope> block = Block(depth, end).Body;
+        loops = outer;
         return scope =>
-            (scope[name] as JinjaNamespace ?? throw new NotSupportedException($"'{name}' is no namespace")).Fields[field] = value(scope);
+        {
+            JinjaScope inner = scope.Nested(new());
+            block(inner);
+            return inner.Output.ToString();
+        };
+    }
+
+    private Action<JinjaScope> Set(JinjaExpression tag, int depth)
+    {
+        (List<string> names, string? field) = (tag.Names(), tag.Accept(".") ? tag.Name() : null);
+        Evaluator value = tag.Accept("=") ? tag.Expression() : tag.Filters(Captured(depth, "endset").Invoke);
+        tag.End();
+        if (field is null) return scope => Bind(scope, names, value(scope));
+        return scope => (scope[names[0]] as JinjaNamespace ?? throw new NotSupportedException($"'{names[0]}' is no namespace"))
+            .Fields[field] = value(scope);
+    }
+
+    private Action<JinjaScope> Macro(JinjaExpression tag, int depth)
+    {
+        (string name, List<(string Name, Evaluator? Default)> parameters) = (tag.Name(), tag.Parameters());
+        tag.End();
+        Func<JinjaScope, string> render = Captured(depth, "endmacro");
+        return scope => scope[name] = new JinjaMacro(call =>
+        {
+            if (!RuntimeHelpers.TryEnsureSufficientExecutionStack()) throw new NotSupportedException($"'{name}' calls itself too often");
+            Dictionary<string, object?> given = call.Bind(name, [.. parameters.Select(static parameter => parameter.Name)]);
+            JinjaScope inner = scope.Nested();
+            foreach ((string parameter, Evaluator? usual) in parameters)
+            {
+                inner[parameter] = given.TryGetValue(parameter, out object? value) ? value
+                    : usual is null ? JinjaValues.Undefined
+                    : usual(inner);
+            }
+
+            return render(inner);
+        });
     }
 
     private Action<JinjaScope> Statement(string keyword, JinjaExpression tag, int depth) => keyword switch
     {
         "if" => If(tag, depth),
         "for" => For(tag, depth),
-        "set" => Set(tag),
+        "set" => Set(tag, depth),
+        "macro" => Macro(tag, depth),
+        "break" or "continue" when loops > 0 => scope => scope.Jump = keyword,
         // Marks the answers, which ChatTemplate finds by itself.
-        "generation" when Block(depth, "endgeneration").Body is var marked => scope => marked(scope.Nested()),
+        "generation" when Captured(depth, "endgeneration") is var marked => scope => scope.Write(marked(scope)),
         _ => throw new NotSupportedException($"it has the statement '{keyword}'"),
     };
 
@@ -90,43 +140,51 @@ internal sealed class JinjaTemplate
 
     private Action<JinjaScope> For(JinjaExpression tag, int depth)
     {
-        List<string> names = [tag.Name()];
-        while (tag.Accept(",")) names.Add(tag.Name());
+        List<string> names = tag.Names();
         tag.Expect("in");
         (Evaluator sequence, Evaluator? filter) = (tag.Or(), tag.Accept("if") ? tag.Expression() : null);
         tag.End();
-        Action<JinjaScope> each = Block(depth, "endfor").Body;
+        loops++;
+        (Action<JinjaScope> each, string end, _) = Block(depth, "else", "endfor");
+        loops--;
+        Func<JinjaScope, string>? otherwise = end == "else" ? Captured(depth, "endfor") : null;
         return scope =>
         {
             List<object?> items =
                 JinjaValues.Items(sequence(scope)).FindAll(item => filter is null || JinjaValues.IsTrue(filter(Bound(scope, item))));
+            bool hasFinishedOne = false;
             for (int i = 0; i < items.Count; i++)
             {
                 JinjaScope inner = Bound(scope, items[i]);
                 inner["loop"] = new JinjaLoop(items, i);
                 each(inner);
+                hasFinishedOne |= inner.Jump is null;
+                if (inner.Jump == "break") break;
             }
+
+            if (!hasFinishedOne && otherwise is not null) scope.Write(otherwise(scope));
         };
 
         JinjaScope Bound(JinjaScope scope, object? item)
         {
             JinjaScope inner = scope.Nested();
-            List<object?> values = names.Count == 1 ? [item] : JinjaValues.Items(item);
-            if (values.Count != names.Count) throw new NotSupportedException($"it unpacks {values.Count} values into {names.Count} names");
-            foreach ((string name, object? value) in names.Zip(values)) inner[name] = value;
+            Bind(inner, names, item);
             return inner;
         }
     }
 }
 
 /// <summary>The variables of a template or of one iteration of a loop, and the text so far.</summary>
-internal sealed class JinjaScope(Dictionary<string, object?> variables, JinjaScope? parent = null)
+internal sealed class JinjaScope(Dictionary<string, object?> variables, JinjaScope? parent = null, StringBuilder? output = null)
 {
     private const int MostIterations = 10_000_000;
 
     private int iterations;
 
-    public StringBuilder Output { get; } = parent?.Output ?? new();
+    public StringBuilder Output { get; } = output ?? parent?.Output ?? new();
+
+    /// <summary><c>break</c> or <c>continue</c>, once this iteration has reached one.</summary>
+    public string? Jump { get; set; }
 
     private JinjaScope Root => parent?.Root ?? this;
 
@@ -136,8 +194,8 @@ internal sealed class JinjaScope(Dictionary<string, object?> variables, JinjaSco
         set => variables[name] = value;
     }
 
-    public JinjaScope Nested() => ++Root.iterations <= MostIterations
-        ? new([], this)
+    public JinjaScope Nested(StringBuilder? captured = null) => ++Root.iterations <= MostIterations
+        ? new([], this, captured)
         : throw new NotSupportedException($"it loops more than {MostIterations:N0} times");
 
     public void Write(string text)

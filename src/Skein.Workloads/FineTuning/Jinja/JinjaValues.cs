@@ -1,5 +1,3 @@
-using System.Globalization;
-
 namespace Skein.Workloads.FineTuning.Jinja;
 
 /// <summary>The result of <c>namespace()</c>, whose fields a loop can set.</summary>
@@ -8,7 +6,10 @@ internal sealed record JinjaNamespace(Dictionary<string, object?> Fields);
 /// <summary>The variable <c>loop</c>.</summary>
 internal sealed record JinjaLoop(List<object?> Items, int Index);
 
-/// <summary>Python's operators on a template's values: null, bool, long, string, list, string-keyed dictionary and undefined.</summary>
+/// <summary>A macro, which returns the text that it renders.</summary>
+internal delegate string JinjaMacro(JinjaArguments call);
+
+/// <summary>Python's operators on a template's values: null, bool, number, string, list, string-keyed dictionary and undefined.</summary>
 internal static class JinjaValues
 {
     private const int LongestValue = 1 << 24;
@@ -17,18 +18,11 @@ internal static class JinjaValues
 
     public static bool IsTrue(object? value) => value switch
     {
-        null or false or 0L or "" or List<object?> { Count: 0 } or Dictionary<string, object?> { Count: 0 } => false,
+        null or false or 0L or 0.0 or "" or List<object?> { Count: 0 } or Dictionary<string, object?> { Count: 0 } => false,
         _ => value != Undefined,
     };
 
-    public static string Text(object? value) => value switch
-    {
-        string text => text,
-        long number => number.ToString(CultureInfo.InvariantCulture),
-        null => "None",
-        bool flag => flag ? "True" : "False",
-        _ => value == Undefined ? "" : throw Unsupported("printing", value),
-    };
+    public static string Text(object? value) => value as string ?? (value == Undefined ? "" : JinjaJson.Python.Write(value));
 
     /// <summary>Returns what a loop iterates over: a list's items, a mapping's keys or a string's code points.</summary>
     public static List<object?> Items(object? value) => value switch
@@ -47,13 +41,22 @@ internal static class JinjaValues
             index >= -items.Count && index < items.Count ? items[(int)(index < 0 ? index + items.Count : index)] : Undefined,
         (JinjaLoop loop, "index0") => (long)loop.Index,
         (JinjaLoop loop, "index") => loop.Index + 1L,
+        (JinjaLoop loop, "revindex0") => loop.Items.Count - loop.Index - 1L,
+        (JinjaLoop loop, "revindex") => (long)loop.Items.Count - loop.Index,
         (JinjaLoop loop, "length") => (long)loop.Items.Count,
         (JinjaLoop loop, "first") => loop.Index == 0,
         (JinjaLoop loop, "last") => loop.Index == loop.Items.Count - 1,
         (JinjaLoop loop, "previtem") => loop.Index > 0 ? loop.Items[loop.Index - 1] : Undefined,
         (JinjaLoop loop, "nextitem") => loop.Index + 1 < loop.Items.Count ? loop.Items[loop.Index + 1] : Undefined,
+        (null or bool or long or double or string or List<object?> or Dictionary<string, object?>, _) => Undefined,
         _ => throw Unsupported($"the item '{key}'", owner),
     };
+
+    /// <summary>Returns <c>owner.name</c>, for which Python prefers a mapping's method to its item.</summary>
+    public static object? Attribute(object? owner, string name) =>
+        owner is Dictionary<string, object?> && name is "items" or "keys" or "values" or "get"
+            ? throw Unsupported($"the method '{name}' without calling it", owner)
+            : Item(owner, name);
 
     public static object Slice(object? owner, object? start, object? stop, object? step)
     {
@@ -81,6 +84,8 @@ internal static class JinjaValues
         ("+", long a, long b) => a + b,
         ("-", long a, long b) => a - b,
         ("*", long a, long b) => a * b,
+        ("*", string a, long b) when CheckLength(b) && CheckLength(a.Length * b) =>
+            string.Concat(Enumerable.Repeat(a, (int)Math.Max(0, b))),
         ("%", long a, long b and > 0) => ((a % b) + b) % b,
         ("//", long a and >= 0, long b and > 0) => a / b,
         _ => throw Unsupported($"'{name}'", left, right),
@@ -108,7 +113,7 @@ internal static class JinjaValues
         {
             null => "none",
             string => "a string",
-            long or bool => "a number",
+            long or double or bool => "a number",
             List<object?> => "a list",
             _ => value == Undefined ? "an undefined value" : "an object",
         })));
@@ -116,7 +121,8 @@ internal static class JinjaValues
     private static bool AreEqual(object? left, object? right) => ReferenceEquals(left, right) || (left, right) switch
     {
         (bool flag, long) => AreEqual(flag ? 1L : 0L, right),
-        (long, bool) => AreEqual(right, left),
+        (long, bool or double) => AreEqual(right, left),
+        (double a, long b) => a == b,
         (List<object?> a, List<object?> b) => a.Count == b.Count && a.Zip(b, AreEqual).All(static same => same),
         (Dictionary<string, object?> a, Dictionary<string, object?> b) =>
             a.Count == b.Count && a.All(entry => AreEqual(entry.Value, b.GetValueOrDefault(entry.Key, Undefined))),

@@ -1,0 +1,155 @@
+using System.Collections;
+using Skein.Workloads.Pretrained;
+
+namespace Skein.Workloads.FineTuning;
+
+/// <summary>Tokenizes examples, marks the tokens to learn, and makes sure that each answer ends with a token to stop at.</summary>
+/// <param name="model">The base model.</param>
+/// <param name="ownTemplate">Replaces the model's chat template; null keeps it.</param>
+internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTemplate)
+{
+    // The tokenizer needs several hundred bytes per token, so a long text is encoded in pieces that end at line breaks.
+    private const int PieceLength = 1 << 20;
+
+    private readonly PretrainedTokenizer tokenizer = model.Tokenizer;
+    private readonly Dictionary<bool, AnswerFinder> finders = [];
+
+    /// <summary>The tokens that have ended an answer or a document so far.</summary>
+    public SortedSet<int> EndTokens { get; } = [];
+
+    /// <summary>Whether a chat template has been used so far.</summary>
+    public bool UsedTemplate => finders.Count > 0;
+
+    /// <summary>Returns an example's tokens; null if nothing in it is to be learned.</summary>
+    /// <exception cref="FormatException">The example is bad.</exception>
+    public TokenSequence? Encode(Example example, ExampleFindings findings)
+    {
+        TokenSequence? sequence = example switch
+        {
+            CompletionExample pair => Encode(pair, findings),
+            Conversation chat => Encode(chat, findings),
+            _ => new(Ended(EncodeLong(((DocumentExample)example).Text), findings), null),
+        };
+        if (tokenizer.UnknownToken is { } unknown && !EndTokens.Contains(unknown.Id) && sequence?.Tokens.Contains(unknown.Id) == true)
+        {
+            findings.Warn($"the tokenizer lacks some characters, which become {unknown.Text}");
+        }
+
+        return sequence;
+    }
+
+    /// <summary>Encodes a text of any length, without an end.</summary>
+    public int[] EncodeLong(string text)
+    {
+        List<int> tokens = [];
+        for (int start = 0, end; start < text.Length; start = end)
+        {
+            int lineEnd = text.Length - start > PieceLength ? text.IndexOf('\n', start + PieceLength) : -1;
+            end = lineEnd < 0 ? text.Length : lineEnd + 1;
+            tokens.AddRange(start == 0 ? tokenizer.EncodePrompt(text[..end]) : Plain(text[start..end]));
+        }
+
+        return [.. tokens];
+    }
+
+    private static TokenSequence Learning(int[] tokens, IEnumerable<Range> answers)
+    {
+        var isLearned = new BitArray(tokens.Length);
+        foreach (Range answer in answers)
+        {
+            for (int at = answer.Start.Value; at < answer.End.Value; at++) isLearned[at] = true;
+        }
+
+        var sequence = new TokenSequence(tokens, isLearned);
+        return sequence.LearnedTokens > 0 ? sequence : throw new FormatException("the answer has no tokens");
+    }
+
+    private int[] Plain(string text) => [.. tokenizer.Encode(text, addSpecialTokens: false)];
+
+    private TokenSequence Encode(CompletionExample pair, ExampleFindings findings)
+    {
+        int[] prompt = tokenizer.EncodePrompt(pair.Prompt), tokens = tokenizer.EncodePrompt(pair.Prompt + pair.Completion);
+        if (!tokens.AsSpan().StartsWith(prompt))
+        {
+            int[]? apart = Continued(prompt, pair.Completion, tokenizer.Decode(tokens));
+            tokens = apart ?? tokens;
+            findings.Warn(
+                "the prompt's last token merges with the completion's first, "
+                + (apart is null ? "so generation sees other tokens than training" : "so they are tokenized apart, as in generation")
+                + "; end the prompt with a line break, or move its last space into the completion");
+        }
+
+        tokens = Ended(tokens, findings);
+        return Learning(tokens, [tokens.AsSpan().CommonPrefixLength(prompt)..tokens.Length]);
+    }
+
+    // SentencePiece puts a space before a text of its own, so the completion is encoded after a token that it does not merge with.
+    private int[]? Continued(int[] prompt, string completion, string expected) => (
+        from lead in (string[])["", "\n", tokenizer.EosToken?.Text ?? "."]
+        let both = Plain(lead + completion)
+        select (int[])[.. prompt, .. both.Skip(Plain(lead).Length)]).FirstOrDefault(tokens => tokenizer.Decode(tokens) == expected);
+
+    private TokenSequence? Encode(Conversation chat, ExampleFindings findings)
+    {
+        if (!chat.Turns.Skip(1).Any(static turn => turn.Role == Turn.Assistant))
+        {
+            throw new FormatException("the conversation has no assistant message after its first, so there is nothing to learn");
+        }
+
+        AnswerFinder finder = FinderFor(chat);
+        (string text, List<Range> answers) = finder.Render(chat, findings);
+        if (answers.Count == 0)
+        {
+            findings.Note("no answer is to be learned, so the row is left out");
+            return null;
+        }
+
+        int[] tokens = Plain(finder.EndToken is null ? text[..answers[^1].End] : text);
+        List<Range> learned = answers.ConvertAll(answer => Start(answer)..Shared(Plain(text[..answer.End])));
+        if (finder.EndToken is { } end)
+        {
+            EndTokens.Add(tokenizer.IdOf(end)!.Value);
+            return Learning(tokens, learned);
+        }
+
+        findings.Note("the chat template ends answers with no special token, so the end-of-sequence token follows the last one");
+        tokens = Ended(tokens, findings);
+        return Learning(tokens, [.. learned[..^1], learned[^1].Start..tokens.Length]);
+
+        int Shared(int[] prefix) => tokens.AsSpan().CommonPrefixLength(prefix);
+
+        // A token that straddles the start of an answer belongs to the answer.
+        int Start(Range answer)
+        {
+            int[] prompt = Plain(text[..answer.Start]);
+            if (Shared(prompt) < prompt.Length && answer.Equals(answers[^1]))
+            {
+                findings.Warn(
+                    "the last token of the chat template's prompt merges with the answer's first, so generation sees other tokens than "
+                    + "training; remove the whitespace between them");
+            }
+
+            return Shared(prompt);
+        }
+    }
+
+    private AnswerFinder FinderFor(Conversation chat)
+    {
+        bool hasTools = chat.Variables.ContainsKey("tools");
+        return finders.TryGetValue(hasTools, out AnswerFinder? finder) ? finder
+            : finders[hasTools] = new(ownTemplate ?? ChatTemplate.Of(model, hasTools), chat, tokenizer.SpecialTexts, tokenizer.AddedTexts);
+    }
+
+    // The model must learn to stop.
+    private int[] Ended(int[] tokens, ExampleFindings findings)
+    {
+        if (tokenizer.EosToken is not { Id: var end })
+        {
+            findings.Warn("the model cannot learn to stop without an end-of-sequence token; set eos_token in tokenizer_config.json");
+            return tokens;
+        }
+
+        EndTokens.Add(end);
+        return tokens is [.., var last] && last == end ? tokens : [.. tokens, end];
+    }
+}

@@ -1,0 +1,31 @@
+namespace Skein.Workloads.FineTuning;
+
+/// <summary>
+/// Packs whole sequences into rows by best-fit decreasing (Ding et al. 2024, "Fewer truncations improve language modeling"). The rows
+/// depend on the data alone.
+/// </summary>
+internal static class SequencePacking
+{
+    /// <param name="sequences">Sequences whose inputs each fit into a row.</param>
+    /// <param name="context">The length of a row.</param>
+    public static IReadOnlyList<TokenSequence>[] Pack(IReadOnlyList<TokenSequence> sequences, int context)
+    {
+        List<List<TokenSequence>> rows = [];
+        SortedSet<(int Room, int Row)> open = [];
+        foreach (TokenSequence sequence in sequences.OrderByDescending(static sequence => sequence.Inputs))
+        {
+            // Min of an empty view is the default, which has no room.
+            (int room, int row) = open.GetViewBetween((sequence.Inputs, 0), (context, int.MaxValue)).Min;
+            if (!open.Remove((room, row)))
+            {
+                (room, row) = (context, rows.Count);
+                rows.Add([]);
+            }
+
+            rows[row].Add(sequence);
+            if (room > sequence.Inputs) open.Add((room - sequence.Inputs, row));
+        }
+
+        return [.. rows];
+    }
+}

@@ -1,0 +1,76 @@
+using Skein.Training;
+using Skein.Workloads.FineTuning;
+using Skein.Workloads.Language;
+using Skein.Workloads.Pretrained;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Tests.FineTuning;
+
+public sealed class StoppingTests : IDisposable
+{
+    private readonly CharacterModel folder = new();
+
+    public void Dispose() => folder.Dispose();
+
+    [Theory]
+    [InlineData(true)]
+    [InlineData(false)]
+    public async Task Adapters_learn_an_untrained_end_of_turn_and_the_saved_model_stops_there(bool isTied)
+    {
+        PretrainedModel model = folder.Create(template: null, isTied);
+        string file = folder.Write("a.jsonl", """{"prompt": "q", "completion": "ok"}""");
+        var rows = new LanguageData(file) { TestData = file, ChatTemplateFile = folder.Write("own.jinja", CharacterModel.ChatMl) };
+        using TrainingData data = await FineTuningWorkload.ForLanguageModel(model, rows, new() { ForLora = true }).LoadAsync();
+        Workload workload = data.Fitted!;
+        using var scope = NewDisposeScope();
+        using var module = workload.CreateModel(model.Folder, seed: 0);
+        Lora.Apply(module, workload.ConfigureLora!(new()));
+        var trainer = new Trainer(module, static parameters => optim.Adam(parameters, 0.03), workload.Objective) { BatchSize = 1 };
+        using (trainer.Strategy) await trainer.FitAsync(data.Train, epochs: 60);
+        ModelFolder.Write(folder.PathOf("model"), ModelDescription.Of(workload, model.Folder), module);
+
+        var saved = PretrainedModel.Open(folder.PathOf("model"));
+        using var merged = saved.CreateLanguageModel();
+        Tensor input = data.Train.Gather([0], CPU).Features, logits = merged.call(input);
+        Assert.True(logits.allclose(module.call(input), 1e-4, 1e-4));
+        // Three tokens share a row in the base model, so adapters alone reach a third.
+        Assert.InRange(logits[0, -1].softmax(0)[CharacterModel.End].item<float>(), 0.8, 1);
+        var generator = new TextGenerator(merged, saved.Tokenizer, saved.Context);
+        string prompt = ChatTemplate.Of(saved).Render([new("user", "q")], addGenerationPrompt: true);
+        Assert.Equal(["ok"], generator.Generate(saved.Tokenizer.Encode(prompt, false), saved.ReadGenerationOptions(), 1));
+        Assert.Equal(3, generator.GeneratedTokens);
+
+        Lora.Merge(module);
+        Assert.True(logits.allclose(module.call(input), 1e-4, 1e-4));
+    }
+
+    [Theory]
+    [InlineData("{}", 1)]
+    [InlineData("""{"do_sample": false, "temperature": 5}""", 1)]
+    [InlineData("""{"do_sample": true, "temperature": 99}""", 50)]
+    [InlineData("""{"do_sample": true, "temperature": 99, "top_k": 0}""", 102)]
+    [InlineData("""{"do_sample": true, "min_p": 1}""", 1)]
+    public void Sampling_follows_the_generation_config(string settings, int reachable)
+    {
+        PretrainedModel model = folder.Create();
+        folder.Write("base/generation_config.json", settings);
+        float[] logits = [.. Enumerable.Range(0, 102).Select(static token => token / 100f)];
+        GenerationOptions options = model.ReadGenerationOptions();
+        Assert.Equal(
+            reachable, Enumerable.Range(0, 500).Select(at => TextGenerator.Choose(logits, options, at / 500.0)).Distinct().Count());
+    }
+
+    [Theory]
+    [InlineData("llama2")]
+    [InlineData("gpt2")]
+    public void The_streamed_pieces_add_up_to_the_text(string name)
+    {
+        PretrainedModel model = Expected.Model(name);
+        using var module = model.CreateLanguageModel();
+        List<string> pieces = [];
+        string text = new TextGenerator(module, model.Tokenizer, model.Context) { TextGenerated = pieces.Add }
+            .Generate("the fox", new() { Tokens = 40, Temperature = 9 });
+        Assert.Equal(text, string.Concat(pieces));
+        Assert.InRange(pieces.Count, 20, 40);
+    }
+}
