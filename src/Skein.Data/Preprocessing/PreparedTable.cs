@@ -181,7 +181,7 @@ public sealed class PreparedTable
             where column.Item is not null && leakage.GivesAway(column.Index, column.Item, target.IsClassification)
             where column.Item is not DateTimeEncoder { FlagsMissing: false }
             select $"column '{column.Item!.Name}' alone predicts '{target.Name}' almost perfectly, which suggests target leakage; if it is "
-                + $"not known at prediction time, pass --ignore {column.Item.Name}";
+                + $"not known at prediction time, pass --ignore {column.Item.Name}{(task.Initial is null ? "" : " without --init-from")}";
         return new([.. encoders.OfType<ColumnEncoder>()], found, [.. leaks], scale?.Fit(task, mayBeSkewed: true));
 
         IEnumerable<(LabeledRows Rows, int[] Training)> TrainingRows()

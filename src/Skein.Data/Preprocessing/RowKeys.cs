@@ -10,7 +10,10 @@ internal enum RowRole : byte { Training, Validation, Test, LeftOut }
 /// <c>StratifiedGroupKFold</c> and <c>TimeSeriesSplit</c>, and depend only on the keys and the seed. Nobody changes the arrays.
 /// </summary>
 /// <param name="Labels">Each row's class; 0 for regression.</param>
-/// <param name="Units">Rows with the same number stay on one side: a group, or copies of a row. Null if all rows are independent.</param>
+/// <param name="Units">
+/// Rows with the same number stay on one side: a group, or copies of a row. Null if all rows are independent. A negative number is the hash
+/// of a group's name, and the same in every table.
+/// </param>
 /// <param name="Times">Each row's time; null unless the latest rows are to be held out.</param>
 /// <param name="HasGroups">Whether the units come from a group column.</param>
 internal sealed record RowKeys(short[] Labels, int[]? Units = null, double[]? Times = null, bool HasGroups = false)
@@ -21,6 +24,9 @@ internal sealed record RowKeys(short[] Labels, int[]? Units = null, double[]? Ti
     private const double StoppingShare = 0.1;
 
     public int Count => Labels.Length;
+
+    /// <summary>The hashes of the groups' names.</summary>
+    public IEnumerable<int> Groups => (Units ?? []).Where(static unit => unit < 0).Distinct();
 
     /// <summary>Holds out the latest rows, or else a stratified random share of the units, as validation rows.</summary>
     /// <exception cref="InvalidDataException">There are too few groups or times.</exception>
@@ -73,6 +79,15 @@ internal sealed record RowKeys(short[] Labels, int[]? Units = null, double[]? Ti
 
         return Divide(roles, rest => rest.HoldOutForStopping(seed));
     }
+
+    /// <summary>Returns the rows that the folds score, fold after fold. With times, the earliest rows are in none.</summary>
+    public long[] ScoredRows(int folds, long seed) =>
+    [
+        .. from fold in Enumerable.Range(0, folds)
+           from row in Fold(fold, folds, seed).Index()
+           where row.Item == RowRole.Test
+           select (long)row.Index,
+    ];
 
     /// <summary>Splits the training rows of <paramref name="roles"/> again, in place.</summary>
     public RowRole[] Divide(RowRole[] roles, Func<RowKeys, RowRole[]> split)

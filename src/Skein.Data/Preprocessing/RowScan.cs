@@ -62,6 +62,11 @@ internal sealed partial class RowScan(ColumnSpec[] features, ColumnSpec? group, 
         return hash;
     }
 
+    /// <summary>Returns a number that orders a period such as 2024-03 or 2024-Q1; null for any other text.</summary>
+    public static double? PeriodOf(string? text) => Period().Match(text ?? "") is { Success: true } period
+        ? double.Parse(period.Groups[1].Value + period.Groups[2].Value.PadLeft(2, '0'), CultureInfo.InvariantCulture)
+        : null;
+
     /// <summary>Returns a hash of a row's cells.</summary>
     public static ulong PrintOf(Column[] columns, int row) =>
         columns.Aggregate(0UL, (print, column) => ValidationSplit.Mix(print + HashOf(column, row)));
@@ -133,7 +138,7 @@ internal sealed partial class RowScan(ColumnSpec[] features, ColumnSpec? group, 
         if (column.IsMissing(row)) return double.NaN;
         if (column.Kind != ColumnKind.Text) return column.Numbers[row];
         string text = column.Texts[row]!;
-        if (Period().Match(text) is { Success: true } period) text = period.Groups[1].Value + period.Groups[2].Value.PadLeft(2, '0');
+        if (PeriodOf(text) is { } period) return period;
         return double.TryParse(text, CultureInfo.InvariantCulture, out double number)
             ? number
             : throw new InvalidDataException(

@@ -94,7 +94,7 @@ internal static partial class SplitCheck
             {
                 if (ValidationSplit.Mix(seen++) % (ulong)interval != 0 || double.IsNaN(label)) continue;
                 labels.Add(label);
-                for (int i = 0; i < keys.Length; i++) keys[i].Add(LeakageCheck.KeyOf(batch[i], row));
+                for (int i = 0; i < keys.Length; i++) keys[i].Add(suspects[i].KeyOf(batch[i], row));
             }
         }
 
@@ -157,7 +157,8 @@ internal static partial class SplitCheck
     private static partial Regex EntityName();
 
     [GeneratedRegex(
-        @"(?i)^((unix|epoch|event)[\W_]?)?(t|ts|time|timestamp|date|datetime|day|week|period|step|epoch)([\W_]?(s|ms|id|index))?$")]
+        @"(?i)^((unix|epoch|event|year)[\W_]?)?(t|ts|time|date|minute|hour|day|week|month|quarter|period|step|tick|epoch)"
+        + @"([\W_]?(s|ms|id|index))?$|([\W_](ts|date)|ed[\W_]?at|timestamp|datetime)([\W_]?(s|ms))?$")]
     private static partial Regex TimeName();
 
     [GeneratedRegex(@"(?i)birth|born|(^|[\W_])dob$")]
@@ -175,9 +176,13 @@ internal static partial class SplitCheck
             bool isNumber = column.Min is not null;
             ColumnSpec spec = isNumber ? new(column.Name, ColumnKind.Number) : column.ToSpec();
             if (column.Distinct < FewestGroups) return null;
-            if (column.Type == ColumnType.DateTime) return BirthName().IsMatch(column.Name) ? null : new(spec, true, OfPeriods);
-            // A day or a week with few values is one of the month or of the year.
-            if (isNumber && column.Distinct > 2 * ManyValues && TimeName().IsMatch(column.Name)) return new(spec, true, OfPeriods);
+            // A small number with few values is a day of the month or a week of the year, unlike the month 202403.
+            bool mayBeTime = isNumber ? column.Distinct > 2 * ManyValues || column.Min > 100_000 : column.Type == ColumnType.Category;
+            if (column.Type == ColumnType.DateTime || (mayBeTime && TimeName().IsMatch(column.Name)))
+            {
+                return BirthName().IsMatch(column.Name) ? null : new(spec, true, OfPeriods);
+            }
+
             bool isName = column.Type is ColumnType.Category or ColumnType.Identifier or ColumnType.Text;
             if (!(isName || column.IsInteger) || column.Distinct > 0.95 * (rows - column.Missing)) return null;
             if (column.Type == ColumnType.Identifier || EntityName().IsMatch(column.Name)) return new(spec, false, OfIdentifier);
@@ -185,5 +190,9 @@ internal static partial class SplitCheck
             bool hasSmallGroups = column is { Type: ColumnType.Category, Distinct: >= ManyValues } && rows <= LargeGroup * column.Distinct;
             return hasSmallGroups ? new(spec, false, OfCategory) : null;
         }
+
+        public double KeyOf(Column column, int row) => IsTime && column.Kind == ColumnKind.Text
+            ? RowScan.PeriodOf(column.Texts[row]) ?? double.NaN
+            : LeakageCheck.KeyOf(column, row);
     }
 }

@@ -91,8 +91,8 @@ internal sealed partial record SplitFiles(DataFile[] Training, DataFile[] Valida
         .Select(name => RoleOf(name, anywhere)).FirstOrDefault(static role => role is not null);
 
     [GeneratedRegex(
-        "(?:(?<![A-Za-z])|(?<=[a-z])(?=[A-Z]))(?i:(?<train>train(?:ing)?)|(?<test>test(?:ing)?|holdout)|val|valid|validation|dev|eval)"
-        + "(?i:set|data)?(?![a-z])")]
+        "(?:(?<![A-Za-z])|(?<=[a-z])(?=[A-Z]))(?i:data)?"
+        + "(?i:(?<train>train(?:ing)?)|(?<test>test(?:ing)?|holdout)|val|valid|validation|dev|eval)(?i:set|data)?(?![a-z])")]
     private static partial Regex SplitWord();
 
     [GeneratedRegex(@"(?i)^(?:split=)?(?:(?<test>test|holdout)|val|valid|validation)(?:[-_]?(?:set|data))?(?:[-_0-9]|of)*(?:\.|$)")]

@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using Skein.Data.Csv;
 
 namespace Skein.Data.Preprocessing;
 
@@ -70,6 +71,7 @@ internal sealed class TableSplit
         }
 
         Split = new(classRows, keys.Labels, roles);
+        WarnOfUntrainedClasses(targets.Labels, classRows);
         if (keys.HasGroups && task.TestData is null && Count(RowRole.Validation) > 0
             && keys.Of(roles, RowRole.Validation).Units!.Distinct().Count() is < FewGroups and var few)
         {
@@ -100,6 +102,9 @@ internal sealed class TableSplit
 
     // A row that makes up a tenth of the table, such as one of zeros, is a common case rather than a copy.
     private static int MostCopies(int rows) => Math.Max(FewValues, rows / 10);
+
+    // Two groups whose hashes collide only stay on the same side.
+    private static int UnitOf(ulong group, int row) => group == RowScan.Missing ? row : (int)group | int.MinValue;
 
     private ColumnSpec? TimeSpec()
     {
@@ -160,7 +165,10 @@ internal sealed class TableSplit
         if (repeated > 0) notices.Add($"{repeated:N0} row(s) duplicate the features of another, and stay on its side of the split");
         if (groups is null) return new(labels, copies, times);
         NoteGroups(groups);
-        return new(labels, Join(RowScan.FirstRows(groups, rows) ?? [.. Enumerable.Range(0, rows)], copies), times, HasGroups: true);
+        // Before FirstRows sorts the hashes.
+        int[] units = [.. groups.Select(UnitOf)];
+        int[] firstRows = Join(RowScan.FirstRows(groups, rows) ?? [.. Enumerable.Range(0, rows)], copies);
+        return new(labels, Array.ConvertAll(firstRows, first => units[first]), times, HasGroups: true);
     }
 
     // Skewed or related columns, such as a city and its country, have fewer combinations than their values suggest. Unlike copying, chance
@@ -218,7 +226,10 @@ internal sealed class TableSplit
 
     private void NoteGroups(ulong[] groups)
     {
-        notices.Add($"'{task.GroupColumn}' only groups the rows, and is not an input of the model");
+        bool isInput = inputs.Any(input => table.FindColumn(input.Name) == table.FindColumn(task.GroupColumn!));
+        notices.Add(isInput
+            ? $"'{task.GroupColumn}' groups the rows, and stays an input because the initial model reads it"
+            : $"'{task.GroupColumn}' only groups the rows, and is not an input of the model");
         int missing = groups.AsSpan().Count(RowScan.Missing);
         if (missing == groups.Length) throw new InvalidDataException($"--group-column '{task.GroupColumn}' of {table.Name} is empty");
         if (missing > 0) notices.Add($"{missing:N0} row(s) have no '{task.GroupColumn}', and each is a group of its own");
@@ -264,6 +275,16 @@ internal sealed class TableSplit
         }
     }
 
+    // A split by group or time cannot be stratified. Retraining has a note of its own for the classes that the data lacks.
+    private void WarnOfUntrainedClasses(IReadOnlyList<string> labels, long[] classRows)
+    {
+        string[] untrained = [.. labels.Where((_, label) => classRows[label] > 0 && Split.TrainingRowsOf(label) == 0)];
+        if (untrained.Length == 0) return;
+        warnings.Add(
+            $"no row of the class(es) {NameLookup.List(untrained)} is trained on, because all are held out or left out, so the model "
+            + "cannot learn them: with --folds K, the saved model trains on all rows");
+    }
+
     private void Assign(double fraction, TargetReader targets)
     {
         if (task.Folds is { } folds)
@@ -296,7 +317,9 @@ internal sealed class TableSplit
 
     private RowKeys TestKeys()
     {
-        int[]? groups = RowScan.FirstRows(Array.ConvertAll(testRows, static row => row.Group), testRows.Length);
+        int[]? groups = testRows.Any(static row => row.Group != RowScan.Missing)
+            ? [.. testRows.Select(static (row, index) => UnitOf(row.Group, index))]
+            : null;
         return new(
             Array.ConvertAll(testRows, static row => row.Label),
             groups ?? RowScan.FirstRows(Array.ConvertAll(testRows, static row => row.Print), MostCopies(testRows.Length)),

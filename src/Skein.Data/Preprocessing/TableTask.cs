@@ -81,6 +81,14 @@ public sealed record TableTask(string Target)
     /// <exception cref="ArgumentException">A column has two purposes.</exception>
     internal TableTask WithSplitColumns(Table table)
     {
+        if (InitialTarget is not null && new[] { GroupColumn, TimeColumn }.OfType<string>()
+            .FirstOrDefault(name => table.FindColumn(name) is null) is { } absent)
+        {
+            throw new InvalidDataException(
+                $"{table.Name} lacks the column '{absent}', which is to choose the held-out rows (by default, as in the initial model's "
+                + "run): add it, name another with --group-column or --time-column, or pass --test-data");
+        }
+
         string[] names = [.. new[] { Target, GroupColumn, TimeColumn }.OfType<string>().Select(table.GetColumn)];
         if (names.CountBy(static name => name).FirstOrDefault(static name => name.Value > 1).Key is { } twice)
         {

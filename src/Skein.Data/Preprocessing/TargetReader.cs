@@ -16,8 +16,11 @@ public sealed class TargetReader
     {
         ArgumentNullException.ThrowIfNull(target);
         Spec = new(target.Name, target.IsClassification ? ColumnKind.Text : ColumnKind.Number);
-        labels = new(target.Labels);
+        (labels, Labels) = (new(target.Labels), target.Labels);
     }
+
+    /// <summary>The classes; none for regression.</summary>
+    internal IReadOnlyList<string> Labels { get; }
 
     /// <summary>The request that reads the target column.</summary>
     public ColumnSpec Spec { get; }

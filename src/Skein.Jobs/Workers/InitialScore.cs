@@ -1,5 +1,8 @@
+using Skein.Data.Csv;
 using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
 using Skein.Training;
+using Skein.Training.Data;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
 using TorchSharp;
@@ -15,14 +18,25 @@ internal static class InitialScore
     /// <summary>Returns the summary with the initial model's metrics and any warnings; unchanged if the job has no such model.</summary>
     public static async Task<TrainSummary> AddToAsync(TrainSummary summary, Worker worker, TrainingData data)
     {
-        if (DataChoice.ValuesOf(worker.Options.Spec).Initial is not { } initial) return summary;
+        JobSpec spec = worker.Options.Spec;
+        if (DataChoice.ValuesOf(spec).Initial is not { } initial) return summary;
+        RowKeys? heldOut = data.Split?.Of(data.Test == data.Train ? RowRole.Training : RowRole.Test);
+        // Folds by time score only the later rows. A subset that is disposable is a copy.
+        Dataset<(Tensor Features, Tensor Labels)>? scored = spec is { Folds: { } folds, TimeColumn: not null } && data.Test == data.Train
+            ? data.Train.Subset(heldOut!.ScoredRows(folds, worker.Options.Seed))
+            : null;
+        using var copy = scored as IDisposable;
+        data = data with { Test = scored ?? data.Test };
         Func<Tensor, Tensor> toInput = TaskRegistry.Of(initial.Description).InputOf(initial);
         using var model = TrainedModel.Load(initial.Folder);
         IReadOnlyDictionary<string, double> before = data.Target is null
             ? await MeasureLossAsync(model.Module.to(worker.Device), worker.Options, data)
             : Measure(model, toInput, data);
         string?[] warnings =
-            [WarnOfOverlap(initial, toInput, worker.Options.Spec, data), WarnIfWorse(summary, before, initial, data.Target)];
+        [
+            WarnOfOverlap(initial, toInput, spec, data) ?? WarnOfGroups(initial, spec.GroupColumn, heldOut),
+            WarnIfWorse(summary, before, initial, data.Target),
+        ];
         foreach (string warning in warnings.OfType<string>()) Messages.Inform($"warning: {warning}");
         return summary.Warn(warnings.OfType<string>()) with { InitialMetrics = before };
     }
@@ -62,6 +76,20 @@ internal static class InitialScore
             ? $"the new model is worse than {initial.Folder} on the held-out data ({metric} {now:G4}, before {old:G4}): keep that model, "
                 + "or retrain with more rows or a lower --learning-rate"
             : null;
+    }
+
+    // Next month's rows are new, but their customers are not.
+    private static string? WarnOfGroups(InitialModel initial, string? column, RowKeys? heldOut)
+    {
+        if (column is null || heldOut is not { HasGroups: true }) return null;
+        string earlier = TaskOptions.OfRun(initial.Folder).Get<string>("--group-column") ?? "";
+        double? share = NameLookup.Simplify(earlier) == NameLookup.Simplify(column)
+            ? TrainedSamples.Find(initial.Folder)?.ShareOfGroups(heldOut.Groups)
+            : null;
+        if (share < NotableOverlap) return null;
+        string seen = share is null ? "may have been trained on" : $"was trained on about {100 * share:0}% of";
+        return $"the initial model {seen} the held-out groups of '{column}', so the metrics do not show how either model does on new "
+            + "groups: pass rows of groups that it has not seen as --test-data";
     }
 
     private static string? WarnOfOverlap(InitialModel initial, Func<Tensor, Tensor> toInput, JobSpec spec, TrainingData data)

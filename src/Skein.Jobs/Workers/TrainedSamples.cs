@@ -4,6 +4,7 @@ using System.Text.Json;
 using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Training.Data;
+using Skein.Workloads;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
@@ -19,10 +20,19 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
     private const string FileName = "trained-samples.json";
     private const int MostKept = 1024, MostCompared = 16_384;
 
+    /// <summary>The smallest hashes of the groups that this run and its initial models trained on, sorted; null if unknown.</summary>
+    public int[]? Groups { get; init; }
+
     /// <summary>Records the samples of a run.</summary>
-    public static void Write(string directory, Dataset<(Tensor Features, Tensor Labels)> train)
+    public static void Write(string directory, JobSpec spec, TrainingData data)
     {
-        var samples = new TrainedSamples(train.Count, HashesOf(train, MostKept, static features => features));
+        var samples = new TrainedSamples(data.Train.Count, HashesOf(data.Train, MostKept, static features => features));
+        if (spec.GroupColumn is not null && data.Split is { } split)
+        {
+            int[] inherited = (spec.InitFrom is { } initial ? Find(ModelFolder.Find(initial))?.Groups : null) ?? [];
+            samples = samples with { Groups = [.. split.TrainingKeys().Groups.Union(inherited).Order().Take(MostKept)] };
+        }
+
         DurableFile.Write(Path.Combine(directory, FileName), file => JsonSerializer.Serialize(file, samples, TrainSummary.Json));
     }
 
@@ -53,6 +63,15 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
         double chance = others.Length * (1 - ((double)counts.Values.Count(static count => count == 1) / Hashes.Length));
         double excess = others.Count(counts.ContainsKey) - chance;
         return excess > 3 * Math.Sqrt(chance + 1) ? Math.Min(1, excess / others.Length * Samples / Hashes.Length) : 0;
+    }
+
+    /// <summary>Estimates the share of other groups that are among these; null if they are unknown.</summary>
+    public double? ShareOfGroups(IEnumerable<int> others)
+    {
+        if (Groups is not [.., var largest]) return null;
+        // Up to the largest hash the record is complete, and the other groups in that range are a random sample (Broder 1997).
+        int[] comparable = [.. others.Where(group => Groups.Length < MostKept || group <= largest)];
+        return comparable.Length == 0 ? null : comparable.Intersect(Groups).Count() / (double)comparable.Length;
     }
 
     // One at a time, because a batch of texts is padded to its longest.

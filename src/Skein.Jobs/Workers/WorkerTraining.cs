@@ -198,7 +198,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         summary = LanguageUsage.Add(await job.ReportAsync(summary, usage, cancellationToken), options.Workload, peak);
         if (options.RunUrl is { } url) summary = summary with { RunDirectory = url, ModelDirectory = $"{url}/{ModelFolder.Name}" };
         summary = await InitialScore.AddToAsync(summary, worker, data);
-        if (DataChoice.NamesData(options.Spec)) TrainedSamples.Write(directory, data.Train);
+        if (DataChoice.NamesData(options.Spec)) TrainedSamples.Write(directory, options.Spec, data);
         recording.Finish(usage, summary);
         await progress!.DisposeAsync();
         if (table is not null) Messages.Inform(table);

@@ -146,6 +146,44 @@ public sealed class RetrainingTests : IDisposable
         Assert.Equal(job, await File.ReadAllBytesAsync(At("old/job.json"), TestContext.Current.CancellationToken));
     }
 
+    [Fact]
+    public async Task New_rows_of_groups_that_an_earlier_model_was_trained_on_get_a_warning()
+    {
+        JobSpec job = new() { Target = "y", Model = "linear", MaxSteps = 1 };
+        await NewTaskTests.TrainAsync(job with { Workload = Visits("a", 0), GroupColumn = "shop", Folds = 2, RunDirectory = At("old") });
+
+        TrainSummary others =
+            await NewTaskTests.TrainAsync(job with { Workload = Visits("b", 1), InitFrom = At("old"), RunDirectory = At("others") });
+        TrainSummary again =
+            await NewTaskTests.TrainAsync(job with { Workload = Visits("a", 2), InitFrom = At("others"), RunDirectory = At("again") });
+
+        Assert.DoesNotContain(others.Warnings!, static warning => warning.Contains("held-out groups"));
+        Assert.Contains(again.Warnings!, static warning => warning.Contains("about 100% of the held-out groups of 'shop'"));
+        string plain = TaskSamples.Lines(folder, "plain.csv", ["x,y", "1,2", "3,4"]);
+        await InProcess.RefusesAsync("…lacks the column 'shop', …initial model's run…", "train", plain, "--init-from", At("old"));
+    }
+
+    [Fact]
+    public async Task With_folds_by_time_both_models_are_measured_on_the_same_rows()
+    {
+        JobSpec job = new() { Target = "y", Model = "linear", MaxSteps = 1, TimeColumn = "day" };
+        await NewTaskTests.TrainAsync(job with { Workload = Visits("a", 0), RunDirectory = At("old") });
+
+        TrainSummary unchanged = await NewTaskTests.TrainAsync(
+            job with { Workload = Visits("a", 1), InitFrom = At("old"), Folds = 2, LearningRate = 1e-12, RunDirectory = At("new") });
+
+        Assert.Equal(80, unchanged.TestRows);
+        Assert.All(unchanged.TestMetrics!, metric => Assert.Equal(metric.Value, unchanged.InitialMetrics![metric.Key], 1e-4));
+    }
+
+    private string Visits(string prefix, int seed)
+    {
+        var random = new Random(seed);
+        IEnumerable<string> rows =
+            Enumerable.Range(0, 120).Select(row => $"{prefix}{row % 30},{row / 4},{random.NextDouble()},{row * random.NextDouble()}");
+        return TaskSamples.Lines(folder, $"visits{seed}.csv", ["shop,day,x,y", .. rows]);
+    }
+
     private string At(string name) => Path.Combine(folder, name);
 
     private Task<JsonElement> TrainOldAsync(params string[] options) =>

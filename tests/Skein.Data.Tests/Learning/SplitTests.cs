@@ -1,3 +1,4 @@
+using System.Globalization;
 using System.Text.Json;
 using Skein.Data.Preprocessing;
 using Skein.TestKit;
@@ -136,6 +137,7 @@ public sealed class SplitTests : TableTest
     [InlineData("x_train.csv x_val.csv", null, 90, 10, 100)]
     [InlineData("train/0.csv dev/0.csv test/0.csv", null, 100, 100, 100)]
     [InlineData("train-0-of-1.csv validation-0-of-1.csv test-0-of-1.csv", "test-0-of-1.csv", 100, 100, 100)]
+    [InlineData("datatraining.csv datatest.csv", null, 90, 10, 100)]
     [InlineData("latest.csv blood_test.csv", null, 160, 40, 0)]
     [InlineData("test-1.csv test-2.csv", null, 160, 40, 0)]
     public void Splits_in_one_folder_are_not_pooled(string names, string? test, int training, int validation, int testRows)
@@ -190,6 +192,54 @@ public sealed class SplitTests : TableTest
         Assert.Equal(advice is null ? [] : [advice], warnings.Select(static warning => warning.Split("pass ")[^1]));
         task = effect == "group" ? task with { GroupColumn = id } : task with { TimeColumn = "when" };
         Assert.Empty(new PreparedTable(table, task).Warnings);
+    }
+
+    [Theory]
+    [InlineData("month", "yyyy-MM", true)]
+    [InlineData("year_month", "yyyyMM", true)]
+    [InlineData("order_date", "yyyyMMdd", true)]
+    [InlineData("created_at", null, true)]
+    [InlineData("hour", null, true)]
+    [InlineData("month", "MMM", false)]
+    [InlineData("birth_date", "yyyyMMdd", false)]
+    public void Drift_is_noticed_along_periods_and_numbers(string name, string? format, bool isTime)
+    {
+        var random = new Random(5);
+        var table = Table.Open(Lines($"{name},x,y", Enumerable.Range(0, 600).Select(_ => random.Next(720)).Select(day =>
+        {
+            string when = format is null ? $"{day}" : new DateOnly(2022, 1, 1).AddDays(day).ToString(format, CultureInfo.InvariantCulture);
+            return $"{when},{random.NextDouble()},{(day / 720.0) + random.NextDouble()}";
+        })));
+
+        IReadOnlyList<string> warnings = new PreparedTable(table, Plain).Warnings;
+
+        Assert.Equal(isTime ? [$"--time-column {name}"] : [], warnings.Select(static warning => warning.Split("pass ")[^1]));
+        if (isTime) Assert.Empty(new PreparedTable(table, Plain with { TimeColumn = name }).Warnings);
+    }
+
+    [Fact]
+    public void A_group_has_the_same_unit_in_every_table()
+    {
+        int[] units = UnitsOf("abacdcbb"), others = UnitsOf("eddcba");
+
+        Assert.Equal([0, 1, 0, 3, 4, 3, 1, 1], units.Select(unit => Array.IndexOf(units, unit)));
+        Assert.Equal([-1, 4, 4, 3, 1, 0], others.Select(unit => Array.IndexOf(units, unit)));
+
+        int[] UnitsOf(string groups)
+        {
+            var table = Table.Open(Lines("g,x,y", groups.Select(static (group, y) => $"{group},{y}.5,{y}"), $"{groups}.csv"));
+            return new PreparedTable(table, Plain with { GroupColumn = "g", Folds = 2 }).Keys.TrainingKeys().Units!;
+        }
+    }
+
+    [Fact]
+    public void A_class_without_training_rows_gets_a_warning()
+    {
+        var table = Table.Open(Lines("t,x,y", Enumerable.Range(0, 90).Select(static t => $"{t},{t * 37 % 101}.5,{"aabbaabbc"[t / 10]}")));
+        TableTask task = new("y") { TimeColumn = "t", Ignore = ["t"] };
+
+        Assert.Matches("^no row of the class.* '?c'? is trained on", Assert.Single(new PreparedTable(table, task).Warnings));
+        Assert.Empty(new PreparedTable(table, task with { Folds = 2 }).Warnings);
     }
 
     private static int[] RowsOf(RowRole[] roles, RowRole role) => [.. Enumerable.Range(0, roles.Length).Where(row => roles[row] == role)];
