@@ -72,9 +72,10 @@ internal static class InitialScore
             : target.Width == 2 && before.ContainsKey("auc") ? "auc" : "accuracy";
         double old = before[metric], now = target is null ? summary.TestLoss : summary.TestMetrics!.GetValueOrDefault(metric, double.NaN);
         bool isWorse = metric is "loss" or "rmse" ? now > old * (1 + Tolerance) : now < old - (Tolerance / 2);
+        string rate = TaskRegistry.Of(initial.Description) is ILearnerTask ? "" : " or a lower --learning-rate";
         return isWorse
             ? $"the new model is worse than {initial.Folder} on the held-out data ({metric} {now:G4}, before {old:G4}): keep that model, "
-                + "or retrain with more rows or a lower --learning-rate"
+                + $"or retrain with more rows{rate}"
             : null;
     }
 

@@ -176,6 +176,19 @@ public sealed class RetrainingTests : IDisposable
         Assert.All(unchanged.TestMetrics!, metric => Assert.Equal(metric.Value, unchanged.InitialMetrics![metric.Key], 1e-4));
     }
 
+    [Fact]
+    public async Task Worse_trees_get_no_advice_that_trees_refuse()
+    {
+        JobSpec job = new() { Target = "y", Model = "trees", TestData = Visits("a", 0), MaxSteps = 5 };
+        string larger = TaskSamples.Lines(
+            folder, "larger.csv", ["shop,day,x,y", .. Enumerable.Range(0, 120).Select(row => $"a1,{row},0.{row}1,{1000 + (row * 9.5)}")]);
+        await NewTaskTests.TrainAsync(job with { Workload = Visits("a", 1), RunDirectory = At("old") });
+
+        TrainSummary worse = await NewTaskTests.TrainAsync(job with { Workload = larger, InitFrom = At("old"), RunDirectory = At("new") });
+
+        Assert.Contains(worse.Warnings!, static warning => warning.EndsWith("or retrain with more rows", StringComparison.Ordinal));
+    }
+
     private string Visits(string prefix, int seed)
     {
         var random = new Random(seed);
