@@ -95,6 +95,24 @@ public sealed class HonestScoreTests : IDisposable
     }
 
     [Theory]
+    [InlineData(null, null, "the best epoch and the threshold,")]
+    [InlineData(2, null, "the threshold,")]
+    [InlineData(null, 0.3f, "the best epoch,")]
+    [InlineData(2, 0.3f, null)]
+    public async Task A_note_names_the_choices_that_the_scored_rows_made(int? folds, float? threshold, string? choices)
+    {
+        var random = new Random(2);
+        IEnumerable<string> rows = Enumerable.Range(0, 500).Select(row => $"c,{random.NextDouble()},{(row % 8 == 0 ? 1 : 0)}");
+        await File.WriteAllLinesAsync(Data, ["customer_id,x,y", .. rows], TestContext.Current.CancellationToken);
+
+        TrainSummary summary = await NewTaskTests.TrainAsync(
+            Job with { Model = "linear", Epochs = 1, LearningRate = 1e-4, Folds = folds, Threshold = threshold });
+
+        if (choices is null) Assert.Null(summary.Validation!.Note);
+        else Assert.Contains($"note: the held-out rows also chose {choices}", summary.ForPeople(), StringComparison.Ordinal);
+    }
+
+    [Theory]
     [InlineData("--folds 3 --validation-split 0.1", "--folds and --validation-split…")]
     [InlineData("--folds 3 --elastic 1:2", "--folds …--elastic")]
     [InlineData("--folds 3 --strategy parameter-server", "--folds does not work with …")]

@@ -22,6 +22,9 @@ public sealed record ValidationSummary
     /// <summary>The column by which the latest rows were held out, or null.</summary>
     public string? TimeColumn { get; init; }
 
+    /// <summary>Says what else these rows decided, such as the threshold, which makes the metrics optimistic; null if nothing.</summary>
+    public string? Note { get; init; }
+
     internal static ValidationSummary Of(JobSpec spec, bool hasTestData, long rows) => new()
     {
         Kind = hasTestData ? "file" : spec.TimeColumn is not null ? "time" : spec.GroupColumn is not null ? "group" : "random",
@@ -43,6 +46,6 @@ public sealed record ValidationSummary
         string folds = Folds is null
             ? ""
             : $"{(Kind == "file" ? ", after" : ", in")} {Folds} folds; the saved model was trained on all rows";
-        return DataReport.Printable([$"held out: {rows}{folds}"])[0];
+        return DataReport.Printable([$"held out: {rows}{folds}"])[0] + (Note is null ? "" : $"\nnote: {Note}");
     }
 }

@@ -1,5 +1,6 @@
 using Skein.Data.Prediction;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
@@ -25,8 +26,26 @@ internal static class ScoreWarnings
         if (evaluation is null) return summary;
         bool hasTestData = data.HasValidationFiles || data.Test != (data.Validation?.Data ?? data.Train);
         bool canFold = !hasTestData && options.Spec.Folds is null && data.Split is not null;
-        return (summary with { Validation = ValidationSummary.Of(options.Spec, hasTestData, evaluation.Rows) })
+        var validation = ValidationSummary.Of(options.Spec, hasTestData, evaluation.Rows);
+        return (summary with { Validation = validation with { Note = NoteReuse(options, data, evaluation) } })
             .Warn(DataReport.Printable(Scarcity(evaluation, canFold ? "--folds 5 scores more rows" : "add rows")));
+    }
+
+    private static string? NoteReuse(TrainOptions options, TrainingData data, Evaluation evaluation)
+    {
+        if (data.Test != (data.Validation?.Data ?? data.Train)) return null;
+        // A learner stops early on a part of its training rows.
+        bool choseEpoch = TaskRegistry.Named(options.Workload.Name) is not ILearnerTask
+            && HeldOutSamples.ValidationOf(options, data) is { KeepBest: true };
+        bool choseThreshold = evaluation.Target.Threshold != data.Target?.Threshold;
+        string? effect = (choseEpoch, choseThreshold) switch
+        {
+            (true, true) => "the best epoch and the threshold, so the metrics are optimistic, above all f1",
+            (true, false) => "the best epoch, so the metrics are slightly optimistic",
+            (false, true) => "the threshold, so f1 is optimistic",
+            _ => null,
+        };
+        return effect is null ? null : $"the held-out rows also chose {effect}; --test-data gives an independent score";
     }
 
     private static string[] Scarcity(Evaluation evaluation, string remedy)

@@ -4,7 +4,7 @@ import { classifierCards, residualCards } from './quality.js';
 /**
  * What a run achieved, for the person who owns the problem. Any field of the summary may be absent.
  * @typedef {Record<string, number>} Metrics
- * @typedef {{ kind: string, folds?: number, group_column?: string, time_column?: string }} HeldOut
+ * @typedef {{ kind: string, folds?: number, group_column?: string, time_column?: string, note?: string }} HeldOut
  * @typedef {{ measure: string, rows: number, columns: { name: string, importance: number }[] }} Importance
  * @typedef {{ model: string, weight: number, validation_metrics?: Metrics }} Candidate
  * @typedef {{ workload?: string, model?: string, target?: string, test_rows?: number, validation?: HeldOut, warnings?: string[],
@@ -145,7 +145,8 @@ function heldOutText(detail, { validation, test_rows: count }) {
     group: `held out by ${validation?.group_column ?? 'group'}, so that no group was also trained on`,
     time: `that are later by ${validation?.time_column ?? 'time'} than the training rows`,
   }[validation?.kind ?? (detail.has_test_data ? 'file' : '')] ?? 'that were held out';
-  return `Measured on ${rows} ${how}${folds ? `, in ${folds} folds of cross-validation. The saved model was then trained on all rows` : ''}.`;
+  const refit = folds ? `, in ${folds} folds of cross-validation. The saved model was then trained on all rows` : '';
+  return `Measured on ${rows} ${how}${refit}.${validation?.note ? ` Note: ${validation.note}.` : ''}`;
 }
 
 /** @param {Summary} result */
