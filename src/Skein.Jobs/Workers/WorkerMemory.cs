@@ -92,7 +92,8 @@ internal static class WorkerMemory
     private static int LocalWorkers(TrainOptions job) =>
         LauncherEnvironment.HasRank() ? LauncherEnvironment.Read().LocalWorldSize : job.WorldSize;
 
-    private static bool IsShortOfMemory(TrainOptions job) => job.Workload.Name == FineTuningWorkload.Name && (job.Spec.ActivationCheckpointing
+    private static bool IsShortOfMemory(TrainOptions job) =>
+        job.Workload.Name == FineTuningWorkload.Name && (job.Spec.ActivationCheckpointing
         || job.Workload.EstimateMemory?.Invoke(UseOf(job)) > Math.Min(LargeJob, Available().Free / LocalWorkers(job) / Fragmentation));
 
     // Those that leave the losses unchanged come first.
