@@ -26,6 +26,7 @@
     - href: how-to/use-callbacks.md
     - href: how-to/custom-loop.md
     - href: how-to/retrain.md
+    - href: how-to/blend-models.md
     - href: how-to/train-trees.md
     - href: how-to/train-on-images.md
     - href: how-to/large-and-remote-data.md

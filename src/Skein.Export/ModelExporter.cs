@@ -7,6 +7,7 @@ using Skein.Export.Models;
 using Skein.Export.Pruning;
 using Skein.Export.Verification;
 using Skein.Workloads;
+using Skein.Workloads.Blending;
 using Skein.Workloads.Trees;
 using static TorchSharp.torch;
 
@@ -44,9 +45,10 @@ public static class ModelExporter
         options ??= new();
         ChannelPruner.Check(options.Prune, options.FineTuningSteps);
         if (options.Threshold is { } threshold) model = model.DecidingAt(threshold);
-        if (options is not { Prune: 0, Quantization: Quantization.None } && model.Module.modules().Append(model.Module).Any(IsTrees))
+        if (options is not { Prune: 0, Quantization: Quantization.None } && model.Module is TreeModel or BlendModel)
         {
-            throw new ArgumentException("trees have no weights to prune or quantize: export without --prune and --quantize");
+            string reason = IsTrees(model.Module) ? "trees have no weights to prune or quantize" : "a blend cannot be pruned or quantized";
+            throw new ArgumentException($"{reason}: export without --prune and --quantize");
         }
 
         // The name of the model's own workload stands for the default data.
@@ -141,6 +143,11 @@ public static class ModelExporter
     private static Network Capture(nn.Module<Tensor, Tensor> module, InputFormat format, ExportData data)
     {
         if (module is TreeModel trees) return new(TreeGraph.Of(trees), [-1, trees.Target.Width], 0);
+        if (module is BlendModel blend)
+        {
+            return new(BlendGraph.Of(blend, member => Capture(member, format, data).Model), [-1, blend.Preprocessor.Target.Width], 0);
+        }
+
         CapturedModel traced = ModelCapture.Run(module, [format.Example(data.Synthetic)], new() { DynamicAxes = format.DynamicAxes });
         return new(traced.Model, traced.Outputs[0].Shape, traced.MaxDifference);
     }

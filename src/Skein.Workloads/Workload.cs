@@ -186,11 +186,7 @@ public sealed record Workload
     public nn.Module<Tensor, Tensor> CreateModel(string name, long seed, Func<EmbeddingSpec, nn.Module<Tensor, Tensor>>? embedding = null)
     {
         ModelChoice choice = Choice(name);
-        // Workers may be threads, which share the generator.
-        using Lock.Scope seeding = Seeding.EnterScope();
-        random.manual_seed(seed);
-        if (cuda.is_available()) cuda.manual_seed_all(seed);
-        return choice.Create(embedding ?? LocalEmbedding.Create);
+        return Seeded(seed, () => choice.Create(embedding ?? LocalEmbedding.Create));
     }
 
     /// <summary>Returns the default hyperparameters of the named model.</summary>
@@ -214,6 +210,16 @@ public sealed record Workload
     public ModelChoice Choice(string name) => Models.FirstOrDefault(model => model.Name == name)
         ?? throw new ArgumentException(
             $"{Name} has no model '{name}', only {string.Join(", ", Models.Select(model => model.Name))}", nameof(name));
+
+    /// <summary>Creates a model whose parameters depend only on the seed. Reseeds LibTorch's generator.</summary>
+    internal static nn.Module<Tensor, Tensor> Seeded(long seed, Func<nn.Module<Tensor, Tensor>> create)
+    {
+        // Workers may be threads, which share the generator.
+        using Lock.Scope seeding = Seeding.EnterScope();
+        random.manual_seed(seed);
+        if (cuda.is_available()) cuda.manual_seed_all(seed);
+        return create();
+    }
 
     /// <summary>Returns this workload with settings changed by <c>NAME=VALUE</c> assignments.</summary>
     /// <exception cref="ArgumentException">A setting is not declared, or its value is not valid.</exception>

@@ -21,6 +21,7 @@ public sealed class LayerTests
         ".+Tasks+Language+Ratings",
         "Pretrained Tables",
         "Images FineTuning+Texts Trees",
+        "Blending",
         "Trained");
 
     [Fact]

@@ -36,6 +36,10 @@ public static class Quantity
         _ => string.Create(CultureInfo.InvariantCulture, $"{bytes / (1L << 10):0} KiB"),
     };
 
+    /// <summary>Parses a duration that may be long, such as <c>10m</c> or <c>2h</c>, to seconds. A bare number is in seconds.</summary>
+    internal static double? ParseTimeLimit(string text) =>
+        Parse(text, [.. Durations, ("m", 60), ("h", 3600), ("", 1)], StringComparison.OrdinalIgnoreCase);
+
     private static double? Parse(string text, (string Suffix, double Factor)[] units, StringComparison comparison)
     {
         ArgumentNullException.ThrowIfNull(text);

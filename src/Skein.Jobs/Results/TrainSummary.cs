@@ -350,6 +350,9 @@ public sealed record TrainSummary
     /// <summary>The importance of a table model's columns, on up to 1,000 held-out rows. Null with more than about 400 columns.</summary>
     public ImportanceReport? ColumnImportance { get; init; }
 
+    /// <summary>The models that <c>--model auto</c> has fitted, with their weights in the blend; null for another model.</summary>
+    public IReadOnlyList<CandidateSummary>? Candidates { get; init; }
+
     /// <summary>Reads the <c>summary.json</c> of a run directory; null if there is none or it lacks fields, as under privacy.</summary>
     public static TrainSummary? Read(string directory)
     {
@@ -484,7 +487,8 @@ public sealed record TrainSummary
 
     private string Quality => TestMetrics is null || BaselineMetrics is null
         ? ""
-        : $"\n{MetricTable.Format($"{TestRows:N0} held-out rows", TestMetrics, BaselineMetrics, TestIntervals, InitialMetrics)}"
+        : CandidateSummary.Format(Candidates)
+            + $"\n{MetricTable.Format($"{TestRows:N0} held-out rows", TestMetrics, BaselineMetrics, TestIntervals, InitialMetrics)}"
             + (Validation is null ? "" : $"\n{Validation.ForPeople()}")
             + (DecisionThreshold is { } least ? $"\nthe positive class is predicted from a probability of {least:G3}" : "");
 

@@ -8,7 +8,7 @@ internal enum HelpGroup
     [Section("Table format", Strategies.Train)] TableFormat,
     [Section("Training")] Training,
     [Section("Learning-rate schedule")] Schedule,
-    [Section("Trees", Strategies.Train)] Trees,
+    [Section("Trees and blends", Strategies.Train)] Trees,
     [Section("LoRA", Strategies.All & ~Strategies.ParameterServer)] Lora,
     [Section("Comparing runs")] Tuning,
     [Section("Smaller models")] Shrinking,

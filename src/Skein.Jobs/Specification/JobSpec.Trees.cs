@@ -1,6 +1,6 @@
 namespace Skein.Jobs;
 
-// The options of --model trees.
+// The options of --model trees and --model auto.
 public sealed partial record JobSpec
 {
     /// <summary>Precedes the name of a tree option in <see cref="With"/> and in a search space.</summary>
@@ -15,6 +15,12 @@ public sealed partial record JobSpec
     /// <summary>LightGBM's parameters, each as <c>KEY=VALUE</c>; a later one wins.</summary>
     [JobOption(HelpGroup.Trees, "--tree-option", "KEY=VALUE", "A parameter of LightGBM, such as num_leaves=63; repeatable")]
     public IReadOnlyList<string>? TreeOptions { get; init; }
+
+    /// <summary>The time that the model <c>auto</c> may take to read and train, such as <c>90s</c>, <c>10m</c> or <c>2h</c>.</summary>
+    [JobOption(
+        HelpGroup.Trees, "--time-limit", "DURATION",
+        "Time that --model auto may take to read and train, such as 90s or 10m [default: none]")]
+    public string? TimeLimit { get; init; }
 
     internal static bool NamesTreeOption(string name) => name.Replace('_', '-').StartsWith(TreeOptionPrefix, StringComparison.Ordinal);
 }

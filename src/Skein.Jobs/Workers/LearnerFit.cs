@@ -17,6 +17,7 @@ internal sealed class LearnerFit(
 
     private readonly CheckpointRequest request = new();
     private TrainingCheckpoints? checkpoints;
+    private bool areCheckpointsSpent;
 
     /// <summary>Saves after the current step. Thread-safe.</summary>
     public void RequestCheckpoint() => request.Set();
@@ -67,6 +68,8 @@ internal sealed class LearnerFit(
 
             if (step >= pause && !IsDone()) Save(learner, step);
             held.Complete();
+            areCheckpointsSpent = learner is { IsFinished: true, CheckpointEvery: not null }
+                && spec is { CheckpointEvery: null, CheckpointDirectory: null, ResumeFrom: null, Keep: null, KeepEvery: null };
         }
         finally
         {
@@ -102,6 +105,12 @@ internal sealed class LearnerFit(
         CheckpointsWritten = checkpoints.Written,
         CheckpointPauseSeconds = checkpoints.Pause.TotalSeconds,
     };
+
+    /// <summary>Once the model is saved, deletes the checkpoints that nobody asked for. They would block the next run there.</summary>
+    public void DiscardCheckpoints()
+    {
+        if (areCheckpointsSpent) checkpoints!.DeleteAll();
+    }
 
     private void Save(ILearner learner, long step)
     {

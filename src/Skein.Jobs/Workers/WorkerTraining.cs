@@ -189,7 +189,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
 
         var summary = TrainSummary.Of(options, worker.Group, parameterCount, report, evaluation, metrics, usage, checksum, directory);
         summary = saved!.AddTo(learner?.AddTo(summary) ?? summary.WithCheckpoints(Trainer));
-        summary = summary with { TrainableParameters = trainableCount };
+        summary = summary with { TrainableParameters = trainableCount, Candidates = CandidateSummary.Of(worker.Model) };
         if (Trainer.MixedPrecision == MixedPrecision.Float16) summary = summary with { SkippedSteps = Trainer.OverflowSteps };
         if (validation is not null) summary = HeldOutSamples.AddTo(summary, validation, heldOutMetrics, saved.Validation);
         summary = ScoreWarnings.AddTo(summary, options, data, saved.Evaluation);
@@ -200,6 +200,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         summary = await InitialScore.AddToAsync(summary, worker, data);
         if (DataChoice.NamesData(options.Spec)) TrainedSamples.Write(directory, options.Spec, data);
         recording.Finish(usage, summary);
+        learner?.DiscardCheckpoints();
         await progress!.DisposeAsync();
         if (table is not null) Messages.Inform(table);
         options.Runner.Finished(summary);

@@ -255,7 +255,7 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
         if (!storage.IsLink(NameOf(step)) && storage.Files(NameOf(step)).ContainsKey(marker)) storage.Delete(NameOf(step), [marker]);
     }
 
-    private void Delete(long step)
+    public void Delete(long step)
     {
         storage.Unlink(NameOf(step));
         // The index goes first, so that a crash cannot leave something that looks complete.

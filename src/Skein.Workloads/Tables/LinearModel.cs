@@ -44,13 +44,43 @@ internal sealed class LinearModel : nn.Module<Tensor, Tensor>, IFullPrecisionInp
         if (categories is not null) sum += categories.call(layout.CategoriesOf(input)).sum(1);
         for (int i = 0; i < tokens.Count; i++)
         {
-            TokenEncoder column = layout.Tokens[i].Encoder;
-            Tensor ids = layout.TokensOf(input, i), present = ids.clamp(0, 1).to(bias.dtype).unsqueeze(2);
-            if (column is SequenceEncoder) ids += arange(column.Length, int64, input.device) * Ids(column);
-            sum += (tokens[i].call(ids) * present).sum(1);
+            (Tensor ids, Tensor present) = TokensOf(input, i);
+            sum += (tokens[i].call(ids) * present.to(bias.dtype).unsqueeze(2)).sum(1);
         }
 
         return isSkewed ? Exponential.Of(sum) : sum;
+    }
+
+    /// <summary>
+    /// Returns the rows as a solver needs them: the values [n, count] that are multiplied by weights, and the ids [n, any] whose weights
+    /// are added. The ids run through all embedding tables, and padding is -1.
+    /// </summary>
+    public (Tensor Values, Tensor Ids, long IdCount) Design(Tensor input)
+    {
+        List<Tensor> parts = [layout.CategoriesOf(input)];
+        long count = layout.CategoryIds;
+        for (int i = 0; i < tokens.Count; i++)
+        {
+            (Tensor ids, Tensor present) = TokensOf(input, i);
+            parts.Add(((ids + (count + 1)) * present) - 1);
+            count += tokens[i].weight!.shape[0];
+        }
+
+        return (input.narrow(1, 0, layout.Numbers), cat(parts, 1), count);
+    }
+
+    /// <summary>Adds to the weights of the values [outputs, count] and of the ids [ids, outputs], and to the biases.</summary>
+    public void Add(Tensor ofValues, Tensor ofIds, Tensor ofBias)
+    {
+        using var noGradient = no_grad();
+        numbers?.weight.add_(ofValues);
+        bias.add_(ofBias);
+        long first = 0;
+        foreach (Embedding table in tokens.Prepend(categories).OfType<Embedding>())
+        {
+            table.weight!.add_(ofIds.narrow(0, first, table.weight.shape[0]));
+            first += table.weight.shape[0];
+        }
     }
 
     protected override void Dispose(bool disposing)
@@ -60,4 +90,12 @@ internal sealed class LinearModel : nn.Module<Tensor, Tensor>, IFullPrecisionInp
     }
 
     private static long Ids(TokenEncoder column) => column.Vocabulary.Count + TokenEncoder.FirstId;
+
+    // The rows of a column's embedding table, and 1 for a token or 0 for padding: both [n, length].
+    private (Tensor Ids, Tensor Present) TokensOf(Tensor input, int index)
+    {
+        TokenEncoder column = layout.Tokens[index].Encoder;
+        Tensor ids = layout.TokensOf(input, index);
+        return (column is SequenceEncoder ? ids + (arange(column.Length, int64, input.device) * Ids(column)) : ids, ids.clamp(0, 1));
+    }
 }

@@ -59,7 +59,7 @@ public static class TableWorkload
     private static Workload Outline(
         Func<string, nn.Module<Tensor, Tensor>> create, EncodedTable? table = null, InitialModel? initial = null)
     {
-        Hyperparameters defaults = table is null ? Unfitted : DefaultsFor(table);
+        Hyperparameters defaults = table is null ? Unfitted : DefaultsFor(table.Preprocessor, table.TrainingRows);
         defaults = initial?.Adjust(defaults, table!.Preprocessor.Target.Width) ?? defaults;
         return new Workload
         {
@@ -76,20 +76,21 @@ public static class TableWorkload
         };
     }
 
-    internal static double CosineDecay(long step, long steps) =>
-        FinalRate + ((1 - FinalRate) * (1 + Math.Cos(Math.PI * Math.Min(1, (double)step / steps))) / 2);
+    internal static double CosineDecay(long step, long steps) => CosineDecay((double)step / steps);
 
-    private static Hyperparameters DefaultsFor(EncodedTable table)
+    internal static double CosineDecay(double progress) =>
+        FinalRate + ((1 - FinalRate) * (1 + Math.Cos(Math.PI * Math.Min(1, progress))) / 2);
+
+    internal static Hyperparameters DefaultsFor(TablePreprocessor preprocessor, long rows)
     {
-        long rows = table.TrainingRows;
         int batch = SmallestBatch * (rows < 30_000 ? 1 : rows < 300_000 ? 4 : 16);
         long stepsPerEpoch = (rows + batch - 1) / batch;
-        bool hasOnlyTokens = TableModels.HasOnlyTokens(table.Preprocessor);
+        bool hasOnlyTokens = TableModels.HasOnlyTokens(preprocessor);
         int epochs = (int)Math.Clamp((hasOnlyTokens ? TokenSteps : UsualSteps) / stepsPerEpoch, FewestEpochs, MostEpochs);
         Hyperparameters defaults = Unfitted with { BatchSize = batch, Epochs = epochs };
-        if (TableModels.HasEpisodes(table.Preprocessor)) return defaults with { WeightDecay = EpisodeWeightDecay };
+        if (TableModels.HasEpisodes(preprocessor)) return defaults with { WeightDecay = EpisodeWeightDecay };
         return hasOnlyTokens ? defaults with { LearningRate = 1e-2, WeightDecay = 0.2 } : defaults;
     }
 
-    private static int Patience(Hyperparameters defaults) => 3 + (defaults.Epochs / 3);
+    internal static int Patience(Hyperparameters defaults) => 3 + (defaults.Epochs / 3);
 }

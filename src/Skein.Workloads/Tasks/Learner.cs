@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.Data.Prediction;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;
@@ -25,7 +26,7 @@ internal interface ILearner : IDisposable
     /// <summary>The loss on held-out rows after the last step; null if it is not measured.</summary>
     double? ValidationLoss => null;
 
-    /// <summary>The default of <c>--checkpoint-every</c>; null saves only on request.</summary>
+    /// <summary>The default of <c>--checkpoint-every</c>; null saves only on request. A finished run deletes such checkpoints.</summary>
     long? CheckpointEvery => null;
 
     /// <summary>Takes a step, after which the model is whole and the same on all ranks. Returns the training loss.</summary>
@@ -34,6 +35,13 @@ internal interface ILearner : IDisposable
 
     /// <summary>Returns the state from which any number of ranks can resume; not empty, and the same on all ranks.</summary>
     byte[] Save();
+}
+
+/// <summary>A model whose learner makes splits of its own, and may have trained on the job's validation rows.</summary>
+internal interface IValidatedModel
+{
+    /// <summary>Its results on rows that it was not trained on, which choose its decision threshold; null in a loaded model.</summary>
+    Evaluation? Validation { get; }
 }
 
 /// <summary>What a learner works with. It owns none of it.</summary>

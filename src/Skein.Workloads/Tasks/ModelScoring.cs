@@ -2,6 +2,7 @@ using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Training;
 using Skein.Training.Data;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads;
@@ -23,7 +24,8 @@ public static class ModelScoring
         Target target = data.Target ?? throw new ArgumentException("the data names no target", nameof(data));
         using var modes = TrainingModes.Evaluate(model);
         bool tunes = target is { Labels.Count: 2, Threshold: null };
-        if (tunes && data.Validation is { } heldOut) target = Evaluate(model, heldOut.Data, target).TuneThreshold();
+        if (tunes && model is IValidatedModel { Validation: { } own }) target = target with { Threshold = own.TuneThreshold().Threshold };
+        else if (tunes && data.Validation is { } heldOut) target = Evaluate(model, heldOut.Data, target).TuneThreshold();
         return Evaluate(model, data.Test, target, new(target, data.Test.Count, data.Split?.Of(RowRole.Test).Blocks()));
     }
 

@@ -1,3 +1,4 @@
+using Skein.Workloads.Blending;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Images;
 using Skein.Workloads.Language;
@@ -15,6 +16,7 @@ internal static class TaskRegistry
     public static IReadOnlyList<LearningTask> All { get; set; } =
     [
         new TreeTask(),
+        new AutoTask(),
         new LanguageModelTask(),
         new ImageClassificationTask(),
         new TextClassificationTask(),

@@ -110,6 +110,13 @@ internal sealed class TreeLearner : ILearner
         return round.Loss;
     }
 
+    /// <summary>Gives the model the rounds after the best one too.</summary>
+    public void KeepAll()
+    {
+        progress = progress with { Best = Rounds };
+        Publish();
+    }
+
     public byte[] Save() =>
         JsonSerializer.SerializeToUtf8Bytes(new State(progress, (header with { Trees = trees }).Format(model.Features, model.Scores)));
 

@@ -31,6 +31,10 @@ internal sealed record TreeRows(Dataset<(Tensor Features, Tensor Labels)> Data, 
         }
     }
 
+    /// <summary>Returns the encoded rows and the labels at some positions.</summary>
+    public (Tensor Features, Tensor Labels) Gather(long[] positions) =>
+        Data.Gather(Indices is null ? positions : Array.ConvertAll(positions, position => Indices[position]), CPU);
+
     /// <summary>Reads rows in batches. The memory of a batch is reused for the next.</summary>
     /// <returns>The trees' features [n, count], and the labels [n] as <see cref="TreeLoss"/> takes them.</returns>
     public IEnumerable<(ReadOnlyMemory<float> Features, float[] Labels)> Read(IEnumerable<long> positions, TreeModel model)
@@ -38,15 +42,15 @@ internal sealed record TreeRows(Dataset<(Tensor Features, Tensor Labels)> Data, 
         TreeFeatures features = model.Features;
         int batch = Math.Clamp(BatchValues / Math.Max(features.Count, features.Width), 1, Math.Max(1, Count));
         var values = new float[batch * features.Count];
-        foreach (long[] rows in positions.Select(position => Indices?[position] ?? position).Chunk(batch))
+        foreach (long[] rows in positions.Chunk(batch))
         {
-            yield return (values.AsMemory(0, rows.Length * features.Count), Gather(rows));
+            yield return (values.AsMemory(0, rows.Length * features.Count), Extract(rows));
         }
 
-        float[] Gather(long[] rows)
+        float[] Extract(long[] rows)
         {
             using var scope = NewDisposeScope();
-            (Tensor encoded, Tensor labels) = Data.Gather(rows, CPU);
+            (Tensor encoded, Tensor labels) = Gather(rows);
             features.Extract(TreeModel.ValuesOf(encoded.contiguous()), values);
             Target target = model.Target;
             if (target.Labels.Count == 2) labels = labels.eq(target.PositiveClass);

@@ -1,7 +1,6 @@
 using System.Text;
 using Skein.Collectives.Files;
 using Skein.Data.Preprocessing;
-using Skein.Data.Schemas;
 using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Workloads.Tables;
@@ -11,7 +10,7 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Trees;
 
 /// <summary>Predicts one column of a table from the others, with gradient-boosted trees.</summary>
-internal sealed class TreeTask : TabularTask, ILearnerTask
+internal sealed class TreeTask() : TableLearnerTask("--trees", "--tree-option")
 {
     /// <summary>The value of <c>--model</c>.</summary>
     public const string Model = "trees";
@@ -19,56 +18,23 @@ internal sealed class TreeTask : TabularTask, ILearnerTask
     // The loss of fewer rows is too noisy to stop by.
     private const int FewestStoppingRows = 30, LargestFile = 1 << 30;
 
-    private static readonly string[] Own = ["--trees", "--tree-option"];
-
     public override string Name => Model;
 
     public override string Summary => "--model trees takes no gradient steps, and is configured by --trees and --tree-option";
-
-    public override IReadOnlyList<string> Options => [.. base.Options, .. Own];
 
     public override IReadOnlyList<string> Files => [TreeModel.FileName];
 
     protected override NumberFeatures Numbers => NumberFeatures.Raw;
 
-    public override bool Claims(TaskOptions options) => options.Get<string>("--model") == Model;
-
     public override Workload Create(TaskOptions options)
     {
         TreeSettings settings = SettingsOf(options);
-        // The trees' options do not change the rows, so all trials of a study share them.
-        Workload table = base.Create(options with { ValueOf = option => Own.Contains(option) ? null : options.ValueOf(option) });
-        var outline = new Workload
+        return CreateWorkload(options, static preprocessor => new TreeModel(preprocessor), preprocessor =>
         {
-            Name = Name,
-            Description = table.Description,
-            Models = [new(Model, static _ => throw new InvalidOperationException("trees depend on their data: use the fitted workload"))],
-            // Only the final evaluation uses them.
-            Defaults = new(Epochs: 1, BatchSize: 4096, "sgd", LearningRate: 0.1),
-            Loss = TableModels.Loss,
-        };
-        return outline.FittedBy(() =>
-        {
-            DataInspection data = table.InspectData!();
-            ModelDescription description = data.Fitted.DescribeModel!(TableModels.Names[0]) with { Architecture = new(Name, Model) };
-            var preprocessor = TablePreprocessor.FromJson(description.Preprocessing!);
             settings.Check(preprocessor.Target, new(preprocessor));
-            Workload fitted = outline;
-            return fitted = outline with
-            {
-                Models = [new(Model, _ => new TreeModel(preprocessor))],
-                DescribeModel = _ => description,
-                InspectData = () => new(fitted, [.. data.Report, .. settings.Notes.Select(static note => $"note: {note}")]),
-                PrepareAsync = async token => await data.Fitted.LoadAsync(token).ConfigureAwait(false) with { Fitted = fitted },
-            };
+            return settings.Notes;
         });
     }
-
-    public override IReadOnlyDictionary<string, object?> OptionsFixedBy(InitialModel initial) => initial.SupervisedOptions(Model);
-
-    public override FederatedRecipe? Federate(DataSchema schema, string? model, string? pretrained) => model == Model
-        ? throw new ArgumentException("--model trees cannot be federated, because trees have no weights to average: use mlp or linear")
-        : null;
 
     public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) =>
         new TreeModel(TablePreprocessor.FromJson(description.Preprocessing!));
@@ -95,7 +61,7 @@ internal sealed class TreeTask : TabularTask, ILearnerTask
         }
     }
 
-    public ILearner Start(LearnerContext context)
+    public override ILearner Start(LearnerContext context)
     {
         TreeSettings settings = SettingsOf(context.Options);
         TrainingData data = context.Data;

@@ -21,6 +21,7 @@ internal static class TaskSamples
     {
         ["TabularTask"] = new(Table, new() { Target = "label", BatchSize = 12 }),
         ["TreeTask"] = new(Table, new() { Target = "label", Model = "trees" }),
+        ["AutoTask"] = new(Table, new() { Target = "label", Model = "auto" }),
         ["ImageClassificationTask"] = new(Images, new() { BatchSize = 6 }),
         ["TextClassificationTask"] = new(Texts, new() { Target = "topic", Model = Pretrained("bert"), BatchSize = 6 })
         {

@@ -1,0 +1,31 @@
+using Skein.Workloads.Blending;
+
+namespace Skein.Jobs;
+
+/// <summary>One of the models that <c>--model auto</c> has tried.</summary>
+public sealed record CandidateSummary
+{
+    /// <summary>Its kind: <c>linear</c>, <c>trees</c>, <c>deep-trees</c> or <c>mlp</c>.</summary>
+    public required string Model { get; init; }
+
+    /// <summary>Its share of the blend, from 0 (dropped) to 1. The weights add up to 1.</summary>
+    public double Weight { get; init; }
+
+    /// <summary>Its metrics on the rows that chose the blend. They are optimistic: those rows also stopped its training.</summary>
+    public required IReadOnlyDictionary<string, double> ValidationMetrics { get; init; }
+
+    /// <summary>Returns the candidates of a blend that has just been fitted; null for another model.</summary>
+    internal static CandidateSummary[]? Of(object model) => model is BlendModel blend
+        ? [.. blend.Parts.Select(static part =>
+            new CandidateSummary { Model = part.Candidate.Name, Weight = part.Weight, ValidationMetrics = part.ValidationMetrics! })]
+        : null;
+
+    /// <summary>Returns a table of the candidates, with a line break before each row.</summary>
+    internal static string Format(IReadOnlyList<CandidateSummary>? candidates)
+    {
+        if (candidates is not [var first, ..]) return "";
+        string[] metrics = [.. first.ValidationMetrics.Keys.Where(static name => name is "accuracy" or "auc" or "rmse" or "mae")];
+        return $"\ncandidate   weight  validation {string.Join(", ", metrics)}" + string.Concat(candidates.Select(one =>
+            $"\n{one.Model,-10}  {one.Weight,6:0.00}  {string.Join(", ", metrics.Select(name => $"{one.ValidationMetrics[name]:G4}"))}"));
+    }
+}

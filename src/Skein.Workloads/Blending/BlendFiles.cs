@@ -1,0 +1,128 @@
+using System.Text;
+using System.Text.Json;
+using System.Text.Json.Nodes;
+using Skein.Data.Preprocessing;
+using Skein.Training.Checkpointing;
+using Skein.Workloads.Tasks;
+using Skein.Workloads.Trees;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Blending;
+
+/// <summary>
+/// Stores a blend. <c>model.json</c> lists its candidates, and <c>model.safetensors</c> has each member's tensors under
+/// <c>CANDIDATE.INDEX.</c>; the only tensor of trees is their text, in UTF-8.
+/// </summary>
+internal static class BlendFiles
+{
+    private const string Candidates = "candidates";
+    private const int MostMembers = 100;
+
+    /// <summary>Adds the members to the description and the state of a blend that is being saved.</summary>
+    public static ModelToSave WithMembers(ModelToSave saved)
+    {
+        BlendPart[] parts = [.. ((BlendModel)saved.Model!).Parts.Where(static part => part.Weight > 0)];
+        JsonNode? listed = JsonSerializer.SerializeToNode(
+            Array.ConvertAll(parts, static part => new StoredPart(part.Candidate.Name, part.Weight, part.Members.Count)),
+            ModelDescription.Json);
+        return saved with
+        {
+            Description =
+                saved.Description with { Architecture = saved.Description.Architecture with { Options = new() { [Candidates] = listed } } },
+            Model = null,
+            State = () =>
+                from part in parts
+                from member in part.Members.Index()
+                from entry in StateOf(member.Item)
+                select ($"{part.Candidate.Name}.{member.Index}.{entry.Name}", entry.Value),
+        };
+    }
+
+    /// <exception cref="InvalidDataException">The weights are damaged, or do not fit the description.</exception>
+    /// <exception cref="JsonException">The list of candidates is damaged.</exception>
+    public static BlendModel Read(string folder, ModelDescription description)
+    {
+        string file = Path.Combine(folder, ModelFolder.WeightsFile);
+        StoredPart[]? stored = description.Architecture.Options?[Candidates].Deserialize<StoredPart[]>(ModelDescription.Json);
+        if (stored?.All(static part => part is { Weight: > 0, Members: > 0 and <= MostMembers }) != true
+            || Math.Abs(stored.Sum(static part => part.Weight) - 1) > 1e-6 || stored.Length > Candidate.All.Count)
+        {
+            throw new JsonException($"the architecture's '{Candidates}' must each have members, and weights that add up to 1");
+        }
+
+        var preprocessor = TablePreprocessor.FromJson(description.Preprocessing!);
+        List<BlendPart> parts = [];
+        var blend = new BlendModel(preprocessor);
+        try
+        {
+            foreach ((string name, double weight, int count) in stored)
+            {
+                List<nn.Module<Tensor, Tensor>> members = [];
+                parts.Add(new(Candidate.Named(name), weight, members));
+                for (int index = 0; index < count; index++)
+                {
+                    members.Add(parts[^1].Candidate.Create(preprocessor));
+                    string prefix = $"{name}.{index}.";
+                    using var scope = NewDisposeScope();
+                    Dictionary<string, Tensor> state = SafeTensors.Read(file, key => key.StartsWith(prefix, StringComparison.Ordinal))
+                        .ToDictionary(entry => entry.Name[prefix.Length..], static entry => entry.Value);
+                    Restore(members[^1], key => state.TryGetValue(key, out Tensor? value) ? value.bytes.ToArray() : [], file);
+                }
+            }
+
+            blend.Parts = parts;
+            return blend;
+        }
+        catch
+        {
+            foreach (nn.Module module in parts.SelectMany(static part => part.Members).Append(blend)) module.Dispose();
+            throw;
+        }
+    }
+
+    /// <summary>Returns a member as bytes, for another rank or a checkpoint.</summary>
+    public static byte[] Pack(nn.Module member) =>
+        JsonSerializer.SerializeToUtf8Bytes(StateOf(member).ToDictionary(static one => one.Name, static one => one.Value.bytes.ToArray()));
+
+    /// <summary>Gives a new member the state that <see cref="Pack"/> returned.</summary>
+    /// <exception cref="InvalidDataException">The state is that of another model.</exception>
+    public static void Unpack(byte[] packed, nn.Module member)
+    {
+        Dictionary<string, byte[]> state = JsonSerializer.Deserialize<Dictionary<string, byte[]>>(packed)!;
+        Restore(member, key => state.GetValueOrDefault(key, []), "the checkpoint");
+    }
+
+    private static IEnumerable<(string Name, Tensor Value)> StateOf(nn.Module member)
+    {
+        if (member is TreeModel trees)
+        {
+            using Tensor text = tensor(Encoding.UTF8.GetBytes(trees.ToText()));
+            yield return (TreeModel.FileName, text);
+            yield break;
+        }
+
+        foreach ((string name, Tensor value) in member.state_dict()) yield return (name, value);
+    }
+
+    private static void Restore(nn.Module member, Func<string, byte[]> read, string source)
+    {
+        if (member is TreeModel trees)
+        {
+            trees.Read(Encoding.UTF8.GetString(read(TreeModel.FileName)), source);
+            return;
+        }
+
+        foreach ((string name, Tensor value) in member.state_dict())
+        {
+            byte[] bytes = read(name);
+            if (bytes.Length != value.bytes.Length)
+            {
+                throw new InvalidDataException($"{source} is damaged or belongs to another model: '{name}' is missing or has another size");
+            }
+
+            bytes.CopyTo(value.bytes);
+        }
+    }
+
+    private sealed record StoredPart(string Model, double Weight, int Members);
+}

@@ -1,0 +1,150 @@
+using Skein.Collectives;
+using Skein.Data.Preprocessing;
+using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Blending;
+
+/// <summary>
+/// Fits one candidate on all splits in each step, and weighs the candidates so far. The ranks divide the folds of a small table, and share
+/// the one fit of a large table. Like AutoGluon (Erickson et al. 2020), it keeps the folds' models instead of fitting another on all rows.
+/// </summary>
+internal sealed class BlendLearner : ILearner
+{
+    // The rest of a time limit is for scoring and saving the model.
+    private const double FittingShare = 0.85;
+
+    private readonly LearnerContext context;
+    private readonly BlendModel blend;
+    private readonly TablePreprocessor preprocessor;
+    private readonly Candidate[] candidates;
+    private readonly TimeBudget budget;
+    private readonly BlendSplits splits;
+    private readonly BlendModel? initial;
+    private readonly List<Fitted> fitted = [];
+    private bool isLate;
+    private double loss = double.NaN;
+
+    /// <exception cref="InvalidDataException">The saved state is of other data.</exception>
+    public BlendLearner(LearnerContext context)
+    {
+        (this.context, blend) = (context, (BlendModel)context.Model);
+        (preprocessor, budget) = (blend.Preprocessor, blend.Budget.Take(FittingShare));
+        candidates = [.. Candidate.All.Where(candidate => candidate.WhyNot(preprocessor) is null)];
+        splits = new(context.Data, preprocessor.Width, context.Options.Seed, context.Options.Get<bool>("--validation-metrics"));
+        try
+        {
+            if (context.Options.Initial is { } earlier) initial = BlendFiles.Read(earlier.Folder, earlier.Description);
+            if (context.Saved is { } saved) Restore(saved);
+        }
+        catch
+        {
+            Dispose();
+            throw;
+        }
+    }
+
+    public bool IsFinished => fitted.Count == candidates.Length || isLate;
+
+    public long? PlannedSteps => candidates.Length;
+
+    public long? CheckpointEvery => 1;
+
+    /// <summary>Returns the blend's <see cref="BlendWeights.Loss"/>. Stopping discards any candidate but the first.</summary>
+    public double Step()
+    {
+        Candidate candidate = candidates[fitted.Count];
+        TimeBudget time = budget.Take((double)candidate.Cost / candidates.Skip(fitted.Count).Sum(static one => one.Cost));
+        if (Fit(candidate, time, fitted.Count == 0 ? CancellationToken.None : context.Stopping) is not { } packed) return loss;
+        bool isOver = IsAny(budget.Used >= 1);
+        Add(packed);
+        isLate = isOver;
+        return loss;
+    }
+
+    public byte[] Save()
+    {
+        using var stream = new MemoryStream();
+        using var writer = new BinaryWriter(stream);
+        writer.Write(context.Data.Train.Checksum ?? 0);
+        writer.Write(splits.All.Count);
+        foreach (byte[] member in fitted.SelectMany(static candidate => candidate.Packed))
+        {
+            writer.Write(member.Length);
+            writer.Write(member);
+        }
+
+        return stream.ToArray();
+    }
+
+    public void Dispose()
+    {
+        splits.Dispose();
+        initial?.Dispose();
+    }
+
+    private void Restore(byte[] saved)
+    {
+        using var reader = new BinaryReader(new MemoryStream(saved));
+        if (reader.ReadUInt32() != (context.Data.Train.Checksum ?? 0) || reader.ReadInt32() != splits.All.Count)
+        {
+            throw new InvalidDataException(
+                "the checkpoint's models were fitted to other rows: resume with the same data and options, or pass --init-from");
+        }
+
+        while (reader.BaseStream.Position < saved.Length) Add([.. splits.All.Select(_ => reader.ReadBytes(reader.ReadInt32()))]);
+    }
+
+    // Returns the packed members; null if the fit was stopped.
+    private byte[][]? Fit(Candidate candidate, TimeBudget time, CancellationToken stopping)
+    {
+        BlendPart? earlier = initial?.Parts.FirstOrDefault(part => part.Candidate == candidate);
+        if (splits.All.Count > 1 || !candidate.IsDistributed)
+        {
+            return SharedWork.Run(context.Group, splits.All.Count, time, (split, own, token) => FitOne(split, null, own, token), stopping);
+        }
+
+        byte[] member = FitOne(0, context.Group, time, stopping);
+        return IsAny(stopping.IsCancellationRequested) ? null : [member];
+
+        byte[] FitOne(int split, ProcessGroup? group, TimeBudget own, CancellationToken token)
+        {
+            long seed = (context.Options.Seed * splits.All.Count) + split;
+            using nn.Module<Tensor, Tensor> model = Workload.Seeded(seed, () => candidate.Create(preprocessor));
+            if (earlier is not null)
+            {
+                candidate.Inherit(model, preprocessor, earlier.Members[split % earlier.Members.Count], context.Options.Initial!.Table!);
+            }
+
+            var (training, validation) = splits.All[split];
+            candidate.Fit(model, new(preprocessor, training, validation, seed, group, own, token) { IsContinued = earlier is not null });
+            return BlendFiles.Pack(model);
+        }
+    }
+
+    // Every rank builds the members from the same bytes, and so chooses the same weights.
+    private void Add(byte[][] packed)
+    {
+        Candidate candidate = candidates[fitted.Count];
+        nn.Module<Tensor, Tensor>[] members = Array.ConvertAll(packed, _ => Workload.Seeded(0, () => candidate.Create(preprocessor)));
+        foreach ((byte[] state, nn.Module member) in packed.Zip(members)) BlendFiles.Unpack(state, member);
+        float[] outputs = splits.Predict(members);
+        fitted.Add(new(packed, outputs, splits.Recall(members, outputs)));
+        BlendPart[] parts = [.. blend.Parts, new(candidate, 0, members) { ValidationMetrics = splits.Evaluate(outputs).Metrics() }];
+
+        double[] weights = BlendWeights.Choose([.. fitted.Select(static one => one.Recalled)], splits.Labels, preprocessor.Target);
+        float[] mixed = BlendWeights.Mix([.. fitted.Select(static one => one.Outputs)], weights);
+        blend.Parts = [.. parts.Zip(weights, static (part, weight) => part with { Weight = weight })];
+        (blend.Validation, loss) = (splits.Evaluate(mixed), BlendWeights.Loss(mixed, splits.Labels, preprocessor.Target));
+    }
+
+    private bool IsAny(bool own)
+    {
+        Span<int> flag = [own ? 1 : 0];
+        context.Group.AllReduce(flag, ReduceOperation.Max);
+        return flag[0] > 0;
+    }
+
+    /// <summary>A candidate's members as bytes, with the results of <see cref="BlendSplits.Predict"/> and of its <c>Recall</c>.</summary>
+    private sealed record Fitted(byte[][] Packed, float[] Outputs, float[] Recalled);
+}

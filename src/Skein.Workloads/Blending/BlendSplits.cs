@@ -1,0 +1,154 @@
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using Skein.Training.Data;
+using Skein.Workloads.Trees;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Blending;
+
+/// <summary>
+/// The splits on which all candidates are fitted and compared: five folds of a small table, and one split of a large or time-ordered one.
+/// They keep groups and duplicates together, and never include a row that gives the run's score.
+/// </summary>
+internal sealed class BlendSplits : IDisposable
+{
+    private const int Folds = 5, MostFoldedRows = 20_000, MostFoldedValues = 1 << 24;
+    private const int MostScoredRows = 50_000, MostScoredOutputs = 1 << 20, BatchRows = 2048;
+
+    // Rows that are equal by chance would disagree about their labels more often.
+    private const double FewestRepeats = 0.05, LeastAgreement = 0.95;
+
+    private readonly Target target;
+    private readonly InMemoryDataset? pooled;
+
+    // For each split, the validation rows that choose the blend.
+    private readonly TreeRows[] scored;
+
+    // The places of the scored rows that have copies; see Recall.
+    private readonly int[] repeats = [];
+
+    /// <param name="data">The job's data.</param>
+    /// <param name="width">The number of features in a row.</param>
+    /// <param name="seed">Draws the splits.</param>
+    /// <param name="keepsValidation">Whether the job reports on its validation rows, so that no model may be trained on them.</param>
+    public BlendSplits(TrainingData data, int width, long seed, bool keepsValidation)
+    {
+        target = data.Target!;
+        var spare = data.Validation?.Data == data.Test || keepsValidation ? null : data.Validation?.Data;
+        int count = data.Train.Count + (spare?.Count ?? 0);
+        RowKeys keys = spare is null ? data.Split!.TrainingKeys() : data.Split!.PooledKeys();
+        if (count <= Math.Min(MostFoldedRows, MostFoldedValues / width) && keys.Times is null
+            && Math.Min(keys.Units?.Distinct().Count() ?? count, Folds) is > 1 and var parts)
+        {
+            pooled = Join(spare is null ? [data.Train] : [data.Train, spare]);
+            int[] folds = keys.Folds(parts, seed);
+            All = [.. Enumerable.Range(0, parts).Select(fold => Divide(pooled, row => folds[row] == fold))];
+            scored = [.. All.Select(static split => split.Validation)];
+            Labels = Read(static (_, _, labels) => labels);
+            if (keys is { Units: { } units, HasGroups: false }) repeats = FindRepeats(units);
+            return;
+        }
+
+        if (spare is null)
+        {
+            RowRole[] roles = keys.HoldOutForStopping(seed);
+            All = [Divide(data.Train, row => roles[row] != RowRole.Training)];
+        }
+        else
+        {
+            All = [(new TreeRows(Clamped(data.Train)), new TreeRows(Clamped(spare)))];
+        }
+
+        TreeRows held = All[0].Validation;
+        IEnumerable<long> sample = held.Spread(Math.Min(held.Count, Math.Min(MostScoredRows, MostScoredOutputs / target.Width)));
+        scored = [held with { Indices = [.. sample.Select(position => held.Indices?[position] ?? position)] }];
+        Labels = Read(static (_, _, labels) => labels);
+    }
+
+    public IReadOnlyList<(TreeRows Training, TreeRows Validation)> All { get; }
+
+    /// <summary>The classes or standardized numbers of the rows that choose the blend.</summary>
+    public float[] Labels { get; }
+
+    /// <summary>Returns the outputs for the rows of <see cref="Labels"/>, each from the member that was not trained on it.</summary>
+    public float[] Predict(IReadOnlyList<nn.Module<Tensor, Tensor>> members) => Read((split, features, _) => members[split].call(features));
+
+    /// <summary>
+    /// Returns the outputs by which a candidate is weighted. If many rows have exact copies, many new rows will be copies too, and a model
+    /// that remembers them is right more often than its folds show. Such rows therefore get the output of a member that has seen them.
+    /// </summary>
+    /// <param name="members">The candidate's models.</param>
+    /// <param name="outputs">The result of <see cref="Predict"/>.</param>
+    public float[] Recall(IReadOnlyList<nn.Module<Tensor, Tensor>> members, float[] outputs)
+    {
+        if (repeats.Length == 0) return outputs;
+        float[] seen = Predict([.. members.Skip(1), members[0]]), mixed = [.. outputs];
+        foreach (int place in repeats) Array.Copy(seen, place * target.Width, mixed, place * target.Width, target.Width);
+        return mixed;
+    }
+
+    /// <summary>Evaluates outputs for the rows of <see cref="Labels"/>.</summary>
+    public Evaluation Evaluate(float[] outputs)
+    {
+        float[] predictions = [.. outputs], truth = [.. Labels];
+        target.Decode(predictions);
+        if (!target.IsClassification) target.Decode(truth);
+        var evaluation = new Evaluation(target);
+        evaluation.Add(predictions, Array.ConvertAll(truth, static value => (double)value));
+        return evaluation;
+    }
+
+    public void Dispose() => pooled?.Dispose();
+
+    private static InMemoryDataset Join(Dataset<(Tensor Features, Tensor Labels)>[] parts)
+    {
+        using var scope = NewDisposeScope();
+        (Tensor Features, Tensor Labels)[] rows =
+            Array.ConvertAll(parts, static part => part.Gather([.. Enumerable.Sequence(0L, part.Count - 1, 1)], CPU));
+        return new(cat([.. rows.Select(static part => part.Features)], 0), cat([.. rows.Select(static part => part.Labels)], 0));
+    }
+
+    private (TreeRows Training, TreeRows Validation) Divide(Dataset<(Tensor Features, Tensor Labels)> data, Func<long, bool> isHeldOut)
+    {
+        ILookup<bool, long> rows = Enumerable.Sequence(0L, data.Count - 1, 1).ToLookup(isHeldOut);
+        var all = new TreeRows(Clamped(data));
+        // A table of one or two different rows has none to spare.
+        return rows.Count < 2 ? (all, all) : (all with { Indices = [.. rows[false]] }, all with { Indices = [.. rows[true]] });
+    }
+
+    // A few extreme targets would otherwise decide the trees, the linear model and the weights.
+    private Dataset<(Tensor Features, Tensor Labels)> Clamped(Dataset<(Tensor Features, Tensor Labels)> data) =>
+        target is { Low: { } low, High: { } high }
+            ? data.Select(batch => (batch.Features, batch.Labels.clamp(target.Standardize(low), target.Standardize(high))))
+            : data;
+
+    private int[] FindRepeats(int[] units)
+    {
+        long[] rows = [.. scored.SelectMany(static split => split.Indices!)];
+        int[][] copies =
+            [.. Enumerable.Range(0, rows.Length).GroupBy(place => units[rows[place]]).Select(static same => same.ToArray())
+                .Where(static same => same.Length > 1)];
+        int[] agreeing = [.. copies.Where(same => same.All(place => Labels[place] == Labels[same[0]])).SelectMany(static same => same)];
+        return agreeing.Length >= Math.Max(FewestRepeats * rows.Length, LeastAgreement * copies.Sum(static same => same.Length))
+            ? agreeing
+            : [];
+    }
+
+    // Concatenates a function of the split's index, the features and the labels over all scored rows.
+    private float[] Read(Func<int, Tensor, Tensor, Tensor> select)
+    {
+        using var noGradient = no_grad();
+        List<float> values = [];
+        foreach ((int split, TreeRows rows) in scored.Index())
+        {
+            foreach (long[] positions in rows.ShareOf(0, 1).Chunk(BatchRows))
+            {
+                using var scope = NewDisposeScope();
+                (Tensor features, Tensor labels) = rows.Gather(positions);
+                values.AddRange(TreeModel.ValuesOf(select(split, features, labels).to(float32).contiguous()));
+            }
+        }
+
+        return [.. values];
+    }
+}

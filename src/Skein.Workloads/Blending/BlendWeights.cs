@@ -1,0 +1,75 @@
+using System.Numerics.Tensors;
+using Skein.Data.Prediction;
+
+namespace Skein.Workloads.Blending;
+
+/// <summary>
+/// Chooses the weights of a blend in twentieths, as ensemble selection does (Caruana et al. 2004, "Ensemble selection from libraries of
+/// models"). Few validation rows rank models unreliably, so the search starts from equal weights and is penalized for leaving them.
+/// </summary>
+internal static class BlendWeights
+{
+    private const int Units = 20;
+
+    // In units of log-likelihood, for each squared difference from an equal weight.
+    private const double Shrinkage = 6;
+
+    /// <summary>Returns weights that add up to 1. A model that does not help gets exactly 0.</summary>
+    /// <param name="outputs">Each model's logits or standardized numbers for the same rows.</param>
+    /// <param name="labels">The rows' classes or standardized numbers.</param>
+    /// <param name="target">What the models predict.</param>
+    public static double[] Choose(IReadOnlyList<float[]> outputs, float[] labels, Target target)
+    {
+        int count = outputs.Count;
+        int[] units = [.. Enumerable.Range(0, count).Select(model => (Units + model) / count)];
+        for (double least = Cost(units); ;)
+        {
+            (double Cost, int[] Units)[] moves =
+            [
+                .. from giver in Enumerable.Range(0, count)
+                   from taker in Enumerable.Range(0, count)
+                   where giver != taker && units[giver] > 0
+                   let moved = units.Select((own, model) => own + (model == taker ? 1 : model == giver ? -1 : 0)).ToArray()
+                   select (Cost(moved), moved) into move
+                   where move.Item1 < least
+                   select move,
+            ];
+            if (moves.Length == 0) return WeightsOf(units);
+            (least, units) = moves.MinBy(static move => move.Cost);
+        }
+
+        // The first term is the negative log-likelihood of normal errors of unknown variance.
+        double Cost(int[] shares)
+        {
+            double[] weights = WeightsOf(shares);
+            return (labels.Length / 2.0 * Math.Log(Loss(Mix(outputs, weights), labels, target) + 1e-12))
+                + (Shrinkage * weights.Sum(weight => Math.Pow(weight - (1.0 / count), 2)));
+        }
+
+        static double[] WeightsOf(int[] shares) => Array.ConvertAll(shares, static share => (double)share / Units);
+    }
+
+    /// <summary>Returns the weighted sum of the models' outputs.</summary>
+    public static float[] Mix(IReadOnlyList<float[]> outputs, double[] weights)
+    {
+        var sum = new float[outputs[0].Length];
+        foreach ((float[] own, double weight) in outputs.Zip(weights)) TensorPrimitives.MultiplyAdd(own, (float)weight, sum, sum);
+        return sum;
+    }
+
+    /// <summary>Returns the mean squared error of the standardized numbers, or of the classes' probabilities (the Brier score).</summary>
+    public static double Loss(float[] outputs, float[] labels, Target target)
+    {
+        float[] errors = [.. outputs];
+        if (target.IsClassification) target.Decode(errors);
+        for (int row = 0; row < labels.Length; row++)
+        {
+            if (target.IsClassification) errors[(row * target.Width) + (int)labels[row]]--;
+            else errors[row] -= labels[row];
+        }
+
+        double sum = 0;
+        foreach (float error in errors) sum += (double)error * error;
+        return sum / labels.Length;
+    }
+}

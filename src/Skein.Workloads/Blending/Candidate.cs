@@ -1,0 +1,63 @@
+using Skein.Collectives;
+using Skein.Data.Preprocessing;
+using Skein.Workloads.Trees;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Blending;
+
+/// <summary>A kind of model that a blend may include, with its settings. Stateless.</summary>
+/// <param name="name">Its name in summaries and model folders.</param>
+/// <param name="cost">Its share of a time limit, relative to the others'.</param>
+internal abstract class Candidate(string name, int cost)
+{
+    /// <summary>The candidates in the order of fitting. The network is last, because its schedule adapts to the time left.</summary>
+    public static IReadOnlyList<Candidate> All { get; } =
+        [new LinearCandidate(), new TreeCandidate(isDeep: false), new TreeCandidate(isDeep: true), new NetworkCandidate()];
+
+    public string Name => name;
+
+    public int Cost => cost;
+
+    /// <summary>Whether several ranks can fit one model together.</summary>
+    public virtual bool IsDistributed => true;
+
+    /// <exception cref="ArgumentException">There is no such candidate.</exception>
+    public static Candidate Named(string name) => All.FirstOrDefault(candidate => candidate.Name == name)
+        ?? throw new ArgumentException($"its candidate '{name}' is unknown to this version of Skein");
+
+    /// <summary>Returns the reason for leaving it out of a table's blend; null if there is none.</summary>
+    public virtual string? WhyNot(TablePreprocessor preprocessor) => null;
+
+    /// <summary>Builds an unfitted model, with any parameters drawn from LibTorch's generator.</summary>
+    public abstract nn.Module<Tensor, Tensor> Create(TablePreprocessor preprocessor);
+
+    /// <summary>Gives a new model what an earlier one has learned, whose preprocessing the new one extends.</summary>
+    public abstract void Inherit(nn.Module model, TablePreprocessor preprocessor, nn.Module earlier, TablePreprocessor kept);
+
+    /// <summary>Fits a model in place. When the time is up, it keeps the best one so far.</summary>
+    public abstract void Fit(nn.Module<Tensor, Tensor> model, MemberFit fit);
+}
+
+/// <summary>The fit of one model on one split.</summary>
+/// <param name="Preprocessor">Encoded the rows.</param>
+/// <param name="Training">The rows to fit.</param>
+/// <param name="Validation">The rows that stop the fit, or choose its regularization.</param>
+/// <param name="Seed">Seeds its random choices.</param>
+/// <param name="Group">The ranks that fit it together; null if this thread fits it alone.</param>
+/// <param name="Budget">Its time.</param>
+/// <param name="Stopping">Ends the fit early, because its result will be discarded.</param>
+internal sealed record MemberFit(
+    TablePreprocessor Preprocessor, TreeRows Training, TreeRows Validation, long Seed, ProcessGroup? Group, TimeBudget Budget,
+    CancellationToken Stopping)
+{
+    /// <summary>Whether the model has inherited from an earlier one.</summary>
+    public bool IsContinued { get; init; }
+
+    /// <summary>Returns the share of the time that has passed on any rank; 1 or more if the fit must end. Collective.</summary>
+    public double TimeUsed()
+    {
+        Span<double> used = [Stopping.IsCancellationRequested ? 1 : Budget.Used];
+        Group?.AllReduce(used, ReduceOperation.Max);
+        return used[0];
+    }
+}

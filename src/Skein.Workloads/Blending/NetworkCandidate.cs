@@ -1,0 +1,97 @@
+using Skein.Data.Preprocessing;
+using Skein.Training;
+using Skein.Training.Data;
+using Skein.Training.Optimizers;
+using Skein.Workloads.Tables;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Blending;
+
+/// <summary>
+/// The default network, with its default hyperparameters. It has a loop of its own, because a <see cref="Trainer"/> would report its steps
+/// as the job's, and because a time limit must shorten the learning-rate schedule instead of cutting it off.
+/// </summary>
+internal sealed class NetworkCandidate() : Candidate("mlp", cost: 4)
+{
+    // The mean of the folds' networks makes up for a shorter schedule.
+    private const double FoldEpochs = 0.6, LeastImprovement = 1e-4;
+    private const int EvaluationRows = 2048;
+
+    // Its layers read only the scaled features, which come first in a row.
+    public override nn.Module<Tensor, Tensor> Create(TablePreprocessor preprocessor) =>
+        TableModels.Create(preprocessor.With(NumberFeatures.Scaled));
+
+    public override void Inherit(nn.Module model, TablePreprocessor preprocessor, nn.Module earlier, TablePreprocessor kept) =>
+        TableModels.StartFrom(model, preprocessor, earlier, kept);
+
+    public override void Fit(nn.Module<Tensor, Tensor> model, MemberFit fit)
+    {
+        Hyperparameters defaults = TableWorkload.DefaultsFor(fit.Preprocessor, fit.Training.Count);
+        if (fit.Group is null) defaults = defaults with { Epochs = (int)Math.Ceiling(defaults.Epochs * FoldEpochs) };
+        Func<Tensor, Tensor, Tensor> loss = TableModels.LossFor(fit.Preprocessor.Target);
+        using var optimizer = new DistributedAdam(model.parameters(), weightDecay: defaults.WeightDecay!.Value);
+        using DataParallel? strategy = fit.Group is { WorldSize: > 1 } group ? new(group) : null;
+        strategy?.Attach(model, optimizer);
+        var sampler =
+            new DistributedSampler(fit.Training.Count, defaults.BatchSize, fit.Group?.Rank ?? 0, fit.Group?.WorldSize ?? 1, fit.Seed);
+        long step = 0, steps = (long)defaults.Epochs * sampler.BatchesPerEpoch;
+        double least = fit.IsContinued ? Validate(model, fit, loss) : double.PositiveInfinity, progress = 0;
+
+        using var scope = NewDisposeScope();
+        Tensor[] parameters = [.. model.parameters().Select(static parameter => parameter.detach())];
+        Tensor[] best = Array.ConvertAll(parameters, static parameter => parameter.clone());
+        for (int epoch = 0, bestEpoch = 0; progress < 1 && epoch - bestEpoch <= TableWorkload.Patience(defaults); epoch++)
+        {
+            sampler.SetEpoch(epoch);
+            EpochOrder? blocks = BlockShuffle.For(fit.Training.Count, RowFile.RowBytes(fit.Preprocessor.Width), fit.Seed, epoch);
+            for (int batch = 0; batch < sampler.BatchesPerEpoch && progress < 1; batch++)
+            {
+                (int start, int count) = sampler.LocalSlice(batch);
+                long[] rows = blocks is null ? sampler.LocalIndices(batch).ToArray() : new long[count];
+                blocks?.Invoke(start, rows);
+                Step(rows, defaults.LearningRateAt(step, defaults.LearningRate) * TableWorkload.CosineDecay(progress));
+                progress = Math.Max((double)++step / steps, fit.TimeUsed());
+            }
+
+            double validated = Validate(model, fit, loss);
+            if (!(validated < least)) continue;
+            if (validated < least - LeastImprovement) bestEpoch = epoch;
+            least = validated;
+            foreach ((Tensor kept, Tensor parameter) in best.Zip(parameters)) kept.copy_(parameter);
+        }
+
+        strategy?.Complete();
+        foreach ((Tensor kept, Tensor parameter) in best.Zip(parameters)) parameter.copy_(kept);
+
+        void Step(long[] rows, double rate)
+        {
+            using var own = NewDisposeScope();
+            foreach (optim.ILearningRateController settings in optimizer.ParamGroups) settings.LearningRate = rate;
+            optimizer.zero_grad();
+            if (rows.Length > 0)
+            {
+                (Tensor features, Tensor labels) = fit.Training.Gather(rows);
+                Tensor mean = loss(model.call(features), labels);
+                (strategy is null ? mean : mean * rows.Length).backward();
+            }
+
+            if (strategy is null) optimizer.step();
+            else strategy.Step(optimizer, weight: rows.Length);
+        }
+    }
+
+    private static double Validate(nn.Module<Tensor, Tensor> model, MemberFit fit, Func<Tensor, Tensor, Tensor> loss)
+    {
+        using var noGradient = no_grad();
+        Span<double> sum = [0];
+        foreach (long[] rows in fit.Validation.ShareOf(fit.Group?.Rank ?? 0, fit.Group?.WorldSize ?? 1).Chunk(EvaluationRows))
+        {
+            using var scope = NewDisposeScope();
+            (Tensor features, Tensor labels) = fit.Validation.Gather(rows);
+            sum[0] += loss(model.call(features), labels).item<float>() * (double)rows.Length;
+        }
+
+        fit.Group?.AllReduce(sum);
+        return sum[0] / fit.Validation.Count;
+    }
+}

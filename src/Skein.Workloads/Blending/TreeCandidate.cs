@@ -1,0 +1,72 @@
+using System.Runtime.InteropServices;
+using Skein.Data.Preprocessing;
+using Skein.Workloads.Tables;
+using Skein.Workloads.Trees;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Blending;
+
+/// <summary>
+/// Boosted trees. Shallow ones suit noisy targets; deep ones, randomized as in a random forest, suit targets that depend on fine detail.
+/// </summary>
+internal sealed class TreeCandidate(bool isDeep) : Candidate(isDeep ? "deep-trees" : "trees", cost: 3)
+{
+    private const int Patience = 25, MostRounds = 1000;
+    private const int MostClasses = 100, MostDeepClasses = 30;
+
+    public override string? WhyNot(TablePreprocessor preprocessor) =>
+        RuntimeInformation.ProcessArchitecture != Architecture.X64 ? "LightGBM needs an x64 processor"
+        : preprocessor.Target.Width > (isDeep ? MostDeepClasses : MostClasses) ? "each of the many classes would need trees of its own"
+        : isDeep && TableModels.HasOnlyTokens(preprocessor) ? "all columns are text or sequences"
+        : null;
+
+    public override nn.Module<Tensor, Tensor> Create(TablePreprocessor preprocessor) => new TreeModel(preprocessor);
+
+    public override void Inherit(nn.Module model, TablePreprocessor preprocessor, nn.Module earlier, TablePreprocessor kept) =>
+        ((TreeModel)model).Content = ((TreeModel)model).Inherit((TreeModel)earlier);
+
+    public override void Fit(nn.Module<Tensor, Tensor> model, MemberFit fit)
+    {
+        bool isFold = fit.Group is null, isClassification = fit.Preprocessor.Target.IsClassification;
+        IEnumerable<string> options = isFold ? FoldOptions(fit.Training.Count, isClassification) : LargeOptions(fit.Training.Count);
+        var settings = TreeSettings.Parse(MostRounds, [.. options, $"early_stopping_round={MostRounds}"], fit.Seed);
+        using var learner = new TreeLearner((TreeModel)model, fit.Training, fit.Validation, settings, fit.Group, saved: null);
+
+        // Averaging the folds removes much of the variance that makes one model overfit, so their mean gains from further rounds.
+        bool overshoots = isFold && isDeep && isClassification;
+        for (int round = 1; !learner.IsFinished; round++)
+        {
+            learner.Step();
+            long best = learner.KeptSteps!.Value;
+            if (fit.TimeUsed() >= 1 || round >= best + (overshoots ? Math.Clamp(best / 2, 12, 50) : Patience)) break;
+        }
+
+        if (overshoots) learner.KeepAll();
+    }
+
+    private string[] FoldOptions(int rows, bool isClassification)
+    {
+        string[] own = (isDeep, isClassification) switch
+        {
+            (false, _) =>
+            [
+                "learning_rate=0.08", $"num_leaves={Math.Clamp(rows / 250, 8, 31)}", $"min_data_in_leaf={Math.Clamp(rows / 20, 1, 5)}",
+                "lambda_l2=1", "feature_fraction_bynode=0.5", $"bagging_fraction={(rows < 50 ? "1" : "0.7")}", "bagging_freq=1",
+            ],
+            (true, true) => ["learning_rate=0.08", "num_leaves=128", "min_data_in_leaf=2", "lambda_l2=0.5", "feature_fraction_bynode=0.3"],
+            (true, false) =>
+            [
+                "learning_rate=0.1", "num_leaves=48", "min_data_in_leaf=2", "lambda_l2=1", "feature_fraction_bynode=0.8",
+                "extra_trees=true",
+            ],
+        };
+        return [.. own, "min_data_per_group=10", "min_data_in_bin=1"];
+    }
+
+    // Only options that give the same trees on any number of ranks. Without other folds to average with, the steps must be smaller.
+    private string[] LargeOptions(int rows) =>
+    [
+        $"learning_rate={(rows < 100_000 ? "0.05" : "0.1")}", "lambda_l2=1", $"feature_fraction_bynode={(isDeep ? "0.5" : "1")}",
+        $"num_leaves={(isDeep ? Math.Clamp(rows / 100, 31, 255) : Math.Clamp(rows / 250, 8, 31))}",
+    ];
+}
