@@ -1,74 +1,106 @@
 using System.CommandLine;
+using System.Diagnostics;
 using System.Text.Json;
+using Skein.Jobs;
+using Skein.Workloads;
 
 namespace Skein.Benchmarks.Learning;
 
-/// <summary>Compares the defaults of <c>skein train DATA</c> with LightGBM's and with a linear model, on the same random splits.</summary>
+/// <summary>
+/// Compares Skein's table models with LightGBM's defaults and with a linear model, on the same random splits. All runs share this process,
+/// so their times leave out its start.
+/// </summary>
 internal static class QualityBenchmark
 {
-    private static readonly (string Name, string Target, string Ignored)[] Tables =
-    [
-        ("fraud_oracle", "FraudFound_P", "PolicyNumber"), ("credit_data", "Status", ""), ("lending_club", "Class", ""),
-        ("mlc_churn", "churn", ""), ("wa_churn", "churn", ""), ("attrition", "Attrition", ""), ("cells", "class", "case"),
-        ("hpc_data", "class", ""), ("ames", "Sale_Price", ""), ("concrete", "compressive_strength", ""), ("Sacramento", "price", ""),
-    ];
-
     public static Command Command()
     {
-        var folder = new Argument<string>("FOLDER") { Description = "Holds the tables as NAME.csv; those that are absent are skipped" };
-        var splits = new Option<int>("--splits") { DefaultValueFactory = static _ => 3, Description = "Random splits per table" };
+        var folder = new Argument<string>("FOLDER")
+        {
+            Description = "Holds the tables and their manifest.csv, like the folders of benchmarks/tables. The splits are kept in it",
+        };
+        var models = new Option<string[]>("--models")
+        {
+            DefaultValueFactory = static _ => ["auto", "mlp"],
+            AllowMultipleArgumentsPerToken = true,
+            Description = "Skein's models; the first is compared with the target",
+        };
+        var only = new Option<string[]>("--tables") { AllowMultipleArgumentsPerToken = true, Description = "Only these tables" };
         var python = new Option<string>("--python")
         {
             DefaultValueFactory = static _ => "python3",
             Description = "An interpreter with lightgbm, pandas and scikit-learn",
         };
-        var command = new Command("table-quality", "Default quality on real tables") { folder, splits, python, TrainRun.Skein };
+        var command = new Command("table-quality", "Quality on real tables") { folder, models, only, python };
         command.SetAction(async (parsed, cancellationToken) =>
         {
-            Console.WriteLine("| Table | Rows | Metric | Skein | LightGBM | Linear | Within target |");
-            Console.WriteLine("| --- | --- | --- | --- | --- | --- | --- |");
-            foreach ((string name, string target, string ignored) in Tables)
+            string splits = Directory.CreateDirectory(Path.Combine(parsed.GetRequiredValue(folder), "splits")).FullName;
+            string scores = Path.Combine(splits, "peers.json"), script = Path.Combine(AppContext.BaseDirectory, "table_quality.py");
+            string[] arguments = [script, parsed.GetRequiredValue(folder), splits], names = parsed.GetRequiredValue(models);
+            if (!File.Exists(scores)) await ChildProcess.OutputAsync(parsed.GetRequiredValue(python), arguments, cancellationToken);
+            string json = await File.ReadAllTextAsync(scores, cancellationToken);
+            PeerResult[] tables = JsonSerializer.Deserialize<PeerResult[]>(json, JsonSerializerOptions.Web)!;
+
+            string[] headings =
+                ["Table", "Rows", "Metric", .. names.Select(static name => $"`{name}`"), "LightGBM", "Linear", "Seconds", "Met"];
+            Print(headings);
+            Print(headings.Select(static _ => "---"));
+            foreach (PeerResult table in tables.Where(one => parsed.GetValue(only) is not [_, ..] chosen || chosen.Contains(one.Name)))
             {
-                string file = Path.Combine(parsed.GetRequiredValue(folder), $"{name}.csv");
-                if (!File.Exists(file)) continue;
-                string[] peer = [file, target, ignored, $"{parsed.GetValue(splits)}"];
-                string row = await CompareAsync(
-                    parsed.GetRequiredValue(TrainRun.Skein), parsed.GetRequiredValue(python), peer, target, cancellationToken);
-                Console.WriteLine($"| `{name}` | {row} |");
+                List<(double Score, double Seconds)> own = [];
+                foreach (string model in names) own.Add(await MeasureAsync(table, model, splits, cancellationToken));
+                Print(Describe(table, own));
             }
         });
         return command;
     }
 
-    private static async Task<string> CompareAsync(
-        string skein, string python, string[] peer, string target, CancellationToken cancellationToken)
-    {
-        string folder = Directory.CreateTempSubdirectory("skein-quality-").FullName;
-        try
-        {
-            string script = Path.Combine(AppContext.BaseDirectory, "Learning", "quality_peers.py");
-            PeerResult[] peers = JsonSerializer.Deserialize<PeerResult[]>(
-                await ChildProcess.OutputAsync(python, [script, .. peer, folder], cancellationToken), JsonSerializerOptions.Web)!;
-            string metric = peers[0].Metric;
-            double own = 0;
-            for (int split = 0; split < peers.Length; split++)
-            {
-                string[] data = [Path.Combine(folder, $"train-{split}.csv"), "--test-data", Path.Combine(folder, $"test-{split}.csv")];
-                TrainRun run = await TrainRun.RunAsync(skein, [.. data, "--target", target], cancellationToken);
-                own += run.Summary.GetProperty("test_metrics").GetProperty(metric).GetDouble() / peers.Length;
-            }
+    private static void Print(IEnumerable<string> cells) => Console.WriteLine($"| {string.Join(" | ", cells)} |");
 
-            double boosting = peers.Average(static result => result.LightGbm), linear = peers.Average(static result => result.Linear);
-            bool isWithin = metric == "rmse" ? own <= 1.03 * boosting : own >= boosting - 0.01;
-            return $"{peers[0].Rows:N0} | {metric} | {Text(own)} | {Text(boosting)} | {Text(linear)} | {(isWithin ? "yes" : "no")}";
-        }
-        finally
-        {
-            Directory.Delete(folder, recursive: true);
-        }
+    private static string[] Describe(PeerResult table, List<(double Score, double Seconds)> own)
+    {
+        (double boosting, double linear) = (table.LightGbm.Average(), table.Linear.Average());
+        bool isMet = table.Metric == "rmse"
+            ? own[0].Score <= 1.02 * Math.Min(boosting, linear)
+            : own[0].Score >= Math.Max(boosting, linear) - 0.01;
+        return
+        [
+            table.Name, $"{table.Rows:N0}", table.Metric, .. own.Select(static model => Text(model.Score)), Text(boosting), Text(linear),
+            string.Join(", ", own.Select(static model => $"{model.Seconds:0.0}")), isMet ? "yes" : "no",
+        ];
 
         static string Text(double value) => value >= 100 ? $"{value:N0}" : $"{value:0.000}";
     }
 
-    private sealed record PeerResult(int Rows, string Metric, double LightGbm, double Linear);
+    // Returns the means over the splits.
+    private static async Task<(double Score, double Seconds)> MeasureAsync(
+        PeerResult table, string model, string splits, CancellationToken cancellationToken)
+    {
+        long start = Stopwatch.GetTimestamp();
+        double sum = 0;
+        for (int split = 0; split < table.Linear.Length; split++)
+        {
+            var job = new JobSpec
+            {
+                Workload = Path.Combine(splits, $"{table.Name}-{split}-train.csv"),
+                TestData = Path.Combine(splits, $"{table.Name}-{split}-test.csv"),
+                Target = table.Target,
+                Task = table.Metric == "rmse" ? ModelTasks.Regression : ModelTasks.Classification,
+                Model = model,
+                RunDirectory = Directory.CreateTempSubdirectory("skein-quality-").FullName,
+            };
+            try
+            {
+                JobResult result = await new JobRunner().RunAsync(job, cancellationToken);
+                sum += (result.Summary ?? throw new InvalidOperationException(result.Failure)).TestMetrics![table.Metric];
+            }
+            finally
+            {
+                Directory.Delete(job.RunDirectory, recursive: true);
+            }
+        }
+
+        return (sum / table.Linear.Length, Stopwatch.GetElapsedTime(start).TotalSeconds / table.Linear.Length);
+    }
+
+    private sealed record PeerResult(string Name, string Target, int Rows, string Metric, double[] LightGbm, double[] Linear);
 }
