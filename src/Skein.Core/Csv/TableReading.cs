@@ -10,6 +10,9 @@ namespace Skein.Data.Csv;
 /// </summary>
 internal sealed record TableReading
 {
+    /// <summary>The name of the field in <c>preprocessing</c>.</summary>
+    public const string Field = "reading";
+
     private static readonly JsonSerializerOptions Json = new()
     {
         PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower,
@@ -48,6 +51,20 @@ internal sealed record TableReading
     /// <summary>Reads the field of a model's preprocessing; null if the model has none.</summary>
     /// <exception cref="JsonException">The field is damaged.</exception>
     public static TableReading? FromJson(JsonNode? json) => json?.Deserialize<TableReading>(Json);
+
+    /// <summary>Finds and reads the field in a model's preprocessing; null if the model has none.</summary>
+    /// <exception cref="InvalidDataException">The field is damaged.</exception>
+    public static TableReading? Of(JsonObject? preprocessing)
+    {
+        try
+        {
+            return FromJson(preprocessing?[Field]);
+        }
+        catch (JsonException error)
+        {
+            throw new InvalidDataException($"the field '{Field}' in model.json is damaged: {error.Message}", error);
+        }
+    }
 
     public JsonNode ToJson() => JsonSerializer.SerializeToNode(this, Json)!;
 

@@ -177,7 +177,7 @@ internal sealed class ColumnMonitor
         {
             if (Type == "text" && !char.IsLetterOrDigit(reader.Current[0])) continue;
             tokens++;
-            if (!vocabulary.ContainsKey(reader.Current)) unknown++;
+            if (!reader.TryFind(vocabulary, out _)) unknown++;
         }
 
         return (tokens, unknown);

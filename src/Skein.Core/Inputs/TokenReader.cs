@@ -15,6 +15,13 @@ internal ref struct TokenReader(ReadOnlySpan<char> text, bool isText, Span<char>
 
     public readonly ReadOnlySpan<char> Current => buffer[..length];
 
+    /// <summary>The current token in its own letter case.</summary>
+    public ReadOnlySpan<char> Written { get; private set; }
+
+    /// <summary>Looks the current token up. A letter of a sequence keeps its case if the vocabulary has it, as for SMILES.</summary>
+    public readonly bool TryFind(Dictionary<string, int>.AlternateLookup<ReadOnlySpan<char>> vocabulary, out int id) =>
+        (!isText && vocabulary.TryGetValue(Written, out id)) || vocabulary.TryGetValue(Current, out id);
+
     public bool MoveNext()
     {
         rest = rest.TrimStart();
@@ -32,6 +39,7 @@ internal ref struct TokenReader(ReadOnlySpan<char> text, bool isText, Span<char>
         ReadOnlySpan<char> token = first == Rune.ReplacementChar ? "\uFFFD" : rest[..Math.Min(end, LongestToken)];
         if (char.IsHighSurrogate(token[^1])) token = token[..^1];
         length = isText ? token.ToLowerInvariant(buffer) : token.ToUpperInvariant(buffer);
+        Written = token;
         rest = rest[end..];
         return true;
     }

@@ -1,4 +1,5 @@
 using Skein.Collectives.Files;
+using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Images;
 
@@ -18,7 +19,8 @@ public sealed class ImageEntry
     /// <summary>The file that holds the image.</summary>
     internal string File { get; init; }
 
-    internal ImageSplit Split { get; set; }
+    /// <summary>Null if its set has no splits, and <see cref="RowRole.LeftOut"/> if it lies beside them.</summary>
+    internal RowRole? Split { get; set; }
 
     /// <summary>The folder of its split, or null.</summary>
     internal string? SplitFolder { get; set; }
@@ -54,13 +56,13 @@ public sealed class ImageEntry
         }
     }
 
-    /// <summary>Returns the largest value of a 16-bit PNG; null for any other image.</summary>
+    /// <summary>Returns the samples of a 16-bit PNG as <see cref="DeepPng.Read"/> does; null for any other image.</summary>
     /// <exception cref="InvalidDataException">The file is unreadable, damaged or too large; the message names it.</exception>
-    internal int? FindBrightest()
+    internal ushort[]? ReadDeep()
     {
         try
         {
-            return ReadBytes() is var encoded && DeepPng.Is(encoded) ? DeepPng.Read(encoded).Max() : null;
+            return ReadBytes() is var encoded && DeepPng.Is(encoded) ? DeepPng.Read(encoded) : null;
         }
         catch (Exception error) when (IsDamage(error))
         {

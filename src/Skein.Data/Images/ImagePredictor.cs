@@ -1,3 +1,4 @@
+using Skein.Data.Csv;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 
@@ -19,6 +20,9 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
     /// <inheritdoc/>
     public override Target Target => target;
 
+    /// <inheritdoc cref="ImagePreprocessing.Reading"/>
+    internal TableReading? Reading { get; init; }
+
     /// <summary>Classifies one image.</summary>
     /// <param name="encoded">The content of a PNG or JPEG file.</param>
     /// <exception cref="InvalidDataException">The image cannot be decoded.</exception>
@@ -37,9 +41,9 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
         ArgumentNullException.ThrowIfNull(options);
         if (options.CopyColumns.Count > 0) throw new ArgumentException("images have no columns to copy; the output has each one's path");
         IReadOnlyList<ImageEntry> images = ImageTable.IsOne(data)
-            ? new ImageTable(options.Table, withTarget ? target.Name : null).Read(data, options.Notice)
+            ? new ImageTable(options.Table, withTarget ? target.Name : null).Read(data, Reading, options.Notice).Images
             : ImageSet.Open(data);
-        if (withTarget) images = ImageSet.Of(images, ImageSplit.Test, options.Notice);
+        if (withTarget) images = ImageSet.Of(images, RowRole.Test, options.Notice);
         if (options.Table.SkipBadRows)
         {
             int listed = images.Count;
@@ -48,6 +52,7 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
         }
 
         if (withTarget && images.FirstOrDefault(static image => image.Label is null) is { } unlabeled) throw unlabeled.Unlabeled();
+        if (DeepRange.Compare(images, shape, data) is { } unlike) options.Notice?.Invoke(unlike);
         TargetReader? labels = withTarget ? new(target) : null;
         return new(
             [.. images.Select(static image => image.File).Distinct()], [new("path", ColumnKind.Text)],

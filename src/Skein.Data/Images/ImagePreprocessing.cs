@@ -1,5 +1,6 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
+using Skein.Data.Csv;
 
 namespace Skein.Data.Images;
 
@@ -22,6 +23,9 @@ public sealed record ImagePreprocessing(ImageShape Shape, IReadOnlyList<double> 
     /// <summary>Whether the statistics are those that networks pretrained on ImageNet expect.</summary>
     public bool MatchesImageNet => Mean.SequenceEqual(ImageNetMean) && Deviation.SequenceEqual(ImageNetDeviation);
 
+    /// <summary>How the table that listed the training images was read; null if there was none.</summary>
+    internal TableReading? Reading { get; init; }
+
     /// <summary>Reads the <c>preprocessing</c> object of <c>model.json</c>.</summary>
     /// <exception cref="InvalidDataException">A field is missing or out of range.</exception>
     public static ImagePreprocessing FromJson(JsonObject? json)
@@ -33,7 +37,7 @@ public sealed record ImagePreprocessing(ImageShape Shape, IReadOnlyList<double> 
         (double[] mean, double[] deviation) = (Read<double[]>("mean"), Read<double[]>("std"));
         return shape is { Height: > 0 and <= MaxSide, Width: > 0 and <= MaxSide, Channels: 1 or 3 }
             && mean.Length == shape.Channels && deviation.Length == shape.Channels && deviation.All(static value => value > 0)
-            ? new ImagePreprocessing(shape, mean, deviation)
+            ? new ImagePreprocessing(shape, mean, deviation) { Reading = TableReading.Of(json) }
             : throw new InvalidDataException(
                 "the image preprocessing needs a valid size, 1 or 3 channels, and a 'mean' and 'std' for each");
 
@@ -63,6 +67,7 @@ public sealed record ImagePreprocessing(ImageShape Shape, IReadOnlyList<double> 
             ["std"] = JsonSerializer.SerializeToNode(Deviation),
         };
         if (Shape.WhiteLevel > 0) json[WhiteLevel] = Shape.WhiteLevel;
+        if (Reading is not null) json[TableReading.Field] = Reading.ToJson();
         return json;
     }
 

@@ -1,5 +1,6 @@
 using System.Globalization;
 using System.Text.RegularExpressions;
+using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Images;
 
@@ -47,7 +48,7 @@ public static partial class ImageSet
             foreach (string name in names)
             {
                 string file = Join(remote, root, name);
-                (DataFile? stored, (ImageSplit split, string? label)) = (remote?.Describe(name), layout.Of(name));
+                (DataFile? stored, (RowRole? split, string? label)) = (remote?.Describe(name), layout.Of(name));
                 string? folder = layout.FolderOf(split) is { } top ? Join(remote, root, top) : null;
                 List<ImageEntry> found = TarShard.IsShard(file)
                     ? TarShard.Read(file, stored?.Open ?? (() => File.OpenRead(file)), ref unpacked)
@@ -84,20 +85,20 @@ public static partial class ImageSet
         if (ObjectStore.Of(path) is null ? !Directory.Exists(path) : path.AsSpan().ContainsAny('*', '?')) return null;
         (RemoteFiles? remote, string root, string[] names) = List(path);
         var layout = new ImageLayout(names);
-        return Find(ImageSplit.Training) is { } train ? (train, Find(ImageSplit.Validation), Find(ImageSplit.Test)) : null;
+        return Find(RowRole.Training) is { } train ? (train, Find(RowRole.Validation), Find(RowRole.Test)) : null;
 
-        string? Find(ImageSplit split) => layout.FolderOf(split) is { } folder ? Join(remote, root, folder) : null;
+        string? Find(RowRole split) => layout.FolderOf(split) is { } folder ? Join(remote, root, folder) : null;
     }
 
     /// <summary>Returns the images of one split, so that splits are never pooled; all of them if there is no such split.</summary>
     /// <param name="images">A set of images.</param>
     /// <param name="split">The split. Labeled validation images stand in for test images.</param>
     /// <param name="notice">Is told which images were chosen.</param>
-    internal static IReadOnlyList<ImageEntry> Of(IReadOnlyList<ImageEntry> images, ImageSplit split, Action<string>? notice)
+    internal static IReadOnlyList<ImageEntry> Of(IReadOnlyList<ImageEntry> images, RowRole split, Action<string>? notice)
     {
-        ILookup<ImageSplit, ImageEntry> parts = images.ToLookup(static image => image.Split);
-        bool IsLabeled(ImageSplit one) => parts[one].Any(static image => image.Label is not null);
-        if (split == ImageSplit.Test && !IsLabeled(split)) split = ImageSplit.Validation;
+        ILookup<RowRole?, ImageEntry> parts = images.ToLookup(static image => image.Split);
+        bool IsLabeled(RowRole one) => parts[one].Any(static image => image.Label is not null);
+        if (split == RowRole.Test && !IsLabeled(split)) split = RowRole.Validation;
         if (parts.Count == 1 || !IsLabeled(split)) return images;
         ImageEntry[] chosen = [.. parts[split]];
         notice?.Invoke($"of {images.Count:N0} images in several splits, only {chosen.Length:N0} are used, such as {chosen[0].Path}");

@@ -1,4 +1,6 @@
 using System.Text.RegularExpressions;
+using Skein.Data.Csv;
+using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Images;
 
@@ -8,35 +10,39 @@ internal sealed partial class ImageSplits
     /// <exception cref="InvalidDataException">There is nothing to train on, or the images are for segmentation.</exception>
     public ImageSplits(string path, ImageTask task, List<string> notices)
     {
-        ILookup<ImageSplit, ImageEntry> parts = Open(path).ToLookup(static image => image.Split);
-        Training = parts.Count == 1 ? [.. parts.Single()] : [.. parts[ImageSplit.Training], .. parts[ImageSplit.None]];
+        TableReading? reading = task.Initial?.Preprocessing.Reading;
+        ILookup<RowRole?, ImageEntry> parts = Open(path).ToLookup(static image => image.Split);
+        Training = parts.Count == 1 ? [.. parts.Single()] : [.. parts[RowRole.Training], .. parts[null]];
         if (Training.Length == 0)
         {
             throw new InvalidDataException($"{path} has validation and test images, but no training split: name the folder to train on");
         }
 
-        Name = Training[0].SplitFolder ?? path;
-        NoteUnused([.. parts[ImageSplit.Other]], "they lie beside the splits");
-        Validation = HeldOut(ImageSplit.Validation, task.ValidationSplit is null ? null : "--validation-split was given");
-        Test = HeldOut(ImageSplit.Test, task.TestData is null ? null : "--test-data was given");
-        if (task.TestData is not null) Test = [.. ImageSet.Of(Open(task.TestData), ImageSplit.Test, notices.Add)];
+        (Name, Reading) = (Training[0].SplitFolder ?? path, reading);
+        NoteUnused([.. parts[RowRole.LeftOut]], "they lie beside the splits");
+        Validation = HeldOut(RowRole.Validation, task.ValidationSplit is null ? null : "--validation-split was given");
+        Test = HeldOut(RowRole.Test, task.TestData is null ? null : "--test-data was given");
+        if (task.TestData is not null) Test = [.. ImageSet.Of(Open(task.TestData), RowRole.Test, notices.Add)];
         if (task.HasFirstRules) return;
 
         HashSet<string> tested = [.. Test.Select(static image => FullPath(image.Path))];
         if (task.TestData is not null) Validation = [.. Validation.Where(image => !tested.Contains(FullPath(image.Path)))];
         Training = Without(Training, image => tested.Contains(FullPath(image.Path)), "they are the test data");
         if (Training.Length == 0) throw new InvalidDataException($"every image of {Name} is also test data: pass other --test-data");
-        RefuseMasks();
+        if (task.Table is null) RefuseFolders();
         HashSet<string> stems = [.. Training.Select(static image => Path.ChangeExtension(image.Path, null))];
         Training = Without(
             Training, image => MaskSuffix().Match(image.Path) is { Success: true } mask && stems.Contains(image.Path[..mask.Index]),
             "they are the masks of other images");
 
-        IReadOnlyList<ImageEntry> Open(string data) => task.Table is { } table && ImageTable.IsOne(data)
-            ? table.Read(data, notices.Add)
-            : ImageSet.Open(data);
+        IReadOnlyList<ImageEntry> Open(string data)
+        {
+            if (task.Table is not { } table || !ImageTable.IsOne(data)) return ImageSet.Open(data);
+            (List<ImageEntry> images, reading) = table.Read(data, reading, notices.Add);
+            return images;
+        }
 
-        ImageEntry[] HeldOut(ImageSplit split, string? replaced)
+        ImageEntry[] HeldOut(RowRole split, string? replaced)
         {
             ImageEntry[] images = parts.Count == 1 ? [] : [.. parts[split]];
             HashSet<string?> classes = new(Training.Select(static image => image.Label), StringComparer.OrdinalIgnoreCase);
@@ -64,6 +70,9 @@ internal sealed partial class ImageSplits
     /// <summary>The path of the training images.</summary>
     public string Name { get; }
 
+    /// <summary>How the table of training images was read; null if there has been none.</summary>
+    public TableReading? Reading { get; }
+
     public ImageEntry[] Training { get; }
 
     /// <summary>Empty if the validation images are to be drawn from the training images.</summary>
@@ -75,8 +84,8 @@ internal sealed partial class ImageSplits
     /// <summary>Returns a warning if the classes seem to be splits, or null.</summary>
     public string? WarnOfClasses()
     {
-        var named = Training.Where(static image => image is { Split: ImageSplit.None, Label: not null })
-            .Where(static image => ImageLayout.Parse(image.Label!) is (not ImageSplit.None, "")).DistinctBy(static image => image.Label)
+        var named = Training.Where(static image => image is { Split: null, Label: not null })
+            .Where(static image => SplitNames.Parse(image.Label!) is (not null, "")).DistinctBy(static image => image.Label)
             .ToList();
         return named.Count > 1 || (named is [var one] && Path.GetFileName(Path.GetDirectoryName(one.Path)) != one.Label)
             ? $"the class '{named[0].Label}' has the name of a split: if it is one, give each class a folder inside it, and train on that"
@@ -87,9 +96,17 @@ internal sealed partial class ImageSplits
 
     private static string FullPath(string path) => ObjectStore.Of(path) is null ? Path.GetFullPath(path) : path;
 
-    private void RefuseMasks()
+    private void RefuseFolders()
     {
         string[] labels = [.. Training.Select(static image => image.Label).OfType<string>().Distinct()];
+        RowRole?[] splits = Array.ConvertAll(labels, static label => SplitNames.Parse(label) is (var split, "") ? split : null);
+        if (splits.Length > 1 && splits.Contains(RowRole.Training) && splits.All(static split => split is not null))
+        {
+            throw new InvalidDataException(
+                $"{Name} has the splits '{labels[0]}' and '{labels[1]}', but no classes: give each class a folder inside them, or train "
+                + "on a table of the images and their labels, with --target");
+        }
+
         if (Array.Find(labels, Masks().IsMatch) is { } masks && Array.Find(labels, Pictures().IsMatch) is { } pictures)
         {
             throw new InvalidDataException(

@@ -33,6 +33,8 @@ public sealed class PreparedImages
         if (splits.WarnOfClasses() is { } warning) warnings.Add(warning);
         ImagePreprocessing? kept = task.Initial?.Preprocessing;
         ImageShape shape = kept is not null ? kept.Shape with { Channels = 3 } : ChooseShape(splits.Training, task);
+        if (kept is not null && DeepRange.Compare(splits.Training, shape, Name) is { } unlikeInitial) warnings.Add(unlikeInitial);
+        if (task.TestData is { } other && DeepRange.Compare(splits.Test, shape, other) is { } unlikeTraining) warnings.Add(unlikeTraining);
         bool keep = listed.Sum(static images => (long)images.Length) * shape.Length <= task.CacheBytes;
         task.Group.CheckSame(
             path, $"{string.Join(" + ", listed.Select(static part => part.Length).Where(static count => count > 0))} images of {shape}");
@@ -65,7 +67,8 @@ public sealed class PreparedImages
         ScannedImage[] test = splits.Test.Length == 0 ? [] : HeldOut(splits.Test);
         if (!task.HasFirstRules) (training, validation) = Separate(training, validation, test, splits.Validation.Length == 0 ? all : null);
 
-        Preprocessing = kept ?? (task.MatchesImageNet ? ImagePreprocessing.ForImageNet(shape) : Fit(training, shape));
+        kept ??= task.MatchesImageNet ? ImagePreprocessing.ForImageNet(shape) : Fit(training, shape);
+        Preprocessing = kept with { Reading = splits.Reading };
         Training = new(training, Preprocessing.Shape, classOf);
         HasValidationFiles = splits.Validation.Length > 0;
         Validation = new(validation, Preprocessing.Shape, classOf);
@@ -153,13 +156,11 @@ public sealed class PreparedImages
     {
         (int? side, bool matchesImageNet) = (task.Size, task.MatchesImageNet);
         var sizes = new List<(int Height, int Width)>();
-        int? brightest = null;
         for (int i = 0; i < images.Length; i += Math.Max(1, images.Length / MeasuredImages))
         {
             try
             {
                 sizes.Add(images[i].Measure());
-                if (brightest is not > short.MaxValue && images[i].FindBrightest() is { } top) brightest = Math.Max(brightest ?? 0, top);
             }
             catch (InvalidDataException)
             {
@@ -178,9 +179,10 @@ public sealed class PreparedImages
             notices.Add($"images are resized to {shape.Width}×{shape.Height}{(side is null ? "; --image-size changes that" : "")}");
         }
 
-        if (task.HasFirstRules || brightest is not (> 0 and <= short.MaxValue)) return shape;
+        int? brightest = task.HasFirstRules ? null : DeepRange.FindBrightest(images, MeasuredImages);
+        if (brightest is not (> 0 and <= short.MaxValue)) return shape;
         int white = (int)BitOperations.RoundUpToPowerOf2((uint)brightest + 1) - 1;
-        notices.Add($"the 16-bit images have values up to {brightest}, so {white} counts as white (white_level in model.json)");
+        notices.Add($"the 16-bit images have usual values up to {brightest}, so {white} counts as white (white_level in model.json)");
         return shape with { WhiteLevel = white };
     }
 }

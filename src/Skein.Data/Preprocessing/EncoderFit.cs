@@ -19,7 +19,7 @@ internal abstract class EncoderFit
         ColumnType.DateTime => new DateFit(column, hasFirstRules),
         ColumnType.Vector => new Vectors(column),
         ColumnType.Category => new Categories(column.Name) { Counts = new() },
-        _ => new Tokens(column) { Counts = new() },
+        _ => new Tokens(column, hasFirstRules) { Counts = new() },
     };
 
     /// <summary>Adds the given rows of a column.</summary>
@@ -128,7 +128,7 @@ internal abstract class EncoderFit
         }
     }
 
-    private sealed class Tokens(ColumnProfile profile) : EncoderFit
+    private sealed class Tokens(ColumnProfile profile, bool hasFirstRules) : EncoderFit
     {
         private const int MostTokens = 20_000, LongestText = 256;
 
@@ -141,8 +141,10 @@ internal abstract class EncoderFit
             {
                 if (column.Texts[row] is not { } text) continue;
                 var tokens = new TokenReader(text, profile.Type == ColumnType.Text, buffer);
+                // In a molecule, c is an aromatic carbon and C is not.
+                bool keepsCase = profile.Type == ColumnType.Sequence && !hasFirstRules && ColumnStatistics.IsMolecule(text);
                 int length = 0;
-                for (; tokens.MoveNext(); length++) Counts!.Add(tokens.Current);
+                for (; tokens.MoveNext(); length++) Counts!.Add(keepsCase ? tokens.Written : tokens.Current);
                 lengths.Add(length);
             }
         }

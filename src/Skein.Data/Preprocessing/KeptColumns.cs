@@ -69,6 +69,10 @@ internal static class KeptColumns
                 case (NumberEncoder { Range: [var low, var high] }, NumberEncoder { Range: [var least, var most] }):
                     json["columns"]![index]!["range"] = new JsonArray(Math.Min(low, least), Math.Max(high, most));
                     break;
+                case (SequenceEncoder old, SequenceEncoder found) when !old.Vocabulary.Any(static token => token.Any(char.IsLower)):
+                    // A lower-case token would take the place of the upper-case one that the weights have learned.
+                    Append("vocabulary", [.. found.Vocabulary.Select(static token => token.ToUpperInvariant()).Except(old.Vocabulary)]);
+                    break;
                 case (TokenEncoder old, TokenEncoder found):
                     Append("vocabulary", [.. found.Vocabulary.Except(old.Vocabulary)]);
                     break;

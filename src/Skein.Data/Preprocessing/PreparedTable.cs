@@ -25,7 +25,7 @@ public sealed class PreparedTable
     {
         ArgumentNullException.ThrowIfNull(table);
         ArgumentNullException.ThrowIfNull(task);
-        if (task.Initial?.Reading is { } reading) table = table.As(reading);
+        if (task.Initial is not null) table = table.ForRetraining(task.Initial.Reading, task.Initial.Inputs);
         (Table, TestData, isFold) = (table, task.TestData, task.Fold is not null);
         task = task.WithSplitColumns(table);
         TablePreprocessor? initial = task.Initial;

@@ -1,4 +1,3 @@
-using System.Text.RegularExpressions;
 using Skein.Collectives.Files;
 
 namespace Skein.Data.Preprocessing;
@@ -7,7 +6,7 @@ namespace Skein.Data.Preprocessing;
 /// <param name="Training">The files to train on; none only if the user has named all of them as test data.</param>
 /// <param name="Validation">The files named like <c>valid.csv</c> or <c>dev/part-0.parquet</c>.</param>
 /// <param name="Test">The files named like <c>test.csv</c>; none if the user has named the test data.</param>
-internal sealed partial record SplitFiles(DataFile[] Training, DataFile[] Validation, DataFile[] Test)
+internal sealed record SplitFiles(DataFile[] Training, DataFile[] Validation, DataFile[] Test)
 {
     /// <summary>Sorts the files; returns null if all of them are training data.</summary>
     public static SplitFiles? Find(string path, string? testPath, List<string> notices)
@@ -74,13 +73,6 @@ internal sealed partial record SplitFiles(DataFile[] Training, DataFile[] Valida
         }
     }
 
-    /// <summary>Returns the split that the name of a file or folder stands for, or null.</summary>
-    /// <param name="name">The name, without its path.</param>
-    /// <param name="anywhere">Whether the word may be part of a longer name. If not, only test and validation names are found.</param>
-    public static RowRole? RoleOf(string name, bool anywhere) => (anywhere ? SplitWord() : SplitName()).Matches(name) is not [.., var word]
-        ? null
-        : word.Groups["train"].Success ? RowRole.Training : word.Groups["test"].Success ? RowRole.Test : RowRole.Validation;
-
     private static string PlaceOf(DataFile file) => LocalPath.SchemeOf(file.Name) is null ? LocalPath.Resolve(file.Name) : file.Name;
 
     private static string NameOf(IEnumerable<DataFile> files) =>
@@ -88,13 +80,5 @@ internal sealed partial record SplitFiles(DataFile[] Training, DataFile[] Valida
 
     // The outermost name decides, as in test/train-delays.csv.
     private static RowRole? RoleOf(DataFile file, bool anywhere) => file.Folder.Split('/').Append(Path.GetFileName(file.Name))
-        .Select(name => RoleOf(name, anywhere)).FirstOrDefault(static role => role is not null);
-
-    [GeneratedRegex(
-        "(?:(?<![A-Za-z])|(?<=[a-z])(?=[A-Z]))(?i:data)?"
-        + "(?i:(?<train>train(?:ing)?)|(?<test>test(?:ing)?|holdout)|val|valid|validation|dev|eval)(?i:set|data)?(?![a-z])")]
-    private static partial Regex SplitWord();
-
-    [GeneratedRegex(@"(?i)^(?:split=)?(?:(?<test>test|holdout)|val|valid|validation)(?:[-_]?(?:set|data))?(?:[-_0-9]|of)*(?:\.|$)")]
-    private static partial Regex SplitName();
+        .Select(name => anywhere ? SplitNames.LastIn(name) : SplitNames.HeldOut(name)).FirstOrDefault(static role => role is not null);
 }

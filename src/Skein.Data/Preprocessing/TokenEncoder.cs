@@ -53,7 +53,7 @@ public abstract class TokenEncoder : ColumnEncoder
     {
         Dictionary<string, int>.AlternateLookup<ReadOnlySpan<char>> known = ids.GetAlternateLookup<ReadOnlySpan<char>>();
         var tokens = new TokenReader(text, this is TextEncoder, stackalloc char[TokenReader.LongestToken]);
-        for (int i = 0; i < features.Length && tokens.MoveNext(); i++) features[i] = known.TryGetValue(tokens.Current, out int id) ? id : 1;
+        for (int i = 0; i < features.Length && tokens.MoveNext(); i++) features[i] = tokens.TryFind(known, out int id) ? id : 1;
     }
 }
 
@@ -63,5 +63,8 @@ public abstract class TokenEncoder : ColumnEncoder
 /// </summary>
 public sealed class TextEncoder : TokenEncoder;
 
-/// <summary>Encodes a DNA, RNA or protein sequence. Every character except white space is a token, in upper case.</summary>
+/// <summary>
+/// Encodes a DNA, RNA or protein sequence, or SMILES. Every character except white space is a token: as written if the vocabulary has it,
+/// and otherwise in upper case.
+/// </summary>
 public sealed class SequenceEncoder : TokenEncoder;

@@ -59,9 +59,6 @@ public sealed class Table
     /// <summary>The column that holds pandas' index or R's row names, or null.</summary>
     internal string? IndexColumn => schema.Readers[0].IndexColumn;
 
-    /// <summary>The number of fields in a row, if the files have no header.</summary>
-    internal int? UnnamedFields => schema.Readers[0].UnnamedFields;
-
     /// <summary>The values of <see cref="TableOptions.Missing"/> that no cell has matched so far.</summary>
     internal IEnumerable<string> UnseenMissing => schema.Missing?.Unseen.Intersect(Options.Missing) ?? [];
 
@@ -157,11 +154,29 @@ public sealed class Table
     /// <summary>Whether a format with typed columns stores this one as strings.</summary>
     internal bool IsStoredAsText(int column) => schema.StoresText(column);
 
+    /// <summary>Returns how this table is read, for a model to record. A table that was opened for a model keeps its record.</summary>
+    internal TableReading RecordReading(IReadOnlyList<ColumnReading> columns)
+    {
+        TableReading reading = Options.Trained ?? new()
+        {
+            Encoding = Options.Encoding,
+            Separator = Options.Separator,
+            Sheet = Options.Sheet,
+            UnnamedFields = schema.Readers[0].UnnamedFields,
+            Columns = columns,
+        };
+        return reading with { Missing = Options.AllMissing.Any() ? [.. Options.AllMissing] : null };
+    }
+
     /// <summary>Returns this table as a model reads it: with the choices of its training data wherever the files leave one open.</summary>
     internal Table As(TableReading? trained, bool keepsEmptyRows = false) =>
         ReferenceEquals(trained, Options.Trained) && keepsEmptyRows == Options.KeepsEmptyRows
             ? this
             : reopen(Options with { Trained = trained, KeepsEmptyRows = keepsEmptyRows });
+
+    /// <summary>Returns this table as an initial model reads it, also in the passes that know nothing of the model.</summary>
+    internal Table ForRetraining(TableReading? trained, IReadOnlyList<ColumnSpec> inputs) =>
+        reopen(Options with { Trained = trained, InitialInputs = inputs });
 
     internal int IndexOf(string name) => schema.Lookup.IndexOf(name) is >= 0 and var index
         ? index
@@ -182,8 +197,13 @@ public sealed class Table
     {
         ArgumentNullException.ThrowIfNull(columns);
         return new(
-            [.. columns], [.. columns.Select(column => IndexOf(column.Name))], Options, dateOrders,
+            [.. columns.Select(WithDateOrder)], [.. columns.Select(column => IndexOf(column.Name))], Options, dateOrders,
             notice => conversionNotices.TryAdd(notice, true));
+
+        ColumnSpec WithDateOrder(ColumnSpec column) => column is { Kind: ColumnKind.DateTime, DayFirst: null }
+            && Options.InitialInputs.FirstOrDefault(input => FindColumn(input.Name) == FindColumn(column.Name)) is { } known
+            ? column with { DayFirst = known.DayFirst }
+            : column;
     }
 
     // Not Select: its First and ElementAt convert after disposing the reader, which owns the raw batch.

@@ -41,7 +41,7 @@ internal sealed class ImageFormat(ModelDescription description) : TensorFormat(d
     public override Task<List<Batch>> ReadAsync(string data, int limit, CancellationToken cancellationToken)
     {
         IReadOnlyList<ImageEntry> all = ImageTable.IsOne(data)
-            ? new ImageTable(new(), Description.ReadTarget().Name).Read(data, notice: null)
+            ? new ImageTable(new(), Description.ReadTarget().Name).Read(data, preprocessing.Reading, notice: null).Images
             : ImageSet.Open(data);
         TargetReader? labels = ModelGraph.TargetOf(Description) is { IsClassification: true } target
             && all.All(static image => image.Label is not null) ? new(target) : null;
@@ -74,7 +74,7 @@ internal sealed class ImageFormat(ModelDescription description) : TensorFormat(d
     public override Data.Prediction.Predictor? CreatePredictor(OnnxModel model)
     {
         if (ModelGraph.TargetOf(Description) is not { IsClassification: true } target) return null;
-        return new ImagePredictor(preprocessing.Shape, target, Predict, model);
+        return new ImagePredictor(preprocessing.Shape, target, Predict, model) { Reading = preprocessing.Reading };
 
         float[] Predict(byte[] pixels)
         {

@@ -45,7 +45,7 @@ internal static class SequenceGraph
 
     private static int BitsOf(TokenEncoder column) => BitOperations.Log2((uint)(column.Vocabulary.Count + TokenEncoder.FirstId - 1)) + 1;
 
-    // The vocabulary is in upper case, and several characters may share one upper case.
+    // A character that the vocabulary lacks counts as its upper case, which several characters may share.
     private static IEnumerable<(Rune Character, int Id)> KnownCharacters(SequenceEncoder column)
     {
         const int LastWithCase = 0x1FFFF;
@@ -53,7 +53,7 @@ internal static class SequenceGraph
             .ToDictionary(static token => Rune.GetRuneAt(token.Item, 0), static token => token.Index + TokenEncoder.FirstId);
         return Enumerable.Range(0, LastWithCase + 1).Where(Rune.IsValid).Select(static value => new Rune(value))
             .Concat(ids.Keys.Where(static character => character.Value > LastWithCase))
-            .Where(character => ids.ContainsKey(Rune.ToUpperInvariant(character)))
-            .Select(character => (character, ids[Rune.ToUpperInvariant(character)]));
+            .Select(character => (character, Id: ids.GetValueOrDefault(character, ids.GetValueOrDefault(Rune.ToUpperInvariant(character)))))
+            .Where(static known => known.Id > 0);
     }
 }

@@ -60,7 +60,7 @@ internal sealed class ImageClassificationTask : LearningTask
         {
             throw new ArgumentException(option == "--image-column"
                 ? "--image-column needs a local table file as DATA, and --target with the column of labels"
-                : $"{option} does not apply to {options.Data}: {Summary}");
+                : $"{option} does not apply to {options.Data}: {Summary}; for labels in a table, pass that table as DATA");
         }
 
         var augmentation = Enum.Parse<ImageAugmentation>(options.Get<string>("--augment") ?? "shift", ignoreCase: true);
@@ -107,7 +107,7 @@ internal sealed class ImageClassificationTask : LearningTask
     {
         var preprocessing = ImagePreprocessing.FromJson(description.Preprocessing);
         (ImageShape shape, Target target) = (preprocessing.Shape, description.ReadTarget());
-        return new ImagePredictor(shape, target, Predict, module);
+        return new ImagePredictor(shape, target, Predict, module) { Reading = preprocessing.Reading };
 
         float[] Predict(byte[] pixels)
         {
@@ -137,7 +137,7 @@ internal sealed class ImageClassificationTask : LearningTask
 
         ImageShape shape = preprocessing.Shape;
         var labels = new TargetReader(schema.ToTarget());
-        IReadOnlyList<ImageEntry> images = ImageSet.Of(ImageSet.Open(file.Path), ImageSplit.Training, file.Notice);
+        IReadOnlyList<ImageEntry> images = ImageSet.Of(ImageSet.Open(file.Path), RowRole.Training, file.Notice);
         if (images.FirstOrDefault(image => image.Label is null || labels.ClassOf(image.Label) < 0) is { } stray)
         {
             throw new InvalidDataException(stray.Label is null

@@ -1,6 +1,7 @@
 using System.Buffers.Binary;
 using System.IO.Compression;
 using Skein.Data.Images;
+using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Tests.Images;
 
@@ -31,7 +32,7 @@ public sealed class PreparedImagesTests : IDisposable
         Assert.Equal(["cat", "dog"], images.Target.Labels);
         Assert.Equal([[1, 2, 101, 102], [3, 103], [4, 104]], new[] { images.Training, images.Validation, images.Test! }.Select(Shades));
         Assert.Contains("plots", Assert.Single(images.Notices));
-        Assert.Equal(2, ImageSet.Of(ImageSet.Open(root), ImageSplit.Test, notice: null).Count);
+        Assert.Equal(2, ImageSet.Of(ImageSet.Open(root), RowRole.Test, notice: null).Count);
     }
 
     [Theory]
@@ -50,13 +51,21 @@ public sealed class PreparedImagesTests : IDisposable
 
     [Theory]
     [InlineData("car", "train", false)]
-    [InlineData("test", "train", true)]
+    [InlineData("test", "val", true)]
     [InlineData("unlabeled", "train/cat", true)]
     public void Classes_that_may_be_splits_get_a_warning(string one, string other, bool warns)
     {
         Save(one, 1, 2, 3);
         Save(other, 4, 5, 6);
         Assert.Equal(warns, new PreparedImages(root).Warnings.Any(static warning => warning.Contains("name of a split")));
+    }
+
+    [Fact]
+    public void Splits_without_classes_are_refused()
+    {
+        Save("train", 1, 2, 3);
+        Save("test", 4, 5, 6);
+        Assert.Contains("but no classes", Assert.Throws<InvalidDataException>(() => new PreparedImages(root)).Message);
     }
 
     [Fact]
@@ -103,6 +112,77 @@ public sealed class PreparedImagesTests : IDisposable
         var images = new PreparedImages($"{root}/train.csv", new() { Table = table });
         Assert.Equal(Shades(images.Training).Select(static shade => shade % 2), images.Training.Classes);
         Assert.Equal(6, images.Training.Classes.Count + images.Validation.Classes.Count);
+    }
+
+    [Fact]
+    public void Identifiers_name_images_without_their_extension()
+    {
+        Save("train", 1, 2, 3, 4, 5, 6);
+        Save("test", 1, 2);
+        string path = $"{root}/trainLabels.csv";
+        File.WriteAllLines(path, ["id,kind", .. Enumerable.Range(1, 6).Select(static i => $"{i},k{i % 2}")]);
+        var table = new ImageTable(new(), "kind");
+        Assert.True(table.HasOnlyPaths(path));
+        var images = new PreparedImages(path, new() { Table = table });
+        Assert.Equal([1, 2, 3, 4, 5, 6], Shades(images.Training).Concat(Shades(images.Validation)).Order());
+        Assert.Equal(Shades(images.Training).Select(static shade => shade % 2), images.Training.Classes);
+
+        File.WriteAllLines(path, ["id,kind", "1,a", "7,b"]);
+        Assert.False(table.HasOnlyPaths(path));
+    }
+
+    [Fact]
+    public void A_model_reads_a_table_of_images_as_training_did()
+    {
+        Save("small", 200);
+        Save("full", 1, 2, 3, 4, 5, 6);
+        string path = $"{root}/list.csv";
+        IEnumerable<string> rows = Enumerable.Range(1, 6).Select(static i => $"small/200.png,full/{i}.png,{(i < 4 ? "EU" : "NA")}");
+        File.WriteAllLines(path, rows.Prepend("preview,file,kind"));
+        var images = new PreparedImages(path, new() { Table = new(new() { Missing = [""] }, "kind", "file") });
+        var stored = ImagePreprocessing.FromJson(images.Preprocessing.ToJson());
+        List<byte> seen = [];
+        using var predictor = new ImagePredictor(stored.Shape, images.Target, Predict) { Reading = stored.Reading };
+        predictor.Evaluate(path);
+        Assert.Equal([1, 2, 3, 4, 5, 6], seen);
+
+        File.WriteAllLines(path, ["photo,kind", "full/1.png,EU", ",EU"]);
+        List<string> notices = [];
+        predictor.Evaluate(path, new() { Notice = notices.Add, Table = new() { SkipBadRows = true } });
+        Assert.Contains(notices, static notice => notice.Contains("lacks the column 'file'"));
+        Assert.Contains(notices, static notice => notice.Contains("skipped 1 bad row"));
+
+        float[] Predict(byte[] pixels)
+        {
+            seen.AddRange(pixels);
+            return [.. Enumerable.Repeat(0.5f, 2 * pixels.Length)];
+        }
+    }
+
+    [Fact]
+    public void An_overexposed_image_does_not_turn_the_others_black()
+    {
+        int[] values = [.. Enumerable.Range(1, 40).Select(static i => 6 * i), 65535];
+        foreach (int value in values) TestImages.Save($"{root}/{value > 120}/{value}.png", Deep(0, 1, value));
+        var images = new PreparedImages(root);
+        Assert.Equal([.. values[..^1], 255], Shades(images.Training).Concat(Shades(images.Validation)).Order());
+    }
+
+    [Theory]
+    [InlineData(1023, 900, null)]
+    [InlineData(1023, 60_000, "clipped")]
+    [InlineData(0, 60_000, null)]
+    [InlineData(0, 900, "nearly black")]
+    public void Prediction_names_images_with_another_range(int white, int value, string? problem)
+    {
+        Save("old/a", 1, 2, 3);
+        Save("old/b", 4, 5, 6);
+        TestImages.Save($"{root}/new/1.png", Deep(0, 1, value));
+        using var predictor = new ImagePredictor(
+            new(1, 1, 1) { WhiteLevel = white }, new PreparedImages($"{root}/old").Target, static _ => [0.5f, 0.5f]);
+        List<string> notices = [];
+        predictor.Predict($"{root}/new", $"{root}/out.csv", new() { Notice = notices.Add });
+        Assert.Equal(problem is null ? [] : [true], notices.Select(notice => notice.Contains($"so they are {problem}")));
     }
 
     [Theory]

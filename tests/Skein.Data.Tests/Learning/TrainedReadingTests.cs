@@ -70,6 +70,29 @@ public sealed class TrainedReadingTests : TableTest
         Assert.Contains("had 3", Assert.Throws<InvalidDataException>(() => Read(model, "1,2,3,4\n")).Message, StringComparison.Ordinal);
     }
 
+    [Theory]
+    [InlineData(null)]
+    [InlineData("x")]
+    public void Retraining_reads_ambiguous_dates_in_the_order_of_the_initial_model(string? timeColumn)
+    {
+        TablePreprocessor model = Fit("x,y", static row => $"{(row % 20) + 10}/03/2024,{row}.5");
+        IEnumerable<string> rows = Enumerable.Range(0, 40).Select(static row => $"{(row % 12) + 1}/04/2024,{row}.5\n");
+        var next = Table.Open(Write("x,y\n" + string.Concat(rows)));
+        var prepared = new PreparedTable(next, new("y") { Initial = model, InitialTarget = model.Target, TimeColumn = timeColumn });
+        Assert.Equal("2024-04-02", prepared.Table.Read(prepared.Columns).First()[0].Format(1));
+    }
+
+    [Fact]
+    public void Molecules_keep_their_letter_case_and_bases_do_not()
+    {
+        var molecules = (TokenEncoder)Fit("x,y", static row => $"c1ccccc1{new string('C', row + 1)}(=O)Cl,{row}.5").Columns[0];
+        Assert.Equal(["c", "C", "l", "O"], molecules.Tokenize("cClo")[..4].Select(id => molecules.Vocabulary[(int)id - 2]));
+
+        var bases = (TokenEncoder)Fit("x,y", static row => $"acgtACGT{new string('a', row)},{row}.5").Columns[0];
+        Assert.Equal(["A", "C", "G", "T"], bases.Vocabulary.Order());
+        Assert.Equal(bases.Tokenize("ACGT"), bases.Tokenize("acgt"));
+    }
+
     [Fact]
     public void The_options_of_training_are_remembered()
     {

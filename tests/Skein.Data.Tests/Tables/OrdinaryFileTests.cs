@@ -15,6 +15,16 @@ public sealed class OrdinaryFileTests : TableTest
     private const string Values = """<row r="2"><c r="A2"><v>1</v></c><c r="B2"><v>2</v></c></row>""";
 
     [Theory]
+    [InlineData("12.50 USD\n13 EUR\n14.10 USD", true)]
+    [InlineData("US$12\nR$13\n$14", true)]
+    [InlineData("CHF 1'200\nCHF 13\nCHF 14", true)]
+    [InlineData("USD\nEUR\nA12", false)]
+    public void Amounts_that_name_their_currency_get_a_notice(string cells, bool isNamed) => Assert.Equal(
+        isNamed,
+        TableProfile.Infer(Table.Open(Write($"price\n{cells}\n"), new() { Separator = ',' })).Notices
+            .Any(static notice => notice.Contains("name a currency", StringComparison.Ordinal)));
+
+    [Theory]
     [InlineData("a,b,a,a.1\n1,2,3,4\n", "a:number|b:number|a.2:number|a.1:number / 1|2|3|4", "'a.2'")]
     [InlineData(",a\nAda,1\nBob,2\n", "column_1:identifier|a:number / Ada|1 / Bob|2", "column_1")]
     [InlineData("\"a\"\t\"b\"\n\"Ada\"\t1\t3\n\"Bob\"\t2\t4\n", "column_1:identifier|a:number|b:number / Ada|1|3 / Bob|2|4", "column_1")]
@@ -38,6 +48,7 @@ public sealed class OrdinaryFileTests : TableTest
     [InlineData("008.45\n250.10\n250.1", "category")]
     [InlineData("008.45\n250.10\n250.15", "number")]
     [InlineData("+4930123456\n+14155550123", "category")]
+    [InlineData("CCO\nc1ccccc1\nCC1CC1\nCCBr", "sequence")]
     [InlineData("CC(=O)O\nc1ccccc1\nC[C@H](N)Cl\nCCO", "sequence")]
     [InlineData("CN-12\nCN-13\nBS-7", "category")]
     public void Codes_and_molecules_are_recognized(string cells, string type) =>

@@ -7,14 +7,18 @@ namespace Skein.Data;
 /// <summary>Counts what a column's cells could be read as, in constant memory.</summary>
 internal sealed partial class ColumnStatistics(string name, int capacity, bool? dayFirst)
 {
-    private static readonly SearchValues<char> Bases = SearchValues.Create("ACGTUNacgtun");
+    private const string Currency =
+        @"(?:[A-Z]{0,2}\p{Sc}|USD|EUR|GBP|JPY|CHF|CAD|AUD|NZD|CNY|HKD|SGD|INR|KRW|BRL|MXN|SEK|NOK|DKK|PLN|CZK|HUF|RUB|TRY|ZAR|kr\.?|zł)";
+
+    private static readonly SearchValues<char> Bases = SearchValues.Create("ACGTUNacgtun"), Bonds = SearchValues.Create("(=#[123456789");
 
     // A sample of the distinct values by hash, which does not depend on their order: those whose top `level` bits are zero.
     private readonly HashSet<ulong> hashes = [];
     private readonly int capacity = capacity;
     private int level, minLength = int.MaxValue, maxLength, minVector = int.MaxValue, maxVector;
     private long placeholders, leadingZeros, longIntegers, fractions, dayOnly, monthOnly, ambiguous, shortDates, bases, characters;
-    private long paddedFractions, phoneNumbers, molecules, branchedMolecules;
+    private long paddedFractions, phoneNumbers, molecules, branchedMolecules, amounts;
+    private string? firstAmount;
     private int minDecimals = int.MaxValue, maxDecimals;
     private double compensation;
     private ulong lastRepeat = ulong.MaxValue;
@@ -53,8 +57,14 @@ internal sealed partial class ColumnStatistics(string name, int capacity, bool? 
     public bool HasUnclearShortDates => dayFirst is null && shortDates == Dates && ambiguous > 0 && dayOnly + monthOnly == 0;
     public bool IsSequence => minLength >= 8 && bases >= 0.98 * characters;
 
-    /// <summary>Whether the values are SMILES strings. Codes such as CN-12 fit the syntax too, but have no branch or double bond.</summary>
+    /// <summary>Whether the values are SMILES strings. Codes such as CN-12 fit the syntax too, but have no branch, ring or bond.</summary>
     public bool HasMolecules => molecules >= 0.95 * Known && branchedMolecules >= 0.2 * Known && (Distinct > 20 || Distinct * 2 > Values);
+
+    /// <summary>A quoted example, if the values are amounts whose currency keeps them from being numbers; otherwise null.</summary>
+    public string? AmountInCurrency => amounts + Numbers >= 0.95 * Known ? firstAmount : null;
+
+    /// <summary>Returns whether a text is SMILES with a ring, branch or bond, which no sequence of bases or amino acids has.</summary>
+    public static bool IsMolecule(ReadOnlySpan<char> text) => text.ContainsAny(Bonds) && Smiles().IsMatch(text);
 
     public void Add(Cells cells, RawBatch batch, bool[]? isSkipped)
     {
@@ -154,9 +164,10 @@ internal sealed partial class ColumnStatistics(string name, int capacity, bool? 
             Words += text.Count(' ') + 1 + (text[0] >= '\u3040' ? text.Length / 2 : 0);
             characters += text.Length;
             bases += text.CountAny(Bases);
+            if (Amount().IsMatch(text) && amounts++ == 0) firstAmount = CellText.Quote(text);
             if (!Smiles().IsMatch(text)) return;
             molecules++;
-            if (text.ContainsAny('(', '=', '[')) branchedMolecules++;
+            if (text.ContainsAny('(', '=', '[') || Ring().IsMatch(text)) branchedMolecules++;
         }
     }
 
@@ -210,4 +221,10 @@ internal sealed partial class ColumnStatistics(string name, int capacity, bool? 
     // Atoms of the organic subset or in brackets, with bonds, branches and ring numbers between them.
     [GeneratedRegex(@"^(?>(?>Cl|Br|[BCNOPSFIbcnops*]|\[\d*[A-Za-z][a-z]?[@H\d+:-]*\])[-=#$:/\\().%\d]*)+$")]
     private static partial Regex Smiles();
+
+    [GeneratedRegex(@"[A-Za-z](\d)[A-Za-z]{2,}\1")]
+    private static partial Regex Ring();
+
+    [GeneratedRegex($@"^[-+]?(?:{Currency}\s?-?\d[\d.,'\s]*|\d[\d.,'\s]*{Currency})$")]
+    private static partial Regex Amount();
 }

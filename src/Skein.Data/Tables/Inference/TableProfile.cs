@@ -62,15 +62,6 @@ public sealed class TableProfile
     private static TableProfile Join(Table table, Share[] shares)
     {
         IEnumerable<string> unseen = table.Options.Missing.Where(value => shares.All(share => share.UnseenMissing.Contains(value)));
-        TableOptions options = table.Options;
-        TableReading reading = options.Trained ?? new()
-        {
-            Encoding = options.Encoding,
-            Separator = options.Separator,
-            Sheet = options.Sheet,
-            UnnamedFields = table.UnnamedFields,
-            Columns = [.. shares.SelectMany(static share => share.Readings)],
-        };
         return new(
             shares[0].Rows, shares[0].Skipped, [.. shares.SelectMany(static share => share.Columns)],
             [
@@ -79,7 +70,7 @@ public sealed class TableProfile
             ])
         {
             IsOverridden = [.. shares.SelectMany(static share => share.IsOverridden)],
-            Reading = reading with { Missing = options.AllMissing.Any() ? [.. options.AllMissing] : null },
+            Reading = table.RecordReading([.. shares.SelectMany(static share => share.Readings)]),
         };
     }
 

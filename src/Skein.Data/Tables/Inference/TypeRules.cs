@@ -36,7 +36,12 @@ internal static partial class TypeRules
         }
 
         ColumnType type = ChooseForText(column, isNamedAsKey, isNearlyUnique);
-        if (!column.HasCodes && (column.Numbers + column.Dates) * 2 >= known && column.FirstOther is { } other)
+        if (column.AmountInCurrency is { } amount)
+        {
+            notices.Add($"column '{column.Name}' is read as {type.ToName()}, because its amounts name a currency, as in {amount}: convert "
+                + "them to one currency, and write only the numbers");
+        }
+        else if (!column.HasCodes && (column.Numbers + column.Dates) * 2 >= known && column.FirstOther is { } other)
         {
             notices.Add($"column '{column.Name}' is read as {type.ToName()}, although it has many numbers or dates: {other.Description}");
         }

@@ -1,0 +1,54 @@
+namespace Skein.Data.Images;
+
+/// <summary>Measures how much of their range 16-bit images use, from an even sample of them.</summary>
+internal static class DeepRange
+{
+    // Scaled by a white that is this many times too bright, an image has at most 16 shades.
+    private const int TooDark = 16;
+    private const int ComparedImages = 20, PixelsPerOutlier = 1000, FewestPixels = 16;
+
+    /// <summary>
+    /// Returns the brightest value, without the few hot pixels or overexposed images that would turn the rest black. Null if no sampled
+    /// image has 16 bits.
+    /// </summary>
+    public static int? FindBrightest(IReadOnlyList<ImageEntry> images, int sampled)
+    {
+        List<(int Most, int Usual)> found = [];
+        for (int i = 0; i < images.Count; i += Math.Max(1, images.Count / sampled))
+        {
+            try
+            {
+                if (images[i].ReadDeep() is { } samples) found.Add((samples.Max(), WithoutOutliers(samples)));
+            }
+            catch (InvalidDataException)
+            {
+                // Decoding refuses or counts it.
+            }
+        }
+
+        if (found.Count == 0) return null;
+        int most = found.Max(static image => image.Most);
+        int usual = found.Select(static image => image.Usual).Order().ElementAt(found.Count * 95 / 100);
+        return usual > 0 && most > TooDark * usual ? usual : most;
+    }
+
+    /// <summary>Returns a message if a model would see the 16-bit images clipped or nearly black; otherwise null.</summary>
+    public static string? Compare(IReadOnlyList<ImageEntry> images, ImageShape model, string name)
+    {
+        int white = model.WhiteLevel > 0 ? model.WhiteLevel : ushort.MaxValue;
+        return FindBrightest(images, ComparedImages) is { } brightest && (brightest > white || brightest * TooDark <= white)
+            ? $"the 16-bit images of {name} have values up to {brightest}, but the model takes {white} for white, so they are "
+                + $"{(brightest > white ? "clipped" : "nearly black")}: scale them like the training images"
+            : null;
+    }
+
+    private static int WithoutOutliers(ushort[] samples)
+    {
+        var counts = new int[ushort.MaxValue + 1];
+        foreach (ushort sample in samples) counts[sample]++;
+        int pixels = samples.Length / 4, value = ushort.MaxValue;
+        int outliers = pixels < FewestPixels ? 0 : 3 * (1 + (pixels / PixelsPerOutlier));
+        while ((outliers -= counts[value]) >= 0) value--;
+        return value;
+    }
+}
