@@ -1,3 +1,4 @@
+using Skein.Data.Csv;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 
@@ -29,6 +30,7 @@ public sealed class PreparedTexts
         (Name, Column) = (table.Name, FindText(table, task, name));
         TableProfile profile = PreparedTable.Infer(table, task with { Ignore = [.. table.ColumnNames.Where(c => c != name)] }, name);
         notices.AddRange(profile.Notices);
+        Reading = profile.Reading with { Target = name, Columns = [new(Column), profile.Reading.Find(name) ?? new(name)] };
         bool isClassification = task.IsClassification ?? TargetFit.IsClassification(profile.Columns[0], profile.Rows, notices);
         var spec = new ColumnSpec(name, isClassification ? ColumnKind.Text : ColumnKind.Number);
         (Target target, long[] classRows) = TargetFit.Count(spec, table.Read(spec), table, notices, task, warnings);
@@ -46,7 +48,7 @@ public sealed class PreparedTexts
         if (empty == classRows.Sum()) throw new InvalidDataException($"the column '{Column}' of {Name} is empty in every row");
         if (empty > 0) notices.Add($"{empty} row(s) have no text in '{Column}'");
         if (task.Fold is not null) Test = [.. parts[RowRole.Test]];
-        else if (task.TestData is { } test) Test = ReadTest(test);
+        else if (task.TestData is { } test) Test = ReadTest(test.As(Reading));
     }
 
     /// <summary>The name of the table.</summary>
@@ -75,6 +77,9 @@ public sealed class PreparedTexts
 
     internal SplitKeys Keys { get; }
 
+    /// <summary>How the table was read.</summary>
+    internal TableReading Reading { get; }
+
     private string FindText(Table table, TableTask task, string target)
     {
         string[] ignored = [.. task.Ignore.Select(table.GetColumn)];
@@ -96,7 +101,7 @@ public sealed class PreparedTexts
         {
             throw new InvalidDataException(
                 $"the model reads one text column, and {table.Name} has {texts.Length}: pass --column NAME:text for one of "
-                + Csv.NameLookup.List(texts.Length > 0 ? texts : others));
+                + NameLookup.List(texts.Length > 0 ? texts : others));
         }
 
         if (others.Length > 1) notices.Add($"the model reads only '{only}'; --column NAME:text chooses another column");

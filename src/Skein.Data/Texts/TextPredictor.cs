@@ -1,3 +1,4 @@
+using Skein.Data.Csv;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 
@@ -17,6 +18,9 @@ public sealed class TextPredictor(string column, Target target, Func<IReadOnlyLi
     /// <inheritdoc/>
     public override Target Target => target;
 
+    /// <summary>How the training data was read; null if that is unknown.</summary>
+    internal TableReading? Reading { get; init; }
+
     /// <summary>Predicts one text.</summary>
     public RowPrediction Predict(string text)
     {
@@ -30,7 +34,7 @@ public sealed class TextPredictor(string column, Target target, Func<IReadOnlyLi
     protected override PredictionInput Open(string data, PredictionOptions options, bool withTarget)
     {
         ArgumentNullException.ThrowIfNull(options);
-        Table table = Table.Open(data, options.Table with { KeepsEmptyRows = !withTarget });
+        Table table = Table.Open(data, options.Table with { Trained = Reading, KeepsEmptyRows = !withTarget });
         ColumnSpec[] copied = TablePredictor.CheckColumns(table, [column], withTarget ? target : null, options);
         return new(table.Files, copied, Chunks(table, copied, withTarget ? new(target) : null, options.Notice));
     }

@@ -53,7 +53,7 @@ internal sealed class TextFormat(ModelDescription description, string? folder) :
 
     public override Task<List<Batch>> ReadAsync(string data, int limit, CancellationToken cancellationToken)
     {
-        Table table = Table.Open(data);
+        Table table = Table.Open(data, new() { Trained = preprocessing.Reading });
         TargetReader? targets = table.FindColumn(target.Name) is null ? null : new(target);
         List<LabeledText> rows = [];
         var text = new ColumnSpec(preprocessing.Column, ColumnKind.Text);
@@ -96,7 +96,10 @@ internal sealed class TextFormat(ModelDescription description, string? folder) :
     {
         var encoder = TextEncoder.Open(Path.ChangeExtension(model.Name, TokenizerFile), preprocessing);
         return new TextPredictor(
-            preprocessing.Column, target, texts => ModelGraph.Predict(model, Feed(encoder.Encode(texts)), target), model);
+            preprocessing.Column, target, texts => ModelGraph.Predict(model, Feed(encoder.Encode(texts)), target), model)
+        {
+            Reading = preprocessing.Reading,
+        };
     }
 
     private Dictionary<string, OnnxTensor> Feed((long[] Values, int Length) encoded)

@@ -1,5 +1,6 @@
 using System.Security.Cryptography;
 using System.Text.Json.Nodes;
+using Skein.Data.Csv;
 using Skein.Data.Prediction;
 using Skein.Workloads.Pretrained;
 
@@ -27,11 +28,12 @@ internal static class FineTunedModel
     };
 
     /// <summary>Describes a classifier.</summary>
-    public static ModelDescription Describe(PretrainedModel model, int context, string column, Target target) => new ModelDescription
+    public static ModelDescription Describe(
+        PretrainedModel model, int context, string column, Target target, TableReading? reading = null) => new ModelDescription
     {
         Architecture = ArchitectureOf(model),
         Task = target.IsClassification ? ModelTasks.Classification : ModelTasks.Regression,
-        Preprocessing = new TextPreprocessing(column, context, TokenizerChecksum(model)).ToJson(),
+        Preprocessing = new TextPreprocessing(column, context, TokenizerChecksum(model)) { Reading = reading }.ToJson(),
         Labels = target.Labels,
         Input = new("int64", [3, context]),
     }.WithTarget(target);

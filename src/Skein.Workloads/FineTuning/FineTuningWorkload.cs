@@ -104,7 +104,7 @@ public static class FineTuningWorkload
                 CreateDeferredModel = () => model.CreateClassifier(texts.Target.Width, deferWeights: true),
                 EstimateMemory = new MemoryFootprint(model, length ?? lengths.Max()).Estimate,
                 Loss = TableModels.LossFor(texts.Target),
-                DescribeModel = _ => FineTunedModel.Describe(model, context, texts.Column, texts.Target),
+                DescribeModel = _ => FineTunedModel.Describe(model, context, texts.Column, texts.Target, texts.Reading),
                 LoadDataAsync = _ => Task.FromResult(new WorkloadData(splits[0].InMemory(), splits[texts.Test is null ? 1 : 2].InMemory())),
             };
             TextDataset training = new(splits[0], length);

@@ -69,11 +69,16 @@ internal sealed class TextClassificationTask : FineTuningTask
     {
         (TextPreprocessing preprocessing, Target target) = (TextPreprocessing.Of(description), description.ReadTarget());
         var encoder = TextEncoder.Open(Path.Combine(folder, TokenizerFile.Name), preprocessing);
-        return new TextPredictor(preprocessing.Column, target, texts => encoder.Predict(module, texts, target), module);
+        return new TextPredictor(preprocessing.Column, target, texts => encoder.Predict(module, texts, target), module)
+        {
+            Reading = preprocessing.Reading,
+        };
     }
 
     private static PreparedTexts Prepare(Table table, TableTask task, InitialModel? initial) =>
-        new(table, task with { InitialText = initial is null ? null : TextPreprocessing.Of(initial.Description).Column });
+        initial is not null && TextPreprocessing.Of(initial.Description) is var kept
+            ? new(table.As(kept.Reading), task with { InitialText = kept.Column })
+            : new(table, task);
 
     // Short or repetitive texts are inferred as categories or identifiers, so a table's only column counts whatever its type.
     private static SchemaColumn TextOf(DataSchema schema)

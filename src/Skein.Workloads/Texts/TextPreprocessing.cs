@@ -1,5 +1,6 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
+using Skein.Data.Csv;
 
 namespace Skein.Workloads.FineTuning;
 
@@ -12,6 +13,9 @@ public sealed record TextPreprocessing(string Column, int Context, string Tokeni
     /// <summary>The <c>kind</c> of this preprocessing in <c>model.json</c>.</summary>
     public const string Kind = "text";
 
+    /// <summary>How the training data was read; null if that is unknown.</summary>
+    internal TableReading? Reading { get; init; }
+
     /// <summary>Reads the preprocessing of a model.</summary>
     /// <exception cref="InvalidDataException">The model is no text classifier, or a field is missing or out of range.</exception>
     public static TextPreprocessing Of(ModelDescription description)
@@ -20,7 +24,7 @@ public sealed record TextPreprocessing(string Column, int Context, string Tokeni
         try
         {
             return description.Preprocessing.Deserialize<TextPreprocessing>(ModelDescription.Json) is { Context: >= 2 } found
-                ? found
+                ? found with { Reading = TableReading.Of(description.Preprocessing) }
                 : throw new JsonException("its 'context' is not 2 or more");
         }
         catch (JsonException error)
@@ -33,6 +37,7 @@ public sealed record TextPreprocessing(string Column, int Context, string Tokeni
     {
         JsonObject fields = JsonSerializer.SerializeToNode(this, ModelDescription.Json)!.AsObject();
         fields.Insert(0, "kind", Kind);
+        if (Reading is not null) fields[TableReading.Field] = Reading.ToJson();
         return fields;
     }
 }

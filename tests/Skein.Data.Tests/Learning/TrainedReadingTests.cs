@@ -1,6 +1,7 @@
 using System.Text;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Data.Texts;
 
 namespace Skein.Data.Tests;
 
@@ -80,6 +81,23 @@ public sealed class TrainedReadingTests : TableTest
         var next = Table.Open(Write("x,y\n" + string.Concat(rows)));
         var prepared = new PreparedTable(next, new("y") { Initial = model, InitialTarget = model.Target, TimeColumn = timeColumn });
         Assert.Equal("2024-04-02", prepared.Table.Read(prepared.Columns).First()[0].Format(1));
+    }
+
+    [Fact]
+    public void A_text_classifier_reads_a_file_without_a_header_as_training_did()
+    {
+        string rows = string.Concat(Enumerable.Range(0, 40).Select(static row => $"{(row % 2 == 0 ? "NA" : "EU")},word {row}\n"));
+        var texts = new PreparedTexts(Table.Open(Write(rows, "train.csv"), new() { HasHeader = false, Missing = [""] }), new("column_1"));
+        List<string> seen = [];
+        using var predictor = new TextPredictor(texts.Column, texts.Target, Predict) { Reading = texts.Reading };
+        predictor.Predict(Write("first\nnull\n"), Path.Join(Folder, "out.csv"));
+        Assert.Equal(["first", "null"], seen);
+
+        float[] Predict(IReadOnlyList<string> batch)
+        {
+            seen.AddRange(batch);
+            return new float[2 * batch.Count];
+        }
     }
 
     [Fact]
