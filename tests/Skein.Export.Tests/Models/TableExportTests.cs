@@ -37,6 +37,17 @@ public sealed class TableExportTests : ExportTest
         }
     }
 
+    [Fact]
+    public void Graph_keeps_the_letter_case_of_a_molecule()
+    {
+        var column = new SequenceEncoder { Name = "smiles", Length = 4, Vocabulary = ["C", "c", "O"] };
+        var format = new TableFormat(new TablePreprocessor([column], MessyTable.Prepare(Data, "kind").Preprocessor.Target));
+        var graph = new GraphBuilder([.. format.Names, "features"]);
+        graph.Output("features", format.Preprocess(graph), "batch", format.Width);
+        using OnnxModel model = OnnxModel.FromBytes(OnnxFormat.Serialize(graph.Build()));
+        Assert.Equal([3f, 2, 4, 1], model.Run(format.Feed([Column.FromTexts("smiles", ["cCoN"])]))["features"].As<float>());
+    }
+
     [Theory]
     [InlineData("kind", "mlp")]
     [InlineData("price", "linear")]
