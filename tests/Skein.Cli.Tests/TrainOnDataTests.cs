@@ -79,7 +79,8 @@ public sealed class TrainOnDataTests : IDisposable
     [InlineData("--validation-split is 1…", "--target label --validation-split 1")]
     [InlineData("…'size:float' is not NAME:TYPE…", "--target label --column size:float")]
     [InlineData("…missing.csv…", "--target label --test-data missing.csv")]
-    [InlineData("unknown model…mlp, linear", "--target label --model cnn")]
+    [InlineData("unknown model…mlp, linear, …trees…", "--target label --model cnn")]
+    [InlineData("--trees needs --model trees", "--target label --trees 5")]
     [InlineData("--target does not apply…", "--target label --task language-model")]
     public async Task Bad_options_are_refused_before_any_file_is_written(string message, string options)
     {

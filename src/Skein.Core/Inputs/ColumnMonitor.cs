@@ -24,7 +24,7 @@ internal sealed class ColumnMonitor
     private readonly (double Low, double High)[] ranges = [];
     private readonly Dictionary<string, int> known = [];
     private readonly string[] categories = [];
-    private readonly bool expectsMissing;
+    private readonly bool expectsMissing, isUnscaled;
     private readonly double margin = Margin;
     private readonly int length;
     private long rows, empty;
@@ -32,7 +32,7 @@ internal sealed class ColumnMonitor
     private ColumnMonitor(JsonNode encoder, TableReading? reading)
     {
         (Name, Type, DayFirst) = ((string?)encoder["name"] ?? "", (string?)encoder["type"], (bool?)encoder["day_first"]);
-        Reading = reading?.Find(Name);
+        (Reading, isUnscaled) = (reading?.Find(Name), encoder.Parent?.Parent?["numbers"] is not null);
         kinds = [.. Enum.GetValues<UnusualKind>().Select(kind => new UnusualValue(Name, kind))];
         (counts, examples) = (new long[kinds.Length], new string?[kinds.Length]);
         switch (Type)
@@ -130,7 +130,7 @@ internal sealed class ColumnMonitor
         if (counts[(int)UnusualKind.Unseen] > 0) yield return Note(UnusualKind.Unseen, "value(s) that were rare or unseen in training");
         if (counts[(int)UnusualKind.Missing] > 0)
         {
-            string effect = Type == "number" ? "; they count as its median" : "";
+            string effect = Type != "number" ? "" : isUnscaled ? "; trees read them as 0" : "; they count as its median";
             yield return Note(UnusualKind.Missing, $"missing value(s), unlike the training data{effect}");
         }
         else if (empty == rows && rows >= RowsForEmptyColumn) yield return $"column '{Name}' is empty in all {rows} rows";

@@ -3,6 +3,7 @@ using Skein.Collectives;
 using Skein.Core.Platform;
 using Skein.Core.Runs;
 using Skein.Training.Planning;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
@@ -34,6 +35,11 @@ public sealed class JobPlanner
         ArgumentNullException.ThrowIfNull(spec);
         int workers = (int)Usage.AtLeast("--workers", spec.Workers ?? 1, 1);
         options = JobResolver.Validate(spec, worldSize: 1);
+        if (TaskRegistry.Named(options.Workload.Name) is ILearnerTask)
+        {
+            throw new UsageException($"--model {options.Model} has only one way to use several workers: pass --workers to skein train");
+        }
+
         options = JobResolver.FillDefaults(options, JobResolver.PrepareData(options).Fitted);
         Spec = spec with
         {

@@ -2,6 +2,7 @@ using Skein.Collectives.Files;
 using Skein.Collectives.Rendezvous;
 using Skein.Data;
 using Skein.Workloads;
+using Skein.Workloads.Tables;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
@@ -52,9 +53,12 @@ internal static class DataChoice
         LearningTask task = options.Initial is { } initial
             ? TaskRegistry.Of(initial.Description)
             : TaskRegistry.All.First(one => one.Claims(options));
-        return RefusedBy(task, spec) is { } refused
-            ? throw new UsageException($"{refused} does not apply to {options.Data}: {task.Summary}")
-            : task.Create(options);
+        if (RefusedBy(task, spec) is not { } refused) return task.Create(options);
+        LearningTask? taker =
+            TaskRegistry.TableModels.FirstOrDefault(one => one.Options.Except(new TabularTask().Options).Contains(refused));
+        throw new UsageException(task is TabularTask && taker is not null
+            ? $"{refused} needs --model {taker.Name}"
+            : $"{refused} does not apply to {options.Data}: {task.Summary}");
     });
 
     /// <exception cref="UsageException">An option's value is invalid.</exception>

@@ -1,6 +1,8 @@
 using System.ComponentModel;
 using Skein.Data;
 using Skein.Workloads;
+using Skein.Workloads.Tables;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
@@ -22,7 +24,10 @@ public static class WorkloadChoice
         Usage.OneOf($"model of {workload.Name}", name ?? workload.Models[0].Name, workload.Models.Select(static known => known.Name));
 
     /// <summary>Returns the name of a job's model. A pretrained model's name is its absolute path.</summary>
-    internal static string ModelOf(Workload workload, JobSpec spec) => ModelOf(workload, PretrainedChoice.PathOf(spec) ?? spec.Model);
+    internal static string ModelOf(Workload workload, JobSpec spec) =>
+        workload.Name == TableModels.WorkloadName && DataChoice.NamesData(spec) && spec.Model is { } name
+        ? Usage.OneOf("model of table", name, [.. TableModels.Names, .. TaskRegistry.TableModels.Select(static task => task.Name)])
+        : ModelOf(workload, PretrainedChoice.PathOf(spec) ?? spec.Model);
 
     /// <summary>Returns a job's workload, configured by the job's options. Loads no data.</summary>
     internal static Workload Of(JobSpec spec, ReadingGroup? group = null)

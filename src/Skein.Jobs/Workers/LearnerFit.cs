@@ -3,6 +3,7 @@ using Skein.Collectives;
 using Skein.Collectives.Chaos;
 using Skein.Training;
 using Skein.Training.Checkpointing;
+using Skein.Training.Telemetry;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
@@ -134,7 +135,13 @@ internal sealed class LearnerFit(
         (long start, TimeSpan waited) = (Stopwatch.GetTimestamp(), strategy.CollectiveTime);
         float loss = (float)learner.Step();
         waited = strategy.CollectiveTime - waited;
-        var info = new StepInfo(step, 0, loss, worker.Data.Count, 0, null, Stopwatch.GetElapsedTime(start) - waited, waited);
+        TimeSpan computed = Stopwatch.GetElapsedTime(start) - waited;
+        var info = new StepInfo(step, 0, loss, worker.Data.Count, 0, null, computed, waited)
+        {
+            Phases = new() { Optimizer = computed, Communication = waited },
+            OwnSamples = worker.Data.Count / strategy.WorldSize,
+        };
+        TrainingInstruments.Record(info);
         recording.Add(info, learner.ValidationLoss is { } held ? new(step, 0, new(held, null, 0), held, learner.KeptSteps == step) : null);
         progress?.Show(info, learner.PlannedSteps, learner.ValidationLoss);
         return loss;

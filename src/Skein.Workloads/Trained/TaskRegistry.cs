@@ -27,6 +27,10 @@ internal static class TaskRegistry
     /// <summary>The values of <c>--task</c>.</summary>
     public static IEnumerable<string> Goals => All.Reverse().SelectMany(static task => task.Goals).Distinct();
 
+    /// <summary>The tasks that <c>--model</c> selects by their name, in place of a table's networks.</summary>
+    public static IEnumerable<LearningTask> TableModels =>
+        All.Reverse().Where(static task => task is TabularTask && task.Name != Tables.TableModels.WorkloadName);
+
     /// <summary>The options that some task accepts.</summary>
     public static IEnumerable<string> Options => All.Reverse().SelectMany(static task => task.Options).Distinct();
 

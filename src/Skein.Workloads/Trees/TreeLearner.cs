@@ -1,5 +1,6 @@
 using System.Text.Json;
 using Skein.Collectives;
+using Skein.Collectives.Memory;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
@@ -130,7 +131,8 @@ internal sealed class TreeLearner : ILearner
     private void Load(BoosterPlan plan)
     {
         // Before any network is started, or LightGBM would derive other bins on each rank.
-        nint bins = Booster.DeriveBins(plan);
+        nint bins = Booster.DeriveBins(plan with { Threads = settings.Threads ?? get_num_threads() });
+        NativePages.TrimHeap();
         try
         {
             OnAll(booster =>

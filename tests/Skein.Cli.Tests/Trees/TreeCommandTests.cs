@@ -1,4 +1,5 @@
 using System.Text.Json;
+using Skein.Edge;
 using Skein.Jobs.Tuning;
 using Skein.TestKit;
 using Skein.Workloads;
@@ -70,13 +71,21 @@ public sealed class TreeCommandTests : IDisposable
         await NewTaskTests.JsonAsync("export", table.Run, "--output", table.PathOf("model.onnx"));
 
         Assert.InRange(run.GetProperty("test_metrics").GetProperty(metric).GetDouble(), 0.85, 1);
+        JsonElement step = JsonElement.Parse(File.ReadLines(table.PathOf("run/metrics.jsonl")).First());
+        Assert.All((string[])["samples_per_second", "test_loss"], name => Assert.True(step.GetProperty(name).GetDouble() > 0));
         using var trained = TrainedModel.Load(table.Run);
         var model = (TreeModel)trained.Module;
         Assert.Superset(
             new HashSet<string> { "amount", "city", "flag", "note_has_urgent", "when_phase_86400s" },
             model.Content.Trees.SelectMany(static tree => tree.Splits).Select(split => model.Features.All[split.Feature].Name).ToHashSet());
         string other = table.Write(classes, 200, seed: 2);
-        Assert.Equal(await table.PredictAsync(table.Run, other), await table.PredictAsync(table.PathOf("model.onnx"), other), AreClose);
+        double[] expected = await table.PredictAsync(table.Run, other);
+        Assert.Equal(expected, await table.PredictAsync(table.PathOf("model.onnx"), other), AreClose);
+        using var edge = EdgePredictor.Open(table.PathOf("model.onnx"));
+        string[][] rows = [.. File.ReadLines(other).Select(static line => line.Split(','))];
+        IEnumerable<Prediction> onDevice =
+            edge.PredictMany(rows[1..].Select(row => rows[0].Zip(row).ToDictionary(static c => c.First, static c => (object?)c.Second)));
+        Assert.Equal(expected, onDevice.Select(static one => (double)(one.Value ?? one.Probabilities["c1"])), AreClose);
     }
 
     [Fact]
