@@ -92,8 +92,8 @@ public sealed class TablePreprocessor
     }
 
     /// <summary>Returns the <c>preprocessing</c> object of <c>model.json</c>.</summary>
-    public JsonObject ToJson() =>
-        JsonSerializer.SerializeToNode(new Stored(Kind, Target, Columns) { Numbers = Numbers, Reading = Reading?.ToJson() }, Json)!.AsObject();
+    public JsonObject ToJson() => JsonSerializer.SerializeToNode(
+        new Stored(Kind, Target, Columns) { Numbers = Numbers, Reading = Reading?.ToJson() }, Json)!.AsObject();
 
     /// <summary>Returns the index of a column's first feature within a row.</summary>
     public int OffsetOf(ColumnEncoder column) => offsets.TryGetValue(column, out int offset) ? offset : rawOffsets[column];

@@ -150,8 +150,9 @@ public sealed class RunRecorder : IRunRecorder
     internal void AddStep(StepInfo info, EvaluationInfo? evaluation)
     {
         (lastStep, unshown) = (info.Step, evaluation is null ? null : (info.Step, evaluation.Report));
-        log.Add(info);
+        // Its loss is measured after the step too, so they share a line.
         if (evaluation is not null) log.Add(evaluation);
+        log.Add(info);
         Flush();
     }
 
