@@ -18,6 +18,7 @@ internal sealed class TreeLearner : ILearner
 {
     // Sums over ranks differ in their last digits, which must not decide whether a round is better.
     private const double Tolerance = 1e-9;
+    private const int LargeTableValues = 1 << 26;
 
     private readonly TreeModel model;
     private readonly TreeSettings settings;
@@ -132,7 +133,13 @@ internal sealed class TreeLearner : ILearner
     {
         // Before any network is started, or LightGBM would derive other bins on each rank.
         nint bins = Booster.DeriveBins(plan with { Threads = settings.Threads ?? get_num_threads() });
-        NativePages.TrimHeap();
+        if ((long)plan.Training.Count * model.Features.Count > LargeTableValues)
+        {
+            // The sample's memory goes back to the system, to make room for the bins.
+            GC.Collect(GC.MaxGeneration, GCCollectionMode.Aggressive, blocking: true, compacting: true);
+            NativePages.TrimHeap();
+        }
+
         try
         {
             OnAll(booster =>
