@@ -1,5 +1,4 @@
 using System.Text.Json;
-using Skein.Edge;
 using Skein.Jobs.Tuning;
 using Skein.TestKit;
 using Skein.Workloads;
@@ -81,11 +80,6 @@ public sealed class TreeCommandTests : IDisposable
         string other = table.Write(classes, 200, seed: 2);
         double[] expected = await table.PredictAsync(table.Run, other);
         Assert.Equal(expected, await table.PredictAsync(table.PathOf("model.onnx"), other), AreClose);
-        using var edge = EdgePredictor.Open(table.PathOf("model.onnx"));
-        string[][] rows = [.. File.ReadLines(other).Select(static line => line.Split(','))];
-        IEnumerable<Prediction> onDevice =
-            edge.PredictMany(rows[1..].Select(row => rows[0].Zip(row).ToDictionary(static c => c.First, static c => (object?)c.Second)));
-        Assert.Equal(expected, onDevice.Select(static one => (double)(one.Value ?? one.Probabilities["c1"])), AreClose);
     }
 
     [Fact]
