@@ -90,7 +90,7 @@ public sealed class AutoTests : IDisposable
     [InlineData("--model auto --time-limit soon", "--time-limit is 'soon': …")]
     [InlineData("--model auto --time-limit 0", "--time-limit is '0': …")]
     [InlineData("--model auto --epochs 3", "--epochs does not apply to …")]
-    [InlineData("--time-limit 10m", "--time-limit does not apply to …")]
+    [InlineData("--time-limit 10m", "--time-limit needs --model auto")]
     public Task Options_that_cannot_be_followed_are_refused(string options, string message) =>
         InProcess.RefusesAsync(message, ["train", TaskSamples.Table(folder), "--target", "label", .. options.Split(' ')]);
 
