@@ -8,7 +8,7 @@ namespace Skein.Benchmarks.Learning;
 internal sealed class FineTuningBenchmark(string skein, string python, string work, CancellationToken cancellationToken)
 {
     private const string Peer = "benchmarks/peers/fine_tune_torch.py", Large = "1b", Small = "small", Packing = "packing";
-    private const int Batch = 8, Words = 1000, SmallLayers = 4, SmallSteps = 50, Chats = 1000;
+    private const int Batch = 8, Words = 1000, SmallLayers = 4, SmallSteps = 50, Chats = 600;
 
     private readonly Random random = new(0);
 
@@ -54,8 +54,8 @@ internal sealed class FineTuningBenchmark(string skein, string python, string wo
 
         // Most are short and a few long, as in chat data.
         object[] chats = [.. Enumerable.Range(0, Chats).Select(_ => new { messages = new[] { Turn("user"), Turn("assistant") } })];
-        await TrainAsync("short chats, padded", Small, chats, chats[0], "--lora", "8", "--epochs", "1");
-        await TrainAsync("short chats, packed", Small, chats, chats[0], "--lora", "8", "--epochs", "1", "--packing");
+        await TrainAsync("short chats, padded", Small, chats, chats[0], hasEqualSteps: false, "--lora", "8", "--epochs", "1");
+        await TrainAsync("short chats, packed", Small, chats, chats[0], hasEqualSteps: false, "--lora", "8", "--epochs", "1", "--packing");
 
         object Turn(string role) => new { role, content = Text((int)Math.Pow(2, 1 + (5 * random.NextDouble()))) };
     }
@@ -65,14 +65,14 @@ internal sealed class FineTuningBenchmark(string skein, string python, string wo
         object[] rows = [.. Enumerable.Range(0, Batch * steps).Select(_ => new { text = Text(length) })];
         string[] options = ["--lora", $"{rank}", "--epochs", "1", "--precision", precision];
         if (precision == "bf16") options = [.. options, "--activation-checkpointing"];
-        await TrainAsync($"{model}, Skein", model, rows, new { text = Text(2) }, options);
+        await TrainAsync($"{model}, Skein", model, rows, new { text = Text(2) }, hasEqualSteps: true, options);
         string[] lines = await PeerAsync(
             "peak", python, Peer, "train", Path.Combine(work, model), $"{rank}", $"{Batch}", $"{length}", $"{steps}", precision);
-        Print($"{model}, transformers with peft", Batch * length / lines[..^1].Average(Number), lines[^1]);
+        Print($"{model}, transformers with peft", Batch * length / Statistics.Median(lines[..^1].Select(Number)), lines[^1]);
     }
 
     // The peak of the whole process, since the summary's is from before the save.
-    private async Task TrainAsync(string name, string model, object[] rows, object test, params string[] options)
+    private async Task TrainAsync(string name, string model, object[] rows, object test, bool hasEqualSteps, params string[] options)
     {
         (string data, string heldOut) = (Path.Combine(work, "train.jsonl"), Path.Combine(work, "test.jsonl"));
         await File.WriteAllLinesAsync(data, rows.Select(static row => JsonSerializer.Serialize(row)), cancellationToken);
@@ -82,7 +82,15 @@ internal sealed class FineTuningBenchmark(string skein, string python, string wo
             "peak", skein, "train", data, "--test-data", heldOut, "--model", Path.Combine(work, model), "--batch-size", $"{Batch}",
             "--run-dir", Path.Combine(work, name), "--json", .. options,
         ]);
-        Print(name, JsonElement.Parse(lines[^2]).GetProperty("tokens_per_second").GetDouble(), lines[^1]);
+        double[] seconds =
+        [
+            .. File.ReadLines(Path.Combine(work, name, "metrics.jsonl")).Select(static line => JsonElement.Parse(line))
+                .Where(static step => step.TryGetProperty("step_seconds", out _))
+                .Select(static step => step.GetProperty("step_seconds").GetDouble()),
+        ];
+        // Chats make steps of different sizes, so only the mean counts. Equal steps have the median, which leaves out the warm-up.
+        double rate = JsonElement.Parse(lines[^2]).GetProperty("tokens_per_second").GetDouble();
+        Print(name, hasEqualSteps ? rate * seconds.Average() / Statistics.Median(seconds) : rate, lines[^1]);
     }
 
     private static void Print(string name, double tokensPerSecond, string peakBytes) =>

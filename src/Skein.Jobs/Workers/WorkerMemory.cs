@@ -21,6 +21,9 @@ internal static class WorkerMemory
     // Keeping freed blocks is faster, but the fragmented heap may grow to three times the estimate.
     private const double Fragmentation = 3, LargeJob = 2e9;
 
+    // An option is suggested only if it leaves less than this share of the estimate.
+    private const double WorthwhileShare = 0.97;
+
     /// <summary>Makes large blocks cheap to map, for a job that will return them at once. Call it before LibTorch is loaded.</summary>
     public static void Prepare(TrainOptions options)
     {
@@ -71,22 +74,25 @@ internal static class WorkerMemory
 
         string Remedy(double memory)
         {
-            List<string> options = [];
-            MemoryUse best = use;
-            foreach ((string option, Func<MemoryUse, MemoryUse> change) in Savings(job, use))
+            List<Saving> chosen = [];
+            foreach (Saving saving in Savings(job, use))
             {
-                MemoryUse changed = change(best);
-                if (estimate(changed) >= 0.97 * estimate(best)) continue;
-                options.RemoveAll(earlier => earlier.Split(' ')[0] == option.Split(' ')[0]);
-                options.Add(option);
-                double bytes = workers * estimate(best = changed);
-                if (bytes <= memory) return $"pass {string.Join(' ', options)}, which needs about {Quantity.FormatBytes(bytes)}";
+                if (With(chosen) > memory && With([.. chosen, saving]) < WorthwhileShare * With(chosen)) chosen.Add(saving);
             }
 
-            string least = Quantity.FormatBytes(workers * estimate(best));
-            return (options.Count == 0 ? "" : $"even with {string.Join(' ', options)} it needs about {least}, so ")
+            // A later option may make an earlier one unnecessary.
+            foreach (Saving saving in chosen.ToArray())
+            {
+                if (With(chosen.Except([saving])) <= Math.Max(memory, With(chosen))) chosen.Remove(saving);
+            }
+
+            string options = string.Join(' ', chosen.Select(static one => one.Option)), bytes = Quantity.FormatBytes(With(chosen));
+            if (With(chosen) <= memory) return $"pass {options}, which needs about {bytes}";
+            return (chosen.Count == 0 ? "" : $"even with {options} it needs about {bytes}, so ")
                 + "use a smaller model or --context, or --strategy sharded on several machines with one worker each";
         }
+
+        double With(IEnumerable<Saving> savings) => workers * estimate(savings.Aggregate(use, static (now, saving) => saving.Change(now)));
     }
 
     private static int LocalWorkers(TrainOptions job) =>
@@ -97,31 +103,31 @@ internal static class WorkerMemory
         || job.Workload.EstimateMemory?.Invoke(UseOf(job)) > Math.Min(LargeJob, Available().Free / LocalWorkers(job) / Fragmentation));
 
     // Those that leave the losses unchanged come first.
-    private static IEnumerable<(string Option, Func<MemoryUse, MemoryUse> Change)> Savings(TrainOptions job, MemoryUse asked)
+    private static IEnumerable<Saving> Savings(TrainOptions job, MemoryUse asked)
     {
-        yield return ("--activation-checkpointing", static use => use with { RecomputesActivations = true });
+        yield return new("--activation-checkpointing", static use => use with { RecomputesActivations = true });
         if (job.WorldSize > 1 && job.StrategyKind == DataParallelTraining.Kind)
         {
-            yield return ("--strategy sharded", static use => use with { Zero = 3 });
+            yield return new("--strategy sharded", static use => use with { Zero = 3 });
         }
 
-        foreach ((string, Func<MemoryUse, MemoryUse>) saving in Accumulations()) yield return saving;
+        foreach (Saving saving in Accumulations()) yield return saving;
         if (asked.Lora is null && asked.Mesh[MeshShape.Tensor] == 1)
         {
             LoraOptions lora = job.Workload.ConfigureLora!(new() { Rank = 16 });
-            yield return ($"--lora {lora.Rank}", use => use with { Lora = lora });
+            yield return new($"--lora {lora.Rank}", use => use with { Lora = lora });
         }
 
-        yield return ("--precision bf16", static use => use with { IsBFloat16 = true });
-        foreach ((string, Func<MemoryUse, MemoryUse>) saving in Accumulations()) yield return saving;
+        yield return new("--precision bf16", static use => use with { IsBFloat16 = true });
+        foreach (Saving saving in Accumulations()) yield return saving;
 
-        IEnumerable<(string, Func<MemoryUse, MemoryUse>)> Accumulations()
+        IEnumerable<Saving> Accumulations()
         {
             string option = job.Spec.MicroBatches is null ? "--gradient-accumulation" : "--micro-batches";
             for (int count = 2 * asked.MicroBatches; count <= asked.Samples; count *= 2)
             {
                 int parts = count;
-                yield return ($"{option} {parts}", use => use with { MicroBatches = parts });
+                yield return new($"{option} {parts}", use => use with { MicroBatches = parts });
             }
         }
     }
@@ -153,4 +159,6 @@ internal static class WorkerMemory
         double limit = 100.0 * memory.HighMemoryLoadThresholdBytes / (percent > 0 ? percent : 90);
         return (limit, Math.Min(limit, limit - memory.MemoryLoadBytes + Environment.WorkingSet));
     }
+
+    private sealed record Saving(string Option, Func<MemoryUse, MemoryUse> Change);
 }

@@ -14,8 +14,8 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
     // .NET with LibTorch, and the logits of one chunk of the loss in their three forms.
     private const double Runtime = 400e6, LossChunk = 400e6;
 
-    // A layer's backward pass holds temporaries and gradients beside its activations.
-    private const double WorkingLayers = 1.2;
+    // A layer's backward pass holds temporaries and gradients beside its activations: this share of them in float32.
+    private const double Temporaries = 0.6;
 
     private readonly GptConfiguration shape = model.Config.Shape;
 
@@ -62,8 +62,10 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
         double layer = (4.0 * shape.Width) + (divided / ranks);
         // A stage has as many micro-batches in flight as there are stages.
         double kept = (double)shape.Layers * Math.Min(stages, use.MicroBatches) / stages;
-        double perPosition = (use.RecomputesActivations ? (kept * shape.Width) + layer : kept * layer) + (WorkingLayers * layer);
-        double logits = shape.Encoder is null ? 3.0 * sizeof(float) * positions * shape.Vocabulary / ranks : 0;
-        return (sizeof(float) * positions * perPosition) + (ranks > 1 ? logits : Math.Min(logits, LossChunk));
+        double narrowing = use.IsBFloat16 ? 0.5 : 1, bytes = sizeof(float) * positions;
+        double stored = bytes * kept * (use.RecomputesActivations ? narrowing * shape.Width : layer);
+        double working = bytes * layer * ((use.RecomputesActivations ? 1 : 0) + (narrowing * Temporaries));
+        double logits = shape.Encoder is null ? 3 * bytes * shape.Vocabulary / ranks : 0;
+        return stored + Math.Max(working, ranks > 1 ? logits : Math.Min(logits, LossChunk));
     }
 }
