@@ -59,6 +59,7 @@ internal sealed unsafe class Booster : IDisposable
     {
         Read(training, plan.Training, bins);
         if (plan.Stopping is not null) Read(stopping, plan.Stopping, bins);
+        CheckLabels();
         if (!plan.Settings.UsesOwnObjective) loss = new(training.Labels, plan.Model.Target.Labels.Count, network, plan.Threads);
         SetScores(training);
         SetScores(stopping);
@@ -111,6 +112,21 @@ internal sealed unsafe class Booster : IDisposable
         }
 
         fixed (float* labels = share.Labels) LightGbm.Check(LightGbm.SetField(share.Dataset, "label", labels, count, LightGbm.Float32));
+    }
+
+    // LightGBM would fail on some of the ranks only, and name neither the column nor a remedy.
+    private void CheckLabels()
+    {
+        (string objective, string target) = (plan.Settings.ObjectiveOf(plan.Model.Target), plan.Model.Target.Name);
+        if (!TreeSettings.IsExponential(objective)) return;
+        bool takesZero = objective != "gamma";
+        int invalid = training.Labels.Concat(stopping.Labels).Count(label => takesZero ? label < 0 : label <= 0);
+        Span<double> sums = [invalid, training.Labels.Any(static label => label > 0) ? 0 : 1];
+        network.Sum(sums);
+        string? problem = sums[0] > 0 ? $"'{target}' has {sums[0]} value(s) {(takesZero ? "below 0" : "of 0 or less")}: remove their rows"
+            : sums[1] > 0 ? $"'{target}' is 0 in all rows of {sums[1]} of the {network.Size} worker(s): use fewer workers or more rows"
+            : null;
+        if (problem is not null) throw new InvalidDataException($"{problem}, or train without --tree-option objective={objective}");
     }
 
     private void SetScores(Share share)

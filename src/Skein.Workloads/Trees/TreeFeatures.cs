@@ -40,8 +40,8 @@ internal sealed record TreeFeature(string Name, FeatureKind Kind, int Position)
 }
 
 /// <summary>
-/// The features that trees split on, in the order of the columns. Numbers, booleans and categories are what LightGBM's Python package makes
-/// of a pandas table, so it can run the trees on the user's own columns. Immutable.
+/// The features that trees split on, in the order of the columns' names. Numbers, booleans and categories are what LightGBM's Python
+/// package makes of a pandas table, so it can run the trees on the user's own columns. Immutable.
 /// </summary>
 internal sealed class TreeFeatures
 {

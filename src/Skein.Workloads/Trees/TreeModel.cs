@@ -47,7 +47,7 @@ internal sealed class TreeModel : nn.Module<Tensor, Tensor>
     public int Rounds => trees.Length / Scores;
 
     /// <summary>Whether the target is the exponential of the score.</summary>
-    public bool IsExponential => Content.Objective is "poisson" or "gamma" or "tweedie";
+    public bool IsExponential => TreeSettings.IsExponential(Content.Objective);
 
     /// <summary>The trees. Of two classes, their score is the log-odds of the positive one.</summary>
     public TreeText Content

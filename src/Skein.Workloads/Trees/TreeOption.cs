@@ -79,6 +79,7 @@ internal sealed record TreeOption(string Names, string Values, Func<string, stri
         Whole("feature_fraction_seed", int.MinValue),
         Whole("extra_seed", int.MinValue),
         Flag("deterministic"),
+        OneOf("enable_bundle is_enable_bundle bundle", "false"),
         Real("histogram_pool_size hist_pool_size", "-1, because the distributed learner keeps every leaf's histogram", static x => x < 0),
         Whole("verbosity verbose", int.MinValue) with { IsPassed = false },
         Whole("early_stopping_round early_stopping_rounds early_stopping n_iter_no_change", 0) with { IsPassed = false },
@@ -100,12 +101,20 @@ internal sealed record TreeOption(string Names, string Values, Func<string, stri
     /// <summary>False for an option that Skein applies itself.</summary>
     public bool IsPassed { get; init; } = true;
 
+    /// <summary>Whether it decides what a model predicts, so that further trees must keep it.</summary>
+    public bool IsInherited => Name is "objective" or "monotone_constraints" || (Objectives is not null && !IsBaggingFraction);
+
+    public bool IsBaggingFraction => Name.EndsWith("bagging_fraction", StringComparison.Ordinal);
+
     private string[] Neutral { get; init; } = [];
+
+    /// <summary>Returns the option of a name or an alias, or null.</summary>
+    public static TreeOption? Find(string name) => Array.Find(All, option => option.Names.Split(' ').Contains(name.Replace('-', '_')));
 
     /// <summary>Returns the option of a name or an alias.</summary>
     /// <exception cref="ArgumentException">There is none.</exception>
     public static TreeOption Get(string name) =>
-        Array.Find(All, option => option.Names.Split(' ').Contains(name.Replace('-', '_'))) ?? throw new ArgumentException(name switch
+        Find(name) ?? throw new ArgumentException(name switch
         {
             "num_iterations" or "num_trees" or "num_round" or "num_rounds" or "num_boost_round" or "n_estimators" =>
                 $"--tree-option {name} is set by --trees: pass that instead",

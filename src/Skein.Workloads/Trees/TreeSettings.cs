@@ -12,8 +12,17 @@ internal sealed class TreeSettings
     private readonly long seed;
     private readonly Dictionary<TreeOption, string> given;
 
-    private TreeSettings(int? rounds, Dictionary<TreeOption, string> given, long seed) =>
-        (this.rounds, this.given, this.seed) = (rounds, given, seed);
+    // Notes on values that were replaced or inherited.
+    private readonly List<string> origins;
+
+    private TreeSettings(int? rounds, Dictionary<TreeOption, string> given, long seed, List<string> origins)
+    {
+        (this.rounds, this.given, this.seed, this.origins) = (rounds, given, seed, origins);
+        CheckPairs();
+    }
+
+    /// <summary>Whether an option asks for early stopping, which a small table otherwise goes without.</summary>
+    public bool AsksToStop => (Text("early_stopping_round") ?? Text("early_stopping_min_delta")) is not null;
 
     /// <summary>The number of rounds without a better validation loss after which training stops; 0 or less never stops.</summary>
     public int Patience => (int)(Number("early_stopping_round") ?? DefaultPatience);
@@ -33,8 +42,10 @@ internal sealed class TreeSettings
     /// <summary>Whether the trees are the same on any number of ranks.</summary>
     public bool IsInvariant => !Changed.Any(static option => option.Effect is OptionEffect.Objective or OptionEffect.PerRank);
 
-    /// <summary>Says which options give up one of the guarantees about equal results.</summary>
-    public IEnumerable<string> Notes =>
+    /// <summary>Says which options are replaced, inherited or without effect, and which give up a guarantee of equal results.</summary>
+    public IEnumerable<string> Notes => [.. origins, .. NotesOnUnused(), .. NotesOnEquality];
+
+    private IEnumerable<string> NotesOnEquality =>
         from option in Changed
         where option.Effect != OptionEffect.None
         select $"with --tree-option {option.Name}={given[option]}, " + option.Effect switch
@@ -53,6 +64,7 @@ internal sealed class TreeSettings
     public static TreeSettings Parse(int? rounds, IEnumerable<string> options, long seed)
     {
         Dictionary<TreeOption, string> given = [];
+        List<string> origins = [];
         foreach (string text in options)
         {
             if (text.Split('=', 2, StringSplitOptions.TrimEntries) is not [{ Length: > 0 } name, { Length: > 0 } value])
@@ -61,13 +73,20 @@ internal sealed class TreeSettings
             }
 
             var option = TreeOption.Get(name);
-            given[option] = option.Check(value);
+            string read = option.Check(value);
+            if (given.TryGetValue(option, out string? earlier) && earlier != read)
+            {
+                origins.Add($"--tree-option {name}={value} replaces the earlier value of {option.Name}, {earlier}");
+            }
+
+            given[option] = read;
         }
 
-        var settings = new TreeSettings(rounds, given, seed);
-        settings.CheckPairs();
-        return settings;
+        return new(rounds, given, seed, origins);
     }
+
+    /// <summary>Returns whether an objective predicts the exponential of the score.</summary>
+    public static bool IsExponential(string objective) => objective is "poisson" or "gamma" or "tweedie";
 
     /// <summary>Returns the objectives that suit a target; the first is the default.</summary>
     public static string[] ObjectivesOf(Target target) => target.Labels.Count switch
@@ -82,12 +101,34 @@ internal sealed class TreeSettings
     /// <summary>Returns the most rounds to add.</summary>
     public int MostRounds(bool stopsEarly) => rounds ?? (stopsEarly ? DefaultRounds : RoundsWithoutStopping);
 
-    public TreeSettings WithRounds(int most) => new(most, given, seed);
+    public TreeSettings WithRounds(int most) => new(most, given, seed, origins);
+
+    /// <summary>Adds the options that further trees must share with those of an initial model, unless the job sets them.</summary>
+    /// <param name="parameters">The model's <see cref="TreeText.Parameters"/>.</param>
+    /// <exception cref="ArgumentException">The job sets another objective.</exception>
+    public TreeSettings Continuing(IEnumerable<string> parameters)
+    {
+        (Dictionary<TreeOption, string> all, List<string> notes) = (new(given), [.. origins]);
+        foreach (string[] parts in parameters.Select(static line => line.Trim('[', ']').Split(": ")))
+        {
+            if (parts is not [var name, var value] || TreeOption.Find(name) is not { IsInherited: true } option) continue;
+            if (name == "objective" && Text(name) is { } own && own != value && !(option.IsNeutral(own) && option.IsNeutral(value)))
+            {
+                throw new ArgumentException($"--tree-option objective={own} contradicts --init-from, whose trees have {value}: remove it");
+            }
+
+            if (option.IsNeutral(value) || !all.TryAdd(option, option.Check(value))) continue;
+            notes.Add($"--tree-option {name}={value} is kept from the initial model");
+        }
+
+        return new(rounds, all, seed, notes);
+    }
 
     public string ObjectiveOf(Target target) => Text("objective") ?? DefaultObjective(target);
 
+    /// <summary>Checks the options against a table, and returns all notes for the user.</summary>
     /// <exception cref="ArgumentException">An option does not suit the table.</exception>
-    public void Check(Target target, TreeFeatures features)
+    public IEnumerable<string> Check(Target target, TreeFeatures features)
     {
         string objective = ObjectiveOf(target);
         if (!ObjectivesOf(target).Contains(objective))
@@ -102,13 +143,19 @@ internal sealed class TreeSettings
                 $"--tree-option {unused.Name} applies to the objective {string.Join(" or ", unused.Objectives!)}, but it is {objective}");
         }
 
-        if (Text("monotone_constraints")?.Split(',') is not { } signs) return;
+        if (Text("monotone_constraints")?.Split(',') is not { } signs) return Notes;
         if (signs.Length != features.Count || signs.Zip(features.All).Any(static one => one is (not "0", { Kind: FeatureKind.Category })))
         {
             throw new ArgumentException(
                 $"--tree-option monotone_constraints needs {features.Count} values, with 0 for categories, in this order: "
                 + string.Join(", ", features.All.Take(40).Select(static feature => feature.Name)));
         }
+
+        // The user may have counted the columns of the file, which have another order.
+        IEnumerable<string> constraints = signs.Zip(features.All).Where(static one => one.First != "0")
+            .Select(static one => $"{(one.First == "1" ? "rises" : "falls")} with {one.Second.Name}");
+        string note = $"--tree-option monotone_constraints lists the columns sorted by name, so the score {string.Join(", ", constraints)}";
+        return constraints.Any() ? Notes.Append(note) : Notes;
     }
 
     /// <summary>Returns the parameters that decide the trees. With them, LightGBM in one process grows the same ones.</summary>
@@ -142,10 +189,21 @@ internal sealed class TreeSettings
         return all;
     }
 
+    private IEnumerable<string> NotesOnUnused()
+    {
+        if (Number("bagging_freq") > 0 && !given.Keys.Any(static option => option.IsBaggingFraction))
+        {
+            yield return "--tree-option bagging_freq has no effect without bagging_fraction";
+        }
+
+        if (Patience == 0 && LeastImprovement > 0) yield return "--tree-option early_stopping_min_delta has no effect without stopping";
+        if (Number("verbosity") >= 0) yield return "--tree-option verbosity has no effect, because LightGBM's own log is not shown";
+    }
+
     // LightGBM would ignore the first option of such a pair, or fail after the data has been read.
     private void CheckPairs()
     {
-        bool draws = Changed.Any(static option => option.Name.EndsWith("bagging_fraction", StringComparison.Ordinal));
+        bool draws = Changed.Any(static option => option.IsBaggingFraction);
         bool isBagging = Number("bagging_freq") > 0, isGoss = Text("data_sample_strategy") == "goss";
         string? problem = draws && isGoss ? "data_sample_strategy=goss excludes bagging"
             : draws && !isBagging ? "bagging_fraction has no effect without bagging_freq: add bagging_freq=1"

@@ -29,11 +29,8 @@ internal sealed class TreeTask() : TableLearnerTask("--trees", "--tree-option")
     public override Workload Create(TaskOptions options)
     {
         TreeSettings settings = SettingsOf(options);
-        return CreateWorkload(options, static preprocessor => new TreeModel(preprocessor), preprocessor =>
-        {
-            settings.Check(preprocessor.Target, new(preprocessor));
-            return settings.Notes;
-        });
+        return CreateWorkload(
+            options, static preprocessor => new TreeModel(preprocessor), table => settings.Check(table.Target, new(table)));
     }
 
     public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) =>
@@ -41,8 +38,7 @@ internal sealed class TreeTask() : TableLearnerTask("--trees", "--tree-option")
 
     public override nn.Module<Tensor, Tensor> Load(string folder, ModelDescription description)
     {
-        string file = Path.Combine(folder, TreeModel.FileName);
-        if (!File.Exists(file)) throw new InvalidDataException($"{folder} is incomplete: {TreeModel.FileName} is missing");
+        string file = FileIn(folder);
         var model = (TreeModel)CreateModel(description);
         try
         {
@@ -65,7 +61,7 @@ internal sealed class TreeTask() : TableLearnerTask("--trees", "--tree-option")
     {
         TreeSettings settings = SettingsOf(context.Options);
         TrainingData data = context.Data;
-        (TreeRows training, TreeRows? stopping) = settings.Patience > 0 ? Divide(data, context.Options.Seed) : (new(data.Train), null);
+        (TreeRows training, TreeRows? stopping) = Divide(data, settings, context.Options.Seed);
         // After --folds, early stopping in the folds has chosen the number of steps.
         if (data.Validation is null && settings.Patience > 0) settings = settings.WithRounds(settings.MostRounds(stopsEarly: true));
         var model = (TreeModel)context.Model;
@@ -81,16 +77,24 @@ internal sealed class TreeTask() : TableLearnerTask("--trees", "--tree-option")
     protected override void AddFiles(ModelToSave saved, string staged) => DurableFile.Write(
         Path.Combine(staged, TreeModel.FileName), file => file.Write(Encoding.UTF8.GetBytes(((TreeModel)saved.Model!).ToText())));
 
-    private static TreeSettings SettingsOf(TaskOptions options) =>
-        TreeSettings.Parse(options.Get<int?>("--trees"), options.Get<IReadOnlyList<string>>("--tree-option") ?? [], options.Seed);
+    private static TreeSettings SettingsOf(TaskOptions options)
+    {
+        var own = TreeSettings.Parse(options.Get<int?>("--trees"), options.Get<IReadOnlyList<string>>("--tree-option") ?? [], options.Seed);
+        return options.Initial is { } initial ? own.Continuing(TreeText.ParametersIn(File.ReadLines(FileIn(initial.Folder)))) : own;
+    }
+
+    private static string FileIn(string folder) => Path.Combine(folder, TreeModel.FileName) is var file && File.Exists(file)
+        ? file
+        : throw new InvalidDataException($"{folder} is incomplete: {TreeModel.FileName} is missing");
 
     // The rows that report the score must not choose the number of trees.
-    private static (TreeRows Training, TreeRows? Stopping) Divide(TrainingData data, long seed)
+    private static (TreeRows Training, TreeRows? Stopping) Divide(TrainingData data, TreeSettings settings, long seed)
     {
         var all = new TreeRows(data.Train);
-        if (data.Validation?.Data is not { } validation) return (all, null);
-        if (validation != data.Test) return (all, validation.Count < FewestStoppingRows ? null : new(validation));
-        if (all.Count / 10 < FewestStoppingRows) return (all, null);
+        if (settings.Patience == 0 || data.Validation?.Data is not { } validation) return (all, null);
+        int fewest = settings.AsksToStop ? 1 : FewestStoppingRows;
+        if (validation != data.Test) return (all, validation.Count < fewest ? null : new(validation));
+        if (all.Count / 10 < fewest) return (all, null);
         RowRole[] roles = data.Split!.TrainingKeys().HoldOutForStopping(seed);
         return (With(RowRole.Training), With(RowRole.Validation) is { Count: > 0 } stopping ? stopping : null);
 

@@ -26,11 +26,14 @@ internal sealed record TreeText(string Objective, IReadOnlyList<Tree> Trees)
         return new(Field(blocks[0], "objective")?.Split(' ')[0] ?? "", [.. blocks.Skip(1).Select(static tree => new Tree(Rest(tree)))])
         {
             FeatureInfos = Field(blocks[0], "feature_infos"),
-            Parameters = [.. text[end..].Split('\n').Where(static line => line.StartsWith('['))],
+            Parameters = [.. ParametersIn(text[end..].Split('\n'))],
         };
 
         static string Rest(string lines) => lines[(lines.IndexOf('\n', StringComparison.Ordinal) + 1)..];
     }
+
+    /// <summary>Returns those of a model's lines that are its <see cref="Parameters"/>.</summary>
+    public static IEnumerable<string> ParametersIn(IEnumerable<string> lines) => lines.Where(static line => line.StartsWith('['));
 
     /// <summary>Returns the value of the first line <c>name=value</c>, or null.</summary>
     public static string? Field(string lines, string name)
