@@ -54,19 +54,24 @@ internal sealed class TreeFeatures
     /// <exception cref="ArgumentException">The preprocessor has numbers, but no raw features of them.</exception>
     public TreeFeatures(TablePreprocessor preprocessor)
     {
-        HashSet<string> taken = [];
+        HashSet<string> taken = [], columns = [.. preprocessor.Columns.Select(static column => column.Name)];
         All = [.. preprocessor.Columns.SelectMany(column => Of(preprocessor, column)).Select(one => one with { Name = Free(one.Name) })];
         singles = [.. All.Index().Where(static one => one.Item.Kind != FeatureKind.Word)];
         texts = [.. All.Index().Where(static one => one.Item.Kind == FeatureKind.Word).GroupBy(static one => one.Item.Position)
             .Select(static words => (words.First().Index, words.First().Item, words.Count()))];
         Width = preprocessor.Width;
 
-        // LightGBM separates names by spaces, and refuses JSON's special characters.
-        string Free(string name)
+        // LightGBM separates names by spaces, and refuses JSON's special characters. A changed name must not be another column's.
+        string Free(string own)
         {
-            name = string.Concat(name.Select(static c => char.IsWhiteSpace(c) || char.IsControl(c) || "\",:[]{}=".Contains(c) ? '_' : c));
+            string name =
+                string.Concat(own.Select(static c => char.IsWhiteSpace(c) || char.IsControl(c) || "\",:[]{}=".Contains(c) ? '_' : c));
             string free = name;
-            for (int suffix = taken.Count; free.Length == 0 || !taken.Add(free); suffix++) free = $"{name}_{suffix}";
+            for (int suffix = taken.Count; free.Length == 0 || (free != own && columns.Contains(free)) || !taken.Add(free); suffix++)
+            {
+                free = $"{name}_{suffix}";
+            }
+
             return free;
         }
     }

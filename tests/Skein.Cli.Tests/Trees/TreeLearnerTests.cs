@@ -41,6 +41,19 @@ public sealed class TreeLearnerTests : IDisposable
     }
 
     [Fact]
+    public async Task A_column_keeps_its_name_when_another_one_must_be_respelled()
+    {
+        IEnumerable<string> rows = Enumerable.Range(0, 60).Select(static row => $"{row % 7}.5,{row}.5,{row}.25");
+        JobSpec job = TreeTable.Job(TaskSamples.Lines(table.PathOf(""), "names.csv", rows.Prepend("a:b,a_b,y"))) with { Trees = 1 };
+        using TrainingData data = await TreeTable.LoadAsync(job);
+
+        string text = TreeTable.Fit(job, data, 1).Text;
+
+        // The target follows a_b, so the first split is of that column.
+        Assert.Equal("a_b", TreeText.Field(text, "feature_names")!.Split(' ')[TreeText.Parse(text).Trees[0].Splits[0].Feature]);
+    }
+
+    [Fact]
     public async Task Early_stopping_keeps_the_best_round_and_never_reads_the_rows_of_the_score()
     {
         JobSpec job = TreeTable.Job(table.Write(0), "learning_rate=0.9", "early_stopping_round=4") with { Trees = 500 };
