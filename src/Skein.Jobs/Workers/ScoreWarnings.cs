@@ -1,5 +1,6 @@
 using Skein.Data.Prediction;
 using Skein.Workloads;
+using Skein.Workloads.Blending;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
@@ -13,8 +14,9 @@ internal static class ScoreWarnings
     /// <param name="summary">The run's summary.</param>
     /// <param name="options">The job.</param>
     /// <param name="data">Its data.</param>
+    /// <param name="model">The trained model.</param>
     /// <param name="evaluation">The source of the summary's test metrics; null if it has none.</param>
-    public static TrainSummary AddTo(TrainSummary summary, TrainOptions options, TrainingData data, Evaluation? evaluation)
+    public static TrainSummary AddTo(TrainSummary summary, TrainOptions options, TrainingData data, object model, Evaluation? evaluation)
     {
         // A task's fitted workload has its report at hand, but a custom workload would read its data again.
         if (DataChoice.NamesData(options.Spec) && options.Workload.InspectData?.Invoke().Report is { } report)
@@ -23,11 +25,18 @@ internal static class ScoreWarnings
                 from line in report where line.StartsWith(Prefix, StringComparison.Ordinal) select line[Prefix.Length..]);
         }
 
+        if (model is BlendModel { Skipped: [_, ..] skipped })
+        {
+            summary = summary.Warn($"--time-limit left no time for {string.Join(", ", skipped)}: a longer one may give a better model");
+        }
+
         if (evaluation is null) return summary;
         bool hasTestData = data.HasValidationFiles || data.Test != (data.Validation?.Data ?? data.Train);
         bool canFold = !hasTestData && options.Spec.Folds is null && data.Split is not null;
         var validation = ValidationSummary.Of(options.Spec, hasTestData, evaluation.Rows);
-        return (summary with { Validation = validation with { Note = NoteReuse(options, data, evaluation) } })
+        // Such a model has rows of its own to choose a threshold by; only --folds chooses it on the scored rows.
+        string? note = model is IValidatedModel && options.Spec.Folds is null ? null : NoteReuse(options, data, evaluation);
+        return (summary with { Validation = validation with { Note = note } })
             .Warn(DataReport.Printable(Scarcity(evaluation, canFold ? "--folds 5 scores more rows" : "add rows")));
     }
 

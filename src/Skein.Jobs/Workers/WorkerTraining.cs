@@ -192,7 +192,7 @@ internal sealed class WorkerTraining : IAsyncDisposable
         summary = summary with { TrainableParameters = trainableCount, Candidates = CandidateSummary.Of(worker.Model) };
         if (Trainer.MixedPrecision == MixedPrecision.Float16) summary = summary with { SkippedSteps = Trainer.OverflowSteps };
         if (validation is not null) summary = HeldOutSamples.AddTo(summary, validation, heldOutMetrics, saved.Validation);
-        summary = ScoreWarnings.AddTo(summary, options, data, saved.Evaluation);
+        summary = ScoreWarnings.AddTo(summary, options, data, worker.Model, saved.Evaluation);
         if (report.End == FitEnd.Paused) summary = summary with { PausedAt = options.Spec.PauseAt };
         if (elastic is not null) summary = summary.WithGenerations(elastic) with { Restarts = restarts };
         summary = LanguageUsage.Add(await job.ReportAsync(summary, usage, cancellationToken), options.Workload, peak);

@@ -22,7 +22,6 @@ internal sealed class BlendLearner : ILearner
     private readonly BlendSplits splits;
     private readonly BlendModel? initial;
     private readonly List<Fitted> fitted = [];
-    private bool isLate;
     private double loss = double.NaN;
 
     /// <exception cref="InvalidDataException">The saved state is of other data.</exception>
@@ -44,7 +43,7 @@ internal sealed class BlendLearner : ILearner
         }
     }
 
-    public bool IsFinished => fitted.Count == candidates.Length || isLate;
+    public bool IsFinished => fitted.Count + blend.Skipped.Count == candidates.Length;
 
     public long? PlannedSteps => candidates.Length;
 
@@ -58,7 +57,7 @@ internal sealed class BlendLearner : ILearner
         if (Fit(candidate, time, fitted.Count == 0 ? CancellationToken.None : context.Stopping) is not { } packed) return loss;
         bool isOver = IsAny(budget.Used >= 1);
         Add(packed);
-        isLate = isOver;
+        if (isOver) blend.Skipped = [.. candidates.Skip(fitted.Count).Select(static one => one.Name)];
         return loss;
     }
 

@@ -43,6 +43,9 @@ internal sealed class BlendModel : nn.Module<Tensor, Tensor>, IValidatedModel
     /// <summary>The time for fitting it.</summary>
     public TimeBudget Budget { get; init; } = new(double.PositiveInfinity);
 
+    /// <summary>The names of the candidates for which no time was left.</summary>
+    public IReadOnlyList<string> Skipped { get; set; } = [];
+
     /// <summary>The candidates that were fitted, also those of weight 0. The blend owns the members that it has when disposed.</summary>
     public IReadOnlyList<BlendPart> Parts
     {

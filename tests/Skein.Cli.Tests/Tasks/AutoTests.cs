@@ -82,8 +82,21 @@ public sealed class AutoTests : IDisposable
         JsonElement run = await TrainAsync(data, ["--time-limit", "1us", .. options.Split(' ', StringSplitOptions.RemoveEmptyEntries)]);
 
         Assert.Equal([("linear", 1.0)], WeightsOf(run));
+        Assert.Contains("--time-limit left no time for trees, deep-trees, mlp", run.GetProperty("warnings").GetRawText());
         Assert.Equal(kind, run.GetProperty("validation").GetProperty("kind").GetString());
         Assert.InRange(run.GetProperty("test_metrics").GetProperty("auc").GetDouble(), 0.9, 1);
+    }
+
+    [Fact]
+    public async Task A_threshold_from_the_blends_own_folds_is_not_attributed_to_the_scored_rows()
+    {
+        string data = Write("a,y", 500, row => $"{random.NextDouble()},{(row % 8 == 0 ? 1 : 0)}");
+
+        TrainSummary run = await NewTaskTests.TrainAsync(
+            new JobSpec { Workload = data, Target = "y", Model = "auto", RunDirectory = Run, MaxSteps = 1 });
+
+        Assert.NotNull(run.DecisionThreshold);
+        Assert.Null(run.Validation!.Note);
     }
 
     [Theory]
