@@ -168,6 +168,9 @@ public sealed class Table
         return reading with { Missing = Options.AllMissing.Any() ? [.. Options.AllMissing] : null };
     }
 
+    /// <summary>Whether a column is stored as lists or structs, where an absent field cannot be told from a null.</summary>
+    internal bool IsNested(string column) => schema.Readers[0].NestedColumns.Contains(column);
+
     /// <summary>Returns this table as a model reads it: with the choices of its training data wherever the files leave one open.</summary>
     internal Table As(TableReading? trained, bool keepsEmptyRows = false) =>
         ReferenceEquals(trained, Options.Trained) && keepsEmptyRows == Options.KeepsEmptyRows

@@ -35,7 +35,7 @@ public static class LoraSettings
     }
 
     /// <summary>Adds the adapters to a model, unless <paramref name="options"/> is null.</summary>
-    /// <exception cref="UsageException">A pattern matches nothing, or the model has no linear layer.</exception>
+    /// <exception cref="UsageException">A pattern matches nothing, no layer is linear, or an initial adapter does not fit.</exception>
     internal static void Apply(LoraOptions? options, nn.Module model)
     {
         try
@@ -45,6 +45,10 @@ public static class LoraSettings
         catch (ArgumentException error)
         {
             throw new UsageException($"--lora: {error.Message}");
+        }
+        catch (InvalidDataException error)
+        {
+            throw new UsageException(error.Message);
         }
     }
 

@@ -53,6 +53,8 @@ internal sealed record Turn(string Role, string? Content)
 /// <param name="Id">Links the call to its result; null if the data has none.</param>
 internal sealed record ToolCall(string Name, object Arguments, object? Id)
 {
+    public bool HasNullArgument => Arguments is Dictionary<string, object?> named && named.ContainsValue(null);
+
     public ToolCall Parsed() => Arguments is string json && JinjaJson.Parse(json) is { } parsed ? this with { Arguments = parsed } : this;
 
     public ToolCall Serialized() => Arguments is string ? this : this with { Arguments = JinjaJson.Default.Write(Arguments) };

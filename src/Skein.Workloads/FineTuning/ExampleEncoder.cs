@@ -96,6 +96,12 @@ internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTem
             throw new FormatException("the conversation has no assistant message after its first, so there is nothing to learn");
         }
 
+        if (chat.Turns[0].IsLearned) findings.Note("the first message is the assistant's and has no prompt, so it is not learned");
+        if (chat.Turns.SelectMany(static turn => turn.Calls).Any(static call => call.HasNullArgument))
+        {
+            findings.Note("a tool call has null arguments, which stay in its text; remove them if they belong to other tools");
+        }
+
         AnswerFinder finder = FinderFor(chat);
         (string text, List<Range> answers) = finder.Render(chat, findings);
         if (answers.Count == 0)
@@ -108,7 +114,9 @@ internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTem
         List<Range> learned = answers.ConvertAll(answer => Start(answer)..Shared(Plain(text[..answer.End])));
         if (finder.EndToken is { } end)
         {
-            EndTokens.Add(tokenizer.IdOf(end)!.Value);
+            int usual = tokenizer.IdOf(end)!.Value;
+            EndTokens.Add(usual);
+            foreach (Range answer in learned) AddOtherEnd(tokens.AsSpan(answer), usual);
             return Learning(tokens, learned);
         }
 
@@ -131,6 +139,14 @@ internal sealed class ExampleEncoder(PretrainedModel model, ChatTemplate? ownTem
 
             return Shared(prompt);
         }
+    }
+
+    // A template may end some answers with another token, as Llama 3.1's ends a tool call with <|eom_id|>.
+    private void AddOtherEnd(ReadOnlySpan<int> answer, int usual)
+    {
+        if (answer.Contains(usual)) return;
+        while (answer is [.. var rest, var last] && string.IsNullOrWhiteSpace(tokenizer.Decode([last]))) answer = rest;
+        if (answer is [.., var end] && tokenizer.SpecialTexts.Contains(tokenizer.TextOf(end))) EndTokens.Add(end);
     }
 
     private AnswerFinder FinderFor(Conversation chat)

@@ -90,7 +90,7 @@ internal sealed class ExampleReader
                 string? Use(string name)
                 {
                     if (spelled.TryGetValue(name, out string? column)) used.Add(column);
-                    return Cell(name) is [_, ..] text ? text : null;
+                    return Cell(name) is [_, ..] text ? WithoutPadding(name, text) : null;
                 }
             }
         }
@@ -122,6 +122,20 @@ internal sealed class ExampleReader
 
         return new(system.Length > 0 ? [new(Turn.System, system), .. turns] : turns) { Variables = variables };
     }
+
+    private static object? WithoutNulls(object? value) => value switch
+    {
+        Dictionary<string, object?> fields => fields.Where(static field => field.Value is not null)
+            .ToDictionary(static field => field.Key, static field => WithoutNulls(field.Value)),
+        List<object?> items => items.ConvertAll(WithoutNulls),
+        _ => value,
+    };
+
+    // A column of structs has one schema, so each tool and each call has the parameters of all the others, as nulls.
+    private string WithoutPadding(string name, string cell) => table.IsNested(table.GetColumn(name))
+        && (name is Documents or TemplateArguments || Tools.Contains(name) || MessageParser.HoldsMessages(cell))
+            ? JinjaJson.Default.Write(WithoutNulls(JinjaJson.Parse(cell)))
+            : cell;
 
     private string? FindMessages()
     {

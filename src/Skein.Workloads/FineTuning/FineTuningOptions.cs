@@ -23,6 +23,9 @@ public sealed record FineTuningOptions
 
     /// <summary>The dtype of the weights in memory. A classifier takes <see cref="WeightDtype.AsStored"/> for float32.</summary>
     public WeightDtype WeightDtype { get; init; }
+
+    /// <summary>Whether the run may resume a checkpoint from before the rows of untrained tokens were trained, which lacks them.</summary>
+    internal bool HasFirstRules { get; init; }
 }
 
 /// <summary>The data on which a language model is fine-tuned. Immutable.</summary>

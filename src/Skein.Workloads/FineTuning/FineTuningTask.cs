@@ -89,6 +89,7 @@ internal abstract class FineTuningTask : LearningTask
         ForLora = options.ValueOf("--lora") is not null,
         HasFixedLength = options.NeedsFixedShapes,
         DefersWeights = options.DefersWeights,
+        HasFirstRules = options.HasFirstRules,
         WeightDtype = options.Get<string>("--precision") == "bf16" ? WeightDtype.BFloat16
             : options.ValueOf("--lora") is null ? WeightDtype.Float32
             : WeightDtype.AsStored,

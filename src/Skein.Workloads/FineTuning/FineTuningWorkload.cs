@@ -54,13 +54,13 @@ public static class FineTuningWorkload
             int? length = FixedLength(options, lengths, context);
             int? packed = data.IsPacked ? context : null;
             SequenceDataset training = new(prepared.Training, length, packed), test = new(prepared.Test, length, packed);
-            int[] untrained = options.ForLora ? UntrainedTokens.Among(prepared.EndTokens, model) : [];
+            int[] untrained = options.ForLora && !options.HasFirstRules ? UntrainedTokens.In(prepared, model) : [];
             Workload fitted = outline with
             {
                 EstimateMemory = new MemoryFootprint(model, packed ?? length ?? lengths.Max()).Estimate,
                 TokensPerSample = training.MeanLength,
                 DescribeModel = _ => ChatSettings.AddTo(FineTunedModel.Describe(model, context, prepared.Format), prepared),
-                ConfigureLora = lora => outline.ConfigureLora!(lora with { TrainableTokens = untrained }),
+                ConfigureLora = lora => outline.ConfigureLora!(lora with { TrainableTokens = [.. lora.TrainableTokens.Union(untrained)] }),
             };
             List<string> report = [.. prepared.Report];
             if (data.IsPacked) report.Insert(3, $"  {"packing",-11} {training.Count:N0} rows, {training.MeanLength / context:P0} full");

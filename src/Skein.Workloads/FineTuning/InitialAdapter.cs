@@ -82,6 +82,20 @@ internal sealed class InitialAdapter
         return Array.FindIndex(values, static value => value != 0) is >= 0 and var first ? (int)(first % columns / Rank * Rank) : null;
     }
 
+    // Another model of the same shape may have taken the base model's place. One layer tells: its merged weight is the base's plus B A.
+    private void CheckBase(MappedModule module, LoraAdapter adapter, PretrainedModel model, PretrainedModel merged)
+    {
+        Tensor now = WeightIn(model), then = WeightIn(merged) - (adapter.B.mm(adapter.A).to(float32, CPU) * adapter.Scale);
+        // Training may have rounded the base model.
+        if (((ScalarType[])[float32, bfloat16, float16]).Any(dtype => now.to(dtype).to(float32).allclose(then, 1e-4, 1e-5))) return;
+        throw new InvalidDataException(
+            $"the base model {Base} has changed since the adapter in {folder} was trained: restore it, or pass --model {folder} "
+            + "instead of --init-from to start from the merged weights");
+
+        Tensor WeightIn(PretrainedModel source) =>
+            source.Weights.State([module]).Select(static one => one.Value.to(float32, copy: true)).First();
+    }
+
     private void Load(nn.Module network, PretrainedModel model)
     {
         using var noGradient = no_grad();
@@ -89,6 +103,7 @@ internal sealed class InitialAdapter
         Dictionary<string, LoraAdapter> adapters = Lora.Adapters(network).ToDictionary();
         Dictionary<string, TokenAdapter> tokenRows = TokenAdapter.Of(network).ToDictionary();
         var merged = PretrainedModel.Open(folder);
+        bool isChecked = false;
         foreach (MappedModule module in model.Modules(model.Config.Shape))
         {
             using var scope = NewDisposeScope();
@@ -97,6 +112,8 @@ internal sealed class InitialAdapter
                 adapter.A.copy_(Matrix(EntryOf(module, "lora_A.weight")!).narrow(0, block, Rank));
                 Tensor up = Matrix(EntryOf(module, "lora_B.weight")!).narrow(0, module.FirstOutput, module.Shape[0]);
                 adapter.B.copy_(up.narrow(1, block, Rank));
+                if (!isChecked) CheckBase(module, adapter, model, merged);
+                isChecked = true;
             }
 
             if (tokenRows.TryGetValue(module.Own, out TokenAdapter? rows) && EntryOf(module, AdapterWriter.TokenRows) is { } stored)

@@ -12,9 +12,9 @@ internal static class MessageParser
     private static readonly string[] RoleKeys = ["role", "from", "speaker"], ContentKeys = ["content", "value", "text", "parts"];
     private static readonly string[] CallKeys = ["tool_calls", "function_call"];
 
-    /// <summary>The fields by which OpenAI, Axolotl, torchtune and TRL mark an answer, each with the value that excludes it.</summary>
+    /// <summary>The fields by which OpenAI, Axolotl, torchtune, TRL and ms-swift mark an answer, and the values that exclude it.</summary>
     public static IReadOnlyList<(string Name, bool Unwanted)> Marks { get; } =
-        [("weight", false), ("train", false), ("training", false), ("masked", true), ("label", false)];
+        [("weight", false), ("train", false), ("training", false), ("masked", true), ("label", false), ("loss", false)];
 
     /// <summary>Returns whether a cell holds messages, as opposed to ordinary text or other JSON.</summary>
     public static bool HoldsMessages(string cell)

@@ -11,41 +11,59 @@ internal static class UntrainedTokens
 {
     // As a share of the row's length. The nearest neighbor of a trained row is about its whole length away.
     private const double Near = 0.25;
-    private const int ReadAtOnce = 1 << 20;
+    private const int ReadAtOnce = 1 << 20, MostAddedTokens = 32;
 
-    public static int[] Among(IEnumerable<int> tokens, PretrainedModel model)
+    /// <summary>Returns those among the end tokens, and among the most often learned added tokens, such as a tool call's tags.</summary>
+    public static int[] In(PreparedSequences data, PretrainedModel model)
     {
+        HashSet<int> added = [.. model.Tokenizer.AddedTexts.Select(model.Tokenizer.IdOf).OfType<int>()];
+        IEnumerable<int> frequent = data.Training
+            .SelectMany(one => one.Tokens.Where((token, at) => at > 0 && added.Contains(token) && (one.IsLearned?[at] ?? true)))
+            .CountBy(static token => token).OrderByDescending(static entry => entry.Value).ThenBy(static entry => entry.Key)
+            .Take(MostAddedTokens).Select(static entry => entry.Key);
         SafeTensorsEntry head = model.Weights.LanguageHead;
-        return [.. tokens.Where(token => token < head.Shape[0] && HasTwin(head, token))];
+        return WithTwins(head, data.EndTokens.Union(frequent).Where(token => token < head.Shape[0]));
     }
 
-    public static string[] Notes(int[] tokens, PretrainedModel model) => DataReport.Printable(
+    public static string[] Notes(int[] tokens, PretrainedModel model) => tokens.Length == 0 ? [] : DataReport.Printable(
     [
-        .. tokens.Select(token => $"note: the base model never learned {model.Tokenizer.TextOf(token)}, which ends the answers, so that "
-            + "token's embedding is trained together with the adapters"),
+        $"note: the base model never learned {string.Join(", ", tokens.Select(model.Tokenizer.TextOf))}, which the answers need, so "
+            + (tokens.Length == 1 ? "its embedding is" : "their embeddings are") + " trained together with the adapters",
     ]);
 
-    private static bool HasTwin(SafeTensorsEntry head, int token)
+    private static int[] WithTwins(SafeTensorsEntry head, IEnumerable<int> tokens)
     {
         int width = (int)head.Shape[1], atOnce = Math.Max(1, ReadAtOnce / width);
-        float[] own = new float[width], rows = new float[atOnce * width];
-        head.ReadSingles((long)token * width, own);
-        double limit = Near * Near * own.Sum(static value => (double)value * value);
-        for (long first = 0; first < head.Shape[0]; first += atOnce)
+        Dictionary<int, float[]> open = tokens.ToDictionary(static token => token, _ => new float[width]);
+        foreach ((int token, float[] own) in open) head.ReadSingles((long)token * width, own);
+        var rows = new float[atOnce * width];
+        SortedSet<int> found = [];
+        for (long first = 0; first < head.Shape[0] && found.Count < open.Count; first += atOnce)
         {
-            int count = (int)Math.Min(atOnce, head.Shape[0] - first);
-            head.ReadSingles(first * width, rows.AsSpan(0, count * width));
-            for (int row = 0; row < count; row++)
+            Span<float> read = rows.AsSpan(0, (int)Math.Min(atOnce, head.Shape[0] - first) * width);
+            head.ReadSingles(first * width, read);
+            foreach ((int token, float[] own) in open)
             {
-                double distance = 0;
-                for (int at = 0; at < width && distance <= limit; at++)
-                {
-                    double difference = rows[(row * width) + at] - own[at];
-                    distance += difference * difference;
-                }
-
-                if (distance <= limit && first + row != token) return true;
+                if (!found.Contains(token) && HasTwin(own, read, token - first)) found.Add(token);
             }
+        }
+
+        return [.. found];
+    }
+
+    private static bool HasTwin(float[] own, ReadOnlySpan<float> rows, long ownRow)
+    {
+        double limit = Near * Near * own.Sum(static value => (double)value * value);
+        for (int row = 0; row < rows.Length / own.Length; row++)
+        {
+            double distance = 0;
+            for (int at = 0; at < own.Length && distance <= limit; at++)
+            {
+                double difference = rows[(row * own.Length) + at] - own[at];
+                distance += difference * difference;
+            }
+
+            if (distance <= limit && row != ownRow) return true;
         }
 
         return false;

@@ -13,6 +13,10 @@ internal sealed class CharacterModel : IDisposable
     public const string ChatMl = "{% for m in messages %}<u>{{ m.role }}:{{ m.content }}<end>{% endfor %}"
         + "{% if add_generation_prompt %}<u>assistant:{% endif %}";
 
+    public const string WithCalls = "{% for m in messages %}<u>{{ m.role }}:{{ m.content }}{% for c in m.tool_calls or [] %}"
+        + "{{ c.function.name }}{{ c.function.arguments | tojson }}{% endfor %}<end>{% endfor %}"
+        + "{% if add_generation_prompt %}<u>assistant:{% endif %}";
+
     public const int End = 4;
 
     private const int Width = 16;
@@ -27,13 +31,13 @@ internal sealed class CharacterModel : IDisposable
     public void Dispose() => Directory.Delete(root, recursive: true);
 
     /// <summary>Writes the model. Like a base model, it has equal rows for the tokens of its chat template.</summary>
-    public PretrainedModel Create(string? template = ChatMl, bool isTied = false)
+    public PretrainedModel Create(string? template = ChatMl, bool isTied = false, ulong seed = 1)
     {
         using var scope = NewDisposeScope();
         Directory.CreateDirectory(PathOf("base"));
         string[] matrices = ["self_attn.q", "self_attn.k", "self_attn.v", "self_attn.o", "mlp.gate", "mlp.up", "mlp.down"];
         string[] norms = ["model.norm", "model.layers.0.input_layernorm", "model.layers.0.post_attention_layernorm"];
-        using var generator = new Generator(1);
+        using var generator = new Generator(seed);
         SafeTensors.Write(PathOf("base/model.safetensors"),
         [
             .. matrices.Select(name => ($"model.layers.0.{name}_proj.weight", Random(Width))),

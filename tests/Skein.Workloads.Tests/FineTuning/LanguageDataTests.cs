@@ -1,3 +1,6 @@
+using Apache.Arrow;
+using Apache.Arrow.Ipc;
+using Apache.Arrow.Types;
 using Skein.TestKit;
 using Skein.Workloads.FineTuning;
 using static TorchSharp.torch;
@@ -57,6 +60,7 @@ public sealed class LanguageDataTests : IDisposable
     [InlineData("'training': false")]
     [InlineData("'masked': true")]
     [InlineData("'label': false")]
+    [InlineData("'loss': false")]
     public void An_unwanted_answer_or_row_is_not_learned(string mark)
     {
         (string[] texts, string notes) = Read(
@@ -73,6 +77,7 @@ public sealed class LanguageDataTests : IDisposable
     [InlineData($"{{'messages': [{Question}, {{'role': 'assistant', 'content': 'a', 'reasoning': 'why'}}]}}", "leaves out…reasoning")]
     [InlineData($"{{'messages': [{Question}, {{'role': 'assistant', 'tool_calls': [{{'name': 'zz'}}]}}, {Answer}]}}", "'tool_calls'")]
     [InlineData("{'prompt': 'q', 'completion': '\\u00e9'}", "<unk>")]
+    [InlineData($"{{'messages': [{Answer}, {Question}, {Answer}]}}", "first message…not learned")]
     public void Content_that_is_not_used_is_named(string row, string note) => MessageAssert.Names(note, Read(row).Notes);
 
     [Fact]
@@ -123,6 +128,53 @@ public sealed class LanguageDataTests : IDisposable
         (string[] texts, string notes) = CharacterModel.Read(folder.Create(Expected.Field("tools", "template").GetString()), new(file));
         Assert.Equal([Expected.Field("tools", "marked").GetString()!], texts);
         Assert.Empty(notes);
+    }
+
+    [Fact]
+    public void Structs_lose_the_nulls_of_their_shared_schema_and_keep_empty_strings()
+    {
+        StructArray arguments = Struct(("x", Texts(null, "1", null)), ("y", Texts(null, null, "")));
+        StructArray calls = Struct(("name", Texts(null, "f", "g")), ("arguments", arguments));
+        StructArray turns =
+            Struct(("role", Texts("user", "assistant", "assistant")), ("content", Texts("", null, null)), ("tool_calls", calls));
+        StructArray tools = Struct(("x", Texts("s", null)), ("y", Texts(null, "t")));
+        using RecordBatch batch = new RecordBatch.Builder().Append("messages", true, Row(turns)).Append("tools", true, Row(tools)).Build();
+        using (var writer = new ArrowFileWriter(File.Create(folder.PathOf("a.arrow")), batch.Schema))
+        {
+            writer.WriteRecordBatch(batch);
+            writer.WriteEnd();
+        }
+
+        Assert.Equal(
+            ["""[{"x": "s"}, {"y": "t"}]<u>user:<end><u>assistant:«f{"x": "1"}<end>»<u>assistant:«g{"y": ""}<end>»"""],
+            CharacterModel.Read(folder.Create("{{ tools | tojson }}" + CharacterModel.WithCalls), new(folder.PathOf("a.arrow"))).Texts);
+
+        static StringArray Texts(params string?[] values) =>
+            values.Aggregate(new StringArray.Builder(), static (all, one) => one is null ? all.AppendNull() : all.Append(one)).Build();
+
+        // A struct is null where all its fields are.
+        static StructArray Struct(params (string Name, IArrowArray Values)[] fields)
+        {
+            bool[] isValid = [.. Enumerable.Range(0, fields[0].Values.Length).Select(at => fields.Any(one => !one.Values.IsNull(at)))];
+            return new(
+                new StructType([.. fields.Select(static one => new Field(one.Name, one.Values.Data.DataType, nullable: true))]),
+                isValid.Length, fields.Select(static one => one.Values), new ArrowBuffer.BitmapBuilder().AppendRange(isValid).Build(),
+                isValid.Count(static valid => !valid));
+        }
+
+        static ListArray Row(StructArray items) => new(
+            new ListType(items.Data.DataType), 1, new ArrowBuffer.Builder<int>().Append(0).Append(items.Length).Build(), items,
+            ArrowBuffer.Empty);
+    }
+
+    [Fact]
+    public void A_null_argument_in_JSON_is_kept_and_named()
+    {
+        (string[] texts, string notes) = Read(
+            $"{{'messages': [{Question}, {{'role': 'assistant', 'tool_calls': [{{'name': 'f', 'arguments': {{'x': null}}}}]}}]}}",
+            CharacterModel.WithCalls);
+        Assert.Equal(["""<u>user:q<end><u>assistant:«f{"x": null}<end>»"""], texts);
+        MessageAssert.Names("null arguments", notes);
     }
 
     [Fact]

@@ -1,7 +1,9 @@
+using Skein.TestKit;
 using Skein.Training;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tests.FineTuning;
@@ -42,6 +44,51 @@ public sealed class StoppingTests : IDisposable
 
         Lora.Merge(module);
         Assert.True(logits.allclose(module.call(input), 1e-4, 1e-4));
+    }
+
+    // Released checkpoints have no such rows, and must still resume.
+    [Theory]
+    [InlineData("""{"prompt": "<u>q", "completion": "a<end>\n"}""", false, CharacterModel.End)]
+    [InlineData("""{"text": "<u>q<end>"}""", false, CharacterModel.End - 1, CharacterModel.End)]
+    [InlineData("""{"instruction": "q", "output": "a"}""", true)]
+    public async Task Untrained_tokens_get_trainable_rows_wherever_they_are_learned(string row, bool hasFirstRules, params int[] expected)
+    {
+        string file = folder.Write("a.jsonl", row);
+        FineTuningOptions options = new() { ForLora = true, HasFirstRules = hasFirstRules };
+        using TrainingData data =
+            await FineTuningWorkload.ForLanguageModel(folder.Create(), new(file) { TestData = file }, options).LoadAsync();
+        Assert.Equal(expected, data.Fitted!.ConfigureLora!(new()).TrainableTokens);
+    }
+
+    [Fact]
+    public void The_token_that_ends_a_tool_call_is_a_stop_token_too()
+    {
+        PretrainedModel model = folder.Create(CharacterModel.WithCalls.Replace("<end>", "{{ '</s>' if m.tool_calls else '<end>' }}\n"));
+        string file = folder.Write(
+            "a.jsonl", """{"messages": [{"role": "user", "content": "q"}, {"role": "assistant", "tool_calls": [{"name": "f"}]}]}""");
+        Assert.Equal([model.Tokenizer.EosToken!.Id, CharacterModel.End], PreparedSequences.Whole(model, new(file), null).EndTokens);
+    }
+
+    [Fact]
+    public async Task An_adapter_is_not_continued_on_another_model_in_the_place_of_its_base()
+    {
+        string file = folder.Write("a.jsonl", """{"text": "a"}""");
+        var rows = new LanguageData(file) { TestData = file };
+        await AdaptAsync(folder.Create(), rows, "first");
+        rows = rows with { Initial = InitialModel.Open(folder.PathOf("first")) };
+        await AdaptAsync(folder.Create(), rows, "second");
+
+        var error = await Assert.ThrowsAsync<InvalidDataException>(() => AdaptAsync(folder.Create(seed: 2), rows, "third"));
+        MessageAssert.Names("the base model…has changed…--model", error.Message);
+
+        async Task AdaptAsync(PretrainedModel model, LanguageData source, string name)
+        {
+            using TrainingData data = await FineTuningWorkload.ForLanguageModel(model, source, new() { ForLora = true }).LoadAsync();
+            using var module = data.Fitted!.CreateModel(model.Folder, seed: 0);
+            Lora.Apply(module, data.Fitted.ConfigureLora!(new()));
+            foreach ((_, LoraAdapter adapter) in Lora.Adapters(module)) nn.init.constant_(adapter.B, 0.1);
+            ModelFolder.Write(folder.PathOf(name), ModelDescription.Of(data.Fitted, model.Folder), module);
+        }
     }
 
     [Theory]

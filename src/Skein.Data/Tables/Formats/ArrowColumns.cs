@@ -192,7 +192,9 @@ internal static class ArrowColumns
             $"\"{JsonEncodedText.Encode(field.Name)}\": {Json(field, source, row)}";
     }
 
-    private static string Json(Column column, IArrowArray source, int row) => column.Format(row) is not { } text ? "null"
+    // An empty string is a missing cell, but within a list or a struct it is a value.
+    private static string Json(Column column, IArrowArray source, int row) => column.Format(row) is not { } text
+            ? source is BinaryArray or LargeBinaryArray or BinaryViewArray && !source.IsNull(row) ? "\"\"" : "null"
         : column.Kind is ColumnKind.Text or ColumnKind.DateTime && source.Data.DataType is not NestedType
             ? $"\"{JsonEncodedText.Encode(text)}\""
         : text;

@@ -35,6 +35,7 @@ internal sealed class ArrowFile : FileReader
         IReadOnlyList<Field> all = Guard(Format, () => reader.Schema.FieldsList);
         (fields, Names, IndexColumn, Notices) = ArrowColumns.ColumnsOf(all, Name);
         Kinds = [.. fields.Select(at => ArrowColumns.KindOf(all[at].DataType))];
+        NestedColumns = [.. Names.Where((_, at) => all[fields[at]].DataType is NestedType)];
         Zones = [.. fields.Select(at => ArrowColumns.ZoneOf(all[at].DataType))];
     }
 

@@ -24,6 +24,9 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     /// <summary>Each column's stored kind, or null where the format has none. Empty if rows may leave columns out.</summary>
     public IReadOnlyList<ColumnKind?>? Kinds { get; protected init; }
 
+    /// <summary>The columns that are stored as lists or structs, and read as JSON text or vectors.</summary>
+    public IReadOnlyList<string> NestedColumns { get; protected init; } = [];
+
     /// <summary>The column that holds pandas' index or R's row names, or null.</summary>
     public string? IndexColumn { get; protected init; }
 

@@ -1,5 +1,6 @@
 using Apache.Arrow;
 using Apache.Arrow.Ipc;
+using Apache.Arrow.Types;
 using ParquetSharp;
 using ParquetSharp.Arrow;
 
@@ -31,6 +32,7 @@ internal sealed class ParquetFile : FileReader
         (kept, Names, IndexColumn, Notices) = ArrowColumns.ColumnsOf(all, Name);
         leaves = [.. kept.Select(at => leavesOfAll[at])];
         Kinds = [.. kept.Select(at => ArrowColumns.KindOf(all[at].DataType))];
+        NestedColumns = [.. Names.Where((_, at) => all[kept[at]].DataType is NestedType)];
         Zones = [.. kept.Select(at => ArrowColumns.ZoneOf(all[at].DataType))];
         long first = 1;
         for (int group = 0; group < parquet.FileMetaData.NumRowGroups; group++)
