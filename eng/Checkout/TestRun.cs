@@ -104,7 +104,7 @@ internal sealed class TestRun(string tier, List<string> options)
             "--results-directory", results, "--report-xunit-xml", "--report-xunit-xml-filename", $"{project}.xml",
             .. Filters(project), .. options,
         ];
-        var command = new Command("dotnet", arguments) { Variables = project == Timing ? [] : Economies, Limit = TimeSpan.FromMinutes(50) };
+        var command = new Command("dotnet", arguments) { Variables = project == Timing ? [] : Economies, Limit = TimeSpan.FromMinutes(70) };
         (int code, string[] output) = command.Capture(Path.Combine(results, $"{project}.log"));
         TestCounts found = TestCounts.Read(output);
         List<string> report = code == 0 ? [] : [.. output];

@@ -32,7 +32,8 @@ internal sealed class TargetStatistics(Target target)
             warnings.Add($"'{target.Name}' has negative values, which the initial model cannot predict: train without --init-from");
         }
 
-        if (values.FindBulk(ExtremeGap) is not var (low, high, outside)) return target;
+        // The bulk is that of the distinct values, so one common value, such as the zero of most insurance claims, can lie outside it.
+        if (values.FindBulk(ExtremeGap) is not var (low, high, outside) || outside > values.Count / 2) return target;
         string extreme = Format((double)values.Maximum - high > (double)low - values.Minimum ? values.Maximum : values.Minimum);
         // A larger share may be a real group of rows.
         bool clamps = outside <= Math.Max(2, MostExtremeShare * values.Count);

@@ -102,6 +102,7 @@ internal sealed class LearnerFit(
     /// <summary>Returns the summary with the checkpoint statistics.</summary>
     public TrainSummary AddTo(TrainSummary summary) => summary with
     {
+        ParameterCount = ICountedModel.Count(worker.Model),
         ResumedFromStep = checkpoints!.ResumedFrom,
         CheckpointsWritten = checkpoints.Written,
         CheckpointPauseSeconds = checkpoints.Pause.TotalSeconds,

@@ -27,8 +27,10 @@ internal static unsafe class IntraOpThreads
         (delegate* unmanaged<long, long, long, delegate* unmanaged<long, long, nint, void>, nint, int>)NativeLibTorch.FindExport(
             new("torch_parallel_for"));
 
-    private static readonly delegate* unmanaged<int, int> Pause =
-        (delegate* unmanaged<int, int>)NativeLibTorch.FindExport(new("omp_pause_resource_all"));
+    // Only for GNU OpenMP. Intel's, which has the kmp functions, does not need it, and then hangs at the end of a training.
+    private static readonly delegate* unmanaged<int, int> Pause = NativeLibTorch.FindExport(new("kmp_set_blocktime")) != 0
+        ? null
+        : (delegate* unmanaged<int, int>)NativeLibTorch.FindExport(new("omp_pause_resource_all"));
 
     private static readonly delegate* unmanaged<int, void> SetCount =
         (delegate* unmanaged<int, void>)NativeLibTorch.FindExport(new("omp_set_num_threads"));

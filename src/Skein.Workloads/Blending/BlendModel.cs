@@ -24,7 +24,7 @@ internal sealed record BlendPart(Candidate Candidate, double Weight, IReadOnlyLi
 /// so they are not submodules: the only parameter is their hash, which lets checksums of the model cover them.
 /// <see cref="forward"/> is thread-safe.
 /// </summary>
-internal sealed class BlendModel : nn.Module<Tensor, Tensor>, IValidatedModel
+internal sealed class BlendModel : nn.Module<Tensor, Tensor>, IValidatedModel, ICountedModel
 {
     private readonly Parameter sha256;
 
@@ -67,6 +67,8 @@ internal sealed class BlendModel : nn.Module<Tensor, Tensor>, IValidatedModel
         where part.Weight > 0
         from member in part.Members
         select (part.Weight / part.Members.Count, member);
+
+    public long ValueCount => Members.Sum(static member => ICountedModel.Count(member.Model));
 
     public Evaluation? Validation { get; set; }
 

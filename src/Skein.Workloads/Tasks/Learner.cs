@@ -44,6 +44,17 @@ internal interface IValidatedModel
     Evaluation? Validation { get; }
 }
 
+/// <summary>A model whose fitted values are not its parameters, such as the leaves of trees.</summary>
+internal interface ICountedModel
+{
+    /// <summary>The number of fitted values.</summary>
+    long ValueCount { get; }
+
+    /// <summary>Returns the number of fitted values of any model.</summary>
+    static long Count(nn.Module model) =>
+        (model as ICountedModel)?.ValueCount ?? model.parameters().Sum(static parameter => parameter.numel());
+}
+
 /// <summary>What a learner works with. It owns none of it.</summary>
 /// <param name="Options">The job.</param>
 /// <param name="Model">The workload's model, which the learner fits or restores in place.</param>

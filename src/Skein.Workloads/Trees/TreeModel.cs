@@ -4,6 +4,7 @@ using System.Security.Cryptography;
 using System.Text;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Workloads.Tasks;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -14,7 +15,7 @@ namespace Skein.Workloads.Trees;
 /// CPU without LightGBM, and has no gradients. Its only parameter is a hash of the trees, so checksums of the model cover them.
 /// <see cref="forward"/> is thread-safe.
 /// </summary>
-internal sealed class TreeModel : nn.Module<Tensor, Tensor>
+internal sealed class TreeModel : nn.Module<Tensor, Tensor>, ICountedModel
 {
     /// <summary>The file of a model folder that holds the trees.</summary>
     public const string FileName = "trees.txt";
@@ -45,6 +46,8 @@ internal sealed class TreeModel : nn.Module<Tensor, Tensor>
     public int Scores => Target.Labels.Count > 2 ? Target.Labels.Count : 1;
 
     public int Rounds => trees.Length / Scores;
+
+    public long ValueCount => trees.Sum(static tree => (long)tree.Leaves.Count);
 
     /// <summary>Whether the target is the exponential of the score.</summary>
     public bool IsExponential => TreeSettings.IsExponential(Content.Objective);

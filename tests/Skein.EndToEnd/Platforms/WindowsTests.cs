@@ -53,6 +53,14 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
     }
 
     [Fact]
+    public async Task A_training_on_two_threads_ends_with_the_losses_of_Linux()
+    {
+        const string Train = "train digits --max-steps 5 --json";
+        string[] output = await SucceedAsync(wine.StartAsync(folder, "Skein.Cli", [("OMP_NUM_THREADS", "2")], Train.Split(' ')));
+        TrainingResult.AssertSameLosses(Last(await OnLinuxAsync(Train)).Losses(), Last(output).Losses());
+    }
+
+    [Fact]
     public async Task Trees_are_the_same_on_Linux_and_Windows()
     {
         File.Copy(Repository.PathOf("data/penguins.csv"), PathOf("penguins.csv"));

@@ -19,11 +19,15 @@ public sealed class Wine : IAsyncDisposable
     }
 
     /// <summary>Starts a project's program, or skips the test if Wine is not installed.</summary>
-    internal async Task<SkeinProcess> StartAsync(string folder, string project, params string[] arguments)
+    internal Task<SkeinProcess> StartAsync(string folder, string project, params string[] arguments) =>
+        StartAsync(folder, project, [], arguments);
+
+    internal async Task<SkeinProcess> StartAsync(
+        string folder, string project, (string Name, string? Value)[] environment, string[] arguments)
     {
         Assert.SkipUnless(File.Exists("/usr/bin/wine") && File.Exists("/usr/bin/ld"), "needs Debian's wine, wine64 and binutils");
         await prepared.Value;
-        return SkeinProcess.StartIn(folder, Script, [], ["run", project, .. arguments]);
+        return SkeinProcess.StartIn(folder, Script, environment, ["run", project, .. arguments]);
     }
 
     // Not a SkeinProcess, which would kill the server that the script leaves running.
