@@ -1,6 +1,7 @@
 using System.Globalization;
 using Skein.Data;
 using Skein.Edge;
+using Skein.TestKit;
 
 namespace Skein.Cli.Tests;
 
@@ -10,6 +11,25 @@ public sealed class NewDataTests : IDisposable
     private readonly string folder = Directory.CreateTempSubdirectory("skein-new-data-").FullName;
 
     public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Theory]
+    [InlineData("trees")]
+    [InlineData("auto")]
+    public async Task A_device_predicts_with_trees_as_predict_does(string kind)
+    {
+        string data = Repository.PathOf("data/penguins.csv"), run = PathOf("run"), onnx = PathOf("model.onnx");
+        await RunAsync("train", data, "--target", "body_mass_g", "--skip-bad-rows", "--model", kind, "--run-dir", run);
+        await RunAsync("export", run, "--output", onnx);
+        await RunAsync("predict", run, data, "--output", PathOf("out.csv"));
+
+        string[][] rows = [.. File.ReadLines(data).Select(static line => line.Split(','))];
+        using var model = EdgePredictor.Open(onnx);
+        IReadOnlyList<Prediction> results = model.PredictMany(
+            rows[1..].Select(row => rows[0].Zip(row).ToDictionary(static cell => cell.First, static cell => (object?)cell.Second)));
+        Assert.Equal(
+            File.ReadLines(PathOf("out.csv")).Skip(1).Select(Parse), results.Select(static result => result.Value!.Value),
+            static (a, b) => Math.Abs(a - b) < 1e-5 * a);
+    }
 
     [Fact]
     public async Task An_exported_file_reads_and_reports_as_predict_does()

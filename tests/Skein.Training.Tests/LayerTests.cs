@@ -8,7 +8,8 @@ public sealed class LayerTests
     public void Folders_use_only_lower_layers() => FolderLayers.Check(
         typeof(Trainer).Assembly,
         "LibTorch Reports",
-        "Models Losses",
+        "Losses",
+        "Models",
         "Adapters",
         "State Telemetry",
         "Optimizers Compression",

@@ -30,13 +30,13 @@ internal static class FineTunedModel
     /// <summary>Describes a classifier.</summary>
     public static ModelDescription Describe(
         PretrainedModel model, int context, string column, Target target, TableReading? reading = null) => new ModelDescription
-    {
-        Architecture = ArchitectureOf(model),
-        Task = target.IsClassification ? ModelTasks.Classification : ModelTasks.Regression,
-        Preprocessing = new TextPreprocessing(column, context, TokenizerChecksum(model)) { Reading = reading }.ToJson(),
-        Labels = target.Labels,
-        Input = new("int64", [3, context]),
-    }.WithTarget(target);
+        {
+            Architecture = ArchitectureOf(model),
+            Task = target.IsClassification ? ModelTasks.Classification : ModelTasks.Regression,
+            Preprocessing = new TextPreprocessing(column, context, TokenizerChecksum(model)) { Reading = reading }.ToJson(),
+            Labels = target.Labels,
+            Input = new("int64", [3, context]),
+        }.WithTarget(target);
 
     private static string TokenizerChecksum(PretrainedModel model) => model.SmallFiles.TryGetValue(TokenizerFile.Name, out byte[]? content)
         ? Convert.ToHexStringLower(SHA256.HashData(content))
