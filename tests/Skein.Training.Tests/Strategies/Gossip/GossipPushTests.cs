@@ -41,8 +41,9 @@ public class GossipPushTests
         using SingleProcess single = new(), untrained = new();
         double alone = (await Fit(single, 0.1, 150)).Loss;
         double before = (await Fit(untrained, 0, 1)).Loss;
-        // Steps that last longer than messages take, as in earnest.
-        Run[] runs = await Peers.Run(4, place => Train(place, 0.1, 150, slowdown: 10));
+        // Steps last longer than messages take, and the peers keep pace: on a busy machine, one could otherwise train alone for long.
+        using var pace = new Barrier(4);
+        Run[] runs = await Peers.Run(4, place => Train(place, 0.1, 150, pace: pace));
         // Asynchronous, so that no two runs are the same: most of the way down is asked for. How exact they are where every
         // order of messages leads to the same is in GossipPushReturnTests.
         Assert.All(
@@ -154,16 +155,16 @@ public class GossipPushTests
     private sealed record Run(float[] Parameters, double Weight, double Distance, int Finished, int Rows, double Loss);
 
     private static async Task<Run> Train(
-        ProcessGroupOptions place, double rate, int steps, int seed = 1, int? vanishAfter = null, double slowdown = 1)
+        ProcessGroupOptions place, double rate, int steps, int seed = 1, int? vanishAfter = null, Barrier? pace = null)
     {
         using GossipPush strategy = await GossipPush.JoinAsync(place);
-        (float[] parameters, double loss) = await Fit(strategy, rate, steps, seed, vanishAfter, slowdown);
+        (float[] parameters, double loss) = await Fit(strategy, rate, steps, seed, vanishAfter, pace);
         double[][] rows = strategy.Gather([place.Rank]);
         return new Run(parameters, strategy.Weight, strategy.ConsensusDistance, strategy.WorldSize, rows.Length, loss);
     }
 
     private static async Task<(float[] Parameters, double Loss)> Fit(
-        Strategy strategy, double rate, int steps, int seed = 1, int? vanishAfter = null, double slowdown = 1)
+        Strategy strategy, double rate, int steps, int seed = 1, int? vanishAfter = null, Barrier? pace = null)
     {
         using InMemoryDataset data = Models.Data();
         using nn.Module<Tensor, Tensor> model = Models.Mlp(seed);
@@ -174,10 +175,11 @@ public class GossipPushTests
             BatchSize = Batch,
             MaxSteps = steps,
             Seed = Seed,
-            Slowdown = slowdown,
+            Slowdown = pace is null ? 1 : 10,
             StepCompleted = step =>
             {
                 if (step.Step == vanishAfter) throw new EndOfStreamException("vanished");
+                Assert.True(pace?.SignalAndWait(TimeSpan.FromMinutes(1)) ?? true, "another peer did not finish its step");
             },
         };
         await trainer.FitAsync(data, epochs: 1_000_000);
