@@ -61,8 +61,8 @@ public sealed class PackageTests(PackageFeed feed)
     public void The_tool_is_small_and_names_what_it_carries_of_others()
     {
         string path = Directory.GetFiles(feed.Folder, "Skein.Cli.*.nupkg").Single();
-        // About half is the native code of ONNX Runtime and of the Parquet reader, and a tenth is precompiled code.
-        Assert.InRange(new FileInfo(path).Length, 1_000_000, 62_000_000);
+        // About half is the native code of ONNX Runtime, the Parquet reader and LightGBM (4 MB), and a tenth is precompiled code.
+        Assert.InRange(new FileInfo(path).Length, 1_000_000, 66_000_000);
         using ZipArchive package = ZipFile.OpenRead(path);
         Assert.DoesNotContain(package.Entries, entry => entry.Name.Contains("torch_cpu", StringComparison.Ordinal));
         Assert.DoesNotContain(package.Entries, entry => entry.Name is "KubernetesClient.pdb" or "KubernetesClient.xml");

@@ -26,7 +26,7 @@ internal sealed class ToolScenarios
         Add(TrainAsync, "train");
         Add(TuneAsync, "tune");
         Add(LaunchAndReplayAsync, "launch", "replay");
-        Add(PredictAsync, "predict", "evaluate");
+        Add(PredictAsync, "predict", "evaluate", "explain");
         Add(GenerateAsync, "generate");
         Add(ParameterServersAsync, "parameter-server coordinate", "parameter-server serve");
         Add(FunctionAsync, "function");
@@ -104,6 +104,11 @@ internal sealed class ToolScenarios
         await TextAsync("predict", "birds birds.csv --output species.csv");
         Assert.StartsWith("Adelie,", File.ReadLines(PathOf("species.csv")).ElementAt(1), StringComparison.Ordinal);
         Assert.Equal(344, Number(await JsonAsync("evaluate", "birds birds.csv"), "rows"));
+
+        // Trees also show that the installed tool finds LightGBM.
+        await File.WriteAllLinesAsync(PathOf("line.csv"), ["a,b,y", .. Enumerable.Range(0, 100).Select(static i => $"{i % 7},{i},{i}.5")]);
+        await TextAsync("train", "line.csv --target y --column b:number --model trees --trees 5 --run-dir line");
+        Assert.Equal(["b", "a"], Column<string>(await JsonAsync("explain", "line line.csv"), "columns", "name"));
     }
 
     private async Task GenerateAsync()
