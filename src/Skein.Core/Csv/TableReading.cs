@@ -41,6 +41,9 @@ internal sealed record TableReading
     /// <summary>The number of fields in a row, if the file had no header.</summary>
     public int? UnnamedFields { get; init; }
 
+    /// <summary>The columns that <c>--window</c> computes from the others, or null.</summary>
+    public Series.SeriesWindow? Window { get; init; }
+
     /// <summary>The model's inputs and its target.</summary>
     public IReadOnlyList<ColumnReading> Columns
     {
@@ -72,8 +75,12 @@ internal sealed record TableReading
     public ColumnReading? Find(string name) => names.IndexOf(name) is >= 0 and var index ? Columns[index] : null;
 
     /// <summary>Returns the record of only the columns that a model uses, in the model's order.</summary>
-    public TableReading Of(IEnumerable<string> inputs, string target) =>
-        this with { Target = target, Columns = [.. inputs.Append(target).Select(Find).OfType<ColumnReading>()] };
+    public TableReading Of(IEnumerable<string> inputs, string target)
+    {
+        Series.SeriesWindow? window = Window?.For([.. inputs]);
+        if (window is not null) inputs = inputs.Except(window.AddedColumns()).Union(window.ReadColumns());
+        return this with { Target = target, Window = window, Columns = [.. inputs.Append(target).Select(Find).OfType<ColumnReading>()] };
+    }
 
     /// <summary>Returns whether the first row of a new file is a header, or null if only the file can tell.</summary>
     public bool? IsHeader(string[] row)

@@ -123,7 +123,9 @@ internal sealed class TableSplit
         int rows = roles.Length, row = 0;
         var labels = new short[rows];
         ulong[]? groups = task.GroupColumn is null ? null : new ulong[rows];
-        double[]? times = task.TimeColumn is null ? null : new double[rows];
+        // Neighbouring windows share most of their rows, so a series without times is split by the order of its rows.
+        bool isInOrder = table.Window is not null && task is { GroupColumn: null, TimeColumn: null };
+        double[]? times = task.TimeColumn is null && !isInOrder ? null : new double[rows];
         List<ulong> prints = new(findsCopies ? rows / interval : 0);
         HashSet<ulong> tested = [.. findsCopies ? testRows.Select(static one => one.Print) : []];
         List<(int Row, ulong Print)> inTest = [];
@@ -132,9 +134,9 @@ internal sealed class TableSplit
             if (row == rows || scanned.Label < 0) throw ValidationSplit.Changed(table.Name);
             labels[row] = scanned.Label;
             groups?[row] = scanned.Group;
-            times?[row] = scanned.Time;
+            times?[row] = isInOrder ? row : scanned.Time;
             if (findsCopies && scanned.Print % (ulong)interval == 0) prints.Add(scanned.Print);
-            if (times is not null && double.IsNaN(scanned.Time)) roles[row] = RowRole.LeftOut;
+            if (times is not null && double.IsNaN(times[row])) roles[row] = RowRole.LeftOut;
             else if (tested.Contains(scanned.Print)) inTest.Add((row, scanned.Print));
             row++;
         }

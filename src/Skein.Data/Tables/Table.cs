@@ -1,6 +1,7 @@
 using System.Collections.Concurrent;
 using Microsoft.ML;
 using Skein.Data.Csv;
+using Skein.Data.Series;
 
 namespace Skein.Data;
 
@@ -23,12 +24,19 @@ public sealed class Table
     private readonly string[] openingNotices;
     private readonly ConcurrentDictionary<string, bool> conversionNotices = [];
     private readonly Func<TableOptions, Table> reopen;
+    private readonly WindowColumns? windows;
 
     private Table(string name, Func<TableOptions, IReadOnlyList<FileReader>> open, TableOptions options, IReadOnlyList<string> notices)
     {
         (Name, Options, reopen) = (name, options, other => new(name, open, other, notices));
         IReadOnlyList<FileReader> readers = open(options);
         schema = new TableSchema(readers, MissingValues.Of(options.AllMissing));
+        if (Window is { } window)
+        {
+            schema.Append(window.AddedColumns(), name);
+            windows = new(this, window, notice => conversionNotices.TryAdd(notice, true));
+        }
+
         dateOrders = new DateOrders(this);
         Files = [.. readers.Select(static reader => reader.Name)];
         openingNotices = [.. notices, .. readers[0].Notices, .. schema.Notices];
@@ -55,6 +63,9 @@ public sealed class Table
         .. openingNotices, .. schema.Readers.SelectMany(static reader => reader.ReadingNotices).Take(MaxReadingNotices),
         .. conversionNotices.Keys.Order(StringComparer.Ordinal),
     ];
+
+    /// <summary>The window whose statistics are the last columns, or null. Such columns cannot be read by part.</summary>
+    internal SeriesWindow? Window => Options.Window ?? Options.Trained?.Window;
 
     /// <summary>The column that holds pandas' index or R's row names, or null.</summary>
     internal string? IndexColumn => schema.Readers[0].IndexColumn;
@@ -164,6 +175,7 @@ public sealed class Table
             Sheet = Options.Sheet,
             UnnamedFields = schema.Readers[0].UnnamedFields,
             Columns = columns,
+            Window = Window,
         };
         return reading with { Missing = Options.AllMissing.Any() ? [.. Options.AllMissing] : null };
     }
@@ -176,6 +188,9 @@ public sealed class Table
         ReferenceEquals(trained, Options.Trained) && keepsEmptyRows == Options.KeepsEmptyRows
             ? this
             : reopen(Options with { Trained = trained, KeepsEmptyRows = keepsEmptyRows });
+
+    /// <summary>Returns this table with the columns of a window.</summary>
+    internal Table With(SeriesWindow window) => reopen(Options with { Window = window });
 
     /// <summary>Returns this table as an initial model reads it, also in the passes that know nothing of the model.</summary>
     internal Table ForRetraining(TableReading? trained, IReadOnlyList<ColumnSpec> inputs) =>
@@ -190,8 +205,8 @@ public sealed class Table
         long rows = 0;
         foreach (RawBatch batch in Enumerable.Range(0, Files.Count).SelectMany(file => schema.Read(file, columns, null)))
         {
+            yield return windows?.Fill(batch, columns, rows) ?? batch;
             rows += batch.Count;
-            yield return batch;
             Options.Progress?.Invoke(rows);
         }
     }

@@ -47,6 +47,9 @@ public sealed record TableOptions
     /// <summary>How the model that will read the table read its training data. The other options take precedence.</summary>
     internal TableReading? Trained { get; init; }
 
+    /// <summary>The window whose statistics are added as columns; null for that of <see cref="Trained"/>, if any.</summary>
+    internal Series.SeriesWindow? Window { get; init; }
+
     /// <summary>The inputs of an initial model, whose date orders hold wherever a request states none.</summary>
     internal IReadOnlyList<ColumnSpec> InitialInputs { get; init; } = [];
 

@@ -54,13 +54,19 @@ internal sealed class TableSchema
 
     public IReadOnlyList<FileReader> Readers { get; }
 
-    public IReadOnlyList<string> Names { get; }
+    public IReadOnlyList<string> Names { get; private set; }
 
-    public NameLookup Lookup { get; }
+    public NameLookup Lookup { get; private set; }
 
     public MissingValues? Missing { get; }
 
     public List<string> Notices { get; } = [];
+
+    /// <summary>Adds columns that no file has, whose cells are missing until the table computes them.</summary>
+    /// <exception cref="InvalidDataException">A name is taken.</exception>
+    public void Append(string[] names, string table) => Lookup = names.Intersect(Names).FirstOrDefault() is { } taken
+        ? throw new InvalidDataException($"{table} has a column {CellText.Quote(taken)}, which --window computes: rename or remove it")
+        : new(Names = [.. Names, .. names]);
 
     /// <summary>Whether every file that has a column stores it as strings, in a format with typed values.</summary>
     public bool StoresText(int column) => files.Index().All(file => file.Item.Stored.IndexOf(Names[column]) is >= 0 and var own

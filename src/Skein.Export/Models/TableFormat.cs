@@ -41,7 +41,10 @@ internal sealed class TableFormat : InputFormat
         .Concat(preprocessor.Columns.OfType<DateTimeEncoder>()
             .Select(static column => $"the input '{column.Name}' takes float64 seconds since 1970-01-01 UTC"))
         .Concat(preprocessor.Columns.Where(static column => column is NumberEncoder { Offset: not 0 })
-            .Select(static column => $"the input '{column.Name}' takes float64, because float32 cannot tell its values apart"));
+            .Select(static column => $"the input '{column.Name}' takes float64, because float32 cannot tell its values apart"))
+        .Concat(preprocessor.Reading?.Window is { Columns.Count: > 0 } window
+            ? [$"inputs such as '{window.AddedColumns()[0]}' are statistics of windows, which skein predict and EdgeSeries compute for you"]
+            : []);
 
     public override Value Preprocess(GraphBuilder graph) => TableGraph.Encode(graph, preprocessor, Names);
 

@@ -1,6 +1,7 @@
 using System.Globalization;
 using System.Text.Json;
 using Skein.Data.Csv;
+using Skein.Data.Series;
 using Skein.Workloads;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Tasks;
@@ -20,7 +21,7 @@ internal static class InheritedOptions
         PretrainedChoice.CheckKept(initial.Folder, spec.RunDirectory);
         try
         {
-            return WithSplit(WithFixed(spec, initial), TaskOptions.OfRun(initial.Folder));
+            return WithSplit(WithWindow(WithFixed(spec, initial), initial), TaskOptions.OfRun(initial.Folder));
         }
         catch (JsonException error)
         {
@@ -47,6 +48,25 @@ internal static class InheritedOptions
         }
 
         return filled;
+    }
+
+    // The model's inputs were computed from these rows of these series.
+    private static JobSpec WithWindow(JobSpec spec, InitialModel initial)
+    {
+        SeriesWindow? window = TableReading.Of(initial.Description.Preprocessing)?.Window;
+        if (spec.Window is { } given && given != window?.Rows)
+        {
+            throw new UsageException(
+                $"--window {given} contradicts --init-from {spec.InitFrom}, which has {(object?)window?.Rows ?? "none"}: remove --window");
+        }
+
+        if (window is null) return spec;
+        return spec with
+        {
+            Window = window.Rows,
+            GroupColumn = spec.GroupColumn ?? window.GroupColumn,
+            TimeColumn = spec.TimeColumn ?? window.TimeColumn?.Name,
+        };
     }
 
     // Rows that needed a split by group or time need one next month too.

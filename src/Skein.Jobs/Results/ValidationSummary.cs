@@ -39,6 +39,7 @@ public sealed record ValidationSummary
         string rows = Kind switch
         {
             "file" => "separate test data",
+            "time" when TimeColumn is null => "the last rows",
             "time" => $"the latest rows by '{TimeColumn}'{(GroupColumn is null ? "" : $", in separate groups of '{GroupColumn}'")}",
             "group" => $"whole groups of '{GroupColumn}'",
             _ => "random rows",

@@ -16,7 +16,7 @@ internal class TabularTask : LearningTask
 
     public override string Summary => "it is read as a table, whose --target is predicted from the other columns";
 
-    public override IReadOnlyList<string> Options => [.. TaskOptions.OfTables, .. TaskOptions.OfSplits];
+    public override IReadOnlyList<string> Options => [.. TaskOptions.OfTables, .. TaskOptions.OfSplits, "--window"];
 
     public override string PreprocessingKind => TablePreprocessor.Kind;
 

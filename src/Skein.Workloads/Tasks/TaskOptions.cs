@@ -3,6 +3,7 @@ using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Data;
 using Skein.Data.Preprocessing;
+using Skein.Data.Series;
 
 namespace Skein.Workloads.Tasks;
 
@@ -43,6 +44,9 @@ internal sealed record TaskOptions(string Data, Func<string, object?> ValueOf)
 
     /// <summary>Takes the number of rows that the current pass over a table has read.</summary>
     public Action<long>? Progress { get; init; }
+
+    /// <summary>The statistics that <c>--window</c> adds for each number column.</summary>
+    public IReadOnlyList<WindowStatistic> WindowStatistics { get; init; } = Enum.GetValues<WindowStatistic>();
 
     public string? Goal => Get<string>("--task");
 
@@ -111,7 +115,9 @@ internal sealed record TaskOptions(string Data, Func<string, object?> ValueOf)
             IEnumerable<string> ignored = (Get<IReadOnlyList<string>>("--ignore") ?? []).SelectMany(names => table.FindColumn(names) is null
                 ? names.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries)
                 : [names]);
-            return prepare(table, opened with { Ignore = [.. ignored] });
+            opened = opened with { Ignore = [.. ignored] };
+            if (Get<int?>("--window") is { } rows) (table, opened) = WindowedTable.Of(table, opened, rows, WindowStatistics);
+            return prepare(table, opened);
         };
     }
 

@@ -1,0 +1,90 @@
+using System.Text.Json;
+using System.Text.Json.Serialization;
+
+namespace Skein.Data.Series;
+
+/// <summary>A feature of the values in a window.</summary>
+[JsonConverter(typeof(JsonStringEnumConverter<WindowStatistic>))]
+internal enum WindowStatistic
+{
+    [JsonStringEnumMemberName("mean")] Mean,
+
+    /// <summary>The population standard deviation.</summary>
+    [JsonStringEnumMemberName("std")] Std,
+    [JsonStringEnumMemberName("min")] Min,
+    [JsonStringEnumMemberName("max")] Max,
+
+    /// <summary>The slope of the least-squares line, per row.</summary>
+    [JsonStringEnumMemberName("slope")] Slope,
+}
+
+/// <summary>
+/// The columns that <c>--window</c> adds to a table: statistics of each row and the rows before it in its series. Tables and edge devices
+/// both compute them here. Immutable.
+/// </summary>
+/// <param name="Rows">The number of rows in a window. The first rows of a series have fewer.</param>
+/// <param name="Columns">The number columns that get statistics.</param>
+/// <param name="Statistics">The statistics of each.</param>
+/// <param name="GroupColumn">The column that names a row's series; null if there is one series.</param>
+/// <param name="TimeColumn">The column that orders a series; null for the order of the rows.</param>
+internal sealed record SeriesWindow(
+    int Rows, IReadOnlyList<string> Columns, IReadOnlyList<WindowStatistic> Statistics, string? GroupColumn = null,
+    TimeColumn? TimeColumn = null) : IJsonOnDeserialized
+{
+    public const int MostRows = 10_000;
+
+    /// <summary>Returns the added columns: all statistics of the first column, then those of the next.</summary>
+    public string[] AddedColumns() => [.. Columns.SelectMany(column => Statistics.Select(statistic => NameOf(column, statistic)))];
+
+    /// <summary>Returns the columns that the added ones are computed from.</summary>
+    public string[] ReadColumns() => [.. Columns, .. new[] { GroupColumn, TimeColumn?.Name }.OfType<string>()];
+
+    /// <summary>Returns the name of an added column, such as <c>pressure_mean_30</c>.</summary>
+    public string NameOf(string column, WindowStatistic statistic) => $"{column}_{statistic.ToString().ToLowerInvariant()}_{Rows}";
+
+    /// <summary>Returns the window without the columns that have no statistic among a model's inputs.</summary>
+    public SeriesWindow For(IReadOnlyCollection<string> inputs) =>
+        this with { Columns = [.. Columns.Where(column => Statistics.Any(statistic => inputs.Contains(NameOf(column, statistic))))] };
+
+    /// <summary>Computes the <see cref="Statistics"/> of the finite values in a window; NaN if there are none.</summary>
+    /// <param name="series">A column's values up to and including the row's own, oldest first.</param>
+    /// <param name="results">Receives one value for each statistic.</param>
+    public void Compute(ReadOnlySpan<double> series, Span<double> results)
+    {
+        ReadOnlySpan<double> window = series[Math.Max(0, series.Length - Rows)..];
+        // Sums of differences from one of the values keep the digits of large numbers, and are exactly 0 for a constant.
+        double first = double.NaN, min = double.PositiveInfinity, max = double.NegativeInfinity;
+        double count = 0, sum = 0, squares = 0, places = 0, placeSquares = 0, products = 0;
+        for (int place = 0; place < window.Length; place++)
+        {
+            double value = window[place];
+            if (!double.IsFinite(value)) continue;
+            if (count++ == 0) first = value;
+            if (value < min) min = value;
+            if (value > max) max = value;
+            value -= first;
+            (sum, squares, products) = (sum + value, squares + (value * value), products + (value * place));
+            (places, placeSquares) = (places + place, placeSquares + (place * place));
+        }
+
+        for (int at = 0; at < results.Length; at++)
+        {
+            results[at] = count == 0 ? double.NaN : Statistics[at] switch
+            {
+                WindowStatistic.Mean => first + (sum / count),
+                WindowStatistic.Std => Math.Sqrt(Math.Max(0, squares - (sum * sum / count)) / count),
+                WindowStatistic.Min => min,
+                WindowStatistic.Max => max,
+                _ => count == 1 ? 0 : (products - (sum * places / count)) / (placeSquares - (places * places / count)),
+            };
+        }
+    }
+
+    void IJsonOnDeserialized.OnDeserialized()
+    {
+        if (Rows is < 1 or > MostRows || Columns.Contains(null) || Statistics.Count != Statistics.Distinct().Count(Enum.IsDefined))
+        {
+            throw new JsonException("its 'window' is invalid");
+        }
+    }
+}

@@ -1,0 +1,132 @@
+using System.Globalization;
+using System.Text.Json.Serialization;
+using System.Text.RegularExpressions;
+
+namespace Skein.Data.Series;
+
+/// <summary>How a time column is written.</summary>
+[JsonConverter(typeof(JsonStringEnumConverter<TimeNotation>))]
+internal enum TimeNotation
+{
+    [JsonStringEnumMemberName("number")] Number,
+    [JsonStringEnumMemberName("date")] Date,
+
+    /// <summary>As in 20240131.</summary>
+    [JsonStringEnumMemberName("compact_date")] CompactDate,
+    [JsonStringEnumMemberName("week")] Week,
+    [JsonStringEnumMemberName("month")] Month,
+    [JsonStringEnumMemberName("quarter")] Quarter,
+}
+
+/// <summary>The time of a row.</summary>
+/// <param name="Clock">A number, or the local time in seconds since 1970. A period has the time of its start.</param>
+/// <param name="Offset">The offset from UTC in minutes; null if the time has none.</param>
+internal readonly record struct SeriesTime(double Clock, int? Offset = null)
+{
+    public const double Hour = 3600, Day = 24 * Hour;
+
+    public double Instant => Clock - (60.0 * (Offset ?? 0));
+
+    public DateTime Date => DateTime.UnixEpoch.AddTicks(DateText.Microseconds(Math.Clamp(Clock, DateText.Min, DateText.Max - 1)) * 10);
+
+    public static SeriesTime Of(DateTime date) => new(DateText.Seconds(new(date.Ticks, TimeSpan.Zero)));
+
+    public static SeriesTime At(double instant, int? offset) => new(instant + (60.0 * (offset ?? 0)), offset);
+}
+
+/// <summary>The column that orders the rows of a series, and its notation. Immutable.</summary>
+/// <param name="Name">The column.</param>
+/// <param name="Notation">How it is written.</param>
+/// <param name="DayFirst">Whether 01/02/2024 is 1 February; null if the training data had no such dates.</param>
+/// <param name="Separator">What stands between the year and the number of a period, such as <c>-Q</c>.</param>
+internal sealed partial record TimeColumn(
+    string Name, TimeNotation Notation = TimeNotation.Number, bool? DayFirst = null, string? Separator = null)
+{
+    private static CultureInfo Invariant => CultureInfo.InvariantCulture;
+
+    /// <summary>Returns the column of a period such as 2024-03, 2024-Q1 or 2024-W05; null for any other text.</summary>
+    public static TimeColumn? OfPeriod(string name, string text)
+    {
+        if (Period().Match(text) is not { Success: true } period) return null;
+        string separator = period.Groups[2].Value;
+        return new(name, separator.ToUpperInvariant() switch
+        {
+            [.., 'Q'] => TimeNotation.Quarter,
+            [.., 'W'] => TimeNotation.Week,
+            _ => TimeNotation.Month,
+        }, Separator: separator);
+    }
+
+    /// <summary>Reads a cell; returns null if it is not a time in this notation.</summary>
+    public SeriesTime? Parse(string text)
+    {
+        switch (Notation)
+        {
+            case TimeNotation.Number:
+                return double.TryParse(text, Invariant, out double number) && double.IsFinite(number) ? new(number) : null;
+            case TimeNotation.CompactDate when DateTime.TryParseExact(text, "yyyyMMdd", Invariant, default, out DateTime day):
+                return SeriesTime.Of(day);
+            case TimeNotation.Date or TimeNotation.CompactDate:
+                (double dayFirst, double monthFirst) = DateText.Parse(text);
+                double instant = dayFirst.Equals(monthFirst) || DayFirst == true ? dayFirst : DayFirst == false ? monthFirst : double.NaN;
+                return double.IsNaN(instant) ? null : SeriesTime.At(instant, DateText.OffsetOf(text));
+        }
+
+        if (OfPeriod(Name, text)?.Notation != Notation) return null;
+        GroupCollection parts = Period().Match(text).Groups;
+        (int year, int count) = (int.Parse(parts[1].Value, Invariant), int.Parse(parts[3].Value, Invariant));
+        int month = Notation == TimeNotation.Quarter ? (3 * count) - 2 : count;
+        if (count < 1 || (Notation == TimeNotation.Week ? count > ISOWeek.GetWeeksInYear(year) : month > 12)) return null;
+        return SeriesTime.Of(Notation == TimeNotation.Week ? ISOWeek.ToDateTime(year, count, DayOfWeek.Monday) : new(year, month, 1));
+    }
+
+    /// <summary>Writes a time in this notation; a date in ISO 8601.</summary>
+    public string Format(SeriesTime time) => Notation switch
+    {
+        TimeNotation.Number => time.Clock.ToString(Invariant),
+        TimeNotation.CompactDate => time.Date.ToString("yyyyMMdd", Invariant),
+        TimeNotation.Week => $"{ISOWeek.GetYear(time.Date)}{Separator}{ISOWeek.GetWeekOfYear(time.Date):00}",
+        TimeNotation.Month => $"{time.Date.Year}{Separator}{time.Date.Month:00}",
+        TimeNotation.Quarter => $"{time.Date.Year}{Separator}{(time.Date.Month + 2) / 3}",
+        _ when time.Offset is null => DateText.Format(time.Clock),
+        _ => time.Date.ToString("yyyy-MM-dd'T'HH:mm:ss.FFFFFF", Invariant) + Csv.ColumnReading.FormatOffset(time.Offset),
+    };
+
+    /// <summary>Divides rows into series, in the order of their first rows, and sorts each by time.</summary>
+    /// <param name="series">Each row's series.</param>
+    /// <param name="times">Each row's time.</param>
+    /// <param name="locate">Describes a row for a message.</param>
+    /// <exception cref="InvalidDataException">A series has a time twice.</exception>
+    public int[][] Order(IReadOnlyList<string> series, IReadOnlyList<SeriesTime> times, Func<int, string> locate)
+    {
+        int[][] all =
+        [
+            .. Enumerable.Range(0, times.Count).GroupBy(row => series[row])
+                .Select(rows => rows.OrderBy(row => times[row].Instant).ToArray()),
+        ];
+        foreach (int[] rows in all)
+        {
+            for (int at = 1; at < rows.Length; at++)
+            {
+                SeriesTime time = times[rows[at]];
+                if (time.Instant != times[rows[at - 1]].Instant) continue;
+                // In a series of hours or less, the row before a repeated one is near.
+                if (MayRepeat(time) && at > 1 && time.Instant - times[rows[at - 2]].Instant is > 0 and <= SeriesTime.Hour) continue;
+                string name = series[rows[at]];
+                throw new InvalidDataException(
+                    $"{locate(rows[at])}: '{Name}' has the duplicate time {Format(time)}"
+                    + $"{(name is "" ? "" : $" in the series {Csv.CellText.Quote(name)}")}, as in {locate(rows[at - 1])}; keep one row for "
+                    + $"each time{(name is "" ? ", or pass --group-column if the rows belong to several series" : "")}");
+            }
+        }
+
+        return all;
+    }
+
+    // Local clocks repeat an hour when daylight saving time ends: in Europe, in North America, and in Australia and New Zealand.
+    private bool MayRepeat(SeriesTime time) => Notation == TimeNotation.Date && time.Offset is null
+        && time.Date is { DayOfWeek: DayOfWeek.Sunday, Hour: >= 1 and <= 3 } and ({ Month: 10, Day: >= 25 } or { Month: 4 or 11, Day: <= 7 });
+
+    [GeneratedRegex("^([1-8][0-9]{3})([-/_ ]?[QWMqwm]?)([0-9]{1,2})$")]
+    private static partial Regex Period();
+}

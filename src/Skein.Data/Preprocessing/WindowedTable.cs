@@ -1,0 +1,54 @@
+using Skein.Data.Series;
+
+namespace Skein.Data.Preprocessing;
+
+/// <summary>Applies <c>--window</c> to a job's tables.</summary>
+internal static class WindowedTable
+{
+    /// <summary>Returns the table and its task's test data with the statistics of every number input that varies.</summary>
+    /// <param name="table">The training data. If it was opened for an initial model, it has that model's windows already.</param>
+    /// <param name="task">Names the target, the series and their order.</param>
+    /// <param name="rows">The number of rows in a window.</param>
+    /// <param name="statistics">The statistics to add.</param>
+    /// <exception cref="InvalidDataException">There is no such input, or a column is absent.</exception>
+    public static (Table Table, TableTask Task) Of(Table table, TableTask task, int rows, IReadOnlyList<WindowStatistic> statistics)
+    {
+        SeriesWindow window = table.Window ?? Choose(table, task.WithSplitColumns(table), rows, statistics);
+        task = task with { TestData = task.TestData?.With(window) };
+        if (task is { GroupColumn: { } group, TimeColumn: { } time } && window.TimeColumn is { Notation: TimeNotation.Number }
+            && IsAge(new([table], group, new(time), [])))
+        {
+            task = task with
+            {
+                TimeColumn = null,
+                Notices = [.. task.Notices, $"'{time}' counts from the start of each '{group}', so it only orders the rows of a series"],
+            };
+        }
+
+        return (table.With(window), task);
+    }
+
+    private static SeriesWindow Choose(Table table, TableTask task, int rows, IReadOnlyList<WindowStatistic> statistics)
+    {
+        string[] others = [.. task.Ignore, .. new[] { task.Target, task.TimeColumn }.OfType<string>()];
+        string[] columns =
+        [
+            .. from column in TableProfile.Infer(table, task.ColumnTypes, others).Columns
+               where column.Type == ColumnType.Number && column.Min < column.Max
+               select column.Name,
+        ];
+        if (columns.Length == 0) throw new InvalidDataException($"{table.Name} has no input of numbers for --window: remove the option");
+        return new(
+            rows, columns, statistics, task.GroupColumn is null ? null : table.GetColumn(task.GroupColumn),
+            task.TimeColumn is null ? null : SeriesRows.InferTime(table, task.TimeColumn, task.ColumnTypes));
+    }
+
+    // Series that start together and end apart have a clock each, such as an engine's cycles. A split by it would hold out old age.
+    private static bool IsAge(SeriesRows rows)
+    {
+        (double First, double Last)[] spans =
+            [.. rows.Order().Select(series => (rows.Times[series[0]].Clock, rows.Times[series[^1]].Clock))];
+        double end = spans.Max(static span => span.Last);
+        return spans.All(span => span.First == spans[0].First) && 2 * spans.Count(span => span.Last == end) < spans.Length;
+    }
+}

@@ -1,0 +1,127 @@
+using Skein.Data.Csv;
+using Skein.Data.Series;
+
+namespace Skein.Data;
+
+/// <summary>The rows of one or more tables in memory, each with its series and its time.</summary>
+internal sealed class SeriesRows
+{
+    private readonly List<(int First, TableBatch Batch, int[] Rows)> places = [];
+    private readonly TimeColumn? time;
+
+    /// <summary>Reads the tables, one after the other.</summary>
+    /// <param name="tables">At least one table.</param>
+    /// <param name="group">The column that names the series; null for one series.</param>
+    /// <param name="time">The time column; null takes the position of a row as its time.</param>
+    /// <param name="columns">The further columns to keep.</param>
+    /// <exception cref="InvalidDataException">A column is absent, a row is bad, or there are no rows.</exception>
+    public SeriesRows(IEnumerable<Table> tables, string? group, TimeColumn? time, IReadOnlyList<ColumnSpec> columns)
+    {
+        this.time = time;
+        ColumnSpec? timeSpec = time is null ? null : new(time.Name, KindOf(time)) { DayFirst = time.DayFirst };
+        ColumnSpec[] specs = [.. columns, .. new[] { group is null ? null : new(group, ColumnKind.Text), timeSpec }.OfType<ColumnSpec>()];
+        List<Column>[] parts = [.. columns.Select(static _ => new List<Column>())];
+        Dictionary<string, string> names = [];
+        foreach (Table table in tables)
+        {
+            (BatchConverter converter, int before) = (table.ConverterFor(specs), Times.Count);
+            foreach (RawBatch raw in table.ReadRaw(converter.Indices))
+            {
+                bool[]? isBad = table.Options.SkipBadRows ? converter.FindBadRows(raw) : null;
+                TableBatch batch = converter.Convert(raw);
+                (int first, List<int> kept) = (Times.Count, []);
+                for (int stored = 0, row = -1; stored < raw.Count; stored++)
+                {
+                    if (isBad?[stored] == true) continue;
+                    row++;
+                    string? name = group is null ? "" : batch[columns.Count].Texts[row];
+                    SeriesTime? when = time is null ? new(Count + stored) : TimeOf(batch.Columns[^1], row, raw.Columns[^1], stored);
+                    if (name is null || when is null)
+                    {
+                        if (table.Options.SkipBadRows) continue;
+                        throw Refuse(batch, name is null ? batch[columns.Count] : batch.Columns[^1], row);
+                    }
+
+                    Series.Add(names.TryAdd(name, name) ? name : names[name]);
+                    Times.Add(when.Value);
+                    Positions.Add(Count + stored);
+                    kept.Add(row);
+                }
+
+                int[] rows = [.. kept];
+                places.Add((first, batch.WithoutColumns(), rows));
+                for (int at = 0; at < parts.Length; at++) parts[at].Add(batch[at].Take(rows));
+                (Count, Skipped) = (checked(Count + raw.Count), Skipped + raw.Skipped + raw.Count - rows.Length);
+            }
+
+            if (Times.Count == before) throw new InvalidDataException($"{table.Name} has no usable rows");
+        }
+
+        Columns = Array.ConvertAll(parts, Column.Concat);
+    }
+
+    /// <summary>The name of each row's series; empty if there is one series.</summary>
+    public List<string> Series { get; } = [];
+
+    public List<SeriesTime> Times { get; } = [];
+
+    /// <summary>The position of each row among the <see cref="Count"/> stored ones.</summary>
+    public List<int> Positions { get; } = [];
+
+    public Column[] Columns { get; }
+
+    /// <summary>The number of stored rows, including those that were skipped for a bad cell.</summary>
+    public int Count { get; }
+
+    public int Skipped { get; }
+
+    /// <summary>Infers how a column of times is written.</summary>
+    /// <exception cref="InvalidDataException">The column is absent, or holds no times.</exception>
+    public static TimeColumn InferTime(Table table, string name, IReadOnlyDictionary<string, ColumnType> types)
+    {
+        name = table.GetColumn(name);
+        TableProfile profile = TableProfile.Infer(table, types, table.ColumnNames.Except([name]));
+        ColumnProfile column = profile.Columns[0];
+        if (column.Type == ColumnType.DateTime) return new(name, TimeNotation.Date, column.DayFirst);
+        IEnumerable<string> cells =
+            table.Read(new ColumnSpec(name, ColumnKind.Text)).SelectMany(static batch => batch[0].Texts.ToArray()).OfType<string>();
+        if (column.Min is not null)
+        {
+            TimeColumn? compact = profile.IsOverridden[0] ? null : (column.Min, column.Max) switch
+            {
+                ( > 1800_00_00, < 2200_00_00) => new(name, TimeNotation.CompactDate),
+                ( > 1800_00, < 2200_00) => new(name, TimeNotation.Month, Separator: ""),
+                _ => null,
+            };
+            return compact is not null && cells.All(cell => compact.Parse(cell) is not null) ? compact : new(name);
+        }
+
+        string first = cells.FirstOrDefault() ?? throw new InvalidDataException($"--time-column '{name}' of {table.Name} is empty");
+        if (first.All(char.IsAsciiDigit)) return new(name);
+        return TimeColumn.OfPeriod(name, first) ?? throw new InvalidDataException(
+            $"--time-column '{name}' of {table.Name} starts with {CellText.Quote(first)}, but it must hold dates, numbers, or periods such "
+            + "as 2024-03, 2024-Q1 and 2024-W05");
+    }
+
+    /// <summary>Describes where a row is stored.</summary>
+    public string Locate(int row)
+    {
+        (int first, TableBatch batch, int[] rows) = places.FindLast(place => place.First <= row);
+        return batch.Locate(rows[row - first]);
+    }
+
+    /// <inheritdoc cref="TimeColumn.Order"/>
+    public int[][] Order() => (time ?? new("")).Order(Series, Times, Locate);
+
+    private static ColumnKind KindOf(TimeColumn time) =>
+        time.Notation switch { TimeNotation.Number => ColumnKind.Number, TimeNotation.Date => ColumnKind.DateTime, _ => ColumnKind.Text };
+
+    private static InvalidDataException Refuse(TableBatch batch, Column column, int row) => BatchConverter.BadRow(
+        $"{batch.Locate(row)}, column '{column.Name}': the row has no place in a series, because "
+        + $"{(column.Format(row) is { } text ? $"{CellText.Quote(text)} is not a time like the others" : "the cell is empty")}; correct it");
+
+    private SeriesTime? TimeOf(Column column, int row, Cells cells, int stored) => column.IsMissing(row) ? null
+        : column.Kind == ColumnKind.Text ? time!.Parse(column.Texts[row]!)
+        : column.Kind == ColumnKind.DateTime ? SeriesTime.At(column.Numbers[row], cells.OffsetOf(stored))
+        : double.IsFinite(column.Numbers[row]) ? new(column.Numbers[row]) : null;
+}
