@@ -44,6 +44,7 @@ public static class ModelExporter
         JitTracer.EnsureAvailable();
         options ??= new();
         ChannelPruner.Check(options.Prune, options.FineTuningSteps);
+        if (TaskFormat.Of(model.Description) is { } own) return own.Export(model, path, options);
         if (options.Threshold is { } threshold) model = model.DecidingAt(threshold);
         if (options is not { Prune: 0, Quantization: Quantization.None } && model.Module is TreeModel or BlendModel)
         {

@@ -18,7 +18,8 @@ public static class OnnxPredictor
     /// The file is truncated, has NaN weights or external data outside its folder, or is not such a model.
     /// </exception>
     public static Predictor Open(string path) => Open(path, (model, description) =>
-        InputFormat.Of(description).CreatePredictor(model) ?? throw new InvalidDataException(
+        TaskFormat.Of(description)?.CreatePredictor(model)
+        ?? InputFormat.Of(description).CreatePredictor(model) ?? throw new InvalidDataException(
             $"{path} holds a model of the workload '{description.Architecture.Workload}', which reads neither tables nor images: "
             + "pass that name as DATA to test a classifier, or run it with Skein.Edge.OnnxModel"));
 

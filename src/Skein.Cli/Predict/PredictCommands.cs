@@ -38,6 +38,11 @@ internal static class PredictCommands
         "--copy", "A,B", "Input columns to copy to the output, such as an identifier");
     private static readonly Option<bool> Explain = NewOption.Flag(
         "--explain", "Add each column's contribution to the prediction, or to its log-odds; for table models");
+    private static readonly Option<int?> Top = NewOption.Number<int?>("--top", "K", "Items to recommend to each user [default: 10]");
+    private static readonly Option<string?> History = NewOption.Text(
+        "--history", "DATA", "Interactions from which a recommender must find those in DATA [default: a part of DATA]");
+    private static readonly Option<string?> Labels = NewOption.Text(
+        "--target", "COLUMN", "Column with the labels, for a model that was trained without any");
 
     /// <summary>The decision threshold, which <c>skein export</c> takes too.</summary>
     public static Option<float?> Threshold { get; } = NewOption.Number<float?>(
@@ -47,7 +52,7 @@ internal static class PredictCommands
     {
         var command = new Command("predict", "Write a trained model's predictions for new data")
         {
-            Model, Data, Output, Workers, Copy, Explain, Threshold, DeviceOption.Option,
+            Model, Data, Output, Workers, Copy, Explain, Top, Threshold, DeviceOption.Option,
         };
         foreach (Option option in TableFlags.Layout.Append(CheckpointPlace.Endpoint)) command.Add(option);
         command.SetAction(static (parsed, _) => RunAsync(parsed, OpenAsync, (predictor, data, options) =>
@@ -55,7 +60,8 @@ internal static class PredictCommands
             string output = parsed.GetRequiredValue(Output);
             string[] copied =
                 parsed.GetValue(Copy)?.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries) ?? [];
-            long rows = predictor.Predict(data, output, options with { CopyColumns = copied, Explain = parsed.GetValue(Explain) });
+            long rows = predictor.Predict(
+                data, output, options with { CopyColumns = copied, Explain = parsed.GetValue(Explain), Top = parsed.GetValue(Top) });
             return (new { Rows = rows, Output = Path.GetFullPath(output) }, $"wrote {rows:N0} predictions to {output}");
         }));
         return command;
@@ -65,7 +71,7 @@ internal static class PredictCommands
     {
         var command = new Command("evaluate", "Measure a trained model on labeled data")
         {
-            Model, Data, Workers, Threshold, DeviceOption.Option,
+            Model, Data, Labels, History, Workers, Threshold, DeviceOption.Option,
         };
         foreach (Option option in TableFlags.All.Concat(ExampleInspection.Flags).Append(CheckpointPlace.Endpoint)) command.Add(option);
         command.SetAction(static (parsed, _) => IsPretrainedLanguageModel(RemoteArguments.Model(parsed, parsed.GetRequiredValue(Model)))
@@ -91,6 +97,7 @@ internal static class PredictCommands
 
     private static (object Json, string Text) Evaluate(Predictor predictor, string data, PredictionOptions options)
     {
+        if (predictor is TaskPredictor) return Report(predictor.Score(data, options));
         Evaluation result = predictor.Evaluate(data, options);
         if (result.RowsWithUnknownLabel > 0)
         {
@@ -103,10 +110,20 @@ internal static class PredictCommands
             MetricTable.Format($"{result.Rows:N0} rows", metrics, baseline));
     }
 
+    private static (object Json, string Text) Report(TaskScore score)
+    {
+        foreach (string warning in DataReport.Printable([.. score.Warnings])) Console.Error.WriteLine($"warning: {warning}");
+        return (
+            new { score.Rows, score.Metrics, score.Intervals, score.Baseline, score.BaselineMetrics, score.Warnings },
+            MetricTable.Format($"{score.Rows:N0} {score.Unit}", score.Metrics, score.BaselineMetrics, score.Intervals, null, score.Baseline)
+            + (score.Note is null ? "" : $"\nnote: {score.Note}"));
+    }
+
     private static (object Json, string Text) EvaluateLanguage(
         ParseResult parsed, (PretrainedModel Model, Device Device) opened, string source, PredictionOptions options)
     {
         if (options.Threshold is not null) throw DecisionThresholds.Unusable(null);
+        if (options.Given.FirstOrDefault() is { } option) throw new UsageException($"{option} does not apply to a language model");
         (LanguageData data, FineTuningOptions settings) = ExampleInspection.Read(parsed, source);
         (int rows, long tokens, double loss) = LanguageEvaluation.OfPretrained(opened.Model, data, settings, options, opened.Device);
         return (
@@ -183,6 +200,8 @@ internal static class PredictCommands
             {
                 Workers = workers,
                 Threshold = parsed.GetValue(Threshold),
+                TargetColumn = parsed.GetValue(Labels),
+                History = parsed.GetValue(History),
                 Table = table,
                 Progress = ProgressLines(),
                 Notice = static notice => Console.Error.WriteLine($"note: {notice.ReplaceLineEndings(" ")}"),

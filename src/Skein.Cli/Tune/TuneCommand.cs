@@ -32,10 +32,10 @@ internal static class TuneCommand
     private static readonly Option<int> Factor = NewOption.WithDefault(
         "--reduction-factor", "F", "ASHA promotes one in F trials, to F times the steps", new Asha().ReductionFactor);
 
-    private static readonly Option<string> Metric = NewOption.WithDefault(
+    private static readonly Option<string?> Metric = NewOption.Text(
         "--metric", "NAME",
-        "Validation metric: loss, accuracy, auc, average_precision, f1, rmse, mae, r2, perplexity, recall_at_10, or NAME:min or NAME:max",
-        new JobTuner().Metric);
+        "Validation metric: loss, accuracy, auc, average_precision, f1, rmse, mae, r2, perplexity, one of the task's own, or NAME:min or "
+        + "NAME:max [default: the task's main metric, or loss]");
 
     private static readonly Option<string?> Submit = NewOption.Text(
         "--submit", "OPTIONS", "Run the trials on a cluster, with the options of skein submit, as in \"slurm --partition gpu --nodes 2\"");
@@ -70,7 +70,7 @@ internal static class TuneCommand
         var tuner = new JobTuner
         {
             Runner = TrainCommand.CreateRunner(parsed),
-            Metric = parsed.GetRequiredValue(Metric),
+            ChosenMetric = parsed.GetValue(Metric),
             TrialDirectory = parsed.GetValue(TrialDirectory),
         };
         if (parsed.GetValue(Submit) is { } submit) tuner = WithCluster(tuner, submit, parsed);

@@ -50,9 +50,7 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks)
         foreach ((string name, double value) in metrics)
         {
             double[] values = [.. without.Select(one => one.GetValueOrDefault(name, double.NaN)).Where(double.IsFinite)];
-            double mean = values.DefaultIfEmpty().Average();
-            double variance = values.Sum(one => Math.Pow(one - mean, 2)) * Math.Max(0, values.Length - 1) / Math.Max(1, values.Length)
-                / (dependent is null ? interval : 1);
+            double variance = VarianceOf(values) / (dependent is null ? interval : 1);
             double margin = quantile * Math.Sqrt(variance), spread = value * (1 - value);
             intervals[name] = name switch
             {
@@ -68,6 +66,32 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks)
         }
 
         return intervals;
+    }
+
+    /// <summary>Returns intervals for any metrics that cannot be negative; null if there are fewer than two blocks.</summary>
+    /// <param name="metrics">The metrics of all rows.</param>
+    /// <param name="withoutEachBlock">The metrics without each block in turn.</param>
+    /// <param name="shares">The names of the metrics that cannot exceed 1.</param>
+    public static OrderedDictionary<string, double[]>? Jackknife(
+        IReadOnlyDictionary<string, double> metrics, IReadOnlyList<IReadOnlyDictionary<string, double>> withoutEachBlock,
+        params string[] shares)
+    {
+        if (withoutEachBlock.Count < 2) return null;
+        var intervals = new OrderedDictionary<string, double[]>();
+        foreach ((string name, double value) in metrics)
+        {
+            double[] values = [.. withoutEachBlock.Select(one => one.GetValueOrDefault(name, double.NaN)).Where(double.IsFinite)];
+            double margin = StudentQuantile(values.Length - 1) * Math.Sqrt(VarianceOf(values));
+            intervals[name] = [Math.Max(0, value - margin), shares.Contains(name) ? Math.Min(1, value + margin) : value + margin];
+        }
+
+        return intervals;
+    }
+
+    private static double VarianceOf(double[] withoutEachBlock)
+    {
+        (double mean, int blocks) = (withoutEachBlock.DefaultIfEmpty().Average(), withoutEachBlock.Length);
+        return withoutEachBlock.Sum(one => Math.Pow(one - mean, 2)) * Math.Max(0, blocks - 1) / Math.Max(1, blocks);
     }
 
     // Symmetric on the logarithmic scale, which keeps an error positive and allows for its skew.

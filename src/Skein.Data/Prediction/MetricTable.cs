@@ -11,24 +11,27 @@ public static class MetricTable
     /// <param name="model">The result of <see cref="Evaluation.Metrics"/>.</param>
     /// <param name="baseline">The result of <see cref="Evaluation.BaselineMetrics"/>.</param>
     public static string Format(string title, IReadOnlyDictionary<string, double> model, IReadOnlyDictionary<string, double> baseline) =>
-        Format(title, model, baseline, intervals: null);
+        Format(title, model, baseline ?? throw new ArgumentNullException(nameof(baseline)), intervals: null);
+
+    /// <summary>Names the baseline of a classifier or a regression model with these metrics.</summary>
+    internal static string BaselineOf(IReadOnlyDictionary<string, double> metrics) =>
+        metrics.ContainsKey("rmse") ? "the training mean" : "the most frequent class";
 
     /// <summary>Returns the table with columns for the model's confidence intervals and an initial model's metrics, if given.</summary>
     internal static string Format(
-        string title, IReadOnlyDictionary<string, double> model, IReadOnlyDictionary<string, double> baseline,
-        IReadOnlyDictionary<string, double[]>? intervals, IReadOnlyDictionary<string, double>? initial = null)
+        string title, IReadOnlyDictionary<string, double> model, IReadOnlyDictionary<string, double>? baseline,
+        IReadOnlyDictionary<string, double[]>? intervals, IReadOnlyDictionary<string, double>? initial = null, string? baselineName = null)
     {
         ArgumentNullException.ThrowIfNull(model);
-        ArgumentNullException.ThrowIfNull(baseline);
         int width = model.Keys.Append(title).Max(static name => name.Length);
-        var table = new StringBuilder($"{title.PadRight(width)}  {"model",10}{Cell("95% interval")}{Old("initial")}  {"baseline",10}");
-        table.Append(model.ContainsKey("rmse") ? " (the training mean)" : " (the most frequent class)");
+        var table = new StringBuilder($"{title.PadRight(width)}  {"model",10}{Cell("95% interval")}{Old("initial")}");
+        if (baseline is not null) table.Append(CultureInfo.InvariantCulture, $"  {"baseline",10} ({baselineName ?? BaselineOf(model)})");
         foreach ((string name, double value) in model)
         {
             string range = intervals?.GetValueOrDefault(name) is [var low, var high] ? $"{Text(low)} to {Text(high)}" : "";
             string before = initial?.TryGetValue(name, out double old) == true ? Text(old) : "";
-            table.Append(CultureInfo.InvariantCulture,
-                $"\n{name.PadRight(width)}  {Text(value),10}{Cell(range)}{Old(before)}  {Text(baseline.GetValueOrDefault(name)),10}");
+            string naive = baseline?.TryGetValue(name, out double plain) == true ? $"  {Text(plain),10}" : "";
+            table.Append(CultureInfo.InvariantCulture, $"\n{name.PadRight(width)}  {Text(value),10}{Cell(range)}{Old(before)}{naive}");
         }
 
         return table.ToString();

@@ -21,6 +21,18 @@ public sealed record PredictionOptions
     /// </summary>
     public bool Explain { get; init; }
 
+    /// <summary>The number of items to recommend to each user, 1 or more. Other models refuse it. Default null: 10.</summary>
+    public int? Top { get; init; }
+
+    /// <summary>
+    /// The interactions from which a recommender must find those that it is evaluated on. Other models refuse it. Default null: a part of
+    /// the evaluated data is hidden as in training, and the rest is the history.
+    /// </summary>
+    public string? History { get; init; }
+
+    /// <summary>The column with the labels by which to evaluate a model that was trained without any. Default null: none.</summary>
+    public string? TargetColumn { get; init; }
+
     /// <summary>Settings for reading tables. Only an evaluation can skip bad rows.</summary>
     public TableOptions Table { get; init; } = new();
 
@@ -32,6 +44,13 @@ public sealed record PredictionOptions
 
     /// <summary>Stops the pass. No output is written.</summary>
     public CancellationToken CancellationToken { get; init; }
+
+    /// <summary>The flags of the options that are set, of those that apply to some models only.</summary>
+    internal IEnumerable<string> Given => new[]
+    {
+        Top is null ? null : "--top", Explain ? "--explain" : null, CopyColumns.Count == 0 ? null : "--copy",
+        Threshold is null ? null : "--threshold", TargetColumn is null ? null : "--target", History is null ? null : "--history",
+    }.OfType<string>();
 }
 
 /// <summary>Data that a <see cref="Predictor"/> has opened.</summary>

@@ -12,11 +12,12 @@ public abstract class Predictor : IDisposable
     private const int MostWorkers = 256;
 
     /// <summary>What the model predicts.</summary>
+    /// <exception cref="InvalidOperationException">The model neither classifies nor regresses.</exception>
     public abstract Target Target { get; }
 
     /// <summary>
-    /// Writes one row for each input row, in input order: <c>prediction</c> and, for classes, <c>probability_LABEL</c>. The file appears
-    /// only when it is complete.
+    /// Writes one row for each input row, in input order: <c>prediction</c> and, for classes, <c>probability_LABEL</c>. Other tasks,
+    /// such as recommendations, write the rows that their guides describe. The file appears only when it is complete.
     /// </summary>
     /// <param name="data">A file, a folder or a pattern.</param>
     /// <param name="output">A CSV, Parquet or JSON Lines file, by extension.</param>
@@ -29,37 +30,35 @@ public abstract class Predictor : IDisposable
         options ??= new();
         TableWriter.CheckPath(output);
         if (options.Table.SkipBadRows) throw new ArgumentException("predictions have one row for each input row, so none can be skipped");
-        Target target = Target.DecidingAt(options.Threshold);
-        RowExplainer? explainer = options.Explain ? CreateExplainer(target, options) : null;
-        PredictionInput input = Open(data, options, withTarget: false);
-        if (input.Files.Any(file => LocalPath.IsSame(file, output)))
+        PredictionTable table = CreateTable(data, options);
+        if (table.Files.Any(file => LocalPath.IsSame(file, output)))
         {
             throw new ArgumentException($"the output {output} is part of the input: choose another file");
         }
 
-        ColumnSpec[] own =
-        [
-            new("prediction", Target.IsClassification ? ColumnKind.Text : ColumnKind.Number),
-            .. Target.Labels.Select(static label => new ColumnSpec($"probability_{label}", ColumnKind.Number)),
-            .. explainer?.Specs ?? [],
-        ];
-        if (input.Columns.IntersectBy(own.Select(static column => column.Name), static column => column.Name).FirstOrDefault() is { } twice)
+        if (table.Columns.CountBy(static column => column.Name).FirstOrDefault(static name => name.Value > 1).Key is { } twice)
         {
-            throw new ArgumentException($"the column '{twice.Name}' cannot be copied, because the output has one of that name");
+            throw new ArgumentException($"the column '{twice}' cannot be copied, because the output has one of that name");
         }
 
-        return TableWriter.Write(output, [.. input.Columns, .. own], Run<IReadOnlyList<Column>>(
-            input, options, rows => [.. ColumnsOf(rows, target, own), .. explainer?.ColumnsOf(rows) ?? []]));
+        return TableWriter.Write(output, table.Columns, table.Batches);
     }
+
+    /// <summary>Measures a model of any task, and its baseline.</summary>
+    /// <inheritdoc cref="Evaluate" path="/param"/>
+    /// <exception cref="InvalidDataException">The data lacks a column that is needed, or has a bad row or no rows.</exception>
+    /// <exception cref="ArgumentException">An option does not apply to the model.</exception>
+    public TaskScore Score(string data, PredictionOptions? options = null) => CreateScore(data, options ?? new());
 
     /// <summary>Compares the predictions with the data's own labels or values.</summary>
     /// <param name="data">A file, a folder or a pattern.</param>
     /// <param name="options">Null for the defaults.</param>
     /// <exception cref="InvalidDataException">The data lacks the target or a column of the model, or has a bad row or no rows.</exception>
+    /// <exception cref="InvalidOperationException">The model neither classifies nor regresses: call <see cref="Score"/>.</exception>
     public Evaluation Evaluate(string data, PredictionOptions? options = null)
     {
         options ??= new();
-        var evaluation = new Evaluation(Target.DecidingAt(options.Threshold));
+        var evaluation = new Evaluation(TargetFor(options));
         foreach (PredictedRows rows in Run(Open(data, options, withTarget: true), options, static rows => rows))
         {
             evaluation.Add(rows.Predictions, rows.Truth);
@@ -88,8 +87,40 @@ public abstract class Predictor : IDisposable
     private protected virtual RowExplainer CreateExplainer(Target target, PredictionOptions options) =>
         throw new ArgumentException("--explain needs a table model, and this model has no input columns: remove the option");
 
+    /// <summary>Opens the data, and returns the content of the predictions' file.</summary>
+    private protected virtual PredictionTable CreateTable(string data, PredictionOptions options)
+    {
+        Target target = TargetFor(options);
+        RowExplainer? explainer = options.Explain ? CreateExplainer(target, options) : null;
+        PredictionInput input = Open(data, options, withTarget: false);
+        ColumnSpec[] own =
+        [
+            new("prediction", Target.IsClassification ? ColumnKind.Text : ColumnKind.Number),
+            .. Target.Labels.Select(static label => new ColumnSpec($"probability_{label}", ColumnKind.Number)),
+            .. explainer?.Specs ?? [],
+        ];
+        return new(input.Files, [.. input.Columns, .. own], Run<IReadOnlyList<Column>>(
+            input, options, rows => [.. ColumnsOf(rows, target, own), .. explainer?.ColumnsOf(rows) ?? []]));
+    }
+
+    /// <summary>Returns the result of <see cref="Score"/>.</summary>
+    private protected virtual TaskScore CreateScore(string data, PredictionOptions options)
+    {
+        Evaluation result = Evaluate(data, options);
+        IReadOnlyDictionary<string, double> metrics = result.Metrics();
+        return new(result.Rows, metrics) { Baseline = MetricTable.BaselineOf(metrics), BaselineMetrics = result.BaselineMetrics() };
+    }
+
     /// <summary>Runs the chunks of an input on the requested number of threads, and returns their results in order.</summary>
     private protected IEnumerable<T> Run<T>(PredictionInput input, PredictionOptions options, Func<PredictedRows, T> finish)
+    {
+        return InOrder(input.Chunks.Select(chunk => (Func<(int, T)>)(() => Work(chunk()))), options);
+
+        (int, T) Work(PredictedRows rows) => (rows.Predictions.Length / Target.Width, finish(rows));
+    }
+
+    /// <summary>Runs chunks, each of which also says how many rows it has done, and returns their results in order.</summary>
+    internal static IEnumerable<T> InOrder<T>(IEnumerable<Func<(int Rows, T Result)>> chunks, PredictionOptions options)
     {
         if (options.Workers is < 1 or > MostWorkers)
         {
@@ -101,10 +132,10 @@ public abstract class Predictor : IDisposable
         long done = 0;
         try
         {
-            foreach (Func<PredictedRows> chunk in input.Chunks)
+            foreach (Func<(int Rows, T Result)> chunk in chunks)
             {
                 options.CancellationToken.ThrowIfCancellationRequested();
-                running.Enqueue(Task.Factory.StartNew(() => Work(chunk), CancellationToken.None, TaskCreationOptions.None, workers));
+                running.Enqueue(Task.Factory.StartNew(chunk, CancellationToken.None, TaskCreationOptions.None, workers));
                 if (running.Count > 2 * options.Workers) yield return Next();
             }
 
@@ -114,12 +145,6 @@ public abstract class Predictor : IDisposable
         {
             // The caller may free the model as soon as this returns.
             foreach (Task task in running) Task.WaitAny(task);
-        }
-
-        (int, T) Work(Func<PredictedRows> chunk)
-        {
-            PredictedRows rows = chunk();
-            return (rows.Predictions.Length / Target.Width, finish(rows));
         }
 
         T Next()
@@ -140,6 +165,15 @@ public abstract class Predictor : IDisposable
         value.TryFormat(digits, out int length, provider: CultureInfo.InvariantCulture);
         return double.Parse(digits[..length], CultureInfo.InvariantCulture);
     }
+
+    private Target TargetFor(PredictionOptions options) => options switch
+    {
+        { Top: not null } or { History: not null } => throw new ArgumentException(
+            $"{(options.Top is null ? "--history" : "--top")} needs a model of --task recommend: remove the option"),
+        { TargetColumn: { } name } when Csv.NameLookup.Simplify(name) != Csv.NameLookup.Simplify(Target.Name) =>
+            throw new ArgumentException($"--target is '{name}', but the model predicts '{Target.Name}': remove the option"),
+        _ => Target.DecidingAt(options.Threshold),
+    };
 
     private static List<Column> ColumnsOf(PredictedRows rows, Target target, ColumnSpec[] specs)
     {

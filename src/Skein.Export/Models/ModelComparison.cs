@@ -60,12 +60,15 @@ internal sealed class ModelComparison(nn.Module<Tensor, Tensor> module, OnnxMode
     }
 
     /// <exception cref="ExportException">A difference exceeds the tolerance.</exception>
-    public void RequireEqual()
+    public void RequireEqual() => RequireEqual(MaxDifference);
+
+    /// <inheritdoc cref="RequireEqual()"/>
+    public static void RequireEqual(double difference)
     {
-        if (MaxDifference <= OnnxExporter.Tolerance) return;
+        if (difference <= OnnxExporter.Tolerance) return;
         throw new ExportException(
             ExportFailure.Mismatch,
-            $"the export differs from the model by {MaxDifference:G3} (limit {OnnxExporter.Tolerance}), so it was not written");
+            $"the export differs from the model by {difference:G3} (limit {OnnxExporter.Tolerance}), so it was not written");
     }
 
     /// <summary>Returns the median seconds for a batch.</summary>

@@ -1,4 +1,5 @@
 using System.Text.Json;
+using System.Text.Json.Nodes;
 using System.Text.Json.Serialization;
 using System.Text.Json.Serialization.Metadata;
 using Skein.Collectives;
@@ -300,13 +301,16 @@ public sealed record TrainSummary
     /// <summary>The folder with the trained model.</summary>
     public string? ModelDirectory { get; init; }
 
-    /// <summary>The model's task: <c>classification</c>, <c>regression</c>, <c>language-model</c> or <c>custom</c>.</summary>
+    /// <summary>The model's task: one of <see cref="Workloads.ModelTasks"/>.</summary>
     public string? Task { get; init; }
 
     /// <summary>The number of held-out rows behind <see cref="TestMetrics"/>.</summary>
     public long? TestRows { get; init; }
 
-    /// <summary>For your own data, the saved model's <see cref="Evaluation.Metrics"/> on the held-out rows.</summary>
+    /// <summary>What <see cref="TestRows"/> counts, such as <c>images</c>; null for classification and regression.</summary>
+    public string? TestUnit { get; init; }
+
+    /// <summary>For your own data, the saved model's metrics on the held-out rows.</summary>
     public IReadOnlyDictionary<string, double>? TestMetrics { get; init; }
 
     /// <summary>For each of the <see cref="TestMetrics"/>, the low and the high end of its 95 % confidence interval.</summary>
@@ -318,7 +322,10 @@ public sealed record TrainSummary
     /// <summary>For your own data, signs that the model or its metrics will mislead; empty if there are none.</summary>
     public IReadOnlyList<string>? Warnings { get; init; }
 
-    /// <summary>The same metrics for always predicting the training data's most frequent class, or its mean.</summary>
+    /// <summary>The name of the task's baseline, such as <c>popularity</c>; null for classification and regression.</summary>
+    public string? Baseline { get; init; }
+
+    /// <summary>The same metrics for the <see cref="Baseline"/>, or for always predicting the most frequent class or the mean.</summary>
     public IReadOnlyDictionary<string, double>? BaselineMetrics { get; init; }
 
     /// <summary>
@@ -343,6 +350,9 @@ public sealed record TrainSummary
 
     /// <summary>A regression's residuals on the held-out rows.</summary>
     public ResidualCharts? TestResiduals { get; init; }
+
+    /// <summary>The data of the report's charts for a task other than classification and regression.</summary>
+    public JsonObject? TaskCharts { get; init; }
 
     /// <summary>The name of the column that the model predicts.</summary>
     public string? Target { get; init; }
@@ -485,10 +495,11 @@ public sealed record TrainSummary
 
     private static string Cost(double? cost) => cost is null ? "" : $", cost {cost:0.######}";
 
-    private string Quality => TestMetrics is null || BaselineMetrics is null
+    private string Quality => TestMetrics is null || (BaselineMetrics is null && TestUnit is null)
         ? ""
         : CandidateSummary.Format(Candidates)
-            + $"\n{MetricTable.Format($"{TestRows:N0} held-out rows", TestMetrics, BaselineMetrics, TestIntervals, InitialMetrics)}"
+            + "\n" + MetricTable.Format(
+                $"{TestRows:N0} held-out {TestUnit ?? "rows"}", TestMetrics, BaselineMetrics, TestIntervals, InitialMetrics, Baseline)
             + (Validation is null ? "" : $"\n{Validation.ForPeople()}")
             + (DecisionThreshold is { } least ? $"\nthe positive class is predicted from a probability of {least:G3}" : "");
 
@@ -514,6 +525,7 @@ public sealed record TrainSummary
         string accuracy = TestAccuracy is { } right ? $", test accuracy {right:0.0000}" : "";
         string test = Rounds is not null && double.IsNaN(TestLoss)
             ? ", not tested"
+            : TestUnit is not null && double.IsNaN(TestLoss) ? ""
             : $", test loss {TestLoss:0.0000}{accuracy}{(TestData == "devices" ? " on the devices' test data" : "")}";
         return $"""
             {Workload} {Model}, {Strategy} on {workers}: {Steps} steps in {WallSeconds:0.00} s, {SamplesPerSecond:0} samples/s

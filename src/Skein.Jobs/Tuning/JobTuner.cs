@@ -16,9 +16,12 @@ public sealed record JobTuner
     /// <summary>
     /// The metric: <c>loss</c> (the default), <c>accuracy</c>, <c>auc</c>, <c>average_precision</c>, <c>f1</c>, <c>rmse</c>, <c>mae</c>,
     /// <c>r2</c>, <c>perplexity</c> or <c>recall_at_10</c>. A workload's own metric needs its direction: <c>NAME:min</c> or
-    /// <c>NAME:max</c>.
+    /// <c>NAME:max</c>. A task with metrics of its own, such as <c>ndcg_at_10</c>, takes those, and by default its main one.
     /// </summary>
-    public string Metric { get; init; } = "loss";
+    public string Metric { get => ChosenMetric ?? "loss"; init => ChosenMetric = value; }
+
+    /// <summary>The <see cref="Metric"/> if it was set.</summary>
+    internal string? ChosenMetric { get; init; }
 
     /// <summary>Submits the trials to a cluster. Null, the default, runs them on this machine, where they share the cores.</summary>
     public ClusterRunner? Cluster { get; init; }
@@ -75,6 +78,7 @@ public sealed record JobTuner
         TuningMetric metric = TuningMetric.Parse(Metric);
         spec = Shared(spec);
         IReadOnlyList<TrainOptions> jobs = JobSpace.Check(study.Space, spec);
+        if (ChosenMetric is null) metric = TuningMetric.DefaultFor(jobs[0]);
         if (study.Scheduler is not null && !jobs.All(static job => job.Strategy.CanValidate))
         {
             throw new UsageException("--scheduler asha needs workers that synchronize during training: use --scheduler none");

@@ -1,6 +1,6 @@
-using Skein.Data.Prediction;
 using Skein.Training;
 using Skein.Workloads;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
@@ -50,14 +50,17 @@ internal static class HeldOutSamples
     /// <param name="summary">The run's summary.</param>
     /// <param name="report">The trainer's evaluation of the validation split.</param>
     /// <param name="own">The result of <see cref="Workload.Evaluate"/> on that split.</param>
-    /// <param name="saved">The saved model's results on it.</param>
+    /// <param name="saved">The saved model, with its results on it.</param>
     public static TrainSummary AddTo(
-        TrainSummary summary, EvaluationReport report, IReadOnlyDictionary<string, double>? own, Evaluation? saved)
+        TrainSummary summary, EvaluationReport report, IReadOnlyDictionary<string, double>? own, SavedModel saved)
     {
-        var metrics = new OrderedDictionary<string, double> { ["loss"] = report.Loss };
+        var metrics = new OrderedDictionary<string, double> { ["loss"] = saved.ValidationScore?.Loss ?? report.Loss };
+        // A learner with metrics of its own need not have a loss.
+        if (saved.ValidationScore is { Loss: null } && TaskRegistry.Named(summary.Workload) is ILearnerTask) metrics.Clear();
         if (report.Accuracy is { } accuracy) metrics["accuracy"] = accuracy;
         if (summary.Task == ModelTasks.LanguageModel) metrics["perplexity"] = Math.Exp(report.Loss);
-        IReadOnlyDictionary<string, double>?[] sources = [report.Metrics, own, saved?.Metrics()];
+        IReadOnlyDictionary<string, double>?[] sources =
+            [report.Metrics, own, saved.ValidationScore?.Metrics ?? saved.Validation?.Metrics()];
         foreach ((string name, double value) in sources.SelectMany(static source => source?.ToArray() ?? []))
         {
             metrics[name.StartsWith(TestPrefix, StringComparison.Ordinal) ? name[TestPrefix.Length..] : name] = value;

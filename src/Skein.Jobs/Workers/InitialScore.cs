@@ -20,6 +20,7 @@ internal static class InitialScore
     {
         JobSpec spec = worker.Options.Spec;
         if (DataChoice.ValuesOf(spec).Initial is not { } initial) return summary;
+        if (TaskRegistry.Of(initial.Description) is IScoredTask task) return AddScore(summary, task, spec, initial, data);
         RowKeys? heldOut = data.Split?.Of(data.Test == data.Train ? RowRole.Training : RowRole.Test);
         // Folds by time score only the later rows. A subset that is disposable is a copy.
         Dataset<(Tensor Features, Tensor Labels)>? scored = spec is { Folds: { } folds, TimeColumn: not null } && data.Test == data.Train
@@ -37,7 +38,25 @@ internal static class InitialScore
             WarnOfOverlap(initial, toInput, spec, data) ?? WarnOfGroups(initial, spec.GroupColumn, heldOut),
             WarnIfWorse(summary, before, initial, data.Target),
         ];
-        foreach (string warning in warnings.OfType<string>()) Messages.Inform($"warning: {warning}");
+        return Add(summary, before, warnings);
+    }
+
+    private static TrainSummary AddScore(TrainSummary summary, IScoredTask task, JobSpec spec, InitialModel initial, TrainingData data)
+    {
+        using var model = TrainedModel.Load(initial.Folder);
+        using var noGradient = no_grad();
+        TaskScore before = task.Score(new(DataChoice.ValuesOf(spec), model.Description, model.Module, data, ScorePurpose.Initial));
+        (string metric, bool maximizes) = task.Metrics[0];
+        double old = before.Metrics.GetValueOrDefault(metric, double.NaN), now = summary.TestMetrics!.GetValueOrDefault(metric, double.NaN);
+        bool isWorse = maximizes ? now < old - (Tolerance / 2) : now > old * (1 + Tolerance);
+        string? overlap =
+            data.Test is OpaqueRows ? null : WarnOfOverlap(initial, TaskRegistry.Of(initial.Description).InputOf(initial), spec, data);
+        return Add(summary, before.Metrics, [.. before.Warnings, overlap, isWorse ? Worse(initial, metric, now, old) : null]);
+    }
+
+    private static TrainSummary Add(TrainSummary summary, IReadOnlyDictionary<string, double> before, string?[] warnings)
+    {
+        foreach (string warning in warnings.OfType<string>().Except(summary.Warnings ?? [])) Messages.Inform($"warning: {warning}");
         return summary.Warn(warnings.OfType<string>()) with { InitialMetrics = before };
     }
 
@@ -72,12 +91,12 @@ internal static class InitialScore
             : target.Width == 2 && before.ContainsKey("auc") ? "auc" : "accuracy";
         double old = before[metric], now = target is null ? summary.TestLoss : summary.TestMetrics!.GetValueOrDefault(metric, double.NaN);
         bool isWorse = metric is "loss" or "rmse" ? now > old * (1 + Tolerance) : now < old - (Tolerance / 2);
-        string rate = TaskRegistry.Of(initial.Description) is ILearnerTask ? "" : " or a lower --learning-rate";
-        return isWorse
-            ? $"the new model is worse than {initial.Folder} on the held-out data ({metric} {now:G4}, before {old:G4}): keep that model, "
-                + $"or retrain with more rows{rate}"
-            : null;
+        return isWorse ? Worse(initial, metric, now, old) : null;
     }
+
+    private static string Worse(InitialModel initial, string metric, double now, double old) =>
+        $"the new model is worse than {initial.Folder} on the held-out data ({metric} {now:G4}, before {old:G4}): keep that model, "
+        + $"or retrain with more rows{(TaskRegistry.Of(initial.Description) is ILearnerTask ? "" : " or a lower --learning-rate")}";
 
     // Next month's rows are new, but their customers are not.
     private static string? WarnOfGroups(InitialModel initial, string? column, RowKeys? heldOut)

@@ -79,6 +79,7 @@ internal sealed class LearnerFit(
 
         if (resizes && !stops) return null;
         (TimeSpan wall, waited) = (Stopwatch.GetElapsedTime(start), strategy.CollectiveTime - waited);
+        if (!stops) learner.Finish();
         var report = new TrainingReport
         {
             Steps = step,

@@ -19,6 +19,12 @@ internal sealed record SavedModel(string Folder, string Task, Evaluation? Evalua
     /// <summary>The saved model's results on the validation split, or those of the folds; null unless the job asks for them.</summary>
     public Evaluation? Validation { get; init; }
 
+    /// <summary>The results of an <see cref="IScoredTask"/> on the test split, which replace <see cref="Evaluation"/>.</summary>
+    public TaskScore? Score { get; init; }
+
+    /// <summary>Its results on the validation split; null unless the job asks for them.</summary>
+    public TaskScore? ValidationScore { get; init; }
+
     /// <summary>The importance of a table model's columns on the test split.</summary>
     public ImportanceReport? Importance { get; init; }
 
@@ -30,10 +36,11 @@ internal sealed record SavedModel(string Folder, string Task, Evaluation? Evalua
     {
         TrainOptions options = worker.Options;
         string? folder = directory is null ? null : Path.Combine(directory, ModelFolder.Name);
-        using InMemoryDataset sample = DataSample.Of(data.Train, 1);
-        var description = ModelDescription.Of(options.Workload, options.Model, new WorkloadData(sample, sample));
+        using InMemoryDataset? sample = data.Train is OpaqueRows ? null : DataSample.Of(data.Train, 1);
+        var description = ModelDescription.Of(options.Workload, options.Model, sample is null ? null : new WorkloadData(sample, sample));
+        LearningTask task = TaskRegistry.Named(options.Workload.Name);
         if (quantization is not null) description = description with { ActivationRanges = quantization.Ranges };
-        if (data.Target is null)
+        if (data.Target is null && task is not IScoredTask)
         {
             ModelFolder.Write(folder, description, worker.Model, strategy);
             return folder is null ? null : new(folder, description.Task, null);
@@ -46,9 +53,14 @@ internal sealed record SavedModel(string Folder, string Task, Evaluation? Evalua
         }
 
         // A learner's model is whole already, and its state need not be tensors.
-        using nn.Module<Tensor, Tensor>? copy = TaskRegistry.Named(options.Workload.Name) is ILearnerTask ? null : Gather(worker, strategy);
+        using nn.Module<Tensor, Tensor>? copy = task is ILearnerTask ? null : Gather(worker, strategy);
         nn.Module<Tensor, Tensor> whole = copy ?? worker.Model;
-        Evaluation? outOfFold = folds?.Evaluate(data.Target, options.Spec is { TimeColumn: not null, GroupColumn: null });
+        if (task is IScoredTask scored)
+        {
+            return Write(folder, scored, new(DataChoice.ValuesOf(options.Spec), description, whole, data, ScorePurpose.Test));
+        }
+
+        Evaluation? outOfFold = folds?.Evaluate(data.Target!, options.Spec is { TimeColumn: not null, GroupColumn: null });
         Evaluation evaluation = outOfFold is not null && data.Test == data.Train
             ? outOfFold
             : ModelScoring.Score(whole, data with { Target = outOfFold?.Target ?? data.Target });
@@ -66,6 +78,21 @@ internal sealed record SavedModel(string Folder, string Task, Evaluation? Evalua
     public TrainSummary AddTo(TrainSummary summary)
     {
         summary = summary with { ModelDirectory = Folder, Task = Task };
+        if (Score is not null)
+        {
+            return summary with
+            {
+                TestMetrics = Score.Metrics,
+                Baseline = Score.Baseline,
+                BaselineMetrics = Score.BaselineMetrics,
+                TestIntervals = Score.Intervals,
+                TestRows = Score.Rows,
+                TestUnit = Score.Unit,
+                Target = Score.Target,
+                TaskCharts = Score.Charts,
+            };
+        }
+
         if (Evaluation is null) return summary;
         IReadOnlyDictionary<string, double> metrics = Evaluation.Metrics();
         return summary with
@@ -80,6 +107,23 @@ internal sealed record SavedModel(string Folder, string Task, Evaluation? Evalua
             ColumnImportance = Importance,
             TestAccuracy = metrics.TryGetValue("accuracy", out double accuracy) ? accuracy : null,
             DecisionThreshold = Evaluation.Target.Threshold,
+        };
+    }
+
+    private static SavedModel Write(string folder, IScoredTask task, ScoreContext context)
+    {
+        using var noGradient = no_grad();
+        context.Model.eval();
+        context = context with { Description = task.Calibrate(context) };
+        TaskScore score = task.Score(context);
+        ModelFolder.Write(folder, context.Description, context.Model);
+        TrainingData data = context.Data;
+        return new(folder, context.Description.Task, null)
+        {
+            Score = score,
+            ValidationScore = !context.Options.Get<bool>("--validation-metrics") || data.Validation is null ? null
+                : data.Validation.Data == data.Test ? score
+                : task.Score(context with { Data = data with { Test = data.Validation.Data }, Purpose = ScorePurpose.Validation }),
         };
     }
 

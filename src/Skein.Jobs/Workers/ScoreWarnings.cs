@@ -15,8 +15,8 @@ internal static class ScoreWarnings
     /// <param name="options">The job.</param>
     /// <param name="data">Its data.</param>
     /// <param name="model">The trained model.</param>
-    /// <param name="evaluation">The source of the summary's test metrics; null if it has none.</param>
-    public static TrainSummary AddTo(TrainSummary summary, TrainOptions options, TrainingData data, object model, Evaluation? evaluation)
+    /// <param name="saved">The source of the summary's test metrics, if it has any.</param>
+    public static TrainSummary AddTo(TrainSummary summary, TrainOptions options, TrainingData data, object model, SavedModel saved)
     {
         // A task's fitted workload has its report at hand, but a custom workload would read its data again.
         if (DataChoice.NamesData(options.Spec) && options.Workload.InspectData?.Invoke().Report is { } report)
@@ -30,8 +30,15 @@ internal static class ScoreWarnings
             summary = summary.Warn($"--time-limit left no time for {string.Join(", ", skipped)}: a longer one may give a better model");
         }
 
-        if (evaluation is null) return summary;
         bool hasTestData = data.HasValidationFiles || data.Test != (data.Validation?.Data ?? data.Train);
+        if (saved.Score is { } score)
+        {
+            var own = ValidationSummary.Of(options.Spec, data.HasValidationFiles || options.Spec.TestData is not null, score.Rows);
+            return (summary with { Validation = own with { Kind = score.SplitKind ?? own.Kind, Note = score.Note } })
+                .Warn(DataReport.Printable([.. score.Warnings]));
+        }
+
+        if (saved.Evaluation is not { } evaluation) return summary;
         bool canFold = !hasTestData && options.Spec.Folds is null && data.Split is not null;
         var validation = ValidationSummary.Of(options.Spec, hasTestData, evaluation.Rows);
         // Such a model has rows of its own to choose a threshold by; only --folds chooses it on the scored rows.

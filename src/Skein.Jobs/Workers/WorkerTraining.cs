@@ -166,11 +166,14 @@ internal sealed class WorkerTraining : IAsyncDisposable
         recording.Begin();
         string? directory = recording.OwnedDirectory;
         TrainingData? heldOut = options.Spec.ValidationMetrics && folds is null ? data with { Test = data.Validation!.Data } : null;
-        EvaluationReport? validation = heldOut is null ? folds?.Report() : await Trainer.EvaluateAsync(heldOut.Test, cancellationToken);
-        EvaluationReport evaluation =
-            folds is not null && data.Test == data.Train ? validation! : await Trainer.EvaluateAsync(data.Test, cancellationToken);
-        guard?.Check(evaluation, report.Steps);
-        recording.Add(evaluation, learner is null ? Trainer.Position.TotalSteps : report.Steps);
+        bool scoresItself = TaskRegistry.Named(options.Workload.Name) is ILearnerTask and IScoredTask;
+        EvaluationReport? validation = heldOut is null ? folds?.Report() : await EvaluateAsync(heldOut);
+        EvaluationReport evaluation = folds is not null && data.Test == data.Train ? validation! : await EvaluateAsync(data);
+        if (!scoresItself)
+        {
+            guard?.Check(evaluation, report.Steps);
+            recording.Add(evaluation, learner is null ? Trainer.Position.TotalSteps : report.Steps);
+        }
 
         // Before the next collective, so that the other ranks are still there.
         IReadOnlyDictionary<string, double>? metrics = directory is null ? null : Measure(data);
@@ -187,24 +190,28 @@ internal sealed class WorkerTraining : IAsyncDisposable
         SavedModel? saved = SavedModel.Write(directory, worker, job.Strategy, data, quantization, folds);
         if (directory is null) return null;
 
+        if (scoresItself && saved!.Score is { Loss: { } loss } score) recording.Add(evaluation = new(loss, null, score.Rows), report.Steps);
         var summary = TrainSummary.Of(options, worker.Group, parameterCount, report, evaluation, metrics, usage, checksum, directory);
         summary = saved!.AddTo(learner?.AddTo(summary) ?? summary.WithCheckpoints(Trainer));
         summary = summary with { TrainableParameters = trainableCount, Candidates = CandidateSummary.Of(worker.Model) };
         if (Trainer.MixedPrecision == MixedPrecision.Float16) summary = summary with { SkippedSteps = Trainer.OverflowSteps };
-        if (validation is not null) summary = HeldOutSamples.AddTo(summary, validation, heldOutMetrics, saved.Validation);
-        summary = ScoreWarnings.AddTo(summary, options, data, worker.Model, saved.Evaluation);
+        if (validation is not null) summary = HeldOutSamples.AddTo(summary, validation, heldOutMetrics, saved);
+        summary = ScoreWarnings.AddTo(summary, options, data, worker.Model, saved);
         if (report.End == FitEnd.Paused) summary = summary with { PausedAt = options.Spec.PauseAt };
         if (elastic is not null) summary = summary.WithGenerations(elastic) with { Restarts = restarts };
         summary = LanguageUsage.Add(await job.ReportAsync(summary, usage, cancellationToken), options.Workload, peak);
         if (options.RunUrl is { } url) summary = summary with { RunDirectory = url, ModelDirectory = $"{url}/{ModelFolder.Name}" };
         summary = await InitialScore.AddToAsync(summary, worker, data);
-        if (DataChoice.NamesData(options.Spec)) TrainedSamples.Write(directory, options.Spec, data);
+        if (DataChoice.NamesData(options.Spec) && data.Train is not OpaqueRows) TrainedSamples.Write(directory, options.Spec, data);
         recording.Finish(usage, summary);
         learner?.DiscardCheckpoints();
         await progress!.DisposeAsync();
         if (table is not null) Messages.Inform(table);
         options.Runner.Finished(summary);
         return summary;
+
+        async Task<EvaluationReport> EvaluateAsync(TrainingData splits) =>
+            scoresItself ? new(double.NaN, null, splits.Test.Count) : await Trainer.EvaluateAsync(splits.Test, cancellationToken);
     }
 
     /// <inheritdoc/>

@@ -33,6 +33,9 @@ internal interface ILearner : IDisposable
     /// <remarks>If a collective fails, <see cref="Save"/> must still return the state before the step.</remarks>
     double Step();
 
+    /// <summary>Called after the last step of a run that was not cancelled, even if it ends early. It may use collectives.</summary>
+    void Finish() { }
+
     /// <summary>Returns the state from which any number of ranks can resume; not empty, and the same on all ranks.</summary>
     byte[] Save();
 }

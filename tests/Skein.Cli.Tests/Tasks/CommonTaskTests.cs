@@ -43,7 +43,8 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
 
         Assert.Equal(3, three.Workers);
         Assert.Equal(one.LossHistory, three.LossHistory, static (a, b) => Math.Abs(a - b) <= 1e-4 * Math.Abs(a));
-        Assert.Equal(one.TestLoss, three.TestLoss, 1e-4 * one.TestLoss);
+        if (double.IsFinite(one.TestLoss)) Assert.Equal(one.TestLoss, three.TestLoss, 1e-4 * Math.Abs(one.TestLoss));
+        else Assert.All(one.TestMetrics!, metric => Assert.Equal(metric.Value, three.TestMetrics![metric.Key], 1e-5));
     }
 
     [Theory]

@@ -1,0 +1,45 @@
+using System.Text.Json.Nodes;
+
+namespace Skein.Data.Prediction;
+
+/// <summary>The results of a model of any task on some data, beside those of a baseline.</summary>
+public sealed class TaskScore
+{
+    internal TaskScore(long rows, IReadOnlyDictionary<string, double> metrics) => (Rows, Metrics) = (rows, metrics);
+
+    /// <summary>The number of rows or images that were scored.</summary>
+    public long Rows { get; }
+
+    /// <summary>The model's metrics by name, such as <c>accuracy</c> or <c>ndcg_at_10</c>.</summary>
+    public IReadOnlyDictionary<string, double> Metrics { get; }
+
+    /// <summary>The name of the baseline, such as <c>popularity</c>; null if there is none.</summary>
+    public string? Baseline { get; internal init; }
+
+    /// <summary>The baseline's metrics on the same data; null if there is none.</summary>
+    public IReadOnlyDictionary<string, double>? BaselineMetrics { get; internal init; }
+
+    /// <summary>The low and the high end of each metric's 95 % confidence interval; null if they were not estimated.</summary>
+    public IReadOnlyDictionary<string, double[]>? Intervals { get; internal init; }
+
+    /// <summary>Reasons to doubt the metrics; empty if there are none.</summary>
+    public IReadOnlyList<string> Warnings { get; internal init; } = [];
+
+    /// <summary>What <see cref="Rows"/> counts, in the plural.</summary>
+    internal string Unit { get; init; } = "rows";
+
+    /// <summary>The name of the column that the model predicts, or null.</summary>
+    internal string? Target { get; init; }
+
+    /// <summary>The loss of a model that no trainer evaluates; null if it has none.</summary>
+    internal double? Loss { get; init; }
+
+    /// <summary>How the rows were held out, such as <c>time</c>; null if the job's options say so.</summary>
+    internal string? SplitKind { get; init; }
+
+    /// <summary>Says what else a reader must know about the held-out rows, or null.</summary>
+    internal string? Note { get; init; }
+
+    /// <summary>The data of the task's own charts in the report, or null.</summary>
+    internal JsonObject? Charts { get; init; }
+}
