@@ -50,6 +50,7 @@ return await new RootCommand("Benchmarks of whole processes")
     TableReadingBenchmark.Command(),
     StreamingBenchmark.Create(),
     TreeBenchmark.Create(),
+    RecommendBenchmark.Command(),
     TpeBenchmark.Command(),
     AshaBenchmark.Command(),
     AllReduceWorker.Command(),

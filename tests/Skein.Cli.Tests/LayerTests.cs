@@ -19,7 +19,7 @@ public sealed class LayerTests
         "Fetching Models Transformers",
         // Workload lists the built-in workloads.
         ".+Tasks+Language+Ratings",
-        "Pretrained Tables",
+        "Pretrained Recommending Tables",
         "Images FineTuning+Texts Trees",
         "Blending",
         "Trained");

@@ -132,7 +132,8 @@ internal sealed partial class RowScan(ColumnSpec[] features, ColumnSpec? group, 
         for (int row = 0; row < prints.Length; row++) prints[row] += ValidationSplit.Mix(salt + HashOf(column, row));
     }
 
-    private static double TimeOf(TableBatch batch, int at, int row)
+    /// <summary>Returns a cell of a time column as a number; NaN if it is missing.</summary>
+    public static double TimeOf(TableBatch batch, int at, int row)
     {
         Column column = batch[at];
         if (column.IsMissing(row)) return double.NaN;

@@ -22,6 +22,7 @@ internal abstract class TaskFormat
     /// <summary>Returns the format of a model; null if an <see cref="InputFormat"/> describes it.</summary>
     public static TaskFormat? Of(ModelDescription description) => description.Task switch
     {
+        ModelTasks.Recommend => new RecommenderFormat(description),
         _ => null,
     };
 

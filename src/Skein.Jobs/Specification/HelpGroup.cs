@@ -9,6 +9,7 @@ internal enum HelpGroup
     [Section("Training")] Training,
     [Section("Learning-rate schedule")] Schedule,
     [Section("Trees and blends", Strategies.Train)] Trees,
+    [Section("Recommendations")] Recommendations,
     [Section("LoRA", Strategies.All & ~Strategies.ParameterServer)] Lora,
     [Section("Comparing runs")] Tuning,
     [Section("Smaller models")] Shrinking,

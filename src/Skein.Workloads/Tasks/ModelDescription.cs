@@ -189,6 +189,9 @@ public static class ModelTasks
     /// <summary>The network returns one number for each sample: [n].</summary>
     public const string Regression = "regression";
 
+    /// <summary>The model ranks items for a user's history of clicks or purchases.</summary>
+    public const string Recommend = "recommend";
+
     /// <summary>The network maps token ids [n, t] to the logits of the next tokens [n, t, vocabulary].</summary>
     public const string LanguageModel = "language-model";
 

@@ -2,6 +2,7 @@ using Skein.Workloads.Blending;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Images;
 using Skein.Workloads.Language;
+using Skein.Workloads.Recommending;
 using Skein.Workloads.Tables;
 using Skein.Workloads.Trees;
 
@@ -15,6 +16,7 @@ internal static class TaskRegistry
     /// <summary>The first task that claims a job or a schema gets it, so the most general one is last. Only tests set this.</summary>
     public static IReadOnlyList<LearningTask> All { get; set; } =
     [
+        new RecommendTask(),
         new TreeTask(),
         new AutoTask(),
         new LanguageModelTask(),

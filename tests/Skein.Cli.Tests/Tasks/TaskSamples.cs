@@ -22,6 +22,8 @@ internal static class TaskSamples
         ["TabularTask"] = new(Table, new() { Target = "label", BatchSize = 12 }),
         ["TreeTask"] = new(Table, new() { Target = "label", Model = "trees" }),
         ["AutoTask"] = new(Table, new() { Target = "label", Model = "auto" }),
+        ["RecommendTask"] = new(
+            RecommendTests.WritePurchases, new() { Task = "recommend", UserColumn = "user", ItemColumn = "item", Target = "count" }),
         ["ImageClassificationTask"] = new(Images, new() { BatchSize = 6 }),
         ["TextClassificationTask"] = new(Texts, new() { Target = "topic", Model = Pretrained("bert"), BatchSize = 6 })
         {

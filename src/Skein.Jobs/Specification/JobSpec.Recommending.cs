@@ -1,0 +1,34 @@
+namespace Skein.Jobs;
+
+// The options of --task recommend.
+public sealed partial record JobSpec
+{
+    /// <summary>Column that identifies the user of each interaction. <see cref="Target"/> may name a column of weights.</summary>
+    [JobOption(HelpGroup.Recommendations, "--user-column", "COLUMN", "Column that identifies the user; --target may name a weight")]
+    public string? UserColumn { get; init; }
+
+    /// <summary>Column that identifies the item of each interaction.</summary>
+    [JobOption(HelpGroup.Recommendations, "--item-column", "COLUMN", "Column that identifies the item")]
+    public string? ItemColumn { get; init; }
+
+    /// <summary>Length of each user's and item's vector, from 1 to 256. Default: 64.</summary>
+    [JobOption(
+        HelpGroup.Recommendations, "--factors", "N", "Length of each user's and item's vector [default: 64]", AtLeast = 1, AtMost = 256)]
+    public int? Factors { get; init; }
+
+    /// <summary>Number of steps of alternating least squares, 1 or more. Default: 10.</summary>
+    [JobOption(HelpGroup.Recommendations, "--iterations", "N", "Steps of alternating least squares [default: 10]", AtLeast = 1)]
+    public int? Iterations { get; init; }
+
+    /// <summary>How much more an interaction counts than its absence: above 0, up to 10,000. Default: higher for sparser data.</summary>
+    [JobOption(
+        HelpGroup.Recommendations, "--confidence", "C",
+        "How much more an interaction counts than its absence [default: 1 to 40, higher for sparser data]", Above = 0, AtMost = 10_000)]
+    public double? Confidence { get; init; }
+
+    /// <summary>L2 penalty, relative to the noise in the data: from 0.001 to 10. Default: 0.5.</summary>
+    [JobOption(
+        HelpGroup.Recommendations, "--regularization", "R", "L2 penalty, relative to the noise in the data [default: 0.5]", AtLeast = 0.001,
+        AtMost = 10)]
+    public double? Regularization { get; init; }
+}

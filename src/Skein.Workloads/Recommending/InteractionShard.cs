@@ -1,0 +1,97 @@
+using Skein.Collectives;
+
+namespace Skein.Workloads.Recommending;
+
+/// <summary>The interactions of one rank's users, with one cell for each pair of a user and an item.</summary>
+/// <param name="Training">The pairs to learn from. Repeated rows add their weights.</param>
+/// <param name="HeldOut">The pairs that the log's rule holds out.</param>
+/// <param name="Test">The pairs that only the test data has.</param>
+/// <param name="Shares">The number of users on each rank.</param>
+internal sealed record InteractionShard(SparseRows Training, SparseRows HeldOut, SparseRows Test, int[] Shares)
+{
+    // Until the rows are merged, a cell's index holds the item and, in its low bits, the side of the split.
+    private const int SideBits = 2, TrainingSide = 0, HeldOutSide = 1, TestSide = 2, CellsPerRound = 1 << 17;
+
+    /// <summary>Reads the rows, with each rank converting a share of them and sending them to their owners. All ranks call it.</summary>
+    /// <param name="log">The interactions.</param>
+    /// <param name="group">The ranks; null for one process alone.</param>
+    /// <param name="rowCost">The work that a user takes beside that of their interactions, counted in interactions.</param>
+    /// <exception cref="InvalidDataException">The data has changed.</exception>
+    public static InteractionShard Read(InteractionLog log, ProcessGroup? group = null, int rowCost = 0)
+    {
+        string name = log.Data.Table.Name;
+        var exchange = new RowExchange(group, log.Sizes, rowCost, name);
+        Dictionary<string, int> users = IndexOf(log.Users), items = IndexOf(log.Items);
+        (int rank, int ranks) = (group?.Rank ?? 0, group?.WorldSize ?? 1);
+        log.Data.Read(rank, ranks, row => Add(row, log.IsHeldOut(row) ? HeldOutSide : TrainingSide), exchange.Flush);
+        log.Test?.Read(rank, ranks, row => Add(row, TestSide), exchange.Flush);
+        return Merge(exchange.Finish(), exchange.Shares);
+
+        void Add(Interaction row, int side)
+        {
+            if (!users.TryGetValue(row.User, out int user) || !items.TryGetValue(row.Item, out int item)) throw RowExchange.Changed(name);
+            exchange.Add(user, new(row.Weight, (item << SideBits) | side));
+        }
+    }
+
+    /// <summary>Returns the position of each identifier.</summary>
+    public static Dictionary<string, int> IndexOf(IReadOnlyList<string> identifiers) =>
+        identifiers.Index().ToDictionary(static one => one.Item, static one => one.Index);
+
+    /// <summary>Shards the training pairs of positive weight by item. All ranks call it.</summary>
+    /// <returns>This rank's items, the number of items on each rank, and the number of users of every item.</returns>
+    public (SparseRows Items, int[] Shares, int[] Popularity) Transpose(InteractionLog log, ProcessGroup group, int rowCost)
+    {
+        var popularity = new int[log.Catalog.Length];
+        foreach (Cell cell in Training.Cells.AsSpan(0, Training.CellCount)) popularity[cell.Index] += cell.Weight > 0 ? 1 : 0;
+        group.AllReduce(popularity.AsSpan());
+        var exchange = new RowExchange(group, popularity, rowCost, log.Data.Table.Name);
+        long rounds = 1 + (log.Rows / group.WorldSize / CellsPerRound);
+        for (int round = 1, user = Training.First; round <= rounds; round++)
+        {
+            for (; user < Training.First + ((Training.End - Training.First) * (long)round / rounds); user++)
+            {
+                foreach (Cell cell in Training[user])
+                {
+                    if (cell.Weight > 0) exchange.Add(cell.Index, cell with { Index = user });
+                }
+            }
+
+            exchange.Flush();
+        }
+
+        return (exchange.Finish(), exchange.Shares, popularity);
+    }
+
+    // A pair belongs to the first side on which it has a row, so none is both learned from and scored.
+    private static InteractionShard Merge(SparseRows rows, int[] shares)
+    {
+        int[][] starts = [new int[rows.Starts.Length], new int[rows.Starts.Length], new int[rows.Starts.Length]];
+        List<Cell> heldOut = [], test = [];
+        int kept = 0;
+        for (int user = rows.First; user < rows.End; user++)
+        {
+            Span<Cell> cells = rows[user];
+            for (int at = 0; at < cells.Length;)
+            {
+                (int first, double weight) = (cells[at].Index, 0);
+                for (; at < cells.Length && cells[at].Index >> SideBits == first >> SideBits; at++)
+                {
+                    if (cells[at].Index == first) weight += cells[at].Weight;
+                }
+
+                var merged = new Cell((float)Math.Min(weight, float.MaxValue), first >> SideBits);
+                int side = first - (merged.Index << SideBits);
+                if (side == TrainingSide) rows.Cells[kept++] = merged;
+                else if (weight > 0) (side == HeldOutSide ? heldOut : test).Add(merged);
+            }
+
+            int next = user - rows.First + 1;
+            (starts[TrainingSide][next], starts[HeldOutSide][next], starts[TestSide][next]) = (kept, heldOut.Count, test.Count);
+        }
+
+        return new(
+            rows with { Starts = starts[TrainingSide] }, new(rows.First, starts[HeldOutSide], [.. heldOut]),
+            new(rows.First, starts[TestSide], [.. test]), shares);
+    }
+}

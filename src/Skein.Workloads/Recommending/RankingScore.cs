@@ -1,0 +1,120 @@
+using Skein.Collectives;
+using Skein.Data.Prediction;
+
+namespace Skein.Workloads.Recommending;
+
+/// <summary>
+/// Measures top-ten lists against the interactions that were hidden from their users' histories. Every item outside a history competes.
+/// A hidden item counts as missed if the model does not know it. The metrics are means over users.
+/// </summary>
+/// <param name="log">The interactions.</param>
+/// <param name="shard">This rank's users.</param>
+/// <param name="isTest">Whether to find the test data's pairs instead of the held-out ones, which then join the histories.</param>
+internal sealed class RankingScore(InteractionLog log, InteractionShard shard, bool isTest)
+{
+    public const string Ndcg = "ndcg_at_10", Recall = "recall_at_10";
+    public const int Top = 10;
+
+    // Ranking costs users times items, and more users would hardly narrow the interval.
+    private const int MostUsers = 10_000, FewUsers = 30, Blocks = 20, UsersPerChunk = 64;
+
+    private static readonly double[] Discounts = [.. Enumerable.Range(2, Top).Select(static place => 1 / Math.Log2(place))];
+
+    private SparseRows Hidden => isTest ? shard.Test : shard.HeldOut;
+
+    /// <summary>Returns this rank's users that are scored, and the number of users with hidden pairs. All ranks call it.</summary>
+    /// <exception cref="InvalidDataException">No user has any.</exception>
+    public (int[] Users, int Candidates) Choose(ProcessGroup? group)
+    {
+        int[] own = [.. Enumerable.Range(Hidden.First, Hidden.End - Hidden.First).Where(user => !Hidden[user].IsEmpty)], all = [own.Length];
+        group?.AllReduce(all.AsSpan());
+        if (all[0] == 0)
+        {
+            throw new InvalidDataException(isTest
+                ? $"{log.Test!.Table.Name} has no interaction of positive weight that {log.Data.Table.Name} lacks: pass other interactions"
+                : $"no held-out interaction of {log.Data.Table.Name} is new to its user and has a positive weight: add interactions");
+        }
+
+        double share = (double)MostUsers / all[0];
+        return ([.. own.Where(user => (InteractionCensus.HashOf(log.Users[user]) >> 32) < share * (1L << 32))], all[0]);
+    }
+
+    /// <summary>Returns a user's history in a model's numbering, given the result of <see cref="Ranker.Locate"/>.</summary>
+    public Cell[] HistoryOf(int user, int[] located) =>
+        Ranker.Translate(isTest ? [.. shard.Training[user], .. shard.HeldOut[user]] : shard.Training[user], located);
+
+    /// <summary>Measures a model beside recommending the popular items. All ranks call it.</summary>
+    /// <exception cref="InvalidDataException">There is nothing to find.</exception>
+    public TaskScore Of(Ranker ranker, PredictionOptions options, ProcessGroup? group = null)
+    {
+        (int[] users, int candidates) = Choose(group);
+        int[] located = ranker.Locate(log.Items);
+        var sums = new double[Blocks * Sums.Length];
+        IEnumerable<Func<(int, (int Block, Sums Values)[])>> chunks = users.Chunk(UsersPerChunk).Select(
+            chunk => (Func<(int, (int, Sums)[])>)(() => (chunk.Length, Array.ConvertAll(chunk, user => Measure(ranker, user, located)))));
+        foreach ((int block, Sums values) in Predictor.InOrder(chunks, options).SelectMany(static chunk => chunk))
+        {
+            values.AddTo(sums.AsSpan(block * Sums.Length));
+        }
+
+        group?.AllReduce(sums.AsSpan());
+        double[][] blocks = [.. sums.Chunk(Sums.Length).Where(static block => block[0] > 0)];
+        Sums total = Sums.Of(blocks);
+        IReadOnlyDictionary<string, double>[] partial = [.. blocks.Select(block => Sums.Of(blocks.Except([block])).Metrics())];
+        string?[] notes =
+        [
+            total.Users < candidates ? $"{total.Users:N0} of {candidates:N0} users were scored, chosen at random" : null,
+            total.Strangers > 0 ? $"{total.Strangers:N0} of {total.Users:N0} users have no known history, and get the popular items" : null,
+        ];
+        return new((long)total.Pairs, total.Metrics())
+        {
+            Unit = "interactions",
+            Baseline = "popularity",
+            BaselineMetrics = (total with { Gain = total.PopularGain, Found = total.PopularFound }).Metrics(),
+            Intervals = MetricIntervals.Jackknife(total.Metrics(), partial, Ndcg, Recall),
+            Note = notes.Any(static note => note is not null) ? string.Join("; ", notes.OfType<string>()) : null,
+            Warnings = total.Users < FewUsers ? [$"only {total.Users} user(s) were scored, too few for reliable metrics: add rows"] : [],
+        };
+    }
+
+    private (int Block, Sums Values) Measure(Ranker ranker, int user, int[] located)
+    {
+        Cell[] history = HistoryOf(user, located);
+        HashSet<int> wanted = [.. Ranker.Translate(Hidden[user], located).Select(static cell => cell.Index)];
+        int pairs = Hidden[user].Length;
+        (double gain, double found) = Judge(history);
+        // Without weights, a history only excludes its items.
+        (double popularGain, double popularFound) = Judge(Array.ConvertAll(history, static cell => cell with { Weight = 0 }));
+        int block = (int)(InteractionCensus.HashOf(log.Users[user]) % Blocks);
+        return (block, new(1, pairs, history.Length == 0 ? 1 : 0, gain, found, popularGain, popularFound));
+
+        (double Gain, double Found) Judge(Cell[] given)
+        {
+            double[] hits = [.. ranker.Rank(given, Top).Zip(Discounts).Where(one => wanted.Contains(one.First.Index)).Select(Second)];
+            return (hits.Sum() / Discounts.Take(pairs).Sum(), (double)hits.Length / pairs);
+        }
+
+        static double Second((RankedItem, double Discount) place) => place.Discount;
+    }
+
+    /// <summary>Totals over users. A gain is an NDCG, and what is found is a recall.</summary>
+    private readonly record struct Sums(
+        double Users, double Pairs, double Strangers, double Gain, double Found, double PopularGain, double PopularFound)
+    {
+        public const int Length = 7;
+
+        public static Sums Of(IEnumerable<double[]> blocks)
+        {
+            double[] all = [.. Enumerable.Range(0, Length).Select(at => blocks.Sum(block => block[at]))];
+            return new(all[0], all[1], all[2], all[3], all[4], all[5], all[6]);
+        }
+
+        public void AddTo(Span<double> block)
+        {
+            ReadOnlySpan<double> values = [Users, Pairs, Strangers, Gain, Found, PopularGain, PopularFound];
+            for (int at = 0; at < Length; at++) block[at] += values[at];
+        }
+
+        public OrderedDictionary<string, double> Metrics() => new() { [Ndcg] = Gain / Users, [Recall] = Found / Users };
+    }
+}

@@ -1,0 +1,119 @@
+using Skein.Data;
+using Skein.Data.Prediction;
+
+namespace Skein.Workloads.Recommending;
+
+/// <summary>Writes the best items for each user of a table of histories, or measures them. It holds the whole table in memory.</summary>
+/// <param name="description">The model's description.</param>
+/// <param name="ranker">The model or its export.</param>
+/// <param name="model">Disposed with this predictor.</param>
+internal sealed class RecommendPredictor(ModelDescription description, Ranker ranker, IDisposable? model)
+    : TaskPredictor(ModelTasks.Recommend, model, "--top", "--history")
+{
+    private const int RowsPerChunk = 2048;
+
+    private readonly RecommenderInput input = RecommenderInput.Of(description);
+    private readonly float typicalWeight = (float)RecommenderOptions.Of(description).Constants.TypicalWeight;
+
+    /// <summary>Reads the interactions to find, and the histories: another table, or the rest of the same one.</summary>
+    public InteractionLog OpenSplit(string data, PredictionOptions options)
+    {
+        if (options.History is { } history)
+        {
+            InteractionTable hidden = Open(data, options with { Notice = null }, time: null);
+            return Noted(new(Open(history, options, time: null), hidden, null, ReadingGroup.Alone, []), options);
+        }
+
+        return Noted(new(Open(data, options, input.Columns.Time), null, input.HoldOut, ReadingGroup.Alone, []), options);
+    }
+
+    protected override PredictionTable Tabulate(string data, PredictionOptions options)
+    {
+        int top = options.Top ?? RankingScore.Top;
+        if (top < 1) throw new ArgumentException($"--top is {top}: it must be at least 1");
+        if (options.History is not null) throw new ArgumentException("predictions take the histories as their data: remove --history");
+        InteractionLog log = Noted(new(Open(data, options, time: null, allowsNoItem: true), null, null, ReadingGroup.Alone, []), options);
+        ColumnSpec[] specs =
+        [
+            new(input.Columns.User, ColumnKind.Text), new("rank", ColumnKind.WholeNumber), new(input.Columns.Item, ColumnKind.Text),
+            new("score", ColumnKind.Number),
+        ];
+        return new(log.Data.Table.Files, specs, Recommend(log, specs, top, options));
+    }
+
+    protected override TaskScore Measure(string data, PredictionOptions options)
+    {
+        if (options.Top is not null) throw new ArgumentException($"the metrics judge the first {RankingScore.Top} items: remove --top");
+        InteractionLog log = OpenSplit(data, options);
+        if (log.Test is null)
+        {
+            string order = log.Data.Columns.Time is null ? "a random" : "the latest";
+            options.Notice?.Invoke(
+                $"{order} {100 * input.HoldOut.Share:0.#}% of {data} is hidden and the rest is the history; to find all of it, pass "
+                + "--history"
+                + (input.HasTestData ? ". The model held nothing out, so its own training data scores too well" : ""));
+        }
+
+        return new RankingScore(log, InteractionShard.Read(log), isTest: log.Test is not null).Of(ranker, options);
+    }
+
+    private static InteractionLog Noted(InteractionLog log, PredictionOptions options)
+    {
+        foreach (string notice in log.Notices()) options.Notice?.Invoke(notice);
+        return log;
+    }
+
+    private InteractionTable Open(string data, PredictionOptions options, string? time, bool allowsNoItem = false)
+    {
+        var table = Table.Open(data, input.Follow(options.Table));
+        InteractionColumns columns = input.Columns with
+        {
+            Weight = Optional(input.Columns.Weight, $"so every row has the typical weight, {typicalWeight:G5}"),
+            Time = Optional(time, "so random interactions are hidden"),
+        };
+        return new(table, columns) { DefaultWeight = input.Columns.Weight is null ? 1 : typicalWeight, AllowsNoItem = allowsNoItem };
+
+        string? Optional(string? column, string consequence)
+        {
+            if (column is null || table.FindColumn(column) is not null) return column;
+            options.Notice?.Invoke($"{data} has no column '{column}', {consequence}");
+            return null;
+        }
+    }
+
+    private IEnumerable<IReadOnlyList<Column>> Recommend(InteractionLog log, ColumnSpec[] specs, int top, PredictionOptions options)
+    {
+        SparseRows histories = InteractionShard.Read(log).Training;
+        int[] located = ranker.Locate(log.Items);
+        (int strangers, int exhausted) = (0, 0);
+        IEnumerable<Func<(int, Column[])>> chunks = Enumerable.Range(0, log.Users.Length).Chunk(Math.Max(1, RowsPerChunk / top))
+            .Select(users => (Func<(int, Column[])>)(() => (users.Length, Rank(users))));
+        foreach (Column[] batch in InOrder(chunks, options)) yield return batch;
+
+        int unknown = log.Items.Where((item, at) => item.Length > 0 && located[at] < 0).Count();
+        if (unknown > 0) options.Notice?.Invoke($"{unknown:N0} item(s) are unknown to the model, and were left out of the histories");
+        if (strangers > 0) options.Notice?.Invoke($"{strangers:N0} user(s) have no known item, and get the popular ones");
+        if (exhausted > 0) options.Notice?.Invoke($"{exhausted:N0} user(s) get fewer than {top} rows, because no other items are left");
+
+        Column[] Rank(int[] users)
+        {
+            List<(string User, int Rank, RankedItem Item)> rows = [];
+            foreach (int user in users)
+            {
+                Cell[] history = Ranker.Translate(histories[user], located);
+                RankedItem[] best = ranker.Rank(history, top);
+                if (history.Length == 0) Interlocked.Increment(ref strangers);
+                if (best.Length < top) Interlocked.Increment(ref exhausted);
+                rows.AddRange(best.Select((item, place) => (log.Users[user], place + 1, item)));
+            }
+
+            return
+            [
+                Column.FromTexts(specs[0].Name, [.. rows.Select(static row => row.User)]),
+                Column.FromIntegers(specs[1].Name, [.. rows.Select(static row => (long?)row.Rank)]),
+                Column.FromTexts(specs[2].Name, [.. rows.Select(row => ranker.Catalog[row.Item.Index])]),
+                Column.FromNumbers(specs[3].Name, [.. rows.Select(static row => Widen(row.Item.Score))]),
+            ];
+        }
+    }
+}

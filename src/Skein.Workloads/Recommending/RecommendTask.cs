@@ -1,0 +1,183 @@
+using System.Text.Json;
+using System.Text.Json.Nodes;
+using Skein.Data;
+using Skein.Data.Csv;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Recommending;
+
+/// <summary>Recommends items to users, from a table of clicks or purchases.</summary>
+internal sealed class RecommendTask : LearningTask, ILearnerTask, IScoredTask
+{
+    private const string Model = "als", UserOption = "--user-column", ItemOption = "--item-column";
+
+    public override string Name => ModelTasks.Recommend;
+
+    public override string Summary => "--task recommend reads a user, an item, a weight and a time, and takes no gradient steps";
+
+    public override IReadOnlyList<string> Goals => [ModelTasks.Recommend];
+
+    public override IReadOnlyList<string> Options =>
+    [
+        UserOption, ItemOption, "--target", "--time-column", "--test-data", "--validation-split", "--skip-bad-rows", .. TableOptions.Flags,
+        "--factors", "--iterations", "--confidence", "--regularization",
+    ];
+
+    public override string PreprocessingKind => RecommenderInput.Name;
+
+    public override ExportedInput ExportedInput => ExportedInput.None;
+
+    public override bool PredictsFiles => true;
+
+    public IReadOnlyList<TaskMetric> Metrics => [new(RankingScore.Ndcg, Maximizes: true), new(RankingScore.Recall, Maximizes: true)];
+
+    /// <summary>Reads and splits a job's data as training does. The second result has notes about the choice of files.</summary>
+    /// <exception cref="InvalidDataException">The data is bad.</exception>
+    public static (InteractionLog Log, IReadOnlyList<string> Notices) Open(TaskOptions options)
+    {
+        RecommenderInput? initial = options.Initial is { } model ? RecommenderInput.Of(model.Description) : null;
+        TableOptions reading = initial?.Follow(options.Reading) ?? InteractionTable.Verbatim(options.Reading);
+        InteractionColumns columns = ColumnsOf(options);
+        HoldOut holdOut = HoldOutOf(options);
+        (Table table, TableTask files) = SplitFiles.Open(
+            options.Data, options.TestData, reading with { Progress = options.Progress },
+            new(columns.Item) { ValidationSplit = holdOut.Share });
+        InteractionTable? test = files.TestData is not { } separate
+            ? null
+            : new(separate, columns with { Weight = columns.Weight is null ? null : separate.FindColumn(columns.Weight), Time = null });
+        bool holdsOut = test is null || options.Get<bool>("--validation-metrics");
+        return (new(new(table, columns), test, holdsOut ? holdOut : null, options.Group, initial?.Items ?? []), files.Notices);
+    }
+
+    public override bool Claims(TaskOptions options) => options.Goal is { } goal
+        ? goal == Name
+        : (options.Get<string>(UserOption) ?? options.Get<string>(ItemOption)) is not null;
+
+    public override Workload Create(TaskOptions options)
+    {
+        ColumnsOf(options);
+        if (options.Get<float?>("--threshold") is not null) throw DecisionThresholds.Unusable(null);
+        if (options.HasFirstRules) throw new ArgumentException("--data-rules 1 is older than --task recommend: remove the option");
+        var outline = new Workload
+        {
+            Name = Name,
+            Description = "recommends items to users",
+            Models = [new(Model, static _ => throw new InvalidOperationException("the model depends on the data: use the fitted one"))],
+            // No trainer uses them.
+            Defaults = new(Epochs: 1, BatchSize: 4096, "sgd", LearningRate: 0.1),
+        };
+        return outline.FittedBy(() => Fit(outline, options));
+    }
+
+    public override IReadOnlyDictionary<string, object?> OptionsFixedBy(InitialModel initial)
+    {
+        InteractionColumns columns = RecommenderInput.Of(initial.Description).Columns;
+        Dictionary<string, object?> options = new()
+        {
+            ["--task"] = Name,
+            [UserOption] = columns.User,
+            [ItemOption] = columns.Item,
+            ["--factors"] = RecommenderOptions.Of(initial.Description).Constants.Factors,
+        };
+        if (columns.Weight is not null) options["--target"] = columns.Weight;
+        return options;
+    }
+
+    public ILearner Start(LearnerContext context) =>
+        new AlsLearner(context, RunOf(context.Data), OutlineOf(context.Options, RunOf(context.Data).Log));
+
+    public ModelDescription Calibrate(ScoreContext context) =>
+        context.Description with { Architecture = new(Name, Model, ToJson(RunOf(context.Data).Options)) };
+
+    public TaskScore Score(ScoreContext context) => RunOf(context.Data).Scores![context.Purpose];
+
+    public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) => RecommenderModel.Of(description);
+
+    public override Predictor CreatePredictor(string folder, ModelDescription description, nn.Module<Tensor, Tensor> module) =>
+        new RecommendPredictor(description, RecommenderModel.RankerOf(description, module), module);
+
+    private static AlsRun RunOf(TrainingData data) => ((OpaqueRows<AlsRun>)data.Train).Content;
+
+    private static InteractionColumns ColumnsOf(TaskOptions options)
+    {
+        return new(
+            Required(UserOption, "users"), Required(ItemOption, "items"), options.Get<string>("--target"),
+            options.Get<string>("--time-column"));
+
+        string Required(string option, string what) => options.Get<string>(option)
+            ?? throw new ArgumentException($"--task recommend needs {option} with the column of {options.Data} that names the {what}");
+    }
+
+    private static HoldOut HoldOutOf(TaskOptions options) => new(options.ValidationSplit ?? HoldOut.DefaultShare, options.Seed);
+
+    // The learner fills in the zeros, which depend on the number of distinct pairs.
+    private static RecommenderOptions OutlineOf(TaskOptions options, InteractionLog log)
+    {
+        RecommenderOptions? kept = options.Initial is { } initial ? RecommenderOptions.Of(initial.Description) : null;
+        var constants = new AlsConstants(
+            options.Get<int?>("--factors") ?? AlsLearner.DefaultFactors,
+            options.Get<double?>("--confidence") ?? kept?.Constants.Confidence ?? 0, Penalty: 0, log.TypicalWeight);
+        return new(constants, options.Get<double?>("--regularization") ?? kept?.Regularization ?? AlsLearner.DefaultRegularization);
+    }
+
+    private static JsonObject ToJson<T>(T value) => JsonSerializer.SerializeToNode(value, ModelDescription.Json)!.AsObject();
+
+    private static IEnumerable<string> Describe(TaskOptions options, InteractionLog log, IEnumerable<string> notices)
+    {
+        (InteractionColumns columns, string name) = (log.Data.Columns, log.Data.Table.Name);
+        yield return $"{name}: {log.Rows:N0} interactions of {log.Users.Length:N0} users with {log.Catalog.Length:N0} items"
+            + (log.Test is null ? "" : $"; {log.Test.Table.Name}: {log.TestRows:N0} test interactions");
+        if (columns.Weight is not null) yield return $"  {"weight",-11} {columns.Weight} (median {log.TypicalWeight:G5})";
+        foreach (string notice in notices.Concat(log.Notices())) yield return $"note: {notice}";
+        if (log.Data.UnusedColumns.ToArray() is [_, ..] unused) yield return $"note: not used: {NameLookup.List(unused)}";
+        if (log.Test is not null && columns.Time is not null && !options.Get<bool>("--validation-metrics"))
+        {
+            yield return $"note: '{columns.Time}' is not used, because the test data replaces the latest interactions";
+        }
+
+        if (options.Initial is not { } initial || log.Test is not null || columns.Time is not null) yield break;
+        RecommenderInput before = RecommenderInput.Of(initial.Description);
+        HoldOut now = HoldOutOf(options);
+        bool wasRandom = before is { Columns.Time: null, HasTestData: false };
+        if (wasRandom && before.HoldOut.Seed == now.Seed && before.HoldOut.Share >= now.Share) yield break;
+        yield return "warning: the initial model held out other interactions, so it may have been trained on those that are held out now, "
+            + "and the metrics of both models may be too good: pass new interactions as --test-data";
+    }
+
+    private Workload Fit(Workload outline, TaskOptions options)
+    {
+        (InteractionLog log, IReadOnlyList<string> notices) = Open(options);
+        int width = OutlineOf(options, log).Constants.Factors;
+        if (log.Rows == 0) throw new InvalidDataException($"{log.Data.Table.Name} has no interactions");
+        RecommenderModel.CheckSize(log.Users.Length, width, "users");
+        RecommenderModel.CheckSize(log.Items.Length, width, "items");
+        var input = new RecommenderInput(log.Data.Columns, HoldOutOf(options), log.Catalog)
+        {
+            Reading = log.Data.Table.RecordReading([]).ToJson(),
+            HasTestData = log.Test is not null,
+        };
+        var description = new ModelDescription { Architecture = new(Name, Model), Task = Name, Preprocessing = ToJson(input) };
+        string[] report = DataReport.Printable([.. Describe(options, log, notices)]);
+        string digest = $"{log.Checksum:x16} {log.Catalog.Length} {width} {input.HoldOut} {log.Data.Columns.Time} {log.Test is null}";
+        Workload fitted = outline;
+        return fitted = outline with
+        {
+            Models = [new(Model, _ => new RecommenderModel(log.Catalog.Length, width))],
+            DescribeModel = _ => description,
+            InspectData = () => new(fitted, report),
+            PrepareAsync = _ => Task.FromResult(Load() with { Fitted = fitted }),
+        };
+
+        TrainingData Load()
+        {
+            var run = new AlsRun(log);
+            OpaqueRows<AlsRun> test = Rows();
+            return new(Rows(), test) { Validation = new(log.Test is null ? test : Rows()), HasValidationFiles = log.Test is not null };
+
+            OpaqueRows<AlsRun> Rows() => new(run, (int)Math.Min(log.Rows, int.MaxValue), digest);
+        }
+    }
+}

@@ -1,0 +1,122 @@
+using System.Text.Json;
+using System.Text.Json.Nodes;
+using Skein.Data;
+using Skein.Data.Csv;
+using Skein.Workloads.Tasks;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Recommending;
+
+/// <summary>The preprocessing in a recommender's <c>model.json</c>.</summary>
+/// <param name="Columns">The columns of the training data.</param>
+/// <param name="HoldOut">The rule by which <c>skein evaluate</c> hides interactions.</param>
+/// <param name="Items">The catalog, in the order of the weights' rows.</param>
+internal sealed record RecommenderInput(InteractionColumns Columns, HoldOut HoldOut, string[] Items)
+{
+    public const string Name = "interactions";
+
+    public string Kind { get; init; } = Name;
+
+    /// <summary>Whether the model was scored on separate data, instead of by the <see cref="HoldOut"/>.</summary>
+    public bool HasTestData { get; init; }
+
+    /// <summary>The <see cref="TableReading"/> of the training data.</summary>
+    public JsonNode? Reading { get; init; }
+
+    /// <exception cref="InvalidDataException">The description is damaged.</exception>
+    public static RecommenderInput Of(ModelDescription description) => RecommenderModel.Parse<RecommenderInput>(
+        description.Preprocessing,
+        static input => input is { Items.Length: > 0, HoldOut.Share: > 0 and < 1 }
+            && input.Items.Where(static item => !string.IsNullOrEmpty(item)).Distinct().Count() == input.Items.Length);
+
+    /// <summary>Returns the options with which this model reads a table.</summary>
+    public TableOptions Follow(TableOptions options) =>
+        InteractionTable.Verbatim(options) with { Trained = TableReading.FromJson(Reading) };
+}
+
+/// <summary>The architecture's options in a recommender's <c>model.json</c>.</summary>
+/// <param name="Constants">The constants of its solver.</param>
+/// <param name="Regularization">The <c>--regularization</c> that gave the penalty.</param>
+internal sealed record RecommenderOptions(AlsConstants Constants, double Regularization)
+{
+    /// <exception cref="InvalidDataException">The description is damaged.</exception>
+    public static RecommenderOptions Of(ModelDescription description) => RecommenderModel.Parse<RecommenderOptions>(
+        description.Architecture.Options,
+        static options => options is
+        {
+            Constants: { Factors: > 0 and <= AlsConstants.MostFactors, Confidence: > 0, Penalty: > 0, TypicalWeight: > 0 },
+            Regularization: > 0,
+        });
+}
+
+/// <summary>A recommender's weights. It keeps nothing about users, whose vectors follow from their histories.</summary>
+internal sealed class RecommenderModel : nn.Module<Tensor, Tensor>
+{
+    private readonly Parameter factors, popularity;
+
+    /// <exception cref="InvalidDataException">The vectors do not fit into an array.</exception>
+    public RecommenderModel(int items, int width)
+        : base(nameof(RecommenderModel))
+    {
+        CheckSize(items, width, "items");
+        factors = nn.Parameter(zeros(items, width), requires_grad: false);
+        popularity = nn.Parameter(zeros(items), requires_grad: false);
+        RegisterComponents();
+    }
+
+    /// <exception cref="InvalidDataException">The vectors do not fit into one checkpoint.</exception>
+    public static void CheckSize(int count, int width, string what)
+    {
+        if ((long)count * width * sizeof(float) <= Array.MaxLength) return;
+        throw new InvalidDataException($"{count:N0} {what} with {width} factors each exceed 2 GiB: lower --factors, or drop rare {what}");
+    }
+
+    /// <summary>Reads a part of <c>model.json</c>.</summary>
+    /// <exception cref="InvalidDataException">It is damaged.</exception>
+    public static T Parse<T>(JsonObject? fields, Func<T, bool> isValid)
+    {
+        try
+        {
+            return fields.Deserialize<T>(ModelDescription.Json) is { } parsed && isValid(parsed)
+                ? parsed
+                : throw new JsonException("a value is missing, repeated or out of range");
+        }
+        catch (JsonException error)
+        {
+            throw new InvalidDataException($"the recommender's {ModelFolder.DescriptionFile} is damaged: {error.Message}", error);
+        }
+    }
+
+    /// <summary>Returns the ranker of a loaded model, with a copy of the weights.</summary>
+    public static FoldInRanker RankerOf(ModelDescription description, nn.Module module)
+    {
+        var model = (RecommenderModel)module;
+        var vectors = new FixedFactors(Read(model.factors), RecommenderOptions.Of(description).Constants);
+        return new(RecommenderInput.Of(description).Items, vectors, Read(model.popularity));
+
+        static float[] Read(Tensor weights) => weights.device_type == TorchSharp.DeviceType.CPU
+            ? weights.data<float>().ToArray()
+            : throw new ArgumentException("a recommender runs on the CPU: remove --device");
+    }
+
+    /// <summary>Loads the ranker of the model that training starts from.</summary>
+    public static FoldInRanker RankerOf(InitialModel initial)
+    {
+        using RecommenderModel model = Of(initial.Description);
+        return RankerOf(initial.Description, initial.LoadInto(model));
+    }
+
+    /// <summary>Builds a model of zeros.</summary>
+    public static RecommenderModel Of(ModelDescription description) =>
+        new(RecommenderInput.Of(description).Items.Length, RecommenderOptions.Of(description).Constants.Factors);
+
+    public void Set(float[] vectors, float[] shares)
+    {
+        factors.data<float>().CopyFrom(vectors);
+        popularity.data<float>().CopyFrom(shares);
+    }
+
+    public override Tensor forward(Tensor input) =>
+        throw new NotSupportedException($"a recommender takes histories instead of tensors: use {nameof(Data.Prediction.Predictor)}");
+}
