@@ -18,12 +18,14 @@ namespace Skein.Jobs;
 public sealed record JobRunner
 {
     private static readonly TimeSpan InterruptGrace = TimeSpan.FromSeconds(3);
+    private static readonly string[] Tool = ["skein"];
 
     /// <summary>
     /// The program and leading arguments that start <c>skein</c>, for workers and parameter servers. Default: <c>skein</c> on the PATH. A
     /// local tool is <c>["dotnet", "skein"]</c>; append <c>"--workloads"</c> and an assembly for a custom workload.
+    /// Unless it is set, the workers of <see cref="TableTraining"/> are processes of this program.
     /// </summary>
-    public IReadOnlyList<string> Command { get; init; } = ["skein"];
+    public IReadOnlyList<string> Command { get; init; } = Tool;
 
     /// <summary>Receives the job's messages, those of launched workers included: notes as information, and problems as warnings.</summary>
     public ILogger Logger { get; init; } = NullLogger.Instance;
@@ -65,11 +67,20 @@ public sealed record JobRunner
     [EditorBrowsable(EditorBrowsableState.Never)]
     public Action<TrainSummary> Finished { get; init; } = static _ => { };
 
+    /// <summary>Whether <see cref="Command"/> has been set.</summary>
+    internal bool HasCommand => !ReferenceEquals(Command, Tool);
+
+    /// <summary>Further environment variables of launched workers.</summary>
+    internal IReadOnlyDictionary<string, string> WorkerEnvironment { get; init; } = new Dictionary<string, string>();
+
+    /// <summary>Ties this process to the other ranks, if each is a program with its own copy of the rows.</summary>
+    internal ProgramRanks? Ranks { get; init; }
+
     /// <summary>
     /// Runs a job to its end. If a launcher started this process, it joins as one rank. Otherwise a job of one worker runs in this process,
     /// and any other is launched with <see cref="Command"/>, except that the data-parallel workers of a workload that only this process has
     /// registered are threads. A process can run only one job at a time, because LibTorch's random generator is global; see
-    /// <see cref="RunIsolatedAsync"/>.
+    /// <see cref="RunIsolatedAsync"/>. To get a table's model, and every failure as an exception, see <see cref="TableTraining"/>.
     /// </summary>
     /// <returns>
     /// The outcome. A failure in this process is thrown; one in a launched worker is returned. A cancelled job returns

@@ -49,7 +49,7 @@ public sealed class LayerTests
             "Launching Functions",
             "Federated",
             ".",
-            "Planning Replay Tuning");
+            "Planning Records Replay Tuning");
         string[] allowed =
         [
             // JobRunner is both the entry point and the host's settings, which the layers below it read.

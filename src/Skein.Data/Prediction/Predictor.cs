@@ -29,8 +29,7 @@ public abstract class Predictor : IDisposable
     {
         options ??= new();
         TableWriter.CheckPath(output);
-        if (options.Table.SkipBadRows) throw new ArgumentException("predictions have one row for each input row, so none can be skipped");
-        PredictionTable table = CreateTable(data, options);
+        PredictionTable table = PredictTable(data, options);
         if (table.Files.Any(file => LocalPath.IsSame(file, output)))
         {
             throw new ArgumentException($"the output {output} is part of the input: choose another file");
@@ -73,6 +72,11 @@ public abstract class Predictor : IDisposable
         Dispose(true);
         GC.SuppressFinalize(this);
     }
+
+    /// <summary>Returns the rows that <see cref="Predict"/> would write.</summary>
+    internal PredictionTable PredictTable(string data, PredictionOptions options) => options.Table.SkipBadRows
+        ? throw new ArgumentException("predictions have one row for each input row, so none can be skipped")
+        : CreateTable(data, options);
 
     /// <summary>Frees the model, if <paramref name="disposing"/>.</summary>
     protected virtual void Dispose(bool disposing) { }

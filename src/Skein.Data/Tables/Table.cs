@@ -86,7 +86,7 @@ public sealed class Table
     public static Table Open(string path, TableOptions? options = null)
     {
         var notices = new List<string>();
-        return Open(path, LocalFiles.Find(path, notices), options, notices);
+        return Open(path, options?.Content is { } content ? [content] : LocalFiles.Find(path, notices), options, notices);
     }
 
     /// <summary>Opens files from any storage as one table, in the given order.</summary>

@@ -44,6 +44,9 @@ public sealed record TableOptions
     /// <summary>Called on the reading thread after each batch of a pass over the table, with the pass's rows so far. May be null.</summary>
     public Action<long>? Progress { get; init; }
 
+    /// <summary>The file to read in place of the path, which then only names it. It holds a program's rows in memory.</summary>
+    internal DataFile? Content { get; init; }
+
     /// <summary>How the model that will read the table read its training data. The other options take precedence.</summary>
     internal TableReading? Trained { get; init; }
 

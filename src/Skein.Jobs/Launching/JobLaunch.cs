@@ -27,7 +27,7 @@ internal static class JobLaunch
             Program = command[0],
             Arguments = [.. command.Skip(1)],
             // Not a file: it could change before a failed worker is restarted.
-            Environment = new Dictionary<string, string>
+            Environment = new Dictionary<string, string>(runner.WorkerEnvironment)
             {
                 [JobSpec.Variable] = options.Spec.ToJson(),
                 [RunUrl.Variable] = options.RunUrl ?? "",

@@ -56,6 +56,7 @@ internal static class TrainWorker
             if (SharedReading.AppliesTo(options))
             {
                 group = await ProcessGroup.InitializeAsync(place, interruption.Token);
+                options.Runner.Ranks?.CheckRows(group);
                 options = WorkerData.Prepare(options, group);
             }
 
@@ -67,7 +68,9 @@ internal static class TrainWorker
                 await WorkerTraining.JoinAsync(options, place, group, device, own ?? shared!, isSuccessor: false, interruption.Token);
             using IDisposable? save = SaveOnSignal(training.RequestCheckpoint, interruption);
             TrainingReport report = await training.FitAsync(interruption.Token);
-            return await training.ReportAsync(report, null, interruption.Token);
+            TrainSummary? summary = await training.ReportAsync(report, null, interruption.Token);
+            if (group is not null) options.Runner.Ranks?.ShareResult(group, summary);
+            return summary;
         }
         catch (Exception error) when (error is not (SkeinException or OperationCanceledException))
         {

@@ -10,7 +10,7 @@ internal static class CsvOutput
     public static void Write(Stream stream, char separator, IReadOnlyList<ColumnSpec> columns, IEnumerable<IReadOnlyList<Column>> batches)
     {
         using var writer = new StreamWriter(stream, bufferSize: 64 << 10, leaveOpen: true);
-        writer.Write(string.Join(separator, columns.Select(static column => Escape(column.Name))) + '\n');
+        WriteHeader(writer, separator, [.. columns.Select(static column => column.Name)]);
         foreach (IReadOnlyList<Column> batch in batches)
         {
             for (int row = 0; row < batch[0].Length; row++)
@@ -20,21 +20,33 @@ internal static class CsvOutput
                 {
                     if (at > 0) writer.Write(separator);
                     if (columns[at].Format(batch[at], row) is not { } text) continue;
-                    writer.Write(text == "-Infinity" && batch[at].Kind == ColumnKind.Number ? text : Escape(text));
+                    if (text == "-Infinity" && batch[at].Kind == ColumnKind.Number) writer.Write(text);
+                    else WriteCell(writer, text);
                     isEmpty = false;
                 }
 
-                // Readers skip a row without any text.
-                writer.Write(isEmpty ? "NA\n" : "\n");
+                EndRow(writer, isEmpty);
             }
         }
     }
 
-    private static string Escape(string text)
+    public static void WriteHeader(TextWriter writer, char separator, string[] names)
     {
-        if (CellText.LooksLikeFormula(text)) text = '\'' + text;
-        return text.AsSpan().ContainsAny(Special) || text is [' ' or '\u00A0', ..] or [.., ' ' or '\u00A0'] || CellText.IsMissing(text)
-            ? $"\"{text.Replace("\"", "\"\"")}\""
-            : text;
+        for (int at = 0; at < names.Length; at++)
+        {
+            WriteCell(writer, names[at]);
+            writer.Write(at + 1 < names.Length ? separator : '\n');
+        }
     }
+
+    public static void WriteCell(TextWriter writer, ReadOnlySpan<char> text)
+    {
+        if (CellText.LooksLikeFormula(text)) text = $"'{text}";
+        bool needsQuotes =
+            text.ContainsAny(Special) || text is [' ' or '\u00A0', ..] or [.., ' ' or '\u00A0'] || CellText.IsMissing(text);
+        writer.Write(needsQuotes ? $"\"{text.ToString().Replace("\"", "\"\"")}\"" : text);
+    }
+
+    // Readers skip a row without any text.
+    public static void EndRow(TextWriter writer, bool isEmpty) => writer.Write(isEmpty ? "NA\n" : "\n");
 }

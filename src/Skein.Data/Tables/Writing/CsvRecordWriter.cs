@@ -1,0 +1,151 @@
+using System.Collections;
+using System.Data;
+using System.Diagnostics.CodeAnalysis;
+using System.Globalization;
+using System.Text;
+using System.Text.RegularExpressions;
+using Skein.Data.Csv;
+using Skein.Data.Records;
+
+namespace Skein.Data;
+
+/// <summary>
+/// Writes a program's rows as CSV, so that they are read by the same code as a file. A row is a record, a dictionary or a database's
+/// <see cref="IDataRecord"/>, and the first one decides the columns. Read the result with a header and a decimal point. Not thread-safe.
+/// </summary>
+/// <param name="stream">Receives the text, and stays open.</param>
+/// <param name="ignored">
+/// The columns that may have a type which no cell can hold; they are left empty. Null leaves out all such columns, as suits a model that
+/// knows which ones it needs.
+/// </param>
+[SuppressMessage("Design", "CA1001", Justification = "The writer owns nothing, and must not flush after an error.")]
+internal sealed class CsvRecordWriter<T>(Stream stream, IEnumerable<string>? ignored)
+{
+    // With a byte order mark, no encoding has to be guessed. Unlike a writer's default, this one accepts lone surrogates.
+    private readonly StreamWriter writer = new(stream, Encoding.UTF8, bufferSize: 16 << 10, leaveOpen: true);
+    private readonly NameLookup? unused = ignored is null ? null : new(ignored);
+    private readonly char[] buffer = new char[RecordValues.BufferLength];
+    private readonly Dictionary<Type, RecordMember<T>[]> bound = [];
+
+    // The line after each row that has line breaks in its cells, and the number of the row that starts there.
+    private readonly List<(long Line, long Row)> starts = [(2, 1)];
+    private string[]? names;
+    private NameLookup? positions;
+
+    /// <summary>The number of rows so far.</summary>
+    public long Count { get; private set; }
+
+    /// <summary>Writes one row.</summary>
+    /// <exception cref="InvalidDataException">The row is null, has other columns than the first, or has an unsupported type.</exception>
+    public void Add(T row)
+    {
+        Count++;
+        if (row is null) throw new InvalidDataException($"row {Count} is null: remove it");
+        object?[]? values = typeof(T).IsValueType ? null : ValuesOf(row);
+        RecordMember<T>[]? members = values is null ? MembersOf(row) : null;
+        (int breaks, bool isEmpty) = (0, true);
+        for (int at = 0; at < names!.Length; at++)
+        {
+            if (at > 0) writer.Write(',');
+            ReadOnlySpan<char> cell = members is null ? TextOf(values![at], names[at]) : TextOf(members[at], row);
+            if (cell.IsEmpty) continue;
+            CsvOutput.WriteCell(writer, cell);
+            (breaks, isEmpty) = (breaks + cell.Count('\n'), false);
+        }
+
+        CsvOutput.EndRow(writer, isEmpty);
+        if (breaks > 0) starts.Add((starts[^1].Line + Count - starts[^1].Row + breaks + 1, Count + 1));
+    }
+
+    /// <summary>Rewrites a reader's message about the text, so that it names rows instead of a file and its lines.</summary>
+    public string Explain(string message, string file) => Regex.Replace(message, $@"{Regex.Escape(file)}(, line (\d+))?", match =>
+    {
+        if (!match.Groups[2].Success) return "the data";
+        long line = long.Parse(match.Groups[2].Value, CultureInfo.InvariantCulture);
+        (long Line, long Row) start = starts.LastOrDefault(one => one.Line <= line, starts[0]);
+        return $"row {start.Row + line - start.Line}";
+    });
+
+    /// <summary>Writes what is buffered.</summary>
+    public void Flush() => writer.Flush();
+
+    private static IEnumerable<KeyValuePair<string, object?>>? PairsOf(object row) => row switch
+    {
+        IEnumerable<KeyValuePair<string, object?>> pairs => pairs,
+        IDictionary other => other.Keys.Cast<object>().Select(key => KeyValuePair.Create(RecordValues.TextOf(key) ?? "", other[key])),
+        _ => null,
+    };
+
+    private void Begin(IEnumerable<string> columns)
+    {
+        names = [.. columns];
+        if (names.Length == 0) throw new InvalidDataException("the rows have no columns: give them public properties");
+        NameLookup.CheckUnique(names, "the data");
+        positions = new(names);
+        CsvOutput.WriteHeader(writer, ',', names);
+    }
+
+    private object?[]? ValuesOf(object row)
+    {
+        if (row is IDataRecord record)
+        {
+            if (names is null) Begin(Enumerable.Range(0, record.FieldCount).Select(record.GetName));
+            object[] fields = new object[names!.Length];
+            record.GetValues(fields);
+            return fields;
+        }
+
+        if (PairsOf(row) is not { } pairs) return null;
+        if (names is null) Begin(pairs.Select(static pair => pair.Key));
+        object?[] values = new object?[names!.Length];
+        foreach ((string name, object? value) in pairs)
+        {
+            values[positions!.IndexOf(name) is >= 0 and var at ? at : throw new InvalidDataException(
+                $"row {Count} has the column '{name}', but the first row does not: add it there, with null if it is missing")] = value;
+        }
+
+        return values;
+    }
+
+    private RecordMember<T>[] MembersOf(T row)
+    {
+        Type type = typeof(T) == typeof(object) ? row!.GetType() : typeof(T);
+        if (bound.TryGetValue(type, out RecordMember<T>[]? known)) return known;
+        if (type.IsPrimitive || typeof(IEnumerable).IsAssignableFrom(type))
+        {
+            throw new InvalidDataException(
+                $"row {Count} is a {RecordMember.Describe(type)}, but a row must be a record, a class or a dictionary of columns");
+        }
+
+        RecordType<T> record = type == typeof(T) ? RecordType<T>.Shared : new(type);
+        if (names is null)
+        {
+            Begin(record.Members.Where(one => unused is not null || one.Kind != ValueKind.Unsupported).Select(static one => one.Name));
+        }
+
+        return bound[type] = Array.ConvertAll(names!, name => record.Find(name) ?? throw new InvalidDataException(
+            $"row {Count} ({record.Name}) lacks the column '{name}' of the first row: give all rows the same type"));
+    }
+
+    private ReadOnlySpan<char> TextOf(RecordMember<T> member, T row)
+    {
+        try
+        {
+            return member.Kind == ValueKind.Unsupported ? LeaveOut(member.Name, member.Type) : member.Text(row, buffer);
+        }
+        catch (ArgumentException error) when (member.Type == typeof(object))
+        {
+            throw new InvalidDataException($"row {Count}, column '{member.Name}': {error.Message}", error);
+        }
+    }
+
+    private string? TextOf(object? value, string column) =>
+        value is null or IConvertible || RecordValues.KindOf(value.GetType()) != ValueKind.Unsupported
+            ? RecordValues.TextOf(value)
+            : LeaveOut(column, value.GetType());
+
+    private string? LeaveOut(string column, Type type) => unused is null || unused.IndexOf(column) >= 0
+        ? null
+        : throw new InvalidDataException(
+            $"the column '{column}' is a {RecordMember.Describe(type)}, not {RecordValues.Supported}: convert it, or list it in Ignore");
+}

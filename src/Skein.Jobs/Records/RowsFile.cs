@@ -1,0 +1,81 @@
+using System.Security.Cryptography;
+using Skein.Collectives.Files;
+using Skein.Core.Platform;
+
+namespace Skein.Jobs;
+
+/// <summary>
+/// A file for a program's rows, in the user's cache, that only this user can read. It is deleted when it is disposed or the process exits.
+/// If the process is killed, the next such file deletes it.
+/// </summary>
+internal sealed class RowsFile : IDisposable
+{
+    private const string Extension = ".csv";
+
+    private readonly FileStream inUse;
+
+    /// <summary>Reserves a name.</summary>
+    /// <exception cref="IOException">The cache is not writable.</exception>
+    public RowsFile()
+    {
+        string folder = UserCache.PathOf("records");
+        SystemFiles.Current.CreatePrivateDirectory(folder);
+        foreach (string other in Directory.GetFiles(folder, $"*{Extension}"))
+        {
+            using FileStream? abandoned = TryLock(other);
+            if (abandoned is not null) TryDelete(other);
+        }
+
+        FullPath = Path.Combine(Path.GetFullPath(folder), $"{Guid.NewGuid():N}{Extension}");
+        inUse = TryLock(FullPath) ?? throw new IOException($"cannot lock {FullPath}");
+        AppDomain.CurrentDomain.ProcessExit += OnExit;
+    }
+
+    public string FullPath { get; }
+
+    /// <summary>Creates the file. The stream has no buffer, so disposing it cannot fail.</summary>
+    public FileStream Create() =>
+        SystemFiles.Current.CreatePrivate(FullPath, new() { Mode = FileMode.CreateNew, Access = FileAccess.Write, BufferSize = 0 });
+
+    /// <summary>Returns a short hash of the content.</summary>
+    public string Hash()
+    {
+        using FileStream file = File.OpenRead(FullPath);
+        return Convert.ToHexStringLower(SHA256.HashData(file))[..12];
+    }
+
+    public void Dispose()
+    {
+        AppDomain.CurrentDomain.ProcessExit -= OnExit;
+        TryDelete(FullPath);
+        inUse.Dispose();
+    }
+
+    // A lock on the file itself would keep the workers from reading it.
+    private static FileStream? TryLock(string path)
+    {
+        try
+        {
+            return FileLock.TryTake(Path.ChangeExtension(path, ".lock"), FileOptions.DeleteOnClose);
+        }
+        catch (UnauthorizedAccessException)
+        {
+            // On Windows, its holder is deleting it.
+            return null;
+        }
+    }
+
+    private static void TryDelete(string path)
+    {
+        try
+        {
+            SystemFiles.Current.Delete(path);
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+        {
+            // The next file's owner tries again.
+        }
+    }
+
+    private void OnExit(object? sender, EventArgs arguments) => Dispose();
+}

@@ -1,0 +1,206 @@
+using System.Globalization;
+using System.Text.Json;
+using Skein.Export;
+using Skein.TestKit;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>Training on a program's records gives the model of the same rows in a CSV file.</summary>
+public sealed class TableTrainingTests : IDisposable
+{
+    private static readonly JobRunner Tool = new() { Command = ["dotnet", Path.Combine(AppContext.BaseDirectory, "Skein.Cli.dll")] };
+
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-records-").FullName;
+
+    private static CancellationToken Token => TestContext.Current.CancellationToken;
+
+    private string Run => Path.Combine(folder, "run");
+
+    private JobSpec Job => new() { Target = "Fraud", MaxSteps = 30, RunDirectory = Run };
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Theory]
+    [InlineData("mlp")]
+    [InlineData("linear")]
+    [InlineData("trees")]
+    public async Task Records_that_can_be_read_once_train_and_predict_as_a_file_does_in_any_culture(string name)
+    {
+        JobSpec job = Job with { Model = name };
+        string expected = await TrainOnFileAsync(job);
+        var german = (CultureInfo)CultureInfo.InvariantCulture.Clone();
+        (german.NumberFormat.NumberDecimalSeparator, german.NumberFormat.NumberGroupSeparator) = (",", ".");
+        CultureInfo.CurrentCulture = german;
+        var queue = new Queue<Claim>(Claim.All);
+        var steps = new Steps();
+
+        using TableModel model = await new JobRunner { Progress = steps }.TrainAsync(Drain(), job, Token);
+
+        Assert.Equal(expected, model.Summary!.ParameterChecksum);
+        Assert.Equal(model.Summary.Steps, steps.Last);
+        Assert.Same(german, CultureInfo.CurrentCulture);
+        string output = Path.Combine(folder, "predictions.jsonl");
+        using (var file = Workloads.TrainedModel.LoadPredictor(Run)) file.Predict(Claim.WriteCsv(folder), output);
+        Assert.Equal(
+            File.ReadLines(output).Select(static line => JsonElement.Parse(line).GetProperty("probability_true").GetDouble()),
+            model.PredictMany<Verdict>(Claim.All).Select(static verdict => verdict.ProbabilityTrue));
+
+        IEnumerable<Claim> Drain()
+        {
+            while (queue.TryDequeue(out Claim? claim)) yield return claim;
+        }
+    }
+
+    [Fact]
+    public async Task A_recommender_takes_a_history_and_returns_typed_items()
+    {
+        Guid[] items = [.. Enumerable.Range(1, 30).Select(static item => new Guid(item, 0, 0, new byte[8]))];
+        var purchases = Enumerable.Range(0, 400).Select(row => new { User = row / 8, Item = items[(row / 8 % 3 * 10) + (row * 7 % 10)] });
+        var job = new JobSpec { Task = "recommend", UserColumn = "User", ItemColumn = "Item", RunDirectory = Run };
+        using TableModel model = await TrainLikeFileAsync(purchases, job, "User,Item", static row => $"{row.User},{row.Item}");
+
+        var history = items[..8].Select(static item => new { User = 999, Item = item });
+        IReadOnlyList<Offer> offers = model.PredictMany<Offer>(history, new() { Top = 2 });
+
+        Assert.Equal([(999, 1), (999, 2)], offers.Select(static offer => (offer.User, offer.Rank)));
+        Assert.Equal(items[8..10], offers.Select(static offer => offer.Item).Order());
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_blend_predicts_an_enum()
+    {
+        var rows = Enumerable.Range(0, 90).Select(static row => new { X = (row % 3 * 100) + (row / 3), Via = (Channel)(row % 3) });
+        var job = new JobSpec { Target = "Via", Model = "auto", RunDirectory = Run };
+        using TableModel model = await TrainLikeFileAsync(rows, job, "X,Via", static row => $"{row.X},{row.Via}");
+        Assert.Equal(Channel.Broker, model.Predict<Channel>(new { X = 215 }));
+    }
+
+    [Fact]
+    public async Task A_model_predicts_is_exported_and_loads_again_and_its_rows_are_private_until_it_is_disposed()
+    {
+        string rows;
+        using (TableModel trained = await new JobRunner().TrainAsync(Claim.All.ToAsyncEnumerable(), Job with { Model = "trees" }, Token))
+        {
+            rows = JobSpec.Load(Path.Combine(Run, "job.json")).Workload!;
+            if (!OperatingSystem.IsWindows()) Assert.Equal(UnixFileMode.UserRead | UnixFileMode.UserWrite, File.GetUnixFileMode(rows));
+            ModelExportResult export = await ModelExporter.ExportAsync(trained.Path, Path.Combine(folder, "claims.onnx"));
+            Assert.Equal(trained.Summary!.TestMetrics!["accuracy"], export.Metrics.Export["accuracy"], 1e-9);
+        }
+
+        Assert.False(File.Exists(rows));
+        using var model = TableModel.Load(Run);
+        Assert.True(model.Predict<bool>(Claim.All[0] with { Amount = 900 }));
+        var unlabeled = new { amount = 5, channel = "Web", filed = DateTime.UnixEpoch, age = (int?)null, town = "Oslo" };
+        Assert.False(model.Predict<bool>(unlabeled));
+        Assert.Empty(model.PredictMany<bool>(Array.Empty<Claim>()));
+        double accuracy = model.PredictMany<bool>(Claim.All).Zip(Claim.All).Average(static one => one.First == one.Second.Fraud ? 1 : 0);
+        Assert.InRange(accuracy, 0.95, 1);
+        Assert.Equal(accuracy, model.Evaluate(Claim.All).Metrics["accuracy"], 1e-9);
+        MessageAssert.Names("'Amount'", Assert.Throws<UsageException>(() => model.Predict<bool>(new { Age = 1 })).Message);
+        MessageAssert.Names("Channel", Assert.Throws<UsageException>(() => model.Predict<Channel>(unlabeled)).Message);
+        Assert.Throws<UsageException>(() => TableModel.Load(folder));
+    }
+
+    [Fact]
+    public async Task A_cancelled_job_resumes_to_the_result_of_the_file_but_not_on_other_rows()
+    {
+        JobSpec job = Job with { CheckpointEvery = 5 };
+        string expected = await TrainOnFileAsync(job);
+        using var stop = new CancellationTokenSource();
+        var runner = new JobRunner { Progress = new Steps { Reached = (12, stop.Cancel) } };
+        await Assert.ThrowsAnyAsync<OperationCanceledException>(() => runner.TrainAsync(Claim.All, job, stop.Token));
+
+        job = job with { Resume = true };
+        Assert.NotNull(await Record.ExceptionAsync(() => new JobRunner().TrainAsync(Claim.All.Skip(9), job, Token)));
+        using TableModel model = await new JobRunner().TrainAsync(Claim.All, job, Token);
+
+        Assert.InRange(model.Summary!.ResumedFromStep!.Value, 5, 15);
+        Assert.Equal(expected, model.Summary.ParameterChecksum);
+    }
+
+    [Fact]
+    public async Task Refused_jobs_name_the_row_or_option_and_leave_no_file()
+    {
+        var runner = new JobRunner();
+        await RefusedAsync("the data…'Fraudulent'", runner.TrainAsync(Claim.All, Job with { Target = "Fraudulent" }, Token));
+        await RefusedAsync("row 2…'Town'", runner.TrainAsync(Claim.All, Job with { Columns = ["Town:number"] }, Token));
+        await RefusedAsync("row 161…null", runner.TrainAsync(Claim.All.Append(null), Job, Token));
+        await RefusedAsync("no rows", runner.TrainAsync(Array.Empty<Claim>(), Job, Token));
+        await RefusedAsync("Int32", runner.TrainAsync(Enumerable.Range(0, 9), Job, Token));
+        await RefusedAsync("--separator", runner.TrainAsync(Claim.All, Job with { Separator = ";" }, Token));
+        await Assert.ThrowsAsync<IOException>(() => runner.TrainAsync(Claim.All.Select<Claim, Claim>(Fail), Job, Token));
+        Assert.Empty(Directory.GetFileSystemEntries(folder));
+
+        static Claim Fail(Claim claim) => throw new IOException("the source has failed");
+
+        static async Task RefusedAsync(string names, Task training) =>
+            MessageAssert.Names(names, (await Assert.ThrowsAsync<UsageException>(() => training)).Message);
+    }
+
+    [Fact]
+    public void The_rows_of_a_killed_program_are_deleted_by_the_next_but_those_in_use_are_kept()
+    {
+        using var used = new RowsFile();
+        used.Create().Dispose();
+        string abandoned = Path.Combine(Path.GetDirectoryName(used.FullPath)!, $"{Guid.NewGuid():N}.csv");
+        File.WriteAllText(abandoned, "a\n1\n");
+
+        new RowsFile().Dispose();
+
+        Assert.Equal((true, false), (File.Exists(used.FullPath), File.Exists(abandoned)));
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task Workers_are_processes_of_this_program_with_the_result_of_the_tool()
+    {
+        JobSpec job = Job with { Workers = 2 };
+        var steps = new Steps();
+        using TableModel model = await new JobRunner { Progress = steps }.TrainAsync(Claim.All, job, Token);
+
+        Assert.Equal((2, 30), (model.Summary!.WorldSize, steps.Last));
+        Assert.Equal(await TrainOnFileAsync(job), model.Summary.ParameterChecksum);
+    }
+
+    [Theory]
+    [Trait("Tier", "Full")]
+    [InlineData(1)]
+    [InlineData(2)]
+    public async Task A_failure_is_the_same_exception_on_any_number_of_workers(int workers)
+    {
+        JobSpec job = Job with { Workers = workers, Optimizer = "sgd", LearningRate = 1e30 };
+        var error = await Assert.ThrowsAsync<JobFailedException>(() => new JobRunner().TrainAsync(Claim.All, job, Token));
+        MessageAssert.Names("loss…--learning-rate", error.Message);
+    }
+
+    private async Task<string> TrainOnFileAsync(JobSpec job, string? file = null)
+    {
+        job = job with { Workload = file ?? Claim.WriteCsv(folder), RunDirectory = Path.Combine(folder, "file") };
+        return (await Tool.RunAsync(job, Token)).Summary!.ParameterChecksum;
+    }
+
+    private async Task<TableModel> TrainLikeFileAsync<T>(IEnumerable<T> rows, JobSpec job, string header, Func<T, string> lineOf)
+    {
+        string expected = await TrainOnFileAsync(job, TaskSamples.Lines(folder, "rows.csv", rows.Select(lineOf).Prepend(header)));
+        TableModel model = await new JobRunner().TrainAsync(rows, job, Token);
+        Assert.Equal(expected, model.Summary!.ParameterChecksum);
+        return model;
+    }
+
+    private sealed record Offer(int User, int Rank, Guid Item, float Score);
+
+    private sealed record Verdict(bool Prediction, double ProbabilityTrue);
+
+    private sealed class Steps : IProgress<JobProgress>
+    {
+        public long Last { get; private set; }
+
+        public (long Step, Action? Act) Reached { get; init; }
+
+        public void Report(JobProgress value)
+        {
+            if ((Last = value.Step) == Reached.Step) Reached.Act?.Invoke();
+        }
+    }
+}
