@@ -26,6 +26,7 @@ public sealed class RepositoryTests
         ["Skein.Workloads"] = ["Skein.Data", "Skein.Training"],
         ["Skein.Export"] = ["Skein.Edge", "Skein.Federated", "Skein.Workloads"],
         ["Skein.Jobs"] = ["Skein.Federated.Server", "Skein.Hosting", "Skein.Training.S3", "Skein.Workloads"],
+        ["Skein.Jobs.Slim"] = ["Skein.Federated", "Skein.Hosting", "Skein.Jobs", "Skein.Workloads"],
         ["Skein.Workloads.LectureRatings"] = [],
         ["Skein.Templates"] = [],
         ["Skein.Cli"] =
@@ -63,8 +64,8 @@ public sealed class RepositoryTests
     public void Assemblies_refer_to_what_their_projects_may_depend_on()
     {
         string[] built = [.. Allowed.Keys.Where(static name => File.Exists(PathOf(name)))];
-        // The templates have no code.
-        Assert.Equal(Allowed.Keys.Where(static name => name != "Skein.Templates"), built);
+        // These two packages have no code of their own.
+        Assert.Equal(Allowed.Keys.Where(static name => name is not ("Skein.Templates" or "Skein.Jobs.Slim")), built);
         foreach (string name in built)
         {
             IEnumerable<string> references = Assembly.LoadFrom(PathOf(name)).GetReferencedAssemblies()

@@ -11,6 +11,10 @@ namespace Skein.Jobs;
 /// <summary>Coordinates devices over the network, as <c>skein federated server</c> does.</summary>
 public sealed record CoordinatorJob : FederatedJob
 {
+    /// <summary>Creates a job with the default settings.</summary>
+    /// <exception cref="UsageException">The program does not reference <c>Skein.Federated.Server</c>.</exception>
+    public CoordinatorJob() => OptionalPackages.RequireFederatedServer();
+
     /// <inheritdoc cref="FederatedServerOptions.MinimumClients"/>
     public int MinimumClients { get; init; } = 2;
 

@@ -41,6 +41,7 @@ public sealed record StagedRun(string Url, string? Endpoint)
     public async Task<int> RunAsync(Func<string, Task<int>> job)
     {
         ArgumentNullException.ThrowIfNull(job);
+        OptionalPackages.RequireS3();
         using var session = new Session(this);
         int code;
         try

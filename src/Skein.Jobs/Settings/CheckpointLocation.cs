@@ -14,7 +14,7 @@ public static class CheckpointLocation
     /// <summary>Returns the storage at a local path or an <c>s3://</c> URL.</summary>
     /// <param name="place">A folder, or a bucket with a prefix.</param>
     /// <param name="endpoint">The value of <c>--s3-endpoint</c>.</param>
-    /// <exception cref="UsageException">The scheme is not supported, or the endpoint is invalid.</exception>
+    /// <exception cref="UsageException">The scheme is not supported, the endpoint is invalid, or the S3 package is missing.</exception>
     public static CheckpointStorage Open(string place, string? endpoint)
     {
         if (LocalPath.SchemeOf(place) is not { } scheme) return new FolderStorage(place);
@@ -31,7 +31,8 @@ public static class CheckpointLocation
             throw new UsageException($"--s3-endpoint is '{endpoint}': give http://HOST:PORT or https://HOST:PORT");
         }
 
-        return Usage.Of(() => S3Storage.Open(place, address, ShardServerOptions.ReadTimeout()));
+        OptionalPackages.RequireS3();
+        return Usage.Of<CheckpointStorage>(() => S3Storage.Open(place, address, ShardServerOptions.ReadTimeout()));
     }
 
     /// <summary>Separates a trailing <c>step-N</c> from the storage that holds it.</summary>

@@ -17,7 +17,12 @@ public sealed class S3Data : ObjectStore
 
     /// <summary>Makes <see cref="Table.Open(string, TableOptions?)"/>, image sets and predictors accept <c>s3://</c> URLs.</summary>
     /// <param name="endpoint">The URL of an S3-compatible service; null for <c>AWS_ENDPOINT_URL</c>, or else Amazon S3.</param>
-    public static void Register(string? endpoint = null) => Register("s3", new S3Data(endpoint));
+    /// <exception cref="UsageException">The program does not reference <c>Skein.Training.S3</c>.</exception>
+    public static void Register(string? endpoint = null)
+    {
+        OptionalPackages.RequireS3();
+        Register("s3", new S3Data(endpoint));
+    }
 
     /// <summary>Returns the endpoint from which the run that trained a model read its data; null if it recorded none.</summary>
     /// <param name="modelFolder">The <c>model</c> folder of a run directory.</param>

@@ -45,6 +45,7 @@ internal sealed record FunctionSettings(Uri Url, CheckpointStorage Storage, Time
         }
 
         CheckSupported(spec);
+        OptionalPackages.RequireS3("--functions");
         double seconds = spec.FunctionTimeout ?? DefaultTimeLimit;
         return new(url, CheckpointLocation.Open(spec.Storage, spec.S3Endpoint), TimeSpan.FromSeconds(seconds));
     }
