@@ -1,3 +1,4 @@
+using System.Diagnostics;
 using System.Runtime.InteropServices;
 using System.Text.RegularExpressions;
 using System.Xml.Linq;
@@ -21,6 +22,10 @@ internal sealed class Installation(UserFolders user, string work)
           --no-build    Pack the existing Release build
           --uninstall   Remove the feed, its cached packages, the tool and the template
         """;
+
+    private static readonly TimeSpan ProgressInterval = TimeSpan.FromSeconds(3);
+
+    private readonly Stopwatch clock = Stopwatch.StartNew();
 
     private bool IsRegistered =>
         File.Exists(user.Config) && File.ReadAllText(user.Config).Contains($"key=\"{Source}\"", StringComparison.Ordinal);
@@ -76,17 +81,25 @@ internal sealed class Installation(UserFolders user, string work)
     {
         if (packOptions is [])
         {
-            Console.Error.WriteLine($"skein: building and packing {Repository.PathOf("src")}");
+            Report($"building {Repository.PathOf("src")}");
             // Reports a missing network or a compile error in a few lines.
             CommandBuild.Update();
+        }
+        else
+        {
+            Report("building Skein.Edge for .NET 8, which ./skein and ./test leave out");
+            Command build = QuickDotnet.Command("build", Repository.PathOf("src/Skein.Edge"), "-f", "net8.0", "--no-restore");
+            (build with { Folder = Repository.Root }).Require("build Skein.Edge for .NET 8");
         }
 
         string packed = Pack(packOptions), template = Path.GetFileName(Directory.GetFiles(packed, "Skein.Templates.*.nupkg").Single());
         string version = Path.GetFileNameWithoutExtension(template)["Skein.Templates.".Length..];
         // Packages of other versions stay in the feed, for the projects that reference them.
         foreach (FileInfo file in new DirectoryInfo(packed).GetFiles()) file.CopyTo(Path.Combine(user.Feed, file.Name), overwrite: true);
+        Report($"registering the feed {user.Feed}");
         Evict(Directory.GetFiles(packed, "*.nupkg"));
         Register();
+        Report("installing the tool and the template");
         RemoveToolAndTemplate();
         Dotnet("tool", "install", "--global", "Skein.Cli", "--version", version, "--source", user.Feed).Require("install the skein tool");
         Dotnet("new", "install", Path.Combine(user.Feed, template)).Require("install the template");
@@ -122,12 +135,24 @@ internal sealed class Installation(UserFolders user, string work)
     {
         string artifacts = Repository.PathOf("artifacts"), sources = Repository.PathOf("src");
         string solution = Path.Combine(artifacts, "packages.slnx"), packed = Path.Combine(work, "feed");
-        IEnumerable<XElement> projects = Directory.GetDirectories(sources).Order(StringComparer.Ordinal)
-            .SelectMany(static folder => Directory.GetFiles(folder, "*.csproj"))
-            .Select(path => new XElement("Project", new XAttribute("Path", Path.GetRelativePath(artifacts, path))));
+        XElement[] projects =
+        [
+            .. Directory.GetDirectories(sources).Order(StringComparer.Ordinal)
+                .SelectMany(static folder => Directory.GetFiles(folder, "*.csproj"))
+                .Select(path => new XElement("Project", new XAttribute("Path", Path.GetRelativePath(artifacts, path)))),
+        ];
         File.WriteAllText(solution, new XElement("Solution", projects).ToString());
         Command pack = QuickDotnet.Command(["pack", solution, "-o", packed, "-p:NuGetAudit=false", .. options]);
-        string output = string.Join('\n', (pack with { Folder = Repository.Root }).Require($"pack {sources}"));
+        Directory.CreateDirectory(packed);
+        Report($"packing {projects.Length} packages");
+        Task<string[]> packing = Task.Run(() => (pack with { Folder = Repository.Root }).Require($"pack {sources}"));
+        for (int shown = 0; Task.WaitAny([packing], ProgressInterval) < 0;)
+        {
+            int done = Directory.GetFiles(packed, "*.nupkg").Length;
+            if (done > shown) Report($"packed {shown = done} of {projects.Length}");
+        }
+
+        string output = string.Join('\n', packing.GetAwaiter().GetResult());
         Match warning = Regex.Match(output, @"warning SKEIN004: (.*?) \[");
         if (warning.Success) Console.Error.WriteLine($"skein: {warning.Groups[1]}");
         return packed;
@@ -187,6 +212,8 @@ internal sealed class Installation(UserFolders user, string work)
         string dotnet = Path.GetDirectoryName(Environment.ProcessPath)!;
         Console.WriteLine($"The tool cannot find .NET without: {user.SetVariable("DOTNET_ROOT", dotnet)}");
     }
+
+    private void Report(string step) => Console.Error.WriteLine($"skein: [{clock.Elapsed.TotalSeconds,3:0} s] {step}");
 
     private Command Dotnet(params string[] arguments) => new("dotnet", arguments) { Folder = work };
 }

@@ -63,7 +63,7 @@ internal sealed class TestRun(string tier, List<string> options)
         Environment.SetEnvironmentVariable("ORT_DISABLE_TELEMETRY", "1");
         // Precompiling pays off only for the many processes of the other tiers.
         if (builds && tier != "quick") Environment.SetEnvironmentVariable("PRECOMPILE_TESTS", "true");
-        if (builds && QuickDotnet.Command("build").Run() is not 0 and var code) return code;
+        if (builds && QuickDotnet.Command("build", "-p:SkipsNet8=true").Run() is not 0 and var code) return code;
         return new TestRun(tier, options).RunProjects();
     }
 

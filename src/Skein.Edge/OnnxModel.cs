@@ -127,7 +127,7 @@ public sealed class OnnxModel : IDisposable
         if (shapes.All(static shape => shape.Contains(0) && !shape.Contains(-1)))
         {
             return Outputs.Zip(shapes).ToDictionary(
-                static one => one.First.Name, static one => new OnnxTensor(Array.CreateInstance(one.First.ElementType, 0), one.Second));
+                static one => one.First.Name, static one => new OnnxTensor(OnnxTensor.CreateArray(one.First.ElementType, 0), one.Second));
         }
 
         return isRecurrent && empty.Shape.Contains(-1)

@@ -7,12 +7,12 @@ namespace Skein.Edge;
 /// <summary>An input or output of an <see cref="OnnxModel"/>: a flat array in row-major order, and its shape.</summary>
 public sealed class OnnxTensor
 {
-    private static readonly (Type Managed, TensorElementType Onnx)[] ElementTypes =
+    private static readonly Element[] ElementTypes =
     [
-        (typeof(float), TensorElementType.Float), (typeof(double), TensorElementType.Double), (typeof(Half), TensorElementType.Float16),
-        (typeof(long), TensorElementType.Int64), (typeof(int), TensorElementType.Int32), (typeof(short), TensorElementType.Int16),
-        (typeof(sbyte), TensorElementType.Int8), (typeof(byte), TensorElementType.UInt8), (typeof(bool), TensorElementType.Bool),
-        (typeof(string), TensorElementType.String),
+        Element.Of<float>(TensorElementType.Float), Element.Of<double>(TensorElementType.Double),
+        Element.Of<Half>(TensorElementType.Float16), Element.Of<long>(TensorElementType.Int64), Element.Of<int>(TensorElementType.Int32),
+        Element.Of<short>(TensorElementType.Int16), Element.Of<sbyte>(TensorElementType.Int8), Element.Of<byte>(TensorElementType.UInt8),
+        Element.Of<bool>(TensorElementType.Bool), Element.Of<string>(TensorElementType.String),
     ];
 
     private readonly long[] shape;
@@ -53,11 +53,13 @@ public sealed class OnnxTensor
 
     internal static Type? ManagedTypeOf(TensorElementType type) => Array.Find(ElementTypes, one => one.Onnx == type).Managed;
 
+    internal static Array CreateArray(Type type, long length) => Array.Find(ElementTypes, one => one.Managed == type).CreateArray(length);
+
     internal static OnnxTensor CopyOf(OrtValue value)
     {
         OrtTensorTypeAndShapeInfo info = value.GetTensorTypeAndShape();
         if (info.IsString) return new OnnxTensor(value.GetStringTensorAsArray(), info.Shape);
-        var values = Array.CreateInstance(ManagedTypeOf(info.ElementDataType)!, info.ElementCount);
+        Array values = CreateArray(ManagedTypeOf(info.ElementDataType)!, info.ElementCount);
         if (values.Length > 0) value.GetTensorMutableRawData().CopyTo(BytesOf(values));
         return new OnnxTensor(values, info.Shape);
     }
@@ -80,4 +82,10 @@ public sealed class OnnxTensor
     private static Span<byte> BytesOf(Array values) => values is Half[] halves
         ? MemoryMarshal.AsBytes(halves.AsSpan())
         : MemoryMarshal.CreateSpan(ref MemoryMarshal.GetArrayDataReference(values), Buffer.ByteLength(values));
+
+    // Native AOT cannot create an array from a Type alone.
+    private readonly record struct Element(Type Managed, TensorElementType Onnx, Func<long, Array> CreateArray)
+    {
+        public static Element Of<T>(TensorElementType onnx) => new(typeof(T), onnx, static length => new T[length]);
+    }
 }

@@ -1,5 +1,6 @@
 using System.Globalization;
 using System.Text.Json;
+using System.Text.Json.Serialization;
 using Skein.Collectives.Files;
 using Skein.Core.Runs;
 
@@ -9,7 +10,7 @@ namespace Skein.Collectives.Chaos;
 /// A fault-injection schedule, determined only by the specification, the seed and the number of ranks. The launcher injects process faults,
 /// and each rank injects the others (<see cref="InjectedFaults"/>). Immutable.
 /// </summary>
-public sealed class FaultPlan
+public sealed partial class FaultPlan
 {
     /// <summary>The name of the file in the run directory that logs each injected fault.</summary>
     public const string LogName = RunFiles.Faults;
@@ -98,7 +99,7 @@ public sealed class FaultPlan
         var line = new FaultLine(
             TimeProvider.System.GetUtcNow().UtcDateTime, Math.Round(Elapsed.TotalSeconds, 3), FaultRule.NameOf(fault.Kind), rank,
             fault.Step, fault.Length?.TotalSeconds, fault.Kind == FaultKind.Slow ? fault.Factor : null, what);
-        DurableFile.AppendLine(Path.Combine(directory, LogName), JsonSerializer.Serialize(line, FaultLine.Json));
+        DurableFile.AppendLine(Path.Combine(directory, LogName), JsonSerializer.Serialize(line, FaultJson.Default.FaultLine));
     }
 
     /// <summary>Tells whether that rank has met the fault, in a life before this one perhaps.</summary>
@@ -106,7 +107,7 @@ public sealed class FaultPlan
     {
         string path = Path.Combine(directory, LogName);
         return File.Exists(path) && BoundedFile.ReadLines(path)
-            .Select(static line => JsonSerializer.Deserialize<FaultLine>(line, FaultLine.Json)!)
+            .Select(static line => JsonSerializer.Deserialize(line, FaultJson.Default.FaultLine)!)
             .Any(line => line.Fault == FaultRule.NameOf(fault.Kind) && line.Rank == rank && line.Step == fault.Step);
     }
 
@@ -126,12 +127,10 @@ public sealed class FaultPlan
     }
 
     private sealed record FaultLine(
-        DateTime Time, double Seconds, string Fault, int Rank, long? Step, double? ForSeconds, double? Factor, string? What)
-    {
-        public static readonly JsonSerializerOptions Json = new()
-        {
-            PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower,
-            DefaultIgnoreCondition = System.Text.Json.Serialization.JsonIgnoreCondition.WhenWritingNull,
-        };
-    }
+        DateTime Time, double Seconds, string Fault, int Rank, long? Step, double? ForSeconds, double? Factor, string? What);
+
+    [JsonSourceGenerationOptions(
+        PropertyNamingPolicy = JsonKnownNamingPolicy.SnakeCaseLower, DefaultIgnoreCondition = JsonIgnoreCondition.WhenWritingNull)]
+    [JsonSerializable(typeof(FaultLine))]
+    private sealed partial class FaultJson : JsonSerializerContext;
 }

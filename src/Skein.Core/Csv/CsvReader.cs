@@ -12,7 +12,7 @@ namespace Skein.Data.Csv;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class CsvReader : IDisposable
 {
-    private static readonly SearchValues<char> QuotesAndSpaces = SearchValues.Create('"', ' ', '\u00A0', TextBlocks.LiteralQuote);
+    private static readonly SearchValues<char> QuotesAndSpaces = SearchValues.Create(['"', ' ', '\u00A0', TextBlocks.LiteralQuote]);
     private readonly List<(int First, int Fields, int Filled, long Line)> records = [];
     private (int Start, int Length)[] cells = ArrayPool<(int, int)>.Shared.Rent(1024);
     private char[] text = ArrayPool<char>.Shared.Rent(1);

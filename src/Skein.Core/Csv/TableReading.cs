@@ -8,18 +8,10 @@ namespace Skein.Data.Csv;
 /// How a model's training data was read, stored as <c>preprocessing.reading</c> in <c>model.json</c>. It decides what new data leaves open.
 /// Immutable.
 /// </summary>
-internal sealed record TableReading
+internal sealed partial record TableReading
 {
     /// <summary>The name of the field in <c>preprocessing</c>.</summary>
     public const string Field = "reading";
-
-    private static readonly JsonSerializerOptions Json = new()
-    {
-        PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower,
-        DefaultIgnoreCondition = JsonIgnoreCondition.WhenWritingDefault,
-        RespectNullableAnnotations = true,
-        RespectRequiredConstructorParameters = true,
-    };
 
     private readonly NameLookup names = new([]);
 
@@ -48,12 +40,17 @@ internal sealed record TableReading
     public IReadOnlyList<ColumnReading> Columns
     {
         get;
-        init => (field, names) = (value, new(value.Select(static column => column?.Name ?? throw new JsonException("a column is null"))));
+        init
+        {
+            // Generated JSON code sets an init-only property to null if its field is absent.
+            field = value ?? [];
+            names = new(field.Select(static column => column?.Name ?? throw new JsonException("a column is null")));
+        }
     } = [];
 
     /// <summary>Reads the field of a model's preprocessing; null if the model has none.</summary>
     /// <exception cref="JsonException">The field is damaged.</exception>
-    public static TableReading? FromJson(JsonNode? json) => json?.Deserialize<TableReading>(Json);
+    public static TableReading? FromJson(JsonNode? json) => json?.Deserialize(ReadingJson.Default.TableReading);
 
     /// <summary>Finds and reads the field in a model's preprocessing; null if the model has none.</summary>
     /// <exception cref="InvalidDataException">The field is damaged.</exception>
@@ -69,7 +66,7 @@ internal sealed record TableReading
         }
     }
 
-    public JsonNode ToJson() => JsonSerializer.SerializeToNode(this, Json)!;
+    public JsonNode ToJson() => JsonSerializer.SerializeToNode(this, ReadingJson.Default.TableReading)!;
 
     /// <summary>Returns the record of a column, or null if the model does not read it.</summary>
     public ColumnReading? Find(string name) => names.IndexOf(name) is >= 0 and var index ? Columns[index] : null;
@@ -101,4 +98,10 @@ internal sealed record TableReading
             $"{file} has no header and {fields} columns, but the training data had {trained}: give it the same columns, with or without "
             + $"the target '{Target}', or add a header with names such as column_1");
     }
+
+    [JsonSourceGenerationOptions(
+        PropertyNamingPolicy = JsonKnownNamingPolicy.SnakeCaseLower, DefaultIgnoreCondition = JsonIgnoreCondition.WhenWritingDefault,
+        RespectNullableAnnotations = true, RespectRequiredConstructorParameters = true)]
+    [JsonSerializable(typeof(TableReading))]
+    private sealed partial class ReadingJson : JsonSerializerContext;
 }

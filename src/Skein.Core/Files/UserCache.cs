@@ -16,7 +16,7 @@ public static class UserCache
     /// <summary>Returns the path of an existing cache entry, or null.</summary>
     public static string? Find(params ReadOnlySpan<string> parts)
     {
-        string name = Path.Combine(parts);
+        string name = Path.Combine(parts.ToArray());
         if (Usual() is { } usual && Path.Exists(Path.Combine(usual, name))) return Path.Combine(usual, name);
         return Path.Exists(Path.Combine(Temporary, name)) ? Path.Combine(MakePrivate(Temporary), name) : null;
     }
@@ -26,7 +26,7 @@ public static class UserCache
     public static string PathOf(params ReadOnlySpan<string> parts)
     {
         if (Find(parts) is { } existing) return existing;
-        string name = Path.Combine(parts);
+        string name = Path.Combine(parts.ToArray());
         string? usual = Usual();
         if (usual is not null && CanWrite(usual)) return Path.Combine(usual, name);
         string fallback = MakePrivate(Temporary);

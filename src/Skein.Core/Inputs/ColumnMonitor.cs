@@ -170,14 +170,13 @@ internal sealed class ColumnMonitor
     // Of a text, only words count: punctuation is known in any language.
     private (int Tokens, int Unknown) CountTokens(string text)
     {
-        Dictionary<string, int>.AlternateLookup<ReadOnlySpan<char>> vocabulary = known.GetAlternateLookup<ReadOnlySpan<char>>();
         var reader = new TokenReader(text, isText: Type == "text", stackalloc char[TokenReader.LongestToken]);
         int tokens = 0, unknown = 0;
         while (reader.MoveNext())
         {
             if (Type == "text" && !char.IsLetterOrDigit(reader.Current[0])) continue;
             tokens++;
-            if (!reader.TryFind(vocabulary, out _)) unknown++;
+            if (!reader.IsIn(known)) unknown++;
         }
 
         return (tokens, unknown);

@@ -1,4 +1,5 @@
 using System.ComponentModel;
+using System.Diagnostics.CodeAnalysis;
 using System.Text.Json;
 using Skein.Collectives.Files;
 
@@ -41,7 +42,11 @@ public static class RunReader
 
     /// <summary>Reads an event log, such as <see cref="RunFiles.Membership"/>; empty if the file is missing.</summary>
     /// <exception cref="InvalidDataException">A line exceeds <see cref="BoundedFile.DefaultLimit"/>.</exception>
-    public static IReadOnlyList<T> ReadLog<T>(string directory, string name)
+    [RequiresUnreferencedCode(RunWriter.UsesReflection), RequiresDynamicCode(RunWriter.UsesReflection)]
+    public static IReadOnlyList<T> ReadLog<T>(string directory, string name) =>
+        ReadLog(directory, name, static line => JsonSerializer.Deserialize<T>(line, RunWriter.Json));
+
+    internal static IReadOnlyList<T> ReadLog<T>(string directory, string name, Func<string, T?> parse)
     {
         string path = Path.Combine(directory, name);
         var events = new List<T>();
@@ -49,7 +54,7 @@ public static class RunReader
         {
             try
             {
-                if (JsonSerializer.Deserialize<T>(line, RunWriter.Json) is { } read) events.Add(read);
+                if (parse(line) is { } read) events.Add(read);
             }
             catch (JsonException)
             {

@@ -1,4 +1,5 @@
 using System.ComponentModel;
+using System.Diagnostics.CodeAnalysis;
 using System.Globalization;
 using System.Text.Json;
 using System.Text.Json.Serialization;
@@ -14,8 +15,10 @@ namespace Skein.Core.Runs;
 /// </summary>
 /// <param name="directory">The run directory.</param>
 [EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class RunWriter(string directory) : IDisposable
+public sealed partial class RunWriter(string directory) : IDisposable
 {
+    internal const string UsesReflection = "The caller's type is serialized by reflection.";
+
     private static readonly string[] Results = [RunFiles.Summary, RunFiles.ModelWeights, RunFiles.Ledger, RunFiles.OutsideGuarantee];
 
     private static readonly string[] Model =
@@ -100,6 +103,7 @@ public sealed class RunWriter(string directory) : IDisposable
     /// <param name="name">The file's name, from <see cref="RunFiles"/>.</param>
     /// <param name="content">The value.</param>
     /// <param name="format">Null for <see cref="Json"/>.</param>
+    [RequiresUnreferencedCode(UsesReflection), RequiresDynamicCode(UsesReflection)]
     public void Write<T>(string name, T content, JsonSerializerOptions? format = null) => DurableFile.Write(PathOf(name), file =>
     {
         JsonSerializer.Serialize(file, content, format ?? Json);
@@ -110,6 +114,7 @@ public sealed class RunWriter(string directory) : IDisposable
     /// <param name="name">The file's name, from <see cref="RunFiles"/>.</param>
     /// <param name="line">The value.</param>
     /// <param name="format">Null for <see cref="LogJson"/>.</param>
+    [RequiresUnreferencedCode(UsesReflection), RequiresDynamicCode(UsesReflection)]
     public void Append<T>(string name, T line, JsonSerializerOptions? format = null) =>
         DurableFile.AppendLine(PathOf(name), JsonSerializer.Serialize(line, format ?? LogJson));
 
@@ -117,8 +122,11 @@ public sealed class RunWriter(string directory) : IDisposable
     /// <param name="step">The checkpoint's step.</param>
     /// <param name="bytes">The size of its files.</param>
     /// <param name="place">Its location; null for the run directory.</param>
-    public void AddCheckpoint(long step, long bytes, string? place) => Append(
-        RunFiles.CheckpointLog, new { Step = step, Time = TimeProvider.System.GetUtcNow().UtcDateTime, Bytes = bytes, Place = place });
+    public void AddCheckpoint(long step, long bytes, string? place)
+    {
+        var line = new CheckpointLine(step, TimeProvider.System.GetUtcNow().UtcDateTime, bytes, place);
+        DurableFile.AppendLine(PathOf(RunFiles.CheckpointLog), JsonSerializer.Serialize(line, CheckpointJson.Default.CheckpointLine));
+    }
 
     /// <summary>Returns the absolute path of a file of the run.</summary>
     public string PathOf(string name) => Path.Combine(FullPath, name);
@@ -130,4 +138,11 @@ public sealed class RunWriter(string directory) : IDisposable
     {
         foreach (string path in names.Select(PathOf).Where(File.Exists)) SystemFiles.Current.Delete(path);
     }
+
+    private sealed record CheckpointLine(long Step, DateTime Time, long Bytes, string? Place);
+
+    [JsonSourceGenerationOptions(
+        PropertyNamingPolicy = JsonKnownNamingPolicy.SnakeCaseLower, DefaultIgnoreCondition = JsonIgnoreCondition.WhenWritingNull)]
+    [JsonSerializable(typeof(CheckpointLine))]
+    private sealed partial class CheckpointJson : JsonSerializerContext;
 }

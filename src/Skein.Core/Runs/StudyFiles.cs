@@ -17,7 +17,10 @@ internal static class StudyFiles
     {
         string path = Path.Combine(directory, RunFiles.Study);
         JsonElement[] lines =
-            [.. RunReader.ReadLog<JsonElement>(directory, RunFiles.Study).Where(static line => line.ValueKind == JsonValueKind.Object)];
+        [
+            .. RunReader.ReadLog(directory, RunFiles.Study, static line => JsonElement.Parse(line))
+                .Where(static line => line.ValueKind == JsonValueKind.Object),
+        ];
         if (lines is not [var header, ..] || Number(header, "number") is not null)
         {
             throw new InvalidDataException($"{path}, line 1 is damaged: restore the file");

@@ -1,12 +1,13 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
+using System.Text.Json.Serialization;
 using Skein.Data.Csv;
 using Skein.Edge.Inputs;
 
 namespace Skein.Edge.Federation;
 
 /// <summary>The part of a coordinator's table schema that a device can check its files against, before the model exists.</summary>
-internal sealed record PublishedSchema(PublishedSchema.Column Target, IReadOnlyList<PublishedSchema.Column> Columns)
+internal sealed partial record PublishedSchema(PublishedSchema.Column Target, IReadOnlyList<PublishedSchema.Column> Columns)
 {
     private const int BatchSize = 1024;
 
@@ -16,7 +17,7 @@ internal sealed record PublishedSchema(PublishedSchema.Column Target, IReadOnlyL
         try
         {
             return description is not null && JsonNode.Parse(description) is JsonObject task && task["schema"] is JsonValue text
-                && JsonSerializer.Deserialize<PublishedSchema>(text.ToString(), JsonSerializerOptions.Web) is
+                && JsonSerializer.Deserialize(text.ToString(), SchemaJson.Default.PublishedSchema) is
                 { Target.Name: not null, Columns: not null } schema
                 ? schema
                 : null;
@@ -54,4 +55,8 @@ internal sealed record PublishedSchema(PublishedSchema.Column Target, IReadOnlyL
             _ => new(Name, typeof(string), [-1]),
         };
     }
+
+    [JsonSourceGenerationOptions(JsonSerializerDefaults.Web)]
+    [JsonSerializable(typeof(PublishedSchema))]
+    private sealed partial class SchemaJson : JsonSerializerContext;
 }

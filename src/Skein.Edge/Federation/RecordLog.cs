@@ -1,4 +1,5 @@
 using System.Text.Json;
+using System.Text.Json.Serialization;
 using Skein.Collectives.Files;
 using Skein.Federated.Devices;
 
@@ -7,7 +8,7 @@ namespace Skein.Edge.Federation;
 /// <summary>
 /// The records that a program has added, as JSON Lines that are only appended to. Each line is an object of strings and nulls. Thread-safe.
 /// </summary>
-internal sealed class RecordLog : IDisposable
+internal sealed partial class RecordLog : IDisposable
 {
     /// <summary>The size limit of one record in bytes.</summary>
     public const int LargestRecord = BoundedFile.DefaultLimit;
@@ -50,7 +51,7 @@ internal sealed class RecordLog : IDisposable
         foreach (Dictionary<string, string?> record in records)
         {
             long start = lines.Length;
-            JsonSerializer.Serialize(lines, record);
+            JsonSerializer.Serialize(lines, record, RecordJson.Default.DictionaryStringString);
             lines.WriteByte((byte)'\n');
             if (lines.Length - start > LargestRecord) throw new ArgumentException($"a record exceeds the limit of {LargestRecord} bytes");
         }
@@ -104,11 +105,14 @@ internal sealed class RecordLog : IDisposable
     {
         try
         {
-            return JsonSerializer.Deserialize<Dictionary<string, string?>>(line);
+            return JsonSerializer.Deserialize(line, RecordJson.Default.DictionaryStringString);
         }
         catch (JsonException)
         {
             return null;
         }
     }
+
+    [JsonSerializable(typeof(Dictionary<string, string?>))]
+    private sealed partial class RecordJson : JsonSerializerContext;
 }

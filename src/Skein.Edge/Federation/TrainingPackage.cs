@@ -3,6 +3,7 @@ using System.IO.Compression;
 using System.Runtime.InteropServices;
 using System.Text;
 using System.Text.Json;
+using System.Text.Json.Serialization;
 using Skein.Collectives.Files;
 using Skein.Edge.Runtime;
 
@@ -12,7 +13,7 @@ namespace Skein.Edge.Federation;
 /// Everything that a device needs to train without LibTorch: a ZIP archive of a manifest and ONNX graphs, without trained weights.
 /// </summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class TrainingPackage
+public sealed partial class TrainingPackage
 {
     /// <summary>The graph from raw columns or pixels to the features, float32 [n, ...].</summary>
     public const string Preprocessing = "preprocessing.onnx";
@@ -32,12 +33,6 @@ public sealed class TrainingPackage
     private const string ManifestName = "package.json", Name = "the coordinator's training package";
 
     private static readonly StoredFormat Format = new("skein-training-package", 1);
-    private static readonly JsonSerializerOptions Json = new()
-    {
-        PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower,
-        RespectNullableAnnotations = true,
-        RespectRequiredConstructorParameters = true,
-    };
 
     private readonly byte[] archive;
     private readonly long largest;
@@ -52,7 +47,8 @@ public sealed class TrainingPackage
         Format.Check(Name, manifest);
         try
         {
-            Manifest = JsonSerializer.Deserialize<PackageManifest>(manifest, Json) ?? throw new JsonException("the manifest is null");
+            Manifest = JsonSerializer.Deserialize(manifest, ManifestJson.Default.PackageManifest)
+                ?? throw new JsonException("the manifest is null");
             Length = Manifest.Parameters.Values.Sum();
         }
         catch (Exception error) when (error is JsonException or OverflowException)
@@ -69,13 +65,15 @@ public sealed class TrainingPackage
     /// <summary>The number of features of a sample.</summary>
     internal int Width => checked((int)Manifest.FeatureShape.Aggregate(1L, static (product, size) => checked(product * size)));
 
+#if NET9_0_OR_GREATER
     /// <summary>Builds a package. The same content gives the same bytes, so that devices download it only once.</summary>
     public static byte[] Write(PackageManifest manifest, IEnumerable<(string Name, byte[] Content)> files)
     {
+        byte[] json = JsonSerializer.SerializeToUtf8Bytes(manifest, ManifestJson.Default.PackageManifest);
         using var result = new MemoryStream();
         using (var zip = new ZipArchive(result, ZipArchiveMode.Create))
         {
-            foreach ((string name, byte[] content) in files.Prepend((ManifestName, JsonSerializer.SerializeToUtf8Bytes(manifest, Json))))
+            foreach ((string name, byte[] content) in files.Prepend((ManifestName, json)))
             {
                 ZipArchiveEntry entry = zip.CreateEntry(name);
                 entry.LastWriteTime = new DateTimeOffset(2000, 1, 1, 0, 0, 0, TimeSpan.Zero);
@@ -86,6 +84,7 @@ public sealed class TrainingPackage
 
         return result.ToArray();
     }
+#endif
 
     /// <summary>Extracts a file.</summary>
     internal byte[] Read(string name)
@@ -136,6 +135,12 @@ public sealed class TrainingPackage
             return [];
         }
     }
+
+    [JsonSourceGenerationOptions(
+        PropertyNamingPolicy = JsonKnownNamingPolicy.SnakeCaseLower, RespectNullableAnnotations = true,
+        RespectRequiredConstructorParameters = true)]
+    [JsonSerializable(typeof(PackageManifest))]
+    private sealed partial class ManifestJson : JsonSerializerContext;
 }
 
 /// <summary>The description of a <see cref="TrainingPackage"/>.</summary>
@@ -149,6 +154,12 @@ public sealed class TrainingPackage
 /// <param name="Spread">For regression, the value that the difference is divided by.</param>
 /// <param name="Version">The format's version.</param>
 [EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record PackageManifest(
+#if NET9_0_OR_GREATER
+public
+#else
+// .NET 8 has no public OrderedDictionary, and only reads packages.
+internal
+#endif
+sealed record PackageManifest(
     OrderedDictionary<string, int> Parameters, IReadOnlyList<long> FeatureShape, long BytesPerSample, bool IsPositional, string Target,
     IReadOnlyList<string> Labels, float Center, float Spread, int Version = 1);

@@ -2,6 +2,7 @@ using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 using System.Text;
 using System.Text.Json;
+using System.Text.Json.Serialization;
 using Google.Protobuf;
 using Skein.Collectives.Files;
 using Skein.Federated.Devices.Protocol;
@@ -57,7 +58,8 @@ internal sealed class DeviceState : IDisposable
         get => identity;
         set
         {
-            DeviceFiles.Write(PathOf(IdentityFile), file => JsonSerializer.Serialize(file, value), ownerOnly: true);
+            DeviceFiles.Write(
+                PathOf(IdentityFile), file => JsonSerializer.Serialize(file, value, IdentityJson.Default.DeviceIdentity), ownerOnly: true);
             identity = value;
         }
     }
@@ -67,7 +69,7 @@ internal sealed class DeviceState : IDisposable
     {
         Format.CheckFolder(LocalPath.Checked(folder, nameof(FederatedClientOptions.StateDirectory)));
         string path = Path.Combine(folder, IdentityFile);
-        return File.Exists(path) ? JsonSerializer.Deserialize<DeviceIdentity>(File.ReadAllBytes(path)) : null;
+        return File.Exists(path) ? JsonSerializer.Deserialize(File.ReadAllBytes(path), IdentityJson.Default.DeviceIdentity) : null;
     }
 
     /// <summary>Stores the noisy answer to the statistics query with that hash.</summary>
@@ -170,3 +172,6 @@ internal sealed record DeviceIdentity(int? Client, string Secret, string Signing
     /// <summary>Returns what signs for it.</summary>
     public ClientIdentity ToSigner() => new(Convert.FromHexString(SigningKey));
 }
+
+[JsonSerializable(typeof(DeviceIdentity))]
+internal sealed partial class IdentityJson : JsonSerializerContext;

@@ -1,4 +1,5 @@
 using System.Text.Json;
+using System.Text.Json.Serialization;
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy;
@@ -8,7 +9,7 @@ using Skein.Federated.Privacy.SecureAggregation;
 namespace Skein.Federated.Devices;
 
 /// <summary>Enforces a <see cref="DevicePolicy"/> on the coordinator's tasks, and keeps the device's own privacy account on disk.</summary>
-internal sealed class PolicyGuard
+internal sealed partial class PolicyGuard
 {
     private const double DefaultDelta = 1e-5;
 
@@ -148,8 +149,8 @@ internal sealed class PolicyGuard
         if (!File.Exists(path)) return new Account(new DevicePolicy(), []);
         try
         {
-            if (JsonSerializer.Deserialize<Account>(File.ReadAllBytes(path)) is not { Policy: not null, Spent: not null } stored
-                || !stored.Spent.All(static release => release?.IsValid() == true))
+            Account? stored = JsonSerializer.Deserialize(File.ReadAllBytes(path), AccountJson.Default.Account);
+            if (stored is not { Policy: not null, Spent: not null } || !stored.Spent.All(static release => release?.IsValid() == true))
             {
                 throw new JsonException("a field is missing or out of range");
             }
@@ -167,13 +168,13 @@ internal sealed class PolicyGuard
 
     private void Save(Account next)
     {
-        DeviceFiles.Write(path, file => JsonSerializer.Serialize(file, next), ownerOnly: true);
+        DeviceFiles.Write(path, file => JsonSerializer.Serialize(file, next, AccountJson.Default.Account), ownerOnly: true);
         account = next;
     }
 
     private static int SizeOf(SecureSum sum) => sum.Members.DistinctBy(static member => member.Client).Count();
 
-    private static string Name(PrivacyScope scope) => JsonSerializer.Serialize(scope);
+    private static string Name(PrivacyScope scope) => JsonSerializer.Serialize(scope, AccountJson.Default.PrivacyScope);
 
     private static FederatedException Refusal(TrainingTask task, string reason) =>
         new($"this device's policy refuses {(task.Round < 0 ? "the column statistics" : $"round {task.Round}")}: {reason}");
@@ -189,4 +190,7 @@ internal sealed class PolicyGuard
 
         public SampledGaussian ToMechanism() => new(SamplingRate, NoiseMultiplier);
     }
+
+    [JsonSerializable(typeof(Account))]
+    private sealed partial class AccountJson : JsonSerializerContext;
 }

@@ -1,5 +1,6 @@
 using System.Net.Sockets;
 using System.Text.Json;
+using System.Text.Json.Serialization;
 using Microsoft.Extensions.Logging;
 using Skein.Collectives.Files;
 
@@ -11,7 +12,7 @@ namespace Skein.Federated.Devices;
 /// <remarks>
 /// The count on disk runs ahead of the real one by at most a step, so a crash never resets the budget and writes stay rare.
 /// </remarks>
-internal sealed class TrafficBudget : IDisposable
+internal sealed partial class TrafficBudget : IDisposable
 {
     /// <summary>A generous estimate of a TLS handshake and a round's small messages.</summary>
     public const int OverheadBytes = 16 << 10;
@@ -120,7 +121,7 @@ internal sealed class TrafficBudget : IDisposable
     private void Store(long bytes)
     {
         Usage usage = stored with { Bytes = bytes };
-        DeviceFiles.Write(path, file => JsonSerializer.Serialize(file, usage, JsonSerializerOptions.Web));
+        DeviceFiles.Write(path, file => JsonSerializer.Serialize(file, usage, UsageJson.Default.Usage));
         stored = usage;
     }
 
@@ -131,7 +132,7 @@ internal sealed class TrafficBudget : IDisposable
         Format.Check(path, content);
         try
         {
-            if (JsonSerializer.Deserialize<Usage>(content, JsonSerializerOptions.Web) is { Bytes: >= 0 } usage) return usage;
+            if (JsonSerializer.Deserialize(content, UsageJson.Default.Usage) is { Bytes: >= 0 } usage) return usage;
         }
         catch (JsonException)
         {
@@ -146,6 +147,10 @@ internal sealed class TrafficBudget : IDisposable
     {
         public int Version { get; } = Format.Version;
     }
+
+    [JsonSourceGenerationOptions(JsonSerializerDefaults.Web)]
+    [JsonSerializable(typeof(Usage))]
+    private sealed partial class UsageJson : JsonSerializerContext;
 
     // TLS over HTTP/2 uses only these two overloads.
     private sealed class MeteredStream(Socket socket, TrafficBudget budget) : NetworkStream(socket, ownsSocket: true)

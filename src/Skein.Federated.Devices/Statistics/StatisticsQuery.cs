@@ -1,5 +1,6 @@
 using System.ComponentModel;
 using System.Text.Json;
+using System.Text.Json.Serialization;
 using Skein.Federated.Privacy;
 using Skein.Federated.Privacy.Accounting;
 
@@ -10,17 +11,10 @@ namespace Skein.Federated.Statistics;
 /// Immutable.
 /// </summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class StatisticsQuery
+public sealed partial class StatisticsQuery
 {
     /// <summary>The largest number of integers in an answer: 128 MiB.</summary>
     internal const int LargestLength = 1 << 24;
-
-    private static readonly JsonSerializerOptions Json = new()
-    {
-        PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower,
-        RespectNullableAnnotations = true,
-        RespectRequiredConstructorParameters = true,
-    };
 
     internal StatisticsQuery(IReadOnlyList<ColumnSum> sums, StatisticsNoise? noise)
     {
@@ -53,7 +47,7 @@ public sealed class StatisticsQuery
     internal double Unit => Noise is null ? 1 : Noise.Scale / Math.Sqrt(Sums.Count);
 
     /// <summary>Returns the query as it is sent.</summary>
-    public byte[] ToJson() => JsonSerializer.SerializeToUtf8Bytes(new Content(Sums, Noise), Json);
+    public byte[] ToJson() => JsonSerializer.SerializeToUtf8Bytes(new Content(Sums, Noise), QueryJson.Default.Content);
 
     /// <summary>Reads a query that a coordinator sent.</summary>
     /// <exception cref="FederatedException">It is invalid, or asks for something that its noise would not hide.</exception>
@@ -61,7 +55,7 @@ public sealed class StatisticsQuery
     {
         try
         {
-            Content content = JsonSerializer.Deserialize<Content>(json, Json) ?? throw new JsonException("it is empty");
+            Content content = JsonSerializer.Deserialize(json, QueryJson.Default.Content) ?? throw new JsonException("it is empty");
             return content.Sums.All(sum => sum?.IsValid(content.Noise is not null) == true)
                 && Enum.IsDefined(content.Noise?.Scope ?? default)
                 ? new StatisticsQuery(content.Sums, content.Noise)
@@ -90,4 +84,10 @@ public sealed class StatisticsQuery
     }
 
     private sealed record Content(IReadOnlyList<ColumnSum> Sums, StatisticsNoise? Noise);
+
+    [JsonSourceGenerationOptions(
+        PropertyNamingPolicy = JsonKnownNamingPolicy.SnakeCaseLower, RespectNullableAnnotations = true,
+        RespectRequiredConstructorParameters = true)]
+    [JsonSerializable(typeof(Content))]
+    private sealed partial class QueryJson : JsonSerializerContext;
 }

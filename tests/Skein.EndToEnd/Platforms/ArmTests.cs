@@ -77,7 +77,7 @@ public sealed class ArmTests(TrainingRuns runs) : IDisposable
     /// <summary>Builds a self-contained program from the built assemblies of <c>Skein.Edge</c> and the packages that they need.</summary>
     private async Task<string> PublishAsync()
     {
-        string built = Repository.PathOf("artifacts/bin/Skein.Edge/release");
+        string built = Repository.PathOf("artifacts/bin/Skein.Edge/release_net10.0");
         IEnumerable<XElement> packages = JsonElement.Parse(File.ReadAllText($"{built}/Skein.Edge.deps.json")).GetProperty("libraries")
             .EnumerateObject().Where(static library => library.Value.GetProperty("type").GetString() == "package")
             .Select(static library => library.Name.Split('/'))

@@ -81,6 +81,7 @@ internal readonly ref struct Largest : IDisposable
     private int Collect(ReadOnlySpan<uint> all, uint bound)
     {
         int found = 0, i = 0;
+#if NET10_0_OR_GREATER
         if (Avx512F.IsSupported)
         {
             for (; i <= all.Length - Vector512<uint>.Count; i += Vector512<uint>.Count)
@@ -93,6 +94,7 @@ internal readonly ref struct Largest : IDisposable
                 found += BitOperations.PopCount(reached.ExtractMostSignificantBits());
             }
         }
+#endif
 
         // No branch depends on the values: it could not be predicted.
         for (; i < all.Length; i++)
