@@ -44,26 +44,36 @@ internal sealed class SelfAttention : nn.Module<Tensor, Tensor>
     private Tensor Attend(Tensor input, int start, Func<Tensor, Tensor, (Tensor Keys, Tensor Values)> withEarlier)
     {
         using var scope = NewDisposeScope();
-        Tensor? visible = null, packed = null;
+        (Tensor? visible, PackedExamples? packed) = (null, null);
         if (input.shape[2] > shape.Width)
         {
             (input, Tensor mask) = MaskedStates.Split(input);
             input = input.contiguous();
-            if (shape.Encoder is null) packed = PositionsIn(mask.squeeze(2));
+            if (shape.Encoder is null) packed = new(mask.detach().squeeze(2));
             else visible = mask.gt(0).transpose(1, 2).unsqueeze(1);      // [n, 1, 1, t]
         }
 
-        long end = start + input.shape[1];
-        if (packed is not null || window < end) visible = CausalMask(start, end, packed, input.device);
-
         Tensor queries = Heads(query, input), keys = Heads(key, input), values = Heads(value, input);      // [n, t, h, d]
         if (shape.NormalizesQueries) (queries, keys) = (queryNorm!.call(queries), keyNorm!.call(keys));
-        if (rotary is not null) (queries, keys) = (rotary.Apply(queries, start, packed), rotary.Apply(keys, start, packed));
+        Tensor? positions = packed?.Positions;
+        if (rotary is not null) (queries, keys) = (rotary.Apply(queries, start, positions), rotary.Apply(keys, start, positions));
         if (shape.QueryScalar is { } scalar && scalar != shape.HeadWidth) queries *= Math.Sqrt(shape.HeadWidth / scalar);
         (keys, values) = withEarlier(keys, values);
         bool widens = HalfLinear.IsSlowFor(queries);
         if (widens) (queries, keys, values) = (queries.to(float32), keys.to(float32), values.to(float32));
 
+        Tensor mixed = packed is null
+            ? Mix(queries, keys, values, start, visible)
+            : packed.Attend(queries, keys, values, (q, k, v) => Mix(q, k, v, 0, null));
+        if (widens) mixed = mixed.to(input.dtype);
+        return dropout.call(HalfLinear.Call(output, mixed)).MoveToOuterDisposeScope();
+    }
+
+    // Queries [n, t, h, d] from the position start on, and all keys and values so far, to [n, t, h * d].
+    private Tensor Mix(Tensor queries, Tensor keys, Tensor values, int start, Tensor? visible)
+    {
+        long end = start + queries.shape[1];
+        if (window < end) visible = WindowMask(start, end, queries.device);
         (queries, keys, values) = (queries.transpose(1, 2), ForEachQueryHead(keys), ForEachQueryHead(values));
         // With a cache, the one new token attends to all.
         bool isCausal = visible is null && start == 0;
@@ -72,23 +82,14 @@ internal sealed class SelfAttention : nn.Module<Tensor, Tensor>
             ? CausalAttention.Apply(queries, keys, values)
             : nn.functional.scaled_dot_product_attention(
                 queries, keys, values, visible, p: training ? shape.AttentionDropout : 0, is_casual: isCausal);
-        if (widens) mixed = mixed.to(input.dtype);
-        return dropout.call(HalfLinear.Call(output, mixed.transpose(1, 2).flatten(2))).MoveToOuterDisposeScope();
+        return mixed.transpose(1, 2).flatten(2);
     }
 
-    // From 1 at the first token of each example, [n, t], to each token's position in its example.
-    private static Tensor PositionsIn(Tensor starts)
+    // [end - start, end]: true where the key is the query's token or before it, in its window.
+    private Tensor WindowMask(long start, long end, Device device)
     {
-        Tensor places = arange(0, starts.shape[1], int64, starts.device);
-        return places - (places * starts.gt(0)).cummax(1).values;
-    }
-
-    // [end - start, end], or [n, 1, t, t] if packed: true where the key is the query's token or before it, in its window and example.
-    private Tensor CausalMask(long start, long end, Tensor? packed, Device device)
-    {
-        Tensor distance = arange(start, end, int64, device).unsqueeze(1) - arange(0, end, int64, device), visible = distance.ge(0);
-        if (window is { } length) visible = visible.logical_and(distance.lt(length));
-        return packed is null ? visible : visible.logical_and(distance.le(packed.unsqueeze(2))).unsqueeze(1);
+        Tensor distance = arange(start, end, int64, device).unsqueeze(1) - arange(0, end, int64, device);
+        return distance.ge(0).logical_and(distance.lt(window!.Value));
     }
 
     private Tensor Heads(nn.Module<Tensor, Tensor> projection, Tensor input)

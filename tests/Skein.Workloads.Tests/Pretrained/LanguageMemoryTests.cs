@@ -27,7 +27,7 @@ public sealed class LanguageMemoryTests : IDisposable
     {
         using var scope = NewDisposeScope();
         using nn.Module<Tensor, Tensor> model = Fixtures.Open(name).CreateLanguageModel();
-        Tensor[] examples = Fixtures.ExpectedTensors(name)["input_ids"].split([3, 9, 1, 7], 1);
+        Tensor[] examples = Fixtures.ExpectedTensors(name)["input_ids"].split([3, 9, 1, 2, 5], 1);
         Tensor positions = cat([.. examples.Select(static ids => arange(ids.shape[1]))]).unsqueeze(0);
 
         Fixtures.AssertClose(cat([.. examples.Select(model.call)], 1), model.call(stack([cat(examples, 1), positions], 1)));
