@@ -46,6 +46,7 @@ public sealed class PretrainedCommandTests : IDisposable
         var config = JsonElement.Parse(File.ReadAllText($"{output}/adapter_config.json"));
         Assert.Equal((2, Model("gpt2")), (config.GetProperty("r").GetInt32(), config.GetProperty("base_model_name_or_path").GetString()));
         await InProcess.RefusesAsync("…holds an adapter only…", "generate", output, "--prompt", "the");
+        await InProcess.RefusesAsync("…pass the directory of the run that trained it…", "train", data, "--init-from", output);
         await InProcess.RefusesAsync("…not from an earlier export…", "export", run, "--format", "peft", "--output", run);
 
         static async Task<string?> GenerateAsync(string model) =>

@@ -33,7 +33,7 @@ internal static class InspectCommand
             ("steps", $"{index.Step}, with {position.TotalSamples} samples"),
             ("next", $"step {position.Step + 1} of epoch {position.Epoch + 1}"),
             ("ranks", $"{index.World.Size}, {index.World.Strategy} {index.World.Mesh}"),
-            ("trained", $"{index.Workload} {index.Model}"),
+            ("trained", string.Join(' ', new[] { index.Workload, index.Model }.Distinct())),
             ("command", index.Command ?? ""),
             ("Skein", index.SkeinVersion ?? ""),
         ];

@@ -527,8 +527,9 @@ public sealed record TrainSummary
             ? ", not tested"
             : TestUnit is not null && double.IsNaN(TestLoss) ? ""
             : $", test loss {TestLoss:0.0000}{accuracy}{(TestData == "devices" ? " on the devices' test data" : "")}";
+        string trained = Workload == Model ? Model : $"{Workload} {Model}";
         return $"""
-            {Workload} {Model}, {Strategy} on {workers}: {Steps} steps in {WallSeconds:0.00} s, {SamplesPerSecond:0} samples/s
+            {trained}, {Strategy} on {workers}: {Steps} steps in {WallSeconds:0.00} s, {SamplesPerSecond:0} samples/s
             train loss {TrainLoss:0.0000}{test}{OwnMetrics}{Language}{Federation}{Functions}{Quality}{Initial}{Tuning}{Cautions}
             results in {RunDirectory}
             """;

@@ -116,11 +116,9 @@ internal sealed class BlendSplits : IDisposable
         return rows.Count < 2 ? (all, all) : (all with { Indices = [.. rows[false]] }, all with { Indices = [.. rows[true]] });
     }
 
-    // A few extreme targets would otherwise decide the trees, the linear model and the weights.
+    // For the linear model and the weights, which gather the labels themselves.
     private Dataset<(Tensor Features, Tensor Labels)> Clamped(Dataset<(Tensor Features, Tensor Labels)> data) =>
-        target is { Low: { } low, High: { } high }
-            ? data.Select(batch => (batch.Features, batch.Labels.clamp(target.Standardize(low), target.Standardize(high))))
-            : data;
+        target.Low is null ? data : data.Select(batch => (batch.Features, TreeRows.Clamp(batch.Labels, target)));
 
     private int[] FindRepeats(int[] units)
     {

@@ -86,6 +86,9 @@ public static class ModelFolder
 
         string problem = File.Exists(path) ? "is a file, but a run directory or its model folder is expected"
             : !Directory.Exists(path) ? "does not exist: pass the run directory that skein train printed"
+            : File.Exists(Path.Combine(path, Pretrained.AdapterWriter.ConfigFile))
+                ? "holds an adapter only: pass the directory of the run that trained it, or merge it into its base model with peft's "
+                    + "merge_and_unload and fine-tune the result with --model"
             : File.Exists(Path.Combine(path, RunFiles.Metrics))
                 ? $"has no {Name}/{DescriptionFile}: the run has not finished, or an older version of Skein trained it"
                 : $"is neither a run directory nor a Skein model folder: it has no {DescriptionFile}";

@@ -14,6 +14,10 @@ internal sealed record TreeRows(Dataset<(Tensor Features, Tensor Labels)> Data, 
 
     public int Count => Indices?.Length ?? Data.Count;
 
+    /// <summary>Limits a regression's labels to its target's range, so that a few extreme ones do not decide a model.</summary>
+    public static Tensor Clamp(Tensor labels, Target target) =>
+        target is { Low: { } low, High: { } high } ? labels.clamp(target.Standardize(low), target.Standardize(high)) : labels;
+
     /// <summary>Returns the positions of one row from each of <paramref name="count"/> equal stretches of the rows.</summary>
     public IEnumerable<long> Spread(int count) => Enumerable.Range(0, count).Select(index =>
     {
@@ -54,9 +58,7 @@ internal sealed record TreeRows(Dataset<(Tensor Features, Tensor Labels)> Data, 
             features.Extract(TreeModel.ValuesOf(encoded.contiguous()), values);
             Target target = model.Target;
             if (target.Labels.Count == 2) labels = labels.eq(target.PositiveClass);
-            if (target.Low is { } low) labels = labels.clamp_min(target.Standardize(low));
-            if (target.High is { } high) labels = labels.clamp_max(target.Standardize(high));
-            return TreeModel.ValuesOf(labels.to(float32).contiguous()).ToArray();
+            return TreeModel.ValuesOf(Clamp(labels, target).to(float32).contiguous()).ToArray();
         }
     }
 }

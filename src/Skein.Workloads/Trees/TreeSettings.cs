@@ -88,6 +88,9 @@ internal sealed class TreeSettings
     /// <summary>Returns whether an objective predicts the exponential of the score.</summary>
     public static bool IsExponential(string objective) => objective is "poisson" or "gamma" or "tweedie";
 
+    /// <summary>Returns whether a value of the target is outside the range of an exponential objective.</summary>
+    public static bool Refuses(string objective, double value) => objective == "gamma" ? value <= 0 : value < 0;
+
     /// <summary>Returns the objectives that suit a target; the first is the default.</summary>
     public static string[] ObjectivesOf(Target target) => target.Labels.Count switch
     {

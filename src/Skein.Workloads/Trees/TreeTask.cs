@@ -1,5 +1,6 @@
 using System.Text;
 using Skein.Collectives.Files;
+using Skein.Data;
 using Skein.Data.Preprocessing;
 using Skein.Training;
 using Skein.Training.Checkpointing;
@@ -29,8 +30,13 @@ internal sealed class TreeTask() : TableLearnerTask("--trees", "--tree-option")
     public override Workload Create(TaskOptions options)
     {
         TreeSettings settings = SettingsOf(options);
-        return CreateWorkload(
-            options, static preprocessor => new TreeModel(preprocessor), table => settings.Check(table.Target, new(table)));
+        return CreateWorkload(options, static preprocessor => new TreeModel(preprocessor), table =>
+        {
+            IEnumerable<string> notes = settings.Check(table.Target, new(table));
+            string objective = settings.ObjectiveOf(table.Target);
+            if (TreeSettings.IsExponential(objective)) options.PreparingTable((data, task) => CheckAmounts(data, task.Target, objective))();
+            return notes;
+        });
     }
 
     public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) =>
@@ -86,6 +92,23 @@ internal sealed class TreeTask() : TableLearnerTask("--trees", "--tree-option")
     private static string FileIn(string folder) => Path.Combine(folder, TreeModel.FileName) is var file && File.Exists(file)
         ? file
         : throw new InvalidDataException($"{folder} is incomplete: {TreeModel.FileName} is missing");
+
+    // A pass of its own, because the encoded rows are cached for any objective, and no longer know their places in the files.
+    private static bool CheckAmounts(Table table, string target, string objective)
+    {
+        foreach (TableBatch batch in table.Read(new ColumnSpec(target, ColumnKind.Number)))
+        {
+            for (int row = 0; row < batch.RowCount; row++)
+            {
+                if (!TreeSettings.Refuses(objective, batch[0].Numbers[row])) continue;
+                throw new InvalidDataException(
+                    $"{batch.Locate(row)}: the target '{target}' is {batch[0].Format(row)}, which --tree-option objective={objective} "
+                    + "cannot fit: correct or remove such rows, or train without the option");
+            }
+        }
+
+        return true;
+    }
 
     // The rows that report the score must not choose the number of trees.
     private static (TreeRows Training, TreeRows? Stopping) Divide(TrainingData data, TreeSettings settings, long seed)

@@ -70,6 +70,19 @@ public sealed class TreeOptionTests : IDisposable
     }
 
     [Theory]
+    [InlineData("poisson", "-1.5")]
+    [InlineData("tweedie", "-1.5")]
+    [InlineData("gamma", "0")]
+    public Task A_target_that_the_objective_cannot_fit_is_refused_with_its_line(string objective, string value)
+    {
+        IEnumerable<string> rows = Enumerable.Range(0, 60).Select(row => $"{row}.5,{(row == 7 ? value : $"{row}.25")}");
+        string data = TaskSamples.Lines(table.PathOf(""), "amounts.csv", rows.Prepend("x,y"));
+        return InProcess.RefusesAsync(
+            $"…amounts.csv, line 9: the target 'y' is {value}, …",
+            "train", data, "--target", "y", "--model", "trees", "--tree-option", $"objective={objective}", "--run-dir", table.Run);
+    }
+
+    [Theory]
     [InlineData("poisson", -1.5, 2.5, "value(s) below 0")]
     [InlineData("gamma", 0, 2.5, "value(s) of 0 or less")]
     [InlineData("tweedie", 2.5, 0, "is 0 in all rows of")]
@@ -78,7 +91,7 @@ public sealed class TreeOptionTests : IDisposable
         // The first of every 20 rows differs, and the ranks outnumber those rows.
         IEnumerable<string> rows = Enumerable.Range(0, 60).Select(row => $"{row}.5,{(row % 20 == 0 ? first : rest)}");
         JobSpec job = TreeTable.Job(TaskSamples.Lines(table.PathOf(""), "amounts.csv", rows.Prepend("x,y")), $"objective={objective}");
-        using TrainingData data = await TreeTable.LoadAsync(job = job with { Task = "regression" });
+        using TrainingData data = await TreeTable.LoadAsync((job = job with { Task = "regression" }) with { TreeOptions = [] });
 
         Ranks.Run(4, TransportKind.InProcess, group =>
         {
