@@ -1,14 +1,12 @@
 using System.CommandLine;
 using System.Diagnostics;
 using System.Text.Json;
-using Skein.Jobs;
-using Skein.Workloads;
 
 namespace Skein.Benchmarks.Learning;
 
 /// <summary>
-/// Compares Skein's table models with LightGBM's defaults and with a linear model, on the same random splits. All runs share this process,
-/// so their times leave out its start.
+/// Compares Skein's table models with LightGBM's defaults and with a linear model, on the same random splits. Times are those of whole
+/// commands.
 /// </summary>
 internal static class QualityBenchmark
 {
@@ -22,7 +20,7 @@ internal static class QualityBenchmark
         {
             DefaultValueFactory = static _ => ["auto", "mlp"],
             AllowMultipleArgumentsPerToken = true,
-            Description = "Skein's models; the first is compared with the target",
+            Description = "Skein's models; the first is compared with the target, and its time with the last one's",
         };
         var only = new Option<string[]>("--tables") { AllowMultipleArgumentsPerToken = true, Description = "Only these tables" };
         var python = new Option<string>("--python")
@@ -30,7 +28,7 @@ internal static class QualityBenchmark
             DefaultValueFactory = static _ => "python3",
             Description = "An interpreter with lightgbm, pandas and scikit-learn",
         };
-        var command = new Command("table-quality", "Quality on real tables") { folder, models, only, python };
+        var command = new Command("table-quality", "Quality on real tables") { folder, models, only, python, TrainRun.Skein };
         command.SetAction(async (parsed, cancellationToken) =>
         {
             string splits = Directory.CreateDirectory(Path.Combine(parsed.GetRequiredValue(folder), "splits")).FullName;
@@ -41,13 +39,14 @@ internal static class QualityBenchmark
             PeerResult[] tables = JsonSerializer.Deserialize<PeerResult[]>(json, JsonSerializerOptions.Web)!;
 
             string[] headings =
-                ["Table", "Rows", "Metric", .. names.Select(static name => $"`{name}`"), "LightGBM", "Linear", "Seconds", "Met"];
+                ["Table", "Rows", "Metric", .. names.Select(static name => $"`{name}`"), "LightGBM", "Linear", "Seconds", "Ratio", "Met"];
+            string skein = parsed.GetRequiredValue(TrainRun.Skein);
             Print(headings);
             Print(headings.Select(static _ => "---"));
             foreach (PeerResult table in tables.Where(one => parsed.GetValue(only) is not [_, ..] chosen || chosen.Contains(one.Name)))
             {
                 List<(double Score, double Seconds)> own = [];
-                foreach (string model in names) own.Add(await MeasureAsync(table, model, splits, cancellationToken));
+                foreach (string model in names) own.Add(await MeasureAsync(skein, table, model, splits, cancellationToken));
                 Print(Describe(table, own));
             }
         });
@@ -65,7 +64,8 @@ internal static class QualityBenchmark
         return
         [
             table.Name, $"{table.Rows:N0}", table.Metric, .. own.Select(static model => Text(model.Score)), Text(boosting), Text(linear),
-            string.Join(", ", own.Select(static model => $"{model.Seconds:0.0}")), isMet ? "yes" : "no",
+            string.Join(", ", own.Select(static model => $"{model.Seconds:0.0}")), $"{own[0].Seconds / own[^1].Seconds:0.0}",
+            isMet ? "yes" : "no",
         ];
 
         static string Text(double value) => value >= 100 ? $"{value:N0}" : $"{value:0.000}";
@@ -73,29 +73,26 @@ internal static class QualityBenchmark
 
     // Returns the means over the splits.
     private static async Task<(double Score, double Seconds)> MeasureAsync(
-        PeerResult table, string model, string splits, CancellationToken cancellationToken)
+        string skein, PeerResult table, string model, string splits, CancellationToken cancellationToken)
     {
         long start = Stopwatch.GetTimestamp();
         double sum = 0;
         for (int split = 0; split < table.Linear.Length; split++)
         {
-            var job = new JobSpec
-            {
-                Workload = Path.Combine(splits, $"{table.Name}-{split}-train.csv"),
-                TestData = Path.Combine(splits, $"{table.Name}-{split}-test.csv"),
-                Target = table.Target,
-                Task = table.Metric == "rmse" ? ModelTasks.Regression : ModelTasks.Classification,
-                Model = model,
-                RunDirectory = Directory.CreateTempSubdirectory("skein-quality-").FullName,
-            };
+            string data = Path.Combine(splits, $"{table.Name}-{split}"), run = Directory.CreateTempSubdirectory("skein-quality-").FullName;
+            string[] arguments =
+            [
+                "train", $"{data}-train.csv", "--test-data", $"{data}-test.csv", "--target", table.Target, "--model", model,
+                "--task", table.Metric == "rmse" ? "regression" : "classification", "--run-dir", run, "--json",
+            ];
             try
             {
-                JobResult result = await new JobRunner().RunAsync(job, cancellationToken);
-                sum += (result.Summary ?? throw new InvalidOperationException(result.Failure)).TestMetrics![table.Metric];
+                string summary = (await ChildProcess.OutputAsync(skein, arguments, cancellationToken)).TrimEnd().Split('\n')[^1];
+                sum += JsonElement.Parse(summary).GetProperty("test_metrics").GetProperty(table.Metric).GetDouble();
             }
             finally
             {
-                Directory.Delete(job.RunDirectory, recursive: true);
+                Directory.Delete(run, recursive: true);
             }
         }
 

@@ -11,9 +11,6 @@ namespace Skein.Workloads.Blending;
 /// </summary>
 internal sealed class BlendLearner : ILearner
 {
-    // The rest of a time limit is for scoring and saving the model.
-    private const double FittingShare = 0.85;
-
     private readonly LearnerContext context;
     private readonly BlendModel blend;
     private readonly TablePreprocessor preprocessor;
@@ -28,7 +25,7 @@ internal sealed class BlendLearner : ILearner
     public BlendLearner(LearnerContext context)
     {
         (this.context, blend) = (context, (BlendModel)context.Model);
-        (preprocessor, budget) = (blend.Preprocessor, blend.Budget.Take(FittingShare));
+        (preprocessor, budget) = (blend.Preprocessor, blend.Budget.Take(BlendModel.FittingShare));
         candidates = [.. Candidate.All.Where(candidate => candidate.WhyNot(preprocessor) is null)];
         splits = new(context.Data, preprocessor.Width, context.Options.Seed, context.Options.Get<bool>("--validation-metrics"));
         try

@@ -24,8 +24,11 @@ internal sealed record BlendPart(Candidate Candidate, double Weight, IReadOnlyLi
 /// so they are not submodules: the only parameter is their hash, which lets checksums of the model cover them.
 /// <see cref="forward"/> is thread-safe.
 /// </summary>
-internal sealed class BlendModel : nn.Module<Tensor, Tensor>, IValidatedModel, ICountedModel
+internal sealed class BlendModel : nn.Module<Tensor, Tensor>, IValidatedModel, ICountedModel, ITimedModel
 {
+    /// <summary>The share of a time limit that is for fitting. The rest is for scoring and saving the model.</summary>
+    public const double FittingShare = 0.85;
+
     private readonly Parameter sha256;
 
     /// <summary>Creates a blend without members, whose outputs are 0.</summary>
@@ -42,6 +45,8 @@ internal sealed class BlendModel : nn.Module<Tensor, Tensor>, IValidatedModel, I
 
     /// <summary>The time for fitting it.</summary>
     public TimeBudget Budget { get; init; } = new(double.PositiveInfinity);
+
+    public bool IsShortOfTime => Budget.Used >= FittingShare;
 
     /// <summary>The names of the candidates for which no time was left.</summary>
     public IReadOnlyList<string> Skipped { get; set; } = [];

@@ -14,6 +14,10 @@ internal sealed class TreeCandidate(bool isDeep) : Candidate(isDeep ? "deep-tree
     private const int Patience = 25, MostRounds = 1000;
     private const int MostClasses = 100, MostDeepClasses = 30;
 
+    // A fold of many classes, each with a tree in every round, has fewer and larger steps.
+    private const int MostFoldTrees = 2000, FewestRounds = 100;
+    private const double FoldRate = 0.08, LeastRateTimesRounds = 20;
+
     public override string? WhyNot(TablePreprocessor preprocessor) =>
         RuntimeInformation.ProcessArchitecture != Architecture.X64 ? "LightGBM needs an x64 processor"
         : preprocessor.Target.Width > (isDeep ? MostDeepClasses : MostClasses) ? "each of the many classes would need trees of its own"
@@ -29,7 +33,9 @@ internal sealed class TreeCandidate(bool isDeep) : Candidate(isDeep ? "deep-tree
     {
         bool isFold = fit.Group is null, isClassification = fit.Preprocessor.Target.IsClassification;
         IEnumerable<string> options = isFold ? FoldOptions(fit.Training.Count, isClassification) : LargeOptions(fit.Training.Count);
-        var settings = TreeSettings.Parse(MostRounds, [.. options, $"early_stopping_round={MostRounds}"], fit.Seed);
+        int scores = ((TreeModel)model).Scores, rounds = isFold ? Math.Clamp(MostFoldTrees / scores, FewestRounds, MostRounds) : MostRounds;
+        if (isFold && scores > 1) options = options.Concat(ManyClassOptions(rounds));
+        var settings = TreeSettings.Parse(rounds, [.. options, $"early_stopping_round={MostRounds}"], fit.Seed);
         using var learner = new TreeLearner((TreeModel)model, fit.Training, fit.Validation, settings, fit.Group, saved: null);
 
         // Averaging the folds removes much of the variance that makes one model overfit, so their mean gains from further rounds.
@@ -43,6 +49,13 @@ internal sealed class TreeCandidate(bool isDeep) : Candidate(isDeep ? "deep-tree
 
         if (overshoots) learner.KeepAll();
     }
+
+    // On few rows, searching the bins takes most of a tree's time. The loss of well separated classes would creep down to the last round.
+    private static string[] ManyClassOptions(int rounds) =>
+    [
+        FormattableString.Invariant($"learning_rate={Math.Max(FoldRate, LeastRateTimesRounds / rounds):0.###}"), "max_bin=63",
+        "early_stopping_min_delta=0.001",
+    ];
 
     private string[] FoldOptions(int rows, bool isClassification)
     {

@@ -2,6 +2,7 @@ using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Training;
 using Skein.Training.Data;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tables;
@@ -13,6 +14,10 @@ internal static class HeldOutImportance
 
     // The number of features that the model is given in all.
     private const int Budget = 1 << 23;
+
+    // A blend of thousands of trees is slow for any features. Its rows times its fitted values are limited too, down to some rows.
+    private const long ValueBudget = 1L << 32;
+    private const int FewestSlowRows = 200;
 
     /// <summary>Returns null for another kind of model, and for one with too many columns for the budget (about 400).</summary>
     /// <param name="model">The whole model.</param>
@@ -26,6 +31,11 @@ internal static class HeldOutImportance
         (Target target, int width) = (preprocessor.Target, preprocessor.Width);
         int most = Math.Min(MostRows, Budget / preprocessor.Columns.Count / width);
         if (most < FewestRows || heldOut.Count < 2) return null;
+        if (model is ITimedModel { IsShortOfTime: true }) most = FewestRows;
+        if (model is ICountedModel { ValueCount: > 0 and var values })
+        {
+            most = (int)Math.Min(most, Math.Max(FewestSlowRows, ValueBudget / preprocessor.Columns.Count / values));
+        }
 
         using var scope = NewDisposeScope();
         using var modes = TrainingModes.Evaluate(model);

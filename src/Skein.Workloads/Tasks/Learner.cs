@@ -47,6 +47,13 @@ internal interface IValidatedModel
     Evaluation? Validation { get; }
 }
 
+/// <summary>A model whose job may have a time limit.</summary>
+internal interface ITimedModel
+{
+    /// <summary>Whether so little of the time is left that optional work must be cut short.</summary>
+    bool IsShortOfTime { get; }
+}
+
 /// <summary>A model whose fitted values are not its parameters, such as the leaves of trees.</summary>
 internal interface ICountedModel
 {

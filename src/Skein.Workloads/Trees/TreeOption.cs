@@ -89,6 +89,9 @@ internal sealed record TreeOption(string Names, string Values, Func<string, stri
         Flag("force_row_wise") with { IsPassed = false },
     ];
 
+    private static readonly Dictionary<string, TreeOption> ByName =
+        All.SelectMany(static option => option.Names.Split(' '), static (option, name) => (name, option)).ToDictionary();
+
     public string Name => Names.Split(' ')[0];
 
     public OptionEffect Effect { get; init; }
@@ -109,7 +112,7 @@ internal sealed record TreeOption(string Names, string Values, Func<string, stri
     private string[] Neutral { get; init; } = [];
 
     /// <summary>Returns the option of a name or an alias, or null.</summary>
-    public static TreeOption? Find(string name) => Array.Find(All, option => option.Names.Split(' ').Contains(name.Replace('-', '_')));
+    public static TreeOption? Find(string name) => ByName.GetValueOrDefault(name.Replace('-', '_'));
 
     /// <summary>Returns the option of a name or an alias.</summary>
     /// <exception cref="ArgumentException">There is none.</exception>
