@@ -111,7 +111,7 @@ public sealed class Evaluation
     public Target TuneThreshold()
     {
         int positive = Target.PositiveClass;
-        if (Target.Shares.Count != 2 || Target.Shares[positive] >= RareClassShare || !curves[positive].IsDefined) return Target;
+        if (!HasRareClass(Target) || !curves[positive].IsDefined) return Target;
         if (Confusion(positive, 0) + Confusion(positive, 1) < RowsToTuneThreshold) return Target;
         CurvePoint[] points = [.. curves[positive].Points()];
         int best = points.Index().MaxBy(static entry => F1(entry.Item)).Index;
@@ -122,6 +122,9 @@ public sealed class Evaluation
 
         static double F1(CurvePoint point) => point.Recall == 0 ? 0 : 2 / ((1 / point.Precision) + (1 / point.Recall));
     }
+
+    /// <summary>Returns whether <see cref="TuneThreshold"/> may change a target.</summary>
+    internal static bool HasRareClass(Target target) => target.Shares.Count == 2 && target.Shares[target.PositiveClass] < RareClassShare;
 
     /// <summary>Some rows of a regression, for <see cref="ResidualCharts"/>.</summary>
     internal ResidualSample ResidualSample { get; } = new();

@@ -10,6 +10,9 @@ namespace Skein.Data.Prediction;
 internal sealed class ScoreCurve(int capacity)
 {
     private Dictionary<uint, (long Positives, long Negatives)> counts = [];
+
+    // The counts in ascending order of their keys, which the metrics and charts read many times; null after a change.
+    private (uint[] Keys, (long, long)[] Counts)? sorted;
     private int shift;
     private long positives, negatives;
 
@@ -19,7 +22,7 @@ internal sealed class ScoreCurve(int capacity)
     public void Add(float score, bool isPositive, long rows)
     {
         (long Positives, long Negatives) added = isPositive ? (rows, 0) : (0, rows);
-        (positives, negatives) = (positives + added.Positives, negatives + added.Negatives);
+        (positives, negatives, sorted) = (positives + added.Positives, negatives + added.Negatives, null);
         Add(counts, NumberSketch.OrderedBits(score) >> shift, added);
         for (; counts.Count > capacity; shift++)
         {
@@ -48,15 +51,20 @@ internal sealed class ScoreCurve(int capacity)
     public IEnumerable<CurvePoint> Points()
     {
         double found = 0, wrong = 0;
-        uint[] keys = [.. counts.Keys];
-        Array.Sort(keys);
-        Array.Reverse(keys);
-        foreach (uint key in keys)
+        (uint[] keys, (long, long)[] rows) = sorted ??= Sort();
+        for (int at = keys.Length - 1; at >= 0; at--)
         {
-            (long own, long others) = counts[key];
+            (uint key, (long own, long others)) = (keys[at], rows[at]);
             (found, wrong) = (found + own, wrong + others);
             yield return new(NumberSketch.FromOrderedBits(key << shift), wrong / negatives, found / positives, found / (found + wrong));
         }
+    }
+
+    private (uint[], (long, long)[]) Sort()
+    {
+        (uint[] keys, (long, long)[] rows) = (counts.Keys.ToArray(), counts.Values.ToArray());
+        Array.Sort(keys, rows);
+        return (keys, rows);
     }
 
     private static void Add(Dictionary<uint, (long, long)> counts, uint key, (long Positives, long Negatives) added)

@@ -1,3 +1,5 @@
+using System.Runtime.CompilerServices;
+
 namespace Skein.Data.Preprocessing;
 
 /// <summary>
@@ -19,14 +21,19 @@ internal sealed class NumberFit(string name, bool hasFirstRules) : EncoderFit
 
     public override bool NeedsSecondPass => !hasFirstRules && losesDigits && sketch.Count > 0 && sketch.IsNarrow();
 
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     public override void Add(Column column, ReadOnlySpan<int> rows)
     {
         ReadOnlySpan<double> values = column.Numbers;
-        foreach (int row in rows)
+        float[] singles = GC.AllocateUninitializedArray<float>(rows.Length);
+        for (int at = 0; at < singles.Length; at++)
         {
-            sketch.Add((float)(values[row] - offset));
-            losesDigits |= Math.Abs((float)values[row] - values[row]) > 0;
+            double value = values[rows[at]];
+            singles[at] = (float)(value - offset);
+            if (Math.Abs((float)value - value) > 0) losesDigits = true;
         }
+
+        sketch.Add(singles);
     }
 
     public override void Merge(EncoderFit other)

@@ -1,3 +1,5 @@
+using System.Buffers;
+using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 
 namespace Skein.Data.Preprocessing;
@@ -28,10 +30,11 @@ internal sealed class NumberSketch(int capacity = 2048)
     public float Maximum { get; private set; } = float.NegativeInfinity;
 
     /// <summary>Maps a float to an integer of the same order.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
     public static uint OrderedBits(float value)
     {
         uint bits = BitConverter.SingleToUInt32Bits(value + 0f);    // the sum turns -0 into 0
-        return (int)bits < 0 ? ~bits : bits | 0x8000_0000;
+        return bits ^ ((uint)((int)bits >> 31) | 0x8000_0000);
     }
 
     /// <summary>The inverse of <see cref="OrderedBits"/>.</summary>
@@ -45,6 +48,39 @@ internal sealed class NumberSketch(int capacity = 2048)
         Count++;
         (Minimum, Maximum) = (Math.Min(Minimum, value), Math.Max(Maximum, value));
         CollectionsMarshal.GetValueRefOrAddDefault(counts, OrderedBits(value) >> shift, out _)++;
+        while (counts.Count > capacity) Coarsen();
+    }
+
+    /// <summary>Counts many values. Those inside the range so far are first counted in an array, which is faster than hashing.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    public void Add(ReadOnlySpan<float> values)
+    {
+        const int MostBucketsPerValue = 8;
+        (float low, float high, int bits) = (Minimum, Maximum, shift);
+        uint first = OrderedBits(low) >> bits, last = OrderedBits(high) >> bits;
+        if (Count == 0 || last - first >= (long)MostBucketsPerValue * values.Length)
+        {
+            foreach (float value in values) Add(value);
+            return;
+        }
+
+        int[] rented = ArrayPool<int>.Shared.Rent((int)(last - first + 1));
+        Span<int> buckets = rented.AsSpan(0, (int)(last - first + 1));
+        buckets.Clear();
+        foreach (float value in values)
+        {
+            if (value > low && value < high) buckets[(int)((OrderedBits(value) >> bits) - first)]++;
+            else Add(value);
+        }
+
+        for (int at = 0; at < buckets.Length; at++)
+        {
+            if (buckets[at] == 0) continue;
+            Count += buckets[at];
+            CollectionsMarshal.GetValueRefOrAddDefault(counts, (first + (uint)at) >> (shift - bits), out _) += buckets[at];
+        }
+
+        ArrayPool<int>.Shared.Return(rented);
         while (counts.Count > capacity) Coarsen();
     }
 

@@ -1,3 +1,4 @@
+using System.Runtime.CompilerServices;
 using System.Text.Json.Serialization;
 
 namespace Skein.Data.Preprocessing;
@@ -35,6 +36,7 @@ internal static class RawFeatures
     };
 
     /// <summary>Writes the features of row i at <c>features[i * stride]</c>.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     public static void Encode(ColumnEncoder encoder, Column column, Span<float> features, int stride)
     {
         if (encoder is VectorEncoder vectors)

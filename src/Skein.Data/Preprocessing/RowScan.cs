@@ -1,4 +1,5 @@
 using System.Globalization;
+using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using System.Text.RegularExpressions;
 
@@ -122,14 +123,20 @@ internal sealed partial class RowScan(ColumnSpec[] features, ColumnSpec? group, 
     }
 
     // Adding 0 turns -0 into 0.
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
     private static ulong HashOf(double number) =>
         double.IsNaN(number) ? Missing : ValidationSplit.Mix(BitConverter.DoubleToUInt64Bits(number + 0));
 
     // A sum, so that it does not matter which process adds a column.
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private static void AddHashes(Column column, int index, ulong[] prints)
     {
         ulong salt = ValidationSplit.Mix((ulong)index);
-        for (int row = 0; row < prints.Length; row++) prints[row] += ValidationSplit.Mix(salt + HashOf(column, row));
+        ReadOnlySpan<double> numbers = column.Kind == ColumnKind.Number ? column.Numbers : [];
+        for (int row = 0; row < prints.Length; row++)
+        {
+            prints[row] += ValidationSplit.Mix(salt + (numbers.IsEmpty ? HashOf(column, row) : HashOf(numbers[row])));
+        }
     }
 
     /// <summary>Returns a cell of a time column as a number; NaN if it is missing.</summary>

@@ -1,3 +1,5 @@
+using System.Runtime.CompilerServices;
+
 namespace Skein.Data.Preprocessing;
 
 /// <summary>
@@ -75,11 +77,15 @@ public sealed class ValidationSplit
         if (roles is not null) return roles[label][earlier] == RowRole.Validation;
         long count = rows[label], blocks = heldOut[label];
         if (blocks == 0) return false;
-        long block = (long)((Int128)earlier * blocks / count), start = Start(block);
+        long block = Scale(earlier, blocks, 0, count), start = Start(block);
         ulong random = Mix(Mix(Mix((ulong)seed) + (ulong)label) + (ulong)block);
         return earlier - start == (long)(random % (ulong)(Start(block + 1) - start));
 
-        long Start(long index) => (long)((((Int128)index * count) + blocks - 1) / blocks);
+        long Start(long index) => Scale(index, count, blocks - 1, blocks);
+
+        // Dividing an Int128 takes ten times as long.
+        long Scale(long value, long factor, long added, long divisor) =>
+            count <= int.MaxValue ? ((value * factor) + added) / divisor : (long)((((Int128)value * factor) + added) / divisor);
     }
 
     /// <summary>Plans the split of a run. A null <paramref name="fraction"/> holds out 0.2, or 0.1 beside test data.</summary>
@@ -123,6 +129,7 @@ public sealed class ValidationSplit
         new($"{source} has changed since it was split: it has new rows or labels");
 
     /// <summary>The finalizer of SplitMix64.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
     internal static ulong Mix(ulong value)
     {
         value += 0x9E37_79B9_7F4A_7C15;

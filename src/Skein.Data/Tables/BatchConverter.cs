@@ -1,4 +1,5 @@
 using System.Globalization;
+using System.Runtime.InteropServices;
 using Skein.Data.Csv;
 
 namespace Skein.Data;
@@ -57,6 +58,20 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOpt
         return null;
     }
 
+    // Numbers that are read as text are mostly a few classes or categories, so each is formatted only once.
+    private static string?[] Spell(Column codes)
+    {
+        ReadOnlySpan<long> bits = MemoryMarshal.Cast<double, long>(codes.Numbers);
+        Dictionary<long, string?> known = [];
+        var texts = new string?[bits.Length];
+        for (int row = 0; row < texts.Length; row++)
+        {
+            texts[row] = known.TryGetValue(bits[row], out string? text) ? text : known[bits[row]] = codes.Format(row);
+        }
+
+        return texts;
+    }
+
     private static string Explain(ColumnSpec spec, ReadOnlySpan<char> text) => spec.Kind switch
     {
         ColumnKind.Number when NumberParser.IsNumber(text) =>
@@ -73,6 +88,8 @@ internal sealed class BatchConverter(ColumnSpec[] specs, int[] indices, TableOpt
         if (cells.Typed is { } typed && typed.Kind == kind) return typed.Rename(name);
         switch (kind)
         {
+            case ColumnKind.Text when cells is { Typed: { Kind: ColumnKind.Number or ColumnKind.Boolean } codes, Text: null }:
+                return new(name, kind, Spell(codes));
             case ColumnKind.Text:
                 var texts = new string?[count];
                 for (int row = 0; row < count; row++) texts[row] = cells.TextOf(row) is { IsEmpty: false } text ? text.ToString() : null;

@@ -59,6 +59,9 @@ public sealed record TableOptions
     /// <summary>Whether a row without any value is read, as it must be for one prediction per row.</summary>
     internal bool KeepsEmptyRows { get; init; }
 
+    /// <summary>Whether a second thread may decode the next batch of a Parquet file.</summary>
+    internal bool Prefetches { get; init; }
+
     /// <summary><see cref="Missing"/>, and the values that were missing in the training data.</summary>
     internal IEnumerable<string> AllMissing => Missing.Union(Trained?.Missing ?? []);
 

@@ -10,7 +10,8 @@ namespace Skein.Workloads;
 /// <summary>Measures a trained classifier or regression model on the held-out data of its run.</summary>
 public static class ModelScoring
 {
-    private const int BatchSize = 256;
+    // Trees, also those of a blend, are faster on many rows at once.
+    private const int BatchSize = 256, TreeBatchSize = 4096;
 
     /// <summary>
     /// Chooses the decision threshold on the validation split (<see cref="Evaluation.TuneThreshold"/>), and evaluates the test split.
@@ -23,7 +24,7 @@ public static class ModelScoring
         ArgumentNullException.ThrowIfNull(data);
         Target target = data.Target ?? throw new ArgumentException("the data names no target", nameof(data));
         using var modes = TrainingModes.Evaluate(model);
-        bool tunes = target is { Labels.Count: 2, Threshold: null };
+        bool tunes = target is { Labels.Count: 2, Threshold: null } && Evaluation.HasRareClass(target);
         if (tunes && model is IValidatedModel { Validation: { } own }) target = target with { Threshold = own.TuneThreshold().Threshold };
         else if (tunes && data.Validation is { } heldOut) target = Evaluate(model, heldOut.Data, target).TuneThreshold();
         return Evaluate(model, data.Test, target, new(target, data.Test.Count, data.Split?.Of(RowRole.Test).Blocks()));
@@ -51,7 +52,7 @@ public static class ModelScoring
     {
         IEnumerable<int> order = Enumerable.Range(0, data.Count);
         if (data is InMemoryDataset { Lengths: { } lengths }) order = order.OrderBy(index => lengths[index]);
-        foreach (long[] samples in order.Select(static index => (long)index).Chunk(BatchSize))
+        foreach (long[] samples in order.Select(static index => (long)index).Chunk(model is ICountedModel ? TreeBatchSize : BatchSize))
         {
             using var scope = NewDisposeScope();
             (Tensor features, Tensor labels) = data.Gather(samples, CPU);

@@ -93,7 +93,7 @@ internal sealed record TaskOptions(string Data, Func<string, object?> ValueOf)
     /// <summary>Checks the options of a table with a target, and returns the function that opens and prepares it.</summary>
     public Func<T> PreparingTable<T>(Func<Table, TableTask, T> prepare, string? target = null)
     {
-        TableOptions reading = Reading with { Trained = Initial?.Table?.Reading };
+        TableOptions reading = Reading with { Trained = Initial?.Table?.Reading, Prefetches = HasSpareCore() };
         var task = new TableTask(target ?? Get<string>("--target") ?? throw MissingTarget())
         {
             IsClassification = Goal is null ? null : Goal == ModelTasks.Classification,
@@ -119,6 +119,13 @@ internal sealed record TaskOptions(string Data, Func<string, object?> ValueOf)
             if (Get<int?>("--window") is { } rows) (table, opened) = WindowedTable.Of(table, opened, rows, WindowStatistics);
             return prepare(table, opened);
         };
+    }
+
+    // A process that prepares the data for all local workers may use their threads, since they wait for it.
+    private bool HasSpareCore()
+    {
+        int threads = int.TryParse(Environment.GetEnvironmentVariable("OMP_NUM_THREADS"), out int given) ? given : int.MaxValue;
+        return Math.Min((long)threads * Workers.Local, Environment.ProcessorCount) > (Group.Size > 1 ? Workers.Local : 1);
     }
 
     private ArgumentException MissingTarget()

@@ -22,9 +22,6 @@ internal sealed record BoostingRound(TreeText? Text, double Loss, double? Stoppi
 /// <summary>One rank's LightGBM booster, with its share of the rows as bins. All ranks make the same calls.</summary>
 internal sealed unsafe class Booster : IDisposable
 {
-    // Deriving the bins takes about 16 bytes for each sampled value.
-    private const int MostSampleRows = 200_000, FewestSampleRows = 5000, MostSampleValues = 6 << 20;
-
     private readonly BoosterPlan plan;
     private readonly TreeNetwork network;
     private readonly bool isNew;
@@ -37,24 +34,7 @@ internal sealed unsafe class Booster : IDisposable
     /// <summary>Creates a booster without rows. Call <see cref="Load"/> next.</summary>
     public Booster(BoosterPlan plan, TreeNetwork network) => (this.plan, this.network, isNew) = (plan, network, plan.Model.Rounds == 0);
 
-    /// <summary>Returns a dataset with the bins of a sample that depends only on the rows. The caller frees it.</summary>
-    public static nint DeriveBins(BoosterPlan plan)
-    {
-        int count = plan.Model.Features.Count, filled = 0;
-        int wanted = plan.Settings.SampleRows ?? Math.Clamp(MostSampleValues / count, FewestSampleRows, MostSampleRows);
-        int rows = Math.Min(plan.Training.Count, wanted);
-        var sample = new float[checked(rows * count)];
-        foreach ((ReadOnlyMemory<float> features, _) in plan.Training.Read(plan.Training.Spread(rows), plan.Model))
-        {
-            features.Span.CopyTo(sample.AsSpan(filled));
-            filled += features.Length;
-        }
-
-        LightGbm.Check(LightGbm.CreateDataset(sample, LightGbm.Float32, rows, count, 1, plan.Parameters(), 0, out nint bins));
-        return bins;
-    }
-
-    /// <summary>Streams this rank's rows into the bins of <see cref="DeriveBins"/>, and starts LightGBM's booster.</summary>
+    /// <summary>Streams this rank's rows into the bins of <see cref="TreeBins"/>, and starts LightGBM's booster.</summary>
     public void Load(nint bins) => network.Run(() =>
     {
         Read(training, plan.Training, bins);
@@ -119,8 +99,8 @@ internal sealed unsafe class Booster : IDisposable
     {
         (string objective, string target) = (plan.Settings.ObjectiveOf(plan.Model.Target), plan.Model.Target.Name);
         if (!TreeSettings.IsExponential(objective)) return;
-        bool takesZero = objective != "gamma";
-        int invalid = training.Labels.Concat(stopping.Labels).Count(label => takesZero ? label < 0 : label <= 0);
+        bool takesZero = !TreeSettings.Refuses(objective, 0);
+        int invalid = training.Labels.Concat(stopping.Labels).Count(label => TreeSettings.Refuses(objective, label));
         Span<double> sums = [invalid, training.Labels.Any(static label => label > 0) ? 0 : 1];
         network.Sum(sums);
         string? problem = sums[0] > 0 ? $"'{target}' has {sums[0]} value(s) {(takesZero ? "below 0" : "of 0 or less")}: remove their rows"

@@ -55,9 +55,10 @@ internal static unsafe partial class LightGbm
     [LibraryImport(Library, EntryPoint = "LGBM_NetworkFree")]
     public static partial int FreeNetwork();
 
-    [LibraryImport(Library, EntryPoint = "LGBM_DatasetCreateFromMat", StringMarshalling = StringMarshalling.Utf8)]
+    [LibraryImport(Library, EntryPoint = "LGBM_DatasetCreateFromSampledColumn", StringMarshalling = StringMarshalling.Utf8)]
     public static partial int CreateDataset(
-        ReadOnlySpan<float> values, int type, int rows, int columns, int isRowMajor, string parameters, nint reference, out nint dataset);
+        ReadOnlySpan<nint> values, ReadOnlySpan<nint> rows, int columns, ReadOnlySpan<int> counts, int sampleRows, int localRows,
+        long allRows, string parameters, out nint dataset);
 
     [LibraryImport(Library, EntryPoint = "LGBM_DatasetCreateByReference")]
     public static partial int CreateDataset(nint reference, long rows, out nint dataset);

@@ -132,7 +132,7 @@ internal sealed class TreeLearner : ILearner
     private void Load(BoosterPlan plan)
     {
         // Before any network is started, or LightGBM would derive other bins on each rank.
-        nint bins = Booster.DeriveBins(plan with { Threads = settings.Threads ?? get_num_threads() });
+        nint bins = TreeBins.Derive(plan with { Threads = settings.Threads ?? get_num_threads() });
         if ((long)plan.Training.Count * model.Features.Count > LargeTableValues)
         {
             // The sample's memory goes back to the system, to make room for the bins.

@@ -93,8 +93,10 @@ internal sealed class TreeLoss
         for (int row = rows.First; row < rows.First + rows.Count; row++)
         {
             double sign = (2 * rows.Labels[row]) - 1, margin = sign * rows.Scores[row], odds = Math.Exp(-Math.Abs(margin));
-            double wrong = (margin > 0 ? odds : 1) / (1 + odds);
-            loss.Add(Math.Max(-margin, 0), 1 + odds);
+            // A factor instead of a branch, which the processor could not predict.
+            int isWrong = margin > 0 ? 0 : 1;
+            double wrong = ((odds * (1 - isWrong)) + isWrong) / (1 + odds);
+            loss.Add(-margin * isWrong, 1 + odds);
             if (rows.Gradients is not null) (rows.Gradients[row], rows.Hessians![row]) = (Round(-sign * wrong), Round(wrong * (1 - wrong)));
         }
 

@@ -139,23 +139,25 @@ internal sealed class TreeModel : nn.Module<Tensor, Tensor>, ICountedModel
         int total = (int)input.shape[0], width = Target.Width;
         Tensor encoded = input.detach().to(float32, CPU).contiguous();
         var outputs = new float[total * width];
-        float[] features = ArrayPool<float>.Shared.Rent(Math.Min(total, BlockRows) * Features.Count);
-        var scores = new double[Math.Min(total, BlockRows) * Scores];
-        for (int first = 0; first < total; first += BlockRows)
+        int blocks = (total + BlockRows - 1) / BlockRows, threads = blocks > 1 ? get_num_threads() : 1;
+        if (threads > 1) Parallel.For(0, blocks, new() { MaxDegreeOfParallelism = threads }, PredictBlock);
+        else for (int block = 0; block < blocks; block++) PredictBlock(block);
+        return tensor(outputs, [total, width]).to(input.device).MoveToOuterDisposeScope();
+
+        void PredictBlock(int block)
         {
-            int rows = Math.Min(BlockRows, total - first);
+            int first = block * BlockRows, rows = Math.Min(BlockRows, total - first);
+            float[] features = ArrayPool<float>.Shared.Rent(rows * Features.Count);
+            var scores = new double[rows * Scores];
             Features.Extract(ValuesOf(encoded).Slice(first * Features.Width, rows * Features.Width), features);
-            Array.Clear(scores);
             AddScores(features.AsSpan(0, rows * Features.Count), scores, rows);
-            for (int at = 0; at < rows * Scores; at++)
+            ArrayPool<float>.Shared.Return(features);
+            for (int at = 0; at < scores.Length; at++)
             {
                 int output = ((first + (at % rows)) * width) + (width == 2 ? Target.PositiveClass : at / rows);
                 outputs[output] = (float)(IsExponential ? Math.Exp(scores[at]) : scores[at]);
             }
         }
-
-        ArrayPool<float>.Shared.Return(features);
-        return tensor(outputs, [total, width]).to(input.device).MoveToOuterDisposeScope();
     }
 
     /// <summary>Returns the memory of a contiguous float32 tensor on the CPU.</summary>

@@ -21,6 +21,25 @@ public sealed class StatisticsTests
     }
 
     [Theory]
+    [InlineData(0, 1)]
+    [InlineData(100, 0.001)]
+    [InlineData(-5, 1)]
+    public void Sketch_of_batches_equals_that_of_single_values(double center, double spread)
+    {
+        var random = new Random(1);
+        float[] odd = [float.NaN, float.PositiveInfinity, (float)center];
+        float[] values =
+            [.. Enumerable.Range(0, 40_000).Select(i => i % 50 == 0 ? odd[i % 3] : (float)(center + (spread * Math.Sin(random.Next()))))];
+        NumberSketch single = new(), batched = new();
+        foreach (float value in values) single.Add(value);
+        foreach (float[] batch in values.Chunk(8192)) batched.Add(batch);
+
+        Assert.Equal(
+            (single.Count, single.Missing, single.Distinct, single.Minimum, single.Maximum, single.Moments()),
+            (batched.Count, batched.Missing, batched.Distinct, batched.Minimum, batched.Maximum, batched.Moments()));
+    }
+
+    [Theory]
     [InlineData(1)]
     [InlineData(2)]
     public void Frequent_values_survive_a_flood_of_unique_ones_in_any_order(int seed)

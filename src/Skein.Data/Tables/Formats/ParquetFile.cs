@@ -57,7 +57,10 @@ internal sealed class ParquetFile : FileReader
 
     public override IReadOnlyList<TablePart> KnownParts => parts;
 
-    public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part)
+    public override IEnumerable<RawBatch> Read(int[] columns, TablePart? part) =>
+        Options.Prefetches ? Decode(columns, part).Prefetch() : Decode(columns, part);
+
+    private IEnumerable<RawBatch> Decode(int[] columns, TablePart? part)
     {
         using Stream stream = file.Open();
         using ParquetSharp.Arrow.FileReader reader = Guard(Format, () => Open(stream, batchRows));

@@ -1,4 +1,5 @@
 using System.Buffers;
+using System.Runtime.CompilerServices;
 using System.Text.RegularExpressions;
 using Skein.Data.Csv;
 
@@ -68,6 +69,12 @@ internal sealed partial class ColumnStatistics(string name, int capacity, bool? 
 
     public void Add(Cells cells, RawBatch batch, bool[]? isSkipped)
     {
+        if (isSkipped is null && cells.Typed is { Kind: ColumnKind.Number } stored)
+        {
+            AddNumbers(stored.Numbers);
+            return;
+        }
+
         for (int row = 0; row < batch.Count; row++)
         {
             if (isSkipped?[row] == true) continue;
@@ -177,6 +184,21 @@ internal sealed partial class ColumnStatistics(string name, int capacity, bool? 
         Notation.AddDate(seconds, offset);
     }
 
+    // A file is often read before tiered compilation would reach this loop.
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    private void AddNumbers(ReadOnlySpan<double> values)
+    {
+        int missing = 0;
+        foreach (double value in values)
+        {
+            if (double.IsNaN(value)) missing++;
+            else AddNumber(value);
+        }
+
+        (Missing, Values) = (Missing + missing, Values + values.Length - missing);
+    }
+
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
     private void AddNumber(double value)
     {
         Numbers += Count(value);
@@ -200,20 +222,25 @@ internal sealed partial class ColumnStatistics(string name, int capacity, bool? 
 
     private int Count(double value) => Count(BitConverter.DoubleToUInt64Bits(value + 0.0));
 
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
     private int Count(ulong hash)
     {
         // SplitMix64.
         hash += 0x9E3779B97F4A7C15;
         hash = (hash ^ (hash >> 30)) * 0xBF58476D1CE4E5B9;
         hash = (hash ^ (hash >> 27)) * 0x94D049BB133111EB;
-        if (IsSampled(hash ^= hash >> 31) && !hashes.Add(hash)) lastRepeat = Math.Min(lastRepeat, hash);
+        if (IsSampled(hash ^= hash >> 31)) Sample(hash);
+        return 1;
+    }
+
+    private void Sample(ulong hash)
+    {
+        if (!hashes.Add(hash)) lastRepeat = Math.Min(lastRepeat, hash);
         while (hashes.Count > capacity)
         {
             level++;
             hashes.RemoveWhere(kept => !IsSampled(kept));
         }
-
-        return 1;
     }
 
     private bool IsSampled(ulong hash) => hash <= ulong.MaxValue >> level;
