@@ -51,6 +51,7 @@
     - href: how-to/deploy-federation.md
     - href: how-to/federate-your-data.md
     - href: how-to/edge-devices.md
+    - href: how-to/serve-a-model.md
     - href: how-to/configure-privacy.md
 - name: Reference
   items:

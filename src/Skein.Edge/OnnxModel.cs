@@ -8,18 +8,20 @@ namespace Skein.Edge;
 public sealed class OnnxModel : IDisposable
 {
     // Protocol Buffers cannot represent a larger message; larger models keep their weights in external data.
-    private const int LargestFileBytes = 0x7FFFFFC7;
+    internal const int LargestFileBytes = 0x7FFFFFC7;
 
     private readonly InferenceSession session;
-    private readonly string[] outputNames;
+    private readonly string[] inputNames, outputNames;
     private readonly bool isRecurrent;
+    private bool isDisposed;
 
     private OnnxModel(string name, InferenceSession session, bool isRecurrent)
     {
-        (Name, this.session, outputNames, this.isRecurrent) = (name, session, [.. session.OutputNames], isRecurrent);
+        (Name, this.session, this.isRecurrent) = (name, session, isRecurrent);
+        (inputNames, outputNames) = ([.. session.InputNames], [.. session.OutputNames]);
         try
         {
-            Inputs = [.. session.InputNames.Select(input => Describe(input, session.InputMetadata[input]))];
+            Inputs = [.. inputNames.Select(input => Describe(input, session.InputMetadata[input]))];
             Outputs = [.. outputNames.Select(output => Describe(output, session.OutputMetadata[output]))];
             Metadata = session.ModelMetadata.CustomMetadataMap;
         }
@@ -83,6 +85,7 @@ public sealed class OnnxModel : IDisposable
     public IReadOnlyDictionary<string, OnnxTensor> Run(IReadOnlyDictionary<string, OnnxTensor> inputs)
     {
         ArgumentNullException.ThrowIfNull(inputs);
+        ObjectDisposedException.ThrowIf(isDisposed, this);
         foreach (OnnxValueInfo input in Inputs)
         {
             if (Select(inputs, input) is { Values.Length: 0 } && AnswerEmpty(inputs, input) is { } empty) return empty;
@@ -93,12 +96,12 @@ public sealed class OnnxModel : IDisposable
         {
             foreach (OnnxValueInfo input in Inputs) values.Add(inputs[input.Name].ToNative());
             using var options = new RunOptions();
-            using IDisposableReadOnlyCollection<OrtValue> results = session.Run(options, session.InputNames, values, outputNames);
+            using IDisposableReadOnlyCollection<OrtValue> results = session.Run(options, inputNames, values, outputNames);
             return outputNames.Zip(results).ToDictionary(static one => one.First, static one => OnnxTensor.CopyOf(one.Second));
         }
         catch (OnnxRuntimeException error)
         {
-            throw new InvalidDataException($"{Name} fails on these inputs: {Sessions.ReasonOf(error)}", error);
+            throw Failure(error);
         }
         finally
         {
@@ -107,7 +110,29 @@ public sealed class OnnxModel : IDisposable
     }
 
     /// <summary>Frees the model's native memory.</summary>
-    public void Dispose() => session.Dispose();
+    public void Dispose()
+    {
+        isDisposed = true;
+        session.Dispose();
+    }
+
+    /// <summary>Runs the model on tensors that the caller reuses: those of <see cref="Inputs"/>, in order, and the named outputs.</summary>
+    /// <exception cref="InvalidDataException">An operator fails, or an output has another shape.</exception>
+    internal void RunInPlace(RunOptions options, OrtValue[] inputs, string[] names, OrtValue[] outputs)
+    {
+        ObjectDisposedException.ThrowIf(isDisposed, this);
+        try
+        {
+            session.Run(options, inputNames, inputs, names, outputs);
+        }
+        catch (OnnxRuntimeException error)
+        {
+            throw Failure(error);
+        }
+    }
+
+    private InvalidDataException Failure(OnnxRuntimeException error) =>
+        new($"{Name} fails on these inputs: {Sessions.ReasonOf(error)}", error);
 
     // Some kernels abort the process on an empty tensor, so empty outputs are made from the declared shapes. Returns null if the model must
     // run, as it must for an empty cache of keys and values.

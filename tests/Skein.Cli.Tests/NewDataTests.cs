@@ -22,7 +22,7 @@ public sealed class NewDataTests : IDisposable
         await RunAsync("export", run, "--output", onnx);
         await RunAsync("predict", run, data, "--output", PathOf("out.csv"));
 
-        string[][] rows = [.. File.ReadLines(data).Select(static line => line.Replace("NA", "").Split(','))];
+        string[][] rows = [.. File.ReadLines(data).Select(static line => line.Split(','))];
         using var model = EdgePredictor.Open(onnx);
         IReadOnlyList<Prediction> results = model.PredictMany(
             rows[1..].Select(row => rows[0].Zip(row).ToDictionary(static cell => cell.First, static cell => (object?)cell.Second)));

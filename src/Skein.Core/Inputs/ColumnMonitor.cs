@@ -54,7 +54,8 @@ internal sealed class ColumnMonitor
                 known = CategorySpellings.IdsOf(categories = [.. List("values").Select(static value => (string)value!)]);
                 break;
             case "text" or "sequence":
-                (known, length) = (List("vocabulary").ToDictionary(static token => (string)token!, static _ => 1), (int)Number("length"));
+                foreach (JsonNode token in List("vocabulary")) known.Add((string)token!, known.Count + TokenReader.FirstId);
+                length = (int)Number("length");
                 break;
         }
 
@@ -75,6 +76,15 @@ internal sealed class ColumnMonitor
 
     /// <summary>The column's notation in the training data; null if the model does not record it.</summary>
     public ColumnReading? Reading { get; }
+
+    /// <summary>The known values of a category column; empty for any other.</summary>
+    public IReadOnlyList<string> Categories => categories;
+
+    /// <summary>The number of values that were checked.</summary>
+    public long Rows => Interlocked.Read(ref rows);
+
+    /// <summary>The number of missing values, whether or not they are unusual in this column.</summary>
+    public long Empty => Interlocked.Read(ref empty);
 
     /// <summary>The number of values of each kind so far, including zeros.</summary>
     public IEnumerable<KeyValuePair<UnusualValue, long>> Counts =>
@@ -115,6 +125,20 @@ internal sealed class ColumnMonitor
 
     /// <summary>Returns a category as the training data spelled it, and any other text unchanged.</summary>
     public string Respell(string text) => categories.Length > 0 && known.TryGetValue(text, out int id) ? categories[id - 1] : text;
+
+    /// <summary>Returns whether a text is one of the column's categories.</summary>
+    public bool Knows(string text) => categories.Length > 0 && known.ContainsKey(text);
+
+    /// <summary>Fills <paramref name="ids"/> with the token ids of a text or sequence, cut off or padded with 0.</summary>
+    public void Tokenize(string text, Span<long> ids)
+    {
+        ids.Clear();
+        var reader = new TokenReader(text, isText: Type == "text", stackalloc char[TokenReader.LongestToken]);
+        for (int at = 0; at < ids.Length && reader.MoveNext(); at++)
+        {
+            ids[at] = reader.TryFind(known, out int id) ? id : TokenReader.UnknownId;
+        }
+    }
 
     /// <summary>Counts an unusual value.</summary>
     public UnusualValue Count(UnusualKind kind, string? example = null)
@@ -176,7 +200,7 @@ internal sealed class ColumnMonitor
         {
             if (Type == "text" && !char.IsLetterOrDigit(reader.Current[0])) continue;
             tokens++;
-            if (!reader.IsIn(known)) unknown++;
+            if (!reader.TryFind(known, out _)) unknown++;
         }
 
         return (tokens, unknown);

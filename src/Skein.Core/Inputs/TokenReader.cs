@@ -9,6 +9,9 @@ internal ref struct TokenReader(ReadOnlySpan<char> text, bool isText, Span<char>
 {
     public const int LongestToken = 32;
 
+    /// <summary>The ids of an unknown token and of the first token of a vocabulary. 0 is padding.</summary>
+    public const int UnknownId = 1, FirstId = 2;
+
     private readonly Span<char> buffer = buffer;
     private ReadOnlySpan<char> rest = text;
     private int length;
@@ -23,10 +26,11 @@ internal ref struct TokenReader(ReadOnlySpan<char> text, bool isText, Span<char>
     public readonly bool TryFind(Dictionary<string, int>.AlternateLookup<ReadOnlySpan<char>> vocabulary, out int id) =>
         (!isText && vocabulary.TryGetValue(Written, out id)) || vocabulary.TryGetValue(Current, out id);
 
-    public readonly bool IsIn(Dictionary<string, int> vocabulary) => TryFind(vocabulary.GetAlternateLookup<ReadOnlySpan<char>>(), out _);
+    public readonly bool TryFind(Dictionary<string, int> vocabulary, out int id) =>
+        TryFind(vocabulary.GetAlternateLookup<ReadOnlySpan<char>>(), out id);
 #else
-    public readonly bool IsIn(Dictionary<string, int> vocabulary) =>
-        (!isText && vocabulary.ContainsKey(Written.ToString())) || vocabulary.ContainsKey(Current.ToString());
+    public readonly bool TryFind(Dictionary<string, int> vocabulary, out int id) =>
+        (!isText && vocabulary.TryGetValue(Written.ToString(), out id)) || vocabulary.TryGetValue(Current.ToString(), out id);
 #endif
 
     public bool MoveNext()

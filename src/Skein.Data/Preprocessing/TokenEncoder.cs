@@ -7,7 +7,7 @@ namespace Skein.Data.Preprocessing;
 public abstract class TokenEncoder : ColumnEncoder
 {
     /// <summary>The id of the first token of the vocabulary.</summary>
-    public const int FirstId = 2;
+    public const int FirstId = TokenReader.FirstId;
 
     /// <summary>The largest <see cref="Length"/>.</summary>
     internal const int LongestInput = 4096;

@@ -112,33 +112,43 @@ internal static class RawInputs
         (Cells cells, var values) = (rows[column], new double[rows.Count]);
         for (int row = 0; row < values.Length; row++)
         {
-            (double dayFirst, double monthFirst) = DateText.Parse(cells.Text(row));
-            values[row] = (dayFirst.Equals(monthFirst) ? true : rows.IsDayFirst(column)) switch
-            {
-                true => dayFirst,
-                false => monthFirst,
-                null => throw rows.Invalid(row, column, "is not an unambiguous date: write it as 2024-01-31"),
-            };
-            if (double.IsNaN(values[row]) && !CellText.IsMissingNumber(cells.Text(row)))
-            {
-                throw rows.Invalid(row, column, "is not a date in the column's order of day and month: write it as 2024-01-31");
-            }
+            string? problem = ReadDate(cells.Text(row), column, rows.IsDayFirst, out values[row]);
+            if (problem is not null) throw rows.Invalid(row, column, problem);
         }
 
         return values;
+    }
+
+    /// <summary>Reads one date, and returns what is wrong with it, or null. Only an ambiguous date asks for the column's order.</summary>
+    public static string? ReadDate<TColumn>(ReadOnlySpan<char> text, TColumn column, Func<TColumn, bool?> isDayFirst, out double seconds)
+    {
+        (double dayFirst, double monthFirst) = DateText.Parse(text);
+        bool? order = dayFirst.Equals(monthFirst) ? true : isDayFirst(column);
+        seconds = order == true ? dayFirst : monthFirst;
+        return order is null ? "is not an unambiguous date: write it as 2024-01-31"
+            : double.IsNaN(seconds) && !CellText.IsMissingNumber(text)
+                ? "is not a date in the column's order of day and month: write it as 2024-01-31"
+            : null;
+    }
+
+    /// <summary>Reads one list of numbers into <paramref name="elements"/>, and returns what is wrong with it, or null.</summary>
+    public static string? ReadVector(ReadOnlySpan<char> text, Span<float> elements, out double[]? vector)
+    {
+        vector = CellValues.ParseVector(text);
+        if (vector is [] || CellText.IsMissingNumber(text)) elements.Fill(float.NaN);
+        else if (vector?.Length != elements.Length) return $"is not a list of {elements.Length} numbers";
+        for (int at = 0; at < vector?.Length; at++) elements[at] = (float)vector[at];
+        return null;
     }
 
     private static OnnxTensor Vectors(OnnxValueInfo input, Rows rows)
     {
         (Cells cells, int width) = (rows[input.Name], WidthOf(input));
         var values = new float[checked(rows.Count * width)];
-        Array.Fill(values, float.NaN);
         for (int row = 0; row < rows.Count; row++)
         {
-            double[]? vector = CellValues.ParseVector(cells.Text(row));
-            if (vector is [] || CellText.IsMissingNumber(cells.Text(row))) continue;
-            if (vector?.Length != width) throw rows.Invalid(row, input.Name, $"is not a list of {width} numbers");
-            for (int i = 0; i < width; i++) values[(row * width) + i] = (float)vector[i];
+            string? problem = ReadVector(cells.Text(row), values.AsSpan(row * width, width), out _);
+            if (problem is not null) throw rows.Invalid(row, input.Name, problem);
         }
 
         return new OnnxTensor(values, [rows.Count, .. input.Shape.Skip(1)]);

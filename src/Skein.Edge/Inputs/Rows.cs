@@ -1,9 +1,7 @@
-using System.Collections;
-using System.Globalization;
-using System.Text.Json;
 using Skein.Collectives.Files;
 using Skein.Data;
 using Skein.Data.Csv;
+using Skein.Data.Records;
 
 namespace Skein.Edge.Inputs;
 
@@ -87,8 +85,26 @@ internal sealed record Rows(int Count, IReadOnlyList<string> Names, Func<string,
     public static Dictionary<string, string?> ToText(IReadOnlyDictionary<string, object?> record)
     {
         ArgumentNullException.ThrowIfNull(record);
-        return record.ToDictionary(static field => field.Key, static field => TextOf(field.Key, field.Value, isElement: false));
+        return record.ToDictionary(static field => field.Key, static field => TextOf(field.Key, field.Value));
     }
+
+    /// <summary>Converts one value to the text that a CSV file would have; null if it is missing.</summary>
+    /// <exception cref="ArgumentException">The value has a type that no column can have.</exception>
+    public static string? TextOf(string column, object? value)
+    {
+        try
+        {
+            return RecordValues.TextOf(value);
+        }
+        catch (ArgumentException error)
+        {
+            throw new ArgumentException($"the column '{column}': {error.Message}", error);
+        }
+    }
+
+    /// <summary>Creates the error for a row that lacks a column.</summary>
+    public static InvalidDataException Lacks(string place, string name, IReadOnlyList<string> names) =>
+        new($"{place} has no column '{name}', only {NameLookup.List(names)}: add it, and leave it empty or null if its value is missing");
 
     // As in a table, the first date that allows only one order decides.
     private static bool? FindDateOrder(string path, string column)
@@ -105,22 +121,4 @@ internal sealed record Rows(int Count, IReadOnlyList<string> Names, Func<string,
 
         return null;
     }
-
-    private static string? TextOf(string column, object? value, bool isElement) => value switch
-    {
-        null or DBNull or double.NaN or float.NaN or JsonElement { ValueKind: JsonValueKind.Null } => null,
-        string text => text,
-        bool flag => flag ? "true" : "false",
-        char letter => $"{letter}",
-        JsonElement json => json.ValueKind == JsonValueKind.String ? json.GetString() : json.GetRawText(),
-        DateTime or DateTimeOffset or DateOnly => ((IFormattable)value).ToString("O", CultureInfo.InvariantCulture),
-        IFormattable formattable => formattable.ToString(null, CultureInfo.InvariantCulture),
-        IEnumerable list when !isElement =>
-            $"[{string.Join(',', list.Cast<object?>().Select(element => TextOf(column, element, isElement: true) ?? "null"))}]",
-        _ => throw new ArgumentException(
-            $"the column '{column}' has a {value.GetType().Name}: use a number, string, bool, date, list of numbers or null"),
-    };
-
-    private static InvalidDataException Lacks(string place, string name, IReadOnlyList<string> names) =>
-        new($"{place} has no column '{name}', only {NameLookup.List(names)}: add it, and leave it empty or null if its value is missing");
 }

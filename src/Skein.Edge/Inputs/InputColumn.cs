@@ -1,0 +1,128 @@
+using System.Globalization;
+using System.Text.Json;
+using Skein.Data;
+using Skein.Data.Csv;
+using Skein.Edge.Runtime;
+
+namespace Skein.Edge.Inputs;
+
+/// <summary>Reads the values of one column as the training data was read, and writes them to the model's input. Thread-safe.</summary>
+internal sealed class InputColumn
+{
+    // A parser with a known mark has no state.
+    private static readonly NumberParser Point = new('.'), Comma = new(',');
+
+    private readonly int position, width;
+    private readonly MissingValues? declared;
+    private readonly bool keepsMissingWords, isScalar, isDate, isBoolean;
+
+    /// <exception cref="JsonException">The input does not fit the column's type.</exception>
+    public InputColumn(int position, OnnxValueInfo input, ColumnMonitor monitor, TableReading? reading)
+    {
+        (this.position, InputName, Monitor) = (position, input.Name, monitor);
+        (declared, keepsMissingWords) = (MissingValues.Of(reading?.Missing), reading?.Missing?.Contains("") == true);
+        (isDate, isBoolean) = (monitor.Type == "datetime", monitor.Type == "boolean");
+        isScalar = isDate || isBoolean || monitor.Type == "number";
+        Type type = input.ElementType;
+        bool fits = input.Shape switch
+        {
+            [_] when isScalar => type == typeof(float) || type == typeof(double),
+            [_] => monitor.Type is "category" or "sequence" && type == typeof(string),
+            [_, > 0] => monitor.Type == "vector" ? type == typeof(float) : monitor.Type is "text" or "sequence" && type == typeof(long),
+            _ => false,
+        };
+        width = fits ? (int)input.Shape[^1] : throw new JsonException($"the input '{input.Name}' does not hold a {monitor.Type} column");
+    }
+
+    /// <summary>The input's name, which differs from the column's if an output has that name.</summary>
+    public string InputName { get; }
+
+    public ColumnMonitor Monitor { get; }
+
+    private string NotValid => isBoolean ? "is neither true nor false" : "is not a number";
+
+    /// <summary>Writes a value of a number or Boolean column, in which NaN is missing.</summary>
+    /// <exception cref="InvalidDataException">The column is Boolean, and the value is neither 0 nor 1.</exception>
+    public void WriteNumber(BatchTensors batch, int row, double value)
+    {
+        if (declared?.ContainsNumber(value) == true) value = double.NaN;
+        WriteNumber(batch, row, value, text: null);
+    }
+
+    /// <summary>Writes a value of a date column: the seconds since 1970 or NaN, and any offset from UTC in minutes.</summary>
+    /// <exception cref="InvalidDataException">The value needs an offset.</exception>
+    public void WriteDate(BatchTensors batch, int row, double seconds, int? offset)
+    {
+        if (declared?.ContainsDate(seconds) == true) seconds = double.NaN;
+        Disagreement? found = double.IsNaN(seconds) ? null : Monitor.Reading?.CheckTime(ref seconds, offset);
+        WriteScalar(batch, row, seconds, found is { IsRefused: true } ? DateText.Format(seconds) : null, found);
+    }
+
+    /// <summary>Writes a value that is spelled as the cell of a CSV file; null is missing.</summary>
+    /// <param name="batch">The inputs.</param>
+    /// <param name="row">The row in the batch.</param>
+    /// <param name="text">The value.</param>
+    /// <param name="isString">Whether the value was a string. Only those can have the decimal comma of the training data.</param>
+    /// <exception cref="InvalidDataException">The value cannot be read; the message names the row and the column.</exception>
+    public void WriteText(BatchTensors batch, int row, string? text, bool isString)
+    {
+        // A model may know NA as a category: it is one in Parquet and JSON files, and between quotes.
+        if (text is null || declared?.Contains(text) == true || (CellText.IsMissing(text) && !keepsMissingWords && !Monitor.Knows(text)))
+        {
+            text = "";
+        }
+
+        if (isDate)
+        {
+            string? problem = RawInputs.ReadDate(text, Monitor, static monitor => monitor.DayFirst, out double seconds);
+            if (problem is not null) throw Invalid(batch, row, text, problem);
+            WriteDate(batch, row, seconds, double.IsNaN(seconds) ? null : DateText.OffsetOf(text));
+        }
+        else if (isScalar) WriteNumber(batch, row, Parse(text, isString) ?? throw Invalid(batch, row, text, NotValid), text);
+        else if (batch[position] is float[] elements)
+        {
+            if (RawInputs.ReadVector(text, elements.AsSpan(row * width, width), out double[]? vector) is { } problem)
+            {
+                throw Invalid(batch, row, text, problem);
+            }
+
+            batch.Report(row, Monitor.Check(vector.AsSpan()));
+        }
+        else
+        {
+            batch.Report(row, Monitor.Check(text));
+            if (batch[position] is long[] ids) Monitor.Tokenize(text, ids.AsSpan(row * width, width));
+            else batch.SetText(position, row, Monitor.Respell(text));
+        }
+    }
+
+    private double? Parse(string text, bool isString)
+    {
+        if (isBoolean && CellValues.TryBoolean(text, out double value)) return value;
+        if (isString && Monitor.Reading?.DecimalMark == ',' && Comma.TryParse(text, out value)) return value;
+        return CellValues.TryNumber(text, Point, out value) ? value : CellText.IsMissingNumber(text) ? double.NaN : null;
+    }
+
+    private void WriteNumber(BatchTensors batch, int row, double value, string? text)
+    {
+        if (isBoolean && value is not (0 or 1 or double.NaN))
+        {
+            throw Invalid(batch, row, text ?? value.ToString(CultureInfo.InvariantCulture), NotValid);
+        }
+
+        char sign = text is null ? '\0' : NumberParser.SignOf(text);
+        WriteScalar(batch, row, value, text, double.IsNaN(value) ? null : Monitor.Reading?.CheckNumber(value, sign));
+    }
+
+    private void WriteScalar(BatchTensors batch, int row, double value, string? text, Disagreement? found)
+    {
+        if (found is { IsRefused: true, Problem: var problem }) throw Invalid(batch, row, text, problem);
+        if (found is not null) batch.Report(row, Monitor.Count(UnusualKind.Notation));
+        batch.Report(row, Monitor.Check(value));
+        if (batch[position] is float[] singles) singles[row] = (float)value;
+        else ((double[])batch[position]!)[row] = value;
+    }
+
+    private InvalidDataException Invalid(BatchTensors batch, int row, string? text, string problem) =>
+        new($"row {batch.FirstRow + row}, column '{Monitor.Name}': {CellText.Quote(text)} {problem}");
+}

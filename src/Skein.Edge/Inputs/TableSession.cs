@@ -1,0 +1,106 @@
+using System.Collections.Concurrent;
+using System.Text.Json;
+using System.Text.Json.Nodes;
+using Skein.Data;
+using Skein.Data.Csv;
+using Skein.Edge.Runtime;
+
+namespace Skein.Edge.Inputs;
+
+/// <summary>Writes all columns of a program's row to the row <paramref name="index"/> of a batch.</summary>
+internal delegate void RowWriter<in TRow>(TRow row, BatchTensors batch, int index);
+
+/// <summary>Runs an exported table model on a program's rows. Thread-safe.</summary>
+internal sealed class TableSession : IDisposable
+{
+    private const int BatchSize = 1024;
+
+    private readonly OnnxModel model;
+    private readonly PredictionOutputs outputs;
+
+    // Creating the tensors of one row takes about as long as running the model, so they are reused.
+    private readonly ConcurrentQueue<BatchTensors> idle = new();
+
+    /// <exception cref="JsonException">The description of the columns is damaged.</exception>
+    public TableSession(OnnxModel model, PredictionOutputs outputs, JsonNode preprocessing)
+    {
+        (this.model, this.outputs, Target) = (model, outputs, (string?)preprocessing["target"]?["name"]);
+        Reading = TableReading.FromJson(preprocessing[TableReading.Field]);
+        ColumnMonitor[] monitors = ColumnMonitor.Of(preprocessing, Reading);
+        var known = new NameLookup(monitors.Select(static monitor => monitor.Name));
+        // The inputs are in the columns' order, which identifies one that was renamed because an output has its name.
+        Columns = [.. model.Inputs.Select((input, position) => new InputColumn(
+            position, input,
+            monitors.ElementAtOrDefault(known.IndexOf(input.Name) is >= 0 and var at ? at : position)
+                ?? throw new JsonException($"it does not describe the input '{input.Name}'"),
+            Reading))];
+    }
+
+    public InputColumn[] Columns { get; }
+
+    /// <summary>How the training data was read; null if the model does not record it.</summary>
+    public TableReading? Reading { get; }
+
+    /// <summary>The column that the model predicts.</summary>
+    public string? Target { get; }
+
+    /// <exception cref="InvalidDataException">A value cannot be read; the message names its column.</exception>
+    public Prediction Predict<TRow>(TRow row, RowWriter<TRow> write)
+    {
+        if (!idle.TryDequeue(out BatchTensors? batch)) batch = new(model, outputs, rows: 1);
+        try
+        {
+            batch.Reset();
+            write(row, batch, 0);
+            batch.Run();
+            return batch.Result(0);
+        }
+        finally
+        {
+            idle.Enqueue(batch);
+        }
+    }
+
+    /// <exception cref="InvalidDataException">A value cannot be read; the message names its row and column.</exception>
+    public List<Prediction> PredictMany<TRow>(IEnumerable<TRow> rows, RowWriter<TRow> write)
+    {
+        List<Prediction> results = [];
+        foreach (TRow[] chunk in rows.Chunk(BatchSize))
+        {
+            using var batch = new BatchTensors(model, outputs, chunk.Length) { FirstRow = results.Count + 1 };
+            for (int row = 0; row < chunk.Length; row++)
+            {
+                write(chunk[row] ?? throw new ArgumentException($"row {batch.FirstRow + row} is null", nameof(rows)), batch, row);
+            }
+
+            batch.Run();
+            for (int row = 0; row < chunk.Length; row++) results.Add(batch.Result(row));
+        }
+
+        return results;
+    }
+
+    /// <summary>The <see cref="RowWriter{TRow}"/> for values by name.</summary>
+    public void Write(IReadOnlyDictionary<string, object?> row, BatchTensors batch, int index)
+    {
+        string[]? keys = null;
+        NameLookup? lookup = null;
+        foreach (InputColumn column in Columns)
+        {
+            if (!row.TryGetValue(column.InputName, out object? value))
+            {
+                keys ??= [.. row.Keys];
+                int at = (lookup ??= new(keys)).IndexOf(column.InputName);
+                value = at >= 0 ? row[keys[at]] : throw Rows.Lacks($"row {batch.FirstRow + index}", column.InputName, keys);
+            }
+
+            bool isString = value is string or JsonElement { ValueKind: JsonValueKind.String };
+            column.WriteText(batch, index, Rows.TextOf(column.InputName, value), isString);
+        }
+    }
+
+    public void Dispose()
+    {
+        while (idle.TryDequeue(out BatchTensors? batch)) batch.Dispose();
+    }
+}

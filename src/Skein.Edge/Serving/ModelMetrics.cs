@@ -1,0 +1,126 @@
+using System.Diagnostics.Metrics;
+using Skein.Data;
+using Skein.Edge.Inputs;
+using Tag = System.Collections.Generic.KeyValuePair<string, object?>;
+using Totals = System.Collections.Generic.Dictionary<Skein.Data.UnusualValue, (long Count, long Values)>;
+
+namespace Skein.Edge.Serving;
+
+/// <summary>
+/// The instruments of one served model. Values are counted by each version's <see cref="ColumnMonitor"/>s and added up when an exporter
+/// reads them, so that the counters cost a request nothing more and continue across reloads. Thread-safe.
+/// </summary>
+internal sealed class ModelMetrics
+{
+    public const string MeterName = "Skein.Edge";
+
+    private static readonly TimeSpan Window = TimeSpan.FromMinutes(1);
+
+    private readonly object gate = new();
+    private readonly Tag model;
+    private readonly TimeProvider time;
+    private readonly Histogram<double> duration;
+    private readonly Counter<long> reloads;
+    private readonly List<TableSession> versions = [];
+    private readonly Totals retired = [];
+
+    // The totals at the starts of the previous and of the current window.
+    private Totals previous = [], latest = [];
+    private long windowStart;
+
+    public ModelMetrics(Meter meter, string name, TimeProvider time)
+    {
+        (model, this.time, windowStart) = (new("skein.model.name", name), time, time.GetTimestamp());
+        duration = meter.CreateHistogram(
+            "skein.serving.duration", "s", "Time of a call that predicts for one record or a batch", null,
+            new InstrumentAdvice<double> { HistogramBucketBoundaries = [1e-5, 3e-5, 1e-4, 3e-4, 1e-3, 3e-3, 0.01, 0.03, 0.1, 0.3, 1, 3] });
+        reloads = meter.CreateCounter<long>("skein.serving.reloads", "{file}", "Changed files that were loaded or refused");
+        meter.CreateObservableCounter("skein.serving.values", Values, "{value}", "Values that were read in a column");
+        meter.CreateObservableCounter("skein.serving.unusual_values", Unusual, "{value}", "Unseen, missing and out-of-range values");
+        meter.CreateObservableGauge("skein.serving.unusual_share", Shares, "1", "Share of a column's recent values that were unusual");
+        meter.CreateObservableGauge("skein.serving.sessions", Sessions, "{session}", "Versions of the model that are in memory");
+    }
+
+    /// <summary>Whether anybody listens to the durations.</summary>
+    public bool IsTimed => duration.Enabled;
+
+    public void RecordDuration(TimeSpan elapsed, Exception? failure)
+    {
+        if (failure is null) duration.Record(elapsed.TotalSeconds, model);
+        else duration.Record(elapsed.TotalSeconds, model, new Tag("error.type", failure.GetType().FullName));
+    }
+
+    public void CountReload(string result) => reloads.Add(1, model, new Tag("skein.reload.result", result));
+
+    /// <summary>Starts counting the values of a version.</summary>
+    public void Add(TableSession version)
+    {
+        lock (gate) versions.Add(version);
+    }
+
+    /// <summary>Keeps the counts of a version that predicts no more.</summary>
+    public void Retire(TableSession version)
+    {
+        lock (gate)
+        {
+            versions.Remove(version);
+            AddTo(retired, version);
+        }
+    }
+
+    private static void AddTo(Totals totals, TableSession version)
+    {
+        foreach (ColumnMonitor monitor in version.Columns.Select(static column => column.Monitor))
+        {
+            foreach ((UnusualValue key, long unusual) in monitor.Counts)
+            {
+                (long count, long values) = totals.GetValueOrDefault(key);
+                // A column that had gaps in training drifts too if it gets more of them.
+                totals[key] = (count + (key.Kind == UnusualKind.Missing ? monitor.Empty : unusual), values + monitor.Rows);
+            }
+        }
+    }
+
+    private Totals Sum()
+    {
+        lock (gate)
+        {
+            var totals = new Totals(retired);
+            foreach (TableSession version in versions) AddTo(totals, version);
+            return totals;
+        }
+    }
+
+    private IEnumerable<Measurement<long>> Values() => Sum().Where(static total => total.Key.Kind == UnusualKind.Missing)
+        .Select(total => new Measurement<long>(total.Value.Values, model, new Tag("skein.column.name", total.Key.Column)));
+
+    private IEnumerable<Measurement<long>> Unusual() => Sum().Select(total => new Measurement<long>(total.Value.Count, TagsOf(total.Key)));
+
+    private Measurement<int> Sessions()
+    {
+        lock (gate) return new(versions.Count, model);
+    }
+
+    private List<Measurement<double>> Shares()
+    {
+        lock (gate)
+        {
+            Totals totals = Sum();
+            if (time.GetElapsedTime(windowStart) >= Window) (previous, latest, windowStart) = (latest, totals, time.GetTimestamp());
+            List<Measurement<double>> shares = [];
+            foreach ((UnusualValue key, (long count, long values)) in totals)
+            {
+                (long countBefore, long valuesBefore) = previous.GetValueOrDefault(key);
+                if (values > valuesBefore) shares.Add(new((double)(count - countBefore) / (values - valuesBefore), TagsOf(key)));
+            }
+
+            return shares;
+        }
+    }
+
+    private Tag[] TagsOf(UnusualValue key) =>
+    [
+        model, new("skein.column.name", key.Column),
+        new("skein.value.kind", key.Kind == UnusualKind.OutOfRange ? "out_of_range" : key.Kind.ToString().ToLowerInvariant()),
+    ];
+}
