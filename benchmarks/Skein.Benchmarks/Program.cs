@@ -12,6 +12,7 @@ using Skein.Benchmarks.ModelParallel;
 using Skein.Benchmarks.Network;
 using Skein.Benchmarks.ParameterServers;
 using Skein.Benchmarks.Redundant;
+using Skein.Benchmarks.Serving;
 using Skein.Benchmarks.Shrinking;
 using Skein.Benchmarks.Streaming;
 using Skein.Benchmarks.Trees;
@@ -41,6 +42,7 @@ return await new RootCommand("Benchmarks of whole processes")
     TelemetryOverhead.WorkerCommand(),
     SecureSumBenchmark.Command(),
     ShrinkBenchmark.Command(),
+    ServingBenchmark.Command(),
     FederatedCommand.Create(),
     CheckpointBenchmark.Command(),
     ImageReadingBenchmark.Command(),
