@@ -101,14 +101,16 @@ internal static class RecordValues
         if (type.IsEnum) return Enum.TryParse(type, text, out object? exact) ? exact : ParseLoosely(text, type);
         if (type == typeof(Guid)) return Guid.Parse(text);
         if (type == typeof(DateTime)) return DateTime.Parse(text, Invariant, DateTimeStyles.AdjustToUniversal);
-        if (type == typeof(DateTimeOffset)) return DateTimeOffset.Parse(text, Invariant, DateTimeStyles.AssumeUniversal);
-        if (type == typeof(DateOnly)) return DateOnly.FromDateTime(DateTime.Parse(text, Invariant, DateTimeStyles.AdjustToUniversal));
+        if (type == typeof(DateTimeOffset)) return ParseTime(text);
+        if (type == typeof(DateOnly)) return DateOnly.FromDateTime(ParseTime(text).DateTime);
         if (type == typeof(TimeSpan)) return TimeSpan.FromSeconds(double.Parse(text, Invariant));
         if (type == typeof(TimeOnly)) return TimeOnly.FromTimeSpan(TimeSpan.FromSeconds(double.Parse(text, Invariant)));
         if (type != typeof(decimal) && !IsInteger(type)) return Convert.ChangeType(text, type, Invariant);
         decimal number = decimal.Parse(text, NumberStyles.Float, Invariant);
         return rounds || type == typeof(decimal) || decimal.IsInteger(number) ? Convert.ChangeType(number, type, Invariant) : null;
     }
+
+    private static DateTimeOffset ParseTime(string text) => DateTimeOffset.Parse(text, Invariant, DateTimeStyles.AssumeUniversal);
 
     // A model that was trained on a file has that file's spellings, such as "very high" for VeryHigh.
     private static object? ParseLoosely(string text, Type type)

@@ -58,7 +58,7 @@ public sealed class DatabaseTests : IDisposable
         {
             await ExecuteAsync(
                 "INSERT INTO claims VALUES (@p0, @p1, @p2, @p3, @p4, @p5, @p6, @p7)",
-                one.Id, one.Amount, $"{one.Channel}", one.Filed, one.Age, one.Town, one.Fraud, new byte[] { 1, 2 });
+                one.Id, one.Amount, $"{one.Channel}", one.Filed, one.Age, one.Town, one.Fraud, one.Id.ToByteArray());
         }
 
         var job = new JobSpec { Target = "fraud", MaxSteps = 20, RunDirectory = Path.Combine(folder, "run") };

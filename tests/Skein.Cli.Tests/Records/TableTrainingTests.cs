@@ -163,6 +163,18 @@ public sealed class TableTrainingTests : IDisposable
         Assert.Equal(await TrainOnFileAsync(job), model.Summary.ParameterChecksum);
     }
 
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task Cancelling_stops_the_workers_and_deletes_the_rows()
+    {
+        using var stop = new CancellationTokenSource();
+        var runner = new JobRunner { Progress = new Steps { Reached = (1, stop.Cancel) } };
+        // Pruning turns early stopping off.
+        JobSpec job = Job with { Workers = 2, MaxSteps = null, Epochs = 1_000_000, Sparsity = 0.5 };
+        await Assert.ThrowsAnyAsync<OperationCanceledException>(() => runner.TrainAsync(Claim.All, job, stop.Token));
+        Assert.False(File.Exists(JobSpec.Load(Path.Combine(Run, "job.json")).Workload));
+    }
+
     [Theory]
     [Trait("Tier", "Full")]
     [InlineData(1)]
@@ -200,7 +212,7 @@ public sealed class TableTrainingTests : IDisposable
 
         public void Report(JobProgress value)
         {
-            if ((Last = value.Step) == Reached.Step) Reached.Act?.Invoke();
+            if ((Last = value.Step) >= Reached.Step) Reached.Act?.Invoke();
         }
     }
 }

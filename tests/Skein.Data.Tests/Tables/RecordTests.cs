@@ -85,7 +85,7 @@ public sealed class RecordTests
         Assert.True(new ResultType<bool>(["prediction"]).Create(["yes"]));
         Assert.Equal(3, new ResultType<int>(["prediction"]).Create([2.6f]));
         Assert.Equal(0.1, new ResultType<double>(["prediction"]).Create([0.1f]));
-        Assert.Equal(new DateOnly(2024, 3, 1), new ResultType<DateOnly>(["prediction"]).Create(["2024-03-01"]));
+        Assert.Equal(new DateOnly(2024, 3, 1), new ResultType<DateOnly>(["prediction"]).Create(["2024-03-01T00:00:00+02:00"]));
         Assert.Equal(new Point(1, "a"), new ResultType<Point>(["name", "x"]).Create(["a", "1"]));
 
         MessageAssert.Names("'X'…'prediction'", Assert.Throws<InvalidDataException>(() => new ResultType<Point>(columns)).Message);
@@ -100,7 +100,11 @@ public sealed class RecordTests
         string?[] texts = ["NA", "two\nlines", "=1+1", " padded ", "say \"hi\", twice", null, "Total", "bad"];
         using var stream = new MemoryStream();
         var writer = new CsvRecordWriter<object>(stream, ignored: []);
-        foreach (string? text in texts) writer.Add(new Dictionary<string, object?> { ["text"] = text, ["n"] = text == "bad" ? text : null });
+        foreach (string? text in texts)
+        {
+            writer.Add(new Dictionary<string, object?> { ["text"] = text, ["n"] = text == "bad" ? text : null });
+        }
+
         writer.Flush();
 
         byte[] bytes = stream.ToArray();
