@@ -11,6 +11,7 @@ public sealed partial class SampleTests
     private static readonly ConcurrentDictionary<string, Lazy<Task<string>>> RunAlone = [];
 
     [Theory]
+    [InlineData("README.md", "OwnData")]
     [InlineData("README.md", "QuickStart")]
     [InlineData("docs/explanation/parameter-server.md", "ParameterServers")]
     public void A_documents_example_is_the_sample(string document, string sample) =>
@@ -47,10 +48,14 @@ public sealed partial class SampleTests
         Assert.InRange(numbers[2], 0.8, 1);
     }
 
-    // The rents are made up of the other columns and a deviation of 25.
     [Fact]
-    public Task Data_from_a_file_give_the_same_numbers_on_one_rank_and_on_three() =>
-        HasEqualNumbersAsync("OwnData", ("flats", 96, 96, 0), ("error", 20, 32, 0.01));
+    public async Task Records_give_the_same_prediction_with_the_programs_own_workers_and_on_every_rank_of_a_launcher()
+    {
+        string alone = await AloneAsync("OwnData");
+        Assert.Equal(300 + (10 * 45) + (20 * 2), Numbers(alone).Single(), 25.0);
+        string[] ranks = await ReadLinesAsync("OwnData", ranks: 2);
+        Assert.Equal([alone, alone], ranks);
+    }
 
     /// <summary>
     /// The numbers that a sample says after that of its ranks lie in a range, and are the same on any number of ranks but for the last
@@ -70,7 +75,9 @@ public sealed partial class SampleTests
     internal static Task<string> AloneAsync(string sample) =>
         RunAlone.GetOrAdd(sample, static sample => new Lazy<Task<string>>(() => RunAsync(sample, ranks: 1))).Value;
 
-    private static async Task<string> RunAsync(string sample, int ranks)
+    private static async Task<string> RunAsync(string sample, int ranks) => Assert.Single(await ReadLinesAsync(sample, ranks));
+
+    private static async Task<string[]> ReadLinesAsync(string sample, int ranks)
     {
         string[] program = ["dotnet", PathOf(sample)];
         await using var process = ranks == 1
@@ -78,7 +85,7 @@ public sealed partial class SampleTests
             : SkeinProcess.Start(["launch", "-n", $"{ranks}", "--", .. program]);
         int code = await process.ExitAsync();
         Assert.True(code == 0, string.Join('\n', process.Errors));
-        return Rank().Replace(Assert.Single(process.Output), "");
+        return [.. process.Output.Select(static line => Rank().Replace(line, ""))];
     }
 
     internal static string PathOf(string sample) => Path.Combine(AppContext.BaseDirectory, $"{sample}.dll");
