@@ -16,7 +16,7 @@ public sealed class InstallTests(PackageFeed feed)
         await feed.DotnetAsync(project, [], "restore");
 
         // MSBuild reads the variable as a property, which changes the content of every package and not its version.
-        await feed.InstallAsync([("Copyright", Changed)], "--no-build");
+        await feed.InstallAsync([("PackageReleaseNotes", Changed)], "--no-build");
         await feed.DotnetAsync(project, [], "restore");
 
         Assert.All([".dotnet/tools/.store/skein.cli", ".templateengine/packages", ".nuget/packages/skein.collectives"], place =>

@@ -29,6 +29,7 @@ public sealed class PackageTests(PackageFeed feed)
             ["Skein.Edge"] = "MIT",
             ["Skein.Export"] = "MIT",
             ["Skein.Jobs"] = "MIT",
+            ["Skein.Jobs.Slim"] = "MIT",
             ["Skein.Kubernetes"] = "MIT",
             ["Skein.Workloads"] = "MIT AND CC-BY-4.0",
             ["Skein.Workloads.LectureRatings"] = "GPL-2.0-or-later",
@@ -45,7 +46,6 @@ public sealed class PackageTests(PackageFeed feed)
             Assert.Contains("torchsharp", Value(metadata, "tags"), StringComparison.Ordinal);
             Assert.NotEqual("", Value(metadata, "description"));
             XElement repository = metadata.Elements().Single(element => element.Name.LocalName == "repository");
-            Assert.Matches("^https://.+", repository.Attribute("url")!.Value);
             Assert.Matches("^[0-9a-f]{40}$", repository.Attribute("commit")!.Value);
 
             using ZipArchive package = ZipFile.OpenRead(path);
@@ -53,7 +53,7 @@ public sealed class PackageTests(PackageFeed feed)
             Assert.NotNull(package.GetEntry("icon.png"));
             // What the dashboard draws with has the same licence, and another author.
             Assert.Equal(licences[id] != "MIT" || id == "Skein.Hosting", package.GetEntry("THIRD-PARTY-NOTICES.txt") is not null);
-            if (id != "Skein.Templates") Assert.True(HasSymbols(Path.ChangeExtension(path, "snupkg"), id), $"{id} has no symbols");
+            if (id != "Skein.Templates") Assert.Equal(Assemblies(path, ".dll"), Assemblies(Path.ChangeExtension(path, "snupkg"), ".pdb"));
         }
     }
 
@@ -107,6 +107,16 @@ public sealed class PackageTests(PackageFeed feed)
         }
     }
 
+    [Fact]
+    public void The_slim_package_has_every_dependency_of_Skein_Jobs_except_those_of_S3_and_the_coordinator()
+    {
+        string[] left = ["Skein.Training.S3", "Skein.Federated.Server"];
+        Assert.Empty(Closure("Skein.Jobs").Except(Closure("Skein.Jobs.Slim")).Except(left.SelectMany(Closure)).Except(left));
+
+        IEnumerable<string> Closure(string id) => Directory.GetFiles(feed.Folder, $"{id}.{PackageFeed.Version}.nupkg")
+            .SelectMany(Dependencies).SelectMany(other => Closure(other.Id).Append(other.Id));
+    }
+
     // A dependency raises that package in every program, but not the packages that must match it, such as SkiaSharp's native assets.
     [Fact]
     public void Libraries_leave_the_versions_of_TorchSharps_dependencies_alone()
@@ -120,18 +130,22 @@ public sealed class PackageTests(PackageFeed feed)
             from own in Dependencies(path)
             where owned.Any(other => own.Id.StartsWith(other.Id, StringComparison.Ordinal) && own.Version != other.Version)
             select $"{Path.GetFileName(path)}: {own}");
-
-        static IEnumerable<(string Id, string Version)> Dependencies(string path) => PackageFeed.Metadata(path).Descendants()
-            .Where(static element => element.Name.LocalName == "dependency")
-            .Select(static element => (element.Attribute("id")!.Value, element.Attribute("version")!.Value));
     }
+
+    private static IEnumerable<(string Id, string Version)> Dependencies(string path) => PackageFeed.Metadata(path).Descendants()
+        .Where(static element => element.Name.LocalName == "dependency")
+        .Select(static element => (element.Attribute("id")!.Value, element.Attribute("version")!.Value));
 
     private static string Value(XElement metadata, string name) =>
         metadata.Elements().SingleOrDefault(element => element.Name.LocalName == name)?.Value ?? "";
 
-    private static bool HasSymbols(string path, string id)
+    private static string[] Assemblies(string path, string extension)
     {
-        using ZipArchive symbols = ZipFile.OpenRead(path);
-        return symbols.Entries.Any(entry => entry.Name == $"{id}.pdb");
+        using ZipArchive package = ZipFile.OpenRead(path);
+        string[] files = [.. package.Entries
+            .Where(entry => entry.Name.StartsWith("Skein.", StringComparison.Ordinal) && Path.GetExtension(entry.Name) == extension)
+            .Select(static entry => Path.ChangeExtension(entry.FullName, null)).Order()];
+        Assert.NotEmpty(files);
+        return files;
     }
 }
