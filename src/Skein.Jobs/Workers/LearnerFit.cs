@@ -39,7 +39,7 @@ internal sealed class LearnerFit(
         using TrainingCheckpoints held = checkpoints =
             TrainingCheckpoints.Begin(saving, strategy, isSuccessor: elastic?.Log.IsFirst == false, isNew: kept is null);
         held.Order = SampleOrder.Of(data.Train, data.Train.Count, worker.Options.Seed, shuffle: false);
-        using ILearner learner = task.Start(new(
+        using ILearner learner = Start(new(
             DataChoice.ValuesOf(spec), worker.Model, data, group, recording.OwnedDirectory,
             kept?.State ?? (saving.Resumes ? Restore() : null), cancellationToken));
         long step = kept?.Step ?? held.ResumedFrom ?? 0, first = step;
@@ -113,6 +113,19 @@ internal sealed class LearnerFit(
     public void DiscardCheckpoints()
     {
         if (areCheckpointsSpent) checkpoints!.DeleteAll();
+    }
+
+    // A learner that shards its own data finds some faults only now.
+    private ILearner Start(LearnerContext context)
+    {
+        try
+        {
+            return task.Start(context);
+        }
+        catch (InvalidDataException error) when (context.Data.Train is OpaqueRows)
+        {
+            throw new UsageException(error.Message);
+        }
     }
 
     private void Save(ILearner learner, long step)

@@ -1,7 +1,6 @@
 using System.Runtime.InteropServices;
 using Skein.Collectives;
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
 using Skein.Training;
 using Skein.Workloads.Tasks;
 
@@ -138,7 +137,7 @@ internal sealed class AlsLearner : ILearner
             Span<float> vector = vectors.AsSpan(item * width, width);
             if (known?[item] >= 0) initial!.Factors[known[item]].CopyTo(vector);
             if (popularity[item] == 0 || vector.ContainsAnyExcept(0f)) continue;
-            var random = new SplitMix64(context.Options.Seed, (long)ValidationSplit.Mix(InteractionCensus.HashOf(log.Catalog[item])));
+            var random = new SplitMix64(context.Options.Seed, (long)Interaction.HashOf(log.Catalog[item]));
             foreach (ref float value in vector) value = (float)((random.NextDouble() - 0.5) * range);
         }
 

@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using System.Text.Json;
 using Skein.Data;
 using Skein.Data.Preprocessing;
 
@@ -19,11 +20,46 @@ internal readonly record struct SampledPair(ulong Hash, double Time, float Weigh
 /// <param name="Checksum">The sum of the rows' hashes.</param>
 internal sealed record InteractionCensus(string[] Users, int[] Sizes, string[] Items, SampledPair[] Sample, long Skipped, ulong Checksum)
 {
-    private const int SampledPairs = 1 << 14;
+    private const int SampledPairs = 1 << 14, FewestCachedRows = 1 << 19;
 
     /// <summary>Reads and checks a table, with each process of a group converting a share of its rows.</summary>
+    /// <param name="table">The interactions.</param>
+    /// <param name="group">The processes.</param>
+    /// <param name="identity">Identifies the files and their options, so that workers reuse their launcher's result; or null.</param>
     /// <exception cref="InvalidDataException">A row is bad.</exception>
-    public static InteractionCensus Of(InteractionTable table, ReadingGroup group)
+    public static InteractionCensus Of(InteractionTable table, ReadingGroup group, string? identity = null)
+    {
+        if (identity is null) return Count(table, group);
+        string key = $"{typeof(InteractionCensus).Module.ModuleVersionId} {typeof(Table).Module.ModuleVersionId} {identity}";
+        InteractionCensus? census = null;
+        try
+        {
+            using FileStream? entry = DataCache.Default.Find(key);
+            if (entry is not null) census = JsonSerializer.Deserialize<InteractionCensus>(entry);
+        }
+        catch (JsonException)
+        {
+            // A damaged entry is replaced.
+        }
+
+        if (!group.AllGather(census is null).Contains(true)) return census!;
+        census = Count(table, group);
+        if (group.Size > 1 || census.Sizes.Sum(static size => (long)size) < FewestCachedRows) return census;
+        try
+        {
+            byte[] content = JsonSerializer.SerializeToUtf8Bytes(census);
+            using IDisposable? reservation = DataCache.Default.Reserve(key);
+            DataCache.Default.Add(key, content.Length, file => file.Write(content)).Dispose();
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+        {
+            // The workers then count for themselves.
+        }
+
+        return census;
+    }
+
+    private static InteractionCensus Count(InteractionTable table, ReadingGroup group)
     {
         int rank = group.ShareOf([.. Enumerable.Range(0, group.Size)])[0];
         InteractionCensus[] shares = group.Run(() => OfShare(table, rank, group.Size));
@@ -39,28 +75,18 @@ internal sealed record InteractionCensus(string[] Users, int[] Sizes, string[] I
             shares.Sum(static share => share.Skipped), shares.Aggregate(0UL, static (sum, share) => sum + share.Checksum));
     }
 
-    /// <summary>Returns a hash of an identifier that is the same in every process (FNV-1a, then mixed).</summary>
-    public static ulong HashOf(string identifier)
-    {
-        ulong hash = 0xCBF2_9CE4_8422_2325;
-        foreach (char letter in identifier) hash = (hash ^ letter) * 0x0000_0100_0000_01B3;
-        return ValidationSplit.Mix(hash);
-    }
-
-    /// <summary>Returns a hash of a row's user and item.</summary>
-    public static ulong HashOf(Interaction row) => ValidationSplit.Mix((3 * HashOf(row.User)) + HashOf(row.Item));
-
     private static InteractionCensus OfShare(InteractionTable table, int rank, int ranks)
     {
         Dictionary<string, int> users = [];
         HashSet<string> items = [];
+        (var sizeOf, var known) = (users.GetAlternateLookup<ReadOnlySpan<char>>(), items.GetAlternateLookup<ReadOnlySpan<char>>());
         List<SampledPair> sample = [];
         (ulong largest, ulong checksum) = (ulong.MaxValue, 0);
         long skipped = table.Read(rank, ranks, row =>
         {
-            CollectionsMarshal.GetValueRefOrAddDefault(users, row.User, out _)++;
-            items.Add(row.Item);
-            var pair = new SampledPair(HashOf(row), double.IsNaN(row.Time) ? 0 : row.Time, row.Weight);
+            CollectionsMarshal.GetValueRefOrAddDefault(sizeOf, row.User, out _)++;
+            known.Add(row.Item);
+            var pair = new SampledPair(row.Pair, row.Time, row.Weight);
             checksum += ValidationSplit.Mix(
                 pair.Hash + BitConverter.SingleToUInt32Bits(pair.Weight) + BitConverter.DoubleToUInt64Bits(pair.Time));
             if (pair.Hash > largest) return;

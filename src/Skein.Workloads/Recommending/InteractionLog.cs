@@ -25,12 +25,14 @@ internal sealed class InteractionLog
     /// <param name="holdOut">The part of <paramref name="data"/> to hold out, or null.</param>
     /// <param name="group">The processes that divide the reading.</param>
     /// <param name="knownItems">Items that belong to the catalog even if the data lacks them.</param>
+    /// <param name="identity">The key under which the first pass over <paramref name="data"/> is cached, or null.</param>
     /// <exception cref="InvalidDataException">A row is bad, or there are too few to split.</exception>
     public InteractionLog(
-        InteractionTable data, InteractionTable? test, HoldOut? holdOut, ReadingGroup group, IEnumerable<string> knownItems)
+        InteractionTable data, InteractionTable? test, HoldOut? holdOut, ReadingGroup group, IEnumerable<string> knownItems,
+        string? identity = null)
     {
         (Data, Test, this.holdOut) = (data, test, holdOut);
-        InteractionCensus own = InteractionCensus.Of(data, group);
+        InteractionCensus own = InteractionCensus.Of(data, group, identity);
         InteractionCensus[] all = test is null ? [own] : [own, InteractionCensus.Of(test, group)];
         IEnumerable<KeyValuePair<string, int>> sizes = all.SelectMany(static census => census.Users.Zip(census.Sizes))
             .AggregateBy(static user => user.First, 0, static (rows, user) => rows + user.Second);
@@ -82,8 +84,7 @@ internal sealed class InteractionLog
     public float TypicalWeight { get; }
 
     /// <summary>Returns whether a row of <see cref="Data"/> is held out. Its pair is held out only if all its rows are.</summary>
-    public bool IsHeldOut(Interaction row) =>
-        holdOut is not null && (Data.Columns.Time is null ? KeyOf(InteractionCensus.HashOf(row), 0) : row.Time) >= cutoff;
+    public bool IsHeldOut(in Interaction row) => holdOut is not null && KeyOf(row.Pair, row.Time) >= cutoff;
 
     /// <summary>Returns the lines that tell the user what reading has decided or left out.</summary>
     public IEnumerable<string> Notices()

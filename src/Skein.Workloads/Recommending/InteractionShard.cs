@@ -21,13 +21,14 @@ internal sealed record InteractionShard(SparseRows Training, SparseRows HeldOut,
     {
         string name = log.Data.Table.Name;
         var exchange = new RowExchange(group, log.Sizes, rowCost, name);
-        Dictionary<string, int> users = IndexOf(log.Users), items = IndexOf(log.Items);
+        var users = IndexOf(log.Users).GetAlternateLookup<ReadOnlySpan<char>>();
+        var items = IndexOf(log.Items).GetAlternateLookup<ReadOnlySpan<char>>();
         (int rank, int ranks) = (group?.Rank ?? 0, group?.WorldSize ?? 1);
         log.Data.Read(rank, ranks, row => Add(row, log.IsHeldOut(row) ? HeldOutSide : TrainingSide), exchange.Flush);
         log.Test?.Read(rank, ranks, row => Add(row, TestSide), exchange.Flush);
         return Merge(exchange.Finish(), exchange.Shares);
 
-        void Add(Interaction row, int side)
+        void Add(in Interaction row, int side)
         {
             if (!users.TryGetValue(row.User, out int user) || !items.TryGetValue(row.Item, out int item)) throw RowExchange.Changed(name);
             exchange.Add(user, new(row.Weight, (item << SideBits) | side));

@@ -1,3 +1,4 @@
+using System.Runtime.CompilerServices;
 using Skein.Data;
 using Skein.Data.Csv;
 using Skein.Data.Preprocessing;
@@ -7,14 +8,35 @@ namespace Skein.Workloads.Recommending;
 /// <summary>The names of the columns of a table of interactions. The weight and the time may be null.</summary>
 internal sealed record InteractionColumns(string User, string Item, string? Weight = null, string? Time = null);
 
-/// <summary>One row of an <see cref="InteractionTable"/>. Its time is NaN if the table has none.</summary>
-internal readonly record struct Interaction(string User, string Item, float Weight, double Time);
+/// <summary>One row of an <see cref="InteractionTable"/>. Its time is 0 if the table has none.</summary>
+internal readonly ref struct Interaction(ReadOnlySpan<char> user, ReadOnlySpan<char> item, float weight, double time)
+{
+    public ReadOnlySpan<char> User { get; } = user;
+
+    public ReadOnlySpan<char> Item { get; } = item;
+
+    public float Weight => weight;
+
+    public double Time => time;
+
+    /// <summary>A hash of the user and the item.</summary>
+    public ulong Pair => ValidationSplit.Mix((3 * HashOf(User)) + HashOf(Item));
+
+    /// <summary>Returns a hash of an identifier that is the same in every process (FNV-1a, then mixed).</summary>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    public static ulong HashOf(ReadOnlySpan<char> identifier)
+    {
+        ulong hash = 0xCBF2_9CE4_8422_2325;
+        foreach (char letter in identifier) hash = (hash ^ letter) * 0x0000_0100_0000_01B3;
+        return ValidationSplit.Mix(hash);
+    }
+}
 
 /// <summary>A table whose rows say that a user has interacted with an item.</summary>
 internal sealed class InteractionTable
 {
-    private readonly ColumnSpec[] specs;
-    private readonly int weightAt, timeAt;
+    // The weight and the time, where there are any.
+    private readonly ColumnSpec[] converted;
 
     /// <exception cref="InvalidDataException">A column is absent.</exception>
     /// <exception cref="ArgumentException">A column has two roles.</exception>
@@ -22,13 +44,13 @@ internal sealed class InteractionTable
     {
         Table = table;
         Columns = new(table.GetColumn(columns.User), table.GetColumn(columns.Item), Find(columns.Weight), Find(columns.Time));
-        List<ColumnSpec> read = [new(Columns.User, ColumnKind.Text), new(Columns.Item, ColumnKind.Text)];
-        weightAt = Columns.Weight is null ? -1 : read.Count;
-        if (Columns.Weight is { } weight) read.Add(new(weight, ColumnKind.Number));
-        timeAt = Columns.Time is null ? -1 : read.Count;
-        if (Columns.Time is { } time) read.Add(TableProfile.Infer(table, null, table.ColumnNames.Except([time])).Columns[0].ToSpec());
-        specs = [.. read];
-        if (specs.CountBy(static spec => spec.Name).FirstOrDefault(static name => name.Value > 1).Key is { } twice)
+        converted = Columns.Weight is { } weight ? [new(weight, ColumnKind.Number)] : [];
+        if (Columns.Time is { } time)
+        {
+            converted = [.. converted, TableProfile.Infer(table, null, table.ColumnNames.Except([time])).Columns[0].ToSpec()];
+        }
+
+        if (Used.CountBy(static name => name).FirstOrDefault(static name => name.Value > 1).Key is { } twice)
         {
             throw new ArgumentException($"the column '{twice}' is named twice: the user, item, weight and time need different columns");
         }
@@ -47,7 +69,9 @@ internal sealed class InteractionTable
     /// <summary>Whether a row may name a user without an item. Its item is then the empty string.</summary>
     public bool AllowsNoItem { get; init; }
 
-    public IEnumerable<string> UnusedColumns => Table.ColumnNames.Except(specs.Select(static spec => spec.Name));
+    public IEnumerable<string> UnusedColumns => Table.ColumnNames.Except(Used);
+
+    private string[] Used => [.. converted.Select(static spec => spec.Name), Columns.User, Columns.Item];
 
     /// <summary>Returns options under which words such as NA and null are identifiers like any other.</summary>
     public static TableOptions Verbatim(TableOptions options) => options with { Missing = [.. options.Missing.Union([""])] };
@@ -60,11 +84,11 @@ internal sealed class InteractionTable
     /// <exception cref="InvalidDataException">A row is bad.</exception>
     public long Read(int rank, int ranks, Action<Interaction> add, Action? endRound = null)
     {
-        BatchConverter converter = Table.ConverterFor(specs);
+        BatchConverter converter = Table.ConverterFor(converted);
         long batches = 0, skipped = 0;
-        foreach (RawBatch raw in Table.ReadRaw(converter.Indices))
+        foreach (RawBatch raw in Table.ReadRaw(Array.ConvertAll(Used, Table.IndexOf)))
         {
-            if (batches % ranks == rank) skipped += Read(converter.Convert(raw), add);
+            if (batches % ranks == rank) skipped += Read(raw, converter, add);
             if (++batches % ranks == 0) endRound?.Invoke();
         }
 
@@ -72,34 +96,35 @@ internal sealed class InteractionTable
         return skipped;
     }
 
-    private int Read(TableBatch batch, Action<Interaction> add)
+    // The identifiers are not converted, because two strings for each row would take most of the time.
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    private int Read(RawBatch raw, BatchConverter converter, Action<Interaction> add)
     {
+        TableBatch batch = converter.Convert(raw);
+        bool[]? isBad = batch.RowCount < raw.Count ? converter.FindBadRows(raw) : null;
         int skipped = batch.SkippedRows;
-        ReadOnlySpan<string?> users = batch[0].Texts, items = batch[1].Texts;
-        ReadOnlySpan<double> weights = weightAt < 0 ? [] : batch[weightAt].Numbers;
-        for (int row = 0; row < batch.RowCount; row++)
+        (Cells users, Cells items) = (raw.Columns[^2], raw.Columns[^1]);
+        ReadOnlySpan<double> weights = Columns.Weight is null ? [] : batch[0].Numbers;
+        for (int stored = 0, row = 0; stored < raw.Count; stored++)
         {
-            bool hasItem = !string.IsNullOrEmpty(items[row]);
-            double weight = !hasItem ? 0 : weightAt < 0 ? DefaultWeight : weights[row];
-            double time = timeAt < 0 ? double.NaN : RowScan.TimeOf(batch, timeAt, row);
-            int bad = string.IsNullOrEmpty(users[row]) ? 0
-                : !hasItem && !AllowsNoItem ? 1
-                : weight is not (>= 0 and <= float.MaxValue) ? weightAt
-                : timeAt >= 0 && !double.IsFinite(time) ? timeAt : -1;
+            if (isBad?[stored] == true) continue;
+            ReadOnlySpan<char> user = users.TextOf(stored), item = items.TextOf(stored);
+            double weight = item.IsEmpty ? 0 : Columns.Weight is null ? DefaultWeight : weights[row];
+            double time = Columns.Time is null ? 0 : RowScan.TimeOf(batch, converted.Length - 1, row);
+            string? problem = user.IsEmpty ? $"'{Columns.User}': the cell is empty; fill it in"
+                : item.IsEmpty && !AllowsNoItem ? $"'{Columns.Item}': the cell is empty; fill it in"
+                : weight is not (>= 0 and <= float.MaxValue) ? Describe(batch[0], row, "a finite number, 0 or more")
+                : !double.IsFinite(time) ? Describe(batch.Columns[^1], row, "a date or a finite number") : null;
             // The absolute value turns -0 into 0, which sorts before the other weights.
-            if (bad < 0) add(new(users[row]!, items[row] ?? "", (float)Math.Abs(weight), time));
+            if (problem is null) add(new(user, item, (float)Math.Abs(weight), time));
             else if (Table.Options.SkipBadRows) skipped++;
-            else throw Refusal(batch, bad, row);
+            else throw BatchConverter.BadRow($"{batch.Locate(row)}, column {problem}");
+            row++;
         }
 
         return skipped;
-    }
 
-    private InvalidDataException Refusal(TableBatch batch, int at, int row)
-    {
-        string problem = batch[at].Format(row) is not { } text
-            ? "is empty; fill it in"
-            : $"is {CellText.Quote(text)}, but must be a finite number{(at == weightAt ? ", 0 or more" : "")}; correct it";
-        return BatchConverter.BadRow($"{batch.Locate(row)}, column '{specs[at].Name}': the cell {problem}");
+        static string Describe(Column column, int row, string expected) => $"'{column.Name}': the cell is "
+            + (column.Format(row) is { } text ? $"{CellText.Quote(text)}, but must be {expected}; correct it" : "empty; fill it in");
     }
 }

@@ -20,6 +20,9 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
 
     private static readonly double[] Discounts = [.. Enumerable.Range(2, Top).Select(static place => 1 / Math.Log2(place))];
 
+    /// <summary>A faster ranker of the same catalog for the baseline; null for the one that is measured.</summary>
+    public Ranker? Popular { get; init; }
+
     private SparseRows Hidden => isTest ? shard.Test : shard.HeldOut;
 
     /// <summary>Returns this rank's users that are scored, and the number of users with hidden pairs. All ranks call it.</summary>
@@ -36,7 +39,7 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
         }
 
         double share = (double)MostUsers / all[0];
-        return ([.. own.Where(user => (InteractionCensus.HashOf(log.Users[user]) >> 32) < share * (1L << 32))], all[0]);
+        return ([.. own.Where(user => (Interaction.HashOf(log.Users[user]) >> 32) < share * (1L << 32))], all[0]);
     }
 
     /// <summary>Returns a user's history in a model's numbering, given the result of <see cref="Ranker.Locate"/>.</summary>
@@ -82,15 +85,16 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
         Cell[] history = HistoryOf(user, located);
         HashSet<int> wanted = [.. Ranker.Translate(Hidden[user], located).Select(static cell => cell.Index)];
         int pairs = Hidden[user].Length;
-        (double gain, double found) = Judge(history);
+        (double gain, double found) = Judge(ranker, history);
         // Without weights, a history only excludes its items.
-        (double popularGain, double popularFound) = Judge(Array.ConvertAll(history, static cell => cell with { Weight = 0 }));
-        int block = (int)(InteractionCensus.HashOf(log.Users[user]) % Blocks);
+        (double popularGain, double popularFound) =
+            Judge(Popular ?? ranker, Array.ConvertAll(history, static cell => cell with { Weight = 0 }));
+        int block = (int)(Interaction.HashOf(log.Users[user]) % Blocks);
         return (block, new(1, pairs, history.Length == 0 ? 1 : 0, gain, found, popularGain, popularFound));
 
-        (double Gain, double Found) Judge(Cell[] given)
+        (double Gain, double Found) Judge(Ranker judged, Cell[] given)
         {
-            double[] hits = [.. ranker.Rank(given, Top).Zip(Discounts).Where(one => wanted.Contains(one.First.Index)).Select(Second)];
+            double[] hits = [.. judged.Rank(given, Top).Zip(Discounts).Where(one => wanted.Contains(one.First.Index)).Select(Second)];
             return (hits.Sum() / Discounts.Take(pairs).Sum(), (double)hits.Length / pairs);
         }
 

@@ -49,7 +49,12 @@ internal sealed class RecommendTask : LearningTask, ILearnerTask, IScoredTask
             ? null
             : new(separate, columns with { Weight = columns.Weight is null ? null : separate.FindColumn(columns.Weight), Time = null });
         bool holdsOut = test is null || options.Get<bool>("--validation-metrics");
-        return (new(new(table, columns), test, holdsOut ? holdOut : null, options.Group, initial?.Items ?? []), files.Notices);
+        string? identity = options.Workers.Total == 1 ? null : JsonSerializer.Serialize<object?[]>(
+        [
+            DataVersion.Of(options.Data), table.Files, columns, options.SkipBadRows, options.Initial?.Identity,
+            .. TableOptions.Flags.Select(options.ValueOf),
+        ]);
+        return (new(new(table, columns), test, holdsOut ? holdOut : null, options.Group, initial?.Items ?? [], identity), files.Notices);
     }
 
     public override bool Claims(TaskOptions options) => options.Goal is { } goal

@@ -187,6 +187,20 @@ public sealed class RecommendTests : IDisposable
         Assert.False(Directory.Exists(PathOf("run")));
     }
 
+    [Fact]
+    public async Task Skipped_rows_leave_the_model_of_the_others()
+    {
+        JsonElement clean = await TrainAsync(Purchases, "clean", "--target", "count");
+        List<string> lines = [.. File.ReadLines(PathOf("clean.csv"))];
+        lines.InsertRange(40, ["u1,001,many,1", "u1,,1,1", "u2,002,-3,1", "u3,003,,1"]);
+
+        JsonElement run = await NewTaskTests.JsonAsync(
+            "train", TaskSamples.Lines(folder, "dirty.csv", lines), "--user-column", "user", "--item-column", "item", "--target", "count",
+            "--skip-bad-rows", "--run-dir", PathOf("run"));
+
+        Assert.Equal(clean.GetProperty("parameter_checksum").GetString(), run.GetProperty("parameter_checksum").GetString());
+    }
+
     internal static string WritePurchases(string folder) => Write(folder, "purchases.csv", Purchases);
 
     // Each user mostly buys from one of four groups of items, and some pairs repeat.
