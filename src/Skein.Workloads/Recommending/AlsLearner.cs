@@ -137,7 +137,7 @@ internal sealed class AlsLearner : ILearner
             Span<float> vector = vectors.AsSpan(item * width, width);
             if (known?[item] >= 0) initial!.Factors[known[item]].CopyTo(vector);
             if (popularity[item] == 0 || vector.ContainsAnyExcept(0f)) continue;
-            var random = new SplitMix64(context.Options.Seed, (long)Interaction.HashOf(log.Catalog[item]));
+            var random = new SplitMix64(context.Options.Seed, (long)Identifier.Of(log.Catalog[item]).Hash);
             foreach (ref float value in vector) value = (float)((random.NextDouble() - 0.5) * range);
         }
 

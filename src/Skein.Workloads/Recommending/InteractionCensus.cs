@@ -1,3 +1,4 @@
+using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using System.Text.Json;
 using Skein.Data;
@@ -77,25 +78,47 @@ internal sealed record InteractionCensus(string[] Users, int[] Sizes, string[] I
 
     private static InteractionCensus OfShare(InteractionTable table, int rank, int ranks)
     {
-        Dictionary<string, int> users = [];
-        HashSet<string> items = [];
-        (var sizeOf, var known) = (users.GetAlternateLookup<ReadOnlySpan<char>>(), items.GetAlternateLookup<ReadOnlySpan<char>>());
+        (IdentifierIndex knownUsers, IdentifierIndex knownItems) = (new(), new());
+        List<string> users = [], items = [];
+        List<int> sizes = [];
         List<SampledPair> sample = [];
         (ulong largest, ulong checksum) = (ulong.MaxValue, 0);
-        long skipped = table.Read(rank, ranks, row =>
+        long skipped = table.Read(rank, ranks, Add);
+        return new([.. users], [.. sizes], [.. items], Smallest(sample), skipped, checksum);
+
+        // Short loops let the processor wait for several cache misses at once.
+        [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+        void Add(ReadOnlySpan<Interaction> rows, Cells userCells, Cells itemCells)
         {
-            CollectionsMarshal.GetValueRefOrAddDefault(sizeOf, row.User, out _)++;
-            known.Add(row.Item);
-            var pair = new SampledPair(row.Pair, row.Time, row.Weight);
-            checksum += ValidationSplit.Mix(
-                pair.Hash + BitConverter.SingleToUInt32Bits(pair.Weight) + BitConverter.DoubleToUInt64Bits(pair.Time));
-            if (pair.Hash > largest) return;
-            sample.Add(pair);
+            foreach (ref readonly Interaction row in rows)
+            {
+                int user = knownUsers.Add(row.User);
+                if (user == users.Count)
+                {
+                    users.Add(userCells.TextOf(row.Position).ToString());
+                    sizes.Add(0);
+                }
+
+                CollectionsMarshal.AsSpan(sizes)[user]++;
+            }
+
+            foreach (ref readonly Interaction row in rows)
+            {
+                if (knownItems.Add(row.Item) == items.Count) items.Add(itemCells.TextOf(row.Position).ToString());
+            }
+
+            foreach (ref readonly Interaction row in rows)
+            {
+                ulong pair = row.Pair;
+                checksum += ValidationSplit.Mix(
+                    pair + BitConverter.SingleToUInt32Bits(row.Weight) + BitConverter.DoubleToUInt64Bits(row.Time));
+                if (pair <= largest) sample.Add(new(pair, row.Time, row.Weight));
+            }
+
             if (sample.Count < 4 * SampledPairs) return;
             sample = [.. Smallest(sample)];
             if (sample.Count == SampledPairs) largest = sample[^1].Hash;
-        });
-        return new([.. users.Keys], [.. users.Values], [.. items], Smallest(sample), skipped, checksum);
+        }
     }
 
     private static SampledPair[] Smallest(IEnumerable<SampledPair> pairs) =>

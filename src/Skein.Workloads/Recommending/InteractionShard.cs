@@ -1,3 +1,4 @@
+using System.Runtime.CompilerServices;
 using Skein.Collectives;
 
 namespace Skein.Workloads.Recommending;
@@ -21,23 +22,29 @@ internal sealed record InteractionShard(SparseRows Training, SparseRows HeldOut,
     {
         string name = log.Data.Table.Name;
         var exchange = new RowExchange(group, log.Sizes, rowCost, name);
-        var users = IndexOf(log.Users).GetAlternateLookup<ReadOnlySpan<char>>();
-        var items = IndexOf(log.Items).GetAlternateLookup<ReadOnlySpan<char>>();
+        (IdentifierIndex users, IdentifierIndex items) = (IdentifierIndex.Of(log.Users), IdentifierIndex.Of(log.Items));
         (int rank, int ranks) = (group?.Rank ?? 0, group?.WorldSize ?? 1);
-        log.Data.Read(rank, ranks, row => Add(row, log.IsHeldOut(row) ? HeldOutSide : TrainingSide), exchange.Flush);
-        log.Test?.Read(rank, ranks, row => Add(row, TestSide), exchange.Flush);
+        (int User, int Item)[] found = [];
+        log.Data.Read(rank, ranks, (rows, _, _) => Add(rows, isTest: false), exchange.Flush);
+        log.Test?.Read(rank, ranks, (rows, _, _) => Add(rows, isTest: true), exchange.Flush);
         return Merge(exchange.Finish(), exchange.Shares);
 
-        void Add(in Interaction row, int side)
+        // Short loops let the processor wait for several cache misses at once.
+        [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+        void Add(ReadOnlySpan<Interaction> rows, bool isTest)
         {
-            if (!users.TryGetValue(row.User, out int user) || !items.TryGetValue(row.Item, out int item)) throw RowExchange.Changed(name);
-            exchange.Add(user, new(row.Weight, (item << SideBits) | side));
+            if (found.Length < rows.Length) found = new (int, int)[2 * rows.Length];
+            for (int at = 0; at < rows.Length; at++) found[at] = (users.Find(rows[at].User), items.Find(rows[at].Item));
+            for (int at = 0; at < rows.Length; at++)
+            {
+                if (found[at] is (-1, _) or (_, -1)) throw RowExchange.Changed(name);
+                int side = isTest ? TestSide : log.IsHeldOut(rows[at]) ? HeldOutSide : TrainingSide;
+                found[at].Item = (found[at].Item << SideBits) | side;
+            }
+
+            for (int at = 0; at < rows.Length; at++) exchange.Add(found[at].User, new(rows[at].Weight, found[at].Item));
         }
     }
-
-    /// <summary>Returns the position of each identifier.</summary>
-    public static Dictionary<string, int> IndexOf(IReadOnlyList<string> identifiers) =>
-        identifiers.Index().ToDictionary(static one => one.Item, static one => one.Index);
 
     /// <summary>Shards the training pairs of positive weight by item. All ranks call it.</summary>
     /// <returns>This rank's items, the number of items on each rank, and the number of users of every item.</returns>

@@ -1,4 +1,5 @@
 using System.Runtime.CompilerServices;
+using System.Runtime.InteropServices;
 using Skein.Data;
 using Skein.Data.Csv;
 using Skein.Data.Preprocessing;
@@ -8,29 +9,15 @@ namespace Skein.Workloads.Recommending;
 /// <summary>The names of the columns of a table of interactions. The weight and the time may be null.</summary>
 internal sealed record InteractionColumns(string User, string Item, string? Weight = null, string? Time = null);
 
-/// <summary>One row of an <see cref="InteractionTable"/>. Its time is 0 if the table has none.</summary>
-internal readonly ref struct Interaction(ReadOnlySpan<char> user, ReadOnlySpan<char> item, float weight, double time)
+/// <summary>One row of an <see cref="InteractionTable"/>, with its position in its batch. Its time is 0 if the table has none.</summary>
+internal readonly record struct Interaction(Identifier User, Identifier Item, double Time, float Weight, int Position)
 {
-    public ReadOnlySpan<char> User { get; } = user;
-
-    public ReadOnlySpan<char> Item { get; } = item;
-
-    public float Weight => weight;
-
-    public double Time => time;
-
     /// <summary>A hash of the user and the item.</summary>
-    public ulong Pair => ValidationSplit.Mix((3 * HashOf(User)) + HashOf(Item));
-
-    /// <summary>Returns a hash of an identifier that is the same in every process (FNV-1a, then mixed).</summary>
-    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-    public static ulong HashOf(ReadOnlySpan<char> identifier)
-    {
-        ulong hash = 0xCBF2_9CE4_8422_2325;
-        foreach (char letter in identifier) hash = (hash ^ letter) * 0x0000_0100_0000_01B3;
-        return ValidationSplit.Mix(hash);
-    }
+    public ulong Pair => ValidationSplit.Mix((3 * User.Hash) + Item.Hash);
 }
+
+/// <summary>Takes the good rows of a batch, and the cells that spell their users and items. They are valid only during the call.</summary>
+internal delegate void InteractionSink(ReadOnlySpan<Interaction> rows, Cells users, Cells items);
 
 /// <summary>A table whose rows say that a user has interacted with an item.</summary>
 internal sealed class InteractionTable
@@ -79,16 +66,23 @@ internal sealed class InteractionTable
     /// <summary>Reads one rank's share: every <paramref name="ranks"/>th batch. Returns the number of bad rows that it skipped.</summary>
     /// <param name="rank">This rank.</param>
     /// <param name="ranks">The number of ranks.</param>
-    /// <param name="add">Takes each row.</param>
+    /// <param name="add">Takes the rows.</param>
     /// <param name="endRound">Called whenever each rank has had a batch, and at the end, so equally often on all ranks.</param>
     /// <exception cref="InvalidDataException">A row is bad.</exception>
-    public long Read(int rank, int ranks, Action<Interaction> add, Action? endRound = null)
+    public long Read(int rank, int ranks, InteractionSink add, Action? endRound = null)
     {
         BatchConverter converter = Table.ConverterFor(converted);
         long batches = 0, skipped = 0;
+        List<Interaction> rows = [];
         foreach (RawBatch raw in Table.ReadRaw(Array.ConvertAll(Used, Table.IndexOf)))
         {
-            if (batches % ranks == rank) skipped += Read(raw, converter, add);
+            if (batches % ranks == rank)
+            {
+                rows.Clear();
+                skipped += Read(raw, converter, rows);
+                add(CollectionsMarshal.AsSpan(rows), raw.Columns[^2], raw.Columns[^1]);
+            }
+
             if (++batches % ranks == 0) endRound?.Invoke();
         }
 
@@ -96,9 +90,9 @@ internal sealed class InteractionTable
         return skipped;
     }
 
-    // The identifiers are not converted, because two strings for each row would take most of the time.
+    // The identifiers are not converted, which would allocate two strings for each row.
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-    private int Read(RawBatch raw, BatchConverter converter, Action<Interaction> add)
+    private int Read(RawBatch raw, BatchConverter converter, List<Interaction> rows)
     {
         TableBatch batch = converter.Convert(raw);
         bool[]? isBad = batch.RowCount < raw.Count ? converter.FindBadRows(raw) : null;
@@ -116,7 +110,7 @@ internal sealed class InteractionTable
                 : weight is not (>= 0 and <= float.MaxValue) ? Describe(batch[0], row, "a finite number, 0 or more")
                 : !double.IsFinite(time) ? Describe(batch.Columns[^1], row, "a date or a finite number") : null;
             // The absolute value turns -0 into 0, which sorts before the other weights.
-            if (problem is null) add(new(user, item, (float)Math.Abs(weight), time));
+            if (problem is null) rows.Add(new(Identifier.Of(user), Identifier.Of(item), time, (float)Math.Abs(weight), stored));
             else if (Table.Options.SkipBadRows) skipped++;
             else throw BatchConverter.BadRow($"{batch.Locate(row)}, column {problem}");
             row++;

@@ -1,4 +1,5 @@
 using System.Buffers;
+using System.Numerics;
 
 namespace Skein.Workloads.Recommending;
 
@@ -9,7 +10,7 @@ internal readonly record struct RankedItem(int Index, float Score);
 /// <param name="catalog">The items.</param>
 internal abstract class Ranker(IReadOnlyList<string> catalog)
 {
-    private readonly Dictionary<string, int> positions = InteractionShard.IndexOf(catalog);
+    private readonly Dictionary<string, int> positions = catalog.Index().ToDictionary(static one => one.Item, static one => one.Index);
 
     public IReadOnlyList<string> Catalog => catalog;
 
@@ -63,6 +64,11 @@ internal sealed class FoldInRanker(IReadOnlyList<string> catalog, FixedFactors f
         float worst = float.NegativeInfinity;
         for (int item = 0; item < scores.Length; item++)
         {
+            while (item + Vector<float>.Count < scores.Length && Vector.LessThanOrEqualAll(new(scores[item..]), new Vector<float>(worst)))
+            {
+                item += Vector<float>.Count;
+            }
+
             if (scores[item] <= worst) continue;
             if (best.Count < top) best.Enqueue(item, (scores[item], -item));
             else best.DequeueEnqueue(item, (scores[item], -item));

@@ -39,7 +39,7 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
         }
 
         double share = (double)MostUsers / all[0];
-        return ([.. own.Where(user => (Interaction.HashOf(log.Users[user]) >> 32) < share * (1L << 32))], all[0]);
+        return ([.. own.Where(user => (Identifier.Of(log.Users[user]).Hash >> 32) < share * (1L << 32))], all[0]);
     }
 
     /// <summary>Returns a user's history in a model's numbering, given the result of <see cref="Ranker.Locate"/>.</summary>
@@ -89,7 +89,7 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
         // Without weights, a history only excludes its items.
         (double popularGain, double popularFound) =
             Judge(Popular ?? ranker, Array.ConvertAll(history, static cell => cell with { Weight = 0 }));
-        int block = (int)(Interaction.HashOf(log.Users[user]) % Blocks);
+        int block = (int)(Identifier.Of(log.Users[user]).Hash % Blocks);
         return (block, new(1, pairs, history.Length == 0 ? 1 : 0, gain, found, popularGain, popularFound));
 
         (double Gain, double Found) Judge(Ranker judged, Cell[] given)

@@ -1,3 +1,4 @@
+using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using Skein.Collectives;
 
@@ -118,6 +119,7 @@ internal sealed class RowExchange
     public static InvalidDataException Changed(string source) =>
         new($"{source} has changed while it was read, or differs between the hosts: give every worker the same data");
 
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
     private void Place(int row, Cell cell)
     {
         ref int position = ref next[row - own.First];
