@@ -308,6 +308,7 @@ public sealed class DeviceClient : IDisposable
         if (await trainer.EvaluateAsync(parameters, cancellationToken).ConfigureAwait(false) is not { } local) return null;
         var evaluation = new Evaluation { Loss = local.Loss, Samples = local.Samples };
         if (local.Accuracy is { } accuracy) evaluation.Accuracy = accuracy;
+        if (local.Metrics is { } metrics) evaluation.Metrics.Add(metrics.ToDictionary());
         return evaluation;
     }
 }

@@ -71,4 +71,8 @@ public sealed record LocalRound(
 /// <param name="Accuracy">The fraction classified correctly; null if the task is not classification.</param>
 /// <param name="Samples">The number of samples.</param>
 [EditorBrowsable(EditorBrowsableState.Never)]
-public sealed record LocalEvaluation(double Loss, double? Accuracy, long Samples);
+public sealed record LocalEvaluation(double Loss, double? Accuracy, long Samples)
+{
+    /// <summary>Further figures by name; null for none.</summary>
+    public IReadOnlyDictionary<string, double>? Metrics { get; init; }
+}

@@ -20,7 +20,7 @@ public sealed class LayerTests
         // Workload lists the built-in workloads.
         ".+Tasks+Language+Ratings",
         "Pretrained Recommending Tables",
-        "Images FineTuning+Texts Trees",
+        "Anomalies Images FineTuning+Texts Trees",
         "Blending",
         "Trained");
 

@@ -154,7 +154,7 @@ internal static class ExportCommand
             $"{1000 * result.LatencySeconds.Export:F3}");
         foreach ((string name, double original) in result.Metrics.Original)
         {
-            Row(name, $"{original:F4}", $"{result.Metrics.Export.GetValueOrDefault(name, double.NaN):F4}");
+            Row(name, $"{original:F4}", result.Metrics.Export.TryGetValue(name, out double exported) ? $"{exported:F4}" : "");
         }
 
         return text.ToString().TrimEnd();

@@ -16,6 +16,7 @@ internal static class ImportanceTable
         {
             PermutationImportance.LogLoss => "the increase in log loss",
             PermutationImportance.Rmse => "the increase in RMSE",
+            _ when target.IsAbsent => "the mean change in the anomaly score",
             _ => $"the data has no '{target.Name}', so this is the mean change in the "
                 + (target.IsClassification ? "probabilities" : "prediction"),
         };

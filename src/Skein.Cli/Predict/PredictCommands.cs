@@ -9,6 +9,7 @@ using Skein.Data.Csv;
 using Skein.Data.Prediction;
 using Skein.Export;
 using Skein.Workloads;
+using Skein.Workloads.Anomalies;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Pretrained;
 using TorchSharp;
@@ -88,6 +89,7 @@ internal static class PredictCommands
         foreach (Option option in TableFlags.All.Append(CheckpointPlace.Endpoint)) command.Add(option);
         command.SetAction(static (parsed, _) => RunAsync(parsed, OpenAsync, (predictor, data, options) =>
         {
+            if (predictor is AnomalyPredictor detector) predictor = detector.Scores;
             ImportanceReport report = (predictor as TablePredictor)?.Explain(data, options)
                 ?? throw new UsageException($"{parsed.GetValue(Model)} is not a table model, so it has no columns to rank");
             return (report, ImportanceTable.Format(report, predictor.Target));

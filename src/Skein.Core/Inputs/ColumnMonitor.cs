@@ -10,6 +10,9 @@ namespace Skein.Data;
 /// </summary>
 internal sealed class ColumnMonitor
 {
+    /// <summary>The name of the target in the preprocessing of a model that has none.</summary>
+    public const string NoTarget = "(no target)";
+
     // A value is far outside a range if it is beyond it by this share of its width. A trend is clamped to the range, so it tolerates less,
     // and dates that only give a position within a cycle tolerate more.
     private const double Margin = 0.5, TrendMargin = 0.1, CycleMargin = 10, Week = 7 * 86_400;
@@ -24,7 +27,7 @@ internal sealed class ColumnMonitor
     private readonly (double Low, double High)[] ranges = [];
     private readonly Dictionary<string, int> known = [];
     private readonly string[] categories = [];
-    private readonly bool expectsMissing, isUnscaled;
+    private readonly bool expectsMissing, isUnscaled, isOfDetector;
     private readonly double margin = Margin;
     private readonly int length;
     private long rows, empty;
@@ -33,6 +36,7 @@ internal sealed class ColumnMonitor
     {
         (Name, Type, DayFirst) = ((string?)encoder["name"] ?? "", (string?)encoder["type"], (bool?)encoder["day_first"]);
         (Reading, isUnscaled) = (reading?.Find(Name), encoder.Parent?.Parent?["numbers"] is not null);
+        isOfDetector = (string?)encoder.Parent?.Parent?["target"]?["name"] == NoTarget;
         kinds = [.. Enum.GetValues<UnusualKind>().Select(kind => new UnusualValue(Name, kind))];
         (counts, examples) = (new long[kinds.Length], new string?[kinds.Length]);
         switch (Type)
@@ -154,7 +158,9 @@ internal sealed class ColumnMonitor
         if (counts[(int)UnusualKind.Unseen] > 0) yield return Note(UnusualKind.Unseen, "value(s) that were rare or unseen in training");
         if (counts[(int)UnusualKind.Missing] > 0)
         {
-            string effect = Type != "number" ? "" : isUnscaled ? "; trees read them as 0" : "; they count as its median";
+            string effect = Type != "number" ? ""
+                : isOfDetector ? "; the detector infers them from the other columns"
+                : isUnscaled ? "; trees read them as 0" : "; they count as its median";
             yield return Note(UnusualKind.Missing, $"missing value(s), unlike the training data{effect}");
         }
         else if (empty == rows && rows >= RowsForEmptyColumn) yield return $"column '{Name}' is empty in all {rows} rows";

@@ -88,6 +88,9 @@ internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks)
         return intervals;
     }
 
+    /// <summary>Returns the interval of a share of independent rows.</summary>
+    public static double[] OfShare(double share, long rows) => Wilson(share, rows, Normal);
+
     private static double VarianceOf(double[] withoutEachBlock)
     {
         (double mean, int blocks) = (withoutEachBlock.DefaultIfEmpty().Average(), withoutEachBlock.Length);

@@ -44,6 +44,9 @@ public sealed class TablePredictor(TablePreprocessor preprocessor, Func<IReadOnl
         return TableImportance.Of(preprocessor, predict, table, Run(input, options, static rows => rows), options);
     }
 
+    /// <summary>Opens data for a task that presents this model's numbers in a way of its own.</summary>
+    internal PredictionInput OpenWithoutTarget(string data, PredictionOptions options) => Open(data, options, withTarget: false);
+
     private protected override RowExplainer CreateExplainer(Target target, PredictionOptions options) =>
         new(preprocessor, target, predict, options.CancellationToken);
 

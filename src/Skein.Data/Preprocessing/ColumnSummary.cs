@@ -34,6 +34,9 @@ internal sealed record ColumnSummary(string Name, ColumnType Type)
     /// <summary>The number of tokens that the model reads.</summary>
     public int Length { get; init; }
 
+    /// <summary>Returns a spread beside which any change of a constant is large, but its rounding to float32 is not.</summary>
+    public static float SpreadOfConstant(double value) => (float)Math.Max(1e-9, 1e-5 * Math.Abs(value));
+
     public ColumnEncoder ToEncoder() => Type switch
     {
         ColumnType.Number when Scales is [var (center, spread)] => new NumberEncoder

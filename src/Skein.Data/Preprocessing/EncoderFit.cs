@@ -31,10 +31,14 @@ internal abstract class EncoderFit
     /// <summary>Makes these empty statistics the second pass over a column.</summary>
     public virtual void Follow(EncoderFit first) => Counts = first.Counts?.Recount();
 
-    /// <summary>Returns the encoder, or null if it would give the same features for all training rows.</summary>
-    public ColumnEncoder? Fit(long rows, List<string> notices) => Summarize(rows, notices)?.ToEncoder();
+    /// <summary>Returns the encoder, or null if it would give the same features for all training rows and is not to be kept.</summary>
+    public ColumnEncoder? Fit(long rows, List<string> notices, bool keepsConstant = false) =>
+        ((keepsConstant ? SummarizeConstant(rows) : null) ?? Summarize(rows, notices))?.ToEncoder();
 
     protected abstract ColumnSummary? Summarize(long rows, List<string> notices);
+
+    /// <summary>Describes a column that has one value, so that a model notices any other; null if it has none, or several.</summary>
+    protected virtual ColumnSummary? SummarizeConstant(long rows) => null;
 
     // The interquartile range, unless more than half of the values are equal.
     protected static (float Center, float Spread) ScaleOf(NumberSketch sketch)
@@ -61,6 +65,8 @@ internal abstract class EncoderFit
 
         protected override ColumnSummary? Summarize(long rows, List<string> notices) =>
             uint.PopCount(seen) > 1 ? new(name, ColumnType.Boolean) : null;
+
+        protected override ColumnSummary? SummarizeConstant(long rows) => seen is 1 or 2 ? new(name, ColumnType.Boolean) : null;
     }
 
     private sealed class Vectors : EncoderFit
@@ -126,6 +132,9 @@ internal abstract class EncoderFit
             bool isUseless = values.Length == 0 || Counts.MostFrequent(1, rows).Length > 0;
             return isUseless ? null : new(name, ColumnType.Category) { Values = values };
         }
+
+        protected override ColumnSummary? SummarizeConstant(long rows) =>
+            Counts!.MostFrequent(1, rows) is [_] only ? new(name, ColumnType.Category) { Values = only } : null;
     }
 
     private sealed class Tokens(ColumnProfile profile, bool hasFirstRules) : EncoderFit

@@ -82,6 +82,15 @@ internal sealed class NumberFit(string name, bool hasFirstRules) : EncoderFit
         };
     }
 
+    protected override ColumnSummary? SummarizeConstant(long rows) => sketch.Count > 0 && sketch.Minimum == sketch.Maximum
+        ? new(name, ColumnType.Number)
+        {
+            Scales = [(sketch.Minimum, ColumnSummary.SpreadOfConstant(offset + sketch.Minimum))],
+            Offset = offset,
+            Range = [offset + sketch.Minimum, offset + sketch.Maximum],
+        }
+        : null;
+
     // A column that mostly repeats one value only seemed narrow.
     private bool NeedsOffset() => (sketch.Quantiles(0.1, 0.9) is [var low, var high] && low < high)
         || (sketch.Minimum < sketch.Maximum && sketch.Maximum - sketch.Minimum < NumberSketch.NarrowestRange * Math.Abs(offset));

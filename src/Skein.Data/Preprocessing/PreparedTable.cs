@@ -12,6 +12,9 @@ public sealed class PreparedTable
     /// <summary>The share of rows that is held out if neither a split nor test data is given.</summary>
     public const double DefaultSplit = 0.2;
 
+    // A threshold for rare false alarms needs more held-out rows than a metric does.
+    private const double SplitWithoutTarget = 0.3;
+
     private readonly List<string> notices = [], warnings = [];
     private readonly TargetReader targets;
     private readonly bool isFold;
@@ -28,6 +31,7 @@ public sealed class PreparedTable
         if (task.Initial is not null) table = table.ForRetraining(task.Initial.Reading, task.Initial.Inputs);
         (Table, TestData, isFold) = (table, task.TestData, task.Fold is not null);
         task = task.WithSplitColumns(table);
+        if (!task.HasTarget) task = task with { ValidationSplit = task.ValidationSplit ?? SplitWithoutTarget };
         TablePreprocessor? initial = task.Initial;
         if (initial is not null) task = KeptColumns.Select(table, task, initial.Columns.Select(static c => (c.Name, c.Type)), notices);
         string name = table.GetColumn(task.Target);
@@ -38,6 +42,8 @@ public sealed class PreparedTable
             .OrderBy(static column => LocalFiles.NaturalKey(Csv.NameLookup.Simplify(column.Name)), StringComparer.Ordinal)
             .ThenBy(static column => column.Name, StringComparer.Ordinal)];
         if (initial is not null) inputs = KeptColumns.ProfilesOf(initial, table, Profile);
+        string[] unscored = task.HasTarget ? [] : UnscoredColumns.Find(table, task, inputs, notices);
+        inputs = [.. inputs.ExceptBy(unscored, static column => column.Name)];
         bool isClassification = task.IsClassification
             ?? TargetFit.IsClassification(Profile.Columns.First(column => column.Name == name), Profile.Rows, notices);
         var targetSpec = new ColumnSpec(name, isClassification ? ColumnKind.Text : ColumnKind.Number);
@@ -56,7 +62,7 @@ public sealed class PreparedTable
         warnings.AddRange(split.Warnings.Concat(SplitCheck.Run(table, task, Profile, targets)));
 
         Preprocessor = Fit(inputs, target, classRows.Length, task).With(task.Numbers);
-        if (initial is null) NoteUnusedColumns();
+        if (initial is null) NoteUnusedColumns(unscored);
         WarnOfClasses(classRows);
         TestRows = isFold ? split.Count(RowRole.Test) : TestData is null ? 0 : CountTestRows(TestData);
     }
@@ -107,7 +113,7 @@ public sealed class PreparedTable
 
         Dictionary<string, ColumnType> types = [];
         foreach ((string column, ColumnType type) in task.ColumnTypes) types[table.GetColumn(column)] = type;
-        if (task.IsClassification is { } isClassification) types[target] = isClassification ? ColumnType.Category : ColumnType.Number;
+        if (task is { HasTarget: true, IsClassification: { } classes }) types[target] = classes ? ColumnType.Category : ColumnType.Number;
         return GroupOf(table, task) is { Size: > 1 } group
             ? TableProfile.InferTogether(group, table, types, task.Ignore)
             : TableProfile.Infer(table, types, task.Ignore);
@@ -151,7 +157,7 @@ public sealed class PreparedTable
     // A column's encoder depends only on that column and the target, so processes can divide the columns.
     private FittedColumns FitShare(ColumnProfile[] inputs, int allInputs, Target target, TableTask task)
     {
-        var statistics = new TableStatistics(inputs, task.HasFirstRules);
+        var statistics = new TableStatistics(inputs, task.HasFirstRules, keepsConstants: !task.HasTarget);
         var leakage = new LeakageCheck(Split.TrainingRows, inputs.Length, allInputs);
         List<string> found = [];
         TargetStatistics? scale = target.IsClassification ? null : new(target);
@@ -178,7 +184,7 @@ public sealed class PreparedTable
 
         IEnumerable<string> leaks =
             from column in encoders.Index()
-            where column.Item is not null && leakage.GivesAway(column.Index, column.Item, target.IsClassification)
+            where task.HasTarget && column.Item is not null && leakage.GivesAway(column.Index, column.Item, target.IsClassification)
             where column.Item is not DateTimeEncoder { FlagsMissing: false }
             select $"column '{column.Item!.Name}' alone predicts '{target.Name}' almost perfectly, which suggests target leakage; if it is "
                 + $"not known at prediction time, pass --ignore {column.Item.Name}{(task.Initial is null ? "" : " without --init-from")}";
@@ -193,9 +199,9 @@ public sealed class PreparedTable
         }
     }
 
-    private void NoteUnusedColumns()
+    private void NoteUnusedColumns(string[] noted)
     {
-        HashSet<string> used = [Preprocessor.Target.Name, .. Preprocessor.Columns.Select(static column => column.Name)];
+        HashSet<string> used = [Preprocessor.Target.Name, .. noted, .. Preprocessor.Columns.Select(static column => column.Name)];
         IEnumerable<ColumnProfile> unused = Profile.Columns.Where(column => !used.Contains(column.Name));
         foreach (IGrouping<bool, ColumnProfile> group in unused.GroupBy(static column => column.Type == ColumnType.Identifier))
         {

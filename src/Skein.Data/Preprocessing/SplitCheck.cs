@@ -24,7 +24,7 @@ internal static partial class SplitCheck
     public static List<string> Run(Table table, TableTask task, TableProfile profile, TargetReader targets, string? except = null)
     {
         if (task is not { TestData: null, GroupColumn: null, TimeColumn: null, Fold: null } || profile.Rows < FewestRows) return [];
-        if (table.Window is not null) return [];
+        if (table.Window is not null || !task.HasTarget) return [];
         Suspect[] suspects =
         [
             .. profile.Columns.Where(column => column.Name != targets.Spec.Name).Select(column => Suspect.Of(column, profile.Rows, false))

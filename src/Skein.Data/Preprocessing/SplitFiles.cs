@@ -56,6 +56,7 @@ internal sealed record SplitFiles(DataFile[] Training, DataFile[] Validation, Da
         {
             if (split.Length == 0) return null;
             var table = Table.FromFiles(NameOf(split), split, quiet);
+            if (!task.HasTarget) return table;
             if (table.FindColumn(task.Target) is { } target
                 && table.Read(new ColumnSpec(target, ColumnKind.Text)).Any(static batch => batch[0].Texts.ContainsAnyExcept((string?)null)))
             {

@@ -4,7 +4,7 @@ namespace Skein.Data.Preprocessing;
 /// Collects the statistics from which encoders are fitted, in bounded memory. The result depends only on the set of rows: not on their
 /// order, their batches, or how statistics were merged. Not thread-safe.
 /// </summary>
-internal sealed class TableStatistics(IReadOnlyList<ColumnProfile> columns, bool hasFirstRules = false)
+internal sealed class TableStatistics(IReadOnlyList<ColumnProfile> columns, bool hasFirstRules = false, bool keepsConstants = false)
 {
     private readonly EncoderFit[] fits = [.. columns.Select(column => EncoderFit.For(column, hasFirstRules))];
     private long rows;
@@ -28,11 +28,11 @@ internal sealed class TableStatistics(IReadOnlyList<ColumnProfile> columns, bool
     /// <summary>Returns empty statistics that refine those of this pass.</summary>
     public TableStatistics Again()
     {
-        var again = new TableStatistics(columns, hasFirstRules);
+        var again = new TableStatistics(columns, hasFirstRules, keepsConstants);
         for (int i = 0; i < fits.Length; i++) again.fits[i].Follow(fits[i]);
         return again;
     }
 
     /// <summary>Returns an encoder for each column, or null for one that tells no rows apart.</summary>
-    public ColumnEncoder?[] Fit(List<string> notices) => Array.ConvertAll(fits, fit => fit.Fit(rows, notices));
+    public ColumnEncoder?[] Fit(List<string> notices) => Array.ConvertAll(fits, fit => fit.Fit(rows, notices, keepsConstants));
 }

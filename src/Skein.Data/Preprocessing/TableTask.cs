@@ -27,6 +27,9 @@ public sealed record TableTask(string Target)
     /// </summary>
     public string? TimeColumn { get; init; }
 
+    /// <summary>False for an anomaly detector, which also keeps constant columns, and reads no dates or texts.</summary>
+    internal bool HasTarget => Target != Table.NoTarget;
+
     /// <summary>The number of folds, or null. Without a <see cref="Fold"/>, all rows are then training rows.</summary>
     internal int? Folds { get; init; }
 

@@ -53,6 +53,9 @@ public sealed record Target(string Name)
     [JsonIgnore]
     public int Width => Math.Max(1, Labels.Count);
 
+    /// <summary>Whether this stands in for the target of a task without labels.</summary>
+    internal bool IsAbsent => Name == Table.NoTarget;
+
     /// <summary>The number that a regression's baseline predicts.</summary>
     internal float Baseline => Mean ?? Center;
 

@@ -67,6 +67,7 @@ internal static class TargetFit
             if (spellings.Count > MostClasses) throw TooMany($"more than the limit of {MostClasses} different values");
         }
 
+        if (!task.HasTarget) return rows > 0 ? (new(column.Name), [rows]) : throw new InvalidDataException($"{table.Name} has no rows");
         if (rows == 0) throw new InvalidDataException($"{table.Name} has no row with a value in the target '{column.Name}'");
         if (column.Kind == ColumnKind.Number)
         {

@@ -15,8 +15,13 @@ public sealed record DataSchema
     /// <summary>The largest schema file, in bytes.</summary>
     public const int SizeLimit = 8 << 20;
 
-    /// <summary>The target column, of type number for regression, or category with the labels as its values.</summary>
+    /// <summary>
+    /// The target column, of type number for regression, or category with the labels as its values. Unused without <see cref="HasTarget"/>.
+    /// </summary>
     public required SchemaColumn Target { get; init; }
+
+    /// <summary>False if the schema's task is <c>anomaly</c>, whose tables have no labels.</summary>
+    public bool HasTarget => Target.Name != Table.NoTarget;
 
     /// <summary>Of two labels, the one that F1 and average precision refer to. Default null: the second.</summary>
     public string? PositiveLabel { get; init; }

@@ -16,26 +16,22 @@ internal static class SchemaInference
     {
         string name = table.GetColumn(task.Target);
         TableProfile profile = PreparedTable.Infer(table, task, name);
+        if (!task.HasTarget)
+        {
+            IEnumerable<ColumnProfile> scored =
+                profile.Columns.Select(static one => UnscoredColumns.Includes(one.Type) ? one with { Type = ColumnType.Identifier } : one);
+            return Checked(new() { Target = new(name, ColumnType.Number), Columns = Describe(table, scored) }, table);
+        }
+
         ColumnProfile own = profile.Columns.First(column => column.Name == name);
         bool isClassification = task.IsClassification ?? TargetFit.IsClassification(own, profile.Rows, []);
         var spec = new ColumnSpec(name, isClassification ? ColumnKind.Text : ColumnKind.Number);
         (Target target, _) = TargetFit.Count(spec, table.Read(spec), table, [], task, []);
 
-        Draft[] drafts =
-        [
-            .. profile.Columns.Where(column => column.Name != name).Select(static column => new Draft(column)),
-            new(own with { Type = isClassification ? ColumnType.Identifier : ColumnType.Number }),
-        ];
-        foreach (TableBatch batch in table.Read([.. drafts.Select(static draft => draft.Profile.ToSpec())]))
-        {
-            for (int column = 0; column < drafts.Length; column++) drafts[column].Add(batch[column]);
-        }
-
-        DataSchema schema = isClassification ? WithLabels(target) : new DataSchema { Target = drafts[^1].ToColumn() };
-        schema = schema with { Columns = [.. drafts[..^1].Select(static draft => draft.ToColumn())] };
-        return schema.Inputs.Any()
-            ? schema
-            : throw new InvalidDataException($"{table.Name} has no column to learn from; --column NAME:TYPE overrides a type");
+        own = own with { Type = isClassification ? ColumnType.Identifier : ColumnType.Number };
+        SchemaColumn[] columns = Describe(table, [.. profile.Columns.Where(column => column.Name != name), own]);
+        DataSchema schema = isClassification ? WithLabels(target) : new DataSchema { Target = columns[^1] };
+        return Checked(schema with { Columns = columns[..^1] }, table);
     }
 
     public static DataSchema WithLabels(Target target) => new()
@@ -43,6 +39,21 @@ internal static class SchemaInference
         Target = new SchemaColumn(target.Name, ColumnType.Category) { Values = target.Labels },
         PositiveLabel = target.Labels.Count == 2 ? target.Labels[target.PositiveClass] : null,
     };
+
+    private static SchemaColumn[] Describe(Table table, IEnumerable<ColumnProfile> columns)
+    {
+        Draft[] drafts = [.. columns.Select(static column => new Draft(column))];
+        foreach (TableBatch batch in table.Read([.. drafts.Select(static draft => draft.Profile.ToSpec())]))
+        {
+            for (int column = 0; column < drafts.Length; column++) drafts[column].Add(batch[column]);
+        }
+
+        return Array.ConvertAll(drafts, static draft => draft.ToColumn());
+    }
+
+    private static DataSchema Checked(DataSchema schema, Table table) => schema.Inputs.Any()
+        ? schema
+        : throw new InvalidDataException($"{table.Name} has no column to learn from; --column NAME:TYPE overrides a type");
 
     private sealed class Draft(ColumnProfile profile)
     {

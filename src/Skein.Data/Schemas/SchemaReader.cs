@@ -12,7 +12,7 @@ namespace Skein.Data.Schemas;
 /// <param name="source">The file's name, for error messages.</param>
 internal sealed class SchemaReader(string source)
 {
-    public const string FormatName = "skein-schema";
+    public const string FormatName = "skein-schema", Anomaly = "anomaly";
 
     private const int MostColumns = 10_000, LongestVector = 1 << 16, DefaultTokens = 64;
 
@@ -42,13 +42,29 @@ internal sealed class SchemaReader(string source)
         }
 
         Format.Check(source, root.Integer("version", 1, int.MaxValue) ?? 1);
-        var target = new Fields(this, root.Take("target") ?? throw Invalid("it has no 'target'"), "the target");
-        (string? task, string[]? labels, string? positive) = (root.Text("task"), target.Texts("labels"), target.Text("positive"));
-        if (task is not (null or "classification" or "regression"))
+        string? task = root.Text("task");
+        if (task is not (null or "classification" or "regression" or Anomaly))
         {
-            throw Invalid($"the task is '{task}': use classification or regression");
+            throw Invalid($"the task is '{task}': use classification, regression or {Anomaly}");
         }
 
+        DataSchema schema = task == Anomaly
+            ? new() { Target = new(Table.NoTarget, ColumnType.Number) }
+            : ReadTarget(new Fields(this, root.Take("target") ?? throw Invalid("it has no 'target'"), "the target"), task);
+        schema = schema with
+        {
+            Image = root.Take("image") is { } image ? ReadImage(new Fields(this, image, "'image'")) : null,
+            Columns = [.. (root.List("columns") ?? []).Select(ReadColumn)],
+            MinimumCount = root.Integer("min_count", 1, int.MaxValue) ?? SchemaInference.MinimumCount,
+        };
+        root.End();
+        Check(schema);
+        return schema;
+    }
+
+    private DataSchema ReadTarget(Fields target, string? task)
+    {
+        (string[]? labels, string? positive) = (target.Texts("labels"), target.Text("positive"));
         bool isClassification = task is null ? labels is not null : task == "classification";
         if (isClassification ? labels is not { Length: >= 2 } : labels is not null)
         {
@@ -62,18 +78,9 @@ internal sealed class SchemaReader(string source)
 
         string name = target.Text("name") ?? throw Invalid("the target has no 'name'");
         var column = new SchemaColumn(name, ColumnType.Category) { Values = labels ?? [] };
-        var schema = new DataSchema
-        {
-            Target = isClassification ? column : WithRange(column with { Type = ColumnType.Number }, target),
-            PositiveLabel = positive,
-            Image = root.Take("image") is { } image ? ReadImage(new Fields(this, image, "'image'")) : null,
-            Columns = [.. (root.List("columns") ?? []).Select(ReadColumn)],
-            MinimumCount = root.Integer("min_count", 1, int.MaxValue) ?? SchemaInference.MinimumCount,
-        };
+        if (!isClassification) column = WithRange(column with { Type = ColumnType.Number }, target);
         target.End();
-        root.End();
-        Check(schema);
-        return schema;
+        return new() { Target = column, PositiveLabel = positive };
     }
 
     private void Check(DataSchema schema)
@@ -81,6 +88,11 @@ internal sealed class SchemaReader(string source)
         if (schema.Image is not null ? schema.Columns.Count > 0 || schema.Target.Type != ColumnType.Category : !schema.Inputs.Any())
         {
             throw Invalid("it needs either 'columns' to learn from, or an 'image' with a target that has labels");
+        }
+
+        if (!schema.HasTarget && schema.Columns.FirstOrDefault(static column => UnscoredColumns.Includes(column.Type)) is { } unscored)
+        {
+            throw Invalid($"the task {Anomaly} scores no {unscored.Type.ToName()} column: remove '{unscored.Name}'");
         }
 
         if (schema.Columns.Count > MostColumns) throw Invalid($"it has {schema.Columns.Count} columns, and the limit is {MostColumns}");

@@ -14,14 +14,15 @@ internal sealed record SchemaRows(Column[] Inputs, double[] Targets, Column? Sou
     {
         SchemaColumn[] inputs = [.. schema.Inputs];
         var reader = new TargetReader(schema.ToTarget());
-        List<ColumnSpec> specs = [.. inputs.Select(static column => new ColumnSpec(column.Name, column.Type.ToKind())), reader.Spec];
+        List<ColumnSpec> specs = [.. inputs.Select(static column => new ColumnSpec(column.Name, column.Type.ToKind()))];
         if (sourceColumn is not null) specs.Add(new ColumnSpec(sourceColumn, ColumnKind.Text));
+        specs.Add(reader.Spec);
         List<Column[]> parts = [];
         List<double> targets = [];
         long skipped = 0;
         foreach (TableBatch batch in table.Read(specs))
         {
-            double[] values = reader.Read(batch[inputs.Length]);
+            double[] values = reader.Read(batch.Columns[^1]);
             int[] kept = [.. Enumerable.Range(0, values.Length).Where(row => !table.Options.SkipBadRows || !double.IsNaN(values[row]))];
             foreach (int row in kept)
             {
@@ -33,15 +34,16 @@ internal sealed record SchemaRows(Column[] Inputs, double[] Targets, Column? Sou
             targets.AddRange(kept.Select(row => values[row]));
         }
 
-        if (targets.Count == 0) throw new InvalidDataException($"{table.Name} has no row with a value in '{schema.Target.Name}'");
+        string withTarget = schema.HasTarget ? $" with a value in '{schema.Target.Name}'" : "";
+        if (targets.Count == 0) throw new InvalidDataException($"{table.Name} has no row{withTarget}");
         foreach (string line in table.Notices) notice(line);
         if (skipped > 0) notice($"skipped {skipped} bad row(s) of {table.Name}");
         Column[] all = [.. specs.Select((_, index) => Column.Concat(parts.ConvertAll(part => part[index])))];
-        return new(all[..inputs.Length], [.. targets], sourceColumn is null ? null : all[^1]);
+        return new(all[..inputs.Length], [.. targets], sourceColumn is null ? null : all[inputs.Length]);
 
         string? ProblemOf(TableBatch batch, int row, double target)
         {
-            Column labels = batch[inputs.Length];
+            Column labels = batch.Columns[^1];
             if (double.IsNaN(target)) return $"the target '{labels.Name}' is missing or out of range; correct it, or pass --skip-bad-rows";
             bool isUnknown = labels.Kind == ColumnKind.Text && target < 0;
             if (isUnknown) return $"the target '{labels.Name}' is {schema.UnknownLabel(labels.Texts[row]!)}";
@@ -51,7 +53,7 @@ internal sealed record SchemaRows(Column[] Inputs, double[] Targets, Column? Sou
                 if (length > 0 && length != inputs[i].Length) return $"'{inputs[i].Name}' has {length} numbers, not {inputs[i].Length}";
             }
 
-            return sourceColumn is not null && batch.Columns[^1].Texts[row] is null ? $"'{sourceColumn}' is missing" : null;
+            return sourceColumn is not null && batch[inputs.Length].Texts[row] is null ? $"'{sourceColumn}' is missing" : null;
         }
     }
 }

@@ -18,8 +18,9 @@ internal static class SchemaWriter
         List<string> lines =
         [
             $"\"format\": \"{SchemaReader.FormatName}\"", $"\"version\": {SchemaReader.Format.Version}",
-            $"\"task\": \"{(isClassification ? "classification" : "regression")}\"", $"\"target\": {Line(target)}",
+            $"\"task\": \"{(isClassification ? "classification" : schema.HasTarget ? "regression" : SchemaReader.Anomaly)}\"",
         ];
+        if (schema.HasTarget) lines.Add($"\"target\": {Line(target)}");
         if (schema.Image is { } image)
         {
             lines.Add($"\"image\": {Line([("height", image.Height), ("width", image.Width), ("channels", image.Channels)])}");

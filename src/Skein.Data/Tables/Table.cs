@@ -18,6 +18,9 @@ namespace Skein.Data;
 /// </example>
 public sealed class Table
 {
+    /// <summary>The target of a task without labels. Every table reads it as zeros at the end of a request, but lists it nowhere.</summary>
+    internal const string NoTarget = ColumnMonitor.NoTarget;
+
     private const int MaxReadingNotices = 10;
     private readonly TableSchema schema;
     private readonly DateOrders dateOrders;
@@ -113,12 +116,19 @@ public sealed class Table
 
     /// <summary>Like <see cref="FindColumn"/>, but for a column that must exist.</summary>
     /// <exception cref="InvalidDataException">There is no such column; the message lists those that exist.</exception>
-    public string GetColumn(string name) => ColumnNames[IndexOf(name)];
+    public string GetColumn(string name) => name == NoTarget ? name : ColumnNames[IndexOf(name)];
 
     /// <summary>Reads the given columns of all rows, in order. Other columns are not converted, and in Parquet not read.</summary>
     /// <exception cref="InvalidDataException">A column is absent (thrown at once), or a row is bad (thrown when it is reached).</exception>
     public IEnumerable<TableBatch> Read(params IReadOnlyList<ColumnSpec> columns)
     {
+        if (columns is [.., { Name: NoTarget }])
+        {
+            ColumnSpec[] stored = columns.Count > 1 ? [.. columns.SkipLast(1)] : [new(ColumnNames[0], ColumnKind.Text)];
+            return Read(stored).Select(batch =>
+                batch.With([.. batch.Columns.Take(columns.Count - 1), Column.FromNumbers(NoTarget, new double[batch.RowCount])]));
+        }
+
         BatchConverter converter = ConverterFor(columns);
         return Convert(ReadRaw(converter.Indices), converter);
     }

@@ -26,6 +26,9 @@ public sealed class TableBatch
     /// <summary>Describes where a row is stored, for error messages: "claims.csv, line 17" or "part-3.parquet, row 12".</summary>
     public string Locate(int row) => places.Describe(row);
 
+    /// <summary>Returns the same rows with other columns.</summary>
+    internal TableBatch With(Column[] columns) => new(columns, RowCount, places, SkippedRows);
+
     /// <summary>Returns a batch that only locates its rows, and so can be kept.</summary>
     internal TableBatch WithoutColumns() => new([], RowCount, places, SkippedRows);
 }

@@ -5,6 +5,7 @@ using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Edge;
 using Skein.Export.Graphs;
+using Skein.Workloads.Anomalies;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 using Predictor = Skein.Data.Prediction.Predictor;
@@ -24,7 +25,7 @@ internal sealed class TableFormat : InputFormat
         // An input cannot have an output's name. Skein's column lookup ignores underscores, so the new name still finds the column.
         string[] outputs = preprocessor.Target.IsClassification
             ? ["", ModelGraph.Prediction, ModelGraph.Probabilities]
-            : ["", ModelGraph.Prediction];
+            : preprocessor.Target.IsAbsent ? ["", ModelGraph.Prediction, AnomalyPredictor.ScoreName] : ["", ModelGraph.Prediction];
         HashSet<string> taken = [.. outputs, .. preprocessor.Columns.Select(static column => column.Name)];
         Names = [.. preprocessor.Columns.Select(column => outputs.Contains(column.Name) ? Free(column.Name) : column.Name)];
 
@@ -143,7 +144,8 @@ internal sealed class TableFormat : InputFormat
 
     private List<Batch> Read(Table table, int limit, Func<double, bool> keeps, CancellationToken cancellationToken)
     {
-        TargetReader? reader = table.FindColumn(preprocessor.Target.Name) is null ? null : new(preprocessor.Target);
+        Target target = preprocessor.Target;
+        TargetReader? reader = target.IsAbsent || table.FindColumn(target.Name) is not null ? new(target) : null;
         List<Batch> batches = [];
         foreach (TableBatch batch in table.Read(reader is null ? preprocessor.Inputs : [.. preprocessor.Inputs, reader.Spec]))
         {

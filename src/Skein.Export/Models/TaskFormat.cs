@@ -25,6 +25,7 @@ internal abstract class TaskFormat
     public static TaskFormat? Of(ModelDescription description) => description.Task switch
     {
         ModelTasks.Recommend => new RecommenderFormat(description),
+        ModelTasks.Anomaly => new AnomalyFormat(description),
         _ => null,
     };
 

@@ -14,6 +14,8 @@ internal sealed class UpdateReceiver(
     IGrainFactory grains, TrainingWatch watch, CoordinatorStore store, Uploads uploads, Aggregation aggregation, BranchSum branch,
     FederatedServerOptions options)
 {
+    private const int MostMetrics = 4096, LongestMetricName = 64;
+
     private static readonly TimeSpan LongestWait = TimeSpan.FromSeconds(10);
 
     private volatile string? problem;
@@ -87,6 +89,10 @@ internal sealed class UpdateReceiver(
     public static EvaluationReport? ToReport(Evaluation? evaluation) =>
         evaluation is { Samples: > 0, Accuracy: >= 0 and <= 1 } && double.IsFinite(evaluation.Loss)
             ? new EvaluationReport(evaluation.Loss, evaluation.HasAccuracy ? evaluation.Accuracy : null, evaluation.Samples)
+            {
+                Metrics = evaluation.Metrics.Where(static one => one.Key.Length <= LongestMetricName && double.IsFinite(one.Value))
+                    .Take(MostMetrics).ToDictionary(),
+            }
             : null;
 
     private async Task<UpdateReply> ReadAsync(int client, IAsyncStreamReader<UploadPart> parts, CancellationToken cancellationToken)

@@ -68,6 +68,12 @@ public sealed class FederatedClient : IDisposable
     /// </summary>
     public Dataset<(Tensor Features, Tensor Labels)>? TestData { get; init; }
 
+    /// <summary>
+    /// Measures the final model, in evaluation mode. The figures are reported with its evaluation on <see cref="TestData"/>, and withheld
+    /// like it; the coordinator keeps at most 4,096. Default null.
+    /// </summary>
+    public Func<nn.Module<Tensor, Tensor>, IReadOnlyDictionary<string, double>>? FinalMetrics { get; init; }
+
     /// <summary>Creates the optimizer of each round, in place of the one that the coordinator names. Default null.</summary>
     public LocalOptimizer? CreateOptimizer { get => global.CreateOptimizer; init => global.CreateOptimizer = value; }
 
@@ -93,6 +99,7 @@ public sealed class FederatedClient : IDisposable
             HasOwnData = hasOwnData,
             TestData = TestData,
             TestSamples = TestSamples,
+            FinalMetrics = FinalMetrics is null ? null : () => FinalMetrics(Model),
         };
         return await running.RunAsync(trainer, cancellationToken).ConfigureAwait(false);
     }

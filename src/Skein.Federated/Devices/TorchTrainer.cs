@@ -7,6 +7,8 @@ namespace Skein.Federated.Devices;
 internal sealed class TorchTrainer(
     ClientModel global, WorkerThreads thread, Dataset<(Tensor Features, Tensor Labels)> data, IReadOnlyList<int> samples) : ILocalTrainer
 {
+    private bool isFinished;
+
     public required ModelSignature Signature { get; init; }
 
     public required bool HasOwnData { get; init; }
@@ -14,6 +16,8 @@ internal sealed class TorchTrainer(
     public required Dataset<(Tensor Features, Tensor Labels)>? TestData { get; init; }
 
     public required IReadOnlyList<int>? TestSamples { get; init; }
+
+    public Func<IReadOnlyDictionary<string, double>>? FinalMetrics { get; init; }
 
     public int Length => global.Length;
 
@@ -40,11 +44,19 @@ internal sealed class TorchTrainer(
             if (TestData is null) return null;
             IEnumerable<int> tested = TestSamples ?? Enumerable.Range(0, TestData.Count);
             Measurement sum = model.Measure(parameters, TestData, [.. tested.Select(static sample => (long)sample)]);
-            return sum.Samples == 0 ? null : new LocalEvaluation(sum.Loss / sum.Samples, sum.Accuracy, sum.Samples);
+            if (sum.Samples == 0) return null;
+            return new LocalEvaluation(sum.Loss / sum.Samples, sum.Accuracy, sum.Samples)
+            {
+                Metrics = isFinished ? FinalMetrics?.Invoke() : null,
+            };
         },
         cancellationToken);
 
-    public void Finish(float[] parameters) => global.Write(parameters);
+    public void Finish(float[] parameters)
+    {
+        global.Write(parameters);
+        isFinished = true;
+    }
 
     private async Task<T> RunAsync<T>(Func<ClientModel, T> body, CancellationToken cancellationToken)
     {

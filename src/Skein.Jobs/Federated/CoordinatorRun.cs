@@ -17,8 +17,9 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
 
     public async Task<FederatedServer> StartAsync(FederatedServerOptions options, CancellationToken cancellationToken)
     {
-        // Edge devices have no tokenizer, and their traced loss cannot have a weight that depends on the batch.
-        if (job.CreateTrainingPackage is not null && task.Custom?.Objective.Sum is null && task is not SchemaTask { IsPretrained: true })
+        // Edge devices have no tokenizer and need labels, and their traced loss cannot have a weight that depends on the batch.
+        if (job.CreateTrainingPackage is not null && task.Custom?.Objective.Sum is null
+            && task is not (SchemaTask { IsPretrained: true } or SchemaTask { IsDetector: true }))
         {
             options = options with { CreateTrainingPackage = CreateTrainingPackage };
         }
@@ -74,6 +75,14 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
 
         server.Model.eval();
         ModelDescription description = agreed ?? ((WorkloadTask)task).Describe(data!, server.DevicesHaveOwnData, privacy is not null);
+        string[] warnings = [];
+        if (task is SchemaTask { IsDetector: true })
+        {
+            (description, warnings) = FederatedThreshold.OfCoordinator(description, privacy is null ? server.ClientEvaluations.Values : []);
+            // A private run publishes no warnings in its summary.
+            foreach (string warning in privacy is null ? [] : warnings) Messages.Inform($"warning: {warning}");
+        }
+
         TrainSummary summary = FederatedSummary.Of(
             task.Name, task.Model, job.Strategy, job.Seed, options.Local, server.Model, [.. rounds.Select(static record => record.Round)],
             DeviceResults.EvaluationsOf(server, rounds), clock.Elapsed, directory.FullPath) with
@@ -88,6 +97,7 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task) : I
             Task = description.Task,
             ModelDirectory = results.WriteModel(description, server.Model),
         };
+        if (warnings.Length > 0) summary = summary.Warn(warnings);
         summary = await DeviceResults.AddAsync(summary, server, cancellationToken);
         if (task is WorkloadTask workload && !server.DevicesHaveOwnData)
         {

@@ -4,6 +4,7 @@ using Skein.Federated;
 using Skein.Training;
 using Skein.Training.Recording;
 using Skein.Workloads;
+using Skein.Workloads.Anomalies;
 
 namespace Skein.Jobs;
 
@@ -71,13 +72,18 @@ public sealed record DeviceJob
         {
             TestData = data.Test,
             TestSamples = data.TestSamples,
+            FinalMetrics = data.Calibration is { } heldOut ? model => Calibration.Count(model, heldOut).ToMetrics() : null,
         };
         int rounds = await client.RunAsync(cancellationToken);
 
         // An earlier run's model stays until this one exists.
         using RunDirectory directory = claim.Begin();
         string folder = Path.Combine(directory.FullPath, ModelFolder.Name);
-        ModelFolder.Write(folder, data.Description, client.Model);
+        client.Model.eval();
+        ModelDescription description = data.Calibration is null
+            ? data.Description
+            : FederatedThreshold.OfDevice(data.Description, Calibration.Count(client.Model, data.Calibration));
+        ModelFolder.Write(folder, description, client.Model);
         var result = new DeviceResult(
             client.Client!.Value, data.Samples?.Count ?? data.Train.Count, rounds, ParameterChecksum.Of(client.Model), client.Epsilon,
             directory.FullPath, folder);

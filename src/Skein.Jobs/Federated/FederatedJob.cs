@@ -71,6 +71,9 @@ public abstract record FederatedJob
     /// <summary>The norm to which clients clip their gradients, above 0. Default null: that of the workload, or no clipping.</summary>
     public double? MaxGradientNorm { get => Spec.MaxGradientNorm; init => Spec = Spec with { MaxGradientNorm = value }; }
 
+    /// <summary>With a schema whose task is <c>anomaly</c>, the share of normal rows that may be flagged. Default null: 0.01.</summary>
+    public double? FalseAlarmRate { get => Spec.FalseAlarmRate; init => Spec = Spec with { FalseAlarmRate = value }; }
+
     /// <summary>Differential privacy and secure aggregation. Default: neither.</summary>
     public PrivacySettings Privacy { get; init; } = new();
 
@@ -127,8 +130,13 @@ public abstract record FederatedJob
     private protected FederatedTask CreateTask()
     {
         Spec.Check(JobOption.All);
+        if (FalseAlarmRate is not null && Schema?.HasTarget != false)
+        {
+            throw new UsageException("--false-alarm-rate needs --task anomaly, or a schema with that task");
+        }
+
         FederatedTask task = Schema is null ? new WorkloadTask(Workload, Model)
-            : Workload is null ? SchemaTask.Of(Schema, Model)
+            : Workload is null ? SchemaTask.Of(Schema, Model, FalseAlarmRate)
             : throw new UsageException("--schema describes your own data, so it cannot be used with --workload");
         return task.With(Lora is null ? null : task.Configure(Lora with { Seed = Seed }));
     }

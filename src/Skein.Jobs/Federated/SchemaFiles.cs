@@ -24,7 +24,12 @@ internal static class SchemaFiles
             Messages.Report($"{option} has no effect, because {data} holds {(hasImages ? "images" : "a table")}");
         }
 
-        Usage.OneOf("task", spec.Task ?? "classification", hasImages ? ["classification"] : ["classification", "regression"]);
+        Usage.OneOf("task", spec.Task ?? "classification", hasImages ? ["classification"] : ["classification", "regression", "anomaly"]);
+        if (spec is { Task: "anomaly", Target: { } labels })
+        {
+            throw new UsageException($"--task anomaly learns without labels: replace --target with --ignore {labels}");
+        }
+
         TaskOptions options = DataChoice.ValuesOf(spec with { Workload = data, TestData = null });
         return hasImages
             ? DataSchema.Infer(data, new ImageTask { Size = spec.ImageSize, SkipBadImages = spec.SkipBadRows })

@@ -38,7 +38,7 @@ internal class TabularTask : LearningTask
         {
             Group = group,
             LocalWorkers = options.Workers.Local,
-            IsReadOnce = Numbers == NumberFeatures.Raw,
+            IsReadOnce = this is ILearnerTask && Numbers == NumberFeatures.Raw,
             IsShared = options.Workers.Total > 1,
             Identify = () => JsonSerializer.Serialize<object?[]>(
             [

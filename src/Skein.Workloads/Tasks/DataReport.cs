@@ -18,7 +18,7 @@ internal static class DataReport
         return Printable(
         [
             $"{table.Table.Name}: {RowsOf(table.Split.TrainingRows, table.Split.ValidationRows)}{test}",
-            $"  {"target",-11} {target.Name} ({TaskOf(target)})",
+            target.IsAbsent ? $"  {"target",-11} none (all rows count as normal)" : $"  {"target",-11} {target.Name} ({TaskOf(target)})",
             .. table.Profile.Columns.Where(column => column.Name != table.Columns[^1].Name).GroupBy(static column => column.Type)
                 .OrderBy(static type => type.Key)
                 .Select(static type => $"  {type.Key.ToName(),-11} {Some([.. type.Select(static column => column.Name)], MostNames)}"),

@@ -195,6 +195,9 @@ public static class ModelTasks
     /// <summary>The network maps token ids [n, t] to the logits of the next tokens [n, t, vocabulary].</summary>
     public const string LanguageModel = "language-model";
 
+    /// <summary>The network returns each row's anomaly score and its loss: [n, 2].</summary>
+    public const string Anomaly = "anomaly";
+
     /// <summary>Skein does not know the meaning of the network's output.</summary>
     public const string Custom = "custom";
 }

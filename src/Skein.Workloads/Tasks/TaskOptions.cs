@@ -94,6 +94,7 @@ internal sealed record TaskOptions(string Data, Func<string, object?> ValueOf)
     public Func<T> PreparingTable<T>(Func<Table, TableTask, T> prepare, string? target = null)
     {
         TableOptions reading = Reading with { Trained = Initial?.Table?.Reading, Prefetches = HasSpareCore() };
+        if (Goal == ModelTasks.Anomaly) target = Table.NoTarget;
         var task = new TableTask(target ?? Get<string>("--target") ?? throw MissingTarget())
         {
             IsClassification = Goal is null ? null : Goal == ModelTasks.Classification,

@@ -1,3 +1,4 @@
+using Skein.Workloads.Anomalies;
 using Skein.Workloads.Blending;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Images;
@@ -17,6 +18,7 @@ internal static class TaskRegistry
     public static IReadOnlyList<LearningTask> All { get; set; } =
     [
         new RecommendTask(),
+        new AnomalyTask(),
         new TreeTask(),
         new AutoTask(),
         new LanguageModelTask(),

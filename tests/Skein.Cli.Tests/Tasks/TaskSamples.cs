@@ -24,6 +24,7 @@ internal static class TaskSamples
         ["AutoTask"] = new(Table, new() { Target = "label", Model = "auto" }),
         ["RecommendTask"] = new(
             RecommendTests.WritePurchases, new() { Task = "recommend", UserColumn = "user", ItemColumn = "item", Target = "count" }),
+        ["AnomalyTask"] = new(Table, new() { Task = "anomaly", BatchSize = 12 }),
         ["ImageClassificationTask"] = new(Images, new() { BatchSize = 6 }),
         ["TextClassificationTask"] = new(Texts, new() { Target = "topic", Model = Pretrained("bert"), BatchSize = 6 })
         {

@@ -27,7 +27,7 @@ internal sealed class RowExplainer
         TablePreprocessor preprocessor, Target target, Func<IReadOnlyList<Column>, float[]> predict, CancellationToken cancellationToken)
     {
         (this.target, this.predict, this.cancellationToken) = (target, predict, cancellationToken);
-        reference = [.. preprocessor.Columns.Select(static column => new Column(column.Name, column.ToSpec().Kind, TypicalCell(column)))];
+        reference = [.. preprocessor.Columns.Select(column => new Column(column.Name, column.ToSpec().Kind, TypicalCell(column)))];
         referencePrediction = predict(reference);
         batchRows = Math.Max(16, (1 << 18) / preprocessor.Width);
 
@@ -57,13 +57,14 @@ internal sealed class RowExplainer
             Contributions = reference.Index().ToDictionary(static column => column.Item.Name, column => explained[column.Index + 1]),
         });
 
-    // The median, or else the value about which the model knows least.
-    private static Array TypicalCell(ColumnEncoder column) => column switch
+    // The median, or else the value about which the model knows least. To a detector, an unknown category is an anomaly.
+    private Array TypicalCell(ColumnEncoder column) => column switch
     {
         NumberEncoder number => new[] { number.Offset + number.Center },
         VectorEncoder vector => new double[][] { [.. vector.Centers.Select(static center => (double)center)] },
         DateTimeEncoder { FlagsMissing: true } time => new[] { (time.Start + time.End) / 2 },
         DateTimeEncoder or BooleanEncoder => new[] { double.NaN },
+        CategoryEncoder { Values: [var commonest, ..] } when target.IsAbsent => new[] { commonest },
         CategoryEncoder => new[] { UnknownCategory },
         _ => new string?[] { null },
     };
@@ -79,10 +80,12 @@ internal sealed class RowExplainer
     {
         cancellationToken.ThrowIfCancellationRequested();
         int label = target.Width == 2 ? target.PositiveClass : target.Decide(prediction);
-        int[] players = [.. Enumerable.Range(0, cells.Length).Where(column => cells[column].Format(row) != cells[column].Format(0))];
+        // A detector infers a missing number from the others. The median in its place would blame them for not matching it.
+        bool[] isKept = Array.ConvertAll(cells, column => target.IsAbsent && column.Kind != ColumnKind.Text && column.IsMissing(row));
+        int[] players = [.. Enumerable.Range(0, cells.Length).Where(at => !isKept[at] && cells[at].Format(row) != cells[at].Format(0))];
         double[] shares = ShapleyValues.Of(players.Length, Play);
         var explained = new double[cells.Length + 1];
-        explained[0] = Score(referencePrediction, label);
+        explained[0] = isKept.Contains(true) ? Play(1, static (_, _) => false)[0] : Score(referencePrediction, label);
         for (int player = 0; player < players.Length; player++) explained[players[player] + 1] = shares[player];
 
         // Float32 results vary in their last bits with the batch. The largest share absorbs that, so that the sum is the written score.
@@ -101,7 +104,7 @@ internal sealed class RowExplainer
                 for (int column = 0; column < cells.Length; column++)
                 {
                     int player = Array.BinarySearch(players, column);
-                    for (int i = 0; i < count; i++) sources[i] = player >= 0 && has(start + i, player) ? row : 0;
+                    for (int i = 0; i < count; i++) sources[i] = isKept[column] || (player >= 0 && has(start + i, player)) ? row : 0;
                     mixed[column] = cells[column].Take(sources);
                 }
 

@@ -24,6 +24,9 @@ internal sealed record DeviceData(
     /// <summary>The indices of the test samples that resemble its partition; null for all.</summary>
     public IReadOnlyList<int>? TestSamples { get; init; }
 
+    /// <summary>The rows that set an anomaly detector's threshold; null for other models.</summary>
+    public InMemoryDataset? Calibration { get; init; }
+
     /// <summary>Reads and checks the data, and has the coordinator check the device, before any file changes.</summary>
     /// <exception cref="UsageException">The data does not suit the task.</exception>
     /// <exception cref="FederatedException">The coordinator refuses the device.</exception>
@@ -61,6 +64,7 @@ internal sealed record DeviceData(
     {
         Train.Dispose();
         Test?.Dispose();
+        if (Calibration != Test) Calibration?.Dispose();
     }
 
     /// <summary>Checks the data against the schema, takes part in the column statistics, and applies the agreed preprocessing.</summary>
@@ -68,13 +72,16 @@ internal sealed record DeviceData(
     {
         PartySamples train = task.Read(files.Train, job.TableOptions);
         PartySamples? test = files.Test is null ? null : task.Read(files.Test, job.TableOptions);
-        LocalColumns? columns = task.Plan is null ? null : ColumnPooling.ColumnsOf(task.Schema, train.Rows!, train.All);
+        (int[] kept, int[] heldOut) = task.IsDetector ? FederatedThreshold.HoldOut(train.Rows!, files.Train) : (train.All, []);
+        LocalColumns? columns = task.Plan is null ? null : ColumnPooling.ColumnsOf(task.Schema, train.Rows!, kept);
         ModelDescription description = columns is null ? task.Describe(null) : ModelDescription.Parse(
             Encoding.UTF8.GetBytes(await DeviceStatistics.ContributeAsync(job.Options, columns, cancellationToken)),
             "the coordinator's model description");
+        InMemoryDataset? calibration = task.IsDetector ? BadInput.Refuse(() => train.Encode(description, heldOut)) : null;
         return BadInput.Refuse(() => new DeviceData(
-            task.CreateModel(description, job.Seed), description, train.Encode(description, train.All),
-            test?.Encode(description, test.All)));
+            task.CreateModel(description, job.Seed), description, train.Encode(description, kept),
+            test?.Encode(description, test.All) ?? calibration)
+        { Calibration = calibration });
     }
 
     /// <summary>Has the coordinator check the credentials and the model, and returns the federation's order of the features.</summary>

@@ -2,7 +2,9 @@ using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Federated.Privacy;
 using Skein.Federated.Statistics;
+using Skein.Training.Data;
 using Skein.Workloads;
+using Skein.Workloads.Anomalies;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
@@ -21,6 +23,9 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
 
     public override WorkloadData Samples => samples!;
 
+    /// <summary>The rows that set a detector's threshold; null if the test rows do.</summary>
+    private Selection? ThresholdRows { get; init; }
+
     /// <summary>Reads the data, holds out the test samples, and splits the others.</summary>
     /// <exception cref="UsageException">The data is bad, or cannot be split as asked.</exception>
     public static OwnSimulationData Read(SimulationJob job, SchemaTask task, ClientSplit split)
@@ -35,13 +40,21 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
         (Selection train, Selection test) = files.Test is null || job.ValidationSplit is not null
             ? HoldOut(all, task.Schema.ToTarget().Width, job)
             : (new Selection(all), new Selection(task.Read(files.Test, job.TableOptions)));
+        // Test data may hold anomalies, but under differential privacy no other rows are public.
+        Selection? calibration = null;
+        if (task.IsDetector && test.Samples != all && job.Privacy.Scope is null) (train, calibration) = HoldOut(all, classes: 1, job);
         // A count of private rows would be outside the guarantee.
         if (job.Privacy.Scope is null) WarnOfDuplicates(train, test);
         if (split.Column is null)
         {
             bool areClasses = task.Schema.ToTarget().IsClassification;
             long[] classes = Array.ConvertAll(train.Rows, row => areClasses ? (long)all.Targets[row] : 0);
-            return new(task, train, test, null) { Clients = split.Divide(classes, areClasses), TestClients = null };
+            return new(task, train, test, null)
+            {
+                Clients = split.Divide(classes, areClasses),
+                TestClients = null,
+                ThresholdRows = calibration,
+            };
         }
 
         ILookup<string, int> trained = train.BySource();
@@ -51,6 +64,7 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
         {
             Clients = [.. names.Select(name => trained[name].ToArray())],
             TestClients = tested is null ? null : [.. names.Select(name => tested[name].ToArray())],
+            ThresholdRows = calibration,
         };
     }
 
@@ -72,6 +86,8 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
 
     public override TrainSummary AddMetrics(TrainSummary summary, nn.Module<Tensor, Tensor> model)
     {
+        summary = summary with { ClientNames = names is null ? null : summary.ClientIds?.Select(client => names[client]).ToArray() };
+        if (task.IsDetector) return Calibrate(summary, model);
         Target target = description!.ReadTarget();
         if (target.IsClassification && !isPrivate)
         {
@@ -90,11 +106,28 @@ internal sealed class OwnSimulationData(SchemaTask task, Selection train, Select
             TestCharts = EvaluationCharts.Of(evaluation),
             TestResiduals = ResidualCharts.Of(evaluation),
             Target = target.Name,
-            ClientNames = names is null ? null : summary.ClientIds?.Select(client => names[client]).ToArray(),
         };
     }
 
     public override void Dispose() => samples?.Dispose();
+
+    private TrainSummary Calibrate(TrainSummary summary, nn.Module<Tensor, Tensor> model)
+    {
+        using InMemoryDataset? own = ThresholdRows?.Samples.Encode(description!, ThresholdRows.Rows);
+        InMemoryDataset heldOut = own ?? Samples.Test;
+        description = Calibration.Apply(description!, Calibration.Count(model, heldOut));
+        TaskScore score = Calibration.Measure(description, model, new(Samples.Train, Samples.Test) { Validation = new(heldOut) });
+        Messages.Inform($"note: {score.Note}");
+        return (summary with
+        {
+            TestMetrics = score.Metrics,
+            Baseline = score.Baseline,
+            BaselineMetrics = score.BaselineMetrics,
+            TestIntervals = score.Intervals,
+            TestRows = score.Rows,
+            TestUnit = score.Unit,
+        }).Warn([.. score.Warnings]);
+    }
 
     private static void WarnOfDuplicates(Selection train, Selection test)
     {

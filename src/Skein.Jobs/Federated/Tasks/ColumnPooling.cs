@@ -50,19 +50,19 @@ internal static class ColumnPooling
     public static TablePreprocessor Fit(DataSchema schema, PooledStatistics statistics)
     {
         Target target = schema.ToTarget();
-        ColumnSummary values = Summarize(schema.Target, statistics);
+        ColumnSummary values = Summarize(schema.Target, statistics, keepsConstants: false);
         if (values.Scales is [var (center, spread)]) target = target with { Center = center, Spread = spread };
-        return new([.. schema.Inputs.Select(column => Summarize(column, statistics).ToEncoder())], target);
+        return new([.. schema.Inputs.Select(column => Summarize(column, statistics, !schema.HasTarget).ToEncoder())], target);
     }
 
-    private static ColumnSummary Summarize(SchemaColumn column, PooledStatistics statistics)
+    private static ColumnSummary Summarize(SchemaColumn column, PooledStatistics statistics, bool keepsConstants)
     {
         NumberStatistics[] numbers = [.. NumbersOf(column).Select(name => statistics.Numbers[name])];
         // The first and last date would be single rows' values, so the span is that of evenly spread dates with the same moments.
         (double mean, double radius) = numbers is [var dates] ? (dates.Mean, Math.Max(1, Math.Sqrt(3) * dates.Deviation)) : default;
         return new(column.Name, column.Type)
         {
-            Scales = Array.ConvertAll(numbers, static one => ((float)one.Mean, (float)one.Deviation is > 0 and var spread ? spread : 1)),
+            Scales = Array.ConvertAll(numbers, one => ((float)one.Mean, SpreadOf(one))),
             HasMissing = numbers.Any(one => one.Count < statistics.Rows),
             Dates = (mean - radius, mean + radius),
             HasTime = column.HasTime,
@@ -70,11 +70,15 @@ internal static class ColumnPooling
             Values = statistics.Categories.GetValueOrDefault(column.Name, []),
             Length = column.Length,
         };
+
+        float SpreadOf(NumberStatistics one) =>
+            (float)one.Deviation is > 0 and var spread ? spread : keepsConstants ? ColumnSummary.SpreadOfConstant(one.Mean) : 1;
     }
 
     // A column's numbers are summed under its own name, or under one name for each element of a vector.
     private static IEnumerable<string> NumbersOf(SchemaColumn column) => column.Type switch
     {
+        _ when column.Name == Table.NoTarget => [],
         ColumnType.Number or ColumnType.DateTime => [column.Name],
         ColumnType.Vector => Enumerable.Range(0, column.Length).Select(element => $"{column.Name}[{element}]"),
         _ => [],

@@ -5,6 +5,7 @@ using Skein.Federated;
 using Skein.Federated.Statistics;
 using Skein.Training;
 using Skein.Workloads;
+using Skein.Workloads.Anomalies;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
@@ -41,13 +42,18 @@ internal sealed class SchemaTask : FederatedTask
     /// <summary>Whether every party loads the model from a folder of its own.</summary>
     public bool IsPretrained => recipe.Tokenizer is not null;
 
+    /// <summary>Whether the model is an anomaly detector, whose threshold must be set after the last round.</summary>
+    public bool IsDetector => !Schema.HasTarget;
+
+    private double? FalseAlarmRate { get; init; }
+
     protected override PublishedTask Published =>
         new(null, IsPretrained ? Describe(null).Architecture.Model : Model, Schema.ToJson()) { Tokenizer = recipe.Tokenizer };
 
     /// <summary>Returns the task of a schema.</summary>
     /// <exception cref="UsageException">The schema is invalid, or the model is unknown.</exception>
-    public static SchemaTask Of(DataSchema schema, string? model) =>
-        new(schema.ToJson(), "the schema", model, PretrainedChoice.PathOf(model));
+    public static SchemaTask Of(DataSchema schema, string? model, double? falseAlarmRate = null) =>
+        new(schema.ToJson(), "the schema", model, PretrainedChoice.PathOf(model)) { FalseAlarmRate = falseAlarmRate };
 
     /// <summary>Returns the task of a coordinator, whose model is never a path on this device.</summary>
     public static SchemaTask Of(string json, string? model) => new(json, SchemaSource, model, pretrained: null);
@@ -76,8 +82,11 @@ internal sealed class SchemaTask : FederatedTask
         BadInput.Refuse(() => recipe.Read(new(path, options, sourceColumn, Messages.Report)));
 
     /// <summary>Returns the content of <c>model.json</c>, given the statistics of <see cref="Plan"/> if there is one.</summary>
-    public ModelDescription Describe(PooledStatistics? statistics) =>
-        recipe.Describe(statistics is null ? null : ColumnPooling.Fit(Schema, statistics));
+    public ModelDescription Describe(PooledStatistics? statistics)
+    {
+        ModelDescription description = recipe.Describe(statistics is null ? null : ColumnPooling.Fit(Schema, statistics));
+        return FalseAlarmRate is { } rate ? new AnomalySettings(rate).ApplyTo(description) : description;
+    }
 
     /// <summary>Builds the model, with parameters that depend only on the seed.</summary>
     public nn.Module<Tensor, Tensor> CreateModel(ModelDescription description, long seed) => CreateAdapted(

@@ -1,0 +1,109 @@
+"""Measures --task anomaly against scikit-learn's isolation forest. Needs pandas and scikit-learn, and skein on the path or in SKEIN.
+
+usage: anomalies.py tables FOLDER          FOLDER is a clone of github.com/jbrownlee/Datasets
+       anomalies.py skab FOLDER [PICTURE]  FOLDER is a clone of github.com/waico/SKAB; PICTURE gets one experiment as SVG
+"""
+
+import os
+import shlex
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pandas as pd
+from sklearn.ensemble import IsolationForest
+from sklearn.metrics import f1_score, roc_auc_score
+
+TRAINING_ROWS = 400
+PICTURED = "valve1/12"
+
+# The label of each table's normal rows, which is in the last column.
+TABLES = {
+    "mammography": "-1",
+    "new-thyroid": "1",
+    "breast-cancer-wisconsin": "2",
+    "ionosphere": "g",
+    "oil-spill": "0",
+    "breast-cancer": "no-recurrence-events",
+}
+
+
+def detect(train: pd.DataFrame, test: pd.DataFrame, *options: str) -> pd.DataFrame:
+    skein = shlex.split(os.environ.get("SKEIN", "skein"))
+    with tempfile.TemporaryDirectory() as folder:
+        train.to_csv(f"{folder}/normal.csv", index=False)
+        test.to_csv(f"{folder}/new.csv", index=False)
+        training = ["train", "normal.csv", "--task", "anomaly", "--run-dir", "run", *options]
+        for command in (training, ["predict", "run", "new.csv", "--output", "scores.csv"]):
+            subprocess.run([*skein, *command], cwd=folder, check=True, capture_output=True)
+        return pd.read_csv(f"{folder}/scores.csv")
+
+
+def forest_scores(rows: pd.DataFrame, training_rows: int) -> Any:
+    numbers = pd.get_dummies(rows).astype(float)
+    numbers = numbers.fillna(numbers[:training_rows].median())
+    return -IsolationForest(random_state=0).fit(numbers[:training_rows]).score_samples(numbers[training_rows:])
+
+
+def tables(folder: Path) -> None:
+    """Trains on 70 % of the normal rows, and tests on the others and on all anomalies."""
+    print("| Table | AUC | Isolation forest | False alarms |\n| --- | --- | --- | --- |")
+    for name, normal_label in TABLES.items():
+        table = pd.read_csv(folder / f"{name}.csv", header=None, quotechar="'", na_values="?").add_prefix("x")
+        is_normal = table.pop(table.columns[-1]).astype(str) == normal_label
+        if name == "oil-spill":
+            table = table.drop(columns="x0")  # The number of the image patch.
+        normal = table[is_normal].sample(frac=1, random_state=0)
+        rows, cut = pd.concat([normal, table[~is_normal]]), int(0.7 * len(normal))
+        truth = np.arange(cut, len(rows)) >= len(normal)
+        found = detect(rows[:cut], rows[cut:])
+        ours, theirs = roc_auc_score(truth, found.score), roc_auc_score(truth, forest_scores(rows, cut))
+        print(f"| {name} | {ours:.3f} | {theirs:.3f} | {found.prediction[~truth].sum()} of {(~truth).sum():,} |", flush=True)
+
+
+def skab(folder: Path, picture: Path | None) -> None:
+    """Trains a detector on the start of each experiment, and pools the alarms of all later rows."""
+    truth: list[bool] = []
+    alarms: dict[str, list[bool]] = {"Skein": [], "Isolation forest": []}
+    for file in sorted(file for file in folder.glob("data/*/*.csv") if "free" not in file.name):
+        table = pd.read_csv(file, sep=";")
+        sensors = table.drop(columns=["anomaly", "changepoint"])
+        found = detect(sensors[:TRAINING_ROWS], sensors, "--time-column", "datetime", "--window", "10")
+        truth += list(table.anomaly[TRAINING_ROWS:] > 0)
+        alarms["Skein"] += list(found.prediction[TRAINING_ROWS:])
+        # 0.5 is the forest's default threshold.
+        alarms["Isolation forest"] += list(forest_scores(sensors.drop(columns="datetime"), TRAINING_ROWS) > 0.5)
+        if picture is not None and file.match(f"{PICTURED}.csv"):
+            picture.write_text(draw(found, table.anomaly > 0))
+    print("| Detector | F1 | False alarms |\n| --- | --- | --- |")
+    for name, flags in {**alarms, "Every row": [True] * len(truth)}.items():
+        print(f"| {name} | {f1_score(truth, flags):.3f} | {np.array(flags)[~np.array(truth)].mean():.1%} |")
+
+
+def draw(found: pd.DataFrame, is_fault: Any) -> str:
+    scale, height = 720 / len(found), np.log(found.score)
+    y = 190 - 160 * (height - height.min()) / (height.max() - height.min())
+    first, last, threshold = is_fault.idxmax() * scale, is_fault[::-1].idxmax() * scale, y[found.prediction].max()
+    points = " ".join(f"{row * scale:.0f},{value:.0f}" for row, value in enumerate(y))
+    return f"""<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 720 220" font-family="sans-serif" font-size="13">
+<rect width="720" height="220" fill="white"/>
+<rect width="{TRAINING_ROWS * scale:.0f}" height="200" fill="#eee"/><text x="6" y="18">training rows</text>
+<rect x="{first:.0f}" width="{last - first:.0f}" height="200" fill="#fdd"/><text x="{first + 6:.0f}" y="18">labeled fault</text>
+<polyline points="{points}" fill="none" stroke="#15c"/>
+<path d="M0 {threshold:.0f}H720" stroke="#c00" stroke-dasharray="5"/><text x="6" y="{threshold - 6:.0f}" fill="#c00">threshold</text>
+<text x="360" y="215" text-anchor="middle">score (logarithmic) of {len(found):,} rows, in order of time</text>
+</svg>
+"""
+
+
+if __name__ == "__main__":
+    match sys.argv[1:]:
+        case ["tables", source]:
+            tables(Path(source))
+        case ["skab", source, *image] if len(image) < 2:
+            skab(Path(source), Path(image[0]) if image else None)
+        case _:
+            sys.exit(__doc__)

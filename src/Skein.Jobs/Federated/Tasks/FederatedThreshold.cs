@@ -1,0 +1,58 @@
+using Skein.Data.Preprocessing;
+using Skein.Data.Schemas;
+using Skein.Training;
+using Skein.Workloads;
+using Skein.Workloads.Anomalies;
+
+namespace Skein.Jobs;
+
+/// <summary>
+/// Sets the threshold of a federation's anomaly detector. Each device holds out rows, and sets that of its own copy from their scores. The
+/// coordinator adds up the devices' histograms, which they send only in a run without differential privacy and secure aggregation.
+/// </summary>
+internal static class FederatedThreshold
+{
+    private const int OneIn = 4;
+
+    /// <summary>Divides a device's rows. Adding a row changes no other row's side, as the privacy of samples requires.</summary>
+    /// <exception cref="UsageException">There are too few rows.</exception>
+    public static (int[] Training, int[] HeldOut) HoldOut(SchemaRows table, string source)
+    {
+        Dictionary<ulong, ulong> copies = [];
+        ILookup<bool, int> rows = Enumerable.Range(0, table.Targets.Length).ToLookup(row =>
+        {
+            // Rows of a few categories repeat by chance, and each combination must be trained on.
+            ulong print = RowScan.PrintOf(table.Inputs, row);
+            return ValidationSplit.Mix(print + (copies[print] = copies.GetValueOrDefault(print) + 1)) % OneIn == 0;
+        });
+        return rows.Count == 2
+            ? ([.. rows[false]], [.. rows[true]])
+            : throw new UsageException($"{source} has too few rows to hold some out for the threshold: add rows");
+    }
+
+    /// <summary>Returns the description of a device's copy of the final model.</summary>
+    public static ModelDescription OfDevice(ModelDescription agreed, ScoreHistogram own)
+    {
+        ModelDescription description = Calibration.Apply(agreed, own);
+        Messages.Inform(
+            $"note: the threshold of this copy, {AnomalySettings.ThresholdOf(description):G4}, comes from {own.Rows:N0} of this device's "
+            + "rows, and no privacy guarantee covers it");
+        foreach (string warning in Calibration.Check(description, own.Rows)) Messages.Inform($"warning: {warning}");
+        return description;
+    }
+
+    /// <summary>Returns the description of the coordinator's model, and warnings about its threshold.</summary>
+    /// <param name="agreed">The description that the devices received.</param>
+    /// <param name="reports">Their reports on the final model; none under differential privacy.</param>
+    public static (ModelDescription Description, string[] Warnings) OfCoordinator(
+        ModelDescription agreed, IEnumerable<EvaluationReport> reports)
+    {
+        var pooled = new ScoreHistogram();
+        foreach (EvaluationReport report in reports) pooled.Add(report.Metrics);
+        return (Calibration.Apply(agreed, pooled), pooled.Rows > 0 ? Calibration.Check(agreed, pooled.Rows) :
+        [
+            "no device has reported its scores, as is intended with differential privacy or secure aggregation, so this model's threshold "
+            + "assumes Gaussian data: use a device's copy, whose threshold comes from its own rows",
+        ]);
+    }
+}

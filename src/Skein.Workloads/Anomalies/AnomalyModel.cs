@@ -1,0 +1,156 @@
+using Skein.Data.Preprocessing;
+using Skein.Workloads.Tables;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Anomalies;
+
+/// <summary>
+/// Maps raw rows [n, width] to their anomaly score and their loss: [n, 2]. It holds two densities of the normal rows. A Gaussian with a
+/// full covariance finds broken relations between columns, and a mixture of diagonal Gaussians finds rows between clusters. The score is
+/// the sum of both surprises for each column, which is about 1 for a typical row, plus a term for numbers far outside their range.
+/// </summary>
+internal sealed class AnomalyModel : nn.Module<Tensor, Tensor>
+{
+    private const int Clusters = 8, ImputationSteps = 3;
+    private const float ClusterNoise = 0.01f, LinearWithin = 3, FarWeight = 3, Largest = 1e30f, Farthest = 1e15f, Tiny = 1e-12f;
+
+    private readonly AnomalyFeature[] features;
+    private readonly int width;
+    private readonly Constant sources, centers, spreads, logScales, ids, blanks, lows, highs, reaches, shrinks, noises, clusterNoises;
+
+    // The Gaussian is the Cholesky factor of its precision: each feature is regressed on the earlier ones.
+    private readonly Parameter mean, slopes, precision, clusterMeans, clusterPrecisions, clusterWeights;
+
+    /// <param name="preprocessor">Has raw numbers.</param>
+    /// <param name="drift">The result of <see cref="Drift.Of"/>.</param>
+    public AnomalyModel(TablePreprocessor preprocessor, IReadOnlyDictionary<string, float> drift)
+        : base(nameof(AnomalyModel))
+    {
+        (features, width) = (AnomalyFeatures.Of(preprocessor), preprocessor.Width);
+        sources = new(tensor(Array.ConvertAll(features, static one => (long)one.Source)));
+        (centers, spreads) = (Each(static one => one.Center), Each(static one => one.Spread));
+        logScales = Each(static one => one.LogScale ?? -1);
+        ids = Each(static one => one.Column is CategoryEncoder ? one.Index : -1);
+        blanks = Each(static one => one.Column is BooleanEncoder ? 0 : float.MaxValue);
+        reaches = Each(Reach);
+        (lows, highs) = (Each(one => one.Range?.Low - Reach(one) ?? -Largest), Each(one => one.Range?.High + Reach(one) ?? Largest));
+
+        // Drift is further noise. Shrinking the feature by it keeps all parameters near 1.
+        shrinks = Each(one => 1 / MathF.Sqrt(1 + Variance(one)));
+        noises = Each(one => (one.Noise + Variance(one)) / (1 + Variance(one)));
+        clusterNoises = Each(one => (one.Noise + ClusterNoise + Variance(one)) / (1 + Variance(one)));
+
+        long count = features.Length;
+        (mean, slopes, precision) = (new(zeros(count)), new(zeros(count, count)), new(zeros(count)));
+        (clusterMeans, clusterPrecisions, clusterWeights) =
+            (new(randn(Clusters, count).mul_(0.3)), new(zeros(Clusters, count)), new(zeros(Clusters)));
+        RegisterComponents();
+
+        Constant Each(Func<AnomalyFeature, float> value) =>
+            new(tensor(Array.ConvertAll(features, one => Math.Clamp(value(one), float.MinValue, float.MaxValue))));
+
+        float Variance(AnomalyFeature one) => MathF.Pow(drift.GetValueOrDefault(one.Column.Name), 2);
+
+        // A number is far once it exceeds its range by the range's width. The spread of a skewed amount is on another scale.
+        float Reach(AnomalyFeature one) => one.Range is var (low, high)
+            ? Math.Min(Largest, Math.Max(high - low, one.LogScale ?? one.Spread) * (1 + drift.GetValueOrDefault(one.Column.Name)))
+            : 1;
+    }
+
+    // Adam moves every slope by about the learning rate, and a row's residual by their sum.
+    private double SlopeScale => Math.Min(1, 4 / Math.Sqrt(features.Length));
+
+    /// <summary>Returns the mean negative log-likelihood for each column, up to a constant that makes it positive.</summary>
+    public static Tensor Loss(Tensor output, Tensor labels) => output.select(1, 1).mean();
+
+    public override Tensor forward(Tensor input)
+    {
+        using var scope = NewDisposeScope();
+        Tensor raw = input.to(float32).index_select(1, sources.On(input));                                        // [n, d]
+        Tensor isMissing = raw.isnan();
+        raw = where(isMissing, zeros_like(raw), raw).clamp(-Largest, Largest);
+        Tensor present = isMissing.logical_or(raw.eq(blanks.On(raw))).logical_not().to(float32), x = Standardize(raw);
+        Tensor beyond = (maximum(lows.On(raw) - raw, raw - highs.On(raw)).relu() / reaches.On(raw)).clamp(0, Farthest);
+        (Tensor distance, Tensor gaussianLoss) = Gaussian(x, present);
+        (Tensor surprise, Tensor mixtureLoss) = Mixture(x, present);
+        Tensor score = ((distance + surprise) / width) + (FarWeight * (beyond.log1p() * present).sum(1));
+        return stack([score, (gaussianLoss + mixtureLoss) / width], 1).MoveToOuterDisposeScope();
+    }
+
+    /// <summary>Copies the parameters of a model that has the same columns, with fewer values in some categories.</summary>
+    public void StartFrom(AnomalyModel initial)
+    {
+        using var scope = NewDisposeScope();
+        using var noGradient = no_grad();
+        var places = features.Index().ToDictionary(static one => (one.Item.Column.Name, one.Item.Index), static one => (long)one.Index);
+        Tensor kept = tensor(Array.ConvertAll(initial.features, one => places[(one.Column.Name, one.Index)]));
+        mean.index_copy_(0, kept, initial.mean);
+        precision.index_copy_(0, kept, initial.precision);
+        Tensor rows = zeros(initial.features.Length, features.Length).index_copy_(1, kept, initial.slopes);
+        slopes.index_copy_(0, kept, rows * (initial.SlopeScale / SlopeScale));
+        clusterMeans.index_copy_(1, kept, initial.clusterMeans);
+        clusterPrecisions.index_copy_(1, kept, initial.clusterPrecisions);
+        clusterWeights.copy_(initial.clusterWeights);
+    }
+
+    protected override void Dispose(bool disposing)
+    {
+        Constant[] constants = [sources, centers, spreads, logScales, ids, blanks, lows, highs, reaches, shrinks, noises, clusterNoises];
+        if (disposing) Array.ForEach(constants, static constant => constant.Dispose());
+        base.Dispose(disposing);
+    }
+
+    /// <summary>Moves the missing residuals towards their most likely values, by preconditioned conjugate gradients.</summary>
+    private static Tensor Impute(Tensor residuals, Tensor missing, Tensor factor)
+    {
+        using var noGradient = no_grad();
+        Tensor whitened = nn.functional.linear(residuals, factor), diagonal = factor.square().sum(dim: 0);
+        Tensor change = zeros_like(residuals), direction = change, before = ones_like(residuals.narrow(1, 0, 1));
+        for (int step = 0; step < ImputationSteps; step++)
+        {
+            Tensor gradient = whitened.matmul(factor) * missing, scaled = gradient / diagonal, size = Dot(gradient, scaled);
+            direction = scaled + (direction * (size / (before + Tiny)));
+            Tensor moved = nn.functional.linear(direction, factor), length = Dot(whitened, moved) / (Dot(moved, moved) + Tiny);
+            (change, whitened, before) = (change - (length * direction), whitened - (length * moved), size);
+        }
+
+        return change;
+
+        static Tensor Dot(Tensor left, Tensor right) => (left * right).sum(1, keepdim: true);
+    }
+
+    // The tails are logarithmic, so that a few extreme training values do not widen the densities.
+    private Tensor Standardize(Tensor raw)
+    {
+        Tensor logScale = logScales.On(raw), id = ids.On(raw);
+        Tensor z = ((where(logScale > 0, (raw / logScale).asinh(), raw) - centers.On(raw)) / spreads.On(raw)).clamp(-Farthest, Farthest);
+        return where(id >= 0, raw.eq(id).to(float32), (z / LinearWithin).asinh() * LinearWithin) * shrinks.On(raw);
+    }
+
+    /// <summary>Returns half of each row's squared Mahalanobis distance, and its loss.</summary>
+    private (Tensor Distance, Tensor Loss) Gaussian(Tensor x, Tensor present)
+    {
+        Tensor logPrecision = precision.to(float32), noise = noises.On(x), residuals = (x - mean) * present;
+        Tensor factor = ((slopes.to(float32).tril(-1) * SlopeScale) + eye(features.Length, device: x.device))
+            * logPrecision.exp().unsqueeze(1);                                                                    // [d, d]
+        if (!training || present.min().item<float>() == 0) residuals += Impute(residuals, 1 - present, factor);
+        Tensor distance = nn.functional.linear(residuals, factor).square().sum(1) / 2;
+        Tensor scales = ((factor.square().sum(dim: 0) * noise) - (2 * logPrecision) - noise.log()) / 2;
+
+        // As in Student's t distribution, distant rows count less, so a few anomalies among the training rows do little harm.
+        double cap = 2.0 * features.Length;
+        return (distance, ((distance / cap).log1p() * cap) + (present * scales).sum(1));
+    }
+
+    /// <summary>Returns how much less likely each row is than one at the centers of the clusters, and its loss.</summary>
+    private (Tensor Surprise, Tensor Loss) Mixture(Tensor x, Tensor present)
+    {
+        Tensor logPrecisions = 2 * clusterPrecisions.to(float32), precisions = logPrecisions.exp(), noise = clusterNoises.On(x);
+        Tensor scales = ((precisions * noise) - logPrecisions - noise.log()) / 2;                                 // [k, d]
+        Tensor peaks = clusterWeights.to(float32).log_softmax(0) - nn.functional.linear(present, scales);         // [n, k]
+        Tensor distances = (((x.unsqueeze(1) - clusterMeans) * present.unsqueeze(1)).square() * precisions).sum(2) / 2;
+        Tensor likelihood = (peaks - distances).logsumexp(1);
+        return (peaks.logsumexp(1) - likelihood, -likelihood);
+    }
+}

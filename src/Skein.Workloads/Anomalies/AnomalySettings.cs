@@ -1,0 +1,52 @@
+using System.Text.Json;
+using Skein.Data.Preprocessing;
+
+namespace Skein.Workloads.Anomalies;
+
+/// <summary>The options of a detector's architecture in <c>model.json</c>.</summary>
+/// <param name="FalseAlarmRate">The share of normal rows that may raise an alarm.</param>
+internal sealed record AnomalySettings(double FalseAlarmRate)
+{
+    public const double DefaultRate = 0.01;
+
+    /// <summary>The score from which a row is an anomaly; null before calibration.</summary>
+    public float? Threshold { get; init; }
+
+    /// <summary>The result of <see cref="Anomalies.Drift.Of"/>.</summary>
+    public IReadOnlyDictionary<string, float> Drift { get; init; } = new Dictionary<string, float>();
+
+    /// <exception cref="InvalidDataException">The options are damaged.</exception>
+    public static AnomalySettings Of(ModelDescription description)
+    {
+        try
+        {
+            return description.Architecture.Options.Deserialize<AnomalySettings>(ModelDescription.Json)
+                is { FalseAlarmRate: > 0 and < 1, Threshold: null or > 0 } settings
+                && settings.Drift.Values.All(static allowance => allowance is >= 0 and <= 1000)
+                ? settings
+                : throw new JsonException("a value is missing or out of range");
+        }
+        catch (JsonException error)
+        {
+            throw new InvalidDataException($"the detector's options in {ModelFolder.DescriptionFile} are damaged: {error.Message}", error);
+        }
+    }
+
+    /// <exception cref="InvalidDataException">The options are damaged, or have no threshold.</exception>
+    public static float ThresholdOf(ModelDescription description) => Of(description).Threshold
+        ?? throw new InvalidDataException($"the detector's {ModelFolder.DescriptionFile} has no threshold: train it again");
+
+    /// <summary>Returns the description of a detector with these options.</summary>
+    public ModelDescription Describe(TablePreprocessor preprocessor) => ApplyTo(new()
+    {
+        Architecture = new(ModelTasks.Anomaly, AnomalyTask.Model),
+        Task = ModelTasks.Anomaly,
+        Preprocessing = preprocessor.ToJson(),
+        Input = new("float32", [preprocessor.Width]),
+    });
+
+    public ModelDescription ApplyTo(ModelDescription description) => description with
+    {
+        Architecture = description.Architecture with { Options = JsonSerializer.SerializeToNode(this, ModelDescription.Json)!.AsObject() },
+    };
+}

@@ -1,0 +1,30 @@
+using Skein.Data.Preprocessing;
+
+namespace Skein.Workloads.Anomalies;
+
+/// <summary>The baseline: an alarm if any number is three spreads from its center, or any category is unknown. Thread-safe.</summary>
+internal sealed class ColumnLimits(TablePreprocessor preprocessor)
+{
+    public const string Name = "a limit on each column";
+    public const float Threshold = 3;
+
+    private readonly AnomalyFeature[] features =
+        [.. AnomalyFeatures.Of(preprocessor).Where(static one => one.Range is not null || one is { Column: CategoryEncoder, Index: 0 })];
+
+    /// <summary>Returns the score of each row of raw features.</summary>
+    public float[] Score(float[] rows)
+    {
+        var scores = new float[rows.Length / preprocessor.Width];
+        for (int row = 0; row < scores.Length; row++)
+        {
+            foreach (AnomalyFeature feature in features)
+            {
+                float value = rows[(row * preprocessor.Width) + feature.Source];
+                float score = feature.Range is not null ? Math.Abs(feature.Standardize(value)) : value == 0 ? Threshold : 0;
+                if (score > scores[row]) scores[row] = score;
+            }
+        }
+
+        return scores;
+    }
+}

@@ -1,0 +1,60 @@
+using Skein.Data.Preprocessing;
+using Skein.Data.Series;
+using Skein.Training.Data;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Anomalies;
+
+/// <summary>
+/// Finds the numbers whose level moved during the training period, such as a temperature while a machine warms up. They will keep
+/// moving, so a detector must not take their next level for an anomaly.
+/// </summary>
+internal static class Drift
+{
+    private const int Periods = 4, MostRows = 20_000, FewestRows = 40;
+
+    // The allowance of a pure trend, in its standard deviations, and the least share of the variance between the periods that counts.
+    private const double Allowance = 10, LeastShare = 0.03;
+
+    /// <summary>Returns how far each drifting column may move, as a standard deviation in its spreads.</summary>
+    /// <param name="preprocessor">Has raw numbers.</param>
+    /// <param name="rows">The training rows.</param>
+    /// <param name="times">Their times; null if they have none.</param>
+    public static OrderedDictionary<string, float> Of(
+        TablePreprocessor preprocessor, Dataset<(Tensor Features, Tensor Labels)> rows, double[]? times)
+    {
+        if (times is not { Length: >= FewestRows }) return [];
+        using var scope = NewDisposeScope();
+        long[] order = [.. Enumerable.Range(0, times.Length).OrderBy(row => times[row])];
+        int count = Math.Min(order.Length, MostRows);
+        long[] sample = [.. Enumerable.Range(0, count).Select(at => order[(long)at * order.Length / count])];
+        float[] values = rows.Gather(sample, CPU).Features.data<float>().ToArray();
+        var numbers = AnomalyFeatures.Of(preprocessor).Where(static one => one.Column is NumberEncoder)
+            .ToDictionary(static one => one.Column.Name, Measure);
+
+        // The statistics of a window vary slowly even in a stable series, so they take the share of their column.
+        SeriesWindow? window = preprocessor.Reading?.Window;
+        var sourceOf = (window?.Columns ?? [])
+            .SelectMany(column => window!.Statistics.Select(statistic => (window.NameOf(column, statistic), column))).ToDictionary();
+        return new(
+            from number in numbers
+            let share = numbers.GetValueOrDefault(sourceOf.GetValueOrDefault(number.Key, number.Key)).Share
+            where share >= LeastShare
+            select KeyValuePair.Create(number.Key, (float)(Allowance * share * number.Value.Deviation)));
+
+        (double Share, double Deviation) Measure(AnomalyFeature feature)
+        {
+            double[] series =
+            [
+                .. from row in Enumerable.Range(0, count)
+                   let z = feature.Standardize(values[(row * preprocessor.Width) + feature.Source])
+                   where !float.IsNaN(z)
+                   select (double)NumberEncoder.Squash(z, 0, 1),
+            ];
+            if (series.Length < FewestRows) return default;
+            double mean = series.Average(), variance = series.Average(value => Math.Pow(value - mean, 2));
+            double between = series.Chunk((series.Length + Periods - 1) / Periods).Average(part => Math.Pow(part.Average() - mean, 2));
+            return variance > 0 ? (between / variance, Math.Sqrt(variance)) : default;
+        }
+    }
+}

@@ -1,0 +1,78 @@
+using System.Globalization;
+
+namespace Skein.Workloads.Anomalies;
+
+/// <summary>
+/// Counts the scores of normal rows in bins that are 0.8 % wide, and finds a threshold for them. Counts of several sites add up.
+/// Not thread-safe.
+/// </summary>
+internal sealed class ScoreHistogram
+{
+    /// <summary>From this number of expected alarms, their own quantile is more precise than a fitted tail.</summary>
+    public const int EnoughAlarms = 10;
+
+    private const string BinPrefix = "score_bin_";
+    private const int BinsPerUnit = 128, TailRows = 30, RowsPerTailRow = 5;
+    private const double LeastScore = 1e-3, GreatestScore = 1e9;
+
+    // By the negated bin, so that the highest scores come first.
+    private readonly SortedDictionary<int, double> counts = [];
+
+    public double Rows { get; private set; }
+
+    public void Add(float score) => Add((int)Math.Floor(Math.Log(Math.Clamp(score, LeastScore, GreatestScore)) * BinsPerUnit), 1);
+
+    /// <summary>Adds the result of another site's <see cref="ToMetrics"/>, without its invalid entries.</summary>
+    public void Add(IReadOnlyDictionary<string, double> metrics)
+    {
+        foreach ((string name, double rows) in metrics)
+        {
+            if (name.StartsWith(BinPrefix, StringComparison.Ordinal) && rows is >= 1 and <= int.MaxValue
+                && short.TryParse(name.AsSpan(BinPrefix.Length), CultureInfo.InvariantCulture, out short bin))
+            {
+                Add(bin, rows);
+            }
+        }
+    }
+
+    public IReadOnlyDictionary<string, double> ToMetrics() => counts.ToDictionary(
+        static bin => string.Create(CultureInfo.InvariantCulture, $"{BinPrefix}{-bin.Key}"), static bin => bin.Value);
+
+    /// <summary>
+    /// Returns the score that the given share of new rows reaches. It is the edge of a bin, so rows with equal scores raise too few
+    /// alarms rather than too many. With few rows, the logarithms of the highest scores are fitted by an exponential tail (Weissman 1978,
+    /// "Estimation of parameters and large quantiles based on the k largest observations").
+    /// </summary>
+    public float Threshold(double rate)
+    {
+        double alarms = rate * Rows, tail = Math.Min(TailRows, Rows / RowsPerTailRow), edge = EdgeBelow(alarms);
+        if (alarms < EnoughAlarms && EdgeBelow(tail) is var start
+            && counts.Where(bin => -bin.Key >= start).ToArray() is var above && above.Sum(static bin => bin.Value) is var rows
+            && rows > alarms)
+        {
+            double slope = above.Sum(bin => (0.5 - bin.Key - start) * bin.Value) / rows;
+            // A tail with gaps, such as those between rare categories, is not exponential.
+            edge = Math.Clamp(
+                start + (slope * Math.Log(rows / alarms)), EdgeBelow(2 * alarms), alarms >= 2 ? EdgeBelow(alarms / 2) : double.MaxValue);
+        }
+
+        return (float)Math.Clamp(Math.Exp(edge / BinsPerUnit), LeastScore, GreatestScore);
+    }
+
+    private void Add(int bin, double rows)
+    {
+        counts[-bin] = counts.GetValueOrDefault(-bin) + rows;
+        Rows += rows;
+    }
+
+    /// <summary>Returns the lowest bin from which upwards there are at most so many rows.</summary>
+    private int EdgeBelow(double rows)
+    {
+        foreach ((int negated, double count) in counts)
+        {
+            if ((rows -= count) < 0) return 1 - negated;
+        }
+
+        return -counts.Keys.Last();
+    }
+}
