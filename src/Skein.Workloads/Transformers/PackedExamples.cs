@@ -22,7 +22,7 @@ internal sealed class PackedExamples
         long[] positions = new long[total], slotOf = new long[total];
         List<long> tokenOf = [];
         IEnumerable<(long First, long Length)> examples = firsts.Zip([.. firsts.Skip(1), total], static (at, end) => (at, end - at));
-        foreach (var group in examples.GroupBy(static example => BitOperations.Log2((ulong)example.Length)))
+        foreach (IGrouping<int, (long First, long Length)> group in examples.GroupBy(static one => BitOperations.Log2((ulong)one.Length)))
         {
             long longest = group.Max(static example => example.Length);
             groups.Add((group.Count(), longest));

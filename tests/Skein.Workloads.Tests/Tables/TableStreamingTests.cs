@@ -106,7 +106,7 @@ public sealed class TableStreamingTests : IDisposable
     private static string[] RowsOf(Dataset<(Tensor Features, Tensor Labels)> data)
     {
         using var scope = NewDisposeScope();
-        (Tensor features, Tensor labels) = data.Gather([.. Enumerable.Range(0, data.Count).Select(static row => (long)row), 7, 3, 3], CPU);
+        (Tensor features, Tensor labels) = data.Gather([.. Enumerable.Sequence(0L, data.Count - 1, 1), 7, 3, 3, 5, 9, 10], CPU);
         return [$"{labels.dtype}", Convert.ToHexString(features.bytes), Convert.ToHexString(labels.bytes)];
     }
 

@@ -13,7 +13,7 @@ namespace Skein.Workloads.Tables;
 internal sealed class StreamedRows(FileStream file, long offset, int count, int width, bool hasClasses)
     : Dataset<(Tensor Features, Tensor Labels)>
 {
-    private const int RunBytes = 256 << 10;
+    private const int RunBytes = 256 << 10, GapBytes = 2048;
 
     private readonly SafeFileHandle handle = file.SafeFileHandle;
     private readonly int rowBytes = RowFile.RowBytes(width);
@@ -29,14 +29,15 @@ internal sealed class StreamedRows(FileStream file, long offset, int count, int 
         byte[] buffer = ArrayPool<byte>.Shared.Rent(longest * rowBytes);
         for (int done = 0; done < samples.Length;)
         {
-            // Evaluation asks for consecutive rows, which take one read.
-            int run = 1;
-            while (run < longest && done + run < samples.Length && samples[done + run] == samples[done] + run) run++;
-            Read(samples[done], buffer.AsSpan(0, run * rowBytes));
-            for (int row = 0; row < run; row++, done++)
+            // Evaluation and trees ask for ascending rows with short gaps or none, which take one read.
+            (long first, int end) = (samples[done], done + 1);
+            while (end < samples.Length && samples[end] - first < longest && IsNear(samples[end - 1], samples[end])) end++;
+            Read(first, buffer.AsSpan(0, (int)(samples[end - 1] - first + 1) * rowBytes));
+            for (; done < end; done++)
             {
-                buffer.AsSpan(row * rowBytes, featureLength).CopyTo(featureBytes[(done * featureLength)..]);
-                float label = BitConverter.ToSingle(buffer, (row * rowBytes) + featureLength);
+                int start = (int)(samples[done] - first) * rowBytes;
+                buffer.AsSpan(start, featureLength).CopyTo(featureBytes[(done * featureLength)..]);
+                float label = BitConverter.ToSingle(buffer, start + featureLength);
                 if (hasClasses) MemoryMarshal.Cast<byte, long>(labelBytes)[done] = (long)label;
                 else MemoryMarshal.Cast<byte, float>(labelBytes)[done] = label;
             }
@@ -44,6 +45,8 @@ internal sealed class StreamedRows(FileStream file, long offset, int count, int 
 
         ArrayPool<byte>.Shared.Return(buffer);
         return scope.MoveToOuter(features.to(device), labels.to(device));
+
+        bool IsNear(long row, long next) => next > row && (next - row - 1) * rowBytes <= GapBytes;
     }
 
     /// <summary>Passes every row to <paramref name="sink"/>, in order.</summary>
