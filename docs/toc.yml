@@ -7,7 +7,6 @@
     - href: tutorials/train-your-model.md
     - href: tutorials/from-pytorch.md
     - href: tutorials/medical-images.md
-    - href: tutorials/object-detection.md
     - href: tutorials/tables.md
     - href: tutorials/text.md
     - href: tutorials/federated-hospitals.md
@@ -31,6 +30,7 @@
     - href: how-to/recommend-items.md
     - href: how-to/detect-anomalies.md
     - href: how-to/train-on-images.md
+    - href: how-to/detect-objects.md
     - href: how-to/large-and-remote-data.md
     - href: how-to/save-a-model.md
     - href: how-to/export-a-model.md

@@ -11,6 +11,7 @@ public sealed class LayerTests
         "Preprocessing",
         "Prediction",
         "Images Texts",
+        "Detection",
         "Schemas");
 
     [Fact]
@@ -21,7 +22,7 @@ public sealed class LayerTests
         ".+Tasks+Language+Ratings",
         "Pretrained Recommending Tables",
         "Anomalies Images FineTuning+Texts Trees",
-        "Blending",
+        "Blending Detection",
         "Trained");
 
     [Fact]

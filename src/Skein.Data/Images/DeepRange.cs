@@ -1,3 +1,5 @@
+using System.Numerics;
+
 namespace Skein.Data.Images;
 
 /// <summary>Measures how much of their range 16-bit images use, from an even sample of them.</summary>
@@ -5,7 +7,7 @@ internal static class DeepRange
 {
     // Scaled by a white that is this many times too bright, an image has at most 16 shades.
     private const int TooDark = 16;
-    private const int ComparedImages = 20, PixelsPerOutlier = 1000, FewestPixels = 16;
+    private const int FittedImages = 201, ComparedImages = 20, PixelsPerOutlier = 1000, FewestPixels = 16;
 
     /// <summary>
     /// Returns the brightest value, without the few hot pixels or overexposed images that would turn the rest black. Null if no sampled
@@ -30,6 +32,15 @@ internal static class DeepRange
         int most = found.Max(static image => image.Most);
         int usual = found.Select(static image => image.Usual).Order().ElementAt(found.Count * 95 / 100);
         return usual > 0 && most > TooDark * usual ? usual : most;
+    }
+
+    /// <summary>Returns the shape with the white level that suits the images, and adds a notice if they need one.</summary>
+    public static ImageShape Fit(IReadOnlyList<ImageEntry> images, ImageShape shape, List<string> notices)
+    {
+        if (FindBrightest(images, FittedImages) is not (> 0 and <= short.MaxValue and var brightest)) return shape;
+        int white = (int)BitOperations.RoundUpToPowerOf2((uint)brightest + 1) - 1;
+        notices.Add($"the 16-bit images have usual values up to {brightest}, so {white} counts as white (white_level in model.json)");
+        return shape with { WhiteLevel = white };
     }
 
     /// <summary>Returns a message if a model would see the 16-bit images clipped or nearly black; otherwise null.</summary>

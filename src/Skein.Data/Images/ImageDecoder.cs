@@ -61,6 +61,16 @@ public static unsafe class ImageDecoder
         }
     }
 
+    /// <summary>Returns an image's EXIF orientation, from 1 to 8.</summary>
+    internal static int OrientationOf(ReadOnlySpan<byte> encoded)
+    {
+        fixed (byte* bytes = encoded)
+        {
+            using SKCodec codec = Open(bytes, encoded.Length);
+            return (int)OriginOf(codec, encoded);
+        }
+    }
+
     internal static SKCodec Open(byte* bytes, int length)
     {
         if (length == 0) throw new InvalidDataException("the file is empty");

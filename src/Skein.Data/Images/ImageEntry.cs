@@ -70,6 +70,9 @@ public sealed class ImageEntry
         }
     }
 
+    /// <summary>Returns the EXIF orientation of an image that has been measured, from 1 to 8.</summary>
+    internal int ReadOrientation() => ImageDecoder.OrientationOf(ReadBytes());
+
     /// <summary>Returns a function that reads an image's bytes from a range of a file.</summary>
     internal static Func<byte[]> Reader(Func<Stream> open, long offset, long length) => () =>
     {

@@ -16,12 +16,7 @@ public sealed class LabeledImages
 
     /// <summary>Writes one image's pixels [height, width, channels], from memory or by decoding its file.</summary>
     /// <exception cref="InvalidDataException">The file has been damaged or removed since it was checked.</exception>
-    public void Read(int index, Span<byte> pixels)
-    {
-        // A gray image among color ones, or the reverse, was kept with other channels.
-        if (images[index].Pixels is { } kept && kept.Length == shape.Length) kept.CopyTo(pixels);
-        else images[index].Entry.Decode(shape, pixels);
-    }
+    public void Read(int index, Span<byte> pixels) => images[index].Read(shape, pixels);
 }
 
 /// <summary>One decoded image's statistics.</summary>
@@ -50,5 +45,13 @@ internal sealed record ScannedImage(ImageEntry Entry, byte[]? Pixels, long[] Sum
 
         long hash = BitConverter.ToInt64(SHA256.HashData(pixels));
         return new(image, !keep ? null : isGray ? [.. pixels.Where(static (_, i) => i % 3 == 0)] : pixels, sums, isGray, hash);
+    }
+
+    /// <summary>Writes its pixels at the size of the scan, from memory or by decoding its file.</summary>
+    public void Read(ImageShape shape, Span<byte> pixels)
+    {
+        if (Pixels is null || Pixels.Length > shape.Length) Entry.Decode(shape, pixels);
+        else if (Pixels.Length == shape.Length) Pixels.CopyTo(pixels);
+        else for (int i = 0; i < shape.Length; i++) pixels[i] = Pixels[i / 3];
     }
 }

@@ -1,4 +1,3 @@
-using System.Numerics;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 
@@ -45,7 +44,9 @@ public sealed class PreparedImages
             static entry => entry.Key, static entry => (long)entry.Value));
         if (classes.Length < (kept is null ? 2 : 1))
         {
-            throw new InvalidDataException($"{Name} has {classes.Length} class(es), and needs two or more: use one folder for each class");
+            throw new InvalidDataException(
+                $"{Name} has {classes.Length} class(es), and needs two or more: use one folder for each class, or for annotated boxes "
+                + "pass --task detection");
         }
 
         if (task.Table?.Target is { } column && classes.Length > MostClassesPerImage * all.Length)
@@ -179,10 +180,6 @@ public sealed class PreparedImages
             notices.Add($"images are resized to {shape.Width}×{shape.Height}{(side is null ? "; --image-size changes that" : "")}");
         }
 
-        int? brightest = task.HasFirstRules ? null : DeepRange.FindBrightest(images, MeasuredImages);
-        if (brightest is not (> 0 and <= short.MaxValue)) return shape;
-        int white = (int)BitOperations.RoundUpToPowerOf2((uint)brightest + 1) - 1;
-        notices.Add($"the 16-bit images have usual values up to {brightest}, so {white} counts as white (white_level in model.json)");
-        return shape with { WhiteLevel = white };
+        return task.HasFirstRules ? shape : DeepRange.Fit(images, shape, notices);
     }
 }

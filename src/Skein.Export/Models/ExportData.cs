@@ -50,9 +50,14 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
         TaskOptions.OfRun(model.Folder),
         (options.Workload ?? Workload.Find(model.Description.Architecture.Workload))?.AsIn(model.Description));
 
-    private static bool IsUnreadable(Exception error) =>
+    public static bool IsUnreadable(Exception error) =>
         error is IOException or InvalidDataException or UnauthorizedAccessException or JsonException or ArgumentException
             or FormatException;
+
+    /// <summary>Tells the user that the run's held-out data is missing, or could not be read because of an error.</summary>
+    public static string NoticeOfMissingData(Exception? error) =>
+        $"the run's held-out data is not available{(error is null ? "" : $" ({error.Message})")}, so the export was verified on synthetic "
+        + "rows and there are no metrics: pass --calibration-data";
 
     private static async Task<ExportData> LoadMeasuredAsync(TrainedModel model, InputFormat format, ModelExportOptions options, int limit)
     {
@@ -65,7 +70,6 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
                 : new(given, synthetic, given[0].Truth is null ? [$"{data} has no labels, so there are no metrics"] : []);
         }
 
-        string reason = "";
         try
         {
             List<Batch> heldOut =
@@ -77,11 +81,9 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
         }
         catch (Exception error) when (IsUnreadable(error))
         {
-            reason = $" ({error.Message})";
+            return new([], synthetic, [NoticeOfMissingData(error)]);
         }
 
-        return new([], synthetic, [
-            $"the run's held-out data is not available{reason}, so the export was verified on synthetic rows and there are no metrics: "
-            + "pass --calibration-data"]);
+        return new([], synthetic, [NoticeOfMissingData(null)]);
     }
 }

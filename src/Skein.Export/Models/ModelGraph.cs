@@ -19,7 +19,7 @@ internal sealed class ModelGraph
     public const string DescriptionKey = "skein.model";
 
     // Another filter gives the network other pixels than it was trained on.
-    private const string ImageResize =
+    public const string ImageResizeKey = "skein.image_resize", ImageResize =
         "stretch the whole image to the input's size with antialiased bilinear filtering: Pillow's BILINEAR, or PyTorch's antialias=True";
 
     private static readonly JsonSerializerOptions Json = new() { PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower };
@@ -107,7 +107,7 @@ internal sealed class ModelGraph
 
         var metadata = new Dictionary<string, string> { [DescriptionKey] = Encoding.UTF8.GetString(description.ToJson()) };
         if (Target is { IsClassification: true }) metadata["labels"] = JsonSerializer.Serialize(Target.Labels);
-        if (description.PreprocessingKind == ImagePreprocessing.Kind) metadata["skein.image_resize"] = ImageResize;
+        if (description.PreprocessingKind == ImagePreprocessing.Kind) metadata[ImageResizeKey] = ImageResize;
         return graph.Build(metadata);
     }
 

@@ -26,6 +26,7 @@ internal abstract class TaskFormat
     {
         ModelTasks.Recommend => new RecommenderFormat(description),
         ModelTasks.Anomaly => new AnomalyFormat(description),
+        ModelTasks.Detection => new DetectionFormat(description),
         _ => null,
     };
 

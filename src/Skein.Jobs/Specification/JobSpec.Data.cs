@@ -7,11 +7,12 @@ public sealed partial record JobSpec
     [JobOption(HelpGroup.Data, "--target", "COLUMN", "Column to predict; required for a table", For = Strategies.Train)]
     public string? Target { get; init; }
 
-    /// <summary>What to learn: classification, regression or language-model.</summary>
+    /// <summary>What to learn: classification, regression, anomaly, forecast, recommend, detection or language-model.</summary>
     [JobOption(
         HelpGroup.Data, "--task", "TASK",
-        "What to learn: classification, regression, or language-model for a text file [default: inferred from the target]",
-        For = Strategies.Train, FederatedHelp = "What to learn: classification or regression [default: inferred from the target]")]
+        "What to learn: classification, regression, anomaly, forecast, recommend, detection for annotated images, or language-model for a "
+        + "text file [default: inferred from the target]",
+        For = Strategies.Train, FederatedHelp = "What to learn: classification, regression or anomaly [default: inferred from the target]")]
     public string? Task { get; init; }
 
     /// <summary>Separate data for the final metrics.</summary>
@@ -85,7 +86,8 @@ public sealed partial record JobSpec
 
     /// <summary>Longer side, in pixels, that images are resized to.</summary>
     [JobOption(
-        HelpGroup.Data, "--image-size", "PIXELS", "Longer side that images are resized to [default: their median size, at most 96]",
+        HelpGroup.Data, "--image-size", "PIXELS",
+        "Longer side that images are resized to [default: their median size, at most 96; for detection, by the size of the boxes]",
         For = Strategies.Train)]
     public int? ImageSize { get; init; }
 
@@ -97,7 +99,8 @@ public sealed partial record JobSpec
 
     /// <summary>Random changes to training images: shift, flip or none.</summary>
     [JobOption(
-        HelpGroup.Data, "--augment", "KIND", "Random changes to training images: shift, flip (shift and mirror) or none [default: shift]",
+        HelpGroup.Data, "--augment", "KIND",
+        "Random changes to training images: shift, flip (shift and mirror) or none [default: shift; flip for detection]",
         Choices = ["shift", "flip", "none"], Noun = "augmentation")]
     public string? Augment { get; init; }
 

@@ -4,13 +4,13 @@ using static TorchSharp.torch;
 
 namespace Skein.Workloads.Images;
 
-/// <summary>The weights of torchvision's ResNet-18 or ResNet-50, as the starting point of an image classifier. Immutable.</summary>
+/// <summary>The weights of torchvision's ResNet-18 or ResNet-50, as the starting point of a classifier or a detector. Immutable.</summary>
 public sealed class ResNetWeights
 {
     internal const string Prefix = "torchvision-";
 
     // The convolution, batch norm, ReLU and pooling before the first residual block.
-    private const int StemLayers = 4;
+    internal const int StemLayers = 4;
 
     private static readonly string[] Extensions = [".safetensors", ".pth", ".pt", ".bin"];
     private static readonly string[] NormFields = ["weight", "bias", "running_mean", "running_var"];

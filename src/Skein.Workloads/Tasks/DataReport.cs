@@ -9,7 +9,9 @@ namespace Skein.Workloads;
 /// <summary>Describes prepared data for the user: its split, target, column types, notices and warnings.</summary>
 internal static class DataReport
 {
-    private const int MostNames = 40, MostLabels = 6;
+    public const int MostLabels = 6;
+
+    private const int MostNames = 40;
 
     public static IReadOnlyList<string> Of(PreparedTable table)
     {
@@ -80,6 +82,6 @@ internal static class DataReport
     public static string[] Printable(string[] lines) =>
         [.. lines.Select(static line => string.Concat(line.Select(static letter => char.IsControl(letter) ? ' ' : letter)))];
 
-    private static string Some(string[] names, int most) =>
+    public static string Some(string[] names, int most) =>
         string.Join(", ", names.Take(most)) + (names.Length > most ? $" and {names.Length - most} more" : "");
 }

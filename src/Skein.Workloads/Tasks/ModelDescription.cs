@@ -198,6 +198,9 @@ public static class ModelTasks
     /// <summary>The network returns each row's anomaly score and its loss: [n, 2].</summary>
     public const string Anomaly = "anomaly";
 
+    /// <summary>The network returns a box and one logit for each class at each cell of a grid: [n, cells, 4 + classes].</summary>
+    public const string Detection = "detection";
+
     /// <summary>Skein does not know the meaning of the network's output.</summary>
     public const string Custom = "custom";
 }

@@ -1,5 +1,6 @@
 using Skein.Workloads.Anomalies;
 using Skein.Workloads.Blending;
+using Skein.Workloads.Detection;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.Images;
 using Skein.Workloads.Language;
@@ -19,6 +20,7 @@ internal static class TaskRegistry
     [
         new RecommendTask(),
         new AnomalyTask(),
+        new DetectionTask(),
         new TreeTask(),
         new AutoTask(),
         new LanguageModelTask(),

@@ -26,6 +26,8 @@ internal static class TaskSamples
             RecommendTests.WritePurchases, new() { Task = "recommend", UserColumn = "user", ItemColumn = "item", Target = "count" }),
         ["AnomalyTask"] = new(Table, new() { Task = "anomaly", BatchSize = 12 }),
         ["ImageClassificationTask"] = new(Images, new() { BatchSize = 6 }),
+        ["DetectionTask"] =
+            new(static folder => DetectionTests.WriteSquares(folder, 30), new() { Task = "detection", ImageSize = 32, BatchSize = 6 }),
         ["TextClassificationTask"] = new(Texts, new() { Target = "topic", Model = Pretrained("bert"), BatchSize = 6 })
         {
             Exemptions = { [TaskCheck.WorkersAgree] = "BERT has dropout, whose masks each worker draws for itself" },

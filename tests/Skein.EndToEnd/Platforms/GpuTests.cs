@@ -32,6 +32,7 @@ public sealed class GpuTests : IDisposable
             bitmap.Erase(new SKColor((byte)(index % 2 * 200), (byte)(index * 6), 0));
             using SKData png = bitmap.Encode(SKEncodedImageFormat.Png, 100);
             File.WriteAllBytes($"{Directory.CreateDirectory(PathOf($"images/class{index % 2}")).FullName}/{index}.png", png.ToArray());
+            File.WriteAllText(PathOf($"images/class{index % 2}/{index}.txt"), $"{index % 2} 0.4 0.5 0.5 0.6");
         }
     }
 
@@ -60,6 +61,7 @@ public sealed class GpuTests : IDisposable
     [InlineData("{penguins}", "--target species")]
     [InlineData("{penguins}", "--target year --task regression")]
     [InlineData("{images}", "")]
+    [InlineData("{images}", "--task detection --image-size 32")]
     [InlineData("{topics}", "--target topic --model {bert} --lora 2")]
     [InlineData("{texts}", "--model {gpt2} --lora 2")]
     public async Task Task_resumes_and_its_model_scores_the_same_on_both_devices(string data, string options)

@@ -1,3 +1,4 @@
+import { detectionCards } from './detection.js';
 import { cardNode, htmlNode, numberText, percentText, tableNode } from './nodes.js';
 import { classifierCards, residualCards } from './quality.js';
 
@@ -10,7 +11,8 @@ import { classifierCards, residualCards } from './quality.js';
  * @typedef {{ workload?: string, model?: string, target?: string, test_rows?: number, validation?: HeldOut, warnings?: string[],
  *   test_metrics?: Metrics, baseline_metrics?: Metrics, initial_metrics?: Metrics, test_intervals?: Record<string, number[]>,
  *   workload_metrics?: Metrics, test_loss?: number, test_accuracy?: number, perplexity?: number, test_rmse?: number, recall_at_10?: number,
- *   epsilon?: number, decision_threshold?: number, column_importance?: Importance, candidates?: Candidate[],
+ *   epsilon?: number, decision_threshold?: number, column_importance?: Importance, candidates?: Candidate[], task?: string, baseline?: string,
+ *   test_unit?: string, task_charts?: { detection?: import('./detection.js').DetectionCharts },
  *   test_charts?: import('./quality.js').QualityCharts, test_residuals?: import('./quality.js').Residuals }} Summary
  * @typedef {{ name: string, detail: { result?: Summary, target?: string, has_test_data?: boolean } }} ShownRun
  */
@@ -18,7 +20,8 @@ import { classifierCards, residualCards } from './quality.js';
 /** @type {Record<string, string>} */
 const metricTitles = {
   accuracy: 'Accuracy', auc: 'AUC', average_precision: 'Average precision', f1: 'F1', rmse: 'RMSE', mae: 'MAE', r2: 'R²', loss: 'Loss',
-  perplexity: 'Perplexity', recall_at_10: 'Recall at 10', epsilon: 'Privacy spent (ε)',
+  perplexity: 'Perplexity', recall_at_10: 'Recall at 10', epsilon: 'Privacy spent (ε)', ndcg_at_10: 'NDCG at 10', mase: 'MASE',
+  coverage: 'Coverage', map_50: 'mAP at IoU 0.5', map_50_95: 'mAP at IoU 0.5 to 0.95', false_alarm_rate: 'False-alarm rate',
 };
 
 /** @type {Record<string, string>} */
@@ -28,7 +31,13 @@ const metricMeanings = {
   average_precision: 'Average precision is the share of flags that are right, averaged over thresholds. It suits a rare class better than accuracy.',
   f1: 'F1 combines precision and recall, and weighs all classes equally. It suits unequal classes better than accuracy.',
   rmse: 'The RMSE is the typical error, in the units of the target. Lower is better.',
+  mae: 'The MAE is the mean absolute error, in the units of the target. Lower is better.',
+  ndcg_at_10: 'The NDCG is 1 if the held-out items of a user lead the ten recommendations, and 0 if none is among them.',
+  false_alarm_rate: 'The false-alarm rate is the share of normal rows that are flagged. It should be near the requested one; skein evaluate --target measures how many anomalies are found.',
+  map_50: 'The mAP is the average precision, averaged over the classes. A box is right if its intersection over union (IoU) with an object is 0.5 or more.',
 };
+
+const errorMetrics = ['rmse', 'mae', 'mase'];
 
 // If one class has more than this share of the rows, accuracy rewards ignoring the others.
 const dominantShare = 0.8;
@@ -65,7 +74,8 @@ function resultCards({ detail }) {
     htmlNode('div', 'columns', overviewCard(detail, result, main), metricsCard(result)), ...(warnings.length > 0 ? [warned] : []),
     htmlNode('div', 'charts',
       ...(importance ? [importanceCard(importance)] : []), ...(candidates?.length ? [candidatesCard(candidates, main)] : []),
-      ...(charts ? classifierCards(charts, result.decision_threshold ?? 0.5) : []), ...(residuals ? residualCards(residuals) : [])),
+      ...(charts ? classifierCards(charts, result.decision_threshold ?? 0.5) : []), ...(residuals ? residualCards(residuals) : []),
+      ...(result.task_charts?.detection ? detectionCards(result.task_charts.detection) : [])),
   ];
 }
 
@@ -108,7 +118,12 @@ function overviewCard(detail, result, main) {
   const value = metricsOf(result)[main], baseline = result.baseline_metrics?.[main], initial = result.initial_metrics?.[main];
   const interval = result.test_intervals?.[main], target = result.target ?? detail.target, charts = result.test_charts;
   const classes = charts ? charts.labels.length + charts.omitted_classes : 0, positive = charts?.positive_label ?? charts?.curves[0]?.label;
-  const goal = classes === 2 && positive != null ? `Predicts whether ${target ?? 'the label'} is “${positive}”`
+  const own = {
+    detection: 'Finds objects in images', recommend: 'Recommends items to users', forecast: `Forecasts ${target ?? 'a series'}`,
+    anomaly: 'Flags unusual rows',
+  }[result.task ?? ''];
+  const goal = typeof own === 'string' ? own
+    : classes === 2 && positive != null ? `Predicts whether ${target ?? 'the label'} is “${positive}”`
     : target == null ? `${result.workload ?? 'The run'} on its test data` : `Predicts ${target}${classes > 0 ? `, one of ${classes} classes` : ''}`;
   /** @type {(name: string, number: number | undefined, more?: string) => HTMLElement | string} */
   const fact = (name, number, more = '') => (number == null ? '' : htmlNode('div', '', htmlNode('dt', '', name),
@@ -116,9 +131,9 @@ function overviewCard(detail, result, main) {
   return htmlNode('section', 'card overview', htmlNode('h2', '', goal),
     htmlNode('dl', 'facts',
       fact(metricTitle(main), value, interval && `95 % interval: ${intervalText(interval)}`),
-      fact('Baseline', baseline, `predicts the ${main === 'rmse' ? 'mean' : 'most frequent class'}`),
-      fact('Previous model', initial, 'on the same rows'), fact('Threshold', classes === 2 ? result.decision_threshold ?? 0.5 : undefined)),
-    baseline == null || !interval ? '' : verdictLine(main, interval, baseline),
+      fact('Baseline', baseline, result.baseline ?? `predicts the ${main === 'rmse' ? 'mean' : 'most frequent class'}`),
+      fact('Previous model', initial, `on the same ${result.test_unit ?? 'rows'}`), fact('Threshold', classes === 2 ? result.decision_threshold ?? 0.5 : undefined)),
+    baseline == null || !interval || main === 'false_alarm_rate' ? '' : verdictLine(main, interval, baseline),
     htmlNode('p', '', heldOutText(detail, result)), htmlNode('p', 'hint', Object.hasOwn(metricMeanings, main) ? metricMeanings[main] : ''));
 }
 
@@ -128,7 +143,7 @@ function overviewCard(detail, result, main) {
  * @param {number} baseline
  */
 function verdictLine(metric, [low, high], baseline) {
-  const [isBetter, isWorse] = metric === 'rmse' ? [high < baseline, low > baseline] : [low > baseline, high < baseline];
+  const [isBetter, isWorse] = errorMetrics.includes(metric) ? [high < baseline, low > baseline] : [low > baseline, high < baseline];
   return htmlNode('p', isBetter ? 'verdict' : 'verdict doubtful', isBetter ? 'The model is better than the baseline.'
     : isWorse ? 'The model is worse than the baseline.' : 'These rows do not show that the model is better than the baseline.');
 }
@@ -137,9 +152,9 @@ function verdictLine(metric, [low, high], baseline) {
  * @param {ShownRun['detail']} detail
  * @param {Summary} result
  */
-function heldOutText(detail, { validation, test_rows: count }) {
+function heldOutText(detail, { validation, test_rows: count, test_unit: unit }) {
   if (count == null) return '';
-  const rows = `${numberText(count)} rows`, folds = validation?.kind === 'file' ? 0 : validation?.folds;
+  const rows = `${numberText(count)} ${unit ?? 'rows'}`, folds = validation?.kind === 'file' ? 0 : validation?.folds;
   const how = {
     random: 'held out at random', file: 'of separate test data',
     group: `held out by ${validation?.group_column ?? 'group'}, so that no group was also trained on`,

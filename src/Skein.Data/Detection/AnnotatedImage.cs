@@ -1,0 +1,33 @@
+using Skein.Data.Images;
+using Skein.Data.Preprocessing;
+
+namespace Skein.Data.Detection;
+
+/// <summary>An image with all of its objects.</summary>
+/// <param name="Entry">The image.</param>
+/// <param name="Size">Its upright size in pixels.</param>
+/// <param name="Boxes">Its objects; empty if it has none.</param>
+internal sealed record AnnotatedImage(ImageEntry Entry, (int Height, int Width) Size, Box[] Boxes)
+{
+    /// <summary>The split that its folder, its annotation file or a list gives it; null if there is none.</summary>
+    public RowRole? Split { get; init; }
+
+    /// <summary>The result of decoding it once; null before that.</summary>
+    public ScannedImage? Scanned { get; private init; }
+
+    public static bool HasObjects(AnnotatedImage[] images) => images.Any(static image => image.Boxes.Any(static box => !box.IsCrowd));
+
+    /// <summary>Returns the images that a scan can decode, each with its result.</summary>
+    public static AnnotatedImage[] Scan(AnnotatedImage[] images, ImageScan scan, List<string> notices)
+    {
+        var decoded = scan.Run(Array.ConvertAll(images, static image => image.Entry), notices).ToDictionary(static image => image.Entry);
+        return [.. from image in images where decoded.ContainsKey(image.Entry) select image with { Scanned = decoded[image.Entry] }];
+    }
+
+    /// <summary>Writes its pixels [height, width, 3], from memory or by decoding its file.</summary>
+    public void Read(ImageShape shape, Span<byte> pixels)
+    {
+        if (Scanned is null) Entry.Decode(shape, pixels);
+        else Scanned.Read(shape, pixels);
+    }
+}

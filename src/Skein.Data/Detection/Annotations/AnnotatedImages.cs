@@ -1,0 +1,189 @@
+using System.Globalization;
+using Skein.Data.Images;
+using Skein.Data.Preprocessing;
+
+namespace Skein.Data.Detection;
+
+/// <summary>Lists the images of a COCO, Pascal VOC or YOLO dataset with their boxes, and checks each box against its image.</summary>
+internal static class AnnotatedImages
+{
+    // Tools round, and count pixels from 0 or from 1. A box may exceed its image by one pixel, or by this share of it.
+    private const double Slack = 0.005, AspectTolerance = 0.02;
+
+    /// <summary>Returns the images in the order of their file names, so that the order does not depend on the format.</summary>
+    /// <param name="path">As for <see cref="AnnotatedFolder"/>.</param>
+    /// <param name="skipBad">Whether to skip and count bad boxes, bad annotation files, and missing or bad images.</param>
+    /// <param name="notice">Takes what the user should be told.</param>
+    /// <param name="warn">Takes reasons to distrust the result.</param>
+    /// <exception cref="FileNotFoundException">The path does not exist.</exception>
+    /// <exception cref="InvalidDataException">There are no annotations, or one is bad; the message names its file.</exception>
+    public static AnnotatedImage[] Open(string path, bool skipBad, Action<string> notice, Action<string> warn)
+    {
+        var findings = new AnnotationFindings(skipBad);
+        var folder = new AnnotatedFolder(path, findings);
+        List<Annotation>? coco = CocoAnnotations.Read(folder);
+        List<Annotation> all =
+            coco ?? VocAnnotations.Read(folder) ?? YoloAnnotations.Read(folder) ?? throw AnnotatedFolder.NoAnnotations(path);
+        string? kind = all.Select(static one => Path.GetExtension(one.File)).FirstOrDefault();
+        IEnumerable<string> sidecars = folder.With(".json", ".xml", ".txt").Where(folder.HasImageNamedLike);
+        foreach (string other in sidecars.Where(file => Path.GetExtension(file) != kind))
+        {
+            findings.Note($"read the {kind} annotations, and ignored # file(s) of another format", folder.PathOf(other));
+        }
+
+        Dictionary<string, RowRole> listed = all.Any(static one => one.Split is not null) ? [] : SplitLists.Read(folder);
+        bool listsAll = listed.ContainsValue(RowRole.Training);
+        Annotation[] chosen =
+        [
+            .. WithUnannotated(folder, all, coco is null).Where(one => folder.IsChosen(one.Image) && one.Boxes is not null)
+                .Select(one => one with { Split = SplitOf(one) }).Where(IsListed)
+                .OrderBy(static one => LocalFiles.NaturalKey(Path.GetFileName(one.Image)), StringComparer.Ordinal),
+        ];
+        int bare = chosen.Count(static one => one.File == "");
+        if (2 * bare > chosen.Length)
+        {
+            warn($"{bare:N0} of {chosen.Length:N0} images have no annotation file, and count as empty: remove those not labeled yet");
+        }
+
+        AnnotatedImage[] images = [.. Check(folder, chosen)];
+        foreach (string line in findings.Notices) notice(line);
+        return images;
+
+        RowRole? SplitOf(Annotation one) => listed.TryGetValue(one.Image, out RowRole split)
+            ? split
+            : one.Split ?? folder.SplitOf(one.Image) ?? folder.SplitOf(one.File);
+
+        bool IsListed(Annotation one)
+        {
+            if (one.Split is not null || !listsAll) return true;
+            findings.Note("left out # image(s) that no split lists", folder.PathOf(one.Image));
+            return false;
+        }
+    }
+
+    /// <summary>Returns the images to evaluate on: the test split, or else the validation split, or else all.</summary>
+    /// <inheritdoc cref="Open"/>
+    public static AnnotatedImage[] OpenHeldOut(string path, bool skipBad, Action<string> notice, Action<string> warn)
+    {
+        AnnotatedImage[] all = Open(path, skipBad, notice, warn);
+        ILookup<RowRole?, AnnotatedImage> parts = all.ToLookup(static image => image.Split);
+        AnnotatedImage[][] choices = [[.. parts[RowRole.Test]], [.. parts[RowRole.Validation]], all];
+        AnnotatedImage[] chosen = Array.Find(choices, AnnotatedImage.HasObjects)
+            ?? throw new InvalidDataException($"{path} has no image with a box, so it cannot measure a detector: add annotations");
+        if (chosen.Length < all.Length)
+        {
+            notice($"of {all.Length:N0} images in several splits, only {chosen.Length:N0} are used, such as {chosen[0].Entry.Path}");
+        }
+
+        return chosen;
+    }
+
+    /// <summary>Parses a number of an annotation file; NaN if it is none.</summary>
+    public static double Number(string? text) =>
+        double.TryParse(text, NumberStyles.Float, CultureInfo.InvariantCulture, out double value) ? value : double.NaN;
+
+    /// <summary>Returns one annotation for each image and split. The file of an image without one is "".</summary>
+    private static IEnumerable<Annotation> WithUnannotated(AnnotatedFolder folder, List<Annotation> all, bool omitsEmptyImages)
+    {
+        foreach (Annotation[] same in all.GroupBy(static one => (one.Image, one.Split)).Select(static group => group.ToArray()))
+        {
+            if (same is [var only]) yield return only;
+            else folder.Findings.BadFile(folder.PathOf(same[1].File), $"{folder.PathOf(same[0].File)} also describes {same[0].Image}");
+        }
+
+        // Folders without any annotation hold masks, previews or unlabeled test images.
+        HashSet<string> annotated = [.. all.Select(static one => AnnotatedFolder.FolderOf(one.Image))];
+        foreach (string image in folder.Images.Except(all.Select(static one => one.Image)).Where(folder.IsChosen))
+        {
+            bool isEmpty = omitsEmptyImages && annotated.Contains(AnnotatedFolder.FolderOf(image));
+            folder.Findings.Note(
+                isEmpty ? "assumed no objects in # image(s) without an annotation file" : "left out # image(s) without annotations",
+                folder.PathOf(image));
+            if (isEmpty) yield return new("", image, []);
+        }
+    }
+
+    private static IEnumerable<AnnotatedImage> Check(AnnotatedFolder folder, Annotation[] annotations)
+    {
+        var measured = annotations.AsParallel().AsOrdered().Select(each => Measure(folder.EntryOf(each.Image))).ToArray();
+        foreach ((Annotation one, (ImageEntry entry, var size, InvalidDataException? error)) in annotations.Zip(measured))
+        {
+            if (error is not null) folder.Findings.BadImage(entry.Path, error);
+            else if (ReadBoxes(folder, one, entry, size) is { } boxes) yield return new(entry, size, boxes) { Split = one.Split };
+        }
+
+        static (ImageEntry, (int Height, int Width), InvalidDataException?) Measure(ImageEntry entry)
+        {
+            try
+            {
+                return (entry, entry.Measure(), null);
+            }
+            catch (InvalidDataException error)
+            {
+                return (entry, default, error);
+            }
+        }
+    }
+
+    /// <summary>Returns the boxes in the upright image; null if the annotation is for an image of another shape.</summary>
+    private static Box[]? ReadBoxes(AnnotatedFolder folder, Annotation annotation, ImageEntry entry, (int Height, int Width) size)
+    {
+        if (annotation.Boxes!.Count == 0) return [];
+        string path = folder.PathOf(annotation.File);
+        (double height, double width) = annotation.Size ?? size;
+        // Tools that ignore EXIF state the stored size, and draw on the stored pixels.
+        int orientation = (height, width) != size && (width, height) == size ? entry.ReadOrientation() : 1;
+        if (orientation >= 5)
+        {
+            folder.Findings.Note("rotated the boxes of # image(s) by the EXIF orientation", entry.Path);
+        }
+        else if (Math.Abs((width * size.Height / (height * size.Width)) - 1) is not <= AspectTolerance)
+        {
+            folder.Findings.BadFile(path, $"it gives {entry.Path} {width}×{height} pixels, but the image has {size.Width}×{size.Height}");
+            return null;
+        }
+        else if ((height, width) != size)
+        {
+            folder.Findings.Note("scaled the boxes of # image(s) that were resized after their annotation", entry.Path);
+        }
+
+        return
+        [
+            .. annotation.Boxes.Select(box => CheckBox(folder, annotation, box, height, width)).OfType<Box>()
+                .Select(box => Rotate(box, orientation)),
+        ];
+    }
+
+    /// <summary>Returns a box in fractions of the size that its file assumes; null if it is skipped.</summary>
+    private static Box? CheckBox(AnnotatedFolder folder, Annotation annotation, WrittenBox written, double height, double width)
+    {
+        (double across, double down) = annotation.IsRelative ? (1, 1) : (width, height);
+        (double slackX, double slackY) = (Math.Max(Slack, 1.01 / width), Math.Max(Slack, 1.01 / height));
+        var box = new Box(
+            written.Label, (float)(written.Left / across), (float)(written.Top / down), (float)(written.Right / across),
+            (float)(written.Bottom / down));
+        string? problem = !float.IsFinite(box.Area) ? "has a coordinate that is missing or not a number"
+            : box.Width < 0 || box.Height < 0 ? "has a negative width or height"
+            : box.Left < -slackX || box.Right > 1 + slackX || box.Top < -slackY || box.Bottom > 1 + slackY
+                ? $"lies outside {annotation.Image}, which has {width}×{height} pixels"
+                : null;
+        if (problem is null && box.Clip() is { Area: > 0 } inside) return inside with { IsCrowd = written.IsCrowd };
+
+        string place = $"{folder.PathOf(annotation.File)}, {written.Place}";
+        string corners = $"({written.Left:0.###}, {written.Top:0.###}) to ({written.Right:0.###}, {written.Bottom:0.###})";
+        string unit = annotation.IsRelative ? ", in fractions of the image," : "";
+        // A click without a drag leaves a box without an area, and well-known datasets have some.
+        if (problem is null) folder.Findings.Note("left out # box(es) without an area", place);
+        else folder.Findings.BadBox(place, $"the box from {corners}{unit} {problem}");
+        return null;
+    }
+
+    private static Box Rotate(Box box, int orientation) => orientation switch
+    {
+        5 => box.Between(box.Top, box.Left, box.Bottom, box.Right),
+        6 => box.Between(1 - box.Top, box.Left, 1 - box.Bottom, box.Right),
+        7 => box.Between(1 - box.Top, 1 - box.Left, 1 - box.Bottom, 1 - box.Right),
+        8 => box.Between(box.Top, 1 - box.Left, box.Bottom, 1 - box.Right),
+        _ => box,
+    };
+}

@@ -1,0 +1,60 @@
+using Skein.Data.Preprocessing;
+
+namespace Skein.Data.Detection;
+
+/// <summary>Reads the splits that a dataset states in files: in lists such as <c>ImageSets/Main/val.txt</c>, or in its YAML file.</summary>
+internal static class SplitLists
+{
+    // A later split overrides an earlier one, so no held-out image is trained on.
+    private static readonly (string Field, RowRole Split)[] Fields =
+        [("train", RowRole.Training), ("val", RowRole.Validation), ("test", RowRole.Test)];
+
+    /// <summary>Returns the split of each image that is listed.</summary>
+    public static Dictionary<string, RowRole> Read(AnnotatedFolder folder)
+    {
+        Dictionary<string, RowRole> splits = [];
+        string[] lists = [.. folder.With(".txt").Where(file => !folder.HasImageNamedLike(file) && !IsOfAnotherTask(file))];
+        DatasetYaml? yaml = DatasetYaml.In(folder).FirstOrDefault();
+        HashSet<string> stated = [];
+        foreach ((string field, RowRole split) in Fields)
+        {
+            string[] entries = [.. yaml?.Entries(field).Values.AsEnumerable() ?? []];
+            IEnumerable<string> images = entries.Length == 0
+                ? lists.Where(file => SplitOf(file) == split).SelectMany(file => Listed(file))
+                // Small datasets name their training images for validation too.
+                : entries.Where(stated.Add).SelectMany(entry => Resolve(entry));
+            foreach (string image in images) splits[image] = split;
+        }
+
+        return splits;
+
+        IEnumerable<string> Listed(string file) => folder.ReadLines(file).Select(static line => line.Trim())
+            .Where(line => line != "" && (folder.HasImageNamedLike(line) || !folder.Findings.IsMissing(line)))
+            .Select(line => folder.FindImage(file, line)).OfType<string>();
+
+        // An entry is often the path on another machine, so its longest ending that exists here counts.
+        IEnumerable<string> Resolve(string entry)
+        {
+            string[] parts = [.. entry.Split('/', '\\').Where(static part => part is not ("" or "." or ".."))];
+            for (int skipped = 0; skipped < parts.Length; skipped++)
+            {
+                string name = $"{AnnotatedFolder.FolderOf(yaml!.File)}/{string.Join('/', parts[skipped..])}".TrimStart('/');
+                if (lists.Contains(name)) return Listed(name);
+                // The ending "images" of ../test/images is not the test split.
+                if (parts[..skipped].Any(static part => SplitNames.Parse(part) is (not null, "")) && skipped == parts.Length - 1) break;
+                string[] images = Array.FindAll(folder.Images, image => image.StartsWith($"{name}/", StringComparison.Ordinal));
+                if (images.Length > 0) return images;
+            }
+
+            folder.Findings.Note($"found no images for # split(s) of {folder.PathOf(yaml!.File)}", entry);
+            return [];
+        }
+    }
+
+    private static bool IsOfAnotherTask(string file) => AnnotatedFolder.FolderOf(file).Split('/') is [.., "ImageSets", not "Main"];
+
+    // Lists such as cat_train.txt say which images have one class.
+    private static RowRole? SplitOf(string file) => AnnotatedFolder.StemOf(file) is var stem && stem == "trainval"
+        ? RowRole.Training
+        : SplitNames.Parse(stem) is (var split, "") ? split : null;
+}

@@ -1,0 +1,63 @@
+namespace Skein.Data.Detection;
+
+/// <summary>Turns a detector's candidates into boxes. An exported file does the same with ONNX operators, and breaks ties alike.</summary>
+internal static class BoxSelection
+{
+    /// <summary>The default score that a box must exceed, as in torchvision. It is low, as average precision needs.</summary>
+    public const float Threshold = 0.05f;
+
+    /// <summary>Of two boxes of one class whose intersection over union exceeds this, the weaker one is suppressed.</summary>
+    public const float MostOverlap = 0.5f;
+
+    public const int MostBoxes = 300;
+
+    /// <summary>The number of a candidate's values that precede its logits: the left, top, right and bottom edge.</summary>
+    public const int Edges = 4;
+
+    /// <summary>Returns the logit that a candidate must exceed. Logits are compared, since scores near 1 would tie.</summary>
+    /// <exception cref="ArgumentException">The threshold is not a probability.</exception>
+    public static float LogitOf(float? threshold) => (threshold ?? Threshold) is > 0 and < 1 and var score
+        ? MathF.Log(score / (1 - score))
+        : throw new ArgumentException($"--threshold is {threshold}: it must be greater than 0 and below 1");
+
+    /// <summary>Returns each image's boxes, best first.</summary>
+    /// <param name="candidates">[images, cells, <see cref="Edges"/> + classes].</param>
+    /// <param name="images">The number of images.</param>
+    /// <param name="labels">The classes.</param>
+    /// <param name="threshold">Null for the default.</param>
+    public static Box[][] Select(float[] candidates, int images, IReadOnlyList<string> labels, float? threshold)
+    {
+        (int length, int width, float least) = (candidates.Length / images, Edges + labels.Count, LogitOf(threshold));
+        return
+        [
+            .. Enumerable.Range(0, images).Select(image => labels.SelectMany((_, label) => Suppress(Read(image, label), MostBoxes))
+                .OrderByDescending(static box => box.Score).Take(MostBoxes)
+                .Select(static box => box with { Score = 1 / (1 + MathF.Exp(-box.Score)) }).ToArray()),
+        ];
+
+        IEnumerable<Box> Read(int image, int label)
+        {
+            for (int at = image * length; at < (image + 1) * length; at += width)
+            {
+                float logit = candidates[at + Edges + label];
+                if (logit <= least) continue;
+                var box = new Box(labels[label], candidates[at], candidates[at + 1], candidates[at + 2], candidates[at + 3], logit);
+                yield return box.Clip();
+            }
+        }
+    }
+
+    /// <summary>Applies non-maximum suppression to boxes of one class, and returns the best that remain.</summary>
+    public static List<Box> Suppress(IEnumerable<Box> boxes, int most)
+    {
+        List<Box> kept = [];
+        foreach (Box box in boxes.OrderByDescending(static box => box.Score).TakeWhile(_ => kept.Count < most))
+        {
+            int better = 0;
+            while (better < kept.Count && kept[better].IntersectionOverUnion(box) <= MostOverlap) better++;
+            if (better == kept.Count) kept.Add(box);
+        }
+
+        return kept;
+    }
+}

@@ -1,0 +1,57 @@
+using System.Text.Json;
+using System.Text.Json.Nodes;
+using Skein.Data.Images;
+using SkiaSharp;
+
+namespace Skein.Data.Detection;
+
+/// <summary>What the report shows of a detector: each class's average precision, and a few held-out images with their boxes.</summary>
+internal static class DetectionCharts
+{
+    private const int Samples = 4, LongerSide = 320, JpegQuality = 60, MostBoxes = 100;
+    private const float ShownScore = 0.4f;
+
+    private static readonly JsonSerializerOptions Json = new() { PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower };
+
+    public static JsonObject Of(AveragePrecision precision, AnnotatedImage[] images, Box[][] found, int whiteLevel)
+    {
+        // Evenly spaced, so that they show the failures as often as these occur.
+        int[] withObjects = [.. Enumerable.Range(0, images.Length).Where(index => images[index].Boxes.Length > 0)];
+        int count = Math.Min(Samples, withObjects.Length);
+        var detection = new
+        {
+            Classes = precision.ByClass.Select(static one => new { one.Label, Boxes = one.Objects, AveragePrecision = one.Precision }),
+            Threshold = ShownScore,
+            Samples = Enumerable.Range(0, count).Select(sample => withObjects[sample * withObjects.Length / count])
+                .Select(index => Sample(images[index], found[index], whiteLevel)),
+        };
+        return JsonSerializer.SerializeToNode(new { Detection = detection }, Json)!.AsObject();
+    }
+
+    private static object Sample(AnnotatedImage image, Box[] found, int whiteLevel)
+    {
+        double scale = Math.Min(1, (double)LongerSide / Math.Max(image.Size.Height, image.Size.Width));
+        var shape = new ImageShape(Math.Max(1, (int)(image.Size.Height * scale)), Math.Max(1, (int)(image.Size.Width * scale)), 3);
+        var pixels = new byte[shape.Length];
+        image.Entry.Decode(shape with { WhiteLevel = whiteLevel }, pixels);
+        using var bitmap = new SKBitmap(shape.Width, shape.Height);
+        bitmap.Pixels = [.. pixels.Chunk(3).Select(static rgb => new SKColor(rgb[0], rgb[1], rgb[2]))];
+        using SKData jpeg = bitmap.Encode(SKEncodedImageFormat.Jpeg, JpegQuality);
+        return new
+        {
+            Name = Path.GetFileName(image.Entry.Path),
+            shape.Width,
+            shape.Height,
+            Jpeg = jpeg.ToArray(),
+            Truth = Describe(image.Boxes),
+            Found = Describe(found.Where(static box => box.Score >= ShownScore)),
+        };
+    }
+
+    private static IEnumerable<object> Describe(IEnumerable<Box> boxes) => boxes.Take(MostBoxes).Select(static box => new
+    {
+        box.Label,
+        Score = Math.Round(box.Score, 2),
+        Edges = new[] { box.Left, box.Top, box.Right, box.Bottom }.Select(static edge => Math.Round(edge, 3)),
+    });
+}

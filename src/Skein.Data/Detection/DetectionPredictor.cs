@@ -1,0 +1,133 @@
+using Skein.Data.Images;
+using Skein.Data.Prediction;
+
+namespace Skein.Data.Detection;
+
+/// <summary>Applies a detector to images: writes its boxes, or compares them with annotations.</summary>
+/// <param name="spec">The detector's input and classes.</param>
+/// <param name="detect">
+/// Maps pixels [n, height, width, 3] and a threshold, or null for its own, to each image's boxes. Called from several threads at once.
+/// </param>
+/// <param name="model">Disposed with this predictor, or null.</param>
+internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?, Box[][]> detect, IDisposable? model = null)
+    : TaskPredictor("detection", model, "--threshold")
+{
+    private const int ChunkBytes = 1 << 20, MostChunkImages = 16, FewObjects = 10, MostNames = 3;
+
+    private static readonly ColumnSpec[] Columns =
+    [
+        new("path", ColumnKind.Text), new("label", ColumnKind.Text),
+        .. new[] { "score", "x", "y", "width", "height" }.Select(static name => new ColumnSpec(name, ColumnKind.Number)),
+    ];
+
+    private ImageShape Shape => spec.Input.Shape;
+
+    /// <summary>Returns the pixels of images, [n, height, width, 3], in batches that suit the model.</summary>
+    public IEnumerable<byte[]> Decode(IEnumerable<AnnotatedImage> images) => Chunks(images).Select(Pixels);
+
+    /// <summary>Measures the model and the baseline.</summary>
+    /// <param name="images">At least one has an object.</param>
+    /// <param name="options">The threshold and the number of threads.</param>
+    /// <param name="withCharts">Whether to add the report's charts.</param>
+    public TaskScore Score(AnnotatedImage[] images, PredictionOptions options, bool withCharts = false)
+    {
+        Box[][] found = [.. Run(images, options, chunk => detect(Pixels(chunk), options.Threshold)).SelectMany(static boxes => boxes)];
+        AveragePrecision own = new(), baseline = new();
+        foreach ((AnnotatedImage image, Box[] boxes) in images.Zip(found))
+        {
+            own.Add(image.Boxes, boxes);
+            baseline.Add(image.Boxes, spec.Baseline);
+        }
+
+        string[] unknown = [.. own.ByClass.Select(static one => one.Label).Except(spec.Labels)];
+        string[] scarce = [.. spec.Labels.Except(from one in own.ByClass where one.Objects >= FewObjects select one.Label)];
+        string?[] warnings =
+        [
+            unknown.Length == 0 ? null : $"the model was not trained on {Some(unknown)}, whose boxes all count as missed",
+            scarce.Length == 0 ? null : $"fewer than {FewObjects} boxes of {Some(scarce)} are scored, too few to rely on: add images",
+        ];
+        return new(images.Length, own.Metrics())
+        {
+            Unit = "images",
+            Baseline = "the usual boxes in every image",
+            BaselineMetrics = baseline.Metrics(),
+            Intervals = own.Intervals(),
+            Warnings = [.. warnings.OfType<string>()],
+            Charts = withCharts ? DetectionCharts.Of(own, images, found, Shape.WhiteLevel) : null,
+        };
+
+        static string Some(string[] labels) => string.Join(", ", labels.Take(MostNames).Select(static label => $"'{label}'"))
+            + (labels.Length > MostNames ? $" and {labels.Length - MostNames} more classes" : "");
+    }
+
+    protected override PredictionTable Tabulate(string data, PredictionOptions options)
+    {
+        BoxSelection.LogitOf(options.Threshold);
+        IReadOnlyList<ImageEntry> images = ImageSet.Open(data);
+        if (DeepRange.Compare(images, Shape, data) is { } unlike) options.Notice?.Invoke(unlike);
+        return new([.. images.Select(static image => image.File).Distinct()], Columns, Batches());
+
+        IEnumerable<IReadOnlyList<Column>> Batches()
+        {
+            int empty = 0;
+            foreach (AnnotatedImage[] chunk in Run(images, options, Find))
+            {
+                empty += chunk.Count(static image => image.Boxes.Length == 0);
+                yield return ColumnsOf(chunk);
+            }
+
+            if (empty > 0) options.Notice?.Invoke($"nothing was found in {empty:N0} of {images.Count:N0} image(s), which have no rows");
+        }
+
+        AnnotatedImage[] Find(ImageEntry[] entries)
+        {
+            AnnotatedImage[] chunk = Array.ConvertAll(entries, static entry => new AnnotatedImage(entry, entry.Measure(), []));
+            return [.. chunk.Zip(detect(Pixels(chunk), options.Threshold), static (image, boxes) => image with { Boxes = boxes })];
+        }
+    }
+
+    protected override TaskScore Measure(string data, PredictionOptions options)
+    {
+        BoxSelection.LogitOf(options.Threshold);
+        List<string> notices = [];
+        bool skipBad = options.Table.SkipBadRows;
+        AnnotatedImage[] images = AnnotatedImages.OpenHeldOut(data, skipBad, notices.Add, notices.Add);
+        if (skipBad) images = AnnotatedImage.Scan(images, new(Shape, keep: false, skipBad, ReadingGroup.Alone), notices);
+        if (DeepRange.Compare([.. images.Select(static image => image.Entry)], Shape, data) is { } unlike) notices.Add(unlike);
+        foreach (string notice in notices) options.Notice?.Invoke(notice);
+        return images.SelectMany(static image => image.Boxes).Select(static box => box.Label).Intersect(spec.Labels).Any()
+            ? Score(images, options)
+            : throw new InvalidDataException(
+                $"{data} has no box of a class that the model knows, such as '{spec.Labels[0]}': name the classes as in the training data");
+    }
+
+    private static Column[] ColumnsOf(AnnotatedImage[] images)
+    {
+        (AnnotatedImage Image, Box Box)[] rows = [.. from image in images from box in image.Boxes select (image, box)];
+        return
+        [
+            Column.FromTexts(Columns[0].Name, [.. rows.Select(static row => row.Image.Entry.Path)]),
+            Column.FromTexts(Columns[1].Name, [.. rows.Select(static row => row.Box.Label)]),
+            Numbers(2, static (_, box) => box.Score),
+            Numbers(3, static (image, box) => box.Left * image.Size.Width),
+            Numbers(4, static (image, box) => box.Top * image.Size.Height),
+            Numbers(5, static (image, box) => box.Width * image.Size.Width),
+            Numbers(6, static (image, box) => box.Height * image.Size.Height),
+        ];
+
+        Column Numbers(int column, Func<AnnotatedImage, Box, float> valueOf) =>
+            Column.FromNumbers(Columns[column].Name, Array.ConvertAll(rows, row => Widen(valueOf(row.Image, row.Box))));
+    }
+
+    private IEnumerable<T[]> Chunks<T>(IEnumerable<T> images) => images.Chunk(Math.Clamp(ChunkBytes / Shape.Length, 1, MostChunkImages));
+
+    private IEnumerable<TResult> Run<T, TResult>(IEnumerable<T> images, PredictionOptions options, Func<T[], TResult> work) =>
+        InOrder(Chunks(images).Select(chunk => (Func<(int, TResult)>)(() => (chunk.Length, work(chunk)))), options);
+
+    private byte[] Pixels(AnnotatedImage[] images)
+    {
+        var pixels = new byte[images.Length * Shape.Length];
+        for (int i = 0; i < images.Length; i++) images[i].Read(Shape, pixels.AsSpan(i * Shape.Length, Shape.Length));
+        return pixels;
+    }
+}

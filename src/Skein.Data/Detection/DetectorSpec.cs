@@ -1,0 +1,65 @@
+using System.Text.Json;
+using System.Text.Json.Nodes;
+using Skein.Data.Images;
+
+namespace Skein.Data.Detection;
+
+/// <summary>What a detector has learned from its data, beside its weights.</summary>
+/// <param name="Input">How an image becomes its input.</param>
+/// <param name="Labels">Its classes.</param>
+/// <param name="Baseline">The boxes that a model would report in every image if it did not look at the pixels.</param>
+internal sealed record DetectorSpec(ImagePreprocessing Input, IReadOnlyList<string> Labels, Box[] Baseline)
+{
+    /// <summary>The input's sides are multiples of this, the stride of the network's last stage.</summary>
+    public const int SideStep = 32;
+
+    private const string BaselineField = "baseline_boxes";
+    private const int ComparedBoxes = 500, BaselineBoxesPerClass = 10;
+
+    /// <summary>Reads the <c>preprocessing</c> object of <c>model.json</c>.</summary>
+    /// <exception cref="InvalidDataException">A field is missing or out of range.</exception>
+    public static DetectorSpec FromJson(JsonObject? json, IReadOnlyList<string> labels)
+    {
+        var input = ImagePreprocessing.FromJson(json);
+        try
+        {
+            return input.Shape is { Channels: 3 } shape && shape.Height % SideStep == 0 && shape.Width % SideStep == 0
+                && labels.Count > 0 && labels.Distinct().Count() == labels.Count
+                ? new(input, labels, [.. (json![BaselineField].Deserialize<float[][]>() ?? []).Select(ToBox)])
+                : throw new JsonException($"a detector needs distinct labels, and RGB images whose sides are multiples of {SideStep}");
+        }
+        catch (JsonException error)
+        {
+            throw new InvalidDataException($"model.json is damaged: {error.Message}", error);
+        }
+
+        Box ToBox(float[] values) => values is [>= 0 and var label, var left, var top, var right, var bottom, var score]
+            && label < labels.Count
+            ? new(labels[(int)label], left, top, right, bottom, score)
+            : throw new JsonException($"each of the '{BaselineField}' needs a class, four edges and a score");
+    }
+
+    /// <summary>Returns, for each class, the training boxes that match the most others of that class.</summary>
+    public static Box[] FitBaseline(IEnumerable<Box> training) =>
+    [
+        .. training.Where(static box => !box.IsCrowd).GroupBy(static box => box.Label).SelectMany(static group =>
+        {
+            Box[] sample = [.. group.Chunk(1 + (group.Count() / ComparedBoxes)).Select(static chunk => chunk[0])];
+            return BoxSelection.Suppress(sample.Select(box => box with { Score = ShareNear(box) }), BaselineBoxesPerClass);
+
+            float ShareNear(Box box) => sample.Count(other => box.IntersectionOverUnion(other) >= 0.5) / (float)sample.Length;
+        }),
+    ];
+
+    /// <summary>Returns the <c>preprocessing</c> object of <c>model.json</c>.</summary>
+    public JsonObject ToJson()
+    {
+        JsonObject json = Input.ToJson();
+        Dictionary<string, int> classes = IndexLabels();
+        json[BaselineField] = JsonSerializer.SerializeToNode(
+            Array.ConvertAll(Baseline, box => (float[])[classes[box.Label], box.Left, box.Top, box.Right, box.Bottom, box.Score]));
+        return json;
+    }
+
+    public Dictionary<string, int> IndexLabels() => Labels.Index().ToDictionary(static one => one.Item, static one => one.Index);
+}

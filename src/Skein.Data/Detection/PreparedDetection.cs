@@ -1,0 +1,158 @@
+using Skein.Data.Images;
+using Skein.Data.Preprocessing;
+using static Skein.Data.Detection.AnnotatedImage;
+
+namespace Skein.Data.Detection;
+
+/// <summary>Annotated images, checked and split for training a detector. Every image is decoded once. Immutable.</summary>
+internal sealed class PreparedDetection
+{
+    // An object of two cells of the network's grid is still found well.
+    private const int UsualSide = 256, LargestSide = 640, SmallObjectPixels = 16;
+
+    private readonly List<string> notices = [], warnings = [];
+
+    /// <param name="path">As for <see cref="AnnotatedImages.Open"/>.</param>
+    /// <param name="task">How to split and resize the images.</param>
+    /// <param name="initial">The model whose input and classes are kept, or null.</param>
+    /// <exception cref="FileNotFoundException">The path does not exist.</exception>
+    /// <exception cref="InvalidDataException">An image or an annotation is bad, or there are too few.</exception>
+    public PreparedDetection(string path, ImageTask task, DetectorSpec? initial)
+    {
+        Name = path;
+        AnnotatedImage[][] listed = List(task);
+        if (!HasObjects(listed[0])) throw new InvalidDataException($"{path} has no training image with a box: add annotations");
+        ImagePreprocessing input = initial?.Input ?? ImagePreprocessing.ForImageNet(ChooseShape(listed[0], task.Size));
+        bool keep = listed.Sum(static images => (long)images.Length) * input.Shape.Length <= task.CacheBytes;
+        task.Group.CheckSame(path, $"{string.Join(" + ", listed.Select(static part => part.Length))} images of {input.Shape}");
+        var scan = new ImageScan(input.Shape, keep, task.SkipBadImages, task.Group);
+        AnnotatedImage[][] parts = Array.ConvertAll(listed, images => Scan(images, scan, notices));
+
+        (HasValidationFiles, Test) = (HasObjects(parts[1]), parts[2]);
+        AnnotatedImage[] training = WithoutCopies(parts[0], HasValidationFiles ? [.. parts[1], .. Test] : Test);
+        (Training, Validation) = HasValidationFiles ? (training, parts[1]) : Draw(training, task);
+        if (!HasObjects(Training) || !HasObjects(Validation))
+        {
+            throw new InvalidDataException(
+                $"{path} has too few different images with boxes to train on some and hold out others: add images");
+        }
+
+        Box[] boxes = [.. Training.SelectMany(static image => image.Boxes).Where(static box => !box.IsCrowd)];
+        string[] labels = [.. (initial?.Labels ?? []).Union(LocalFiles.InNaturalOrder(boxes.Select(static box => box.Label).Distinct()))];
+        if (initial is not null && labels.Length > initial.Labels.Count)
+        {
+            notices.Add($"the initial model gains {labels.Length - initial.Labels.Count} class(es), such as '{labels[^1]}'");
+        }
+
+        Spec = new(input, labels, DetectorSpec.FitBaseline(boxes));
+    }
+
+    public string Name { get; }
+
+    public DetectorSpec Spec { get; }
+
+    public AnnotatedImage[] Training { get; }
+
+    public AnnotatedImage[] Validation { get; }
+
+    /// <summary>Empty if the validation images also give the final metrics.</summary>
+    public AnnotatedImage[] Test { get; }
+
+    /// <summary>Whether the data came with its own validation split.</summary>
+    public bool HasValidationFiles { get; }
+
+    public IReadOnlyList<string> Notices => notices;
+
+    public IReadOnlyList<string> Warnings => warnings;
+
+    private static double Median(IEnumerable<double> values)
+    {
+        double[] sorted = [.. values.Order()];
+        return sorted[sorted.Length / 2];
+    }
+
+    // Roboflow names the augmented versions of a photo PHOTO.rf.HASH.jpg.
+    private static string? SourceOf(AnnotatedImage image) =>
+        Path.GetFileName(image.Entry.Path).Split(".rf.") is [var photo, _] ? photo : null;
+
+    /// <summary>Returns the training, the validation and the test images.</summary>
+    private AnnotatedImage[][] List(ImageTask task)
+    {
+        ILookup<RowRole, AnnotatedImage> parts = AnnotatedImages.Open(Name, task.SkipBadImages, notices.Add, warnings.Add)
+            .ToLookup(static image => image.Split ?? RowRole.Training);
+        AnnotatedImage[] test = HeldOut(RowRole.Test, task.TestData is null ? null : "--test-data was given");
+        if (task.TestData is { } other) test = AnnotatedImages.OpenHeldOut(other, task.SkipBadImages, notices.Add, warnings.Add);
+        return
+        [
+            [.. parts.Count == 1 ? parts.Single() : parts[RowRole.Training]],
+            HeldOut(RowRole.Validation, task.ValidationSplit is null ? null : "--validation-split was given"), test,
+        ];
+
+        AnnotatedImage[] HeldOut(RowRole split, string? replaced)
+        {
+            AnnotatedImage[] images = parts.Count == 1 ? [] : [.. parts[split]];
+            string? reason = replaced ?? (HasObjects(images) ? null : "their split has no boxes");
+            if (images.Length == 0 || reason is null) return images;
+            notices.Add($"{images.Length:N0} image(s), such as {images[0].Entry.Path}, are not used: {reason}");
+            return [];
+        }
+    }
+
+    private AnnotatedImage[] WithoutCopies(AnnotatedImage[] training, AnnotatedImage[] heldOut)
+    {
+        HashSet<long> held = [.. heldOut.Select(static image => image.Scanned!.Hash)];
+        ILookup<bool, AnnotatedImage> isCopy = training.ToLookup(image => held.Contains(image.Scanned!.Hash));
+        if (isCopy[true].FirstOrDefault() is { Entry.Path: var first })
+        {
+            notices.Add($"{isCopy[true].Count():N0} image(s), such as {first}, are not trained on: they are copies of held-out images");
+        }
+
+        return [.. isCopy[false]];
+    }
+
+    /// <summary>Holds out random images. Copies stay together, and the split is stratified by each image's rarest class.</summary>
+    private (AnnotatedImage[] Training, AnnotatedImage[] Validation) Draw(AnnotatedImage[] images, ImageTask task)
+    {
+        var rarity = images.SelectMany(static image => image.Boxes).CountBy(static box => box.Label).OrderBy(static one => one.Value)
+            .Index().ToDictionary(static one => one.Item.Key, static one => one.Index);
+        AnnotatedImage[][] groups =
+        [
+            .. images.GroupBy(static image => image.Scanned!.Hash).GroupBy(static copies => SourceOf(copies.First()) ?? (object)copies.Key)
+                .Select(static group => group.SelectMany(static copies => copies).ToArray()),
+        ];
+        long[] counts = ValidationSplit.CountClasses(groups.Select(StratumOf), rarity.Count + 1);
+        (AnnotatedImage[][] training, AnnotatedImage[][] validation) =
+            ValidationSplit.Of(counts, task.ValidationSplit, Test.Length > 0, task.Seed).Divide(groups, StratumOf, Name);
+        return ([.. training.SelectMany(static group => group)], [.. validation.SelectMany(static group => group)]);
+
+        double StratumOf(AnnotatedImage[] group) => group[0].Boxes.Select(box => rarity[box.Label]).Append(rarity.Count).Min();
+    }
+
+    private ImageShape ChooseShape(AnnotatedImage[] images, int? requested)
+    {
+        if (requested is < 1 or > ImagePreprocessing.MaxSide)
+        {
+            throw new ArgumentException($"the image size is {requested}: it must be from 1 to {ImagePreprocessing.MaxSide}");
+        }
+
+        double aspect = Median(images.Select(static image => (double)image.Size.Width / image.Size.Height));
+        double original = Median(images.Select(static image => (double)Math.Max(image.Size.Height, image.Size.Width)));
+        (double width, double height) = (Math.Min(1, aspect), Math.Min(1, 1 / aspect));
+        // As a fraction of the longer side.
+        (string label, double size) = images.SelectMany(static image => image.Boxes).GroupBy(static box => box.Label)
+            .Select(boxes => (boxes.Key, Size: Median(boxes.Select(box => Math.Sqrt(box.Area * width * height)))))
+            .MinBy(static one => one.Size);
+        int side = Round(requested ?? Math.Clamp(SmallObjectPixels / size, Math.Min(original, UsualSide), LargestSide));
+        var shape = new ImageShape(Round(side * height), Round(side * width), 3);
+        string reason = requested is null ? "; --image-size changes that" : $", as the sides must be multiples of {DetectorSpec.SideStep}";
+        if (side != requested) notices.Add($"images are resized to {shape.Width}×{shape.Height}{reason}");
+        if (size * side < SmallObjectPixels / 2)
+        {
+            warnings.Add($"a usual '{label}' has only {size * side:0.#} pixels at that size, so many will be missed: raise --image-size");
+        }
+
+        return DeepRange.Fit(Array.ConvertAll(images, static image => image.Entry), shape, notices);
+
+        static int Round(double pixels) => DetectorSpec.SideStep * Math.Max(1, (int)Math.Round(pixels / DetectorSpec.SideStep));
+    }
+}

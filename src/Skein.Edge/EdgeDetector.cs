@@ -1,0 +1,126 @@
+using System.Text.Json;
+using Skein.Data.Images;
+
+namespace Skein.Edge;
+
+/// <summary>Finds objects in images of any size, with a detector that Skein has exported. Thread-safe.</summary>
+public sealed class EdgeDetector : IDisposable
+{
+    private const string Image = "image", Boxes = "boxes", Scores = "scores", Classes = "classes";
+    private const int Rgb = 3, Rgba = 4, Edges = 4, LargestSide = 4096;
+
+    private readonly OnnxModel model;
+    private readonly int inputHeight, inputWidth;
+
+    private EdgeDetector(OnnxModel model)
+    {
+        this.model = model;
+        if (model.Inputs is not [{ Name: Image, Shape: [_, > 0 and var height, > 0 and var width, Rgb] }]
+            || Math.Max(height, width) > LargestSide || !model.Outputs.Any(static output => output.Name == Boxes))
+        {
+            throw NoDetector(model.Name);
+        }
+
+        (inputHeight, inputWidth) = ((int)height, (int)width);
+        try
+        {
+            using var labels = JsonDocument.Parse(model.Metadata.GetValueOrDefault("labels", ""));
+            Labels = [.. labels.RootElement.EnumerateArray().Select(static label => label.GetString() ?? throw new JsonException())];
+        }
+        catch (Exception error) when (error is JsonException or InvalidOperationException)
+        {
+            throw new InvalidDataException($"the metadata 'labels' of {model.Name} is not a JSON list of strings", error);
+        }
+    }
+
+    /// <summary>The classes, spelled as in the training data.</summary>
+    public IReadOnlyList<string> Labels { get; }
+
+    /// <inheritdoc cref="OnnxModel.Open"/>
+    public static EdgeDetector Open(string path, int threads = 0)
+    {
+        var model = OnnxModel.Open(path, threads);
+        try
+        {
+            return new EdgeDetector(model);
+        }
+        catch
+        {
+            model.Dispose();
+            throw;
+        }
+    }
+
+    /// <summary>Returns the objects in an upright image, best first. The image is resized as the training images were.</summary>
+    /// <param name="pixels">Row after row, with the channels of a pixel together: gray, RGB, or RGBA whose alpha is ignored.</param>
+    /// <param name="height">The number of rows.</param>
+    /// <param name="width">The number of columns.</param>
+    /// <exception cref="ArgumentException">The bytes are not an image of this size.</exception>
+    public IReadOnlyList<DetectedObject> Detect(ReadOnlySpan<byte> pixels, int height, int width)
+    {
+        long area = height > 0 && width > 0 ? (long)height * width : long.MaxValue;
+        if (Math.DivRem(pixels.Length, area) is not ((1 or Rgb or Rgba) and var channels, 0))
+        {
+            throw new ArgumentException(
+                $"{pixels.Length} bytes are not an image of {height} rows and {width} columns with 1, 3 or 4 channels");
+        }
+
+        var resized = new byte[inputHeight * inputWidth * Rgba];
+        if (channels != Rgba) pixels = Repack(pixels, (int)channels, Rgba);
+        BilinearResize.Apply(pixels, height, width, resized, inputHeight, inputWidth);
+        var input = new OnnxTensor(Repack(resized, Rgba, Rgb), 1, inputHeight, inputWidth, Rgb);
+        return ReadBoxes(model.Name, model.Run(new Dictionary<string, OnnxTensor> { [Image] = input }), 1, Labels, height, width)[0];
+    }
+
+    /// <summary>Frees the model.</summary>
+    public void Dispose() => model.Dispose();
+
+    /// <summary>Returns each image's objects in a detector's outputs, scaled to a size.</summary>
+    /// <exception cref="InvalidDataException">The outputs are not a detector's.</exception>
+    internal static List<DetectedObject>[] ReadBoxes(
+        string name, IReadOnlyDictionary<string, OnnxTensor> outputs, int images, IReadOnlyList<string> labels, int height, int width)
+    {
+        if (outputs.GetValueOrDefault(Boxes)?.Values is not float[] edges || outputs.GetValueOrDefault(Scores)?.Values is not float[] scores
+            || outputs.GetValueOrDefault(Classes)?.Values is not long[] classes || classes.Any(label => label >= labels.Count)
+            || classes.Length != scores.Length || edges.Length != Edges * scores.Length || scores.Length % images != 0)
+        {
+            throw NoDetector(name);
+        }
+
+        List<DetectedObject>[] found = [.. Enumerable.Range(0, images).Select(static _ => new List<DetectedObject>())];
+        for (int i = 0; i < classes.Length; i++)
+        {
+            if (classes[i] < 0) continue;
+            ReadOnlySpan<float> box = edges.AsSpan(i * Edges, Edges);
+            (float across, float down) = ((box[2] - box[0]) * width, (box[3] - box[1]) * height);
+            found[i / (classes.Length / images)].Add(
+                new(labels[(int)classes[i]], scores[i], box[0] * width, box[1] * height, across, down));
+        }
+
+        return found;
+    }
+
+    private static InvalidDataException NoDetector(string name) =>
+        new($"{name} is not a detector from 'skein export': run it with {nameof(EdgePredictor)} or {nameof(OnnxModel)} instead");
+
+    private static byte[] Repack(ReadOnlySpan<byte> pixels, int from, int to)
+    {
+        int count = pixels.Length / from;
+        var packed = new byte[checked(count * to)];
+        for (int i = 0; i < count; i++)
+        {
+            for (int channel = 0; channel < Rgb; channel++) packed[(i * to) + channel] = pixels[(i * from) + (from == 1 ? 0 : channel)];
+        }
+
+        return packed;
+    }
+}
+
+/// <summary>An object that <see cref="EdgeDetector"/> has found. Its box is in pixels of the image, from the top left corner.</summary>
+/// <param name="Label">Its class.</param>
+/// <param name="Score">The model's confidence, from 0 to 1.</param>
+/// <param name="X">The box's left edge.</param>
+/// <param name="Y">The box's top edge.</param>
+/// <param name="Width">The box's width.</param>
+/// <param name="Height">The box's height.</param>
+public sealed record DetectedObject(string Label, float Score, float X, float Y, float Width, float Height);

@@ -1,0 +1,186 @@
+using System.Numerics;
+using Skein.Data.Detection;
+using Skein.Data.Images;
+using Skein.Data.Prediction;
+using Skein.Training;
+using Skein.Workloads.Images;
+using Skein.Workloads.Tables;
+using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Detection;
+
+/// <summary>Finds the objects in images, from scratch or from a pretrained ResNet.</summary>
+internal sealed class DetectionTask : LearningTask, IScoredTask
+{
+    private const int Batch = 12, UsualSteps = 1000, FewestEpochs = 12, MostEpochs = 200, Validations = 10, FineTuningSpeedup = 2;
+    private const double FineTuningRate = 3e-4;
+
+    // With a shorter warm-up, the first steps amplify the rounding differences between numbers of workers.
+    private static readonly Hyperparameters Unfitted =
+        new(FewestEpochs, Batch, "adamw", 3e-3, WarmupSteps: 120, WeightDecay: 0.05) { MaxGradientNorm = 10 };
+
+    public override string Name => ModelTasks.Detection;
+
+    public override string Summary => "a detector learns from the boxes in its annotation files";
+
+    public override IReadOnlyList<string> Goals => [ModelTasks.Detection];
+
+    public override IReadOnlyList<string> Options => ["--test-data", "--validation-split", "--skip-bad-rows", "--image-size", "--augment"];
+
+    public override string PreprocessingKind => ImagePreprocessing.Kind;
+
+    public override bool PredictsFiles => true;
+
+    public IReadOnlyList<TaskMetric> Metrics =>
+        [new(AveragePrecision.Map50, Maximizes: true), new(AveragePrecision.Map50To95, Maximizes: true)];
+
+    /// <exception cref="InvalidDataException">The description is damaged.</exception>
+    public static DetectorSpec SpecOf(ModelDescription description) => DetectorSpec.FromJson(description.Preprocessing, description.Labels);
+
+    /// <summary>Returns how a job's images are read and split.</summary>
+    public static ImageTask SettingsOf(TaskOptions options) => new()
+    {
+        TestData = options.TestData,
+        ValidationSplit = options.ValidationSplit,
+        Group = options.Group,
+        Size = options.Get<int?>("--image-size"),
+        SkipBadImages = options.SkipBadRows,
+        Seed = options.Seed,
+    };
+
+    /// <summary>Runs a detector on pixels [n, height, width, 3], and returns its candidates. Thread-safe.</summary>
+    public static float[] Run(nn.Module<Tensor, Tensor> module, DetectorSpec spec, byte[] pixels)
+    {
+        using var scope = NewDisposeScope();
+        using var noGradient = no_grad();
+        ImageShape shape = spec.Input.Shape;
+        Tensor images = tensor(pixels, [pixels.Length / shape.Length, shape.Height, shape.Width, shape.Channels]);
+        return module.call(ImageDataset.Standardize(images.to(ModelScoring.DeviceOf(module)), spec.Input)).cpu().contiguous()
+            .data<float>().ToArray();
+    }
+
+    /// <summary>Returns a predictor for a detector, which owns <paramref name="owned"/>.</summary>
+    public static DetectionPredictor PredictorOf(nn.Module<Tensor, Tensor> module, DetectorSpec spec, IDisposable? owned = null) => new(
+        spec,
+        (pixels, threshold) =>
+            BoxSelection.Select(Run(module, spec, pixels), pixels.Length / spec.Input.Shape.Length, spec.Labels, threshold),
+        owned);
+
+    public override bool Claims(TaskOptions options) => options.Goal == ModelTasks.Detection;
+
+    public override Workload Create(TaskOptions options)
+    {
+        var augmentation = Enum.Parse<ImageAugmentation>(options.Get<string>("--augment") ?? "flip", ignoreCase: true);
+        ModelDescription? initial = options.Initial?.Description;
+        ResNetWeights? pretrained = initial is null && options.Pretrained is { } weights ? ResNetWeights.Open(weights) : null;
+        string model = initial?.Architecture.Model ?? pretrained?.Architecture ?? ImageModels.Cnn, choice = pretrained?.Path ?? model;
+        var outline = new Workload
+        {
+            Name = Name,
+            Description = "finds objects in images",
+            Models = [new(choice, static _ => throw new InvalidOperationException("a detector depends on its data"))],
+            Defaults = model == ImageModels.Cnn ? Unfitted : Unfitted with { LearningRate = FineTuningRate },
+            LearningRateSchedule = TableWorkload.CosineDecay,
+        };
+        return outline.FittedBy(Fit);
+
+        Workload Fit()
+        {
+            var images = new PreparedDetection(options.Data, SettingsOf(options), initial is null ? null : SpecOf(initial));
+            (DetectorSpec spec, int steps) = (images.Spec, (images.Training.Length + Batch - 1) / Batch);
+            int epochs = Math.Clamp(UsualSteps / steps, FewestEpochs, MostEpochs) / (model == ImageModels.Cnn ? 1 : FineTuningSpeedup);
+            var loss = new DetectionLoss(spec, images.Training.SelectMany(static image => image.Boxes));
+            Workload fitted = outline;
+            return fitted = outline with
+            {
+                Models = [new(choice, _ => StartFrom(options.Initial, Detector.Create(model, spec.Labels.Count, pretrained)))],
+                Defaults = (options.Initial?.Adjust(outline.Defaults, spec.Labels.Count) ?? outline.Defaults) with { Epochs = epochs },
+                Objective = new Objective(loss.Of),
+                SampleShape = [3, spec.Input.Shape.Height, spec.Input.Shape.Width],
+                DescribeModel = _ => Describe(spec, model),
+                InspectData = () => new DataInspection(fitted, Report(images)),
+                PrepareAsync = _ =>
+                {
+                    var validation = new DetectionDataset(images.Validation, spec.Input, loss);
+                    DetectionDataset test = images.Test.Length == 0 ? validation : new(images.Test, spec.Input, loss);
+                    var training = new DetectionDataset(images.Training, spec.Input, loss, augmentation)
+                    {
+                        Checksum = ChecksumOf(images.Training),
+                        PreprocessingDigest = Describe(spec with { Baseline = [] }, model).DigestPreprocessing(),
+                    };
+                    return Task.FromResult(new TrainingData(training, test)
+                    {
+                        // It only draws a curve and chooses no epoch, so the score on these images is not optimistic.
+                        Validation = new(validation) { EverySteps = steps * Math.Max(1, epochs / Validations) },
+                        HasValidationFiles = images.HasValidationFiles || images.Test.Length > 0,
+                        Fitted = fitted,
+                    });
+                },
+            };
+        }
+    }
+
+    public override IReadOnlyDictionary<string, object?>? OptionsFixedBy(InitialModel initial)
+    {
+        ImageShape shape = SpecOf(initial.Description).Input.Shape;
+        return new Dictionary<string, object?>
+        {
+            ["--task"] = ModelTasks.Detection,
+            ["--model"] = initial.Description.Architecture.Model,
+            ["--image-size"] = Math.Max(shape.Height, shape.Width),
+        };
+    }
+
+    public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) =>
+        Detector.Create(description.Architecture.Model, SpecOf(description).Labels.Count);
+
+    public override Predictor CreatePredictor(string folder, ModelDescription description, nn.Module<Tensor, Tensor> module) =>
+        PredictorOf(module, SpecOf(description), module);
+
+    public TaskScore Score(ScoreContext context)
+    {
+        using DetectionPredictor predictor = PredictorOf(context.Model, SpecOf(context.Description));
+        AnnotatedImage[] images = ((DetectionDataset)context.Data.Test).Images;
+        TaskScore score = predictor.Score(images, new(), withCharts: context.Purpose == ScorePurpose.Test);
+        // Warnings about the initial model's classes would read as if they were about the new model's.
+        return context.Purpose == ScorePurpose.Initial ? new(score.Rows, score.Metrics) : score;
+    }
+
+    private static uint ChecksumOf(AnnotatedImage[] images) => images
+        .SelectMany(static image => image.Boxes.Select(static box => (long)BitConverter.SingleToInt32Bits(box.Left + box.Top + box.Area))
+            .Append(image.Scanned!.Hash))
+        .Aggregate(0u, static (sum, value) => BitOperations.Crc32C(sum, (ulong)value));
+
+    private static string[] Report(PreparedDetection images)
+    {
+        string test = images.Test.Length == 0 ? "" : $"; {images.Test.Length:N0} test images";
+        var counts = images.Training.SelectMany(static image => image.Boxes).CountBy(static box => box.Label).ToDictionary();
+        string[] classes = [.. images.Spec.Labels.Select(label => $"{label} {counts.GetValueOrDefault(label):N0}")];
+        return DataReport.Printable(
+        [
+            $"{images.Name}: {images.Training.Length:N0} training and {images.Validation.Length:N0} validation images{test}",
+            $"  {"boxes",-11} {DataReport.Some(classes, DataReport.MostLabels)}",
+            $"  {"input",-11} {images.Spec.Input.Shape}",
+            .. images.Notices.Select(static notice => $"note: {notice}"),
+            .. images.Warnings.Select(static warning => $"warning: {warning}"),
+        ]);
+    }
+
+    private Detector StartFrom(InitialModel? initial, Detector network)
+    {
+        if (initial is null) return network;
+        using nn.Module trained = initial.LoadInto(CreateModel(initial.Description));
+        InitialModel.Copy(trained, network, []);
+        return network;
+    }
+
+    private ModelDescription Describe(DetectorSpec spec, string model) => new()
+    {
+        Architecture = new(Name, model),
+        Task = ModelTasks.Detection,
+        Preprocessing = spec.ToJson(),
+        Labels = spec.Labels,
+        Input = new("float32", [3, spec.Input.Shape.Height, spec.Input.Shape.Width]),
+    };
+}

@@ -1,0 +1,108 @@
+using System.Globalization;
+using System.Text.Json;
+using Skein.Data.Detection;
+using Skein.Edge;
+using Skein.Workloads.Detection;
+using SkiaSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Cli.Tests;
+
+public sealed class DetectionTests : IDisposable
+{
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-detection-").FullName;
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    /// <summary>Writes a YOLO folder of noisy images of 32×32 pixels with a red or a blue square each; every sixth is empty.</summary>
+    internal static string WriteSquares(string folder, int images)
+    {
+        var random = new Random(1);
+        string data = Directory.CreateDirectory(Path.Combine(folder, "squares")).FullName;
+        File.WriteAllLines(Path.Combine(data, "classes.txt"), ["red", "blue"]);
+        for (int image = 0; image < images; image++)
+        {
+            (int x, int y, int side) = (random.Next(17), random.Next(17), image % 6 == 5 ? 0 : 10 + random.Next(6));
+            Save(Path.Combine(data, $"{image}.png"), Draw(32, 32, SKRectI.Create(x, y, side, side), image % 2 == 0, random));
+            File.WriteAllText(Path.Combine(data, $"{image}.txt"), side == 0 ? "" : FormattableString.Invariant(
+                $"{image % 2} {(x + (side / 2.0)) / 32} {(y + (side / 2.0)) / 32} {side / 32.0} {side / 32.0}"));
+        }
+
+        return data;
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_detector_learns_and_finds_a_box_in_pixels_of_a_larger_image_also_on_the_edge()
+    {
+        string run = Path.Combine(folder, "run"), onnx = $"{run}.onnx", photo = Path.Combine(folder, "photo.png");
+        TrainSummary summary = await NewTaskTests.TrainAsync(
+            new() { Workload = WriteSquares(folder, 120), Task = "detection", ImageSize = 32, Epochs = 20, RunDirectory = run });
+        using SKBitmap large = Draw(160, 96, SKRectI.Create(70, 12, 60, 36), isRed: false, new Random(2));
+        Save(photo, large.Copy());
+        await NewTaskTests.JsonAsync("predict", run, photo, "--output", $"{photo}.csv", "--threshold", "0.3");
+        await NewTaskTests.JsonAsync("export", run, "--output", onnx, "--threshold", "0.3");
+        using var edge = EdgeDetector.Open(onnx);
+
+        Assert.InRange(summary.TestMetrics!["map_50"], 0.9, 1);
+        Assert.InRange(summary.BaselineMetrics!["map_50"], 0, 0.3);
+        Assert.Equal(4, summary.TaskCharts!["detection"]!["samples"]!.AsArray().Count);
+        string[] lines = File.ReadAllLines($"{photo}.csv"), row = Assert.Single(lines[1..]).Split(',');
+        Assert.Equal(("path,label,score,x,y,width,height", photo, "blue"), (lines[0], row[0], row[1]));
+        float[] values = [.. row[2..].Select(static cell => float.Parse(cell, CultureInfo.InvariantCulture))];
+        Assert.Equal([70, 12, 60, 36], values[1..], static (a, b) => Math.Abs(a - b) < 10);
+        byte[] rgb = [.. large.Pixels.SelectMany(static color => new[] { color.Red, color.Green, color.Blue })];
+        DetectedObject found = Assert.Single(edge.Detect(rgb, 96, 160));
+        Assert.Equal("blue", found.Label);
+        Assert.Equal(values, [found.Score, found.X, found.Y, found.Width, found.Height], static (a, b) => Math.Abs(a - b) < 1e-2);
+
+        JsonElement evaluated = await NewTaskTests.JsonAsync("evaluate", onnx, Path.Combine(folder, "squares"));
+        Assert.InRange(evaluated.GetProperty("metrics").GetProperty("map_50").GetDouble(), 0.9, 1);
+    }
+
+    [Fact]
+    public void A_ResNet_in_training_gives_an_image_the_same_output_in_any_batch()
+    {
+        using var scope = NewDisposeScope();
+        using Detector detector = Detector.Create("torchvision-resnet18", labels: 2);
+        detector.eval();
+        detector.train();
+        Tensor images = randn([2, 3, 64, 64], generator: new Generator(1));
+
+        Assert.InRange((detector.call(images)[0] - detector.call(images.narrow(0, 0, 1))[0]).abs().max().item<float>(), 0, 1e-4);
+    }
+
+    [Fact]
+    public void The_loss_is_zero_for_exact_boxes_and_counts_each_object_and_each_empty_image()
+    {
+        Box[] boxes = [new("a", 0.1f, 0.1f, 0.15f, 0.15f), new("a", 0.3f, 0.2f, 1, 0.9f)];
+        var values = new float[2 * 64 * DetectionLoss.Targets];
+        var objective = new DetectionLoss(new(new(new(64, 64, 3), [], []), ["a"], []), boxes);
+        objective.Assign(boxes, 8, 8, values.AsSpan(0, values.Length / 2));
+        objective.Assign([], 8, 8, values.AsSpan(values.Length / 2));
+        using var scope = NewDisposeScope();
+        Tensor targets = tensor(values, [2, 64, DetectionLoss.Targets]);
+
+        Training.LossSum loss = objective.Of(cat([targets.narrow(2, 0, 4), (targets.narrow(2, 5, 1) * 40) + 20], 2), targets);
+
+        Assert.Equal(0, loss.Sum.item<float>(), 1e-4);
+        Assert.Equal(3, loss.Weight, 1e-5);
+    }
+
+    private static SKBitmap Draw(int width, int height, SKRectI square, bool isRed, Random random) => new(width, height)
+    {
+        Pixels =
+        [
+            .. Enumerable.Range(0, width * height).Select(at => square.Contains(at % width, at / width)
+                ? isRed ? SKColors.Red : SKColors.Blue
+                : new SKColor((byte)(100 + random.Next(20)), (byte)(100 + random.Next(20)), 110)),
+        ],
+    };
+
+    private static void Save(string path, SKBitmap owned)
+    {
+        using SKBitmap bitmap = owned;
+        using SKData png = bitmap.Encode(SKEncodedImageFormat.Png, 100);
+        File.WriteAllBytes(path, png.ToArray());
+    }
+}
