@@ -29,6 +29,7 @@
     - href: how-to/train-trees.md
     - href: how-to/recommend-items.md
     - href: how-to/detect-anomalies.md
+    - href: how-to/forecast-series.md
     - href: how-to/train-on-images.md
     - href: how-to/detect-objects.md
     - href: how-to/large-and-remote-data.md

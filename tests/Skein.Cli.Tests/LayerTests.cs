@@ -22,7 +22,7 @@ public sealed class LayerTests
         ".+Tasks+Language+Ratings",
         "Pretrained Recommending Tables",
         "Anomalies Images FineTuning+Texts Trees",
-        "Blending Detection",
+        "Blending Detection Forecasting",
         "Trained");
 
     [Fact]

@@ -11,11 +11,12 @@ internal enum WindowStatistic
 
     /// <summary>The population standard deviation.</summary>
     [JsonStringEnumMemberName("std")] Std,
-    [JsonStringEnumMemberName("min")] Min,
-    [JsonStringEnumMemberName("max")] Max,
 
     /// <summary>The slope of the least-squares line, per row.</summary>
     [JsonStringEnumMemberName("slope")] Slope,
+
+    /// <summary>The value of that line at the row: the level without its noise, and without the mean's delay.</summary>
+    [JsonStringEnumMemberName("trend")] Trend,
 }
 
 /// <summary>
@@ -53,29 +54,26 @@ internal sealed record SeriesWindow(
     {
         ReadOnlySpan<double> window = series[Math.Max(0, series.Length - Rows)..];
         // Sums of differences from one of the values keep the digits of large numbers, and are exactly 0 for a constant.
-        double first = double.NaN, min = double.PositiveInfinity, max = double.NegativeInfinity;
-        double count = 0, sum = 0, squares = 0, places = 0, placeSquares = 0, products = 0;
+        double first = double.NaN, count = 0, sum = 0, squares = 0, places = 0, placeSquares = 0, products = 0;
         for (int place = 0; place < window.Length; place++)
         {
             double value = window[place];
             if (!double.IsFinite(value)) continue;
             if (count++ == 0) first = value;
-            if (value < min) min = value;
-            if (value > max) max = value;
             value -= first;
             (sum, squares, products) = (sum + value, squares + (value * value), products + (value * place));
             (places, placeSquares) = (places + place, placeSquares + (place * place));
         }
 
+        double slope = count == 1 ? 0 : (products - (sum * places / count)) / (placeSquares - (places * places / count));
         for (int at = 0; at < results.Length; at++)
         {
             results[at] = count == 0 ? double.NaN : Statistics[at] switch
             {
                 WindowStatistic.Mean => first + (sum / count),
                 WindowStatistic.Std => Math.Sqrt(Math.Max(0, squares - (sum * sum / count)) / count),
-                WindowStatistic.Min => min,
-                WindowStatistic.Max => max,
-                _ => count == 1 ? 0 : (products - (sum * places / count)) / (placeSquares - (places * places / count)),
+                WindowStatistic.Slope => slope,
+                _ => first + (sum / count) + (slope * (window.Length - 1 - (places / count))),
             };
         }
     }

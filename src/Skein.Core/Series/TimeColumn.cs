@@ -42,6 +42,9 @@ internal readonly record struct SeriesTime(double Clock, int? Offset = null)
 internal sealed partial record TimeColumn(
     string Name, TimeNotation Notation = TimeNotation.Number, bool? DayFirst = null, string? Separator = null)
 {
+    [JsonIgnore]
+    public bool AreDates => Notation != TimeNotation.Number;
+
     private static CultureInfo Invariant => CultureInfo.InvariantCulture;
 
     /// <summary>Returns the column of a period such as 2024-03, 2024-Q1 or 2024-W05; null for any other text.</summary>
@@ -125,7 +128,8 @@ internal sealed partial record TimeColumn(
 
     // Local clocks repeat an hour when daylight saving time ends: in Europe, in North America, and in Australia and New Zealand.
     private bool MayRepeat(SeriesTime time) => Notation == TimeNotation.Date && time.Offset is null
-        && time.Date is { DayOfWeek: DayOfWeek.Sunday, Hour: >= 1 and <= 3 } and ({ Month: 10, Day: >= 25 } or { Month: 4 or 11, Day: <= 7 });
+        && time.Date is { DayOfWeek: DayOfWeek.Sunday, Hour: >= 1 and <= 3 }
+        && time.Date is { Month: 10, Day: >= 25 } or { Month: 4 or 11, Day: <= 7 };
 
     [GeneratedRegex("^([1-8][0-9]{3})([-/_ ]?[QWMqwm]?)([0-9]{1,2})$")]
     private static partial Regex Period();

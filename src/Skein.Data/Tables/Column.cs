@@ -36,9 +36,13 @@ public sealed record ColumnSpec(string Name, ColumnKind Kind)
     /// <summary>Whether timestamps are written with the time zone UTC, because they are instants and not clock times.</summary>
     internal bool IsUtc { get; init; }
 
+    /// <summary>Whether a timestamp at midnight is written with its time, like the others in its column.</summary>
+    internal bool ShowsMidnight { get; init; }
+
     /// <summary>Returns a cell as text for a file, or null if it is missing.</summary>
-    internal string? Format(Column column, int row) =>
-        column.Format(row) is var text && IsUtc && text is not null ? text + (text.Contains('T') ? "Z" : "T00:00:00Z") : text;
+    internal string? Format(Column column, int row) => column.Format(row) is var text && (IsUtc || ShowsMidnight) && text is not null
+        ? text + (text.Contains('T') ? "" : "T00:00:00") + (IsUtc ? "Z" : "")
+        : text;
 }
 
 /// <summary>The cells of one column in consecutive rows. Immutable; the factory methods do not copy their arrays.</summary>

@@ -30,7 +30,8 @@ public sealed record ValidationSummary
         Kind = hasTestData ? "file" : spec.TimeColumn is not null ? "time" : spec.GroupColumn is not null ? "group" : "random",
         Rows = rows,
         Folds = spec.Folds,
-        GroupColumn = spec.GroupColumn,
+        // A forecast is scored on the later rows of the same series.
+        GroupColumn = spec.Task == ModelTasks.Forecast ? null : spec.GroupColumn,
         TimeColumn = spec.TimeColumn,
     };
 

@@ -11,4 +11,19 @@ public sealed partial record JobSpec
         HelpGroup.Data, "--window", "N", "Give each row statistics of the N rows up to it in its series (--group-column, --time-column)",
         AtLeast = 1, AtMost = Data.Series.SeriesWindow.MostRows, For = Strategies.Workers)]
     public int? Window { get; init; }
+
+    /// <summary>Number of steps, from 1 to 10,000, that the task <c>forecast</c> predicts for each series. That task needs it.</summary>
+    [JobOption(
+        HelpGroup.Data, "--horizon", "H", "Steps to forecast for each series; required for --task forecast", AtLeast = 1,
+        AtMost = Data.Series.ForecastPlan.LongestHorizon, For = Strategies.Workers)]
+    public int? Horizon { get; init; }
+
+    /// <summary>
+    /// Columns whose values a forecast knows in advance, such as a planned price. An entry may list several, separated by commas. Default:
+    /// those that the data has for a whole horizon after its last target.
+    /// </summary>
+    [JobOption(
+        HelpGroup.Data, "--known-columns", "A,B",
+        "Columns that a forecast knows in advance [default: those filled for a horizon after the last target]", For = Strategies.Workers)]
+    public IReadOnlyList<string>? KnownColumns { get; init; }
 }

@@ -41,6 +41,12 @@ internal static class ScoreWarnings
         if (saved.Evaluation is not { } evaluation) return summary;
         bool canFold = !hasTestData && options.Spec.Folds is null && data.Split is not null;
         var validation = ValidationSummary.Of(options.Spec, hasTestData, evaluation.Rows);
+        // A window decides whether its rows have a common clock to be split by.
+        if (options.Spec.Window is not null && !hasTestData && data.Split is { } split)
+        {
+            validation = validation with { Kind = split.TrainingKeys().Times is null ? "group" : "time" };
+        }
+
         // Such a model has rows of its own to choose a threshold by; only --folds chooses it on the scored rows.
         string? note = model is IValidatedModel && options.Spec.Folds is null ? null : NoteReuse(options, data, evaluation);
         return (summary with { Validation = validation with { Note = note } })

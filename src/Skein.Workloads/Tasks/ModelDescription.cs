@@ -201,6 +201,9 @@ public static class ModelTasks
     /// <summary>The network returns a box and one logit for each class at each cell of a grid: [n, cells, 4 + classes].</summary>
     public const string Detection = "detection";
 
+    /// <summary>The model forecasts series; its trees correct an exponential smoothing.</summary>
+    public const string Forecast = "forecast";
+
     /// <summary>Skein does not know the meaning of the network's output.</summary>
     public const string Custom = "custom";
 }

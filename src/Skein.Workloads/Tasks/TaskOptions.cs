@@ -90,6 +90,12 @@ internal sealed record TaskOptions(string Data, Func<string, object?> ValueOf)
         var value => (T)value,
     };
 
+    /// <summary>Returns the columns in a repeatable option. An entry is a column of the table, or else a list with commas.</summary>
+    public IEnumerable<string> ColumnsIn(string option, Table table) =>
+        (Get<IReadOnlyList<string>>(option) ?? []).SelectMany(names => table.FindColumn(names) is null
+            ? names.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries)
+            : [names]);
+
     /// <summary>Checks the options of a table with a target, and returns the function that opens and prepares it.</summary>
     public Func<T> PreparingTable<T>(Func<Table, TableTask, T> prepare, string? target = null)
     {
@@ -113,10 +119,7 @@ internal sealed record TaskOptions(string Data, Func<string, object?> ValueOf)
         return () =>
         {
             (Table table, TableTask opened) = SplitFiles.Open(Data, TestData, reading with { Progress = Progress }, task);
-            IEnumerable<string> ignored = (Get<IReadOnlyList<string>>("--ignore") ?? []).SelectMany(names => table.FindColumn(names) is null
-                ? names.Split(',', StringSplitOptions.TrimEntries | StringSplitOptions.RemoveEmptyEntries)
-                : [names]);
-            opened = opened with { Ignore = [.. ignored] };
+            opened = opened with { Ignore = [.. ColumnsIn("--ignore", table)] };
             if (Get<int?>("--window") is { } rows) (table, opened) = WindowedTable.Of(table, opened, rows, WindowStatistics);
             return prepare(table, opened);
         };

@@ -2,6 +2,7 @@ using Skein.Workloads.Anomalies;
 using Skein.Workloads.Blending;
 using Skein.Workloads.Detection;
 using Skein.Workloads.FineTuning;
+using Skein.Workloads.Forecasting;
 using Skein.Workloads.Images;
 using Skein.Workloads.Language;
 using Skein.Workloads.Recommending;
@@ -21,6 +22,7 @@ internal static class TaskRegistry
         new RecommendTask(),
         new AnomalyTask(),
         new DetectionTask(),
+        new ForecastTask(),
         new TreeTask(),
         new AutoTask(),
         new LanguageModelTask(),

@@ -25,6 +25,9 @@ internal static class TaskSamples
         ["RecommendTask"] = new(
             RecommendTests.WritePurchases, new() { Task = "recommend", UserColumn = "user", ItemColumn = "item", Target = "count" }),
         ["AnomalyTask"] = new(Table, new() { Task = "anomaly", BatchSize = 12 }),
+        ["ForecastTask"] = new(
+            static folder => Lines(folder, "sales.csv", ForecastTests.Sales(shops: 3, days: 100)),
+            new() { Task = "forecast", Target = "sales", TimeColumn = "day", GroupColumn = "shop", Horizon = 7, KnownColumns = ["promo"] }),
         ["ImageClassificationTask"] = new(Images, new() { BatchSize = 6 }),
         ["DetectionTask"] =
             new(static folder => DetectionTests.WriteSquares(folder, 30), new() { Task = "detection", ImageSize = 32, BatchSize = 6 }),

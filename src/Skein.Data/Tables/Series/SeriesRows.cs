@@ -24,7 +24,8 @@ internal sealed class SeriesRows
         Dictionary<string, string> names = [];
         foreach (Table table in tables)
         {
-            (BatchConverter converter, int before) = (table.ConverterFor(specs), Times.Count);
+            BatchConverter converter = table.ConverterFor(specs);
+            FirstOfLastTable = Times.Count;
             foreach (RawBatch raw in table.ReadRaw(converter.Indices))
             {
                 bool[]? isBad = table.Options.SkipBadRows ? converter.FindBadRows(raw) : null;
@@ -54,7 +55,7 @@ internal sealed class SeriesRows
                 (Count, Skipped) = (checked(Count + raw.Count), Skipped + raw.Skipped + raw.Count - rows.Length);
             }
 
-            if (Times.Count == before) throw new InvalidDataException($"{table.Name} has no usable rows");
+            if (Times.Count == FirstOfLastTable) throw new InvalidDataException($"{table.Name} has no usable rows");
         }
 
         Columns = Array.ConvertAll(parts, Column.Concat);
@@ -74,6 +75,8 @@ internal sealed class SeriesRows
     public int Count { get; }
 
     public int Skipped { get; }
+
+    public int FirstOfLastTable { get; }
 
     /// <summary>Infers how a column of times is written.</summary>
     /// <exception cref="InvalidDataException">The column is absent, or holds no times.</exception>
@@ -118,7 +121,7 @@ internal sealed class SeriesRows
 
     private static InvalidDataException Refuse(TableBatch batch, Column column, int row) => BatchConverter.BadRow(
         $"{batch.Locate(row)}, column '{column.Name}': the row has no place in a series, because "
-        + $"{(column.Format(row) is { } text ? $"{CellText.Quote(text)} is not a time like the others" : "the cell is empty")}; correct it");
+        + $"{(column.Format(row) is { } text ? $"{CellText.Quote(text)} is not a valid time" : "the cell is empty")}; correct it");
 
     private SeriesTime? TimeOf(Column column, int row, Cells cells, int stored) => column.IsMissing(row) ? null
         : column.Kind == ColumnKind.Text ? time!.Parse(column.Texts[row]!)

@@ -1,6 +1,6 @@
 import { detectionCards } from './detection.js';
 import { cardNode, htmlNode, numberText, percentText, tableNode } from './nodes.js';
-import { classifierCards, residualCards } from './quality.js';
+import { classifierCards, forecastCard, residualCards } from './quality.js';
 
 /**
  * What a run achieved, for the person who owns the problem. Any field of the summary may be absent.
@@ -12,7 +12,8 @@ import { classifierCards, residualCards } from './quality.js';
  *   test_metrics?: Metrics, baseline_metrics?: Metrics, initial_metrics?: Metrics, test_intervals?: Record<string, number[]>,
  *   workload_metrics?: Metrics, test_loss?: number, test_accuracy?: number, perplexity?: number, test_rmse?: number, recall_at_10?: number,
  *   epsilon?: number, decision_threshold?: number, column_importance?: Importance, candidates?: Candidate[], task?: string, baseline?: string,
- *   test_unit?: string, task_charts?: { detection?: import('./detection.js').DetectionCharts },
+ *   test_unit?: string, task_charts?: { detection?: import('./detection.js').DetectionCharts,
+ *   forecast?: import('./quality.js').ForecastChart },
  *   test_charts?: import('./quality.js').QualityCharts, test_residuals?: import('./quality.js').Residuals }} Summary
  * @typedef {{ name: string, detail: { result?: Summary, target?: string, has_test_data?: boolean } }} ShownRun
  */
@@ -75,6 +76,7 @@ function resultCards({ detail }) {
     htmlNode('div', 'charts',
       ...(importance ? [importanceCard(importance)] : []), ...(candidates?.length ? [candidatesCard(candidates, main)] : []),
       ...(charts ? classifierCards(charts, result.decision_threshold ?? 0.5) : []), ...(residuals ? residualCards(residuals) : []),
+      ...(result.task_charts?.forecast ? [forecastCard(result.task_charts.forecast)] : []),
       ...(result.task_charts?.detection ? detectionCards(result.task_charts.detection) : [])),
   ];
 }

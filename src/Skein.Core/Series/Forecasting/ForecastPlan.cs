@@ -1,0 +1,105 @@
+using System.Text.Json;
+using System.Text.Json.Nodes;
+using System.Text.Json.Serialization;
+using System.Text.Json.Serialization.Metadata;
+
+namespace Skein.Data.Series;
+
+/// <summary>When a forecast can read a column.</summary>
+[JsonConverter(typeof(JsonStringEnumConverter<ColumnUse>))]
+internal enum ColumnUse
+{
+    /// <summary>Only up to the forecast's origin.</summary>
+    [JsonStringEnumMemberName("past")] Past,
+
+    /// <summary>Also at the time that is forecast, if the history has it there. Backtests never do.</summary>
+    [JsonStringEnumMemberName("optional")] Optional,
+
+    /// <summary>Also at the time that is forecast, in backtests too.</summary>
+    [JsonStringEnumMemberName("known")] Known,
+}
+
+/// <summary>A column that a forecast reads beside its target.</summary>
+/// <param name="Name">The column.</param>
+/// <param name="Use">When it can be read.</param>
+/// <param name="Categories">The values with the ids 1, 2 and so on, among which an empty cell may be; null for numbers.</param>
+internal sealed record ForecastColumn(string Name, ColumnUse Use, IReadOnlyList<string>? Categories)
+{
+    /// <summary>Returns the id of each cell; NaN for a value that the model does not know.</summary>
+    public double[] IdsOf(IEnumerable<string?> cells)
+    {
+        Dictionary<string, int> ids = CategorySpellings.IdsOf(Categories!);
+        return [.. cells.Select(cell => ids.TryGetValue(cell ?? "", out int id) ? id : double.NaN)];
+    }
+}
+
+/// <summary>
+/// How series become features, stored as <c>preprocessing.series</c> in <c>model.json</c>. The trees predict the error
+/// of the smoothing, in units of its <see cref="SmoothedSeries.Scales"/>. Immutable.
+/// </summary>
+/// <param name="Target">The column to forecast.</param>
+/// <param name="Group">The column that names a row's series; null if there is one series.</param>
+/// <param name="Time">The time column.</param>
+/// <param name="Frequency">The distance between rows.</param>
+/// <param name="Horizon">The number of steps to forecast.</param>
+/// <param name="Columns">The further columns.</param>
+internal sealed record ForecastPlan(
+    string Target, string? Group, TimeColumn Time, Frequency Frequency, int Horizon, IReadOnlyList<ForecastColumn> Columns)
+{
+    /// <summary>The <c>kind</c> of the preprocessing, and the name of the field in it.</summary>
+    public const string Kind = "forecast", Field = "series";
+
+    public const int LongestHorizon = 10_000;
+
+    private const int LongestSeason = 20_000;
+
+    /// <summary>The forecast that the trees correct. Its season is also that of the baseline.</summary>
+    public required Smoothing Smoothing { get; init; }
+
+    /// <summary>The seasons, in steps, whose earlier values are features.</summary>
+    public required IReadOnlyList<int> Cycles { get; init; }
+
+    public required IReadOnlyList<CalendarField> Calendar { get; init; }
+
+    /// <summary>The fewest steps of history that the trees were trained on. They do not correct forecasts from fewer.</summary>
+    public int WarmUp { get; init; }
+
+    /// <summary>Whether no training target was negative, and so no forecast is.</summary>
+    public bool IsNeverNegative { get; init; }
+
+    /// <summary>Reads the plan in a model's preprocessing.</summary>
+    /// <exception cref="InvalidDataException">It is absent or damaged.</exception>
+    public static ForecastPlan Of(JsonNode? preprocessing) => ForecastJson.Read(
+        preprocessing?[Field], ForecastJson.Default.ForecastPlan, Field,
+        static plan => plan is { Horizon: >= 1 and <= LongestHorizon, Frequency.Step: > 0, Columns.Count: <= ForecastFeatures.MostColumns }
+            && plan.Cycles.Append(plan.Smoothing.Season).All(static steps => steps is >= 1 and <= LongestSeason)
+            && plan.Columns.All(static column => column is not null && (column.Categories is null || column.IdsOf([]) is [])));
+
+    public JsonNode ToJson() => JsonSerializer.SerializeToNode(this, ForecastJson.Default.ForecastPlan)!;
+
+    /// <summary>Returns the columns that a history must have.</summary>
+    public string[] ReadColumns() => [.. new[] { Group, Time.Name, Target }.OfType<string>(), .. Columns.Select(static one => one.Name)];
+}
+
+[JsonSourceGenerationOptions(
+    PropertyNamingPolicy = JsonKnownNamingPolicy.SnakeCaseLower, RespectNullableAnnotations = true,
+    RespectRequiredConstructorParameters = true)]
+[JsonSerializable(typeof(ForecastPlan))]
+[JsonSerializable(typeof(ForecastCalibration))]
+internal sealed partial class ForecastJson : JsonSerializerContext
+{
+    /// <summary>Reads and checks a field of <c>model.json</c>.</summary>
+    /// <exception cref="InvalidDataException">It is absent or damaged.</exception>
+    public static T Read<T>(JsonNode? json, JsonTypeInfo<T> type, string field, Func<T, bool> isValid)
+    {
+        try
+        {
+            T value = json.Deserialize(type) ?? throw new JsonException("it is absent");
+            return isValid(value) ? value : throw new JsonException("a value is out of range");
+        }
+        catch (Exception error) when (error is JsonException or InvalidOperationException or ArgumentException)
+        {
+            throw new InvalidDataException($"the field '{field}' in model.json is damaged: {error.Message}", error);
+        }
+    }
+}

@@ -1,0 +1,146 @@
+using System.Globalization;
+using System.Text.Json.Serialization;
+
+namespace Skein.Data.Series;
+
+/// <summary>What the step of a <see cref="Frequency"/> counts.</summary>
+[JsonConverter(typeof(JsonStringEnumConverter<StepUnit>))]
+internal enum StepUnit
+{
+    [JsonStringEnumMemberName("number")] Number,
+
+    /// <summary>Seconds on the local clock, so that a day keeps its rhythm across daylight saving time.</summary>
+    [JsonStringEnumMemberName("second")] Second,
+
+    /// <summary>Seconds in UTC, for times that are regular only there.</summary>
+    [JsonStringEnumMemberName("utc_second")] UtcSecond,
+
+    /// <summary>Days from Monday to Friday.</summary>
+    [JsonStringEnumMemberName("business_day")] BusinessDay,
+    [JsonStringEnumMemberName("month")] Month,
+}
+
+/// <summary>The distance between the rows of a series, and its calendar. Immutable.</summary>
+internal sealed record Frequency(double Step, StepUnit Unit)
+{
+    private const double Hour = SeriesTime.Hour, Day = SeriesTime.Day, Week = 7 * Day, Year = 365.25 * Day;
+
+    // The share of a step by which a time may be early or late.
+    private const double Jitter = 0.25;
+
+    /// <summary>The usual length of a step, in seconds or in the column's own numbers.</summary>
+    [JsonIgnore]
+    public double Length => Unit switch { StepUnit.Month => Step * Year / 12, StepUnit.BusinessDay => Week / 5, _ => Step };
+
+    /// <summary>Returns the most frequent distance between neighbouring times; null if no series has two times.</summary>
+    /// <param name="series">The times of each series, in order.</param>
+    /// <param name="areDates">False for plain numbers.</param>
+    public static Frequency? Infer(IReadOnlyList<SeriesTime[]> series, bool areDates)
+    {
+        if (MostFrequent(static time => time.Clock) is not { } step) return null;
+        var local = new Frequency(step, areDates ? StepUnit.Second : StepUnit.Number);
+        if (!areDates) return local;
+        // Four weeks and 30 days look like months, but move through them.
+        bool movesThroughMonths = series.Any(times => times.Select(static time => Math.Min(time.Date.Day, 28)).Distinct().Count() > 1)
+            && series.All(times => times.All(time => Math.Abs(Math.IEEERemainder(time.Clock - times[0].Clock, step)) <= Hour));
+        if (step > 27 * Day && !movesThroughMonths) return new(MostFrequent(MonthOf) ?? 1, StepUnit.Month);
+        var business = new Frequency(1, StepUnit.BusinessDay);
+        if (step == Day && series.Any(static times => times[^1].Clock - times[0].Clock > Week) && Fits(business)) return business;
+        return !Fits(local) && MostFrequent(static time => time.Instant) is { } utc && Fits(new(utc, StepUnit.UtcSecond))
+            ? new(utc, StepUnit.UtcSecond)
+            : local;
+
+        bool Fits(Frequency frequency) => series.All(times => times.All(time => frequency.Steps(times[0], time) is not null));
+
+        double? MostFrequent(Func<SeriesTime, double> place) => series
+            .SelectMany(times => times.Zip(times.Skip(1), (before, time) => Math.Round(place(time) - place(before), 6)))
+            .Where(static distance => distance > 0).CountBy(static distance => distance)
+            .OrderByDescending(static one => one.Value).ThenBy(static one => one.Key)
+            .Select(static one => (double?)one.Key).FirstOrDefault();
+    }
+
+    /// <summary>Returns the number of steps between two times; null if it is not a whole number.</summary>
+    public double? Steps(SeriesTime from, SeriesTime to)
+    {
+        double steps = (PlaceOf(to) - PlaceOf(from)) / Step;
+        return Math.Abs(steps - Math.Round(steps)) <= (Unit == StepUnit.Month ? 0 : Jitter) ? Math.Round(steps) : null;
+    }
+
+    /// <summary>Returns a later time with the same offset from UTC.</summary>
+    /// <param name="time">A time of the series.</param>
+    /// <param name="steps">The number of steps to add.</param>
+    /// <param name="day">For months, the day of the month; a shorter month gets its last day.</param>
+    public SeriesTime Add(SeriesTime time, int steps, int day)
+    {
+        if (Unit == StepUnit.BusinessDay)
+        {
+            double weekday = WeekdayOf(time.Clock) + steps;
+            return time with { Clock = time.Clock + ((steps + (2 * Math.Floor(weekday / 5))) * Day) };
+        }
+
+        if (Unit != StepUnit.Month) return time with { Clock = Math.Round(time.Clock + (steps * Step), 6) };
+        DateTime month = time.Date.AddMonths((int)(steps * Step));
+        return SeriesTime.Of(month.AddDays(Math.Min(day, DateTime.DaysInMonth(month.Year, month.Month)) - month.Day)) with
+        {
+            Offset = time.Offset,
+        };
+    }
+
+    /// <summary>Returns the numbers of steps in an hour, a day, a week and a year, as far as they can be seasons.</summary>
+    public IEnumerable<int> Cycles()
+    {
+        double[] periods = Unit == StepUnit.Number ? [] : Length < Day ? [Hour, Day, Week] : [Week, Year];
+        return periods.Select(period => period / Length).Where(static steps => steps is >= 2 and <= 20_000)
+            .Select(static steps => (int)Math.Round(steps));
+    }
+
+    /// <summary>Returns the fields of the calendar that change from step to step, and repeat within a span of steps.</summary>
+    public IEnumerable<CalendarField> Calendar(int steps)
+    {
+        (CalendarField Field, double Period, int Repeats)[] all =
+        [
+            (CalendarField.TimeOfDay, Day, 2), (CalendarField.DayOfWeek, Week, 2), (CalendarField.DayOfMonth, 28 * Day, 6),
+            (CalendarField.DayOfYear, 360 * Day, 2),
+        ];
+        return all.Where(one => Unit != StepUnit.Number && Length < one.Period && steps * Length >= one.Repeats * one.Period)
+            .Select(static one => one.Field);
+    }
+
+    /// <summary>Returns the step in words, such as "15 minutes".</summary>
+    public override string ToString()
+    {
+        (double size, string name) = Unit switch
+        {
+            StepUnit.Number => (1, ""),
+            StepUnit.BusinessDay => (1, " business day"),
+            StepUnit.Month => Step % 12 == 0 ? (12, " year") : (1, " month"),
+            _ => new[] { (Week, " week"), (Day, " day"), (Hour, " hour"), (60, " minute") }
+                .FirstOrDefault(unit => Step % unit.Item1 == 0, (1, " second")),
+        };
+        return string.Create(CultureInfo.InvariantCulture, $"{Step / size}{name}{(Step == size || name is "" ? "" : "s")}");
+    }
+
+    /// <summary>Returns the day of the week, from 0 for Monday.</summary>
+    public static double WeekdayOf(double clock) => (((Math.Floor(clock / Day) + 3) % 7) + 7) % 7;
+
+    private static double MonthOf(SeriesTime time) => (12 * time.Date.Year) + time.Date.Month;
+
+    private double PlaceOf(SeriesTime time) => Unit switch
+    {
+        StepUnit.Month => MonthOf(time),
+        StepUnit.UtcSecond => time.Instant,
+        StepUnit.BusinessDay when WeekdayOf(time.Clock) >= 5 => double.NaN,
+        StepUnit.BusinessDay => (5 * Math.Floor(((time.Clock / Day) + 3) / 7)) + WeekdayOf(time.Clock),
+        _ => time.Clock,
+    };
+}
+
+/// <summary>A feature of the time that is forecast.</summary>
+[JsonConverter(typeof(JsonStringEnumConverter<CalendarField>))]
+internal enum CalendarField
+{
+    [JsonStringEnumMemberName("time_of_day")] TimeOfDay,
+    [JsonStringEnumMemberName("day_of_week")] DayOfWeek,
+    [JsonStringEnumMemberName("day_of_month")] DayOfMonth,
+    [JsonStringEnumMemberName("day_of_year")] DayOfYear,
+}

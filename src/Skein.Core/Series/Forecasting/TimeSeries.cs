@@ -1,0 +1,153 @@
+using Skein.Data.Csv;
+
+namespace Skein.Data.Series;
+
+/// <summary>The rows of any number of series, in any order.</summary>
+/// <param name="Series">The name of each row's series; empty if there is one series.</param>
+/// <param name="Times">Each row's time.</param>
+/// <param name="Targets">Each row's target; NaN if it is unknown.</param>
+/// <param name="Columns">For each of the plan's columns, each row's number or category id; NaN if it is missing.</param>
+/// <param name="Locate">Describes a row for a message.</param>
+internal sealed record History(
+    IReadOnlyList<string> Series, IReadOnlyList<SeriesTime> Times, double[] Targets, double[][] Columns, Func<int, string> Locate);
+
+/// <summary>
+/// One series with a value at every step, from its first known target to its last. Gaps are NaN. The times and columns reach a horizon
+/// further. Immutable.
+/// </summary>
+internal sealed class TimeSeries
+{
+    // A series with more steps than this for each row has a wrong time or no regular step.
+    private const int SparsestSteps = 50, FewSteps = 100_000;
+
+    private readonly Frequency frequency;
+    private readonly SeriesTime last;
+    private readonly Dictionary<double, int?> laterOffsets = [];
+
+    private TimeSeries(ForecastPlan plan, History history, int[] rows, Counts counts)
+    {
+        (Name, frequency) = (history.Series[rows[0]], plan.Frequency);
+        int lastKnown = Array.FindLastIndex(rows, row => double.IsFinite(history.Targets[row]));
+        double[] steps = Array.ConvertAll(rows, row => frequency.Steps(history.Times[rows[0]], history.Times[row]) ?? throw Refuse(
+            row, $"is not a whole number of steps of {frequency} after the series' first time; resample the rows to a regular step"));
+        double length = steps[..(lastKnown + 1)].Max() + 1;
+        if (length > FewSteps + (SparsestSteps * (double)rows.Length))
+        {
+            int after = Enumerable.Range(1, lastKnown).MaxBy(at => steps[at] - steps[at - 1]);
+            throw Refuse(
+                rows[after], $"follows a gap of {steps[after] - steps[after - 1]:N0} steps of {frequency}; remove the earlier rows");
+        }
+
+        (Values, Times, last) = (Unknown((int)length), new SeriesTime[(int)length + plan.Horizon], history.Times[rows[lastKnown]]);
+        Columns = Array.ConvertAll(history.Columns, _ => Unknown(Times.Length));
+        var rowAt = new int?[Times.Length];
+        foreach ((int at, int row) in rows.Index())
+        {
+            SeriesTime time = history.Times[row];
+            if (at > lastKnown) laterOffsets[time.Instant] = time.Offset;
+            if (steps[at] < 0 || steps[at] >= Times.Length) counts.Beyond++;
+            else if (rowAt[(int)steps[at]] is not { } earlier) Place(row, (int)steps[at]);
+            else if (history.Times[earlier] is var other && (other == time || other.Offset != time.Offset)) Repeat(row, (int)steps[at]);
+            else throw Refuse(row, $"is in the same step of {frequency} as {history.Locate(earlier)}; keep one row for each step");
+        }
+
+        int day = frequency.Unit == StepUnit.Month ? rows.Max(row => DayOf(history.Times[row].Date)) : 0;
+        if (day == 31 && rows.Select(row => history.Times[row].Date).Where(date => DayOf(date) < 31).ToArray() is [_, ..] others)
+        {
+            day = others.Max(static date => date.Day);
+        }
+
+        for (int step = 0, known = 0; step < Times.Length; step++)
+        {
+            if (rowAt[step] is not null) known = step;
+            else Times[step] = frequency.Add(Times[known], step - known, day);
+        }
+
+        counts.Gaps += Values.Count(double.IsNaN);
+
+        void Place(int row, int step)
+        {
+            (rowAt[step], Times[step]) = (row, history.Times[row]);
+            if (step < Values.Length && double.IsFinite(history.Targets[row])) Values[step] = history.Targets[row];
+            for (int column = 0; column < Columns.Length; column++)
+            {
+                if (double.IsFinite(history.Columns[column][row])) Columns[column][step] = history.Columns[column][row];
+            }
+        }
+
+        void Repeat(int row, int step)
+        {
+            counts.Repeated++;
+            if (double.IsFinite(history.Targets[row])) Place(row, step);
+        }
+
+        InvalidDataException Refuse(int row, string problem) =>
+            new($"{history.Locate(row)}: the time {plan.Time.Format(history.Times[row])} in '{plan.Time.Name}' {problem}");
+
+        static double[] Unknown(int count) => [.. Enumerable.Repeat(double.NaN, count)];
+
+        // A month's last day counts as 31.
+        static int DayOf(DateTime date) => date.Day == DateTime.DaysInMonth(date.Year, date.Month) ? 31 : date.Day;
+    }
+
+    public string Name { get; }
+
+    /// <summary>The target at each step. The first and the last are known.</summary>
+    public double[] Values { get; }
+
+    public SeriesTime[] Times { get; }
+
+    /// <summary>The values of the plan's columns at each step.</summary>
+    public double[][] Columns { get; }
+
+    /// <summary>Returns the series that have a known target, in the order of their first rows.</summary>
+    /// <exception cref="InvalidDataException">A time is repeated or does not fit the frequency, or no target is known.</exception>
+    public static TimeSeries[] Of(ForecastPlan plan, History history, Action<string>? notice)
+    {
+        if (Array.FindIndex(history.Targets, static value => float.IsInfinity((float)value)) is >= 0 and var huge)
+        {
+            throw new InvalidDataException($"{history.Locate(huge)}: the target '{plan.Target}' is out of range: correct the cell");
+        }
+
+        var counts = new Counts();
+        int[][] all = plan.Time.Order(history.Series, history.Times, history.Locate);
+        int[][] known = Array.ConvertAll(all, rows => rows.SkipWhile(row => !double.IsFinite(history.Targets[row])).ToArray());
+        TimeSeries[] series = [.. known.Where(static rows => rows.Length > 0).Select(rows => new TimeSeries(plan, history, rows, counts))];
+        if (series.Length == 0) throw new InvalidDataException($"no row has a value of '{plan.Target}': a forecast needs the past values");
+        string[] empty = [.. all.Where((_, at) => known[at].Length == 0).Select(rows => history.Series[rows[0]])];
+        if (empty.Length > 0) notice?.Invoke($"left out the series {NameLookup.List(empty)}, which have no value of '{plan.Target}'");
+        if (counts.Gaps > 0) notice?.Invoke($"{counts.Gaps:N0} step(s) of {plan.Frequency} have no '{plan.Target}', and count as gaps");
+        if (counts.Beyond > 0) notice?.Invoke($"left out {counts.Beyond:N0} row(s) beyond the horizon of {plan.Horizon} step(s)");
+        if (counts.Repeated > 0)
+        {
+            notice?.Invoke($"{counts.Repeated:N0} local time(s) are repeated where daylight saving time ends, and the later row counts");
+        }
+
+        return series;
+    }
+
+    /// <summary>Returns the times after the last known target, and for each the number of steps on the series' clock.</summary>
+    public IEnumerable<(SeriesTime Time, int Step)> Future()
+    {
+        int horizon = Times.Length - Values.Length;
+        int? offset = last.Offset;
+        for (int step = 1; step <= horizon; step++)
+        {
+            if (offset is null || frequency.Length > SeriesTime.Hour)
+            {
+                yield return (Times[Values.Length - 1 + step], step);
+                continue;
+            }
+
+            // Hours are neither skipped nor repeated in UTC. Only the user's rows can tell that the offset changes.
+            double instant = last.Instant + (step * frequency.Step);
+            var time = SeriesTime.At(instant, offset = laterOffsets.GetValueOrDefault(instant, offset));
+            yield return (time, (int)Math.Clamp(frequency.Steps(Times[Values.Length - 1], time) ?? step, 1, horizon));
+        }
+    }
+
+    private sealed class Counts
+    {
+        public long Gaps, Beyond, Repeated;
+    }
+}

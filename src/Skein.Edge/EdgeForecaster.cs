@@ -1,0 +1,115 @@
+using System.Text.Json;
+using System.Text.Json.Nodes;
+using Skein.Data.Csv;
+using Skein.Data.Series;
+using Skein.Edge.Inputs;
+
+namespace Skein.Edge;
+
+/// <summary>Forecasts series with a model of <c>--task forecast</c> that Skein has exported. Thread-safe.</summary>
+public sealed class EdgeForecaster : IDisposable
+{
+    private readonly OnnxModel model;
+    private readonly Forecaster forecaster;
+    private readonly TableReading? reading;
+
+    private EdgeForecaster(OnnxModel model)
+    {
+        this.model = model;
+        try
+        {
+            JsonNode? description = JsonNode.Parse(model.Metadata.GetValueOrDefault("skein.model", "{}"));
+            if ((string?)description?["task"] != ForecastPlan.Kind)
+            {
+                throw new InvalidDataException($"{model.Name} is not a model of --task forecast from 'skein export'");
+            }
+
+            forecaster = Forecaster.Of(description!["preprocessing"], description["architecture"]?["options"], Running(model));
+            reading = TableReading.Of(description["preprocessing"]?.AsObject());
+        }
+        catch (Exception error) when (error is JsonException or InvalidOperationException)
+        {
+            throw new InvalidDataException($"the metadata of {model.Name} is damaged: {error.Message}", error);
+        }
+    }
+
+    /// <summary>The number of steps that are forecast for each series.</summary>
+    public int Horizon => forecaster.Plan.Horizon;
+
+    /// <inheritdoc cref="OnnxModel.Open"/>
+    public static EdgeForecaster Open(string path, int threads = 0)
+    {
+        var model = OnnxModel.Open(path, threads);
+        try
+        {
+            return new(model);
+        }
+        catch
+        {
+            model.Dispose();
+            throw;
+        }
+    }
+
+    /// <summary>Returns <see cref="Horizon"/> forecasts for each series, after its last known target.</summary>
+    /// <param name="history">
+    /// Rows of any series in any order, each with the columns of the training data by name. Later rows whose target is null supply the
+    /// columns that are known in advance.
+    /// </param>
+    /// <param name="notice">Receives what the caller should know, such as gaps and short series. May be null.</param>
+    /// <exception cref="InvalidDataException">A column is absent or invalid, a time is repeated, or no target is known.</exception>
+    public IReadOnlyList<Forecast> Predict(IEnumerable<IReadOnlyDictionary<string, object?>> history, Action<string>? notice = null)
+    {
+        ArgumentNullException.ThrowIfNull(history);
+        (ForecastPlan plan, MissingValues? missing) = (forecaster.Plan, MissingValues.Of(reading?.Missing));
+        SeriesRecord[] rows = [.. history.Select((values, row) => new SeriesRecord(values, Locate(row), reading, missing))];
+        double[][] columns = [.. plan.Columns.Select(column => column.Categories is null
+            ? Array.ConvertAll(rows, row => row.Number(column.Name))
+            : column.IdsOf(rows.Select(row => row.Text(column.Name))))];
+        var read = new History(
+            Array.ConvertAll(rows, row => row.Series(plan.Group)), Array.ConvertAll(rows, row => row.Time(plan.Time)),
+            Array.ConvertAll(rows, row => row.Number(plan.Target)), columns, Locate);
+        TimeSeries[] all = TimeSeries.Of(plan, read, notice);
+        foreach (string line in notice is null ? [] : forecaster.Notices(all)) notice!(line);
+        return
+        [
+            .. from series in all
+               from one in forecaster.PredictFuture(series)
+               select new Forecast(plan.Group is null ? null : series.Name, plan.Time.Format(one.Time), one.Value),
+        ];
+
+        static string Locate(int row) => $"row {row + 1}";
+    }
+
+    /// <summary>Frees the model.</summary>
+    public void Dispose() => model.Dispose();
+
+    /// <summary>Returns the function that runs an exported file's trees for a <see cref="Forecaster"/>.</summary>
+    internal static Func<float[], int, float[]> Running(OnnxModel model) => (features, rows) =>
+        model.Run(new Dictionary<string, OnnxTensor> { [Forecaster.Input] = new(features, rows, features.Length / rows) })
+            .GetValueOrDefault(Forecaster.Output)?.Values is float[] corrections && corrections.Length == rows
+            ? corrections
+            : throw new InvalidDataException($"{model.Name} does not return a '{Forecaster.Output}' for each row: export it again");
+}
+
+/// <summary>The forecast of one series for one time. Immutable.</summary>
+public sealed class Forecast
+{
+    internal Forecast(string? series, string time, ForecastValue value) =>
+        (Series, Time, Prediction, Lower, Upper) = (series, time, value.Prediction, value.Lower, value.Upper);
+
+    /// <summary>The value of the group column; null if the model has none.</summary>
+    public string? Series { get; }
+
+    /// <summary>The time: a date in ISO 8601, or a number or a period as the training data wrote it.</summary>
+    public string Time { get; }
+
+    /// <summary>The forecast, in the unit of the target.</summary>
+    public double Prediction { get; }
+
+    /// <summary>The lower end of the 80 % interval.</summary>
+    public double Lower { get; }
+
+    /// <summary>The upper end of the 80 % interval.</summary>
+    public double Upper { get; }
+}

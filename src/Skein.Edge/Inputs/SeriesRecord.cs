@@ -1,0 +1,43 @@
+using System.Text.Json;
+using Skein.Data.Csv;
+using Skein.Data.Series;
+
+namespace Skein.Edge.Inputs;
+
+/// <summary>Reads one row of a series from a program's values. Its strings are in the notation of the training data.</summary>
+/// <param name="values">The values by column.</param>
+/// <param name="place">Describes the row for messages.</param>
+/// <param name="reading">How the training data was read, or null.</param>
+/// <param name="missing">The further values that were missing in it, or null.</param>
+internal sealed class SeriesRecord(IReadOnlyDictionary<string, object?> values, string place, TableReading? reading, MissingValues? missing)
+{
+    /// <summary>Returns a cell, or null if it is missing.</summary>
+    /// <exception cref="InvalidDataException">The row has no such column.</exception>
+    public string? Text(string column) =>
+        Rows.TextOf(column, ValueOf(column)) is { Length: > 0 } text && missing?.Contains(text) != true ? text : null;
+
+    /// <summary>Returns a number, or NaN if it is missing.</summary>
+    /// <exception cref="InvalidDataException">The row has no such column, or the cell is not a number.</exception>
+    public double Number(string column)
+    {
+        if (Text(column) is not { } text) return double.NaN;
+        bool isString = ValueOf(column) is string or JsonElement { ValueKind: JsonValueKind.String };
+        var parser = new NumberParser((isString ? reading?.Find(column)?.DecimalMark : null) ?? '.');
+        return CellValues.TryNumber(text, parser, out double value) ? value
+            : CellText.IsMissingNumber(text) ? double.NaN
+            : throw Invalid(column, "is not a number");
+    }
+
+    /// <summary>Returns the name of the row's series; empty if the model has one series.</summary>
+    public string Series(string? group) => group is null ? "" : Text(group) ?? throw Invalid(group, "names no series");
+
+    public SeriesTime Time(TimeColumn time) =>
+        time.Parse(Text(time.Name) ?? "") ?? throw Invalid(time.Name, "is not a time like those of the training data");
+
+    public InvalidDataException Invalid(string column, string problem) =>
+        new($"{place}, column '{column}': {CellText.Quote(Text(column))} {problem}");
+
+    private object? ValueOf(string column) => values.TryGetValue(column, out object? value) ? value
+        : new NameLookup(values.Keys).IndexOf(column) is >= 0 and var at ? values[values.Keys.ElementAt(at)]
+        : throw Rows.Lacks(place, column, [.. values.Keys]);
+}

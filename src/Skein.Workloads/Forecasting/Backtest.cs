@@ -1,0 +1,172 @@
+using System.Text.Json.Nodes;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using Skein.Data.Series;
+
+namespace Skein.Workloads.Forecasting;
+
+/// <summary>The forecasts from every origin within a span of time, whose true values are known (a rolling origin). Immutable.</summary>
+internal sealed class Backtest
+{
+    /// <summary>The name of the baseline.</summary>
+    public const string Baseline = "seasonal naive";
+
+    // Beyond this many forecasts, each origin gets only some of the steps.
+    private const int MostForecasts = 100_000, MostBlocks = 10;
+
+    private readonly ForecastPlan plan;
+
+    /// <param name="plan">The plan.</param>
+    /// <param name="series">The series.</param>
+    /// <param name="from">The first instant that may be forecast. No origin is earlier than the step before it.</param>
+    /// <param name="until">The first instant that may not.</param>
+    public Backtest(ForecastPlan plan, TimeSeries[] series, double from, double until = double.PositiveInfinity)
+    {
+        (this.plan, Series) = (plan, series);
+        (int First, int End)[] spans =
+            Array.ConvertAll(series, one => (Math.Max(Math.Max(StepsBefore(one, from), plan.WarmUp), 1) - 1, StepsBefore(one, until)));
+        int[] origins = Array.ConvertAll(spans, static span => Math.Max(0, span.End - span.First - 1));
+        double all = origins.Sum(count => (double)count * Math.Min(plan.Horizon, count));
+        double share = Math.Max(MostForecasts, origins.Sum(static count => (double)count)) / all;
+        ulong known = plan.Columns.Select(static (one, at) => one.Use == ColumnUse.Known ? 1UL << at : 0)
+            .Aggregate(0UL, static (a, b) => a | b);
+        Forecasts = [.. series.Select((one, at) => Array.ConvertAll(
+            Cases(one.Values, spans[at].First, spans[at].End, plan.Horizon, share, at), forecast => forecast with { Ahead = known }))];
+        (Count, Horizons) = (Forecasts.Sum(static own => own.Length), origins.Sum(static count => (double)count) / plan.Horizon);
+    }
+
+    public TimeSeries[] Series { get; }
+
+    /// <summary>The forecasts of each series, by origin. They read only the columns that are known in advance at their own time.</summary>
+    public ForecastCase[][] Forecasts { get; }
+
+    public int Count { get; }
+
+    /// <summary>The number of whole horizons in all series: about how many of the forecasts are independent.</summary>
+    public double Horizons { get; }
+
+    /// <summary>Returns the number of a series' steps before an instant.</summary>
+    public static int StepsBefore(TimeSeries series, double instant) =>
+        Array.FindIndex(series.Times, 0, series.Values.Length, time => time.Instant >= instant) is >= 0 and var at
+            ? at : series.Values.Length;
+
+    /// <summary>Returns a share of the forecasts from the origins in a range, for the steps in it. Neither is in a gap.</summary>
+    public static ForecastCase[] Cases(double[] values, int first, int end, int horizon, double share, int salt)
+    {
+        List<ForecastCase> cases = [];
+        double stride = Math.Max(1, 1 / share);
+        for (int origin = first; origin < end - 1; origin++)
+        {
+            if (double.IsNaN(values[origin])) continue;
+            double start = (ValidationSplit.Mix(((ulong)salt << 32) + (ulong)origin) >> 11) * stride / (1L << 53);
+            for (double step = 1 + start; Math.Floor(step) <= Math.Min(horizon, end - 1 - origin); step += stride)
+            {
+                if (!double.IsNaN(values[origin + (int)step])) cases.Add(new(origin, (int)step, 0));
+            }
+        }
+
+        return [.. cases];
+    }
+
+    /// <summary>Returns the mean absolute change over a season; NaN if no two values are that far apart.</summary>
+    public static double NaiveError(double[] values, int season) => values.Zip(values.Skip(season), static (a, b) => Math.Abs(b - a))
+        .Where(static change => !double.IsNaN(change)).DefaultIfEmpty(double.NaN).Average();
+
+    /// <summary>Measures a model and the seasonal naive forecast.</summary>
+    /// <param name="forecaster">The model.</param>
+    /// <param name="warnings">The reasons to doubt the metrics that the caller knows of.</param>
+    /// <param name="cancellationToken">Stops the backtest.</param>
+    public TaskScore Score(Forecaster forecaster, IEnumerable<string> warnings, CancellationToken cancellationToken = default)
+    {
+        int season = plan.Smoothing.Season, span = Forecasts.Max(static own => own is [] ? 0 : own[^1].Origin - own[0].Origin + 1);
+        // Forecasts less than a horizon apart have related errors.
+        Errors[] blocks =
+            [.. Enumerable.Range(0, Math.Min(span, Math.Clamp(span / plan.Horizon, 2, MostBlocks))).Select(static _ => new Errors())];
+        Errors all = new(), naive = new();
+        foreach ((TimeSeries series, ForecastCase[] cases) in Series.Zip(Forecasts).Where(static one => one.Second.Length > 0))
+        {
+            cancellationToken.ThrowIfCancellationRequested();
+            // MASE divides by the baseline's error before the backtest (Hyndman and Koehler 2006).
+            double[] earlier = series.Values[..(cases[0].Origin + 1)];
+            double unit = NaiveError(earlier, season) is > 0 and var usual ? usual : NaiveError(earlier, 1);
+            foreach (((int origin, int step, _), ForecastValue value) in cases.Zip(forecaster.Predict(new(plan, series), cases)))
+            {
+                double actual = series.Values[origin + step];
+                bool isCovered = actual >= value.Lower && actual <= value.Upper;
+                all.Add(value.Prediction - actual, unit, isCovered);
+                naive.Add(SmoothedSeries.SeasonalNaive(series.Values, origin, step, season) - actual, unit, false);
+                long own = (origin - cases[0].Origin) * (long)blocks.Length / (cases[^1].Origin - cases[0].Origin + 1);
+                for (int block = 0; block < blocks.Length; block++)
+                {
+                    if (block != own) blocks[block].Add(value.Prediction - actual, unit, isCovered);
+                }
+            }
+        }
+
+        OrderedDictionary<string, double> metrics = all.Metrics(), baseline = naive.Metrics();
+        baseline.Remove("coverage");
+        string?[] doubts =
+        [
+            span < plan.Horizon
+                ? $"the backtest reaches only {span} of the horizon's {plan.Horizon} steps, so the metrics say nothing of the later ones"
+                : null,
+            metrics["mae"] > baseline["mae"] * 1.05 ? "the forecasts are worse than the seasonal naive ones in the backtest" : null,
+        ];
+        return new(Count, metrics)
+        {
+            Unit = "forecasts",
+            Target = plan.Target,
+            Loss = metrics["mae"],
+            Baseline = Baseline,
+            BaselineMetrics = baseline,
+            Intervals = MetricIntervals.Jackknife(metrics, Array.ConvertAll(blocks, static block => block.Metrics()), "coverage"),
+            Warnings = [.. warnings, .. doubts.OfType<string>()],
+            Charts = new() { ["forecast"] = Chart(forecaster) },
+        };
+    }
+
+    // The last forecast of a whole horizon in the first series, after some of its history.
+    private JsonObject Chart(Forecaster forecaster)
+    {
+        (TimeSeries series, ForecastCase[] scored) = Series.Zip(Forecasts).First(static one => one.Second.Length > 0);
+        int origin = scored.Select(static one => one.Origin)
+            .LastOrDefault(at => at + plan.Horizon < series.Values.Length, scored[0].Origin);
+        int steps = Math.Min(plan.Horizon, series.Values.Length - 1 - origin), start = Math.Max(0, origin + 1 - Math.Max(3 * steps, 24));
+        ForecastCase[] cases = [.. Enumerable.Range(1, steps).Select(step => new ForecastCase(origin, step, scored[0].Ahead))];
+        ForecastValue[] values = forecaster.Predict(new(plan, series), cases);
+        return new()
+        {
+            ["target"] = plan.Target,
+            ["series"] = plan.Group is null ? null : series.Name,
+            ["origin"] = plan.Time.Format(series.Times[origin]),
+            ["actual"] = List(series.Values[start..(origin + steps + 1)]),
+            ["prediction"] = List(values.Select(static value => value.Prediction)),
+            ["lower"] = List(values.Select(static value => value.Lower)),
+            ["upper"] = List(values.Select(static value => value.Upper)),
+            ["baseline"] = List(cases.Select(one => SmoothedSeries.SeasonalNaive(series.Values, origin, one.Step, plan.Smoothing.Season))),
+        };
+
+        static JsonArray List(IEnumerable<double> numbers) => [.. numbers.Select(static x => double.IsFinite(x) ? (JsonNode)x : null)];
+    }
+
+    private sealed class Errors
+    {
+        private double count, absolute, squared, covered, scaled, scaledCount;
+
+        public void Add(double error, double unit, bool isCovered)
+        {
+            (count, absolute, squared) = (count + 1, absolute + Math.Abs(error), squared + (error * error));
+            if (isCovered) covered++;
+            if (unit > 0) (scaled, scaledCount) = (scaled + (Math.Abs(error) / unit), scaledCount + 1);
+        }
+
+        // Series that have never changed have no MASE.
+        public OrderedDictionary<string, double> Metrics() => new()
+        {
+            ["mae"] = absolute / count,
+            ["rmse"] = Math.Sqrt(squared / count),
+            ["mase"] = scaled / Math.Max(1, scaledCount),
+            ["coverage"] = covered / count,
+        };
+    }
+}

@@ -1,0 +1,88 @@
+using Skein.Data.Series;
+
+namespace Skein.Workloads.Forecasting;
+
+/// <summary>
+/// Sets the weight of the trees and the widths of the intervals from backtests that end before the test span. The smoothing has few
+/// parameters, so all of its errors give the width at each step. The trees' errors count only where they were not trained, and scale those
+/// widths. Both were chosen on these errors, which therefore understate new ones, the more so the fewer horizons they span.
+/// </summary>
+internal static class Calibrator
+{
+    private const double Coverage = 0.8;
+    private const int FewestErrors = 4;
+
+    // The trees must lower the error by this share, divided by the number of horizons.
+    private const double LeastGain = 0.6;
+
+    private static readonly double[] Weights = [0, 0.25, 0.5, 0.75, 1];
+
+    /// <param name="data">The series.</param>
+    /// <param name="stopping">The forecasts between the training span and the test span.</param>
+    /// <param name="forecaster">Runs the trees.</param>
+    public static ForecastCalibration Run(ForecastData data, Backtest stopping, Forecaster forecaster)
+    {
+        ForecastPlan plan = data.Plan;
+        double[] widths = WidthsOf(plan, new(plan, data.Series, double.NegativeInfinity, data.TestFrom));
+        TreeEffect plain = Fit(ahead: 0);
+        return new(data.TestFrom, widths, plain, plan.Columns.Any(static one => one.Use != ColumnUse.Past) ? Fit(ulong.MaxValue) : plain);
+
+        TreeEffect Fit(ulong ahead)
+        {
+            List<(double Error, double Correction, double Width)> rows = [];
+            foreach ((TimeSeries series, ForecastCase[] own) in stopping.Series.Zip(stopping.Forecasts))
+            {
+                var features = new ForecastFeatures(plan, series);
+                ForecastCase[] cases = Array.ConvertAll(own, forecast => forecast with { Ahead = ahead });
+                rows.AddRange(cases.Zip(forecaster.Correct(features, cases), (forecast, correction) => (
+                    ForecastRows.ErrorOf(features.Smoothed, forecast), (double)correction,
+                    (widths[forecast.Step - 1] * SpreadOf(features.Smoothed, forecast)) + 1e-9)));
+            }
+
+            double best = Weights.MinBy(ErrorWith);
+            if (ErrorWith(best) >= (1 - (LeastGain / stopping.Horizons)) * ErrorWith(0)) return new(0, 1);
+            // The more the trees explain, the less the smoothing's errors say about theirs, and the more their own quantile counts.
+            double before = WidthWith(0), ratio = before > 0 ? WidthWith(best) / before : 1;
+            double factor = ratio * Math.Pow(before, Math.Clamp(1 - ratio, 0, 1));
+            return new(best, Math.Min(Math.Max(1, factor), factor * (1 + (1 / stopping.Horizons))));
+
+            double ErrorWith(double share) => rows.Sum(row =>
+                Math.Abs(Math.Clamp(row.Error, -ForecastRows.LargestError, ForecastRows.LargestError) - (share * row.Correction)));
+
+            double WidthWith(double share) => Quantile([.. rows.Select(row => Math.Abs(row.Error - (share * row.Correction)) / row.Width)]);
+        }
+    }
+
+    // In the unit of the trees.
+    private static double SpreadOf(SmoothedSeries series, ForecastCase forecast) =>
+        series.Spreads[forecast.Origin] / series.Scales[forecast.Origin];
+
+    private static double[] WidthsOf(ForecastPlan plan, Backtest backtest)
+    {
+        List<double>[] errors = [.. Enumerable.Range(0, plan.Horizon).Select(static _ => new List<double>())];
+        foreach ((TimeSeries series, ForecastCase[] cases) in backtest.Series.Zip(backtest.Forecasts))
+        {
+            var smoothed = new SmoothedSeries(series.Values, plan.Smoothing);
+            foreach (ForecastCase forecast in cases)
+            {
+                errors[forecast.Step - 1].Add(Math.Abs(ForecastRows.ErrorOf(smoothed, forecast)) / SpreadOf(smoothed, forecast));
+            }
+        }
+
+        var widths = new double[plan.Horizon];
+        for (int at = 0; at < widths.Length; at++)
+        {
+            // Beyond the backtest's reach, the width grows like that of a random walk.
+            widths[at] = at == 0 || errors[at].Count >= FewestErrors ? Quantile(errors[at]) : widths[at - 1] * Math.Sqrt((at + 1.0) / at);
+        }
+
+        return Array.ConvertAll(widths, width => width * (1 + (1 / Math.Max(1, backtest.Horizons))));
+    }
+
+    // The conformal quantile, which allows for the size of the sample. The limit is for series that had never changed before.
+    private static double Quantile(List<double> errors)
+    {
+        errors.Sort();
+        return errors.Count == 0 ? 1 : Math.Min(1e6, errors[Math.Min(errors.Count, (int)Math.Ceiling((errors.Count + 1) * Coverage)) - 1]);
+    }
+}

@@ -1,0 +1,243 @@
+using System.Text.Json.Nodes;
+using Skein.Data;
+using Skein.Data.Csv;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
+using Skein.Data.Series;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Workloads.Forecasting;
+
+/// <summary>
+/// A job's series and their plan. Two instants cut all series: the trees are trained before the first, stopped and calibrated up to the
+/// second, and scored after it. Nothing in the plan depends on a target after the second. Immutable.
+/// </summary>
+internal sealed class ForecastData
+{
+    private const int FewestTimes = 8, FewestWarmUp = 8, MostCategories = 255;
+    private const double StoppingShare = 0.15;
+
+    private readonly List<string> notices = [];
+    private readonly TaskOptions options;
+    private readonly Table table;
+    private readonly TableReading? reading;
+
+    /// <exception cref="InvalidDataException">The data is bad, irregular or too short.</exception>
+    /// <exception cref="ArgumentException">A column has two purposes.</exception>
+    public ForecastData(TaskOptions options)
+    {
+        this.options = options;
+        reading = TableReading.Of(options.Initial?.Description.Preprocessing);
+        TableOptions opening = options.Reading with { Trained = reading };
+        table = Table.Open(options.Data, opening with { Progress = options.Progress });
+        Table[] tables = options.TestData is { } test ? [table, Table.Open(test, opening)] : [table];
+        SeriesRows rows;
+        if (options.Initial is { } initial)
+        {
+            Plan = ForecastPlan.Of(initial.Description.Preprocessing);
+            rows = SeriesFiles.ReadRows(Plan, tables, notices.Add);
+            Cut(rows, Plan.Horizon);
+        }
+        else
+        {
+            (Plan, rows, reading) = Outline(tables);
+        }
+
+        Series = [.. SeriesFiles.Divide(Plan, rows, notices.Add).OrderBy(static series => series.Name, StringComparer.Ordinal)];
+        if (options.Initial is not null) return;
+        double[][] fitted = [.. Series.Select(series => series.Values[..Backtest.StepsBefore(series, TestFrom)])];
+        int[] lengths = [.. Series.Select(series => Backtest.StepsBefore(series, StoppingFrom)).Where(static steps => steps > 0).Order()];
+        int usual = lengths[lengths.Length / 2];
+        Smoothing smoothing = SmoothingSearch.Run(fitted, Plan.Frequency, Plan.Horizon);
+        Plan = Plan with
+        {
+            Smoothing = smoothing,
+            Cycles = [.. Plan.Frequency.Cycles().Where(steps => 2 * steps <= usual).Append(smoothing.Season).Except([1]).Order()],
+            Calendar = [.. Plan.Frequency.Calendar(usual)],
+            WarmUp = Math.Clamp(usual / 2, 1, Math.Max(2 * smoothing.Season, FewestWarmUp)),
+            IsNeverNegative = !fitted.Any(static values => values.Any(static value => value < 0)),
+        };
+    }
+
+    public ForecastPlan Plan { get; }
+
+    /// <summary>The series, by name, so that the order of the rows does not matter.</summary>
+    public TimeSeries[] Series { get; }
+
+    public double StoppingFrom { get; private set; }
+
+    public double TestFrom { get; private set; }
+
+    /// <summary>The <c>preprocessing</c> of the model: that of a table of the trees' features, with the plan.</summary>
+    public JsonObject Preprocessing()
+    {
+        IEnumerable<ColumnEncoder> features = ForecastFeatures.Describe(Plan).Select(static ColumnEncoder (feature) =>
+            feature.Category?.Categories is { } values
+                // The trees would take an empty cell for a value that is not known.
+                ? new CategoryEncoder { Name = feature.Name, Values = [.. values.Select(static (value, at) => $"{at + 1}: {value}")] }
+                : new NumberEncoder { Name = feature.Name, Center = 0, Spread = 1 });
+        JsonObject json = new TablePreprocessor([.. features], new Target(Plan.Target), NumberFeatures.Raw).ToJson();
+        (json["kind"], json[ForecastPlan.Field], json[TableReading.Field]) = (ForecastPlan.Kind, Plan.ToJson(), reading?.ToJson());
+        return json;
+    }
+
+    /// <summary>Describes the data for the user.</summary>
+    public string[] Report(IEnumerable<string> notes)
+    {
+        string season = Plan.Smoothing.Season == 1 ? "no season" : $"a season of {Plan.Smoothing.Season:N0} steps";
+        IEnumerable<string> columns = Plan.Columns.GroupBy(static column => column.Use).OrderBy(static use => use.Key).Select(static use =>
+            $"  {(use.Key == ColumnUse.Known ? "in advance" : "past values"),-11} {string.Join(", ", use.Select(static one => one.Name))}");
+        return DataReport.Printable(
+        [
+            $"{table.Name}: {Series.Length:N0} series of up to {Series.Max(static series => series.Values.Length):N0} steps",
+            $"  {"target",-11} {Plan.Target} (forecast of {Plan.Horizon:N0} step(s))",
+            $"  {"time",-11} {Plan.Time.Name} (steps of {Plan.Frequency}; {season})",
+            .. columns, .. notices.Concat(notes).Distinct().Select(static notice => $"note: {notice}"),
+        ]);
+    }
+
+    private (ForecastPlan Plan, SeriesRows Rows, TableReading Reading) Outline(Table[] tables)
+    {
+        var task = new TableTask(options.Get<string>("--target")!)
+        {
+            IsClassification = false,
+            GroupColumn = options.Get<string>("--group-column"),
+            TimeColumn = options.Get<string>("--time-column"),
+            Ignore = [.. options.ColumnsIn("--ignore", table)],
+            ColumnTypes = ColumnTypes.ParseOverrides(options.Get<IReadOnlyList<string>>("--column") ?? []),
+        }.WithSplitColumns(table);
+        TimeColumn time = SeriesRows.InferTime(table, task.TimeColumn!, task.ColumnTypes);
+        (string target, string? group) = (table.GetColumn(task.Target), task.GroupColumn is { } name ? table.GetColumn(name) : null);
+        if (ForecastPredictor.Outputs.FirstOrDefault(output => output == group || output == time.Name) is { } taken)
+        {
+            throw new InvalidDataException($"{table.Name} has a column '{taken}', which forecasts have too: rename it");
+        }
+
+        TableProfile profile = PreparedTable.Infer(table, task with { Ignore = [.. task.Ignore, time.Name] }, target);
+        notices.AddRange(profile.Notices);
+        ForecastColumn[] read =
+        [
+            .. from column in profile.Columns
+               where column.Name != target && column.Type is ColumnType.Number or ColumnType.Boolean or ColumnType.Category
+               orderby column.Name.ToUpperInvariant()
+               select new ForecastColumn(column.Name, ColumnUse.Past, column.Type == ColumnType.Number ? null : []),
+        ];
+        var rows = new SeriesRows(tables, group, time, SeriesFiles.SpecsOf(target, read));
+        if (rows.Skipped > profile.SkippedRows) notices.Add($"skipped {rows.Skipped:N0} bad row(s) in all");
+        int[][] series = rows.Order();
+        int horizon = options.Get<int>("--horizon");
+        Cut(rows, horizon);
+        Frequency frequency = Frequency.Infer([.. series.Select(own => Array.ConvertAll(own, row => rows.Times[row]))], time.AreDates)
+            ?? throw new InvalidDataException($"no series of {table.Name} has two rows: check --group-column");
+        ForecastColumn[] columns = ChooseColumns(read, rows, series, frequency, horizon);
+        string[] used = [target, .. columns.Select(static column => column.Name)];
+        if (profile.Columns.Select(static column => column.Name).Except(used).ToArray() is [_, ..] unused)
+        {
+            notices.Add($"left out {NameLookup.List(unused)}: a forecast reads numbers and categories that vary (see --column)");
+        }
+
+        var plan = new ForecastPlan(target, group, time, frequency, horizon, columns)
+        {
+            Smoothing = new(1, 1, 0, 0, 0, 0),
+            Cycles = [],
+            Calendar = [],
+        };
+        return (plan, rows, profile.Reading.Of(used.Skip(1), target));
+    }
+
+    private ForecastColumn[] ChooseColumns(ForecastColumn[] read, SeriesRows rows, int[][] series, Frequency frequency, int horizon)
+    {
+        string[] declared = [.. options.ColumnsIn("--known-columns", table).Select(table.GetColumn)];
+        if (declared.Except(read.Select(static column => column.Name)).FirstOrDefault() is { } other)
+        {
+            throw new ArgumentException($"--known-columns names '{other}', which is not a further column of numbers or categories");
+        }
+
+        // A few rows without a target may be an outage. Rows that reach a whole horizon beyond all targets are a plan.
+        int[] known = [.. Enumerable.Range(0, rows.Times.Count).Where(row => !rows.Columns[0].IsMissing(row))];
+        SeriesTime end = known.Select(row => rows.Times[row]).MaxBy(static time => time.Instant);
+        int[] planned = [.. series.Select(static own => own[^1]).Where(row => frequency.Steps(end, rows.Times[row]) >= horizon)];
+        List<ForecastColumn> columns = [];
+        foreach ((ForecastColumn column, Column cells) in read.Zip(rows.Columns.Skip(1)))
+        {
+            int[] earlier =
+                [.. known.Where(row => rows.Times[row].Instant < TestFrom && (column.Categories is not null || !cells.IsMissing(row)))];
+            if (!Varies(earlier)) continue;
+            bool isStatic = !earlier.GroupBy(row => rows.Series[row]).Any(Varies);
+            bool isPlanned = planned.Length > 0 && series.SelectMany(own => own.TakeLast(horizon))
+                .Any(row => rows.Times[row].Instant > end.Instant && !cells.IsMissing(row));
+            columns.Add(new(
+                column.Name, isStatic ? ColumnUse.Past : isPlanned || declared.Contains(column.Name) ? ColumnUse.Known : ColumnUse.Optional,
+                column.Categories is null ? null : Frequent(earlier.Select(row => cells.Texts[row] ?? ""))));
+
+            bool Varies(IEnumerable<int> some) => some.DistinctBy(row => RowScan.HashOf(cells, row)).Skip(1).Any();
+        }
+
+        if (columns.Count > ForecastFeatures.MostColumns)
+        {
+            throw new InvalidDataException(
+                $"{table.Name} has {columns.Count} further columns, and the limit is {ForecastFeatures.MostColumns}: use --ignore");
+        }
+
+        if (declared.Length > 0 || columns.Any(static column => column.Use == ColumnUse.Known))
+        {
+            return [.. columns.Select(static column => column.Use == ColumnUse.Optional ? column with { Use = ColumnUse.Past } : column)];
+        }
+
+        if (columns.Where(static one => one.Use == ColumnUse.Optional).Select(static one => one.Name).ToArray() is [_, ..] optional)
+        {
+            notices.Add($"the metrics use only past values of {NameLookup.List(optional)}; name those that are known in advance in "
+                + "--known-columns. skein predict also uses any later values that it is given");
+        }
+
+        return [.. columns];
+
+        static string[] Frequent(IEnumerable<string> values) =>
+        [
+            .. values.CountBy(static value => value).OrderByDescending(static one => one.Value)
+                .ThenBy(static one => one.Key, StringComparer.Ordinal).Take(MostCategories).Select(static one => one.Key),
+        ];
+    }
+
+    private void Cut(SeriesRows rows, int horizon)
+    {
+        int[] known = [.. Enumerable.Range(0, rows.Times.Count).Where(row => !rows.Columns[0].IsMissing(row))];
+        double[] all = [.. known.Select(row => rows.Times[row].Instant).Order()], times = [.. all.Distinct()];
+        int test;
+        if (options.TestData is null)
+        {
+            double share = options.ValidationSplit ?? PreparedTable.DefaultSplit;
+            test = Before(times.Length, share, options.ValidationSplit is null ? horizon : 1);
+        }
+        else
+        {
+            int[] later = [.. known.Where(row => row >= rows.FirstOfLastTable)];
+            double first = later.Select(row => rows.Times[row].Instant).DefaultIfEmpty(double.NegativeInfinity).Min();
+            if (all.Count(time => time >= first) != later.Length)
+            {
+                throw new InvalidDataException($"the test data {options.TestData} must continue the series: it needs targets, all of them "
+                    + $"later than those of {table.Name}");
+            }
+
+            test = Array.BinarySearch(times, first);
+        }
+
+        if (times.Length < FewestTimes || test < FewestTimes / 2)
+        {
+            throw new InvalidDataException(
+                $"{table.Name} has {times.Length} time(s) with a value of '{rows.Columns[0].Name}', too few for a backtest: it needs "
+                + $"{FewestTimes}, of which {FewestTimes / 2} are not held out");
+        }
+
+        (TestFrom, StoppingFrom) = (times[test], times[Before(test, StoppingShare, horizon)]);
+
+        // The index of the time that has a share of the rows after it, and if possible a whole horizon.
+        int Before(int end, double share, int steps)
+        {
+            if (end == 0) return 0;
+            int count = end == times.Length ? all.Length : Array.IndexOf(all, times[end]);
+            int byRows = Array.BinarySearch(times, all[Math.Clamp((int)Math.Round(count * (1 - share)), 0, count - 1)]);
+            return Math.Max(Math.Min(2, end - 1), Math.Min(byRows, end - Math.Clamp(end / 3, 1, steps)));
+        }
+    }
+}

@@ -1,0 +1,99 @@
+using Skein.Data;
+using Skein.Data.Csv;
+using Skein.Data.Prediction;
+using Skein.Data.Series;
+
+namespace Skein.Workloads.Forecasting;
+
+/// <summary>Forecasts the series of a table, or backtests on them.</summary>
+/// <param name="description">The model.</param>
+/// <param name="trees">Runs its trees; see <see cref="Forecaster"/>.</param>
+/// <param name="model">Disposed with this predictor, or null.</param>
+internal sealed class ForecastPredictor(ModelDescription description, Func<float[], int, float[]> trees, IDisposable? model)
+    : TaskPredictor(ModelTasks.Forecast, model)
+{
+    private const int ChunkSeries = 64;
+
+    /// <summary>The columns that follow the series and the time in the output.</summary>
+    public static IReadOnlyList<string> Outputs { get; } = ["prediction", "lower", "upper"];
+
+    public Forecaster Forecaster { get; } = Forecaster.Of(description.Preprocessing, description.Architecture.Options, trees);
+
+    private ForecastPlan Plan => Forecaster.Plan;
+
+    /// <summary>Returns the forecasts of a table that the model was not fitted to, or else all, with a warning.</summary>
+    /// <exception cref="InvalidDataException">The table is bad or too short.</exception>
+    public (Backtest Backtest, string[] Warnings) BacktestOf(string[] data, PredictionOptions options)
+    {
+        TimeSeries[] series = [.. Read(data, options).Series.OrderBy(static one => one.Name, StringComparer.Ordinal)];
+        double from = Forecaster.Calibration.HeldOutFrom;
+        if (new Backtest(Plan, series, from) is { Count: > 0 } later)
+        {
+            if (series.Any(one => one.Times[0].Instant < from))
+            {
+                options.Notice?.Invoke($"the rows before {Plan.Time.Format(new(from))} are only history: the model was fitted to them");
+            }
+
+            return (later, []);
+        }
+
+        return new Backtest(Plan, series, double.NegativeInfinity) is { Count: > 0 } all
+            ? (all, [$"{data[0]} ends before the model's held-out span: if it was trained on these series, the metrics are too good"])
+            : throw new InvalidDataException($"{data[0]} is too short for a backtest: a series needs more than {Plan.WarmUp} steps");
+    }
+
+    protected override TaskScore Measure(string data, PredictionOptions options)
+    {
+        (Backtest backtest, string[] warnings) = BacktestOf([data], options);
+        return backtest.Score(Forecaster, warnings, options.CancellationToken);
+    }
+
+    protected override PredictionTable Tabulate(string data, PredictionOptions options)
+    {
+        (Table table, TimeSeries[] all) = Read([data], options);
+        foreach (string notice in Forecaster.Notices(all)) options.Notice?.Invoke(notice);
+        SeriesTime[] times = [.. all.SelectMany(static series => series.Times.TakeLast(series.Times.Length - series.Values.Length + 1))];
+        ColumnSpec time = Plan.Time.Notation switch
+        {
+            TimeNotation.Number => new(Plan.Time.Name, ColumnKind.Number),
+            // A column of timestamps has no place for local offsets.
+            TimeNotation.Date when times.All(static one => one.Offset is null or 0) => new(Plan.Time.Name, ColumnKind.DateTime)
+            {
+                IsUtc = times[0].Offset is not null,
+                ShowsMidnight = times.Any(static one => one.Clock % SeriesTime.Day != 0),
+            },
+            _ => new(Plan.Time.Name, ColumnKind.Text),
+        };
+        ColumnSpec[] specs =
+        [
+            .. Plan.Group is null ? [] : (ColumnSpec[])[new(Plan.Group, ColumnKind.Text)], time,
+            .. Outputs.Select(static name => new ColumnSpec(name, ColumnKind.Number)),
+        ];
+        return new(table.Files, specs, InOrder(all.Chunk(ChunkSeries).Select(Chunk), options));
+
+        Func<(int, IReadOnlyList<Column>)> Chunk(TimeSeries[] some) => () => (some.Length * Plan.Horizon, ColumnsOf(some, time));
+    }
+
+    private (Table Table, TimeSeries[] Series) Read(string[] data, PredictionOptions options)
+    {
+        TableOptions reading = options.Table with { Trained = TableReading.Of(description.Preprocessing) };
+        Table[] tables = Array.ConvertAll(data, path => Table.Open(path, reading));
+        return (tables[0], SeriesFiles.Divide(Plan, SeriesFiles.ReadRows(Plan, tables, options.Notice), options.Notice));
+    }
+
+    private List<Column> ColumnsOf(TimeSeries[] all, ColumnSpec time)
+    {
+        (string Series, SeriesTime Time, ForecastValue Value)[] rows =
+            [.. from series in all from one in Forecaster.PredictFuture(series) select (series.Name, one.Time, one.Value)];
+        return
+        [
+            .. Plan.Group is null ? [] : (Column[])[Column.FromTexts(Plan.Group, [.. rows.Select(static row => row.Series)])],
+            time.Kind == ColumnKind.Text
+                ? Column.FromTexts(time.Name, [.. rows.Select(row => Plan.Time.Format(row.Time))])
+                : new(time.Name, time.Kind, Array.ConvertAll(rows, static row => row.Time.Clock)),
+            Column.FromNumbers(Outputs[0], Array.ConvertAll(rows, static row => row.Value.Prediction)),
+            Column.FromNumbers(Outputs[1], Array.ConvertAll(rows, static row => row.Value.Lower)),
+            Column.FromNumbers(Outputs[2], Array.ConvertAll(rows, static row => row.Value.Upper)),
+        ];
+    }
+}

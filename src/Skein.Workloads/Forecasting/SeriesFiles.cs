@@ -1,0 +1,46 @@
+using Skein.Data;
+using Skein.Data.Prediction;
+using Skein.Data.Series;
+
+namespace Skein.Workloads.Forecasting;
+
+/// <summary>Reads the series of a <see cref="ForecastPlan"/> from tables.</summary>
+internal static class SeriesFiles
+{
+    /// <summary>Returns the request for the target, followed by those for the further columns.</summary>
+    public static ColumnSpec[] SpecsOf(string target, IEnumerable<ForecastColumn> columns) =>
+    [
+        new(target, ColumnKind.Number),
+        .. columns.Select(static column => new ColumnSpec(column.Name, column.Categories is null ? ColumnKind.Number : ColumnKind.Text)),
+    ];
+
+    /// <summary>Reads a plan's columns, and names the others.</summary>
+    /// <exception cref="InvalidDataException">A column is absent, or a row is bad.</exception>
+    public static SeriesRows ReadRows(ForecastPlan plan, Table[] tables, Action<string>? notice)
+    {
+        string[] needed = plan.ReadColumns();
+        foreach (Table table in tables) TablePredictor.CheckColumns(table, needed, null, new());
+        var rows = new SeriesRows(tables, plan.Group, plan.Time, SpecsOf(plan.Target, plan.Columns));
+        foreach (string line in tables.SelectMany(static table => table.Notices)) notice?.Invoke(line);
+        if (rows.Skipped > 0) notice?.Invoke($"skipped {rows.Skipped:N0} bad row(s) of {tables[0].Name}");
+        if (tables[0].ColumnNames.Except(needed.Select(tables[0].GetColumn)).ToArray() is [_, ..] unused)
+        {
+            notice?.Invoke($"the model does not read {Data.Csv.NameLookup.List(unused)}");
+        }
+
+        return rows;
+    }
+
+    /// <summary>Returns the series of rows that start with the target and have the plan's columns.</summary>
+    /// <exception cref="InvalidDataException">A time is repeated or irregular, or a target is infinite.</exception>
+    public static TimeSeries[] Divide(ForecastPlan plan, SeriesRows rows, Action<string>? notice)
+    {
+        double[][] columns =
+        [
+            .. from column in plan.Columns
+               let cells = rows.Columns.First(one => one.Name == column.Name)
+               select column.Categories is null ? cells.Numbers.ToArray() : column.IdsOf(cells.Texts.ToArray()),
+        ];
+        return TimeSeries.Of(plan, new(rows.Series, rows.Times, rows.Columns[0].Numbers.ToArray(), columns, rows.Locate), notice);
+    }
+}

@@ -1,0 +1,159 @@
+using System.Globalization;
+using System.Text.Json;
+using Skein.Data.Preprocessing;
+using Skein.Edge;
+
+namespace Skein.Cli.Tests;
+
+/// <summary><c>--task forecast</c>, on sales whose rule is known.</summary>
+public sealed class ForecastTests : IDisposable
+{
+    private const int Days = 200, Horizon = 7;
+
+    private static readonly double[] Week = [0, 2, 4, 3, 10, 25, -15];
+    private static readonly DateOnly First = new(2023, 8, 10);
+
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-forecast-").FullName;
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Fact]
+    public async Task Forecasts_follow_trend_season_and_promotions_in_the_model_and_in_its_export()
+    {
+        string[] all = Sales(shops: 4, Days + Horizon), rows = [.. all.Skip(1).Where(static (_, at) => at % 31 != 5 || at > 400)];
+        // The last week has no sales yet, which makes its promotions a plan.
+        rows = [.. rows.Select(static row => DayOf(row) < Days ? row : row[..(row.LastIndexOf(',') + 1)])];
+        new Random(1).Shuffle(rows);
+        string data = TaskSamples.Lines(folder, "sales.csv", [all[0], .. rows]);
+
+        JsonElement run = await TrainAsync(data);
+        await NewTaskTests.JsonAsync("export", At("run"), "--output", At("model.onnx"));
+        string[][] forecasts = await PredictAsync(At("run"), data);
+
+        Assert.Equal(["shop", "day", "prediction", "lower", "upper"], forecasts[0]);
+        Assert.Equal(4 * Horizon, forecasts.Length - 1);
+        Assert.Equal(
+            Enumerable.Range(Days, Horizon).Select(static day => $"{First.AddDays(day):O}"), forecasts[1..8].Select(static r => r[1]));
+        // The noise alone has a mean absolute error of 1.5, and a promotion adds 30.
+        Assert.InRange(
+            forecasts[1..].Average(static row => Math.Abs(Number(row[2]) - Expected(int.Parse(row[0], null), DayOf(row[1])))), 0, 4);
+        Assert.All(forecasts[1..], static row => Assert.InRange(Number(row[2]), Number(row[3]), Number(row[4])));
+        Assert.InRange(Metric(run, "mae"), 1.4, 0.5 * Metric(run, "mae", "baseline_metrics"));
+        Assert.InRange(Metric(run, "coverage"), 0.7, 0.9);
+        Assert.Equal(Metric(run, "mae"), Metric(await NewTaskTests.JsonAsync("evaluate", At("model.onnx"), data), "mae", "metrics"), 1e-4);
+
+        using var edge = EdgeForecaster.Open(At("model.onnx"));
+        IReadOnlyList<Forecast> onDevice = edge.Predict(rows.Select(row => all[0].Split(',').Zip(row.Split(','))
+            .ToDictionary(static cell => cell.First, static cell => (object?)cell.Second)));
+        Assert.Equal(forecasts[1..].Select(static row => (row[0], row[1])), onDevice.Select(static one => (one.Series!, one.Time)));
+        Assert.Equal(
+            forecasts[1..].SelectMany(static row => row[2..]).Select(Number),
+            onDevice.SelectMany(static one => (double[])[one.Prediction, one.Lower, one.Upper]), static (a, b) => Math.Abs(a - b) < 1e-3);
+    }
+
+    [Fact]
+    public async Task A_column_that_is_not_known_in_advance_does_not_improve_the_score()
+    {
+        var random = new Random(2);
+        double[] sales = [.. Enumerable.Range(0, 600).Select(_ => (double)random.Next(100))];
+        string data = TaskSamples.Lines(folder, "till.csv", [
+            "shop,day,receipts,sales", .. sales.Select(static (value, day) => $"a,{day},{2 * value},{value}")]);
+
+        JsonElement honest = await TrainAsync(data);
+        JsonElement declared = await TrainAsync(data, "--known-columns", "receipts", "--run-dir", At("known"));
+
+        // No forecast of uniform noise has a mean absolute error below a quarter of its range.
+        Assert.InRange(Metric(honest, "mae"), 22, 29);
+        Assert.InRange(Metric(declared, "mae"), 0, 8);
+    }
+
+    [Fact]
+    public async Task The_baseline_is_the_seasonal_naive_forecast_from_every_held_out_origin()
+    {
+        string[] rows = Sales(shops: 1, days: 100);
+        double[] y = [.. rows.Skip(1).Select(static row => Number(row.Split(',')[^1]))];
+
+        JsonElement run = await TrainAsync(TaskSamples.Lines(folder, "one.csv", rows), "--ignore", "promo", "--trees", "3");
+
+        double[] errors =
+            [.. from origin in Enumerable.Range(79, 20) from day in Enumerable.Range(origin + 1, Horizon)
+             where day < 100 select y[day] - y[day - 7]];
+        double mae = errors.Average(Math.Abs), unit = Enumerable.Range(7, 73).Average(day => Math.Abs(y[day] - y[day - 7]));
+        Assert.Equal(errors.Length, run.GetProperty("test_rows").GetInt32());
+        Assert.Equal(mae, Metric(run, "mae", "baseline_metrics"), 1e-9);
+        Assert.Equal(mae / unit, Metric(run, "mase", "baseline_metrics"), 1e-9);
+        Assert.Equal(Math.Sqrt(errors.Average(static error => error * error)), Metric(run, "rmse", "baseline_metrics"), 1e-9);
+    }
+
+    [Fact]
+    public async Task A_growing_series_is_extrapolated_and_a_new_one_needs_a_single_row()
+    {
+        static double Truth(int month) => 100 * Math.Pow(1.02, month) * (1 + (0.3 * Math.Sin(month * Math.Tau / 12)));
+        string[] rows =
+            ["shop,day,sales", .. Enumerable.Range(0, 72).Select(static m => $"a,{2010 + (m / 12)}-{(m % 12) + 1:00},{Truth(m):F0}")];
+        await TrainAsync(TaskSamples.Lines(folder, "months.csv", rows));
+
+        string[][] forecasts = await PredictAsync(At("run"), TaskSamples.Lines(folder, "history.csv", [.. rows, "new,2015-12,50"]));
+
+        Assert.Equal(("2016-01", "2016-07"), (forecasts[1][1], forecasts[7][1]));
+        Assert.All(forecasts[1..8], static (row, step) => Assert.InRange(Number(row[2]) / Truth(72 + step), 0.97, 1.03));
+        Assert.All(forecasts[8..], static row => Assert.Equal(50, Number(row[2]), 1e-6));
+    }
+
+    [Theory]
+    [InlineData("…line 22: 'day' has the duplicate time 2023-08-12 …'0', as in …line 4…", "0,2023-08-12,0,1", "--horizon 2")]
+    [InlineData("…line 22, column 'day': the row has no place in a series…", "0,,0,1", "--horizon 2")]
+    [InlineData("--task forecast needs --horizon…", "", "")]
+    [InlineData("--known-columns names 'sales'…", "", "--horizon 2 --known-columns sales")]
+    [InlineData("--window does not apply…", "", "--horizon 2 --window 3")]
+    public async Task Bad_series_and_options_are_refused(string message, string row, string options)
+    {
+        string data = TaskSamples.Lines(folder, "bad.csv", [.. Sales(shops: 1, days: 20), row]);
+
+        await InProcess.RefusesAsync(
+            message, [.. Command(data), .. options.Split(' ', StringSplitOptions.RemoveEmptyEntries), "--run-dir", At("run")]);
+
+        Assert.False(Directory.Exists(At("run")));
+    }
+
+    /// <summary>Returns the lines of a file of daily sales: a level and a trend for each shop, a week, promotions and noise.</summary>
+    internal static string[] Sales(int shops, int days)
+    {
+        var random = new Random(1);
+        return
+        [
+            "shop,day,promo,sales",
+            .. from shop in Enumerable.Range(0, shops)
+               from day in Enumerable.Range(0, days)
+               select FormattableString.Invariant(
+                   $"{shop},{First.AddDays(day):O},{Promotion(shop, day)},{Expected(shop, day) + (6 * random.NextDouble()) - 3:F2}"),
+        ];
+    }
+
+    private static int Promotion(int shop, int day) => ValidationSplit.Mix((ulong)((1000 * shop) + day)) % 5 == 0 ? 1 : 0;
+
+    private static double Expected(int shop, int day) => (100 * (shop + 1)) + (0.2 * day) + Week[day % 7] + (30 * Promotion(shop, day));
+
+    private static int DayOf(string row) =>
+        DateOnly.Parse(row.Split(',').First(static cell => cell.Length == 10), CultureInfo.InvariantCulture).DayNumber - First.DayNumber;
+
+    private static double Number(string cell) => double.Parse(cell, CultureInfo.InvariantCulture);
+
+    private static double Metric(JsonElement result, string name, string of = "test_metrics") =>
+        result.GetProperty(of).GetProperty(name).GetDouble();
+
+    private static string[] Command(string data) =>
+        ["train", data, "--task", "forecast", "--target", "sales", "--time-column", "day", "--group-column", "shop"];
+
+    private string At(string name) => Path.Combine(folder, name);
+
+    private Task<JsonElement> TrainAsync(string data, params string[] options) => NewTaskTests.JsonAsync(
+        [.. Command(data), "--horizon", $"{Horizon}", .. options,
+         .. options.Contains("--run-dir") ? [] : (string[])["--run-dir", At("run")]]);
+
+    private async Task<string[][]> PredictAsync(string model, string data)
+    {
+        await NewTaskTests.JsonAsync("predict", model, data, "--output", At("forecasts.csv"));
+        return [.. File.ReadLines(At("forecasts.csv")).Select(static line => line.Split(','))];
+    }
+}
