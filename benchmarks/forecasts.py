@@ -39,7 +39,7 @@ def draw(chart: Any, file: Path) -> None:
     low, high = 0.9 * min(actual), 1.05 * max(actual + chart["upper"])
 
     def y_of(value: float) -> float:
-        return 230 - 200 * (value - low) / (high - low)
+        return float(230 - 200 * (value - low) / (high - low))
 
     def points(values: list[float]) -> list[str]:
         first = len(actual) - len(values)

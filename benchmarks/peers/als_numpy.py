@@ -34,7 +34,7 @@ def solve(rows: list[NDArray[np.int64]], other: NDArray[np.float32]) -> NDArray[
 
 
 def rows_of(keys: NDArray[np.int64], values: NDArray[np.int64]) -> list[NDArray[np.int64]]:
-    return np.split(values[np.argsort(keys, kind="stable")], np.cumsum(np.bincount(keys))[:-1])
+    return list(np.split(values[np.argsort(keys, kind="stable")], np.cumsum(np.bincount(keys))[:-1]))
 
 
 def train(path: str) -> None:

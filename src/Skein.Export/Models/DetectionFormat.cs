@@ -43,8 +43,8 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
         long width = BoxSelection.Edges + spec.Labels.Count, most = Math.Min(BoxSelection.MostBoxes, Cells * spec.Labels.Count);
         Value boxes = candidates.Slice(2, 0, BoxSelection.Edges).Op("Clip", candidates.Like(0), candidates.Like(1));
         Value logits = candidates.Slice(2, BoxSelection.Edges, width).Transpose(0, 2, 1);   // [batch, classes, cells]
-        Value kept = boxes.Op("NonMaxSuppression", logits, graph.Ints(most), graph.Floats(BoxSelection.MostOverlap), graph.Floats(least))
-            with { Type = DataType.Int64 };
+        Value overlap = graph.Floats(BoxSelection.MostOverlap);
+        Value kept = boxes.Op("NonMaxSuppression", logits, graph.Ints(most), overlap, graph.Floats(least)) with { Type = DataType.Int64 };
         // The operator lists the boxes of all images together. Scattering them back gives every image the same number of places.
         Value remaining = logits.Like(Suppressed).Expand(logits.Sizes()).Op("ScatterND", kept, logits.Op("GatherND", kept));
         Value[] best = graph.Op("TopK", 2, [remaining.Reshape(0, -1), graph.Ints(most)]);

@@ -47,8 +47,8 @@ internal sealed class WindowColumns
         int partial = all.Sum(series => Math.Min(series.Length, window.Rows - 1));
         if (2 * partial > rows.Times.Count)
         {
-            notify($"{partial:N0} of the {rows.Times.Count:N0} rows of {table.Name} have a window of fewer than {window.Rows} rows, because "
-                + "their series start there: include the earlier rows if there are any");
+            notify($"{partial:N0} of the {rows.Times.Count:N0} rows of {table.Name} have a window of fewer than {window.Rows} rows, "
+                + "because their series start there: include the earlier rows if there are any");
         }
 
         List<double[]> results = [];
