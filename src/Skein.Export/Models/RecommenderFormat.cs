@@ -87,6 +87,11 @@ internal sealed class RecommenderFormat(ModelDescription description) : TaskForm
             var split = new RankingScore(log, InteractionShard.Read(log), isTest: log.Test is not null) { Popular = original };
             var running = new PredictionOptions { CancellationToken = options.CancellationToken };
             (before, after) = (split.Of(original, running), split.Of(exported, running));
+            bool isNewer = options.CalibrationData is not null && log.HoldsOutOnlyNewer;
+            if (log.Test is null && !isNewer && RecommenderInput.Of(description).LearnedUntil is not null)
+            {
+                notices = ["the model has learned all of its training data, so these metrics only compare it with its export"];
+            }
         }
         catch (Exception error) when (options.CalibrationData is null
             && error is IOException or InvalidDataException or UnauthorizedAccessException or JsonException or ArgumentException)

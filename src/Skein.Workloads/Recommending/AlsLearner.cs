@@ -1,3 +1,4 @@
+using System.Diagnostics.CodeAnalysis;
 using System.Runtime.InteropServices;
 using Skein.Collectives;
 using Skein.Data.Prediction;
@@ -27,32 +28,27 @@ internal sealed class AlsLearner : ILearner
     public const double DefaultRegularization = 0.5;
 
     private const double ConfidenceTimesDensity = 0.1, LeastConfidence = 1, MostConfidence = 40;
-    private const int RowsPerChunk = 64;
+    private const int RowsPerChunk = 64, FinalSteps = 3;
 
     private readonly LearnerContext context;
     private readonly AlsRun run;
     private readonly InteractionLog log;
-    private readonly InteractionShard byUser;
-    private readonly SparseRows byItem;
-    private readonly int[] itemShares, popularity;
     private readonly RecommenderOptions options;
     private readonly FoldInRanker? initial;
     private readonly float[] users;
     private readonly int width, threads = TorchSharp.torch.get_num_threads();
+    private InteractionShard byUser;
+    private SparseRows byItem;
+    private int[] itemShares, popularity;
     private float[] items, spare;
-    private int steps;
+    private int activeUsers, steps;
 
     /// <exception cref="InvalidDataException">The data has changed, or has nothing to learn from or to score.</exception>
     public AlsLearner(LearnerContext context, AlsRun run, RecommenderOptions outline)
     {
         (this.context, this.run, log, width) = (context, run, run.Log, outline.Constants.Factors);
-        // Factoring a row's matrix takes about as long as adding this many interactions to it.
-        byUser = InteractionShard.Read(log, Group, rowCost: width);
-        (byItem, itemShares, popularity) = byUser.Transpose(log, Group, rowCost: width);
+        Read(holdsOut: true);
         foreach (bool isTest in Splits) new RankingScore(log, byUser, isTest).Choose(Group);
-        int[] active = [Enumerable.Range(byUser.Training.First, byUser.Shares[Group.Rank]).Count(user => !byUser.Training[user].IsEmpty)];
-        Group.AllReduce(active.AsSpan());
-        ActiveUsers = active[0];
         options = Complete(outline);
         initial = context.Options.Initial is { } model ? RecommenderModel.RankerOf(model) : null;
         users = new float[log.Users.Length * width];
@@ -68,12 +64,52 @@ internal sealed class AlsLearner : ILearner
 
     private ProcessGroup Group => context.Group;
 
-    private int ActiveUsers { get; }
-
     private bool[] Splits => log.Test is null ? [false] : context.Options.Get<bool>("--validation-metrics") ? [true, false] : [true];
 
     /// <summary>Returns the objective as a share of that of vectors of zeros.</summary>
     public double Step()
+    {
+        double loss = Alternate();
+        steps++;
+        return loss;
+    }
+
+    public void Finish()
+    {
+        // The latest interactions say most about the next ones, and are the only ones of new items. A random tenth is hardly missed.
+        bool learnsHeldOut = log.Test is null && log.Data.Columns.Time is not null;
+        Dictionary<ScorePurpose, TaskScore> scores =
+            Score(learnsHeldOut ? "after it was scored, the model was trained on the held-out interactions too" : null);
+        if (learnsHeldOut)
+        {
+            // Frees the old shards before the new ones are read.
+            (byUser, byItem) = (null!, null!);
+            Read(holdsOut: false);
+            Randomize(items);
+            for (int left = Math.Min(steps, FinalSteps); left > 0; left--) Alternate();
+        }
+
+        ((RecommenderModel)context.Model).Set(items, PopularShares());
+        if (Group.Rank == 0) (run.Options, run.Scores) = (options, scores);
+    }
+
+    public byte[] Save() => [.. BitConverter.GetBytes(steps), .. MemoryMarshal.AsBytes(items.AsSpan())];
+
+    public void Dispose() { }
+
+    [MemberNotNull(nameof(byUser), nameof(byItem), nameof(itemShares), nameof(popularity))]
+    private void Read(bool holdsOut)
+    {
+        // Factoring a row's matrix takes about as long as adding this many interactions to it.
+        byUser = InteractionShard.Read(log, Group, rowCost: width, holdsOut);
+        (byItem, itemShares, popularity) = byUser.Transpose(log, Group, rowCost: width);
+        SparseRows own = byUser.Training;
+        int[] active = [Enumerable.Range(own.First, own.End - own.First).Count(user => !own[user].IsEmpty)];
+        Group.AllReduce(active.AsSpan());
+        activeUsers = active[0];
+    }
+
+    private double Alternate()
     {
         Solve(new(items, options.Constants), byUser.Training, byUser.Shares, users);
         var solvedUsers = new FixedFactors(users, options.Constants);
@@ -87,31 +123,27 @@ internal sealed class AlsLearner : ILearner
 
         double loss = (losses[0] + (options.Constants.Penalty * solvedUsers.SquaredNorm)) / losses[1];
         if (!double.IsFinite(loss)) throw new InvalidOperationException("training diverged: raise --regularization, or lower --confidence");
-        (items, spare, steps) = (spare, items, steps + 1);
+        (items, spare) = (spare, items);
         return loss;
     }
 
-    public void Finish()
+    private float[] PopularShares() => Array.ConvertAll(popularity, count => (float)count / activeUsers);
+
+    private Dictionary<ScorePurpose, TaskScore> Score(string? note)
     {
-        float[] shares = Array.ConvertAll(popularity, count => (float)count / ActiveUsers);
-        var ranker = new FoldInRanker(log.Catalog, new(items, options.Constants), shares);
+        var ranker = new FoldInRanker(log.Catalog, new(items, options.Constants), PopularShares());
         var running = new PredictionOptions { Workers = Math.Min(threads, 256) };
         Dictionary<ScorePurpose, TaskScore> scores = [];
         foreach (bool isTest in Splits)
         {
-            var split = new RankingScore(log, byUser, isTest);
+            var split = new RankingScore(log, byUser, isTest) { Note = note };
             bool isMain = isTest == Splits[0];
             scores[isMain ? ScorePurpose.Test : ScorePurpose.Validation] = split.Of(ranker, running, Group);
             if (isMain && initial is not null) scores[ScorePurpose.Initial] = split.Of(initial, running, Group);
         }
 
-        ((RecommenderModel)context.Model).Set(items, shares);
-        if (Group.Rank == 0) (run.Options, run.Scores) = (options, scores);
+        return scores;
     }
-
-    public byte[] Save() => [.. BitConverter.GetBytes(steps), .. MemoryMarshal.AsBytes(items.AsSpan())];
-
-    public void Dispose() { }
 
     private RecommenderOptions Complete(RecommenderOptions outline)
     {
@@ -120,28 +152,37 @@ internal sealed class AlsLearner : ILearner
         // The sparser the data, the more an interaction must count against all the pairs without one.
         double confidence = outline.Constants.Confidence > 0
             ? outline.Constants.Confidence
-            : Math.Clamp(ConfidenceTimesDensity * ActiveUsers * usedItems / pairs, LeastConfidence, MostConfidence);
+            : Math.Clamp(ConfidenceTimesDensity * activeUsers * usedItems / pairs, LeastConfidence, MostConfidence);
         // The penalty removes the singular values below it. This is the largest one of random interactions of the same density.
-        double noise = (1 + confidence) * (Math.Sqrt(pairs / ActiveUsers) + Math.Sqrt(pairs / usedItems));
+        double noise = (1 + confidence) * (Math.Sqrt(pairs / activeUsers) + Math.Sqrt(pairs / usedItems));
         return outline with { Constants = outline.Constants with { Confidence = confidence, Penalty = outline.Regularization * noise } };
     }
 
     private float[] FirstVectors()
     {
         var vectors = new float[log.Catalog.Length * width];
-        int[]? known = initial?.Locate(log.Catalog);
+        int[] known = initial?.Locate(log.Catalog) ?? [];
+        for (int item = 0; item < known.Length; item++)
+        {
+            if (known[item] >= 0) initial!.Factors[known[item]].CopyTo(vectors.AsSpan(item * width));
+        }
+
+        Randomize(vectors);
+        return vectors;
+    }
+
+    /// <summary>Initializes the vectors that are still zero, of the items that have interactions.</summary>
+    private void Randomize(float[] vectors)
+    {
         // Uniform values of this range make YᵀY about as large as the penalty.
         double range = Math.Sqrt(12 * options.Constants.Penalty / popularity.Count(static count => count > 0));
         for (int item = 0; item < log.Catalog.Length; item++)
         {
             Span<float> vector = vectors.AsSpan(item * width, width);
-            if (known?[item] >= 0) initial!.Factors[known[item]].CopyTo(vector);
             if (popularity[item] == 0 || vector.ContainsAnyExcept(0f)) continue;
             var random = new SplitMix64(context.Options.Seed, (long)Identifier.Of(log.Catalog[item]).Hash);
             foreach (ref float value in vector) value = (float)((random.NextDouble() - 0.5) * range);
         }
-
-        return vectors;
     }
 
     /// <summary>Solves this rank's rows and gathers those of all ranks. Returns this rank's loss, and that of vectors of zeros.</summary>

@@ -19,7 +19,9 @@ internal readonly record struct SampledPair(ulong Hash, double Time, float Weigh
 /// <param name="Sample">The pairs with the smallest hashes: all, or a random sample.</param>
 /// <param name="Skipped">The number of bad rows.</param>
 /// <param name="Checksum">The sum of the rows' hashes.</param>
-internal sealed record InteractionCensus(string[] Users, int[] Sizes, string[] Items, SampledPair[] Sample, long Skipped, ulong Checksum)
+/// <param name="Latest">The largest time of a row.</param>
+internal sealed record InteractionCensus(
+    string[] Users, int[] Sizes, string[] Items, SampledPair[] Sample, long Skipped, ulong Checksum, double Latest)
 {
     private const int SampledPairs = 1 << 14, FewestCachedRows = 1 << 19;
 
@@ -73,7 +75,8 @@ internal sealed record InteractionCensus(string[] Users, int[] Sizes, string[] I
         return new(
             [.. users.Select(static user => user.Key)], [.. users.Select(static user => user.Value)],
             [.. shares.SelectMany(static share => share.Items).Distinct()], Smallest(shares.SelectMany(static share => share.Sample)),
-            shares.Sum(static share => share.Skipped), shares.Aggregate(0UL, static (sum, share) => sum + share.Checksum));
+            shares.Sum(static share => share.Skipped), shares.Aggregate(0UL, static (sum, share) => sum + share.Checksum),
+            shares.Max(static share => share.Latest));
     }
 
     private static InteractionCensus OfShare(InteractionTable table, int rank, int ranks)
@@ -82,9 +85,9 @@ internal sealed record InteractionCensus(string[] Users, int[] Sizes, string[] I
         List<string> users = [], items = [];
         List<int> sizes = [];
         List<SampledPair> sample = [];
-        (ulong largest, ulong checksum) = (ulong.MaxValue, 0);
+        (ulong largest, ulong checksum, double latest) = (ulong.MaxValue, 0, double.MinValue);
         long skipped = table.Read(rank, ranks, Add);
-        return new([.. users], [.. sizes], [.. items], Smallest(sample), skipped, checksum);
+        return new([.. users], [.. sizes], [.. items], Smallest(sample), skipped, checksum, latest);
 
         // Short loops let the processor wait for several cache misses at once.
         [MethodImpl(MethodImplOptions.AggressiveOptimization)]
@@ -112,6 +115,7 @@ internal sealed record InteractionCensus(string[] Users, int[] Sizes, string[] I
                 ulong pair = row.Pair;
                 checksum += ValidationSplit.Mix(
                     pair + BitConverter.SingleToUInt32Bits(row.Weight) + BitConverter.DoubleToUInt64Bits(row.Time));
+                if (row.Time > latest) latest = row.Time;
                 if (pair <= largest) sample.Add(new(pair, row.Time, row.Weight));
             }
 

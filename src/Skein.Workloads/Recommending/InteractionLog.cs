@@ -1,4 +1,5 @@
 using Skein.Data;
+using Skein.Data.Csv;
 using Skein.Data.Preprocessing;
 
 namespace Skein.Workloads.Recommending;
@@ -26,10 +27,11 @@ internal sealed class InteractionLog
     /// <param name="group">The processes that divide the reading.</param>
     /// <param name="knownItems">Items that belong to the catalog even if the data lacks them.</param>
     /// <param name="identity">The key under which the first pass over <paramref name="data"/> is cached, or null.</param>
+    /// <param name="learnedUntil">The latest time that a model has learned. If any pairs are later, no others are held out.</param>
     /// <exception cref="InvalidDataException">A row is bad, or there are too few to split.</exception>
     public InteractionLog(
         InteractionTable data, InteractionTable? test, HoldOut? holdOut, ReadingGroup group, IEnumerable<string> knownItems,
-        string? identity = null)
+        string? identity = null, double? learnedUntil = null)
     {
         (Data, Test, this.holdOut) = (data, test, holdOut);
         InteractionCensus own = InteractionCensus.Of(data, group, identity);
@@ -43,7 +45,10 @@ internal sealed class InteractionLog
         Items = [.. Catalog, .. all[^1].Items.Except(Catalog).Order(StringComparer.Ordinal)];
         (Rows, TestRows) = (own.Sizes.Sum(static size => (long)size), test is null ? 0 : all[1].Sizes.Sum(static size => (long)size));
         (Skipped, Checksum) = (all.Sum(static census => census.Skipped), own.Checksum);
+        Latest = data.Columns.Time is null ? null : own.Latest;
         if (holdOut is not null) cutoff = FindCutoff([.. own.Sample.Select(pair => KeyOf(pair.Hash, pair.Time)).Order()]);
+        HoldsOutOnlyNewer = holdOut is not null && Latest is not null && own.Sample.Any(pair => pair.Time > learnedUntil);
+        if (HoldsOutOnlyNewer && cutoff <= learnedUntil) (cutoff, IsShareReduced) = (Math.BitIncrement(learnedUntil.Value), true);
         float[] weights =
         [
             .. from pair in own.Sample where pair.Weight > 0 && KeyOf(pair.Hash, pair.Time) < cutoff orderby pair.Weight select pair.Weight,
@@ -80,6 +85,15 @@ internal sealed class InteractionLog
     /// <summary>A hash of the rows of <see cref="Data"/> that does not depend on their order.</summary>
     public ulong Checksum { get; }
 
+    /// <summary>The time of the latest row of <see cref="Data"/>; null without a time column.</summary>
+    public double? Latest { get; }
+
+    /// <summary>Whether every held-out pair is later than the interactions that the model has learned.</summary>
+    public bool HoldsOutOnlyNewer { get; }
+
+    /// <summary>Whether fewer pairs than the requested share are held out, because the model has learned the others.</summary>
+    public bool IsShareReduced { get; }
+
     /// <summary>The median of the positive weights that are trained on.</summary>
     public float TypicalWeight { get; }
 
@@ -90,6 +104,12 @@ internal sealed class InteractionLog
     public IEnumerable<string> Notices()
     {
         foreach (string notice in Data.Table.Notices.Concat(Test?.Table.Notices ?? [])) yield return notice;
+        if (IsShareReduced) yield return "fewer interactions are held out: only those that are later than the model's training data";
+        if (Data.UnusedColumns.Union(Test?.UnusedColumns ?? []).Where(name => name != Data.Columns.Time).ToArray() is [_, ..] unused)
+        {
+            yield return $"not used: {NameLookup.List(unused)}";
+        }
+
         if (Skipped > 0) yield return $"skipped {Skipped:N0} bad row(s)";
         if (Users.Concat(Items).FirstOrDefault(static name => name is "NA" or "NULL" or "null" or "NaN" or "nan") is { } word)
         {

@@ -17,8 +17,9 @@ internal sealed record InteractionShard(SparseRows Training, SparseRows HeldOut,
     /// <param name="log">The interactions.</param>
     /// <param name="group">The ranks; null for one process alone.</param>
     /// <param name="rowCost">The work that a user takes beside that of their interactions, counted in interactions.</param>
+    /// <param name="holdsOut">False to train on the pairs that the log holds out, too.</param>
     /// <exception cref="InvalidDataException">The data has changed.</exception>
-    public static InteractionShard Read(InteractionLog log, ProcessGroup? group = null, int rowCost = 0)
+    public static InteractionShard Read(InteractionLog log, ProcessGroup? group = null, int rowCost = 0, bool holdsOut = true)
     {
         string name = log.Data.Table.Name;
         var exchange = new RowExchange(group, log.Sizes, rowCost, name);
@@ -38,7 +39,7 @@ internal sealed record InteractionShard(SparseRows Training, SparseRows HeldOut,
             for (int at = 0; at < rows.Length; at++)
             {
                 if (found[at] is (-1, _) or (_, -1)) throw RowExchange.Changed(name);
-                int side = isTest ? TestSide : log.IsHeldOut(rows[at]) ? HeldOutSide : TrainingSide;
+                int side = isTest ? TestSide : holdsOut && log.IsHeldOut(rows[at]) ? HeldOutSide : TrainingSide;
                 found[at].Item = (found[at].Item << SideBits) | side;
             }
 

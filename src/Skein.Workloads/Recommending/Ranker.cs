@@ -25,6 +25,9 @@ internal abstract class Ranker(IReadOnlyList<string> catalog)
     /// <summary>Returns each item's position in the catalog, or -1.</summary>
     public int[] Locate(IEnumerable<string> items) => [.. items.Select(item => positions.GetValueOrDefault(item, -1))];
 
+    /// <summary>Returns whether a history has no item of positive weight.</summary>
+    public static bool SaysNothing(Cell[] history) => Array.TrueForAll(history, static cell => cell.Weight == 0);
+
     /// <summary>Returns a history in the catalog's numbering, without the unknown items.</summary>
     /// <param name="cells">The history.</param>
     /// <param name="located">The result of <see cref="Locate"/> for the items that number it.</param>

@@ -23,6 +23,12 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
     /// <summary>A faster ranker of the same catalog for the baseline; null for the one that is measured.</summary>
     public Ranker? Popular { get; init; }
 
+    /// <summary>A note to add to the score, or null.</summary>
+    public string? Note { get; init; }
+
+    /// <summary>Warnings to add to the score.</summary>
+    public string[] Warnings { get; init; } = [];
+
     private SparseRows Hidden => isTest ? shard.Test : shard.HeldOut;
 
     /// <summary>Returns this rank's users that are scored, and the number of users with hidden pairs. All ranks call it.</summary>
@@ -68,6 +74,7 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
         [
             total.Users < candidates ? $"{total.Users:N0} of {candidates:N0} users were scored, chosen at random" : null,
             total.Strangers > 0 ? $"{total.Strangers:N0} of {total.Users:N0} users have no known history, and get the popular items" : null,
+            Note,
         ];
         return new((long)total.Pairs, total.Metrics())
         {
@@ -76,7 +83,9 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
             BaselineMetrics = (total with { Gain = total.PopularGain, Found = total.PopularFound }).Metrics(),
             Intervals = MetricIntervals.Jackknife(total.Metrics(), partial, Ndcg, Recall),
             Note = notes.Any(static note => note is not null) ? string.Join("; ", notes.OfType<string>()) : null,
-            Warnings = total.Users < FewUsers ? [$"only {total.Users} user(s) were scored, too few for reliable metrics: add rows"] : [],
+            Warnings = total.Users < FewUsers
+                ? [.. Warnings, $"only {total.Users} user(s) were scored, too few for reliable metrics: add rows"]
+                : Warnings,
         };
     }
 
@@ -90,7 +99,7 @@ internal sealed class RankingScore(InteractionLog log, InteractionShard shard, b
         (double popularGain, double popularFound) =
             Judge(Popular ?? ranker, Array.ConvertAll(history, static cell => cell with { Weight = 0 }));
         int block = (int)(Identifier.Of(log.Users[user]).Hash % Blocks);
-        return (block, new(1, pairs, history.Length == 0 ? 1 : 0, gain, found, popularGain, popularFound));
+        return (block, new(1, pairs, Ranker.SaysNothing(history) ? 1 : 0, gain, found, popularGain, popularFound));
 
         (double Gain, double Found) Judge(Ranker judged, Cell[] given)
         {

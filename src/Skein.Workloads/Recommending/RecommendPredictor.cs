@@ -10,6 +10,8 @@ namespace Skein.Workloads.Recommending;
 internal sealed class RecommendPredictor(ModelDescription description, Ranker ranker, IDisposable? model)
     : TaskPredictor(ModelTasks.Recommend, model, "--top", "--history")
 {
+    public const string RankColumn = "rank", ScoreColumn = "score";
+
     private const int RowsPerChunk = 2048;
 
     private readonly RecommenderInput input = RecommenderInput.Of(description);
@@ -24,7 +26,8 @@ internal sealed class RecommendPredictor(ModelDescription description, Ranker ra
             return Noted(new(Open(history, options, time: null), hidden, null, ReadingGroup.Alone, []), options);
         }
 
-        return Noted(new(Open(data, options, input.Columns.Time), null, input.HoldOut, ReadingGroup.Alone, []), options);
+        InteractionTable table = Open(data, options, input.Columns.Time);
+        return Noted(new(table, null, input.HoldOut, ReadingGroup.Alone, [], learnedUntil: input.LearnedUntilIn(table)), options);
     }
 
     protected override PredictionTable Tabulate(string data, PredictionOptions options)
@@ -35,8 +38,8 @@ internal sealed class RecommendPredictor(ModelDescription description, Ranker ra
         InteractionLog log = Noted(new(Open(data, options, time: null, allowsNoItem: true), null, null, ReadingGroup.Alone, []), options);
         ColumnSpec[] specs =
         [
-            new(input.Columns.User, ColumnKind.Text), new("rank", ColumnKind.WholeNumber), new(input.Columns.Item, ColumnKind.Text),
-            new("score", ColumnKind.Number),
+            new(input.Columns.User, ColumnKind.Text), new(RankColumn, ColumnKind.WholeNumber), new(input.Columns.Item, ColumnKind.Text),
+            new(ScoreColumn, ColumnKind.Number),
         ];
         return new(log.Data.Table.Files, specs, Recommend(log, specs, top, options));
     }
@@ -48,13 +51,14 @@ internal sealed class RecommendPredictor(ModelDescription description, Ranker ra
         if (log.Test is null)
         {
             string order = log.Data.Columns.Time is null ? "a random" : "the latest";
-            options.Notice?.Invoke(
-                $"{order} {100 * input.HoldOut.Share:0.#}% of {data} is hidden and the rest is the history; to find all of it, pass "
-                + "--history"
-                + (input.HasTestData ? ". The model held nothing out, so its own training data scores too well" : ""));
+            string share = log.IsShareReduced ? "part" : $"{100 * input.HoldOut.Share:0.#}%";
+            options.Notice?.Invoke($"{order} {share} of {data} is hidden and the rest is the history; to find all of it, pass --history");
         }
 
-        return new RankingScore(log, InteractionShard.Read(log), isTest: log.Test is not null).Of(ranker, options);
+        string[] warnings = log.Test is null && !log.HoldsOutOnlyNewer && (input.HasTestData || input.LearnedUntil is not null)
+            ? ["the model has learned all of its training data, so the metrics are too good if any of it is hidden now: use newer data"]
+            : [];
+        return new RankingScore(log, InteractionShard.Read(log), isTest: log.Test is not null) { Warnings = warnings }.Of(ranker, options);
     }
 
     private static InteractionLog Noted(InteractionLog log, PredictionOptions options)
@@ -102,7 +106,7 @@ internal sealed class RecommendPredictor(ModelDescription description, Ranker ra
             {
                 Cell[] history = Ranker.Translate(histories[user], located);
                 RankedItem[] best = ranker.Rank(history, top);
-                if (history.Length == 0) Interlocked.Increment(ref strangers);
+                if (Ranker.SaysNothing(history)) Interlocked.Increment(ref strangers);
                 if (best.Length < top) Interlocked.Increment(ref exhausted);
                 rows.AddRange(best.Select((item, place) => (log.Users[user], place + 1, item)));
             }

@@ -1,7 +1,6 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using Skein.Data;
-using Skein.Data.Csv;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Workloads.Tasks;
@@ -54,7 +53,10 @@ internal sealed class RecommendTask : LearningTask, ILearnerTask, IScoredTask
             DataVersion.Of(options.Data), table.Files, columns, options.SkipBadRows, options.Initial?.Identity,
             .. TableOptions.Flags.Select(options.ValueOf),
         ]);
-        return (new(new(table, columns), test, holdsOut ? holdOut : null, options.Group, initial?.Items ?? [], identity), files.Notices);
+        var data = new InteractionTable(table, columns);
+        var log = new InteractionLog(
+            data, test, holdsOut ? holdOut : null, options.Group, initial?.Items ?? [], identity, initial?.LearnedUntilIn(data));
+        return (log, files.Notices);
     }
 
     public override bool Claims(TaskOptions options) => options.Goal is { } goal
@@ -137,19 +139,23 @@ internal sealed class RecommendTask : LearningTask, ILearnerTask, IScoredTask
             + (log.Test is null ? "" : $"; {log.Test.Table.Name}: {log.TestRows:N0} test interactions");
         if (columns.Weight is not null) yield return $"  {"weight",-11} {columns.Weight} (median {log.TypicalWeight:G5})";
         foreach (string notice in notices.Concat(log.Notices())) yield return $"note: {notice}";
-        if (log.Data.UnusedColumns.ToArray() is [_, ..] unused) yield return $"note: not used: {NameLookup.List(unused)}";
+        if (columns.Weight is not null && log.Test is { Columns.Weight: null })
+        {
+            yield return $"note: {log.Test.Table.Name} has no column '{columns.Weight}', so all of its interactions are to be found";
+        }
+
         if (log.Test is not null && columns.Time is not null && !options.Get<bool>("--validation-metrics"))
         {
             yield return $"note: '{columns.Time}' is not used, because the test data replaces the latest interactions";
         }
 
-        if (options.Initial is not { } initial || log.Test is not null || columns.Time is not null) yield break;
+        if (options.Initial is not { } initial || log.Test is not null || log.HoldsOutOnlyNewer) yield break;
         RecommenderInput before = RecommenderInput.Of(initial.Description);
         HoldOut now = HoldOutOf(options);
-        bool wasRandom = before is { Columns.Time: null, HasTestData: false };
-        if (wasRandom && before.HoldOut.Seed == now.Seed && before.HoldOut.Share >= now.Share) yield break;
-        yield return "warning: the initial model held out other interactions, so it may have been trained on those that are held out now, "
-            + "and the metrics of both models may be too good: pass new interactions as --test-data";
+        bool areRandom = columns.Time is null && before is { Columns.Time: null, HasTestData: false };
+        if (areRandom && before.HoldOut.Seed == now.Seed && before.HoldOut.Share >= now.Share) yield break;
+        yield return "warning: the initial model may have been trained on the interactions that are held out now, so the metrics of both "
+            + "models may be too good: pass new interactions as --test-data";
     }
 
     private Workload Fit(Workload outline, TaskOptions options)
@@ -157,12 +163,20 @@ internal sealed class RecommendTask : LearningTask, ILearnerTask, IScoredTask
         (InteractionLog log, IReadOnlyList<string> notices) = Open(options);
         int width = OutlineOf(options, log).Constants.Factors;
         if (log.Rows == 0) throw new InvalidDataException($"{log.Data.Table.Name} has no interactions");
+        string[] copied = [log.Data.Columns.User, log.Data.Columns.Item];
+        if (copied.Intersect([RecommendPredictor.RankColumn, RecommendPredictor.ScoreColumn]).FirstOrDefault() is { } taken)
+        {
+            throw new InvalidDataException($"the predictions have a column '{taken}' of their own: rename that of {log.Data.Table.Name}");
+        }
+
+        double? learnedBefore = options.Initial is { } initial ? RecommenderInput.Of(initial.Description).LearnedUntilIn(log.Data) : null;
         RecommenderModel.CheckSize(log.Users.Length, width, "users");
         RecommenderModel.CheckSize(log.Items.Length, width, "items");
         var input = new RecommenderInput(log.Data.Columns, HoldOutOf(options), log.Catalog)
         {
             Reading = log.Data.Table.RecordReading([]).ToJson(),
             HasTestData = log.Test is not null,
+            LearnedUntil = learnedBefore > log.Latest ? learnedBefore : log.Latest,
         };
         var description = new ModelDescription { Architecture = new(Name, Model), Task = Name, Preprocessing = ToJson(input) };
         string[] report = DataReport.Printable([.. Describe(options, log, notices)]);

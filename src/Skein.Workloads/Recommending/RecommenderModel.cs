@@ -21,6 +21,9 @@ internal sealed record RecommenderInput(InteractionColumns Columns, HoldOut Hold
     /// <summary>Whether the model was scored on separate data, instead of by the <see cref="HoldOut"/>.</summary>
     public bool HasTestData { get; init; }
 
+    /// <summary>The time of the latest interaction that the model has learned; null without a time column.</summary>
+    public double? LearnedUntil { get; init; }
+
     /// <summary>The <see cref="TableReading"/> of the training data.</summary>
     public JsonNode? Reading { get; init; }
 
@@ -29,6 +32,10 @@ internal sealed record RecommenderInput(InteractionColumns Columns, HoldOut Hold
         description.Preprocessing,
         static input => input is { Items.Length: > 0, HoldOut.Share: > 0 and < 1 }
             && input.Items.Where(static item => !string.IsNullOrEmpty(item)).Distinct().Count() == input.Items.Length);
+
+    /// <summary>Returns <see cref="LearnedUntil"/> if a table has the same time column, and otherwise null.</summary>
+    public double? LearnedUntilIn(InteractionTable table) =>
+        NameLookup.Simplify(table.Columns.Time ?? "") == NameLookup.Simplify(Columns.Time ?? "") ? LearnedUntil : null;
 
     /// <summary>Returns the options with which this model reads a table.</summary>
     public TableOptions Follow(TableOptions options) =>

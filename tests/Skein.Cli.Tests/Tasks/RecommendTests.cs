@@ -1,5 +1,6 @@
 using System.Globalization;
 using System.Text.Json;
+using Skein.Data.Prediction;
 using Skein.Edge;
 using Skein.Workloads;
 using static TorchSharp.torch;
@@ -100,7 +101,7 @@ public sealed class RecommendTests : IDisposable
     }
 
     [Fact]
-    public async Task The_latest_interactions_are_held_out_and_do_not_reach_the_model()
+    public async Task The_latest_interactions_do_not_reach_the_model_that_is_scored()
     {
         // A tenth of the pairs are first seen on day 200. One of that day's rows repeats an earlier pair.
         int pairs = Purchases.DistinctBy(static row => (row.User, row.Item)).Count();
@@ -114,8 +115,60 @@ public sealed class RecommendTests : IDisposable
 
         Assert.Equal("time", run.GetProperty("validation").GetProperty("kind").GetString());
         Assert.Equal(latest.Length, run.GetProperty("test_rows").GetInt32());
-        Assert.Equal(early.GetProperty("parameter_checksum").GetString(), run.GetProperty("parameter_checksum").GetString());
+        Assert.Equal(early.GetProperty("train_loss").GetDouble(), run.GetProperty("train_loss").GetDouble());
+        Assert.Equal(Metric(early, "test_metrics"), Metric(run, "test_metrics"), 1e-9);
     }
+
+    [Fact]
+    public async Task The_saved_model_learns_the_latest_interactions_and_later_scores_leave_them_out()
+    {
+        // Only new users buy the new items.
+        Purchase[] launch =
+            [.. from user in Enumerable.Range(0, 30) from item in "abcd" select new Purchase($"n{user}", $"{item}", 1, 200)];
+        Purchase[] rows = [.. Purchases, .. launch], next = [new("u1", "a", 1, 201), new("u2", "b", 1, 201)];
+        JsonElement run = await TrainAsync(rows, "run", "--time-column", "day");
+        ILookup<string, Line> lists = await PredictAsync(PathOf("run"), Write("history.csv", launch[1..4]));
+
+        Assert.Equal(0, Metric(run, "test_metrics"));
+        Assert.Contains("trained on the held-out", run.GetProperty("validation").GetProperty("note").GetString(), StringComparison.Ordinal);
+        Assert.Equal("a", lists["n0"].First().Item);
+        Assert.InRange(lists["n0"].First().Score, 0.2, 1);
+
+        string[] retraining = ["--time-column", "day", "--init-from", PathOf("run"), "--iterations", "1"];
+        JsonElement same = await TrainAsync(rows, "same", retraining), newer = await TrainAsync([.. rows, .. next], "newer", retraining);
+        JsonElement own = await NewTaskTests.JsonAsync("evaluate", PathOf("run"), PathOf("run.csv"));
+        JsonElement later = await NewTaskTests.JsonAsync("evaluate", PathOf("run"), PathOf("newer.csv"));
+
+        Assert.Equal((2, 2), (newer.GetProperty("test_rows").GetInt32(), later.GetProperty("rows").GetInt32()));
+        Assert.Equal([false, true, false, true, false], new[] { run, same, newer, own, later }.Select(WarnsOfLeak));
+    }
+
+    [Fact]
+    public async Task Retraining_by_time_warns_that_a_random_split_has_learned_the_latest_interactions()
+    {
+        await TrainAsync(Purchases, "run", "--iterations", "1");
+        Assert.True(WarnsOfLeak(await TrainAsync(Purchases, "again", "--time-column", "day", "--init-from", PathOf("run"))));
+    }
+
+    [Fact]
+    public async Task Predicting_names_the_unused_columns_and_counts_the_users_without_a_positive_weight()
+    {
+        await TrainAsync(Purchases, "run", "--target", "count", "--iterations", "1");
+        List<string> notices = [];
+        using Predictor predictor = TrainedModel.LoadPredictor(PathOf("run"));
+
+        predictor.Predict(Write("history.csv", [new("a", "003", 0, 1)]), PathOf("top.csv"), new() { Notice = notices.Add });
+
+        Assert.Equal(["not used: 'day'", "1 user(s) have no known item, and get the popular ones"], notices);
+    }
+
+    [Fact]
+    public Task A_column_with_the_name_of_an_output_is_refused_before_training() => InProcess.RefusesAsync(
+        "the predictions have a column 'rank' of their own: rename …",
+        [
+            "train", TaskSamples.Lines(folder, "ranks.csv", ["rank,item", "a,b", "c,d"]), "--user-column", "rank", "--item-column", "item",
+            "--run-dir", PathOf("run"),
+        ]);
 
     [Fact]
     public async Task The_order_of_the_rows_changes_nothing_and_evaluating_repeats_the_runs_score()
@@ -132,16 +185,17 @@ public sealed class RecommendTests : IDisposable
     [Trait("Tier", "Full")]
     public async Task Workers_that_divide_several_files_resume_one_workers_run_to_the_same_bits()
     {
-        JsonElement whole = await TrainAsync(Purchases, "whole");
+        JsonElement whole = await TrainAsync(Purchases, "whole", "--time-column", "day");
         Directory.CreateDirectory(PathOf("parts"));
         foreach ((int part, Purchase[] rows) in Purchases.Chunk(250).Index()) Write($"parts/{part}.csv", rows);
-        await TrainAsync(Purchases, "run", "--max-steps", "3", "--checkpoint-every", "3");
+        await TrainAsync(Purchases, "run", "--time-column", "day", "--max-steps", "3", "--checkpoint-every", "3");
 
         TrainSummary resumed = await NewTaskTests.TrainAsync(new()
         {
             Workload = PathOf("parts"),
             UserColumn = "user",
             ItemColumn = "item",
+            TimeColumn = "day",
             Workers = 3,
             Resume = true,
             RunDirectory = PathOf("run"),
@@ -219,6 +273,9 @@ public sealed class RecommendTests : IDisposable
     private static IEnumerable<string> ByPopularity(Purchase[] rows) => rows.DistinctBy(static row => (row.User, row.Item))
         .CountBy(static row => row.Item).OrderByDescending(static item => item.Value)
         .ThenBy(static item => item.Key, StringComparer.Ordinal).Select(static item => item.Key);
+
+    private static bool WarnsOfLeak(JsonElement result) =>
+        result.TryGetProperty("warnings", out JsonElement all) && $"{all}".Contains("too good", StringComparison.Ordinal);
 
     private static double Metric(JsonElement result, string field) => result.GetProperty(field).GetProperty("ndcg_at_10").GetDouble();
 
