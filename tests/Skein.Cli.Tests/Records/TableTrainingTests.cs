@@ -67,6 +67,34 @@ public sealed class TableTrainingTests : IDisposable
     }
 
     [Fact]
+    public async Task A_forecast_continues_each_series_with_typed_dates()
+    {
+        var first = new DateOnly(2024, 1, 1);
+        var sales = Enumerable.Range(0, 200)
+            .Select(row => new { Via = (Channel)(row % 2), Day = first.AddDays(row / 2), Sold = (row % 2 * 100) + (row / 2 % 7 * 10) });
+        var job = new JobSpec { Task = "forecast", Target = "Sold", TimeColumn = "Day", GroupColumn = "Via", RunDirectory = Run };
+        using TableModel model = await TrainLikeFileAsync(
+            sales, job.With("horizon", 2), "Via,Day,Sold", static row => FormattableString.Invariant($"{row.Via},{row.Day:O},{row.Sold}"));
+
+        IReadOnlyList<Outlook> days = model.PredictMany<Outlook>(sales.Where(static row => row.Via == Channel.Phone));
+
+        Assert.Equal([(Channel.Phone, first.AddDays(100)), (Channel.Phone, first.AddDays(101))], days.Select(static d => (d.Via, d.Day)));
+        Assert.InRange(days[0].Prediction, 115, 125);
+        Assert.InRange(days[1].Prediction, 125, 135);
+    }
+
+    [Fact]
+    public async Task A_detector_flags_a_strange_record()
+    {
+        var readings = Enumerable.Range(0, 300).Select(static row => new { Load = row * 37 % 100, Heat = (row * 37 % 100) + (row % 7) });
+        var job = new JobSpec { Task = "anomaly", MaxSteps = 60, RunDirectory = Run };
+        using TableModel model = await TrainLikeFileAsync(readings, job, "Load,Heat", static row => $"{row.Load},{row.Heat}");
+
+        Assert.True(model.Predict<bool>(new { Load = 5, Heat = 900 }));
+        Assert.False(model.Predict<bool>(new { Load = 50, Heat = 53 }));
+    }
+
+    [Fact]
     [Trait("Tier", "Full")]
     public async Task A_blend_predicts_an_enum()
     {
@@ -199,6 +227,8 @@ public sealed class TableTrainingTests : IDisposable
         Assert.Equal(expected, model.Summary!.ParameterChecksum);
         return model;
     }
+
+    private sealed record Outlook(Channel Via, DateOnly Day, decimal Prediction, decimal Lower, decimal Upper);
 
     private sealed record Offer(int User, int Rank, Guid Item, float Score);
 
