@@ -8,6 +8,11 @@ internal static class HostProcess
 {
     private static readonly AsyncLocal<(Action<string>? Log, bool LeavesSignals)> Current = new();
 
+    /// <summary>
+    /// Held while LibTorch's random generator is seeded to create a model, or restored. All jobs and threads of the process share it.
+    /// </summary>
+    public static Lock GeneratorLock { get; } = new();
+
     public static bool UsesConsole => Current.Value.Log is null;
 
     /// <summary>Whether Skein may register signal handlers, and end the process after a signal.</summary>

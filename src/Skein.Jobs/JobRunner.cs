@@ -79,7 +79,7 @@ public sealed record JobRunner
     /// <summary>
     /// Runs a job to its end. If a launcher started this process, it joins as one rank. Otherwise a job of one worker runs in this process,
     /// and any other is launched with <see cref="Command"/>, except that the data-parallel workers of a workload that only this process has
-    /// registered are threads. A process can run only one job at a time, because LibTorch's random generator is global; see
+    /// registered are threads. LibTorch's random generator is global, so a model with dropout must be the process's only job; see
     /// <see cref="RunIsolatedAsync"/>. To get a table's model, and every failure as an exception, see <see cref="TableTraining"/>.
     /// </summary>
     /// <returns>

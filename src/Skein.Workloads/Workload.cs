@@ -11,7 +11,7 @@ namespace Skein.Workloads;
 /// <summary>A dataset with suitable models and default hyperparameters. Immutable and thread-safe.</summary>
 public sealed record Workload
 {
-    private static readonly Lock Registration = new(), Seeding = new();
+    private static readonly Lock Registration = new();
 
     /// <summary>All built-in workloads.</summary>
     public static IReadOnlyList<Workload> All { get; } =
@@ -214,8 +214,7 @@ public sealed record Workload
     /// <summary>Creates a model whose parameters depend only on the seed. Reseeds LibTorch's generator.</summary>
     internal static nn.Module<Tensor, Tensor> Seeded(long seed, Func<nn.Module<Tensor, Tensor>> create)
     {
-        // Workers may be threads, which share the generator.
-        using Lock.Scope seeding = Seeding.EnterScope();
+        using Lock.Scope seeding = Core.HostProcess.GeneratorLock.EnterScope();
         random.manual_seed(seed);
         if (cuda.is_available()) cuda.manual_seed_all(seed);
         return create();

@@ -8,11 +8,12 @@ namespace Skein.Training;
 /// </summary>
 internal static class DeviceGenerator
 {
-    private static readonly Lock Seeding = new();
+    private static Lock Seeding => Core.HostProcess.GeneratorLock;
 
     /// <summary>Seeds the CPU and all GPUs, like PyTorch's <c>torch.manual_seed</c>. TorchSharp's version seeds only the CPU.</summary>
     public static void SeedAll(long seed)
     {
+        using Lock.Scope locked = Seeding.EnterScope();
         random.manual_seed(seed).Dispose();
         SeedGpus(seed);
     }
@@ -28,6 +29,7 @@ internal static class DeviceGenerator
     /// <summary>Restores the CPU generator, and seeds the GPUs from it.</summary>
     public static void RestoreAll(Tensor state)
     {
+        using Lock.Scope locked = Seeding.EnterScope();
         random.set_rng_state(state);
         FollowCpu();
     }

@@ -168,6 +168,7 @@ public sealed class TrainedModel : IDisposable
     // Loading must not change the random numbers that the caller's program draws afterwards.
     private static T KeepingGenerator<T>(Func<T> create)
     {
+        using Lock.Scope locked = Core.HostProcess.GeneratorLock.EnterScope();
         using Tensor generator = random.get_rng_state();
         try
         {
